@@ -25,9 +25,9 @@ use crate::config::LEAST_HOLD;
 use crate::error::{Error, Loss};
 use crate::lease::guard::{Granted, Guard};
 use crate::lease::manager::Leases;
-use crate::lease::reserve::Reserve;
 use crate::lease::scoped::{Fallible, WithError, settle};
 use crate::proto::lease::{HandedOver, IntoKey, Key, MAX_LABEL_BYTES, MAX_NOTE_BYTES, Token, Ttl};
+use crate::proto::lease_record::reserve::Reserve;
 use crate::proto::time::Instant;
 use crate::telemetry::events;
 

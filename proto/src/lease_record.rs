@@ -6,6 +6,7 @@
 pub mod position;
 pub mod record;
 pub mod renewal;
+pub mod reserve;
 #[cfg(test)]
-mod samples;
+pub(crate) mod samples;
 pub mod tenure;

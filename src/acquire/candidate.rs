@@ -9,10 +9,10 @@ use crate::acquire::Acquire;
 use crate::acquire::contest::Contest;
 use crate::cluster::nodes::ViewNodes;
 use crate::lease::readers::JOINED_FOR;
-use crate::lease::reserve::Reserve;
 use crate::lease::state::Lease;
 use crate::proto::lease::{Mode, RecallId, Token, Ttl, with_note};
-use crate::proto::lease_record::tenure::KeepAlive;
+use crate::proto::lease_record::reserve::Reserve;
+use crate::proto::lease_record::tenure::{KeepAlive, Terms};
 use crate::proto::time::Instant;
 
 /// The longest time for which an attempt of a writer that waits keeps new readers out.
@@ -69,14 +69,20 @@ impl Contest<'_> {
         context.counters.attempts.add_one();
         let reserve = reserve.then(|| Box::new(Reserve::new(rare.at_least, rare.grace)));
         let ttl = Ttl::new(ttl.get() + self.time_to_join(), Duration::MAX).unwrap_or(ttl);
+        let terms = Terms {
+            // The view may have changed since the call started.
+            ttl: ttl.at_most(view_nodes.view.max_ttl()),
+            keep_alive: self.keep_alive_from(now),
+            reserve,
+        };
         Lease::new(
             Arc::clone(context),
             view_nodes,
             key,
-            (ttl, retained, reserve),
             token,
+            terms,
+            retained,
             now,
-            self.keep_alive_from(now),
         )
     }
 

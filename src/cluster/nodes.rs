@@ -11,12 +11,12 @@ use tokio::sync::Notify;
 use crate::clock;
 use crate::cluster::refresh::RefreshSignal;
 use crate::error::{Cause, Error, KeptOut, NodeCause};
-use crate::node::{Node, Patience};
+use crate::node::{Node, Patience, ReplyTo};
 use crate::proto::confirmation::Confirmations;
 use crate::proto::lease::{Key, RENEWED_AT, Ttl};
 use crate::proto::lease_record::position::InView;
 use crate::proto::membership::view::View;
-use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Reply, ViewId};
+use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Reply, Request, ViewId};
 use crate::proto::operation::machine::{Refusal, vouches_for};
 use crate::proto::quorum::{Placement, majority};
 use crate::proto::time::Instant;
@@ -32,6 +32,15 @@ pub(crate) struct NodeHandle {
     pub(crate) name: Arc<str>,
     pub(crate) node: Arc<dyn Node>,
     pub(crate) meter: NodeMeter,
+}
+
+impl NodeHandle {
+    /// Sends a request about a lease, and counts it.
+    #[inline]
+    pub(crate) fn ask(&self, request: Request, deadline: Instant, reply: ReplyTo) {
+        self.meter.asked(&request);
+        self.node.submit(request, deadline, reply);
+    }
 }
 
 /// The nodes of one view, in the view's order.

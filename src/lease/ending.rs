@@ -1,4 +1,4 @@
-//! How a lease ends, and what becomes of its entries.
+//! Carries out the end of a lease: what becomes of its entries, and of its turn.
 //!
 //! The code that finds a lapsed lease ends it: see [`Lease::check`].
 
@@ -11,48 +11,29 @@ use crate::clock;
 use crate::error::Loss;
 use crate::lease::local_queue::Expires;
 use crate::lease::local_queue::ticket::HeldTurn;
-use crate::lease::reserve::Reserve;
 use crate::lease::scheduler::Due;
 use crate::lease::state::Lease;
 use crate::lease::streak::Streak;
-use crate::proto::lease_record::tenure::Tenure;
+use crate::proto::lease_record::tenure::{Afterwards, Ending, Tenure};
 use crate::proto::time::Instant;
 use crate::telemetry::events;
 
 /// Leases that are watched only for their lapse.
 const MAX_LAPSE_WATCHES: usize = 65_536;
 
-/// What becomes of the entries of a lease that is over.
-enum Afterwards {
-    /// The next caller of this process takes them over.
-    Idle,
-    /// They stay for as long as the holder has asked for.
-    KeptUntil(Instant),
-    /// They wait for the one who adopts the lease.
-    HandedOver,
-    /// Every node that may have one gets a RELEASE.
-    Released,
-}
-
 impl Lease {
     /// Why the lease is over, if it is. Ends it if its time is over: an entry outlives the
     /// lease by the time that its request was in flight, and is released.
     pub(crate) fn check(self: &Arc<Self>, now: Instant) -> Option<Loss> {
-        let (loss, is_news) = self.finish(None, now)?;
-        if is_news {
-            self.settle(loss, now);
-        }
-        Some(loss)
+        self.end(None, now)
     }
 
-    /// The only way in which a lease ends before its time. Returns why it was over before, if
-    /// it was.
-    pub(crate) fn end(self: &Arc<Self>, why: Loss, now: Instant) -> Option<Loss> {
-        let (loss, is_news) = self.finish(Some(why), now)?;
-        if is_news {
-            self.settle(loss, now);
-        }
-        (!is_news || loss != why).then_some(loss)
+    /// Ends the lease because of `why`, unless it is over: then it returns the reason for that.
+    pub(crate) fn end(self: &Arc<Self>, why: Option<Loss>, now: Instant) -> Option<Loss> {
+        let (ending, loss) = self.update(|tenure| (tenure.end(why, now), tenure.ended()));
+        let Some(ending) = ending else { return loss };
+        self.settle(ending, now);
+        loss.filter(|_| loss != why)
     }
 
     /// One of its holders leaves it: the only one, or one of several readers. The last one
@@ -62,67 +43,44 @@ impl Lease {
             return;
         }
         let counters = &self.context.counters;
-        match self.end(Loss::Released, now) {
+        match self.end(Some(Loss::Released), now) {
             None => counters.released_in_time.add_one(),
             Some(_) => counters.released_too_late.add_one(),
         }
     }
 
-    /// Records the end, and wakes those who wait for it; see [`Tenure::end`].
-    pub(super) fn finish(&self, why: Option<Loss>, now: Instant) -> Option<(Loss, bool)> {
-        let mut state = self.state.lock();
-        let (loss, is_news) = state.tenure.end(why, now)?;
-        // An attempt that is given up ends too, but was never held.
-        if is_news && state.tenure.fence().is_some() {
-            let counters = &self.context.counters;
-            counters.held.went();
-            let held = now.saturating_since(state.tenure.granted_at());
-            counters.meter.hold.note_span(held);
-        }
-        if let (true, Some(signal)) = (is_news, &state.signal) {
-            signal.notify_waiters();
-        }
-        Some((loss, is_news))
-    }
-
     /// Carries out what follows from the end of the lease.
-    fn settle(self: &Arc<Self>, why: Loss, now: Instant) {
-        if !matches!(why, Loss::Released | Loss::HandedOver) {
-            self.context.counters.lost(why);
+    pub(super) fn settle(self: &Arc<Self>, Ending { loss, afterwards }: Ending, now: Instant) {
+        let counters = &self.context.counters;
+        if !matches!(loss, Loss::Released | Loss::HandedOver) {
+            counters.lost(loss);
             // A subscriber of the event may read the lease.
             let fence = self.read(Tenure::fence);
-            events::lease_lost(&self.key, fence, why);
+            events::lease_lost(&self.key, fence, loss);
         }
-        let turn = self.state.lock().take_turn();
-        match (self.afterwards(why, now), turn) {
-            (Afterwards::Idle, Some(turn)) => turn.leave(Arc::clone(self), now),
-            (Afterwards::Idle | Afterwards::Released, turn) => {
-                self.release(now);
-                self.pass(turn, now);
+        let mut state = self.state.lock();
+        let (mut turn, granted_at) = (state.take_turn(), state.tenure.granted_at());
+        drop(state);
+        counters
+            .meter
+            .hold
+            .note_span(now.saturating_since(granted_at));
+        match afterwards {
+            Afterwards::Released => {
+                let stays = loss == Loss::Released && self.may_stay(now);
+                match turn.take_if(|_| stays) {
+                    Some(turn) => turn.leave(Arc::clone(self), now),
+                    None => self.release(now),
+                }
             }
-            (Afterwards::KeptUntil(until), turn) => {
-                LapseWatch::start(self, until);
-                self.pass(turn, now);
+            Afterwards::KeptUntil(until) => LapseWatch::start(self, until),
+            Afterwards::HandedOver => {
+                if let Some(retained) = &self.retained {
+                    retained.end();
+                }
             }
-            (Afterwards::HandedOver, turn) => self.pass(turn, now),
         }
-    }
-
-    fn afterwards(&self, why: Loss, now: Instant) -> Afterwards {
-        if why == Loss::HandedOver {
-            if let Some(retained) = &self.retained {
-                retained.end();
-            }
-            return Afterwards::HandedOver;
-        }
-        if why == Loss::Released && self.may_stay(now) {
-            return Afterwards::Idle;
-        }
-        let end = |reserve: &Reserve| reserve.end(self.read(Tenure::granted_at), why, now);
-        match self.reserve.as_deref().map(end) {
-            Some(until) if now < until => Afterwards::KeptUntil(until),
-            _ => Afterwards::Released,
-        }
+        self.pass(turn, now);
     }
 
     /// Whether the next caller of this process may take the lease over.
@@ -215,9 +173,8 @@ impl Expires for Lease {
     }
 }
 
-/// Ends a lease at its lapse, if nothing else has ended it before: a node has an entry that
-/// would outlive the lease for long. Or releases what a lease has left, at the end of its
-/// [`Reserve`].
+/// Wakes a lease that is not kept alive: at its lapse, where an entry would outlive it for long,
+/// or when the entries that it has left have stayed for long enough.
 #[derive(Debug)]
 pub(super) struct LapseWatch(Arc<Lease>);
 
@@ -243,16 +200,6 @@ impl Drop for LapseWatch {
 
 impl Due for LapseWatch {
     fn run(self: Arc<Self>, now: Instant) -> Option<Instant> {
-        match self.0.check(now) {
-            // Its owner has extended it.
-            None => Some(self.0.read(Tenure::valid_until)),
-            Some(_) => {
-                let reserve = self.0.reserve.as_ref();
-                if reserve.is_some_and(|reserve| reserve.is_over(now)) {
-                    self.0.release(now);
-                }
-                None
-            }
-        }
+        Arc::clone(&self.0).run(now)
     }
 }

@@ -407,7 +407,7 @@ impl Guard {
             let key = lease.key.clone();
             return Err(Error::Unadoptable { key });
         }
-        if let Some(reason) = lease.end(Loss::HandedOver, now) {
+        if let Some(reason) = lease.end(Some(Loss::HandedOver), now) {
             let key = lease.key.clone();
             return Err(Error::Lost { key, reason });
         }

@@ -1,8 +1,8 @@
-//! Drives an operation: sends what its machine asks for, feeds it the answers, and wakes its
+//! Moves an operation: sends what its [`Driver`] asks for, feeds it the answers, and wakes its
 //! caller once, at the outcome.
 //!
 //! There is no task per operation. The code that receives an answer feeds the
-//! machine: a connection's task, or the caller itself if a node answers at once.
+//! driver: a connection's task, or the caller itself if a node answers at once.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,26 +13,22 @@ use ringlock_ring::NodeIndex;
 
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
-use crate::error::Loss;
 use crate::lease::ending::LapseWatch;
-use crate::lease::release::ReleaseTarget;
 use crate::lease::scheduler::Outstanding;
 use crate::lease::state::Lease;
 use crate::node::{ReplyTo, Sink};
-use crate::proto::lease::{Holder, Permit, Token};
-use crate::proto::lease_record::tenure::Tenure;
-use crate::proto::node::message::{
-    Answer, CurrentHolder, NodeError, NodeErrorKind, Reply, Request,
-};
+use crate::proto::driver::{Action, Driver, Moment};
+use crate::proto::lease::Token;
+use crate::proto::node::message::{Answer, Request};
 use crate::proto::operation::acquire::Attempt;
-use crate::proto::operation::known::Known;
-use crate::proto::operation::machine::{Effects, Event, Machine, Step};
-use crate::proto::operation::permits::PermitGrant;
+use crate::proto::operation::extend::ExtendOutcome;
+use crate::proto::operation::machine::{Event, Machine, Step};
 use crate::proto::operation::running::{Outcome, Running};
-use crate::proto::quorum::{Placement, Voter, VoterSet};
-use crate::proto::time::{Instant, drift};
+use crate::proto::quorum::Placement;
+use crate::proto::time::Instant;
 use crate::runtime::lifecycle::Lifecycle;
 use crate::runtime::task::keep_waker;
+use crate::telemetry::events;
 
 /// One operation of a lease in flight.
 pub(crate) struct Operation {
@@ -46,53 +42,11 @@ pub(crate) struct Operation {
 }
 
 struct Core {
-    machine: Running,
-    outbox: Outgoing,
-    /// A thread is emptying the outbox: nodes that answer at once re-enter.
+    driver: Driver,
+    /// A thread is carrying out its actions: nodes that answer at once re-enter.
     is_sending: bool,
     outcome: Option<Outcome>,
     waker: Option<Waker>,
-}
-
-/// Requests that are not handed to their nodes yet. A node gets them in the order
-/// of the steps, with a release last.
-#[derive(Default)]
-struct Outgoing {
-    main: VoterSet,
-    write_back: VoterSet,
-    heal: VoterSet,
-    probe: Vec<NodeIndex>,
-    release: VoterSet,
-    /// The lease is lost.
-    end: Option<Loss>,
-}
-
-enum OutgoingItem {
-    Ask(Voter, Step),
-    Probe(NodeIndex),
-    Release(Voter),
-    End(Loss),
-}
-
-impl Outgoing {
-    fn pop(&mut self) -> Option<OutgoingItem> {
-        let Self {
-            main,
-            write_back,
-            heal,
-            probe,
-            release,
-            end,
-        } = self;
-        let ask = |step| move |voter| OutgoingItem::Ask(voter, step);
-        main.take_first()
-            .map(ask(Step::Main))
-            .or_else(|| write_back.take_first().map(ask(Step::WriteBack)))
-            .or_else(|| heal.take_first().map(ask(Step::Heal)))
-            .or_else(|| probe.pop().map(OutgoingItem::Probe))
-            .or_else(|| release.take_first().map(OutgoingItem::Release))
-            .or_else(|| end.take().map(OutgoingItem::End))
-    }
 }
 
 impl Operation {
@@ -129,8 +83,7 @@ impl Operation {
             t0,
             limit,
             core: Mutex::new(Core {
-                machine,
-                outbox: Outgoing::default(),
+                driver: Driver::new(machine),
                 is_sending: false,
                 outcome: None,
                 waker: None,
@@ -149,189 +102,54 @@ impl Operation {
         &self.lease.context.lifecycle
     }
 
-    /// No caller waits for it. An extend goes on.
-    fn abandon(self: &Arc<Self>, now: Instant) {
-        if !matches!(self.core.lock().machine, Running::Extend(_)) {
-            self.lease.finish(Some(Loss::Released), now);
-        }
-        self.feed(now, Event::Abandoned);
-    }
-
     fn feed(self: &Arc<Self>, now: Instant, event: Event) {
-        let confirmations = &self.at.confirmations;
-        let confirmed_at = confirmations.for_operation(&self.at.view, self.t0);
-        let mut core = self.core.lock();
-        let event = match core.machine {
-            Running::Extend(_) => self.present(event),
-            _ => event,
+        let Self { lease, at, .. } = &**self;
+        let moment = Moment {
+            at,
+            now,
+            confirmed_at: at.confirmations.for_operation(&at.view, self.t0),
+            is_shared: lease.sharing.is_on(),
+            random: rand::random(),
         };
-        let effects = core.machine.on(now, confirmed_at, event);
-        self.take_in(&mut core, effects, now);
-        if let Some(waker) = self.send_all(core, now) {
+        let mut core = self.core.lock();
+        if let Some(outcome) = lease.update(|tenure| core.driver.on(tenure, &moment, event)) {
+            if let Outcome::Extend(outcome) = &outcome {
+                self.count(outcome);
+            }
+            core.outcome = Some(outcome);
+        }
+        // A thread that is sending takes the new actions too, so that they keep their order.
+        if std::mem::replace(&mut core.is_sending, true) {
+            return;
+        }
+        while let Some(action) = core.driver.poll() {
+            MutexGuard::unlocked(&mut core, || match action {
+                Action::Ask(node, step, request) => self.ask(node, step, request, now),
+                Action::Release(node, undo) => lease.release_at(at, node, undo),
+                Action::Wake(due) => LapseWatch::start(lease, due),
+                Action::End(ending) => lease.settle(ending, now),
+            });
+        }
+        core.is_sending = false;
+        // Only now: the caller's next request to a node must not overtake one of these.
+        if core.outcome.is_some()
+            && let Some(waker) = core.waker.take()
+        {
+            drop(core);
             waker.wake();
         }
     }
 
-    fn take_in(&self, core: &mut Core, effects: Effects<Outcome>, now: Instant) {
-        let Effects {
-            send,
-            probe,
-            release,
-            acknowledged: seen,
-            vouching,
-            disowned,
-            outcome,
-        } = effects;
-        let placement = core.machine.placement();
-        let outbox = &mut core.outbox;
-        match send {
-            Some((Step::WriteBack, voters)) => outbox.write_back = outbox.write_back.union(voters),
-            Some((Step::Heal, voters)) => outbox.heal = outbox.heal.union(voters),
-            Some((_, voters)) => outbox.main = outbox.main.union(voters),
-            None => {}
-        }
-        outbox.probe.extend(probe);
-        outbox.release = outbox.release.union(release);
-        // A grant contains what its attempt had learned by then.
-        let is_grant = matches!(outcome, Some(Outcome::Attempt(_) | Outcome::Permits(_)));
-        let is_news = !(seen.is_empty() && disowned.is_empty() && vouching.is_empty());
-        if is_news && !is_grant {
-            let news = (Known { seen, vouching }, disowned);
-            let tenure = &mut self.lease.state.lock().tenure;
-            tenure.acknowledge(&self.at, placement, news, now);
-        }
-        if let Some(outcome) = outcome {
-            outbox.end = self.record(placement, &outcome, now);
-            core.outcome = Some(outcome);
-        }
-    }
-
-    /// Records the outcome, with or without a waiting caller. Returns why the lease is lost,
-    /// if it is.
-    fn record(&self, placement: &Placement, outcome: &Outcome, now: Instant) -> Option<Loss> {
+    fn count(&self, outcome: &ExtendOutcome) {
+        let counters = &self.lease.context.counters;
         match outcome {
-            Outcome::Attempt(Ok(grant)) => self.lease.granted(grant, now),
-            // Permits that a node has chosen become leases of their own.
-            Outcome::Permits(Ok(PermitGrant { grant, .. }))
-                if self.lease.key.as_permit() != Some(Permit::Any) =>
-            {
-                self.lease.granted(grant, now);
+            ExtendOutcome::Extended(_) => counters.extended.add_one(),
+            ExtendOutcome::Unchanged { refusals, .. } => {
+                events::extend_failed(&self.lease.key, refusals.len());
+                counters.extend_unchanged.add_one();
             }
-            Outcome::Extend(outcome) => {
-                return self.lease.extended(&self.at, placement, outcome, now);
-            }
-            Outcome::Attempt(_) | Outcome::Permits(_) | Outcome::Release(_) => {}
+            ExtendOutcome::Lost { .. } => counters.extend_lost.add_one(),
         }
-        None
-    }
-
-    /// Where to release an entry at `node`.
-    fn target(&self, node: NodeIndex) -> ReleaseTarget {
-        match Arc::ptr_eq(&self.at, &self.lease.view_nodes) {
-            true => ReleaseTarget::Member(node),
-            false => ReleaseTarget::Node(Arc::clone(&self.at.handle(node).node)),
-        }
-    }
-
-    /// What an answer to an extend means for the lease in its present state. An extend that
-    /// began before its lease became a reader's may arrive after it: then it finds readers, of
-    /// whom the lease is one.
-    fn present(&self, event: Event) -> Event {
-        let are_readers = |rival: &CurrentHolder| {
-            let holder = rival.holder.as_ref();
-            holder.is_some_and(Holder::is_shared)
-        };
-        match event {
-            Event::Answered {
-                from,
-                step,
-                answer: Ok(Reply::Lost(Some(rival))),
-            } if self.lease.sharing.is_on() && are_readers(&rival) => {
-                let message = "the lease has become a reader's since the extend began";
-                let answer = Err(NodeError::new(NodeErrorKind::NotReady, message));
-                Event::Answered { from, step, answer }
-            }
-            event => event,
-        }
-    }
-
-    /// Releases an entry that is found, or may have been made, after the end of the lease.
-    fn look_after(&self, from: NodeIndex, step: Step, answer: &Answer, now: Instant) {
-        let lease = &self.lease;
-        // An attempt that is not granted releases what it has made.
-        if lease.read(Tenure::fence).is_none() {
-            return;
-        }
-        let leaves_entry = |end| {
-            let core = self.core.lock();
-            core.machine.leaves_entry(step, answer, end)
-        };
-        let reserve = lease.reserve.as_ref();
-        let is_reserved = || reserve.is_some_and(|reserve| reserve.is_on(now));
-        match lease.check(now) {
-            Some(end) if leaves_entry(end) && !is_reserved() => {
-                lease.release_at(self.target(from), None);
-            }
-            Some(_) => {}
-            None if lease.read(Tenure::keep_alive).is_some() => {}
-            // The entry of a late grant would outlive the lease for long.
-            None if now.saturating_since(self.t0) > drift(lease.ttl.get()) => {
-                let is_extend = matches!(self.core.lock().machine, Running::Extend(_));
-                if !is_extend && leaves_entry(Loss::Expired) {
-                    LapseWatch::start(lease, lease.read(Tenure::valid_until));
-                }
-            }
-            None => {}
-        }
-    }
-
-    /// Empties the outbox and releases the lock during each call to a node. If
-    /// another thread is already emptying it, that thread also sends these
-    /// requests, in order. The thread that finishes the outbox wakes the caller:
-    /// the caller's next request to a node must not overtake one of this
-    /// operation's.
-    fn send_all<'a>(
-        self: &'a Arc<Self>,
-        mut core: MutexGuard<'a, Core>,
-        now: Instant,
-    ) -> Option<Waker> {
-        if core.is_sending {
-            return None;
-        }
-        core.is_sending = true;
-        loop {
-            let Core {
-                machine, outbox, ..
-            } = &mut *core;
-            let Some(item) = outbox.pop() else {
-                break;
-            };
-            let ended = || self.lease.read(Tenure::ended);
-            let (node, step, request) = match item {
-                // Only the one who adopts it may make entries now.
-                OutgoingItem::Ask(_, Step::Heal) if ended() == Some(Loss::HandedOver) => continue,
-                OutgoingItem::Ask(voter, step) => {
-                    let node = machine.placement().node(voter);
-                    (node, step, machine.request(step, voter))
-                }
-                OutgoingItem::Probe(node) => (node, Step::Probe, Request::Status),
-                OutgoingItem::End(loss) => {
-                    MutexGuard::unlocked(&mut core, || self.lease.end(loss, now));
-                    continue;
-                }
-                OutgoingItem::Release(voter) => {
-                    let node = machine.placement().node(voter);
-                    let undo = machine.undo(voter);
-                    MutexGuard::unlocked(&mut core, || {
-                        self.lease.release_at(self.target(node), undo);
-                    });
-                    continue;
-                }
-            };
-            MutexGuard::unlocked(&mut core, || self.ask(node, step, request, now));
-        }
-        core.is_sending = false;
-        core.outcome.is_some().then(|| core.waker.take())?
     }
 
     fn ask(self: &Arc<Self>, node: NodeIndex, step: Step, request: Request, now: Instant) {
@@ -340,9 +158,7 @@ impl Operation {
         let patience = at.patience(ttl, now, self.limit);
         let sink = Arc::clone(self) as Arc<dyn Sink>;
         let reply = ReplyTo::new(sink, ticket(node, step, now > self.t0)).with(patience);
-        let handle = at.handle(node);
-        handle.meter.asked(&request);
-        handle.node.submit(request, deadline, reply);
+        at.handle(node).ask(request, deadline, reply);
     }
 }
 
@@ -354,7 +170,6 @@ impl Sink for Operation {
         let was_first = ticket & LATER == 0;
         let took = was_first.then(|| now.saturating_since(self.t0));
         self.at.heard(from, &answer, self.t0, took);
-        self.look_after(from, step, &answer, now);
         self.feed(now, Event::Answered { from, step, answer });
     }
 }
@@ -385,7 +200,7 @@ pub(crate) struct OperationFuture {
 impl OperationFuture {
     /// The nodes that it contacts, and which of them must agree.
     pub(crate) fn place(&self) -> (Arc<ViewNodes>, Placement) {
-        let placement = *self.operation.core.lock().machine.placement();
+        let placement = *self.operation.core.lock().driver.machine().placement();
         (Arc::clone(&self.operation.at), placement)
     }
 
@@ -423,7 +238,7 @@ impl Drop for OperationFuture {
         if operation.life().origin.is_elsewhere() {
             std::mem::forget(Arc::clone(operation));
         } else if !self.is_over {
-            operation.abandon(clock::now());
+            operation.feed(clock::now(), Event::Abandoned);
         }
     }
 }

@@ -9,10 +9,8 @@ use std::task::{Context, Poll, Waker};
 use ringlock_ring::NodeIndex;
 
 use crate::clock;
-use crate::error::Loss;
 use crate::lease::operation::{Operation, OperationFuture};
-use crate::lease::release::ReleaseTarget;
-use crate::lease::state::{Lease, Phase, State, Verdict};
+use crate::lease::state::{Lease, Phase, Verdict};
 use crate::node::{ReplyTo, Sink};
 use crate::proto::lease::Token;
 use crate::proto::lease_record::tenure::Tenure;
@@ -121,38 +119,39 @@ fn ask_owner(lease: &Arc<Lease>, limit: Option<Instant>) -> bool {
     if !probes.is_empty() {
         return false;
     }
-    lease.state.lock().phase = Phase::Asked(Verdict::default());
+    let mut state = lease.state.lock();
+    state.phase = Phase::Asked(Verdict::default());
+    let (ttl, count) = lease.asks_for(&state.tenure);
+    drop(state);
     let request = Request::Acquire {
         view: at.view.id(),
         key: lease.key.clone(),
         token: lease.token.clone(),
-        ttl: lease.entry_ttl(),
+        ttl,
         slot: placement.slot(),
         floor: 0,
-        count: lease.fences(),
+        count,
     };
     let deadline = at.deadline(lease.ttl, t0, limit);
-    let handle = at.handle(owner);
-    handle.meter.asked(&request);
     let patience = at.patience(lease.ttl, t0, limit);
     let sink = Arc::clone(lease) as Arc<dyn Sink>;
     let reply = ReplyTo::new(sink, ATTEMPT | owner.get() as u32).with(patience);
-    handle.node.submit(request, deadline, reply);
+    at.handle(owner).ask(request, deadline, reply);
     true
 }
 
 /// The owner has answered: in time, or after the caller has given up.
 pub(super) fn answered(lease: &Arc<Lease>, owner: NodeIndex, answer: Answer) {
     let (at, now) = (&lease.view_nodes, clock::now());
-    let t0 = lease.read(Tenure::began);
+    let (t0, (ttl, fences)) = lease.read(|tenure| (tenure.began(), lease.asks_for(tenure)));
     at.heard(owner, &answer, t0, Some(now.saturating_since(t0)));
     let confirmed_at = at.confirmations.for_operation(&at.view, t0);
     let is_untouched = has_made_nothing(&answer);
     let attempt = OwnerAttempt {
         view: at.view.id(),
         view_lease: at.view.view_lease(),
-        ttl: lease.entry_ttl(),
-        fences: lease.fences(),
+        ttl,
+        fences,
         t0,
     };
     let outcome = attempt.decide(owner, answer, now, confirmed_at);
@@ -160,26 +159,28 @@ pub(super) fn answered(lease: &Arc<Lease>, owner: NodeIndex, answer: Answer) {
     let is_awaited = || matches!(lease.state.lock().phase, Phase::Asked(_));
     if outcome.is_err() && !is_untouched && is_awaited() {
         // Ahead of the caller's next request.
-        lease.release_at(ReleaseTarget::Member(owner), None);
+        lease.release_at(at, owner, None);
     }
     let mut state = lease.state.lock();
-    let State { tenure, phase, .. } = &mut *state;
-    let Phase::Asked(verdict) = phase else {
+    let Phase::Asked(verdict) = &mut state.phase else {
         return;
     };
-    if let Ok(grant) = &outcome {
-        lease.grant(tenure, grant, now);
-    }
+    let (grant, waker) = (outcome.as_ref().ok().copied(), verdict.waker.take());
     verdict.outcome = Some(outcome);
-    let waker = verdict.waker.take();
+    if let Some(grant) = grant {
+        let counters = &lease.context.counters;
+        state.update(counters, |tenure| {
+            tenure.granted(&grant, now, rand::random())
+        });
+    }
     drop(state);
     waker.into_iter().for_each(Waker::wake);
 }
 
 /// No caller waits for the outcome: what the owner may have made is released.
 fn abandon(lease: &Arc<Lease>, now: Instant) {
-    lease.finish(Some(Loss::Released), now);
     let mut state = lease.state.lock();
+    state.update(&lease.context.counters, Tenure::abandon);
     let Phase::Asked(verdict) = &state.phase else {
         return;
     };

@@ -11,8 +11,7 @@ use crate::lease::local_queue::Expires;
 use crate::lease::state::Lease;
 use crate::lease::streak::interest;
 use crate::node::{Interest, Node};
-use crate::proto::lease::{Key, Mode, Token, Ttl};
-use crate::proto::lease_record::tenure::Tenure;
+use crate::proto::lease::{Key, Ttl};
 use crate::proto::time::{Instant, valid_until as end_of};
 
 /// Keys that are kept before those without readers are forgotten.
@@ -107,7 +106,7 @@ impl SharedKey {
                 (
                     tenure.granted_at(),
                     tenure.valid_until(),
-                    tenure.keep_alive(),
+                    tenure.terms().keep_alive,
                 )
             });
             let has_waited = terms.called_at <= granted_at;
@@ -156,7 +155,7 @@ impl SharedKey {
             lease: Arc::downgrade(lease),
             joined: AtomicU32::new(0),
         };
-        let kind = usize::from(lease.read(Tenure::keep_alive).is_some());
+        let kind = usize::from(lease.read(|tenure| tenure.terms().keep_alive).is_some());
         let before = std::mem::replace(&mut self.leases.lock()[kind], offer);
         drop(before);
     }
@@ -173,17 +172,6 @@ impl Offer {
             Interest::Nobody => true,
             Interest::Somebody => false,
             Interest::Unknown => self.joined.fetch_add(1, Ordering::Relaxed) < most.max(1),
-        }
-    }
-}
-
-impl Lease {
-    /// The token of its requests from now on.
-    #[inline]
-    pub(crate) fn present_token(&self) -> Token {
-        match self.sharing.is_on() && !self.token.mode().is_shared() {
-            true => self.token.in_mode(Mode::Shared),
-            false => self.token.clone(),
         }
     }
 }

@@ -2,7 +2,7 @@
 //! answered.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
 use parking_lot::Mutex;
@@ -10,29 +10,19 @@ use ringlock_ring::NodeIndex;
 
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
-use crate::lease::release_progress::ReleaseProgress;
 use crate::lease::scheduler::{Due, Outstanding};
-use crate::lease::state::{Lease, Phase};
-use crate::node::{Node, ReplyTo, Sink};
-use crate::proto::backoff::Backoff;
-use crate::proto::node::message::{Answer, Reply, Request};
-use crate::proto::operation::release::ReleaseOutcome;
+use crate::lease::state::{Lease, Phase, ReleaseProgress};
+use crate::node::{ReplyTo, Sink};
+use crate::proto::node::message::{Answer, Request};
+use crate::proto::operation::release::{Owed, OwedRelease, ReleaseOutcome, ReleaseVotes};
 use crate::proto::quorum::Placement;
-use crate::proto::time::{Instant, kept_for};
+use crate::proto::time::Instant;
+use crate::runtime::task::keep_waker;
 use crate::telemetry::{events, handles};
 
 /// Releases that may wait for a node to come back. Any further one is given up: the
 /// entry's ttl then frees the key.
 const MAX_DEFERRED: usize = 65_536;
-
-/// A node at which a lease is released.
-#[derive(Clone, Debug)]
-pub(crate) enum ReleaseTarget {
-    /// A node of the view under which the lease was granted.
-    Member(NodeIndex),
-    /// Another node.
-    Node(Arc<dyn Node>),
-}
 
 impl Lease {
     /// Sends a RELEASE to every node that may have an entry. [`Self::poll_released`] returns
@@ -40,43 +30,29 @@ impl Lease {
     pub(crate) fn release(self: &Arc<Self>, now: Instant) {
         let later = self.later_view();
         let last = later.as_ref().unwrap_or(&self.view_nodes);
-        let (placement, elsewhere) = self.begin_release(last, now);
+        let mut state = self.state.lock();
+        state.phase = Phase::Released(ReleaseProgress {
+            sent_at: now,
+            votes: ReleaseVotes::default(),
+            waker: None,
+            outstanding: Some(Outstanding::by(&self.context.scheduler)),
+        });
+        let record = state.tenure.record();
+        let placement = record.base().placement;
+        let elsewhere = record.elsewhere(now, |at, node| Arc::as_ptr(&at.handle(node).node).addr());
+        drop(state);
         let deadline = last.deadline(self.ttl, now, None);
         let patience = last.patience(self.ttl, now, Some(now + self.ttl.get()));
         for &node in placement.nodes() {
+            let (key, token) = (self.key.clone(), self.present_token());
             let sink = Arc::clone(self) as Arc<dyn Sink>;
-            let handle = last.handle(node);
-            let request = release_of(self);
-            handle.meter.asked(&request);
             let reply = ReplyTo::new(sink, node.get() as u32).with(patience);
-            handle.node.submit(request, deadline, reply);
+            last.handle(node)
+                .ask(Request::Release { key, token }, deadline, reply);
         }
-        for node in elsewhere {
-            self.release_at(ReleaseTarget::Node(node), None);
+        for (at, node) in elsewhere {
+            self.release_at(&at, node, None);
         }
-    }
-
-    /// Expects the answers of the nodes that are returned first: those of the last success, in
-    /// the view of `last`. The others may have entries from other views.
-    fn begin_release(&self, last: &ViewNodes, now: Instant) -> (Placement, Vec<Arc<dyn Node>>) {
-        let outstanding = Outstanding::by(&self.context.scheduler);
-        let mut state = self.state.lock();
-        state.phase = Phase::Released(ReleaseProgress::new(now, outstanding));
-        let record = state.tenure.record();
-        let placement = record.base().placement;
-        let mut elsewhere = Vec::new();
-        if record.has_moved() {
-            let entries = record.entries(now);
-            elsewhere.extend(entries.map(|(at, node)| Arc::clone(&at.handle(node).node)));
-            elsewhere.sort_by_key(|node| Arc::as_ptr(node).cast::<()>());
-            elsewhere.dedup_by(|a, b| Arc::ptr_eq(a, b));
-            let here = |node: &Arc<dyn Node>| {
-                let mut members = placement.nodes().iter();
-                members.any(|&member| Arc::ptr_eq(&last.handle(member).node, node))
-            };
-            elsewhere.retain(|node| !here(node));
-        }
-        (placement, elsewhere)
     }
 
     /// What comes of the release; `None`: there is none, because the entries stay.
@@ -84,7 +60,13 @@ impl Lease {
         if self.context.lifecycle.origin.is_elsewhere() {
             return Poll::Ready(Some(ReleaseOutcome::UNANSWERED));
         }
-        let polled = self.on_release(|release, placement| release.poll(placement, context));
+        let polled = self.on_release(|release, placement| {
+            let Some(outcome) = release.votes.outcome(placement) else {
+                keep_waker(&mut release.waker, context);
+                return Poll::Pending;
+            };
+            Poll::Ready(outcome)
+        });
         polled.map_or(Poll::Ready(None), |polled| polled.map(Some))
     }
 
@@ -99,23 +81,34 @@ impl Lease {
 
     /// Counts an answer to the release, also to a repeated one.
     fn count_released(&self, from: NodeIndex, answer: Answer) {
-        let counted = self.on_release(|release, placement| release.count(placement, from, answer));
+        let counted = self.on_release(|release, placement| {
+            let votes = &mut release.votes;
+            votes.count(placement, from, answer);
+            (
+                release
+                    .waker
+                    .take_if(|_| votes.outcome(placement).is_some()),
+                release
+                    .outstanding
+                    .take_if(|_| votes.are_settled(placement)),
+            )
+        });
+        // Both wake others, which is done without the lock.
         if let Some((Some(waker), _)) = counted {
             waker.wake();
         }
     }
 
-    /// Sends a RELEASE to `target`, repeated until it is answered, behind a request that may
-    /// have removed the entry already.
-    pub(super) fn release_at(self: &Arc<Self>, target: ReleaseTarget, undo: Option<Request>) {
-        PendingRelease::new(self, target, undo).send();
-    }
-}
-
-fn release_of(lease: &Lease) -> Request {
-    Request::Release {
-        key: lease.key.clone(),
-        token: lease.present_token(),
+    /// Sends a RELEASE to a node of the view of `at`, repeated until it is answered, behind a
+    /// request that may have removed the entry already.
+    pub(super) fn release_at(
+        self: &Arc<Self>,
+        at: &Arc<ViewNodes>,
+        node: NodeIndex,
+        undo: Option<Request>,
+    ) {
+        let shutdown = OwedTo::Shutdown(Outstanding::by(&self.context.scheduler));
+        PendingRelease::new(self, (at, node), undo, shutdown).send();
     }
 }
 
@@ -126,14 +119,10 @@ pub(super) fn answered(lease: &Arc<Lease>, from: NodeIndex, answer: Answer) {
         let sent_at = lease.on_release(|release, _| release.sent_at);
         let took = sent_at.map(|sent_at| clock::now().saturating_since(sent_at));
         let later = lease.later_view();
-        let handle = later.as_ref().unwrap_or(&lease.view_nodes).handle(from);
-        handle.meter.answered(&answer, took);
+        let at = later.as_ref().unwrap_or(&lease.view_nodes);
+        at.handle(from).meter.answered(&answer, took);
         if answer.is_err() {
-            let target = match &later {
-                Some(_) => ReleaseTarget::Node(Arc::clone(&handle.node)),
-                None => ReleaseTarget::Member(from),
-            };
-            PendingRelease::repeated(lease, target, from).defer();
+            PendingRelease::new(lease, (at, from), None, OwedTo::Release).go_on(&answer);
         }
     }
     lease.count_released(from, answer);
@@ -145,7 +134,7 @@ enum OwedTo {
     /// A shutdown, which waits for this one.
     Shutdown(#[expect(dead_code, reason = "its drop counts")] Outstanding),
     /// The release that asked this node first: it knows whether the others suffice.
-    Release(NodeIndex),
+    Release,
 }
 
 /// A RELEASE that one node has not answered yet.
@@ -153,88 +142,69 @@ enum OwedTo {
 struct PendingRelease {
     owed_to: OwedTo,
     lease: Arc<Lease>,
-    target: ReleaseTarget,
-    attempts: AtomicUsize,
-    /// What goes ahead of it. Boxed: few releases have it.
-    undo: Mutex<Option<Box<Request>>>,
-    /// When the entry expires without a release.
-    until: Instant,
+    at: Arc<ViewNodes>,
+    node: NodeIndex,
+    owed: Mutex<OwedRelease>,
 }
 
 impl PendingRelease {
-    fn new(lease: &Arc<Lease>, target: ReleaseTarget, undo: Option<Request>) -> Arc<Self> {
-        let outstanding = Outstanding::by(&lease.context.scheduler);
-        Self::owed(lease, target, undo, OwedTo::Shutdown(outstanding))
-    }
-
-    /// One that [`Lease::release`] sent to `from` and that failed.
-    fn repeated(lease: &Arc<Lease>, target: ReleaseTarget, from: NodeIndex) -> Arc<Self> {
-        Self::owed(lease, target, None, OwedTo::Release(from))
-    }
-
-    fn owed(
+    fn new(
         lease: &Arc<Lease>,
-        target: ReleaseTarget,
+        (at, node): (&Arc<ViewNodes>, NodeIndex),
         undo: Option<Request>,
         owed_to: OwedTo,
     ) -> Arc<Self> {
-        let until = clock::now() + kept_for(lease.view_nodes.view.longest_ttl());
         let pending = &lease.context.pending_releases;
         pending.fetch_add(1, Ordering::Relaxed);
         Arc::new(Self {
             owed_to,
             lease: Arc::clone(lease),
-            target,
-            attempts: AtomicUsize::new(0),
-            undo: Mutex::new(undo.map(Box::new)),
-            until,
+            at: Arc::clone(at),
+            node,
+            owed: Mutex::new(OwedRelease::new(&at.view, undo, clock::now())),
         })
     }
 
     /// Sends it now.
-    fn send(self: Arc<Self>) {
-        let (view_nodes, target) = (Arc::clone(&self.lease.view_nodes), self.target.clone());
-        let undo = self.undo.lock().as_deref().cloned();
-        let request = undo.unwrap_or_else(|| release_of(&self.lease));
-        let (ttl, now) = (self.lease.ttl, clock::now());
-        let deadline = view_nodes.deadline(ttl, now, None);
-        let patience = view_nodes.patience(ttl, now, Some(self.until));
-        let reply = ReplyTo::new(self as Arc<dyn Sink>, 0).with(patience);
-        match target {
-            ReleaseTarget::Member(node) => {
-                let handle = view_nodes.handle(node);
-                handle.meter.asked(&request);
-                handle.node.submit(request, deadline, reply);
-            }
-            ReleaseTarget::Node(node) => node.submit(request, deadline, reply),
-        }
+    fn send(self: &Arc<Self>) {
+        let (lease, at, now) = (&self.lease, &self.at, clock::now());
+        let owed = self.owed.lock();
+        let request = owed.request(lease.key.clone(), lease.present_token());
+        let patience = at.patience(lease.ttl, now, Some(owed.until()));
+        drop(owed);
+        let reply = ReplyTo::new(Arc::clone(self) as Arc<dyn Sink>, 0).with(patience);
+        at.handle(self.node)
+            .ask(request, at.deadline(lease.ttl, now, None), reply);
     }
 
-    /// Schedules the next try for when the node may be back.
-    fn defer(self: Arc<Self>) {
-        let scheduler = &self.lease.context.scheduler;
-        self.attempts.fetch_add(1, Ordering::Relaxed);
-        let now = clock::now();
-        let pending = self.lease.context.pending_releases.load(Ordering::Relaxed);
-        let is_worth_it = now < self.until && pending <= MAX_DEFERRED;
-        if !is_worth_it {
-            return self.count_failure();
-        }
-        if !scheduler.schedule(Arc::clone(&self) as Arc<dyn Due>, now + self.next_wait()) {
-            self.give_up();
+    /// Does what is left after `answer`.
+    fn go_on(self: &Arc<Self>, answer: &Answer) {
+        let context = &self.lease.context;
+        let has_room = || context.pending_releases.load(Ordering::Relaxed) <= MAX_DEFERRED;
+        let owed = self.owed.lock().on(answer, clock::now(), rand::random());
+        match owed {
+            Owed::Nothing => {}
+            Owed::Now => self.send(),
+            Owed::At(due) if has_room() => {
+                if !context
+                    .scheduler
+                    .schedule(Arc::clone(self) as Arc<dyn Due>, due)
+                {
+                    self.give_up();
+                }
+            }
+            Owed::At(_) | Owed::TooLate => self.count_failure(),
         }
     }
 
     fn count_failure(&self) {
         // Its holder may keep the lease for long.
-        drop(self.lease.on_release(|release, _| release.give_up()));
+        drop(
+            self.lease
+                .on_release(|release, _| release.outstanding.take()),
+        );
         events::release_given_up(&self.lease.key);
         self.lease.context.counters.release_failures.add_one();
-    }
-
-    fn next_wait(&self) -> std::time::Duration {
-        let attempts = u32::try_from(self.attempts.load(Ordering::Relaxed)).unwrap_or(u32::MAX);
-        Backoff::RECONNECT.wait(attempts, rand::random())
     }
 }
 
@@ -253,21 +223,10 @@ impl Due for PendingRelease {
 
 impl Sink for PendingRelease {
     fn accept(self: Arc<Self>, _: u32, answer: Answer) {
-        if let ReleaseTarget::Member(node) = &self.target {
-            self.lease
-                .view_nodes
-                .handle(*node)
-                .meter
-                .answered(&answer, None);
-        }
-        let Ok(reply) = answer else {
-            return self.defer();
-        };
-        let undo = self.undo.lock().take();
-        if undo.is_some() && !matches!(reply, Reply::Granted { .. }) {
-            self.send();
-        } else if let OwedTo::Release(from) = self.owed_to {
-            self.lease.count_released(from, Ok(reply));
+        self.at.handle(self.node).meter.answered(&answer, None);
+        self.go_on(&answer);
+        if let (OwedTo::Release, Ok(_)) = (&self.owed_to, &answer) {
+            self.lease.count_released(self.node, answer);
         }
     }
 }

@@ -16,8 +16,7 @@ use crate::lease::retained::Retained;
 use crate::lease::scheduler::Due;
 use crate::lease::state::Lease;
 use crate::proto::lease::Ttl;
-use crate::proto::lease_record::renewal::on_grid;
-use crate::proto::lease_record::tenure::Tenure;
+use crate::proto::lease_record::tenure::{Tenure, Timed};
 use crate::proto::operation::extend::{Extend, ExtendParams};
 use crate::proto::operation::running::Running;
 use crate::proto::time::Instant;
@@ -26,7 +25,7 @@ use crate::runtime::task::{Boxed, SameProcess};
 impl Lease {
     /// Keeps the lease alive from now on.
     pub(crate) fn keep(self: &Arc<Self>) {
-        let Some(keep_alive) = self.read(Tenure::keep_alive) else {
+        let Some(keep_alive) = self.read(|tenure| tenure.terms().keep_alive) else {
             return;
         };
         // Until its retention ends, it lasts for a whole ttl.
@@ -35,9 +34,8 @@ impl Lease {
         if self.retained.as_ref().is_some_and(lasts) {
             return;
         }
-        // By then all nodes have had time to answer the attempt.
-        let answered = on_grid(clock::now(), self.view_nodes.node_timeout(self.ttl));
-        let due = self.read(|tenure| tenure.next_event(answered));
+        let node_timeout = self.view_nodes.node_timeout(self.ttl);
+        let due = self.read(|tenure| tenure.first_wake(clock::now(), node_timeout));
         let item = Arc::clone(self) as Arc<dyn Due>;
         // Once the task has ended, the lease lapses at its end.
         let _ = self.context.scheduler.schedule(item, due);
@@ -51,7 +49,7 @@ impl Lease {
         // from now on its readers share the key with those of others.
         let is_opened = over.is_none() && self.sharing.open();
         let begun = match over {
-            None => extend(&mut self.state.lock().tenure, self, ttl, t0),
+            None => self.update(|tenure| extend(tenure, self, ttl, t0)),
             Some(_) => None,
         };
         let Some((at, params)) = begun else {
@@ -92,36 +90,28 @@ fn extend(
     ttl: Ttl,
     t0: Instant,
 ) -> Option<(Arc<ViewNodes>, ExtendParams)> {
-    let at = &tenure.record().newest().at;
-    let newest = at.newest().map(Arc::clone);
-    let max = newest.as_ref().unwrap_or(at).view.max_ttl();
-    let reserve = lease.reserve.as_ref();
-    let ttl = reserve.map_or(ttl, |reserve| reserve.next_ttl(ttl, max));
+    let newest = tenure.record().newest().at.newest().map(Arc::clone);
     let token = lease.present_token();
     let params = tenure.extend(newest, (&lease.key, &token), ttl, t0)?;
     Some((Arc::clone(&tenure.record().newest().at), params))
 }
 
-/// Keeps the lease alive until it is over.
+/// The timer of a lease.
 impl Due for Lease {
     fn run(self: Arc<Self>, now: Instant) -> Option<Instant> {
-        let keep_alive = self.read(Tenure::keep_alive)?;
-        if self.check(now).is_some() {
-            return None;
+        self.check(now);
+        let node_timeout = self.view_nodes.node_timeout(self.ttl);
+        match self.update(|tenure| tenure.take_due(now, node_timeout)) {
+            // The lease records what comes of it.
+            Some(Timed::Extend) => drop(self.renew(self.ttl)),
+            Some(Timed::Release) => self.release(now),
+            None => {}
         }
-        let retry = now + self.view_nodes.node_timeout(self.ttl);
-        let is_due = self.state.lock().tenure.take_due(now, retry);
-        if is_due {
-            // If the lease is over by now, the next run finds that.
-            drop(self.renew(self.ttl));
-        }
-        // An extend that succeeds soon may be followed by the next before `retry`.
-        let latest = now + keep_alive.interval();
-        Some(self.read(|tenure| tenure.next_event(latest)))
+        self.read(|tenure| tenure.wake_at(now))
     }
 
     fn view_changed(&self, now: Instant) -> bool {
-        self.state.lock().tenure.view_changed(now)
+        self.update(|tenure| tenure.view_changed(now))
     }
 }
 

@@ -1,5 +1,8 @@
-//! The state of one lease in this process, shared by its guard, the scheduler and
-//! the operations in flight. It sends nothing: see `ending.rs`, `release.rs` and `renewal.rs`.
+//! One lease in this process, shared by its guard, the scheduler and the operations in flight.
+//!
+//! Its [`Tenure`] makes the decisions. The methods around it are of four kinds: those here read
+//! and change it, `renewal.rs` keeps it alive, `ending.rs` carries out its end, and `release.rs`
+//! removes its entries.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -9,20 +12,17 @@ use tokio::sync::Notify;
 
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
-use crate::error::Loss;
 use crate::lease::context::LeaseContext;
 use crate::lease::local_queue::ticket::{HeldTurn, Ticket};
-use crate::lease::release_progress::ReleaseProgress;
-use crate::lease::reserve::Reserve;
 use crate::lease::retained::{BLOCK, Retained};
+use crate::lease::scheduler::Outstanding;
 use crate::lease::sharing::Sharing;
-use crate::proto::lease::{Key, Token, Ttl};
-use crate::proto::lease_record::tenure::{KeepAlive, Tenure};
+use crate::proto::lease::{Key, Mode, Token, Ttl};
+use crate::proto::lease_record::tenure::{Tenure, Terms};
 use crate::proto::operation::acquire::{AcquireParams, Denied, Grant};
-use crate::proto::operation::extend::ExtendOutcome;
-use crate::proto::quorum::Placement;
-use crate::proto::time::{self, Instant};
-use crate::telemetry::events;
+use crate::proto::operation::release::ReleaseVotes;
+use crate::proto::time::Instant;
+use crate::telemetry::stats::Counters;
 
 /// One lease, from before its attempt until after its release.
 #[derive(Debug)]
@@ -31,12 +31,11 @@ pub(crate) struct Lease {
     pub(crate) view_nodes: Arc<ViewNodes>,
     pub(crate) key: Key,
     pub(crate) token: Token,
+    /// That of its terms, which every request needs without the lock.
     pub(crate) ttl: Ttl,
     /// Whether it may stay with this process after its caller.
     pub(crate) retained: Option<Arc<Retained>>,
     pub(crate) sharing: Sharing,
-    /// Whether its key stays locked after it. Boxed: few leases have one.
-    pub(crate) reserve: Option<Box<Reserve>>,
     pub(super) state: Mutex<State>,
 }
 
@@ -66,6 +65,17 @@ pub(super) struct Verdict {
     pub(super) waker: Option<Waker>,
 }
 
+/// The answers to a release so far, and who waits for them. It has a single step, so it needs
+/// no operation: the lease hears the answers itself.
+#[derive(Debug)]
+pub(super) struct ReleaseProgress {
+    pub(super) sent_at: Instant,
+    pub(super) votes: ReleaseVotes,
+    pub(super) waker: Option<Waker>,
+    /// A shutdown waits for it.
+    pub(super) outstanding: Option<Outstanding>,
+}
+
 impl State {
     pub(super) fn new(tenure: Tenure<Arc<ViewNodes>>) -> Mutex<Self> {
         Mutex::new(Self {
@@ -73,6 +83,29 @@ impl State {
             phase: Phase::Held(None),
             signal: None,
         })
+    }
+
+    /// Changes the tenure, counts a grant or an end, and wakes those who wait for either an end
+    /// or an extend.
+    #[inline]
+    pub(super) fn update<T>(
+        &mut self,
+        counters: &Counters,
+        change: impl FnOnce(&mut Tenure<Arc<ViewNodes>>) -> T,
+    ) -> T {
+        let standing = |tenure: &Tenure<_>| (tenure.is_held(), tenure.record().valid_until());
+        let before = standing(&self.tenure);
+        let changed = change(&mut self.tenure);
+        let after = standing(&self.tenure);
+        match (before.0, after.0) {
+            (false, true) => counters.held.came(),
+            (true, false) => counters.held.went(),
+            _ => {}
+        }
+        if let (Some(signal), true) = (&self.signal, before != after) {
+            signal.notify_waiters();
+        }
+        changed
     }
 
     pub(super) fn take_turn(&mut self) -> Option<HeldTurn<Lease>> {
@@ -97,28 +130,26 @@ impl Lease {
         context: Arc<LeaseContext>,
         view_nodes: Arc<ViewNodes>,
         key: &Key,
-        (ttl, retained, reserve): (Ttl, Option<Arc<Retained>>, Option<Box<Reserve>>),
         token: Token,
+        terms: Terms,
+        retained: Option<Arc<Retained>>,
         began: Instant,
-        keep_alive: Option<KeepAlive>,
     ) -> Arc<Self> {
         let placement = view_nodes.view.place(key);
         Arc::new(Self {
-            // The view may have changed since the call started.
-            ttl: ttl.at_most(view_nodes.view.max_ttl()),
+            ttl: terms.ttl,
             context,
             state: State::new(Tenure::new(
                 Arc::clone(&view_nodes),
                 placement,
                 began,
-                keep_alive,
+                terms,
             )),
             view_nodes,
             key: key.clone(),
             sharing: Sharing::of(token.mode()),
             token,
             retained,
-            reserve,
         })
     }
 
@@ -127,89 +158,38 @@ impl Lease {
         read(&self.state.lock().tenure)
     }
 
-    /// The claim of its attempt.
+    /// Changes what is known of the lease; see [`State::update`].
+    #[inline]
+    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut Tenure<Arc<ViewNodes>>) -> T) -> T {
+        self.state.lock().update(&self.context.counters, change)
+    }
+
+    /// The input of its attempt.
+    #[inline]
     pub(crate) fn params(&self) -> AcquireParams {
-        let view = &self.view_nodes.view;
-        let (placement, t0) = self.read(|tenure| (tenure.base().placement, tenure.began()));
-        AcquireParams {
-            view: view.id(),
-            view_lease: view.view_lease(),
-            key: self.key.clone(),
-            token: self.token.clone(),
-            instead_of: None,
-            ttl: self.entry_ttl(),
-            fences: self.fences(),
-            placement,
-            t0,
+        self.read(|tenure| {
+            let mut params = tenure.attempt(self.key.clone(), self.token.clone());
+            (params.ttl, params.fences) = self.asks_for(tenure);
+            params
+        })
+    }
+
+    /// Life of the entries that its attempt asks for, and how many fences: later callers of
+    /// a retained lease need more of both.
+    pub(super) fn asks_for(&self, tenure: &Tenure<Arc<ViewNodes>>) -> (Ttl, u16) {
+        match &self.retained {
+            Some(retained) => (retained.ttl, BLOCK),
+            None => (tenure.entry_ttl(), 1),
         }
     }
 
-    /// Life of the entries that it asks for, which may last longer than the lease.
-    pub(super) fn entry_ttl(&self) -> Ttl {
-        match (&self.retained, &self.reserve) {
-            (Some(kept), _) => kept.ttl,
-            (_, Some(reserve)) => reserve.first_ttl(self.ttl, self.view_nodes.view.max_ttl()),
-            _ => self.ttl,
+    /// The token of its requests from now on.
+    #[inline]
+    pub(crate) fn present_token(&self) -> Token {
+        match self.sharing.is_on() && !self.token.mode().is_shared() {
+            true => self.token.in_mode(Mode::Shared),
+            false => self.token.clone(),
         }
-    }
-
-    /// How many fences it asks for.
-    pub(super) fn fences(&self) -> u16 {
-        self.retained.as_ref().map_or(1, |_| BLOCK)
-    }
-
-    /// Records that the attempt has won.
-    pub(crate) fn granted(&self, grant: &Grant, now: Instant) {
-        self.grant(&mut self.state.lock().tenure, grant, now);
-    }
-
-    /// The same in its `tenure`.
-    pub(super) fn grant(&self, tenure: &mut Tenure<Arc<ViewNodes>>, grant: &Grant, now: Instant) {
-        // Its entries may last for longer, for later callers.
-        let is_cut = self.retained.is_some() && tenure.keep_alive().is_none();
-        let until = grant.valid_until;
-        let until = match &self.reserve {
-            Some(reserve) => reserve.end_of_grant(tenure.began(), self.ttl, until),
-            None if is_cut => until.min(time::valid_until(tenure.began(), self.ttl.get())),
-            None => until,
-        };
-        tenure.granted((grant.fences, grant.known), until, now, rand::random());
-        self.context.counters.held.came();
-    }
-
-    /// Records the outcome of an extend in the view of `at`. Returns why the lease is lost, if
-    /// it is: it must be ended.
-    pub(crate) fn extended(
-        &self,
-        at: &Arc<ViewNodes>,
-        placement: &Placement,
-        outcome: &ExtendOutcome,
-        now: Instant,
-    ) -> Option<Loss> {
-        let counters = &self.context.counters;
-        let own_end;
-        let outcome = match (outcome, &self.reserve) {
-            (ExtendOutcome::Extended(until), Some(reserve)) => {
-                own_end = ExtendOutcome::Extended(reserve.end_of_extend(*until));
-                &own_end
-            }
-            _ => outcome,
-        };
-        match outcome {
-            ExtendOutcome::Extended(_) => counters.extended.add_one(),
-            ExtendOutcome::Unchanged { refusals, .. } => {
-                events::extend_failed(&self.key, refusals.len());
-                counters.extend_unchanged.add_one();
-            }
-            ExtendOutcome::Lost { .. } => counters.extend_lost.add_one(),
-        }
-        let mut state = self.state.lock();
-        let random = rand::random();
-        let lost = state.tenure.extended(at, placement, outcome, now, random);
-        if let (ExtendOutcome::Extended(_), Some(signal)) = (outcome, &state.signal) {
-            signal.notify_waiters();
-        }
-        lost
     }
 
     /// Keeps the place in the process's queue while the lease lasts.
@@ -217,12 +197,12 @@ impl Lease {
         let mut turn = ticket.hold(self);
         let mut state = self.state.lock();
         turn.count_grant(state.tenure.trip());
-        if let Phase::Held(held) = &mut state.phase {
+        if let (true, Phase::Held(held)) = (state.tenure.is_held(), &mut state.phase) {
             *held = Some(turn);
             return;
         }
         drop(state);
-        // It lapsed before its caller ran, and was released.
+        // It lapsed before its caller ran.
         self.pass(Some(turn), clock::now());
     }
 

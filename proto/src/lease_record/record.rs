@@ -234,9 +234,32 @@ impl<V: InView + Clone> LeaseRecord<V> {
         self.base = succeeded;
     }
 
+    /// The nodes outside the base's placement that may have an entry, each once (PROTOCOL R1).
+    /// `connection` is equal where two views reach a node in the same way.
+    pub fn elsewhere<C: PartialEq>(
+        &self,
+        now: Instant,
+        connection: impl Fn(&V, NodeIndex) -> C,
+    ) -> Vec<(V, NodeIndex)> {
+        let mut elsewhere = Vec::new();
+        if !self.has_moved() {
+            return elsewhere;
+        }
+        let here = self.base.placement.nodes().iter();
+        let mut known: Vec<C> = here.map(|&node| connection(&self.base.at, node)).collect();
+        for (at, node) in self.entries(now) {
+            let connection = connection(at, node);
+            if !known.contains(&connection) {
+                known.push(connection);
+                elsewhere.push((at.clone(), node));
+            }
+        }
+        elsewhere
+    }
+
     /// The nodes that may have an entry, by the views that name them. A node that
     /// several views name appears once for each.
-    pub fn entries(&self, now: Instant) -> impl Iterator<Item = (&V, NodeIndex)> {
+    fn entries(&self, now: Instant) -> impl Iterator<Item = (&V, NodeIndex)> {
         let later = self.later.as_deref();
         let trial = later.and_then(|later| later.trial.as_ref());
         let left = later.into_iter().flat_map(|later| &later.left);

@@ -1,10 +1,15 @@
-//! Views for the tests of this folder: four nodes, of which three are members.
+//! Views and leases for tests: four nodes, of which three are members.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use crate::lease::Key;
+use crate::lease::{Fence, FenceBlock, Key, Ttl};
+use crate::lease_record::tenure::{Tenure, Terms};
 use crate::membership::topology::Topology;
 use crate::membership::view::{Nonces, View};
+use crate::operation::acquire::Grant;
+use crate::operation::known::Known;
+use crate::time::Instant;
 
 pub(super) const OLD: [&str; 3] = ["b", "c", "d"];
 /// The members after a change, in another order.
@@ -57,6 +62,39 @@ pub(super) fn joint(old: &[&str], new: &[&str]) -> Arc<View> {
     joint_but(old, new, &[])
 }
 
-pub(super) fn key(index: usize) -> Key {
+pub(crate) fn key(index: usize) -> Key {
     Key::new(format!("key {index}")).unwrap()
+}
+
+pub(crate) const T0: Instant = Instant::from_nanos(1_000_000_000_000);
+pub(crate) const SECOND: Duration = Duration::from_secs(1);
+
+/// Those of a lease for a second.
+pub(crate) fn terms() -> Terms {
+    Terms {
+        ttl: Ttl::new(SECOND, SECOND).unwrap(),
+        keep_alive: None,
+        reserve: None,
+    }
+}
+
+/// A lease of the first key that is asked for at [`T0`].
+pub(crate) fn asked(terms: Terms) -> Tenure<Arc<View>> {
+    let view = stable(&OLD);
+    let placement = view.place(&key(0));
+    Tenure::new(view, placement, T0, terms)
+}
+
+/// The same, granted by all after a tenth of a second, with fences for two callers.
+pub(crate) fn held(terms: Terms) -> Tenure<Arc<View>> {
+    let mut tenure = asked(terms);
+    let last = Fence::new(tenure.base().at.id().epoch, 2).unwrap();
+    let grant = Grant {
+        fences: FenceBlock::new(last, 2).unwrap(),
+        valid_until: T0 + SECOND,
+        known: Known::vouched(tenure.base().placement.voters()),
+        wrote_back: false,
+    };
+    tenure.granted(&grant, T0 + SECOND / 10, 0.0);
+    tenure
 }

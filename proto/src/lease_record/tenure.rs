@@ -3,14 +3,24 @@
 //!
 //! It ends once, for one reason. Nothing makes it valid again, but a later caller of its
 //! process may begin it anew under a fence of its own.
+//!
+//! | event | function | returns |
+//! |---|---|---|
+//! | a caller wants it, or wants it for longer | [`attempt`](Tenure::attempt), [`extend`](Tenure::extend) | the input of an operation |
+//! | a node answers | [`Driver::on`](crate::driver::Driver::on) | what to send |
+//! | its holder ends, or anybody looks at the clock | [`end`](Tenure::end) | what becomes of its entries |
+//! | its timer fires | [`take_due`](Tenure::take_due), [`wake_at`](Tenure::wake_at) | what to begin, and when to wake |
+//! | there is a newer view | [`view_changed`](Tenure::view_changed) | whether to wake now |
 
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use crate::lease::{Fence, FenceBlock, Key, Loss, Token, Ttl};
+use crate::lease::{Fence, Key, Loss, Token, Ttl};
 use crate::lease_record::position::{InView, Position};
 use crate::lease_record::record::LeaseRecord;
-use crate::lease_record::renewal::RenewalSchedule;
+use crate::lease_record::renewal::{RenewalSchedule, on_grid};
+use crate::lease_record::reserve::Reserve;
+use crate::operation::acquire::{AcquireParams, Grant};
 use crate::operation::extend::{ExtendOutcome, ExtendParams};
 use crate::operation::known::Known;
 use crate::operation::machine::Refusal;
@@ -41,6 +51,47 @@ impl KeepAlive {
     }
 }
 
+/// What a caller asks of its lease.
+#[derive(Clone, Debug)]
+pub struct Terms {
+    /// How long it lasts without an extend.
+    pub ttl: Ttl,
+    /// How it is kept alive, if it is.
+    pub keep_alive: Option<KeepAlive>,
+    /// Whether its key stays locked after it. Boxed: few leases have one.
+    pub reserve: Option<Box<Reserve>>,
+}
+
+/// The end of a lease. It is reported once, and must be carried out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Ending {
+    /// Why the lease is over.
+    pub loss: Loss,
+    /// What becomes of its entries.
+    pub afterwards: Afterwards,
+}
+
+/// What becomes of the entries of a lease that is over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Afterwards {
+    /// Every node that may have one gets a RELEASE, unless the next caller of the process
+    /// takes them over.
+    Released,
+    /// They stay as the holder has asked: the lease must be woken then.
+    KeptUntil(Instant),
+    /// They wait for the one who adopts the lease.
+    HandedOver,
+}
+
+/// What a lease begins at a set time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Timed {
+    /// An extend that keeps it alive.
+    Extend,
+    /// The release of the entries that were kept beyond its end.
+    Release,
+}
+
 /// What a process knows of one lease, from before its attempt until after its release.
 #[derive(Clone, Debug)]
 pub struct Tenure<V> {
@@ -50,19 +101,19 @@ pub struct Tenure<V> {
     /// How long the attempt took, in microseconds.
     trip: u32,
     ended: Option<Loss>,
-    keep_alive: Option<KeepAlive>,
+    terms: Terms,
     renewals: Option<RenewalSchedule>,
 }
 
 impl<V: InView + Clone> Tenure<V> {
     /// A lease that is asked for from `began` on: `placement` is its key's in `at`.
-    pub fn new(at: V, placement: Placement, began: Instant, keep_alive: Option<KeepAlive>) -> Self {
+    pub fn new(at: V, placement: Placement, began: Instant, terms: Terms) -> Self {
         Self {
             record: LeaseRecord::new(at, placement),
             began,
             trip: 0,
             ended: None,
-            keep_alive,
+            terms,
             renewals: None,
         }
     }
@@ -72,9 +123,9 @@ impl<V: InView + Clone> Tenure<V> {
         &self.record
     }
 
-    /// How it is kept alive, if it is.
-    pub fn keep_alive(&self) -> Option<KeepAlive> {
-        self.keep_alive
+    /// What its present holder has asked for.
+    pub fn terms(&self) -> &Terms {
+        &self.terms
     }
 
     /// When its attempt began, or its holder took it over.
@@ -100,7 +151,9 @@ impl<V: InView + Clone> Tenure<V> {
     /// When it ends, unless it is extended; never after the end of its keep-alive.
     pub fn valid_until(&self) -> Instant {
         let end = self.record.valid_until();
-        self.keep_alive.map_or(end, |keep| keep.until.min(end))
+        self.terms
+            .keep_alive
+            .map_or(end, |keep| keep.until.min(end))
     }
 
     /// Why it is over, if that is known by now.
@@ -108,16 +161,52 @@ impl<V: InView + Clone> Tenure<V> {
         self.ended
     }
 
-    /// Records that its attempt has won, at `now`: it is valid until `until`. `random` is
-    /// uniform in [0, 1), as in [`RenewalSchedule::new`].
-    pub fn granted(
-        &mut self,
-        (fences, known): (FenceBlock, Known),
-        until: Instant,
-        now: Instant,
-        random: f64,
-    ) {
-        self.record.granted(fences, until, known);
+    /// Whether it was granted, and is not known to be over.
+    pub fn is_held(&self) -> bool {
+        self.fence().is_some() && self.ended.is_none()
+    }
+
+    /// Until when its entries stay, if it is over and they do.
+    pub fn kept_until(&self) -> Option<Instant> {
+        self.terms.reserve.as_ref()?.until
+    }
+
+    /// Life of the entries that its attempt asks for.
+    pub fn entry_ttl(&self) -> Ttl {
+        match &self.terms.reserve {
+            Some(reserve) => reserve.first_ttl(self.terms.ttl, self.base().at.view().max_ttl()),
+            None => self.terms.ttl,
+        }
+    }
+
+    /// The input of its attempt, for one caller.
+    #[inline]
+    pub fn attempt(&self, key: Key, token: Token) -> AcquireParams {
+        let view = self.base().at.view();
+        AcquireParams {
+            view: view.id(),
+            view_lease: view.view_lease(),
+            key,
+            token,
+            instead_of: None,
+            ttl: self.entry_ttl(),
+            fences: 1,
+            placement: self.base().placement,
+            t0: self.began,
+        }
+    }
+
+    /// Records that its attempt has won, at `now`. `random` is uniform in [0, 1), as in
+    /// [`RenewalSchedule::new`].
+    pub fn granted(&mut self, grant: &Grant, now: Instant, random: f64) {
+        let (ttl, proved) = (self.terms.ttl, grant.valid_until);
+        let until = match &self.terms.reserve {
+            Some(reserve) => reserve.end_of_grant(self.began, ttl, proved),
+            None if self.terms.keep_alive.is_some() => proved,
+            // Its entries may last for longer, for later callers.
+            None => proved.min(ttl.valid_until(self.began)),
+        };
+        self.record.granted(grant.fences, until, grant.known);
         let trip = now.saturating_since(self.began).as_micros();
         self.trip = u32::try_from(trip).unwrap_or(u32::MAX);
         self.renew_from(now, random);
@@ -125,7 +214,7 @@ impl<V: InView + Clone> Tenure<V> {
 
     fn renew_from(&mut self, now: Instant, random: f64) {
         let schedule = |keep: KeepAlive| RenewalSchedule::new(keep.interval(), now, random);
-        self.renewals = self.keep_alive.map(schedule);
+        self.renewals = self.terms.keep_alive.map(schedule);
     }
 
     /// Begins anew for the next caller of its process, and returns that caller's fence.
@@ -141,20 +230,20 @@ impl<V: InView + Clone> Tenure<V> {
         let terms = (ttl, lasts_on || keep_alive.is_some());
         let fence = self.record.pass_on(lasts_until, terms, now)?;
         (self.began, self.trip, self.ended) = (now, 0, None);
-        self.keep_alive = keep_alive;
+        (self.terms.ttl, self.terms.keep_alive) = (ttl, keep_alive);
         self.renew_from(now, random);
         Some(fence)
     }
 
-    /// Ends it because of `why`, or because its time is over. Returns why it is over, and
-    /// whether that is news; `None`: it goes on.
-    pub fn end(&mut self, why: Option<Loss>, now: Instant) -> Option<(Loss, bool)> {
-        if let Some(before) = self.ended {
-            return Some((before, false));
+    /// Ends it because its time is over, or else because of `why`. `None`: it goes on, or had
+    /// [`ended`](Self::ended) before.
+    pub fn end(&mut self, why: Option<Loss>, now: Instant) -> Option<Ending> {
+        if self.ended.is_some() {
+            return None;
         }
         // An attempt that is given up ends too, but has no time.
-        let is_held = self.fence().is_some();
-        let loss = if is_held && self.keep_alive.is_some_and(|keep| now >= keep.until) {
+        let is_held = self.is_held();
+        let loss = if is_held && self.terms.keep_alive.is_some_and(|keep| now >= keep.until) {
             Loss::MaxHold
         } else if is_held && now >= self.record.valid_until() {
             Loss::Expired
@@ -162,7 +251,21 @@ impl<V: InView + Clone> Tenure<V> {
             why?
         };
         self.ended = Some(loss);
-        Some((loss, true))
+        let granted_at = self.granted_at();
+        if let Some(reserve) = &mut self.terms.reserve {
+            reserve.begin(granted_at, loss, now);
+        }
+        let afterwards = match self.kept_until() {
+            Some(until) => Afterwards::KeptUntil(until),
+            None if loss == Loss::HandedOver => Afterwards::HandedOver,
+            None => Afterwards::Released,
+        };
+        Some(Ending { loss, afterwards })
+    }
+
+    /// Ends it because no caller waits for its attempt, which releases what it has made.
+    pub fn abandon(&mut self) {
+        self.ended.get_or_insert(Loss::Released);
     }
 
     /// The input of an extend to `ttl` at `t0`, in the view of `newest` if there is one that
@@ -177,6 +280,9 @@ impl<V: InView + Clone> Tenure<V> {
         if let Some(newest) = newest {
             self.record.move_to(newest, key, t0);
         }
+        let max = self.record.newest().at.view().max_ttl();
+        let reserve = self.terms.reserve.as_ref();
+        let ttl = reserve.map_or(ttl, |reserve| reserve.next_ttl(ttl, max));
         self.record.extend_params(key, token, ttl, t0)
     }
 
@@ -197,7 +303,7 @@ impl<V: InView + Clone> Tenure<V> {
 
     /// Records the outcome of an extend in the view of `at`. Returns why the lease is lost, if
     /// it is: it must be [ended](Self::end).
-    pub fn extended(
+    pub(crate) fn extended(
         &mut self,
         at: &V,
         placement: &Placement,
@@ -209,8 +315,10 @@ impl<V: InView + Clone> Tenure<V> {
             // By now another extend may have found that the lease is lost.
             ExtendOutcome::Extended(_) if self.ended.is_some() => {}
             ExtendOutcome::Extended(until) => {
-                self.record.extended(at, placement, *until, now);
-                if let (Some(renewals), Some(keep)) = (&mut self.renewals, self.keep_alive) {
+                let reserve = self.terms.reserve.as_ref();
+                let until = reserve.map_or(*until, |reserve| reserve.end_of_extend(*until));
+                self.record.extended(at, placement, until, now);
+                if let (Some(renewals), Some(keep)) = (&mut self.renewals, self.terms.keep_alive) {
                     renewals.extended(now, keep.interval(), at.view().max_ttl(), random);
                 }
             }
@@ -230,17 +338,40 @@ impl<V: InView + Clone> Tenure<V> {
         None
     }
 
-    /// Whether a renewal is due; if so, the following one is not before `retry`.
-    pub fn take_due(&mut self, now: Instant, retry: Instant) -> bool {
-        let is_vouched = self.record.is_vouched_by_all();
-        self.renewals.as_mut().is_some_and(|renewals| {
-            renewals.answered(now, is_vouched);
-            renewals.take_due(now, retry)
-        })
+    /// What to begin at `now`, after a look at whether it has [ended](Self::end). An extend that
+    /// fails is followed by the next after `node_timeout`.
+    pub fn take_due(&mut self, now: Instant, node_timeout: Duration) -> Option<Timed> {
+        if self.ended.is_some() {
+            let kept_until = &mut self.terms.reserve.as_mut()?.until;
+            return kept_until
+                .take_if(|until| now >= *until)
+                .map(|_| Timed::Release);
+        }
+        let renewals = self.renewals.as_mut()?;
+        renewals.answered(now, self.record.is_vouched_by_all());
+        renewals
+            .take_due(now, now + node_timeout)
+            .then_some(Timed::Extend)
+    }
+
+    /// When to wake it first, if it is kept alive: by then all nodes have had time to answer
+    /// its attempt (PROTOCOL X9).
+    pub fn first_wake(&self, now: Instant, node_timeout: Duration) -> Instant {
+        self.next_event(on_grid(now, node_timeout))
+    }
+
+    /// When to wake it again; `None`: nothing is left to do.
+    pub fn wake_at(&self, now: Instant) -> Option<Instant> {
+        if self.ended.is_some() {
+            return self.kept_until();
+        }
+        // An extend that succeeds soon brings the next one forward.
+        let keep_alive = self.terms.keep_alive;
+        Some(self.next_event(keep_alive.map_or(Instant::MAX, |keep| now + keep.interval())))
     }
 
     /// When to extend it next, or when it ends; not after `latest`.
-    pub fn next_event(&self, latest: Instant) -> Instant {
+    fn next_event(&self, latest: Instant) -> Instant {
         let end = self.valid_until().min(latest);
         let renewal = self.renewals.map(|renewals| renewals.next());
         renewal.map_or(end, |renewal| renewal.min(end))
@@ -267,18 +398,16 @@ mod tests {
     use crate::lease_record::samples::*;
     use crate::membership::view::View;
 
-    const T0: Instant = Instant::from_nanos(1_000_000_000_000);
-    const SECOND: Duration = Duration::from_secs(1);
-
-    /// A lease for a second that is granted after a tenth of it, with fences for two callers.
     fn granted(keep_alive: Option<KeepAlive>) -> Tenure<Arc<View>> {
-        let view = stable(&OLD);
-        let placement = view.place(&key(0));
-        let last = Fence::new(view.id().epoch, 2).unwrap();
-        let mut tenure = Tenure::new(view, placement, T0, keep_alive);
-        let won = (FenceBlock::new(last, 2).unwrap(), Known::NONE);
-        tenure.granted(won, T0 + SECOND, T0 + SECOND / 10, 0.0);
-        tenure
+        held(Terms {
+            keep_alive,
+            ..terms()
+        })
+    }
+
+    fn released(loss: Loss) -> Option<Ending> {
+        let afterwards = Afterwards::Released;
+        Some(Ending { loss, afterwards })
     }
 
     #[test]
@@ -288,30 +417,40 @@ mod tests {
         assert_eq!(tenure.end(None, in_time), None);
         assert_eq!(
             tenure.end(Some(Loss::Released), in_time),
-            Some((Loss::Released, true))
+            released(Loss::Released)
         );
-        assert_eq!(
-            tenure.end(Some(Loss::Gone), in_time),
-            Some((Loss::Released, false))
-        );
+        assert_eq!(tenure.end(Some(Loss::Gone), in_time), None);
+        assert_eq!(tenure.ended(), Some(Loss::Released));
         // Its time is over before its holder says so.
         let mut tenure = granted(None);
-        let late = tenure.end(Some(Loss::Released), T0 + SECOND);
-        assert_eq!(late, Some((Loss::Expired, true)));
+        let late = tenure.end(Some(Loss::HandedOver), T0 + SECOND);
+        assert_eq!(late, released(Loss::Expired));
         let keep_alive = KeepAlive::new(SECOND / 3, T0 + SECOND / 4);
         let mut tenure = granted(Some(keep_alive));
         assert_eq!(tenure.valid_until(), keep_alive.until);
-        assert_eq!(tenure.end(None, in_time), Some((Loss::MaxHold, true)));
+        assert_eq!(tenure.end(None, in_time), released(Loss::MaxHold));
     }
 
     #[test]
     fn an_attempt_that_is_given_up_has_no_time_to_be_over() {
-        let view = stable(&OLD);
-        let placement = view.place(&key(0));
-        let mut tenure = Tenure::new(view, placement, T0, None);
+        let mut tenure = asked(terms());
         assert_eq!(tenure.end(None, T0 + SECOND), None);
-        let given_up = tenure.end(Some(Loss::Released), T0 + SECOND);
-        assert_eq!(given_up, Some((Loss::Released, true)));
+        tenure.abandon();
+        assert_eq!(tenure.ended(), Some(Loss::Released));
+    }
+
+    #[test]
+    fn entries_that_are_kept_are_released_once_at_their_time() {
+        let reserve = Some(Box::new(Reserve::new(2 * SECOND, Duration::ZERO)));
+        let mut tenure = held(Terms { reserve, ..terms() });
+        let (now, until) = (T0 + SECOND / 2, tenure.granted_at() + 2 * SECOND);
+        let ending = tenure.end(Some(Loss::Released), now).unwrap();
+        assert_eq!(ending.afterwards, Afterwards::KeptUntil(until));
+        assert_eq!(tenure.take_due(now, SECOND), None);
+        assert_eq!(tenure.wake_at(now), Some(until));
+        assert_eq!(tenure.take_due(until, SECOND), Some(Timed::Release));
+        assert_eq!(tenure.take_due(until, SECOND), None);
+        assert_eq!(tenure.wake_at(until), None);
     }
 
     #[test]

@@ -80,6 +80,11 @@ impl PermitAttempt {
         }
     }
 
+    /// Whether the node chooses the permits: each of them then becomes a lease of its own.
+    pub(crate) fn is_for_any(&self) -> bool {
+        self.attempt.params().key.as_permit() == Some(Permit::Any)
+    }
+
     /// The answer as one about a lock. Keeps what it says about permits.
     fn heed(&mut self, from: NodeIndex, answer: Answer) -> Answer {
         match answer {

@@ -1,11 +1,14 @@
 //! Releasing a lease: a RELEASE to every node that was ever sent its token.
 
-use crate::lease::{Key, Token};
-use crate::node::message::{Answer, Reply, Request};
-use crate::operation::machine::{Effects, Event, Machine, Refusal, Step};
-use crate::quorum::{Placement, Voter, VoterSet};
-use crate::time::Instant;
 use ringlock_ring::NodeIndex;
+
+use crate::backoff::Backoff;
+use crate::lease::{Key, Token};
+use crate::membership::view::View;
+use crate::node::message::{Answer, NodeErrorKind, Reply, Request};
+use crate::operation::machine::Refusal;
+use crate::quorum::{Placement, VoterSet};
+use crate::time::{Instant, kept_for};
 
 /// The outcome of a release.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -38,17 +41,24 @@ pub struct ReleaseVotes {
     released: VoterSet,
     gone: VoterSet,
     failed: VoterSet,
+    /// Those of the failed that are connected, and have not answered a repetition either.
+    late: VoterSet,
     is_taken: bool,
     refusals: Vec<(NodeIndex, Refusal)>,
 }
 
 impl ReleaseVotes {
-    /// Counts the answer of `from`, if it is a node of `placement`.
+    /// Counts the answer of `from`, if it is a node of `placement`; also that to a repetition.
     #[inline]
     pub fn count(&mut self, placement: &Placement, from: NodeIndex, answer: Answer) {
         let Some(voter) = placement.voter(from) else {
             return;
         };
+        match &answer {
+            Ok(_) => self.late = self.late.without(voter),
+            Err(error) if error.kind() == NodeErrorKind::Unreachable => {}
+            Err(_) => self.late = self.late.with(voter),
+        }
         match answer {
             Ok(Reply::Released) => self.released = self.released.with(voter),
             Ok(reply @ (Reply::Missing | Reply::Foreign)) => {
@@ -64,8 +74,16 @@ impl ReleaseVotes {
 
     /// Whether every node has answered, or is known not to.
     #[inline]
-    pub fn are_complete(&self, placement: &Placement) -> bool {
+    fn are_complete(&self, placement: &Placement) -> bool {
         self.released.union(self.gone).union(self.failed) == placement.voters()
+    }
+
+    /// Whether the process may end: no RELEASE would be cut off, and the key is free without
+    /// the nodes that cannot be reached.
+    #[inline]
+    pub fn are_settled(&self, placement: &Placement) -> bool {
+        let is_free = || placement.has_quorum(self.released) || placement.is_blocked_by(self.gone);
+        self.late.is_empty() && self.are_complete(placement) && is_free()
     }
 
     /// The outcome, once the answers decide it; later ones do not change it.
@@ -85,99 +103,128 @@ impl ReleaseVotes {
     }
 }
 
-/// One release as a machine, for those who drive all operations alike.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Release {
-    key: Key,
-    token: Token,
-    placement: Placement,
-    t0: Instant,
-    is_open: bool,
-    votes: ReleaseVotes,
+/// A RELEASE that one node must get: it is repeated until it is answered (PROTOCOL R1).
+#[derive(Clone, Debug)]
+pub struct OwedRelease {
+    /// What goes ahead of it. Boxed: few releases have it.
+    undo: Option<Box<Request>>,
+    failures: u32,
+    /// When the entry expires without a release.
+    until: Instant,
 }
 
-impl Release {
-    /// A release that has not begun.
-    pub fn new(key: Key, token: Token, placement: Placement, t0: Instant) -> Self {
+/// What follows an answer to an [`OwedRelease`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Owed {
+    /// The node has no entry of the lease.
+    Nothing,
+    /// The next request is sent at once.
+    Now,
+    /// It is sent at this time, when the node may be back.
+    At(Instant),
+    /// The entry's ttl has freed the key.
+    TooLate,
+}
+
+impl OwedRelease {
+    /// Of an entry that was made under `view` by `now`. `undo` goes first, and may remove it.
+    pub fn new(view: &View, undo: Option<Request>, now: Instant) -> Self {
         Self {
-            key,
-            token,
-            placement,
-            t0,
-            is_open: true,
-            votes: ReleaseVotes::default(),
+            undo: undo.map(Box::new),
+            failures: 0,
+            until: now + kept_for(view.longest_ttl()),
         }
     }
-}
 
-impl Machine for Release {
-    type Outcome = ReleaseOutcome;
+    /// From when on it is of no use.
+    pub fn until(&self) -> Instant {
+        self.until
+    }
 
-    fn on(&mut self, _: Instant, _: Instant, event: Event) -> Effects<ReleaseOutcome> {
-        match event {
-            Event::Start { .. } => Effects {
-                send: Some((Step::Main, self.placement.voters())),
-                ..Effects::default()
-            },
-            Event::Answered { from, answer, .. } => {
-                self.votes.count(&self.placement, from, answer);
-                let outcome = self.votes.outcome(&self.placement);
-                Effects {
-                    outcome: outcome.filter(|_| std::mem::take(&mut self.is_open)),
-                    ..Effects::default()
-                }
+    /// What to send next.
+    pub fn request(&self, key: Key, token: Token) -> Request {
+        let undo = self.undo.as_deref().cloned();
+        undo.unwrap_or(Request::Release { key, token })
+    }
+
+    /// Takes the answer to the last request. `random` is as in [`Backoff::wait`].
+    pub fn on(&mut self, answer: &Answer, now: Instant, random: u32) -> Owed {
+        match answer {
+            Ok(Reply::Granted { .. }) => Owed::Nothing,
+            // An entry that could not be given back is released.
+            Ok(_) => self.undo.take().map_or(Owed::Nothing, |_| Owed::Now),
+            Err(_) if now >= self.until => Owed::TooLate,
+            Err(_) => {
+                self.failures = self.failures.saturating_add(1);
+                Owed::At(now + Backoff::RECONNECT.wait(self.failures, random))
             }
-            // A request that was sent stays sent.
-            Event::Abandoned => Effects::default(),
         }
-    }
-
-    fn request(&self, _: Step, _: Voter) -> Request {
-        Request::Release {
-            key: self.key.clone(),
-            token: self.token.clone(),
-        }
-    }
-
-    fn placement(&self) -> &Placement {
-        &self.placement
-    }
-
-    fn started_at(&self) -> Instant {
-        self.t0
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::message::{FenceCounterId, NodeError, NodeErrorKind};
+    use crate::lease_record::samples::{T0, asked, key, terms};
+    use crate::node::message::{FenceCounterId, NodeError};
+
+    type Release = (ReleaseVotes, Placement);
 
     fn started(n: u16) -> Release {
         let group: Vec<NodeIndex> = (0..n).map(NodeIndex::new).collect();
-        let placement = Placement::stable(FenceCounterId::SINGLE, &group);
-        let key = Key::new("k").unwrap();
-        let t0 = Instant::default();
-        let mut release = Release::new(key.clone(), Token::new(7, None), placement, t0);
-        let effects = release.on(t0, t0, Event::Start { probes: Vec::new() });
-        assert_eq!(effects.send, Some((Step::Main, placement.voters())));
-        let token = Token::new(7, None);
-        let owner = placement.voter(NodeIndex::new(0)).unwrap();
-        let request = release.request(Step::Main, owner);
-        assert_eq!(request, Request::Release { key, token });
-        release
+        (
+            ReleaseVotes::default(),
+            Placement::stable(FenceCounterId::SINGLE, &group),
+        )
+    }
+
+    fn silence() -> NodeError {
+        NodeError::new(NodeErrorKind::Timeout, "no answer")
     }
 
     fn hears(release: &mut Release, from: u16, reply: Option<Reply>) -> Option<ReleaseOutcome> {
-        let from = NodeIndex::new(from);
-        let answer = reply.ok_or_else(|| NodeError::new(NodeErrorKind::Timeout, "no answer"));
-        let event = Event::Answered {
-            from,
-            step: Step::Main,
-            answer,
-        };
-        let t0 = Instant::default();
-        release.on(t0, t0, event).outcome
+        let (votes, placement) = release;
+        votes.count(placement, NodeIndex::new(from), reply.ok_or_else(silence));
+        votes.outcome(placement)
+    }
+
+    #[test]
+    fn a_process_waits_for_a_late_node_and_not_for_a_dead_one() {
+        for (kind, is_settled) in [
+            (NodeErrorKind::Timeout, false),
+            (NodeErrorKind::Unreachable, true),
+        ] {
+            let (mut votes, placement) = started(3);
+            let mut settles = |from, answer| {
+                votes.count(&placement, NodeIndex::new(from), answer);
+                votes.are_settled(&placement)
+            };
+            assert!(!settles(0, Ok(Reply::Released)));
+            assert!(!settles(1, Ok(Reply::Released)));
+            assert_eq!(
+                settles(2, Err(NodeError::new(kind, "no answer"))),
+                is_settled
+            );
+            assert!(settles(2, Ok(Reply::Released)));
+        }
+    }
+
+    #[test]
+    fn what_is_owed_is_repeated_while_the_entry_may_last() {
+        let undo = Request::Status;
+        let mut owed = OwedRelease::new(&asked(terms()).base().at, Some(undo.clone()), T0);
+        let request = |owed: &OwedRelease| owed.request(key(0), Token::new(7, None));
+        assert!(matches!(owed.on(&Err(silence()), T0, 1 << 31), Owed::At(at) if at > T0));
+        assert_eq!(request(&owed), undo);
+        let given_back = Ok(Reply::Granted { counter: 1 });
+        assert_eq!(owed.clone().on(&given_back, T0, 1 << 31), Owed::Nothing);
+        assert_eq!(owed.on(&Ok(Reply::Stale(None)), T0, 1 << 31), Owed::Now);
+        assert!(matches!(request(&owed), Request::Release { .. }));
+        assert_eq!(
+            owed.on(&Err(silence()), owed.until(), 1 << 31),
+            Owed::TooLate
+        );
+        assert_eq!(owed.on(&Ok(Reply::Missing), T0, 1 << 31), Owed::Nothing);
     }
 
     #[test]
@@ -211,11 +258,12 @@ mod tests {
     }
 
     #[test]
-    fn the_outcome_is_given_once() {
+    fn a_later_answer_changes_no_outcome() {
         let mut release = started(3);
         assert_eq!(hears(&mut release, 0, Some(Reply::Released)), None);
         assert!(hears(&mut release, 1, Some(Reply::Released)).is_some());
-        assert_eq!(hears(&mut release, 2, Some(Reply::Missing)), None);
+        let outcome = hears(&mut release, 2, Some(Reply::Missing));
+        assert_eq!(outcome, Some(ReleaseOutcome::Released));
     }
 
     #[test]

@@ -1,6 +1,4 @@
 //! Any operation of a lease as one value.
-//!
-//! The router, the model checker and the simulation run their operations as these.
 
 use crate::lease::Loss;
 use crate::node::message::{Answer, Reply, Request};
@@ -8,7 +6,6 @@ use crate::operation::acquire::{Attempt, Denied, Grant};
 use crate::operation::extend::{Extend, ExtendOutcome};
 use crate::operation::machine::{Effects, Event, Machine, Step};
 use crate::operation::permits::{PermitAttempt, PermitGrant, PermitsDenied};
-use crate::operation::release::{Release, ReleaseOutcome};
 use crate::quorum::{Placement, Voter};
 use crate::time::Instant;
 
@@ -21,8 +18,6 @@ pub enum Running {
     Permits(Box<PermitAttempt>),
     /// An extend.
     Extend(Extend),
-    /// A release.
-    Release(Release),
 }
 
 /// What has come of an operation.
@@ -34,8 +29,6 @@ pub enum Outcome {
     Permits(Result<PermitGrant, PermitsDenied>),
     /// Of an extend.
     Extend(ExtendOutcome),
-    /// Of a release.
-    Release(ReleaseOutcome),
 }
 
 /// What `$act` returns for the machine of `$running`, whichever it is.
@@ -45,7 +38,6 @@ macro_rules! machine {
             Running::Attempt($machine) => $act,
             Running::Permits($machine) => $act,
             Running::Extend($machine) => $act,
-            Running::Release($machine) => $act,
         }
     };
 }
@@ -58,7 +50,7 @@ impl Running {
     /// who extend a lease and its holder are different threads, so that a release may overtake
     /// an extend, which then makes the entry again. A request that makes entries and is not
     /// answered may have made one.
-    pub fn leaves_entry(&self, step: Step, answer: &Answer, end: Loss) -> bool {
+    pub(crate) fn leaves_entry(&self, step: Step, answer: &Answer, end: Loss) -> bool {
         let (is_made, making) = match self {
             Self::Attempt(_) | Self::Permits(_) => {
                 let is_granted =
@@ -69,7 +61,6 @@ impl Running {
                 let is_kept = matches!(answer, Ok(Reply::Kept { .. } | Reply::Made { .. }));
                 (is_kept, Step::Heal)
             }
-            Self::Release(_) => return false,
         };
         let may_be_made =
             is_made || step == making && answer.as_ref().is_err_and(|error| !error.is_unsent());
@@ -93,7 +84,6 @@ impl Machine for Running {
             Self::Attempt(machine) => machine.on(now, confirmed_at, event).map(Outcome::Attempt),
             Self::Permits(machine) => machine.on(now, confirmed_at, event).map(Outcome::Permits),
             Self::Extend(machine) => machine.on(now, confirmed_at, event).map(Outcome::Extend),
-            Self::Release(machine) => machine.on(now, confirmed_at, event).map(Outcome::Release),
         }
     }
 

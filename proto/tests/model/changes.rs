@@ -233,6 +233,21 @@ pub(crate) const REPLACE_CARRY_WIPED: Scenario = Scenario {
     ..REPLACE_CARRY
 };
 
+/// The groups of a joint view overlap and their counters differ: a node may fail between its
+/// grant and its write-back, before all nodes were asked.
+pub(crate) const OVERLAP: Scenario = Scenario {
+    name: "a write-back where groups overlap",
+    attempts: [1, 0],
+    max_ttl: 2,
+    ttl: 2,
+    counts: [1, 0, 1],
+    joint: Some(longer(quorum(plan(1, 4)))),
+    coordinators: &[],
+    slow: 1,
+    sights: &[Seen::GrantedJoint, Seen::WroteBack],
+    ..REPLACE
+};
+
 /// From one replica to three.
 pub(crate) const GROW: Scenario = Scenario {
     name: "from one replica to three",
@@ -562,6 +577,7 @@ pub(crate) const RENEWED_OF_THREE: Scenario = Scenario {
 };
 
 each_holds! {
+    an_attempt_ends_where_groups_overlap: OVERLAP,
     an_epoch_renewed_breaks_no_claim: RENEWED,
     an_epoch_raised_breaks_no_claim: RAISED,
     #[ignore = "minutes: scripts/model.sh"]

@@ -1,30 +1,30 @@
-//! The driver around the machines: it sends their requests, receives the answers,
-//! and keeps the lease.
+//! A client: what its callers begin, and the answers that it hears.
 
 use std::sync::Arc;
 
 use ringlock_proto::confirmation::Confirmations;
+use ringlock_proto::driver::Driver;
 use ringlock_proto::lease::Token;
+use ringlock_proto::lease_record::reserve::Reserve;
+use ringlock_proto::lease_record::tenure::{Tenure, Terms};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::{Answer, NodeError, NodeErrorKind, Reply, Request};
 use ringlock_proto::operation::acquire::{AcquireParams, Attempt};
 use ringlock_proto::operation::extend::Extend;
 use ringlock_proto::operation::machine::{Event, Machine, Step, vouches_for};
-use ringlock_proto::operation::release::{Release, ReleaseOutcome};
-use ringlock_proto::operation::running::{Outcome, Running};
+use ringlock_proto::operation::release::ReleaseVotes;
+use ringlock_proto::operation::running::Running;
 use ringlock_proto::quorum::Placement;
 use ringlock_proto::time::Instant;
-use ringlock_ring::NodeIndex;
 
-use crate::cluster::{home, key, member};
-use crate::lease::Lease;
+use crate::cluster::{key, member};
+use crate::lease::{Hashed, Lease};
 use crate::mutations;
 use crate::network::{Address, Body, Kind, Message};
 use crate::outcomes::Context;
-use crate::properties::Seen;
+use crate::properties::{Claim, Seen};
 use crate::scenario::{Loss, Mutant, at, span, ttl};
 use crate::sharing;
-use crate::transfer;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Client {
@@ -48,7 +48,9 @@ pub(crate) struct Client {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Op {
     pub(crate) serial: u8,
-    pub(crate) running: Running,
+    pub(crate) work: Work,
+    /// That of its lease while the client does not hold it: before the grant, and after the end.
+    pub(crate) tenure: Option<Hashed>,
     pub(crate) view: Arc<View>,
     pub(crate) t0: u8,
     pub(crate) waits: Vec<(usize, Kind)>,
@@ -62,6 +64,37 @@ pub(crate) struct Op {
     pub(crate) before: u64,
     /// A writer that waits has kept the key for itself ever since it began.
     pub(crate) is_behind_intent: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "nearly all are of the large kind"
+)]
+pub(crate) enum Work {
+    Driven(Driver),
+    /// A release whose holder waits for the answers.
+    Release(Placement, ReleaseVotes),
+}
+
+impl Op {
+    pub(crate) fn machine(&self) -> Option<&Running> {
+        match &self.work {
+            Work::Driven(driver) => Some(driver.machine()),
+            Work::Release(..) => None,
+        }
+    }
+
+    /// Whether it is an extend that goes on after the end of its lease.
+    pub(crate) fn is_left_over(&self) -> bool {
+        self.tenure.is_some() && matches!(self.machine(), Some(Running::Extend(_)))
+    }
+
+    /// The placement of an operation whose votes alone do not confirm its view.
+    fn unconfirmed(&self) -> Option<&Placement> {
+        let placement = self.machine()?.placement();
+        (!is_confirmed_by_votes(&self.view, placement)).then_some(placement)
+    }
 }
 
 impl Client {
@@ -101,18 +134,20 @@ impl Client {
         let token = token.in_mode(sharing::mode(scenario, context.who, self.attempts));
         self.token = Some(token.clone());
         let max_ttl = mutations::max_ttl(scenario, &self.view);
-        let running = Running::Attempt(Attempt::new(AcquireParams {
-            view: self.view.id(),
-            view_lease: self.view.view_lease(),
-            key: key(),
-            token,
+        let reserve = || Box::new(Reserve::new(span(0), span(scenario.grace)));
+        let terms = Terms {
+            ttl: ttl(scenario.ttl + scenario.retain, max_ttl),
+            keep_alive: None,
+            reserve: (scenario.grace > 0).then(reserve),
+        };
+        let placement = mutations::placement(scenario, &self.view);
+        let tenure = Tenure::new(Arc::clone(&self.view), placement, context.now(), terms);
+        let attempt = Attempt::new(AcquireParams {
             instead_of,
-            ttl: ttl(scenario.ttl + scenario.retain + scenario.grace, max_ttl),
             fences: scenario.fences,
-            placement: mutations::placement(scenario, &self.view),
-            t0: context.now(),
-        }));
-        self.begin(context, running);
+            ..tenure.attempt(key(), token)
+        });
+        self.begin(context, Running::Attempt(attempt), Some(Hashed(tenure)));
     }
 
     pub(crate) fn extend(&mut self, context: &mut Context<'_>, ticks: u8) {
@@ -124,52 +159,18 @@ impl Client {
         } else {
             span(0)
         };
-        let record = &mut lease.record;
-        record.move_to(Arc::clone(&self.view), &key(), context.now());
-        let max_ttl = mutations::max_ttl(scenario, &self.view);
-        let ttl = ttl(ticks + scenario.grace, max_ttl);
-        let params = record.extend_params(&key(), &lease.token, ttl, context.now());
+        let is_kept_anyway =
+            scenario.is(Mutant::ExtendedRetained) || scenario.is(Mutant::SharedRetained);
+        lease.is_last |= scenario.retain > 0 && !is_kept_anyway;
+        let ttl = ttl(ticks, mutations::max_ttl(scenario, &self.view));
+        let (tenure, newest) = (&mut lease.tenure.0, Some(Arc::clone(&self.view)));
+        let params = tenure.extend(newest, (&key(), &lease.token), ttl, context.now());
         let mut params = params.expect("it is granted");
         params.valid_until = params.valid_until + late;
         if scenario.is(Mutant::LongerTtlGranted) {
             params.ttl = ttl;
         }
-        self.begin(context, Running::Extend(Extend::new(params)));
-    }
-
-    /// Releases the lease. If the client waits for the answers, it learns whether
-    /// the release was in time.
-    pub(crate) fn release(&mut self, context: &mut Context<'_>) {
-        let Some(lease) = self.lease.take() else {
-            return;
-        };
-        self.token = None;
-        let Lease { token, record, .. } = lease;
-        let base = record.base();
-        let (view, placement) = (Arc::clone(&base.at), base.placement);
-        let homes = |nodes: &mut dyn Iterator<Item = (&Arc<View>, NodeIndex)>| {
-            nodes.fold(0_u8, |all, (view, node)| all | 1 << home(view, node))
-        };
-        let here = homes(&mut placement.nodes().iter().map(|&node| (&view, node)));
-        let elsewhere = homes(&mut record.entries(context.now())) & !here;
-        let machine = Release::new(key(), token.clone(), placement, context.now());
-        let serial = self.serial;
-        let released = (serial, Kind::ReleaseOutcome);
-        if context.model.scenario.awaits_release {
-            self.begin_in(context, Running::Release(machine), view);
-        } else {
-            for voter in placement.voters().iter() {
-                let to = home(&view, placement.node(voter));
-                let request = machine.request(Step::Main, voter);
-                self.send(context, released, to, request);
-            }
-            self.serial += 1;
-        }
-        // A lease that was carried over has left entries on its earlier nodes.
-        for to in (0..u8::BITS as usize).filter(|to| elsewhere & 1 << to != 0) {
-            let (key, token) = (key(), token.clone());
-            self.send(context, released, to, Request::Release { key, token });
-        }
+        self.begin(context, Running::Extend(Extend::new(params)), None);
     }
 
     pub(crate) fn abandon(&mut self, context: &mut Context<'_>) {
@@ -187,6 +188,7 @@ impl Client {
             let error = NodeError::new(NodeErrorKind::Timeout, "no answer");
             self.answered(context, from, kind.step(), Err(error));
         }
+        self.check_waits(context);
     }
 
     pub(crate) fn hear(&mut self, context: &mut Context<'_>, address: Address, reply: &Reply) {
@@ -201,8 +203,7 @@ impl Client {
         match &mut self.op {
             Some(op) if (self.attempts, op.serial) == (address.attempt, address.serial) => {
                 op.waits.retain(|wait| *wait != (from, address.kind));
-                if !matches!(op.running, Running::Release(_))
-                    && !is_confirmed_by_votes(&op.view, op.running.placement())
+                if op.unconfirmed().is_some()
                     && vouches_for(&answer, op.view.id())
                     && let Some(node) = member(&op.view, from)
                 {
@@ -218,8 +219,21 @@ impl Client {
                     self.answered(context, twin, Step::Main, answer.clone());
                 }
                 self.answered(context, from, address.kind.step(), answer);
+                self.check_waits(context);
             }
             _ => self.hear_late(context, (from, address.kind.step()), answer),
+        }
+    }
+
+    /// An operation that waits for no answer must have had its outcome.
+    fn check_waits(&mut self, context: &mut Context<'_>) {
+        let Some(op) = self.op.as_ref().filter(|op| op.waits.is_empty()) else {
+            return;
+        };
+        if op.is_left_over() {
+            (self.op, self.token) = (None, None);
+        } else if context.model.scenario.claims.contains(&Claim::Ends) {
+            context.broken = Some(Claim::Ends);
         }
     }
 
@@ -275,13 +289,17 @@ impl Client {
         }
     }
 
-    fn begin(&mut self, context: &mut Context<'_>, running: Running) {
-        let view = Arc::clone(&self.view);
-        self.begin_in(context, running, view);
+    fn begin(&mut self, context: &mut Context<'_>, running: Running, tenure: Option<Hashed>) {
+        let work = Work::Driven(Driver::new(running));
+        let mut op = self.next_op(context, work, Arc::clone(&self.view));
+        op.tenure = tenure;
+        let probes = |placement| self.confirmations.probes(&op.view, placement, at(op.t0));
+        let probes = op.unconfirmed().map(probes).unwrap_or_default();
+        self.feed(context, op, Event::Start { probes });
     }
 
-    fn begin_in(&mut self, context: &mut Context<'_>, running: Running, view: Arc<View>) {
-        let is_renewal = matches!(running, Running::Extend(_));
+    pub(crate) fn next_op(&mut self, context: &Context<'_>, work: Work, view: Arc<View>) -> Op {
+        let is_renewal = matches!(&work, Work::Driven(driver) if driver.is_extend());
         let is_forced = context.model.scenario.loss == Some(Loss::Forced);
         let has_gap = (is_forced || context.model.scenario.loss == Some(Loss::Vanish))
             && self.lease.as_ref().is_some_and(|lease| lease.has_gap);
@@ -292,7 +310,8 @@ impl Client {
         let is_order_enough = context.is_fence_ordered() && !(is_renewal && is_forced);
         let op = Op {
             serial: self.serial,
-            running,
+            work,
+            tenure: None,
             view,
             t0: context.tick,
             waits: Vec::new(),
@@ -306,13 +325,7 @@ impl Client {
             },
         };
         self.serial += 1;
-        let placement = *op.running.placement();
-        let probes = if is_confirmed_by_votes(&op.view, &placement) {
-            Vec::new()
-        } else {
-            self.confirmations.probes(&op.view, &placement, at(op.t0))
-        };
-        self.feed(context, op, Event::Start { probes });
+        op
     }
 
     fn answered(&mut self, context: &mut Context<'_>, from: usize, step: Step, answer: Answer) {
@@ -325,64 +338,11 @@ impl Client {
         }
     }
 
-    fn feed(&mut self, context: &mut Context<'_>, mut op: Op, event: Event) {
-        let confirmed_at = self.confirmed_at(context, &op);
-        let effects = op.running.on(context.now(), confirmed_at, event);
-        let placement = *op.running.placement();
-        if let Some((step, voters)) = effects.send {
-            for voter in voters.iter() {
-                let to = home(&op.view, placement.node(voter));
-                op.waits.push((to, step.into()));
-                let request = op.running.request(step, voter);
-                self.send(context, (op.serial, step.into()), to, request);
-            }
-        }
-        let has = mutations::seen(&context.model.scenario, &effects);
-        for node in effects.probe {
-            let to = home(&op.view, node);
-            op.waits.push((to, Kind::Probe));
-            self.send(context, (op.serial, Kind::Probe), to, Request::Status);
-        }
-        if let (false, Some(token)) = (effects.release.is_empty(), self.token.clone()) {
-            for voter in effects.release.iter() {
-                let to = home(&op.view, placement.node(voter));
-                let is_silent = op.waits.iter().any(|&(node, _)| node == to);
-                if is_silent && context.model.scenario.is(Mutant::SilentForgotten) {
-                    continue;
-                }
-                let undo = op.running.undo(voter);
-                let request = match undo {
-                    Some(undo) => transfer::undone(&context.model.scenario, undo),
-                    None => Request::Release {
-                        key: key(),
-                        token: token.clone(),
-                    },
-                };
-                self.send(context, (op.serial, Kind::ReleaseOutcome), to, request);
-            }
-        }
-        if let Some(lease) = &mut self.lease {
-            let record = &mut lease.record;
-            record.acknowledge(&op.view, &placement, has, effects.disowned);
-        }
-        op.waits.sort_unstable();
-        match effects.outcome {
-            None => self.op = Some(op),
-            Some(Outcome::Permits(_)) => {}
-            Some(Outcome::Attempt(result)) => self.conclude(context, op, result),
-            Some(Outcome::Extend(extension)) => self.renewed(context, op, &extension),
-            Some(Outcome::Release(released)) => context.model.see(match released {
-                ReleaseOutcome::Released => Seen::Released,
-                _ => Seen::ReleasedTooLate,
-            }),
-        }
-    }
-
-    fn confirmed_at(&self, context: &Context<'_>, op: &Op) -> Instant {
+    pub(crate) fn confirmed_at(&self, context: &Context<'_>, op: &Op) -> Instant {
         if context.model.scenario.is(Mutant::NoConfirmation) {
             return context.now();
         }
-        if is_confirmed_by_votes(&op.view, op.running.placement()) {
+        if op.unconfirmed().is_none() {
             return at(op.t0);
         }
         let confirmations = op.confirmations.as_ref().unwrap_or(&self.confirmations);

@@ -1,11 +1,13 @@
 //! A client's lease.
 
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use ringlock_proto::driver::Driver;
 use ringlock_proto::lease::{Token, Ttl};
 use ringlock_proto::lease_record::record::LeaseRecord;
+use ringlock_proto::lease_record::tenure::Tenure;
 use ringlock_proto::membership::view::View;
-use ringlock_proto::operation::running::Running;
 use ringlock_proto::time::Instant;
 
 use crate::cluster::key;
@@ -14,39 +16,68 @@ use crate::scenario::span;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Lease {
     pub(crate) token: Token,
-    pub(crate) record: LeaseRecord<Arc<View>>,
+    pub(crate) tenure: Hashed,
     /// Whether another client could have had a quorum since the last success.
     pub(crate) has_gap: bool,
-    /// The machine that finished last, and its view: it still processes late
+    /// The operation that finished last, and its view: it still processes late
     /// answers.
-    pub(crate) tail: Option<(u8, Running, Arc<View>)>,
+    pub(crate) tail: Option<(u8, Driver, Arc<View>)>,
     /// The end that its grant has proved.
     pub(crate) lasts_until: Instant,
     /// When its last holder ended it, if it stays with its process.
     pub(crate) idle_since: Option<u8>,
-    /// It is released at the end of its holder.
-    pub(crate) is_recalled: bool,
+    /// It is released at the end of its holder: it was recalled, or extended.
+    pub(crate) is_last: bool,
     /// Its holder knows that it may have company.
     pub(crate) is_shared: bool,
 }
 
+/// A tenure as part of a state. When it was asked for and granted has no effect in any world,
+/// and would multiply the states.
+#[derive(Clone, Debug)]
+pub(crate) struct Hashed(pub(crate) Tenure<Arc<View>>);
+
+impl Hashed {
+    fn essence(&self) -> impl Eq + Hash {
+        (self.0.record(), self.0.ended(), self.0.kept_until())
+    }
+}
+
+impl PartialEq for Hashed {
+    fn eq(&self, other: &Self) -> bool {
+        self.essence() == other.essence()
+    }
+}
+
+impl Eq for Hashed {}
+
+impl Hash for Hashed {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.essence().hash(state);
+    }
+}
+
 impl Lease {
+    pub(crate) fn record(&self) -> &LeaseRecord<Arc<View>> {
+        self.tenure.0.record()
+    }
+
     /// Whether it can be extended in `view`.
     pub(crate) fn is_extendable(&self, view: &Arc<View>, now: Instant) -> bool {
-        let mut record = self.record.clone();
+        let mut record = self.record().clone();
         record.move_to(Arc::clone(view), &key(), now);
         record.newest().established > 0
     }
 
     /// Whether it has lapsed, and its entries stay for now.
     pub(crate) fn is_in_grace(&self, grace: u8, now: Instant) -> bool {
-        let end = self.record.valid_until();
+        let end = self.record().valid_until();
         now >= end && now < end + span(grace)
     }
 
     /// Whether the next caller of its process could take it over.
     pub(crate) fn is_of_use(&self, ttl: Ttl, now: Instant) -> bool {
-        let mut record = self.record.clone();
+        let mut record = self.record().clone();
         record.pass_on(self.lasts_until, (ttl, true), now).is_some()
     }
 }

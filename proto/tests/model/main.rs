@@ -1,13 +1,13 @@
 //! The protocol under a model checker: every interleaving within small bounds.
 //!
-//! The machines and the node's table are the ones that run in production. The
+//! The driver, its machines and the node's table are the ones that run in production. The
 //! world around them is two clients, one key, an explicit clock that ticks,
 //! coordinators that change which nodes there are, and messages that arrive late,
 //! twice or never. `cargo test -p ringlock-proto --test model -- --nocapture` prints how much of it
 //! was explored, `scripts/model.sh` explores more.
 //!
 //! * `world`, `steps`: states, and the steps between them
-//! * `client`, `outcomes`: the driver around the machines
+//! * `client`, `actions`, `outcomes`: a process around the driver
 //! * `cluster`, `lease`: nodes and views, and what a lease is based on in each
 //! * `coordinator`: the driver around the machines that change views
 //! * `starter`: the driver that starts a cluster again
@@ -27,6 +27,7 @@
 //! * `restarts`: nodes that an operator restarts one after the other
 //! * `sealed`: nodes that are sealed before that
 //! * `graced`: worlds in which nobody gets the key for a while after a lapse
+//! * `hasty`: worlds in which a lease ends amid an extend
 //! * `wider`: the same within wider bounds, on demand
 //! * `mutants`: the same worlds with one safeguard removed; each must break a claim
 
@@ -38,6 +39,7 @@
     reason = "a harness: it fails by panicking and prints what it explored"
 )]
 
+mod actions;
 mod changes;
 mod client;
 mod cluster;
@@ -47,6 +49,7 @@ mod faults;
 mod fences;
 mod forgotten;
 mod graced;
+mod hasty;
 mod lease;
 mod losses;
 mod memory;

@@ -14,12 +14,13 @@ use stateright::{Checker, HasDiscoveries, Model};
 
 use crate::changes::{
     ABORT_AGAIN, ABORT_TWICE, ABORT_UNSEEN, ABORT_VOTE, CARRY, CARRY_VANISH, FORGOTTEN_PASSAGE,
-    GROW, HANDOVER, HEIR_WIPED, OUT_OF_REACH, OUT_OF_REACH_OF_FOUR, OUTDATE, OWNER_RESYNCED,
-    OWNER_WIPED, OWNER_WIPED_LONGER, PAXOS, PAXOS_RESYNC, PAXOS_WIPE, RAISED, RENEWED, REPLACE,
-    REPLACE_CARRY, REPLICA_WIPED, RIVALS, SHRINK, SHRUNK, WIPED_TWICE,
+    GROW, HANDOVER, HEIR_WIPED, OUT_OF_REACH, OUT_OF_REACH_OF_FOUR, OUTDATE, OVERLAP,
+    OWNER_RESYNCED, OWNER_WIPED, OWNER_WIPED_LONGER, PAXOS, PAXOS_RESYNC, PAXOS_WIPE, RAISED,
+    RENEWED, REPLACE, REPLACE_CARRY, REPLICA_WIPED, RIVALS, SHRINK, SHRUNK, WIPED_TWICE,
 };
 use crate::forgotten::{APART, CONFIGURED, FLUSHED, PROMOTED, RIVAL_NEWCOMERS};
 use crate::graced::{GRACE, GRACE_OF_THREE};
+use crate::hasty::{HASTY, HASTY_RETAINED};
 use crate::losses::{
     NEVER_STUCK, OWNER_LAST, OWNER_LEFT, OWNER_LOST, REPLICAS_LOST, RIVAL_STARTS, RIVAL_VIEWS,
 };
@@ -93,6 +94,10 @@ each_is_caught! { Mutant;
     with_ballots_that_two_proposers_draw: ForkedBallots in PAXOS,
     with_a_release_that_overtakes: ReleaseOvertakes in LATE,
     with_silent_nodes_that_are_not_released: SilentForgotten in LATE,
+    with_an_entry_that_is_made_behind_its_release: LateEntryStays in HASTY,
+    with_a_lapsed_lease_that_is_not_released: LapseUnreleased in HASTY,
+    with_a_lease_retained_amid_its_extend: ExtendedRetained in HASTY_RETAINED,
+    with_an_attempt_that_asks_nobody_else: RestUnasked in OVERLAP,
     with_a_second_life_one_tick_early: ShortWait in REINITIALISE,
     #[ignore = "long: scripts/model.sh; the same safeguard is removed from a smaller world"]
     with_a_cut_off_owner_one_tick_early: ShortWait in CUT_OFF,

@@ -5,38 +5,47 @@ use std::time::Duration;
 
 use ringlock_proto::confirmation::Confirmations;
 use ringlock_proto::lease::{Fence, Ttl};
+use ringlock_proto::lease_record::tenure::Tenure;
 use ringlock_proto::membership::new_start::START_LEAP;
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{Reply, Request};
 use ringlock_proto::operation::known::Known;
-use ringlock_proto::operation::machine::Effects;
-use ringlock_proto::quorum::{Placement, blocking};
-use ringlock_proto::time::{Instant, less_grace, outwait, valid_until};
+use ringlock_proto::operation::machine::Step;
+use ringlock_proto::quorum::{Placement, VoterSet, blocking};
+use ringlock_proto::time::{Instant, outwait, valid_until};
 use ringlock_ring::NodeIndex;
 
+use crate::client::Op;
 use crate::cluster::{key, member};
 use crate::lease::Lease;
-use crate::scenario::{Mutant, Scenario, at, span};
+use crate::network::Kind;
+use crate::scenario::{Mutant, Scenario, at, span, ttl};
 use crate::sealed;
 
-/// What an answer reveals about the entries.
-pub(crate) fn seen<O>(scenario: &Scenario, effects: &Effects<O>) -> Known {
-    known(
-        scenario,
-        Known {
-            seen: effects.acknowledged,
-            vouching: effects.vouching,
-        },
-    )
+/// Adds what is assumed of the entries to what is known.
+pub(crate) fn believe(scenario: &Scenario, tenure: &mut Tenure<Arc<View>>, now: Instant) {
+    if scenario.is(Mutant::SeenVouches) {
+        let newest = tenure.record().newest().clone();
+        let assumed = (Known::vouched(newest.known.seen), VoterSet::NONE);
+        tenure.acknowledge(&newest.at, &newest.placement, assumed, now);
+    }
 }
 
-/// What is assumed to be known in place of `known`.
-pub(crate) fn known(scenario: &Scenario, known: Known) -> Known {
-    if scenario.is(Mutant::SeenVouches) {
-        Known::vouched(known.seen.union(known.vouching))
-    } else {
-        known
+/// Whether a request of `op` is left out, which follows an answer to the step `after`.
+pub(crate) fn is_unsent(
+    scenario: &Scenario,
+    op: &Op,
+    (to, kind): (usize, Kind),
+    after: Option<Step>,
+) -> bool {
+    match (scenario.mutant, kind) {
+        (Some(Mutant::SilentForgotten), Kind::ReleaseOutcome) => {
+            op.waits.iter().any(|&(node, _)| node == to)
+        }
+        (Some(Mutant::LateEntryStays), Kind::LateRelease) => true,
+        (Some(Mutant::RestUnasked), Kind::Main) => after == Some(Step::WriteBack),
+        _ => false,
     }
 }
 
@@ -81,12 +90,14 @@ pub(crate) fn confirmed_by_few(view: &View, confirmations: &Confirmations) -> In
     seen[seen.len() - (blocking(seen.len()) - 1).max(1)]
 }
 
-/// The end of a lease whose entries have proved `end`.
-pub(crate) fn end(scenario: &Scenario, end: Instant) -> Instant {
-    match scenario.is(Mutant::GraceCounts) {
-        true => end,
-        false => less_grace(end, span(scenario.grace)),
+/// The request that is sent in place of `request`.
+pub(crate) fn asked(scenario: &Scenario, mut request: Request) -> Request {
+    if let Request::Acquire { ttl: life, .. } = &mut request
+        && scenario.is(Mutant::GraceCounts)
+    {
+        *life = ttl(scenario.ttl, life.get());
     }
+    request
 }
 
 /// Hands an idle lease over to the next caller, and returns that caller's fence. The
@@ -97,14 +108,14 @@ pub(crate) fn pass_on(
     in_force: &View,
     (ttl, now): (Ttl, Instant),
 ) -> Option<Fence> {
-    let record = &mut lease.record;
-    let before = record.fence();
+    let tenure = &mut lease.tenure.0;
+    let before = tenure.fence();
     let lasts_until = if scenario.is(Mutant::HandOverLate) {
         valid_until(now, ttl.get())
     } else {
         lease.lasts_until
     };
-    let fence = record.pass_on(lasts_until, (ttl, true), now)?;
+    let fence = tenure.pass_on(lasts_until, (ttl, true), None, now, 0.0)?;
     match scenario.mutant {
         Some(Mutant::FenceTwice) => before,
         Some(Mutant::RetainedOverView) => Fence::new(in_force.id().epoch, fence.counter()),

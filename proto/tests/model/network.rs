@@ -15,6 +15,10 @@ pub(crate) enum Kind {
     Heal,
     /// A RELEASE without a waiter.
     ReleaseOutcome,
+    /// A heal by an extend whose lease is over.
+    LateHeal,
+    /// The RELEASE of what such an extend has kept or made.
+    LateRelease,
 }
 
 impl From<Step> for Kind {
@@ -31,10 +35,10 @@ impl From<Step> for Kind {
 impl Kind {
     pub(crate) fn step(self) -> Step {
         match self {
-            Self::Main | Self::ReleaseOutcome => Step::Main,
+            Self::Main | Self::ReleaseOutcome | Self::LateRelease => Step::Main,
             Self::WriteBack => Step::WriteBack,
             Self::Probe => Step::Probe,
-            Self::Heal => Step::Heal,
+            Self::Heal | Self::LateHeal => Step::Heal,
         }
     }
 }

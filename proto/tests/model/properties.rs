@@ -20,6 +20,8 @@ pub(crate) enum Claim {
     Fence,
     /// What an attempt leaves on a node is being released.
     NoOrphan,
+    /// An operation has its outcome once all that it has sent is answered.
+    Ends,
     /// Two views of one epoch are never decided.
     OneDocument,
     /// A lease whose entries are all live is not lost to a contender, and no
@@ -56,6 +58,7 @@ impl Claim {
         Self::FenceOrder,
         Self::Fence,
         Self::NoOrphan,
+        Self::Ends,
     ];
 
     /// For leases that stay with their process.
@@ -65,6 +68,7 @@ impl Claim {
         Self::FenceOrder,
         Self::Fence,
         Self::NoOrphan,
+        Self::Ends,
         Self::NotKept,
     ];
 
@@ -75,6 +79,7 @@ impl Claim {
         Self::FenceOrder,
         Self::Fence,
         Self::NoOrphan,
+        Self::Ends,
         Self::Robbed,
         Self::NotTaken,
         Self::NotPassed,
@@ -87,6 +92,7 @@ impl Claim {
         Self::FenceOrder,
         Self::Fence,
         Self::NoOrphan,
+        Self::Ends,
         Self::Grace,
     ];
 
@@ -96,6 +102,7 @@ impl Claim {
         Self::Continuity,
         Self::FenceOrder,
         Self::NoOrphan,
+        Self::Ends,
         Self::OneDocument,
         Self::Outlasts,
     ];
@@ -114,6 +121,7 @@ impl Claim {
         Self::Continuity,
         Self::FenceOrder,
         Self::NoOrphan,
+        Self::Ends,
         Self::OneDocument,
         Self::Robbed,
     ];
@@ -124,6 +132,7 @@ impl Claim {
         Self::Continuity,
         Self::FenceOrder,
         Self::NoOrphan,
+        Self::Ends,
         Self::OneDocument,
         Self::Robbed,
         Self::AbortWins,
@@ -144,6 +153,7 @@ impl Claim {
         Self::FenceOrder,
         Self::Fence,
         Self::NoOrphan,
+        Self::Ends,
         Self::Ousted,
         Self::Freed,
     ];
@@ -152,49 +162,30 @@ impl Claim {
     pub(crate) const VOTES: &'static [Self] = &[Self::OneDocument, Self::NeverStuck];
 
     fn property(self) -> Property<Explored> {
+        // A property is a function without captures: one is written for each claim.
+        macro_rules! unbroken {
+            ($claim:ident, $name:literal) => {
+                Property::always($name, |_, world: &World| world.broken != Some(Self::$claim))
+            };
+        }
         match self {
             Self::Exclusion => {
                 Property::always("S1 mutual exclusion", |_, world: &World| are_apart(world))
             }
-            Self::Continuity => Property::always("S1c continuity", |_, world: &World| {
-                world.broken != Some(Self::Continuity)
-            }),
-            Self::FenceOrder => Property::always("S2a fences in order", |_, world: &World| {
-                world.broken != Some(Self::FenceOrder)
-            }),
-            Self::Fence => Property::always("S2b fences apart", |_, world: &World| {
-                world.broken != Some(Self::Fence)
-            }),
-            Self::NoOrphan => Property::always("L1 no orphans", |_, world: &World| {
-                world.broken != Some(Self::NoOrphan)
-            }),
-            Self::OneDocument => Property::always("one view per epoch", |_, world: &World| {
-                world.broken != Some(Self::OneDocument)
-            }),
-            Self::Robbed => Property::always("L2 not robbed", |_, world: &World| {
-                world.broken != Some(Self::Robbed)
-            }),
-            Self::AbortWins => Property::always("an abort wins", |_, world: &World| {
-                world.broken != Some(Self::AbortWins)
-            }),
-            Self::Ousted => Property::always("S1f forced out stays out", |_, world: &World| {
-                world.broken != Some(Self::Ousted)
-            }),
-            Self::Freed => Property::always("S1f forced out is free", |_, world: &World| {
-                world.broken != Some(Self::Freed)
-            }),
-            Self::NeverStuck => Property::always("never stuck", |_, world: &World| {
-                world.broken != Some(Self::NeverStuck)
-            }),
-            Self::NotTaken => Property::always("L5 not taken", |_, world: &World| {
-                world.broken != Some(Self::NotTaken)
-            }),
-            Self::NotPassed => Property::always("L6 not passed", |_, world: &World| {
-                world.broken != Some(Self::NotPassed)
-            }),
-            Self::Outlasts => Property::always("L7 outlasts", |_, world: &World| {
-                world.broken != Some(Self::Outlasts)
-            }),
+            Self::Continuity => unbroken!(Continuity, "S1c continuity"),
+            Self::FenceOrder => unbroken!(FenceOrder, "S2a fences in order"),
+            Self::Fence => unbroken!(Fence, "S2b fences apart"),
+            Self::NoOrphan => unbroken!(NoOrphan, "L1 no orphans"),
+            Self::OneDocument => unbroken!(OneDocument, "one view per epoch"),
+            Self::Robbed => unbroken!(Robbed, "L2 not robbed"),
+            Self::AbortWins => unbroken!(AbortWins, "an abort wins"),
+            Self::Ousted => unbroken!(Ousted, "S1f forced out stays out"),
+            Self::Freed => unbroken!(Freed, "S1f forced out is free"),
+            Self::NeverStuck => unbroken!(NeverStuck, "never stuck"),
+            Self::NotTaken => unbroken!(NotTaken, "L5 not taken"),
+            Self::NotPassed => unbroken!(NotPassed, "L6 not passed"),
+            Self::Outlasts => unbroken!(Outlasts, "L7 outlasts"),
+            Self::Ends => unbroken!(Ends, "every operation ends"),
             Self::NotKept => Property::always("L4 not kept", |model: &Explored, world: &World| {
                 let is_in_time = |since: u8| world.tick < since + model.scenario.retain;
                 let mut leases = world
@@ -211,7 +202,7 @@ impl Claim {
                         clients.filter_map(|client| client.lease.as_ref())
                     };
                     !leases().any(|lease| lease.is_in_grace(grace, now))
-                        || leases().all(|lease| now >= lease.record.valid_until())
+                        || leases().all(|lease| now >= lease.record().valid_until())
                 })
             }
         }
@@ -225,7 +216,7 @@ fn are_apart(world: &World) -> bool {
         .clients
         .iter()
         .filter_map(|client| client.lease.as_ref())
-        .filter(|lease| now < lease.record.valid_until());
+        .filter(|lease| now < lease.record().valid_until());
     let (valid, shared) = leases.fold((0, 0), |(valid, shared), lease| {
         (valid + 1, shared + usize::from(lease.is_shared))
     });
@@ -266,6 +257,7 @@ sights! {
     Healed: "a replica healed",
     LateAcknowledged: "acknowledged after the verdict",
     Released: "released",
+    ReleasedAgain: "an entry released that was found after the end",
     ReleasedTooLate: "released too late",
     Moved: "granted in epoch 2",
     GrantedJoint: "granted in a joint view",

@@ -76,7 +76,7 @@ impl World {
             return true;
         };
         let now = at(self.tick);
-        let mut record = lease.record.clone();
+        let mut record = lease.record().clone();
         record.move_to(Arc::clone(&client.view), &key(), now);
         let position = record.newest();
         let lost = lost.and_then(|lost| position.placement.voter(member(&client.view, lost)?));

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ringlock_proto::lease::Loss;
 use ringlock_proto::node::message::Request;
 
 use crate::client::Client;
@@ -16,6 +17,7 @@ impl Client {
     /// The holder ends the lease, which stays with the process.
     pub(crate) fn rest_lease(&mut self, context: &mut Context<'_>) {
         if let Some(lease) = &mut self.lease {
+            lease.tenure.0.end(Some(Loss::Released), context.now());
             lease.idle_since = Some(context.tick);
         }
     }
@@ -45,7 +47,7 @@ impl Client {
             return self.release(context);
         }
         context.model.see(Seen::RecalledInUse);
-        lease.is_recalled = true;
+        lease.is_last = true;
         if context.model.scenario.is(Mutant::RecalledInUse) {
             self.release_entries(context);
         }
@@ -54,7 +56,7 @@ impl Client {
     /// What mutants do: releases the entries of a lease that is kept.
     pub(crate) fn release_entries(&self, context: &mut Context<'_>) {
         let Some(lease) = &self.lease else { return };
-        let base = lease.record.base();
+        let base = lease.record().base();
         for &node in base.placement.nodes() {
             let (key, token) = (key(), lease.token.clone());
             let request = Request::Release { key, token };

@@ -141,6 +141,8 @@ pub(crate) struct Scenario {
     pub(crate) slow: usize,
     /// Whether a client waits for the answers to its RELEASE.
     pub(crate) awaits_release: bool,
+    /// Whether a holder may end its lease amid an extend, which goes on.
+    pub(crate) is_hasty: bool,
     /// Whether attempts may be abandoned.
     pub(crate) abandons: bool,
     pub(crate) loss: Option<Loss>,
@@ -258,6 +260,14 @@ pub(crate) enum Mutant {
     ForkedBallots,
     /// An attempt that fails releases nothing where it had no answer.
     SilentForgotten,
+    /// What an extend keeps or makes after the end of its lease is not released.
+    LateEntryStays,
+    /// A lease that has lapsed is left to the ttl of its entries.
+    LapseUnreleased,
+    /// After a write-back that fails, the rest of a joint placement is not asked.
+    RestUnasked,
+    /// A lease whose extend is under way is kept for the next caller of its process.
+    ExtendedRetained,
     /// A RELEASE may overtake the ACQUIRE that it undoes.
     ReleaseOvertakes,
     /// Quarantine ends one tick early.

@@ -145,7 +145,7 @@ impl World {
         let now = at(self.tick);
         self.clients.iter().all(|client| {
             let lease = client.lease.as_ref();
-            lease.is_some_and(|lease| now < lease.record.valid_until())
+            lease.is_some_and(|lease| now < lease.record().valid_until())
         })
     }
 

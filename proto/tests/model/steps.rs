@@ -3,7 +3,7 @@
 use ringlock_proto::lease::Token;
 use ringlock_proto::node::lock_table::LockTable;
 
-use crate::client::Client;
+use crate::client::{Client, Op};
 use crate::cluster::{SECOND_NONCE, key};
 use crate::cow::Shared;
 use crate::faults;
@@ -52,7 +52,7 @@ impl Explored {
                 world.note_renewal(&self.scenario, who);
                 self.turn(world, who, |client, context| client.extend(context, ticks));
             }
-            Act::Release(who) => self.turn(world, who, Client::release),
+            Act::Release(who) => self.turn(world, who, Client::leave),
             Act::Rest(who) => self.turn(world, who, Client::rest_lease),
             Act::Reuse(who) => self.turn(world, who, Client::reuse),
             Act::Recall(who) => self.turn(world, who, Client::recall),
@@ -195,6 +195,7 @@ impl Explored {
         if let Some(token) = message.token()
             && message.releases(token, address.node)
             && world.is_coming(address.node, token)
+            && !world.is_released_again(&address)
         {
             world.accuse(Claim::NoOrphan, &self.scenario);
         }
@@ -320,6 +321,15 @@ impl World {
     fn is_coming(&self, node: usize, token: &Token) -> bool {
         let mut requests = self.post.iter();
         requests.any(|message| message.address.node == node && message.makes(token))
+    }
+
+    /// Whether what an extend makes behind the release at `address` is looked after: the extend
+    /// still runs, or has sent a release of its own.
+    fn is_released_again(&self, address: &Address) -> bool {
+        let mut later = self.post.iter().map(|message| &message.address);
+        let op = self.clients[address.client].op.as_ref();
+        op.is_some_and(Op::is_left_over)
+            || later.any(|other| other.kind == Kind::LateRelease && address.precedes(other))
     }
 
     /// Whether a node has or may get an entry that no request will delete.

@@ -1,10 +1,9 @@
 //! A lease that its holder hands over, to the first that adopts it.
 
-use ringlock_proto::lease::{Fence, Token};
+use ringlock_proto::lease::{Fence, Loss, Token};
 use ringlock_proto::node::message::{IfMissing, Reply, Request};
-use ringlock_proto::operation::running::Running;
 
-use crate::client::{Client, Op};
+use crate::client::Client;
 use crate::outcomes::Context;
 use crate::properties::{Claim, Seen};
 use crate::scenario::{Mutant, Scenario};
@@ -22,7 +21,7 @@ impl Transfer {
         let lease = client.lease.as_ref()?;
         Some(Self {
             token: lease.token.clone(),
-            fence: lease.record.fence().map_or(0, Fence::get),
+            fence: lease.record().fence().map_or(0, Fence::get),
         })
     }
 }
@@ -30,15 +29,16 @@ impl Transfer {
 impl Client {
     /// Whether it has a lease, with or without an extend under way.
     pub(crate) fn is_holder(&self) -> bool {
-        let is_extend = |op: &Op| matches!(op.running, Running::Extend(_));
-        self.lease.is_some() && self.op.as_ref().is_none_or(is_extend)
+        self.lease
+            .as_ref()
+            .is_some_and(|lease| lease.tenure.0.is_held())
     }
 
     /// Ends the lease, whose entries stay for the one who adopts it.
     pub(crate) fn hand_over(&mut self, context: &mut Context<'_>) {
         context.model.see(Seen::HandedOver);
         if !context.model.scenario.is(Mutant::HoldsOn) {
-            (self.lease, self.op, self.token) = (None, None, None);
+            self.end(context, Some(Loss::HandedOver));
         }
     }
 

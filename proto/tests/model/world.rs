@@ -313,8 +313,16 @@ impl Explored {
             acts.push(Act::HandOver(who));
         }
         if let Some(op) = &client.op {
-            if scenario.abandons && matches!(op.running, Running::Attempt(_)) {
+            if scenario.abandons && matches!(op.machine(), Some(Running::Attempt(_))) {
                 acts.push(Act::Abandon(who));
+            }
+            if scenario.is_hasty && client.is_holder() {
+                acts.push(Act::Release(who));
+                acts.extend(
+                    scenario
+                        .is(Mutant::ExtendedRetained)
+                        .then_some(Act::Rest(who)),
+                );
             }
             // Within its first tick an operation has no reason to give up.
             if world.tick > op.t0 {
@@ -329,7 +337,7 @@ impl Explored {
         acts.extend(epochs.into_iter().map(|epoch| Act::Learn(who, epoch)));
         if let Some(lease) = &client.lease {
             let is_of_use = lease.is_of_use(ttl(scenario.ttl, span(scenario.ttl)), at(world.tick));
-            if !lease.is_recalled {
+            if !lease.is_last {
                 acts.extend((scenario.retain > 0).then_some(Act::Recall(who)));
             }
             if lease.idle_since.is_some() {
@@ -338,12 +346,12 @@ impl Explored {
                 }
                 return;
             }
-            if lease.is_in_grace(scenario.grace, at(world.tick)) {
+            if !client.is_holder() {
                 return;
             }
             acts.push(Act::Release(who));
             let is_own = !lease.token.mode().is_shared() || scenario.is(Mutant::SharedRetained);
-            if is_of_use && !lease.is_recalled && is_own {
+            if is_of_use && !lease.is_last && is_own {
                 acts.push(Act::Rest(who));
             }
             if client.extends < scenario.extends[who]
@@ -518,7 +526,7 @@ impl World {
             let Some(lease) = &self.clients[who].lease else {
                 continue;
             };
-            let is_over = at(self.tick) >= lease.record.valid_until();
+            let is_over = at(self.tick) >= lease.record().valid_until();
             if is_over || lease.has_gap || scenario.extends[who] == 0 {
                 continue;
             }

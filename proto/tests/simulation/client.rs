@@ -9,13 +9,11 @@ use std::time::Duration;
 
 use rand::RngExt;
 use ringlock_proto::confirmation::Confirmations;
-use ringlock_proto::lease::Loss;
 use ringlock_proto::lease_record::position::InView;
 use ringlock_proto::membership::transition::adopt;
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::{NodeState, NodeStatus, Request, ViewId};
 use ringlock_proto::operation::machine::Event;
-use ringlock_proto::operation::running::Running;
 use ringlock_proto::time::Instant;
 use ringlock_ring::NodeIndex;
 
@@ -34,17 +32,15 @@ pub(crate) enum Alarm {
     Work,
     /// Another attempt.
     Retry(Plan),
-    /// A lease must be kept alive.
+    /// A lease must be kept alive, or may be over.
     Tend(u64),
     /// A user extends a lease at a random time.
     Fidget(u64),
     /// A user has finished.
     Finish(u64),
-    /// A lease may be over.
-    Lapse(u64),
     /// The nodes of an operation have had enough time to answer.
     GiveUp(u64),
-    /// The node of an errand has had enough time to answer.
+    /// The node of a single request has had enough time to answer.
     NodeRequest(u64),
     /// A check of the cluster, if the client is unsure of it.
     Observe,
@@ -56,7 +52,6 @@ pub(crate) enum Alarm {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
     Release,
-    Drop,
     Lapse,
 }
 
@@ -163,7 +158,7 @@ impl Client {
     /// Leases that are valid now, and their keys.
     pub(crate) fn valid(&self, core: &Core) -> Vec<(u64, usize)> {
         let now = core.local(self.host);
-        let is_valid = |lease: &Lease| lease.is_held() && now < lease.tenure.valid_until();
+        let is_valid = |lease: &Lease| lease.tenure.is_held() && now < lease.tenure.valid_until();
         let valid = self.leases.iter().filter(|(_, lease)| is_valid(lease));
         valid.map(|(&id, lease)| (id, lease.plan.key)).collect()
     }
@@ -175,7 +170,6 @@ impl Client {
             Alarm::Tend(lease) => self.tend(core, lease),
             Alarm::Fidget(lease) => self.fidget(core, lease),
             Alarm::Finish(lease) => self.finish(core, lease),
-            Alarm::Lapse(lease) => self.lapse(core, lease),
             Alarm::GiveUp(operation) => self.give_up(core, operation),
             Alarm::NodeRequest(node_request) => self.run_node_request(core, node_request),
             Alarm::Observe => self.look(core),
@@ -229,8 +223,7 @@ impl Client {
             Duration::from_millis(core.between(100, max_ttl.as_millis() as Time))
         };
         let ending = match core.random.random_range(0..10) {
-            0..4 => Ending::Release,
-            4..6 => Ending::Drop,
+            0..6 => Ending::Release,
             _ => Ending::Lapse,
         };
         if self.is_eager {
@@ -271,7 +264,6 @@ impl Client {
             return;
         }
         core.tally.moves += 1;
-        let now = core.local(self.host);
         let client = self.host;
         core.note(Action::Moved { client, epoch });
         let view_nodes = ViewNodes::new(view, core.is(Mutant::AnyNonce));
@@ -286,21 +278,13 @@ impl Client {
             let Some(operation) = self.operations.get_mut(&id) else {
                 continue;
             };
-            if !matches!(operation.running, Running::Attempt(_)) {
+            if operation.driver.is_extend() {
                 continue;
             }
-            let lease = operation.lease;
+            operation.is_over = true;
+            let plan = self.leases[&operation.lease].plan;
             self.feed(core, id, Event::Abandoned);
-            if let Some(operation) = self.operations.get_mut(&id) {
-                operation.is_over = true;
-            }
-            let plan = self.leases.get_mut(&lease).map(|lease| {
-                lease.tenure.end(Some(Loss::Released), now);
-                lease.plan
-            });
-            if let Some(plan) = plan {
-                self.attempt(core, plan);
-            }
+            self.attempt(core, plan);
         }
     }
 

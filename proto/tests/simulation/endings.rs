@@ -19,7 +19,7 @@ use ringlock_proto::operation::extend::{Extend, ExtendParams};
 use ringlock_proto::operation::known::Known;
 use ringlock_proto::operation::machine::{Event, Machine, Step};
 use ringlock_proto::operation::permits::{PermitAttempt, PermitChoice};
-use ringlock_proto::operation::release::Release;
+use ringlock_proto::operation::release::ReleaseVotes;
 use ringlock_proto::quorum::{Placement, VoterSet};
 use ringlock_proto::time::{Instant, valid_until};
 
@@ -179,6 +179,11 @@ fn an_extend_ends() {
 fn a_release_ends() {
     each_run(|random, placement| {
         let (key, token) = (Key::new("k").unwrap(), Token::new(7, None));
-        play(Release::new(key, token, placement, T0), random);
+        let request = Request::Release { key, token };
+        let mut votes = ReleaseVotes::default();
+        for &node in placement.nodes() {
+            votes.count(&placement, node, answer(random, &request));
+        }
+        assert!(votes.outcome(&placement).is_some(), "{votes:?}");
     });
 }

@@ -6,36 +6,24 @@ use std::time::Duration;
 use rand::RngExt;
 use ringlock_proto::backoff::Backoff;
 use ringlock_proto::lease::{Fence, Loss, Token, Ttl};
-use ringlock_proto::lease_record::tenure::{KeepAlive, Tenure};
-use ringlock_proto::operation::acquire::{AcquireParams, Attempt, Denied, DenyReason, Grant};
+use ringlock_proto::lease_record::tenure::{KeepAlive, Tenure, Terms, Timed};
+use ringlock_proto::operation::acquire::{Attempt, Denied, DenyReason, Grant};
 use ringlock_proto::operation::extend::{Extend, ExtendOutcome};
 use ringlock_proto::operation::machine::Refusal;
-use ringlock_proto::operation::release::Release;
 use ringlock_proto::operation::running::Running;
-use ringlock_proto::quorum::Placement;
 use ringlock_proto::time::Instant;
-use ringlock_ring::NodeIndex;
 
 use crate::client::{Alarm, Client, Ending, Plan, ViewNodes};
 use crate::core::{Core, Task};
 use crate::history::Action;
-use crate::node_requests::Owed;
 use crate::server::number;
 
 /// One lease, from before its attempt until after its release.
 #[derive(Debug)]
 pub(crate) struct Lease {
     pub(crate) plan: Plan,
-    token: Token,
-    pub(crate) ttl: Ttl,
+    pub(crate) token: Token,
     pub(crate) tenure: Tenure<Arc<ViewNodes>>,
-}
-
-impl Lease {
-    /// Whether it was granted, and is not known to be over.
-    pub(crate) fn is_held(&self) -> bool {
-        self.tenure.fence().is_some() && self.tenure.ended().is_none()
-    }
 }
 
 /// As in the router: 5 % of the ttl, within bounds.
@@ -58,24 +46,18 @@ impl Client {
         let key = core.keys[plan.key].clone();
         let placement = view_nodes.view.place(&key);
         let t0 = core.local(self.host);
-        let params = AcquireParams {
-            view: view_nodes.view.id(),
-            view_lease: view_nodes.view.view_lease(),
-            key,
-            token: token.clone(),
-            instead_of: None,
-            ttl,
-            fences: 1,
-            placement,
-            t0,
-        };
         let keep_alive = KeepAlive::new(ttl.get() / 3, Instant::MAX);
-        let keep_alive = plan.keeps_alive.then_some(keep_alive);
+        let terms = Terms {
+            ttl,
+            keep_alive: plan.keeps_alive.then_some(keep_alive),
+            reserve: None,
+        };
+        let tenure = Tenure::new(Arc::clone(&view_nodes), placement, t0, terms);
+        let params = tenure.attempt(key, token.clone());
         let lease = Lease {
             plan,
             token,
-            ttl,
-            tenure: Tenure::new(Arc::clone(&view_nodes), placement, t0, keep_alive),
+            tenure,
         };
         self.leases.insert(id, lease);
         let key = plan.key;
@@ -90,9 +72,6 @@ impl Client {
         let Some(lease) = self.leases.get_mut(&id) else {
             return;
         };
-        let won = (grant.fences, grant.known);
-        let random = core.random.random();
-        lease.tenure.granted(won, grant.valid_until, now, random);
         let is_exclusive = core.is_exclusive(id, &core.keys[lease.plan.key]);
         let until = core.hosts[self.host].clock.when(grant.valid_until);
         core.note(Action::Granted {
@@ -105,14 +84,17 @@ impl Client {
         let owner = base.at.server(base.placement.nodes()[0]);
         core.tasks.push(Task::Granted(owner));
         let plan = lease.plan;
-        if plan.keeps_alive {
-            let due = lease.tenure.next_event(grant.valid_until);
-            core.wake(self.host, due, Alarm::Tend(id));
-        }
+        let due = match plan.keeps_alive {
+            true => lease
+                .tenure
+                .first_wake(now, node_timeout(lease.tenure.terms().ttl)),
+            // Its user waits for the loss.
+            false => lease.tenure.valid_until(),
+        };
+        core.wake(self.host, due, Alarm::Tend(id));
         if plan.fidgets {
             core.wake(self.host, now + plan.hold / 3, Alarm::Fidget(id));
         }
-        core.wake(self.host, grant.valid_until, Alarm::Lapse(id));
         if self.sweep.is_some() {
             core.swept += 1;
             core.note(Action::Swept { key: plan.key });
@@ -125,8 +107,7 @@ impl Client {
         let Some(lease) = self.leases.get_mut(&id) else {
             return;
         };
-        let now = core.local(self.host);
-        lease.tenure.end(Some(Loss::Released), now);
+        lease.tenure.abandon();
         let plan = lease.plan;
         let rivals = denied
             .refusals
@@ -193,21 +174,14 @@ impl Client {
         core: &mut Core,
         id: u64,
         view_nodes: &Arc<ViewNodes>,
-        (placement, t0): (Placement, Instant),
+        t0: Instant,
         extension: &ExtendOutcome,
     ) {
-        let now = core.local(self.host);
-        let Some(lease) = self.leases.get_mut(&id) else {
-            return;
-        };
-        if !lease.is_held() {
-            return;
-        }
+        let lease = &self.leases[&id];
         let granted = lease.tenure.fence().map(Fence::epoch);
-        let random = core.random.random();
-        let tenure = &mut lease.tenure;
-        let lost = tenure.extended(view_nodes, &placement, extension, now, random);
         match extension {
+            ExtendOutcome::Lost { .. } => core.tally.lost += 1,
+            _ if !lease.tenure.is_held() => {}
             ExtendOutcome::Extended(_) => {
                 core.tally.extended += 1;
                 core.tally.carried += u64::from(granted != Some(view_nodes.view.id().epoch));
@@ -223,48 +197,45 @@ impl Client {
                 });
             }
             ExtendOutcome::Unchanged { .. } => self.doubt(),
-            ExtendOutcome::Lost { .. } => {
-                assert!(lost.is_some());
-                core.tally.lost += 1;
-                self.end(core, id);
-            }
         }
     }
 
     /// A random held lease, its key and its token.
     pub(crate) fn any_held(&self) -> Option<(u64, usize, Token)> {
         let mut held = self.leases.iter();
-        let (id, lease) = held.find(|(_, lease)| lease.is_held())?;
+        let (id, lease) = held.find(|(_, lease)| lease.tenure.is_held())?;
         Some((*id, lease.plan.key, lease.token.clone()))
     }
 
     fn is_held(&self, id: u64) -> bool {
-        self.leases.get(&id).is_some_and(Lease::is_held)
+        self.leases
+            .get(&id)
+            .is_some_and(|lease| lease.tenure.is_held())
     }
 
+    /// The timer of a lease has fired.
     pub(crate) fn tend(&mut self, core: &mut Core, id: u64) {
+        self.end(core, id, None);
         let now = core.local(self.host);
         let Some(lease) = self.leases.get_mut(&id) else {
             return;
         };
-        if !lease.is_held() || !lease.plan.keeps_alive {
-            return;
+        let ttl = lease.tenure.terms().ttl;
+        let due = lease.tenure.take_due(now, node_timeout(ttl));
+        if let Some(next) = lease.tenure.wake_at(now) {
+            let next = next.max(now + Duration::from_millis(1));
+            core.wake(self.host, next, Alarm::Tend(id));
         }
-        let ttl = lease.ttl.get();
-        let is_due = (lease.tenure).take_due(now, now + node_timeout(lease.ttl));
-        let next = lease.tenure.next_event(now + ttl / 3);
-        if is_due {
-            self.extend(core, id, ttl);
+        if due == Some(Timed::Extend) && lease.plan.keeps_alive {
+            self.extend(core, id, ttl.get());
         }
-        let next = next.max(now + Duration::from_millis(1));
-        core.wake(self.host, next, Alarm::Tend(id));
     }
 
     pub(crate) fn fidget(&mut self, core: &mut Core, id: u64) {
         let Some(lease) = self.leases.get(&id) else {
             return;
         };
-        if !lease.is_held() || !lease.plan.fidgets {
+        if !lease.tenure.is_held() || !lease.plan.fidgets {
             return;
         }
         let most = lease.tenure.record().newest().at.view.max_ttl().as_millis() as u64;
@@ -289,81 +260,35 @@ impl Client {
                 lease.plan.keeps_alive = false;
                 lease.plan.fidgets = false;
             }
-            Ending::Drop => self.end(core, id),
             Ending::Release => {
-                let key = core.keys[lease.plan.key].clone();
-                let base = lease.tenure.base();
-                let (view_nodes, placement) = (Arc::clone(&base.at), base.placement);
-                let now = core.local(self.host);
-                lease.tenure.end(Some(Loss::Released), now);
                 core.tally.releases += 1;
-                core.note(Action::Ended { lease: id });
-                let here = servers(placement.nodes().iter().map(|&node| (&view_nodes, node)));
-                let elsewhere = servers(lease.tenure.record().entries(now)) & !here;
-                let release = Release::new(key, lease.token.clone(), placement, now);
-                let release = Running::Release(release);
-                self.begin(core, id, view_nodes, release);
-                self.release_from(core, id, elsewhere);
-                self.rest(core, 300);
+                self.end(core, id, Some(Loss::Released));
             }
         }
     }
 
-    pub(crate) fn lapse(&mut self, core: &mut Core, id: u64) {
+    /// Ends a lease because its time is over, or else because of `why`.
+    fn end(&mut self, core: &mut Core, id: u64, why: Option<Loss>) {
         let now = core.local(self.host);
-        if !self.is_held(id) {
-            return;
+        let lease = self.leases.get_mut(&id);
+        if lease.and_then(|lease| lease.tenure.end(why, now)).is_some() {
+            self.settle(core, id);
         }
-        let until = self.leases[&id].tenure.valid_until();
-        if now >= until {
-            return self.end(core, id);
-        }
-        core.wake(self.host, until, Alarm::Lapse(id));
     }
 
     /// The lease is over: every node that may have an entry gets a RELEASE.
-    fn end(&mut self, core: &mut Core, id: u64) {
-        let now = core.local(self.host);
-        let Some(lease) = self.leases.get_mut(&id) else {
-            return;
-        };
-        lease.tenure.end(Some(Loss::Released), now);
-        let sent = servers(lease.tenure.record().entries(now));
+    pub(crate) fn settle(&mut self, core: &mut Core, id: u64) {
         core.note(Action::Ended { lease: id });
-        self.release_from(core, id, sent);
+        let record = self.leases[&id].tenure.record();
+        let mut nodes = record.elsewhere(core.local(self.host), |at, node| at.server(node));
+        let here = record.base().placement.nodes().iter();
+        nodes.extend(here.map(|&node| (Arc::clone(&record.base().at), node)));
+        for (at, node) in nodes {
+            self.release_at(core, id, (&at, node), None);
+        }
         if !self.operations.values().any(|other| other.lease == id) {
             self.leases.remove(&id);
         }
         self.rest(core, 300);
     }
-
-    fn release_from(&mut self, core: &mut Core, id: u64, nodes: u32) {
-        for node in 0..core.servers.len() {
-            if nodes & 1 << node != 0 {
-                self.release_at(core, id, node);
-            }
-        }
-    }
-
-    pub(crate) fn release_at(&mut self, core: &mut Core, id: u64, node: usize) {
-        let Some(lease) = self.leases.get(&id) else {
-            return;
-        };
-        let owed = Owed {
-            node,
-            key: core.keys[lease.plan.key].clone(),
-            token: lease.token.clone(),
-            until: core.local(self.host) + lease.tenure.record().newest().at.view.longest_ttl(),
-            tries: 0,
-            is_out: false,
-        };
-        self.owe(core, owed);
-    }
-}
-
-/// The servers behind these nodes, as a bit mask.
-fn servers<'v>(nodes: impl Iterator<Item = (&'v Arc<ViewNodes>, NodeIndex)>) -> u32 {
-    nodes.fold(0, |all, (view_nodes, node)| {
-        all | 1 << view_nodes.server(node)
-    })
 }

@@ -1,11 +1,11 @@
 //! The protocol in a simulated world: hundreds of keys, clients that extend,
 //! stall and die, coordinators that change the cluster at the same time, and a
 //! network and servers that fail in every way that the seed determines. The
-//! machines, the views and the nodes' table are the ones that run in production.
+//! driver, its machines, the views and the nodes' table are the ones that run in production.
 //!
 //! * `world`, `core`: a run, and its shared parts
 //! * `network`, `server`: connections and nodes
-//! * `client`, `leases`, `operations`, `node_requests`: a router and its driver around the machines
+//! * `client`, `leases`, `operations`, `node_requests`: a router around the driver
 //! * `coordinator`, `votes`, `admin`: changes, and their operators
 //! * `faults`: the faults
 //! * `history`, `checker`: what happened, and whether the claims hold

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use rand::RngExt;
-use ringlock_proto::backoff::Backoff;
 use ringlock_proto::lease::{Key, Token};
-use ringlock_proto::node::message::{Reply, Request, ViewId};
+use ringlock_proto::node::message::{NodeError, NodeErrorKind, Reply, Request, ViewId};
 use ringlock_proto::operation::machine::Step;
+use ringlock_proto::operation::release::{Owed, OwedRelease};
 use ringlock_proto::time::Instant;
+use ringlock_ring::NodeIndex;
 
-use crate::client::{Alarm, Client};
+use crate::client::{Alarm, Client, ViewNodes};
 use crate::core::Core;
 use crate::network::{Answered, Ticket};
 
@@ -20,7 +21,7 @@ const PATIENCE: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug)]
 pub(crate) enum NodeRequest {
     /// Repeated until it is answered, or there is nothing to release.
-    Release(Box<Owed>),
+    Release(Box<PendingRelease>),
     /// With the send time.
     Status(Instant),
     Document(ViewId),
@@ -29,14 +30,12 @@ pub(crate) enum NodeRequest {
 
 /// A RELEASE that must still reach a node.
 #[derive(Clone, Debug)]
-pub(crate) struct Owed {
-    pub(crate) node: usize,
-    pub(crate) key: Key,
-    pub(crate) token: Token,
-    /// When the entry has expired anyway.
-    pub(crate) until: Instant,
-    pub(crate) tries: u32,
-    pub(crate) is_out: bool,
+pub(crate) struct PendingRelease {
+    node: usize,
+    key: Key,
+    token: Token,
+    owed: OwedRelease,
+    is_out: bool,
 }
 
 impl Client {
@@ -57,45 +56,54 @@ impl Client {
     }
 
     /// Sends a RELEASE to a node now, and repeats it until it is answered.
-    pub(crate) fn owe(&mut self, core: &mut Core, owed: Owed) {
+    pub(crate) fn release_at(
+        &mut self,
+        core: &mut Core,
+        lease: u64,
+        (at, node): (&ViewNodes, NodeIndex),
+        undo: Option<Request>,
+    ) {
+        let lease = &self.leases[&lease];
+        let release = PendingRelease {
+            node: at.server(node),
+            key: core.keys[lease.plan.key].clone(),
+            token: lease.token.clone(),
+            owed: OwedRelease::new(&at.view, undo, core.local(self.host)),
+            is_out: false,
+        };
         let id = core.fresh();
         self.node_requests
-            .insert(id, NodeRequest::Release(Box::new(owed)));
+            .insert(id, NodeRequest::Release(Box::new(release)));
         self.run_node_request(core, id);
     }
 
-    /// An errand's timer has fired.
+    /// The timer of a request has fired.
     pub(crate) fn run_node_request(&mut self, core: &mut Core, id: u64) {
         let now = core.local(self.host);
-        let Some(NodeRequest::Release(owed)) = self.node_requests.get_mut(&id) else {
+        let Some(NodeRequest::Release(release)) = self.node_requests.get_mut(&id) else {
             let node_request = self.node_requests.remove(&id);
             if let Some(NodeRequest::Document(view)) = node_request {
                 self.heard_document(core, view, None);
             }
             return;
         };
-        if now >= owed.until {
-            self.node_requests.remove(&id);
+        if std::mem::take(&mut release.is_out) {
+            let silence = Err(NodeError::new(NodeErrorKind::Timeout, "no answer"));
+            match release.owed.on(&silence, now, core.random.random()) {
+                Owed::At(due) => core.wake(self.host, due, Alarm::NodeRequest(id)),
+                _ => drop(self.node_requests.remove(&id)),
+            }
             return;
         }
-        if owed.is_out {
-            owed.is_out = false;
-            owed.tries += 1;
-            let wait = Backoff::RECONNECT.wait(owed.tries, core.random.random());
-            return core.wake(self.host, now + wait, Alarm::NodeRequest(id));
-        }
-        owed.is_out = true;
-        let (key, token) = (owed.key.clone(), owed.token.clone());
+        release.is_out = true;
+        let request = release
+            .owed
+            .request(release.key.clone(), release.token.clone());
         let ticket = Ticket {
             operation: id,
             step: Step::Probe,
         };
-        core.send(
-            self.host,
-            owed.node,
-            ticket,
-            Request::Release { key, token },
-        );
+        core.send(self.host, release.node, ticket, request);
         core.wake(self.host, now + PATIENCE, Alarm::NodeRequest(id));
     }
 

@@ -1,11 +1,10 @@
-//! The machines that acquire, extend and release leases, and the driver around
-//! them.
+//! Carries out what the driver of an operation asks for, and brings it the answers.
 
 use std::sync::Arc;
 
-use ringlock_proto::lease::Loss;
-use ringlock_proto::node::message::{Answer, NodeError, NodeErrorKind, NodeState, Reply, Request};
-use ringlock_proto::operation::known::Known;
+use rand::RngExt;
+use ringlock_proto::driver::{Action, Driver, Moment};
+use ringlock_proto::node::message::{NodeError, NodeErrorKind, NodeState, Reply};
 use ringlock_proto::operation::machine::{Event, Machine, Step, vouches_for};
 use ringlock_proto::operation::running::{Outcome, Running};
 use ringlock_proto::time::Instant;
@@ -20,7 +19,7 @@ pub(crate) struct Operation {
     pub(crate) lease: u64,
     view_nodes: Arc<ViewNodes>,
     t0: Instant,
-    pub(crate) running: Running,
+    pub(crate) driver: Driver,
     /// Nodes that have not answered yet, each with its deadline.
     waits: Vec<(usize, Step, Instant)>,
     /// No caller waits for its outcome.
@@ -37,19 +36,13 @@ impl Client {
         running: Running,
     ) {
         let t0 = core.local(self.host);
-        let probes = match running {
-            Running::Release(_) => Vec::new(),
-            _ => {
-                let placement = running.placement();
-                let confirmations = &view_nodes.confirmations;
-                confirmations.probes(&view_nodes.view, placement, t0)
-            }
-        };
+        let confirmations = &view_nodes.confirmations;
+        let probes = confirmations.probes(&view_nodes.view, running.placement(), t0);
         let operation = Operation {
             lease,
             view_nodes,
             t0,
-            running,
+            driver: Driver::new(running),
             waits: Vec::new(),
             is_over: false,
         };
@@ -58,70 +51,54 @@ impl Client {
         self.feed(core, id, Event::Start { probes });
     }
 
-    /// Passes an event to the machine of an operation, and executes its effects.
+    /// Passes an event to the driver of an operation, and carries out its actions.
     pub(crate) fn feed(&mut self, core: &mut Core, id: u64, event: Event) {
         let Some(operation) = self.operations.get_mut(&id) else {
             return;
         };
-        let now = core.local(self.host);
-        let view_nodes = Arc::clone(&operation.view_nodes);
-        let confirmations = &view_nodes.confirmations;
-        let confirmed_at = confirmations.for_operation(&view_nodes.view, operation.t0);
-        let effects = operation.running.on(now, confirmed_at, event);
-        let Some(lease) = self.leases.get_mut(&operation.lease) else {
-            return;
+        let (about, t0, now) = (operation.lease, operation.t0, core.local(self.host));
+        let at = &Arc::clone(&operation.view_nodes);
+        let lease = self
+            .leases
+            .get_mut(&about)
+            .expect("a lease outlives its operations");
+        let moment = Moment {
+            at,
+            now,
+            confirmed_at: at.confirmations.for_operation(&at.view, t0),
+            is_shared: false,
+            random: core.random.random(),
         };
-        let machine = &operation.running;
-        let placement = *machine.placement();
-        let has = Known {
-            seen: effects.acknowledged,
-            vouching: effects.vouching,
-        };
-        let lacks = effects.disowned;
-        let news = (has, lacks);
-        lease.tenure.acknowledge(&view_nodes, &placement, news, now);
-        let deadline = now + node_timeout(lease.ttl);
-        let before = operation.waits.len();
-        let mut requests = Vec::new();
-        if let Some((step, voters)) = effects.send {
-            for voter in voters.iter() {
-                let node = operation.view_nodes.server(placement.node(voter));
-                requests.push((node, step, machine.request(step, voter)));
+        let outcome = operation.driver.on(&mut lease.tenure, &moment, event);
+        operation.is_over |= outcome.is_some();
+        let deadline = now + node_timeout(lease.tenure.terms().ttl);
+        let mut has_asked = false;
+        while let Some(operation) = self.operations.get_mut(&id)
+            && let Some(action) = operation.driver.poll()
+        {
+            match action {
+                Action::Ask(node, step, request) => {
+                    has_asked = true;
+                    operation.waits.push((at.server(node), step, deadline));
+                    let ticket = Ticket {
+                        operation: id,
+                        step,
+                    };
+                    core.send(self.host, at.server(node), ticket, request);
+                }
+                Action::Release(node, undo) => self.release_at(core, about, (at, node), undo),
+                Action::Wake(due) => core.wake(self.host, due, Alarm::Tend(about)),
+                Action::End(_) => self.settle(core, about),
             }
         }
-        for node in effects.probe {
-            requests.push((
-                operation.view_nodes.server(node),
-                Step::Probe,
-                Request::Status,
-            ));
-        }
-        for (node, step, request) in requests {
-            operation.waits.push((node, step, deadline));
-            let ticket = Ticket {
-                operation: id,
-                step,
-            };
-            core.send(self.host, node, ticket, request);
-        }
-        if operation.waits.len() > before {
+        if has_asked {
             core.wake(self.host, deadline, Alarm::GiveUp(id));
         }
-        let about = operation.lease;
-        let t0 = operation.t0;
-        let outcome = effects.outcome.filter(|_| !operation.is_over);
-        operation.is_over |= outcome.is_some();
-        for voter in effects.release.iter() {
-            self.release_at(core, about, view_nodes.server(placement.node(voter)));
-        }
         match outcome {
-            None => {}
+            None | Some(Outcome::Permits(_)) => {}
             Some(Outcome::Attempt(Ok(grant))) => self.granted(core, about, &grant),
             Some(Outcome::Attempt(Err(denied))) => self.denied(core, about, &denied),
-            Some(Outcome::Extend(extension)) => {
-                self.renewed(core, about, &view_nodes, (placement, t0), &extension);
-            }
-            Some(Outcome::Permits(_) | Outcome::Release(_)) => {}
+            Some(Outcome::Extend(extension)) => self.renewed(core, about, at, t0, &extension),
         }
         self.tidy(id);
     }
@@ -136,7 +113,7 @@ impl Client {
         }
         let about = operation.lease;
         self.operations.remove(&id);
-        let is_over = self.ended(about).is_some();
+        let is_over = self.leases[&about].tenure.ended().is_some();
         if is_over && !self.operations.values().any(|other| other.lease == about) {
             self.leases.remove(&about);
         }
@@ -174,35 +151,9 @@ impl Client {
             },
             _ => None,
         };
-        self.look_after(core, id, node, (step, &answer));
         self.feed(core, id, Event::Answered { from, step, answer });
         if let Some(serving) = stale {
             self.heard_stale(core, node, serving);
-        }
-    }
-
-    /// Why a lease is over, if it is.
-    fn ended(&self, lease: u64) -> Option<Loss> {
-        self.leases.get(&lease)?.tenure.ended()
-    }
-
-    /// Releases an entry that is found, or may have been made, after the end of its lease.
-    fn look_after(
-        &mut self,
-        core: &mut Core,
-        id: u64,
-        node: usize,
-        (step, answer): (Step, &Answer),
-    ) {
-        let operation = &self.operations[&id];
-        let about = operation.lease;
-        let is_granted = self
-            .leases
-            .get(&about)
-            .is_some_and(|lease| lease.tenure.fence().is_some());
-        let leaves_entry = |end| operation.running.leaves_entry(step, answer, end);
-        if is_granted && self.ended(about).is_some_and(leaves_entry) {
-            self.release_at(core, about, node);
         }
     }
 
@@ -213,16 +164,10 @@ impl Client {
             let late = operation.waits.iter().position(|&(.., by)| by <= now);
             let Some(late) = late else { return };
             let (node, step, _) = operation.waits.swap_remove(late);
-            let is_release = matches!(operation.running, Running::Release(_));
-            let about = operation.lease;
             let Some(from) = operation.view_nodes.member(node) else {
                 continue;
             };
             let answer = Err(NodeError::new(NodeErrorKind::Timeout, "no answer"));
-            if is_release {
-                self.release_at(core, about, node);
-            }
-            self.look_after(core, id, node, (step, &answer));
             self.feed(core, id, Event::Answered { from, step, answer });
         }
     }

@@ -282,18 +282,18 @@ fn leases_of(lease: Arc<Lease>, granted: &PermitGrant, now: Instant) -> Vec<Arc<
     if lease.key.as_permit() != Some(Permit::Any) {
         return vec![lease];
     }
-    let (began, keep_alive) = lease.read(|tenure| (tenure.began(), tenure.keep_alive()));
+    let (began, terms) = lease.read(|tenure| (tenure.began(), tenure.terms().clone()));
     let one = |&number: &u16| {
         let one = Lease::new(
             Arc::clone(&lease.context),
             Arc::clone(&lease.view_nodes),
             &lease.key.permit(Permit::Number(number)),
-            (lease.ttl, None, None),
             lease.token.clone(),
+            terms.clone(),
+            None,
             began,
-            keep_alive,
         );
-        one.granted(&granted.grant, now);
+        one.update(|tenure| tenure.granted(&granted.grant, now, rand::random()));
         one
     };
     granted.numbers.iter().map(one).collect()

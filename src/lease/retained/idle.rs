@@ -196,7 +196,6 @@ impl Lease {
             ttl: self.ttl,
             retained: self.retained.clone(),
             sharing: Sharing::of(self.token.mode()),
-            reserve: self.reserve.clone(),
             state: State::new(self.read(Tenure::clone)),
         }
     }

@@ -4,30 +4,29 @@
 //! The entries are asked for with a ttl that covers it, so that it holds even if the
 //! process dies. While the process lives, it releases them when their time is over.
 
-use std::sync::OnceLock;
 use std::time::Duration;
 
-use crate::error::Loss;
-use crate::proto::lease::{Ttl, TtlError};
-use crate::proto::time::{Instant, kept_for, less_grace, valid_until};
+use crate::lease::{Loss, Ttl, TtlError};
+use crate::time::{Instant, kept_for, less_grace, valid_until};
 
 /// How long the entries of a lease stay although it is over.
 #[derive(Clone, Debug)]
-pub(crate) struct Reserve {
+pub struct Reserve {
     /// From the grant on.
     at_least: Duration,
     /// From a lapse on.
     grace: Duration,
-    /// When they are released, once the lease is over.
-    until: OnceLock<Instant>,
+    /// When they are released, while the lease is over and they stay.
+    pub(super) until: Option<Instant>,
 }
 
 impl Reserve {
-    pub(crate) fn new(at_least: Duration, grace: Duration) -> Self {
+    /// Entries stay for `at_least` from the grant, and for `grace` from a lapse.
+    pub fn new(at_least: Duration, grace: Duration) -> Self {
         Self {
             at_least,
             grace,
-            until: OnceLock::new(),
+            until: None,
         }
     }
 
@@ -35,14 +34,14 @@ impl Reserve {
     ///
     /// # Errors
     /// [`TtlError::TooLong`]: above the cluster's longest ttl, `max`.
-    pub(crate) fn check(&self, ttl: Ttl, max: Duration) -> Result<(), TtlError> {
+    pub fn check(&self, ttl: Ttl, max: Duration) -> Result<(), TtlError> {
         let whole = ttl.get().saturating_add(self.grace).max(self.at_least);
         Ttl::new(whole, max).map(|_| ())
     }
 
     /// Life of the entries that an attempt for a lease of `ttl` asks for. The cluster's
     /// longest ttl, `max`, may have shrunk since the call began: then the lease is shorter.
-    pub(crate) fn first_ttl(&self, ttl: Ttl, max: Duration) -> Ttl {
+    pub(super) fn first_ttl(&self, ttl: Ttl, max: Duration) -> Ttl {
         let relied_upon = ttl.get().saturating_add(self.grace);
         let whole = relied_upon.max(self.at_least).min(max);
         let entries = Ttl::new(whole, max).unwrap_or(ttl);
@@ -54,40 +53,32 @@ impl Reserve {
 
     /// The same for an extend. The first entries cover the least time: no extend shortens
     /// them.
-    pub(crate) fn next_ttl(&self, ttl: Ttl, max: Duration) -> Ttl {
+    pub(super) fn next_ttl(&self, ttl: Ttl, max: Duration) -> Ttl {
         let whole = ttl.get().saturating_add(self.grace);
         Ttl::new(whole.min(max), max).unwrap_or(ttl)
     }
 
     /// The end of a lease that asked for `ttl` at `t0`, and whose entries have proved `end`.
-    pub(crate) fn end_of_grant(&self, t0: Instant, ttl: Ttl, end: Instant) -> Instant {
+    pub(super) fn end_of_grant(&self, t0: Instant, ttl: Ttl, end: Instant) -> Instant {
         less_grace(end, self.grace).min(valid_until(t0, ttl.get()))
     }
 
     /// The same after an extend.
-    pub(crate) fn end_of_extend(&self, end: Instant) -> Instant {
+    pub(super) fn end_of_extend(&self, end: Instant) -> Instant {
         less_grace(end, self.grace)
     }
 
-    /// Until when the entries stay of a lease that was granted at `granted_at`, and is over
-    /// at `now` because of `loss`.
-    pub(crate) fn end(&self, granted_at: Instant, loss: Loss, now: Instant) -> Instant {
+    /// Begins at the end of a lease that was granted at `granted_at`, and is over at `now`
+    /// because of `loss`.
+    pub(super) fn begin(&mut self, granted_at: Instant, loss: Loss, now: Instant) {
         let least = granted_at + self.at_least;
         let until = match loss {
             Loss::Expired | Loss::MaxHold => least.max(now + self.grace),
+            // The entries are the adopter's.
+            Loss::HandedOver => now,
             _ => least,
         };
-        *self.until.get_or_init(|| until)
-    }
-
-    /// Whether the lease is over, and its entries stay for now.
-    pub(crate) fn is_on(&self, now: Instant) -> bool {
-        self.until.get().is_some_and(|&until| now < until)
-    }
-
-    /// Whether its entries have stayed for long enough.
-    pub(crate) fn is_over(&self, now: Instant) -> bool {
-        self.until.get().is_some_and(|&until| now >= until)
+        self.until = (now < until).then_some(until);
     }
 }
 
@@ -122,18 +113,17 @@ mod tests {
     #[test]
     fn what_is_left_ends_at_the_later_of_both_times() {
         let at = |secs: u64| Instant::from_nanos(secs * 1_000_000_000);
-        for (loss, until) in [
-            (Loss::Released, 10),
-            (Loss::HandedOver, 10),
-            (Loss::Expired, 13),
-            (Loss::MaxHold, 13),
+        for (loss, ended_at, until) in [
+            (Loss::Released, 8, Some(10)),
+            (Loss::Released, 10, None),
+            (Loss::HandedOver, 8, None),
+            (Loss::Expired, 1, Some(10)),
+            (Loss::Expired, 8, Some(13)),
+            (Loss::MaxHold, 8, Some(13)),
         ] {
-            let reserve = Reserve::new(Duration::from_secs(10), Duration::from_secs(5));
-            assert!(!reserve.is_on(at(8)));
-            assert_eq!(reserve.end(at(0), loss, at(8)), at(until));
-            // The first end is the end.
-            assert_eq!(reserve.end(at(0), Loss::Expired, at(99)), at(until));
-            assert!(reserve.is_on(at(until - 1)) && !reserve.is_on(at(until)));
+            let mut reserve = Reserve::new(Duration::from_secs(10), Duration::from_secs(5));
+            reserve.begin(at(0), loss, at(ended_at));
+            assert_eq!(reserve.until, until.map(at), "{loss:?} at {ended_at}");
         }
     }
 }

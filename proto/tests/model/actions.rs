@@ -1,0 +1,251 @@
+//! Carries out what a client's driver asks for, and the end of its lease.
+
+use std::sync::Arc;
+
+use ringlock_proto::driver::{Action, Driver, Moment};
+use ringlock_proto::lease::{Loss, Token};
+use ringlock_proto::lease_record::tenure::{Afterwards, Ending, Timed};
+use ringlock_proto::membership::view::View;
+use ringlock_proto::node::message::{Answer, Request};
+use ringlock_proto::operation::machine::{Event, Step};
+use ringlock_proto::operation::release::{OwedRelease, ReleaseOutcome, ReleaseVotes};
+use ringlock_proto::operation::running::Outcome;
+use ringlock_proto::time::Instant;
+
+use crate::client::{Client, Op, Work};
+use crate::cluster::{home, key, member};
+use crate::lease::{Hashed, Lease};
+use crate::mutations;
+use crate::network::Kind;
+use crate::outcomes::Context;
+use crate::properties::Seen;
+use crate::scenario::{Mutant, span};
+use crate::transfer;
+
+/// All that follows from one event.
+#[derive(Default)]
+struct Driven {
+    outcome: Option<Outcome>,
+    requests: Vec<(usize, Kind, Request)>,
+    ending: Option<Ending>,
+}
+
+fn drive(
+    context: &Context<'_>,
+    (driver, at): (&mut Driver, &Arc<View>),
+    (Hashed(tenure), token): (&mut Hashed, &Token),
+    confirmed_at: Instant,
+    event: Event,
+) -> Driven {
+    let (scenario, now) = (&context.model.scenario, context.now());
+    let moment = Moment {
+        at,
+        now,
+        confirmed_at,
+        is_shared: token.mode().is_shared(),
+        random: 0.0,
+    };
+    let mut driven = Driven {
+        outcome: driver.on(tenure, &moment, event),
+        ..Driven::default()
+    };
+    mutations::believe(scenario, tenure, now);
+    while let Some(action) = driver.poll() {
+        match action {
+            Action::Ask(node, step, request) => {
+                let request = mutations::asked(scenario, request);
+                driven.requests.push((home(at, node), step.into(), request));
+            }
+            Action::Release(node, undo) => {
+                let undo = undo.map(|undo| transfer::undone(scenario, undo));
+                let request = OwedRelease::new(at, undo, now).request(key(), token.clone());
+                driven
+                    .requests
+                    .push((home(at, node), Kind::ReleaseOutcome, request));
+            }
+            // Every tick wakes every lease.
+            Action::Wake(_) => {}
+            Action::End(ending) => driven.ending = Some(ending),
+        }
+    }
+    driven
+}
+
+impl Client {
+    pub(crate) fn feed(&mut self, context: &mut Context<'_>, mut op: Op, event: Event) {
+        let confirmed_at = self.confirmed_at(context, &op);
+        let driver = match &mut op.work {
+            Work::Driven(driver) => driver,
+            Work::Release(placement, votes) => {
+                if let Event::Answered { from, answer, .. } = event {
+                    votes.count(placement, from, answer);
+                }
+                return match votes.outcome(placement) {
+                    None => self.op = Some(op),
+                    Some(ReleaseOutcome::Released) => context.model.see(Seen::Released),
+                    Some(_) => context.model.see(Seen::ReleasedTooLate),
+                };
+            }
+        };
+        let after = match event {
+            Event::Answered { step, .. } => Some(step),
+            Event::Start { .. } | Event::Abandoned => None,
+        };
+        let held = self.lease.as_mut().map(|lease| &mut lease.tenure);
+        let lease = op.tenure.as_mut().or(held).zip(self.token.as_ref());
+        let lease = lease.expect("an operation has a lease");
+        let driven = drive(context, (driver, &op.view), lease, confirmed_at, event);
+        for (to, kind, request) in driven.requests {
+            // On its connection, it is behind the release of the lease.
+            let kind = match (kind, op.is_left_over()) {
+                (Kind::Heal, true) => Kind::LateHeal,
+                (Kind::ReleaseOutcome, true) => Kind::LateRelease,
+                _ => kind,
+            };
+            if mutations::is_unsent(&context.model.scenario, &op, (to, kind), after) {
+                continue;
+            }
+            match kind {
+                Kind::ReleaseOutcome => {}
+                Kind::LateRelease => context.model.see(Seen::ReleasedAgain),
+                _ => op.waits.push((to, kind)),
+            }
+            self.send(context, (op.serial, kind), to, request);
+        }
+        op.waits.sort_unstable();
+        match driven.outcome.filter(|_| !op.is_left_over()) {
+            None | Some(Outcome::Permits(_)) => self.op = Some(op),
+            Some(Outcome::Attempt(result)) => self.conclude(context, op, result),
+            Some(Outcome::Extend(extension)) => self.renewed(context, op, &extension),
+        }
+        self.settle(context, driven.ending);
+    }
+
+    /// An answer to the operation that had its outcome last.
+    pub(crate) fn hear_late(
+        &mut self,
+        context: &mut Context<'_>,
+        (from, step): (usize, Step),
+        answer: Answer,
+    ) {
+        let Some(lease) = &mut self.lease else { return };
+        let known = lease.record().newest().known;
+        let Some((serial, driver, view)) = &mut lease.tail else {
+            return;
+        };
+        let Some(from) = member(view, from) else {
+            return;
+        };
+        let (serial, event) = (*serial, Event::Answered { from, step, answer });
+        let held = (&mut lease.tenure, &lease.token);
+        let driven = drive(context, (driver, view), held, context.now(), event);
+        assert!(driven.outcome.is_none(), "an outcome is given once");
+        if lease.record().newest().known.seen.len() > known.seen.len() {
+            context.model.see(Seen::LateAcknowledged);
+        }
+        // On one connection, a request sent now arrives after those of an extend
+        // that has begun since. The model orders by extend, so that it would arrive
+        // before them: it counts as lost instead.
+        if self.op.is_none() {
+            for (to, kind, request) in driven.requests {
+                self.send(context, (serial, kind), to, request);
+            }
+        }
+        self.settle(context, driven.ending);
+    }
+
+    /// Wakes the lease; while an extend runs, its next answer does. An idle lease is released
+    /// once no caller could take it over.
+    pub(crate) fn look_at_clock(&mut self, context: &mut Context<'_>) {
+        let (scenario, now) = (&context.model.scenario, context.now());
+        if self.op.is_some() {
+            return;
+        }
+        self.end(context, None);
+        let Some(lease) = &mut self.lease else { return };
+        let is_due = match lease.idle_since {
+            None => lease.tenure.0.take_due(now, span(1)) == Some(Timed::Release),
+            Some(_) if scenario.sleeps => false,
+            Some(_) if scenario.is(Mutant::RetainedTooLong) => now >= lease.record().valid_until(),
+            Some(_) => !lease.is_of_use(context.ttl(), now),
+        };
+        if is_due {
+            context.model.see(Seen::Lapsed);
+            self.release(context);
+        }
+    }
+
+    /// Ends the lease because its time is over, or else because of `why`.
+    pub(crate) fn end(&mut self, context: &mut Context<'_>, why: Option<Loss>) {
+        let lease = self.lease.as_mut();
+        let ending = lease.and_then(|lease| lease.tenure.0.end(why, context.now()));
+        self.settle(context, ending);
+    }
+
+    /// The holder has finished with its lease.
+    pub(crate) fn leave(&mut self, context: &mut Context<'_>) {
+        self.end(context, Some(Loss::Released));
+    }
+
+    fn settle(&mut self, context: &mut Context<'_>, ending: Option<Ending>) {
+        let Some(Ending { loss, afterwards }) = ending else {
+            return;
+        };
+        let has_lapsed = loss == Loss::Expired;
+        if has_lapsed {
+            context.model.see(Seen::Lapsed);
+        }
+        match (afterwards, context.model.scenario.mutant) {
+            (Afterwards::Released, Some(Mutant::LapseUnreleased)) if has_lapsed => {
+                drop(self.let_go(context))
+            }
+            (Afterwards::Released, _) => self.release(context),
+            (Afterwards::KeptUntil(_), Some(Mutant::ReleasedInGrace)) => {
+                self.release_entries(context)
+            }
+            (Afterwards::KeptUntil(_), _) => {}
+            (Afterwards::HandedOver, _) => drop(self.let_go(context)),
+        }
+    }
+
+    /// Takes the lease from the client. An extend under way goes on where holders are hasty.
+    fn let_go(&mut self, context: &Context<'_>) -> Option<Lease> {
+        let lease = self.lease.take()?;
+        match self.op.as_mut().filter(|_| context.model.scenario.is_hasty) {
+            Some(op) => op.tenure = Some(lease.tenure.clone()),
+            None => (self.op, self.token) = (None, None),
+        }
+        Some(lease)
+    }
+
+    /// Releases a lease that is over. If the client waits for the answers, it learns whether
+    /// the release was in time.
+    pub(crate) fn release(&mut self, context: &mut Context<'_>) {
+        let Some(lease) = self.let_go(context) else {
+            return;
+        };
+        let (record, base) = (lease.record(), lease.record().base());
+        let here = base
+            .placement
+            .nodes()
+            .iter()
+            .map(|&node| home(&base.at, node));
+        let serial = self.op.as_ref().map_or(self.serial, |op| op.serial);
+        let mut kind = Kind::ReleaseOutcome;
+        if context.model.scenario.awaits_release && self.op.is_none() {
+            kind = Kind::Main;
+            let work = Work::Release(base.placement, ReleaseVotes::default());
+            let mut op = self.next_op(context, work, Arc::clone(&base.at));
+            op.waits.extend(here.clone().map(|to| (to, kind)));
+            self.op = Some(op);
+        }
+        let elsewhere = record.elsewhere(context.now(), |at, node| home(at, node));
+        let elsewhere = elsewhere
+            .iter()
+            .map(|(at, node)| (home(at, *node), Kind::ReleaseOutcome));
+        for (to, kind) in here.map(|to| (to, kind)).chain(elsewhere) {
+            let (key, token) = (key(), lease.token.clone());
+            self.send(context, (serial, kind), to, Request::Release { key, token });
+        }
+    }
+}

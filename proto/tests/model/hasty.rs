@@ -1,0 +1,52 @@
+//! Worlds in which a holder ends its lease amid an extend, whose answers come after the end.
+
+use crate::properties::{Claim, Seen};
+use crate::retained::RETAINED_EXTENDS;
+use crate::scenario::Scenario;
+use crate::scenarios::{EXTENDS, each_holds};
+use crate::transferred::HANDED_EXTENDS;
+
+/// A quorum of three: the extend heals a node behind the release.
+pub(crate) const HASTY: Scenario = Scenario {
+    name: "released amid an extend",
+    is_hasty: true,
+    attempts: [1, 0],
+    extend_ttls: &[2],
+    slow: 1,
+    sights: &[Seen::Healed, Seen::ReleasedAgain, Seen::Lapsed],
+    ..EXTENDS
+};
+
+/// The same beside a contender.
+const HASTY_CONTENDED: Scenario = Scenario {
+    name: "released amid an extend, contended",
+    attempts: [1, 1],
+    horizon: 0,
+    slow: 0,
+    sights: &[Seen::Again, Seen::Healed, Seen::ReleasedAgain],
+    ..HASTY
+};
+
+/// The lease could have stayed with its process.
+pub(crate) const HASTY_RETAINED: Scenario = Scenario {
+    name: "retained and ended amid an extend",
+    is_hasty: true,
+    claims: Claim::ALL,
+    sights: &[Seen::Again, Seen::Reused, Seen::ReleasedAgain],
+    ..RETAINED_EXTENDS
+};
+
+/// The lease is handed over.
+const HASTY_HANDED: Scenario = Scenario {
+    name: "handed over amid an extend",
+    is_hasty: true,
+    attempts: [1, 1],
+    ..HANDED_EXTENDS
+};
+
+each_holds! {
+    a_release_amid_an_extend_leaves_nothing: HASTY,
+    a_release_amid_an_extend_breaks_no_claim: HASTY_CONTENDED,
+    a_retained_lease_ended_amid_an_extend_breaks_no_claim: HASTY_RETAINED,
+    a_lease_handed_over_amid_an_extend_breaks_no_claim: HASTY_HANDED,
+}
