@@ -2,6 +2,7 @@
 
 #[cfg(test)]
 mod answers;
+pub(crate) mod ask;
 pub(crate) mod capabilities;
 pub(crate) mod command_group;
 pub(crate) mod control;
@@ -12,5 +13,4 @@ pub(crate) mod permits;
 mod quarantine;
 pub(crate) mod request;
 pub(crate) mod scripts;
-pub(crate) mod shared;
 pub(crate) mod stamp;

@@ -270,7 +270,7 @@ impl Inspector<'_> {
                 vec![b"EVAL", script, b"1", &name, &found.value, mark.as_bytes()]
             }
             true => {
-                let script = Script::Shared.source().as_bytes();
+                let script = Script::Ask.source().as_bytes();
                 let mut write = vec![&b"EVAL"[..], script, b"3", &id, &counters, &name];
                 write.extend([&b""[..], b"release", &found.value]);
                 // A release has no ttl, slot, floor, count and intent.

@@ -8,6 +8,5 @@ pub(crate) mod identity_check;
 pub(crate) mod queue;
 pub(crate) mod reader;
 pub(crate) mod script_reload;
-mod shared_holders;
 pub(crate) mod state;
 pub(crate) mod writer;

@@ -1,5 +1,6 @@
 //! Commands of one kind, sent and answered together.
 
+use std::mem::discriminant;
 use std::time::Duration;
 
 use smallvec::SmallVec;
@@ -9,7 +10,7 @@ use crate::node::redis::codec::request::PendingRequest;
 use crate::node::redis::codec::scripts::{Script, unpacked};
 use crate::node::redis::resp::error_reply::ErrorReply;
 use crate::node::redis::resp::parser::{MAX_REPLY, Malformed, reply_len};
-use crate::proto::lease::{Holder, Permit};
+use crate::proto::lease::{Holder, Mode, Permit};
 use crate::proto::node::message::{FenceCounterId, NodeError, Request, ViewId};
 use crate::proto::time::Instant;
 
@@ -55,18 +56,11 @@ pub(crate) enum GroupKind {
     AcquireScript(ViewId),
     /// ACQUIRE_ANY as a script.
     AcquireAny(ViewId),
-    /// SWAP as a script.
-    Swap(ViewId),
     /// EXTEND as a script.
     Extend(ViewId),
-    /// ACQUIRE of readers, and of writers that wait for them.
-    AcquireShared(ViewId),
-    /// EXTEND of readers.
-    ExtendShared(ViewId),
-    /// RELEASE of readers.
-    ReleaseShared,
-    /// For how long readers hold the keys of such requests, which found no token there.
-    Readers,
+    /// Rare requests, by the script that they share. Without a view: RELEASE of readers, or
+    /// for how long readers hold the keys of other requests, which found no token there.
+    Ask(Option<ViewId>),
     /// RELEASE as a script, which may return the server's time as well.
     ReleaseScript { with_time: bool },
     /// RELEASE as a command for each key.
@@ -75,8 +69,6 @@ pub(crate) enum GroupKind {
     Found,
     /// The remaining time of the entries that such commands found held.
     Remaining(Vec<Holder>),
-    /// INSPECT as a script.
-    Inspect(ViewId),
     /// A single request of another kind.
     Control,
     /// STATUS that the connection requests for itself.
@@ -97,10 +89,16 @@ impl GroupKind {
         capabilities: Capabilities,
         served: Option<ViewId>,
     ) -> Self {
-        if let Some(shared) = Self::of_shared(request) {
-            return shared;
-        }
         match request {
+            Request::Acquire { view, token, .. } if token.mode() != Mode::Exclusive => {
+                Self::Ask(Some(*view))
+            }
+            Request::Extend { view, token, .. } if token.mode().is_shared() => {
+                Self::Ask(Some(*view))
+            }
+            Request::Release { token, .. } if token.mode().is_shared() => Self::Ask(None),
+            Request::Swap(swap) => Self::Ask(Some(swap.view)),
+            Request::Inspect { view, .. } => Self::Ask(Some(*view)),
             // Commands have no form for a floor.
             Request::Acquire { view, floor: 0, .. }
                 if capabilities.set_nx_get && served == Some(*view) =>
@@ -109,7 +107,6 @@ impl GroupKind {
             }
             Request::Acquire { view, .. } => Self::AcquireScript(*view),
             Request::AcquireAny(any) => Self::AcquireAny(any.view),
-            Request::Swap(swap) => Self::Swap(swap.view),
             Request::Extend { view, .. } => Self::Extend(*view),
             // Rare: a call that was given up, or a node that did not answer in time.
             Request::Release { key, .. } if key.as_permit() == Some(Permit::Any) => Self::Control,
@@ -117,37 +114,27 @@ impl GroupKind {
                 Some(delete_if) => Self::ReleaseCommands(delete_if),
                 None => Self::ReleaseScript { with_time: false },
             },
-            Request::Inspect { view, .. } => Self::Inspect(*view),
             _ => Self::Control,
         }
     }
 
-    /// Whether it asks for locks.
-    pub(crate) fn acquires(&self) -> bool {
-        matches!(
-            self,
-            Self::AcquireCommands(..)
-                | Self::AcquireTogether(..)
-                | Self::AcquireScript(_)
-                | Self::AcquireShared(_)
-                | Self::AcquireAny(_)
-                | Self::Swap(_)
-        )
-    }
-
-    /// Whether it is meaningful only under a view.
-    pub(crate) fn needs_view(&self) -> bool {
-        let asks = matches!(
-            self,
-            Self::Extend(_) | Self::ExtendShared(_) | Self::Inspect(_)
-        );
-        self.acquires() || asks
+    /// The view under which alone it is meaningful.
+    pub(crate) fn view(&self) -> Option<ViewId> {
+        match self {
+            Self::AcquireCommands(view, _)
+            | Self::AcquireTogether(view, _)
+            | Self::AcquireScript(view)
+            | Self::AcquireAny(view)
+            | Self::Extend(view) => Some(*view),
+            Self::Ask(view) => *view,
+            _ => None,
+        }
     }
 
     /// Whether an answer counts for something that another incarnation must not
     /// decide: a lock, the confirmation of a view, a vote.
     pub(crate) fn relies_on_identity(&self) -> bool {
-        self.needs_view() || *self == Self::Control
+        self.view().is_some() || *self == Self::Control
     }
 }
 
@@ -167,6 +154,28 @@ impl CommandGroup {
             nonce_echo: 0,
             has_text: false,
         }
+    }
+
+    /// Whether `request`, which is asked as `kind`, may join it.
+    #[inline]
+    pub(crate) fn takes(&self, kind: &GroupKind, request: &Request) -> bool {
+        // An error ends a script for all its keys: a server that has no memory for an acquire
+        // must still extend.
+        let is_alike = |own: &PendingRequest| discriminant(&own.request) == discriminant(request);
+        match kind {
+            GroupKind::Control => false,
+            GroupKind::Ask(_) => self.kind == *kind && self.requests.first().is_some_and(is_alike),
+            _ => self.kind == *kind,
+        }
+    }
+
+    /// Whether it asks for locks.
+    pub(crate) fn acquires(&self) -> bool {
+        let first = self.requests.first().map(|pending| &pending.request);
+        matches!(
+            first,
+            Some(Request::Acquire { .. } | Request::AcquireAny(_) | Request::Swap(_))
+        )
     }
 
     /// Adds a request that is asked in the same way.
@@ -231,14 +240,9 @@ impl CommandGroup {
         match &self.kind {
             GroupKind::AcquireScript(_) => Some(Script::Acquire),
             GroupKind::AcquireAny(_) => Some(Script::AcquireAny),
-            GroupKind::Swap(_) => Some(Script::Swap),
             GroupKind::Extend(_) => Some(Script::Extend),
-            GroupKind::AcquireShared(_)
-            | GroupKind::ExtendShared(_)
-            | GroupKind::ReleaseShared
-            | GroupKind::Readers => Some(Script::Shared),
+            GroupKind::Ask(_) => Some(Script::Ask),
             GroupKind::ReleaseScript { .. } => Some(Script::Release),
-            GroupKind::Inspect(_) => Some(Script::Inspect),
             GroupKind::Recheck => Some(Script::Status),
             GroupKind::Control => Script::of(&self.requests.first()?.request),
             _ => None,

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::node::redis::codec::decode::{marked, released, served};
+use crate::node::redis::codec::decode::{marked, served};
+use crate::node::redis::codec::key_replies::released;
 use crate::node::redis::codec::stamp;
 use crate::node::redis::resp::error_reply::{ErrorReply, misfit};
 use crate::node::redis::resp::parser::{Replies, Value, read_text};

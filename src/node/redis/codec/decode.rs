@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 
 use crate::node::redis::codec::command_group::{CommandGroup, GroupKind};
 use crate::node::redis::codec::key_replies::{
-    acquired, acquired_any, extended, inspected, swapped,
+    acquired, acquired_any, asked, extended, looked, released,
 };
 use crate::node::redis::codec::request::PendingRequest;
 use crate::node::redis::resp::error_reply::{ErrorReply, misfit, unexpected};
@@ -36,6 +36,9 @@ pub(crate) enum ReplyAction {
 }
 
 use ReplyAction::Answer as Is;
+
+/// Reads what a script replies for the key of one request.
+type ReadKey = fn(&Request, &mut Replies<'_>) -> Option<Answer>;
 
 /// What the replies to a group mean, in the order of its requests. Those of small groups
 /// need no allocation.
@@ -83,12 +86,9 @@ pub(crate) fn decode(group: &CommandGroup, replies: &[u8]) -> Result<Actions, No
     let values = Replies::of(replies);
     let asks_readers = matches!(
         group.kind,
-        GroupKind::AcquireScript(_)
-            | GroupKind::Swap(_)
-            | GroupKind::Extend(_)
-            | GroupKind::Inspect(_)
+        GroupKind::AcquireScript(_) | GroupKind::Extend(_)
     );
-    let scripted = |read: fn(&mut Replies<'_>) -> Option<Answer>| {
+    let scripted = |read: ReadKey| {
         let answers = marked(replies, 2, group.nonce_echo)?;
         batch(requests, Replies::of(answers), asks_readers, read)
     };
@@ -99,14 +99,11 @@ pub(crate) fn decode(group: &CommandGroup, replies: &[u8]) -> Result<Actions, No
         GroupKind::AcquireTogether(view, slots) => {
             ("ACQUIRE", set(requests, *view, slots, true, values))
         }
-        GroupKind::AcquireScript(_) | GroupKind::AcquireShared(_) | GroupKind::Readers => {
-            ("ACQUIRE", scripted(acquired))
-        }
-        GroupKind::AcquireAny(_) => ("ACQUIRE_ANY", scripted(acquired_any)),
-        GroupKind::Swap(_) => ("SWAP", scripted(swapped)),
-        GroupKind::Extend(_) | GroupKind::ExtendShared(_) => ("EXTEND", scripted(extended)),
-        GroupKind::ReleaseShared => ("RELEASE", scripted(released)),
-        GroupKind::Inspect(_) => ("INSPECT", scripted(inspected)),
+        GroupKind::AcquireScript(_) => ("ACQUIRE", scripted(|_, values| acquired(values))),
+        GroupKind::AcquireAny(_) => ("ACQUIRE_ANY", scripted(|_, values| acquired_any(values))),
+        GroupKind::Extend(_) => ("EXTEND", scripted(|_, values| extended(values))),
+        GroupKind::Ask(Some(_)) => ("a request", scripted(asked)),
+        GroupKind::Ask(None) => ("a request about readers", scripted(looked)),
         GroupKind::ReleaseScript { with_time } => ("RELEASE", releases(group, *with_time, replies)),
         GroupKind::ReleaseCommands(_) => ("RELEASE", deleted(requests, values)),
         GroupKind::Control
@@ -125,7 +122,7 @@ fn batch(
     requests: &[PendingRequest],
     mut values: Replies<'_>,
     asks_readers: bool,
-    read: fn(&mut Replies<'_>) -> Option<Answer>,
+    read: ReadKey,
 ) -> Option<Actions> {
     let action = |answer: Answer| match answer {
         Err(error) if asks_readers && error.kind() == NodeErrorKind::WrongType => {
@@ -135,7 +132,9 @@ fn batch(
     };
     match values.next()? {
         Value::List(len) if len == requests.len() => {
-            let answers = requests.iter().map(|_| read(&mut values).map(action));
+            let answers = requests
+                .iter()
+                .map(|pending| read(&pending.request, &mut values).map(action));
             answers.collect()
         }
         Value::Bulk(serving) => {
@@ -251,7 +250,7 @@ fn releases(group: &CommandGroup, with_time: bool, replies: &[u8]) -> Option<Act
     if are_all_ours {
         return Some(requests.iter().map(|_| Is(Ok(Reply::Released))).collect());
     }
-    batch(requests, answers?, false, released)
+    batch(requests, answers?, false, |_, values| released(values))
 }
 
 /// Whether each key of a RELEASE held its request's token, and is deleted.
@@ -269,15 +268,6 @@ pub(crate) fn release(replies: &[u8], nonce_echo: u32) -> Option<Answer> {
     let mut values = Replies::of(marked(replies, 2, nonce_echo)?);
     values.list(1)?;
     released(&mut values)
-}
-
-pub(super) fn released(values: &mut Replies<'_>) -> Option<Answer> {
-    match values.int()? {
-        1 => Some(Ok(Reply::Released)),
-        0 => Some(Ok(Reply::Missing)),
-        -1 => Some(Ok(Reply::Foreign)),
-        _ => None,
-    }
 }
 
 /// The replies of commands that each delete one key if it holds the request's

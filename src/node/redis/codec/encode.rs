@@ -39,15 +39,10 @@ impl Dialect {
                 self.leases(Script::Acquire, *view, requests, nonce_echo, out)
             }
             GroupKind::AcquireAny(view) => self.permits(*view, requests, nonce_echo, out),
-            GroupKind::Swap(view) => self.leases(Script::Swap, *view, requests, nonce_echo, out),
             GroupKind::Extend(view) => {
                 self.leases(Script::Extend, *view, requests, nonce_echo, out)
             }
-            GroupKind::Inspect(view) => self.inspect(*view, requests, nonce_echo, out),
-            GroupKind::AcquireShared(_)
-            | GroupKind::ExtendShared(_)
-            | GroupKind::ReleaseShared
-            | GroupKind::Readers => self.shared(&group.kind, requests, nonce_echo, out),
+            GroupKind::Ask(view) => self.ask(*view, requests, nonce_echo, out),
             GroupKind::ReleaseScript { with_time } => {
                 let arguments = requests.len() + 1 + usize::from(*with_time);
                 self.begin(Script::Release, requests.len(), arguments, out);
@@ -90,21 +85,7 @@ impl Dialect {
         }
     }
 
-    fn inspect(
-        &self,
-        view: ViewId,
-        requests: &[PendingRequest],
-        nonce_echo: u32,
-        out: &mut Vec<u8>,
-    ) {
-        self.begin(Script::Inspect, 1 + requests.len(), 2, out);
-        bulk(out, &self.id);
-        self.keys(requests, out);
-        bulk(out, view.to_string().as_bytes());
-        bulk_number(out, nonce_echo);
-    }
-
-    /// Encodes what ACQUIRE, SWAP and EXTEND have in common as scripts.
+    /// Encodes what ACQUIRE and EXTEND have in common as scripts.
     fn leases(
         &self,
         script: Script,
@@ -113,8 +94,7 @@ impl Dialect {
         nonce_echo: u32,
         out: &mut Vec<u8>,
     ) {
-        let each = if script == Script::Swap { 7 } else { 5 };
-        self.begin(script, 2 + requests.len(), 2 + each * requests.len(), out);
+        self.begin(script, 2 + requests.len(), 2 + 5 * requests.len(), out);
         bulk(out, &self.id);
         bulk(out, &self.counters);
         self.keys(requests, out);
@@ -131,12 +111,6 @@ impl Dialect {
                 } => {
                     lease(out, token, *ttl, *slot, *floor);
                     bulk_number(out, *count);
-                }
-                Request::Swap(swap) => {
-                    lease(out, &swap.token, swap.ttl, swap.slot, swap.floor);
-                    bulk_number(out, swap.count);
-                    mode(out, swap.if_missing);
-                    stored(out, &swap.from);
                 }
                 Request::Extend {
                     token,

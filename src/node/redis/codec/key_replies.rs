@@ -5,8 +5,33 @@ use std::time::Duration;
 use crate::node::redis::resp::error_reply::ErrorReply;
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::lease::{Holder, MAX_PERMITS};
-use crate::proto::node::message::{Answer, CurrentHolder, InUse, Reply};
+use crate::proto::node::message::{Answer, CurrentHolder, InUse, Reply, Request};
 use crate::proto::time::left_of_ttl;
+
+/// The reply to a rare request under a view.
+pub(super) fn asked(request: &Request, values: &mut Replies<'_>) -> Option<Answer> {
+    match request {
+        Request::Acquire { .. } => acquired(values),
+        Request::Swap(_) => swapped(values),
+        Request::Extend { .. } => extended(values),
+        Request::Inspect { .. } => inspected(values),
+        _ => None,
+    }
+}
+
+/// The same without a view: a reader is released, or readers are in the way of `request`.
+pub(super) fn looked(request: &Request, values: &mut Replies<'_>) -> Option<Answer> {
+    if let Request::Release { .. } = request {
+        return released(values);
+    }
+    match (values.next()?, request) {
+        (Value::List(parts), Request::Extend { .. }) => {
+            Some(Ok(Reply::Lost(Some(rival(values, parts)?))))
+        }
+        (Value::List(parts), _) => Some(Ok(Reply::Busy(rival(values, parts)?))),
+        (other, _) => wrong_type(other),
+    }
+}
 
 pub(super) fn acquired(values: &mut Replies<'_>) -> Option<Answer> {
     match values.next()? {
@@ -46,7 +71,7 @@ pub(super) fn acquired_any(values: &mut Replies<'_>) -> Option<Answer> {
     }))
 }
 
-pub(super) fn swapped(values: &mut Replies<'_>) -> Option<Answer> {
+fn swapped(values: &mut Replies<'_>) -> Option<Answer> {
     let mut first = *values;
     let Some(Value::Int(count)) = first.next() else {
         let lost = extended(values)?;
@@ -78,7 +103,16 @@ pub(super) fn extended(values: &mut Replies<'_>) -> Option<Answer> {
     Some(Ok(reply))
 }
 
-pub(super) fn inspected(values: &mut Replies<'_>) -> Option<Answer> {
+pub(super) fn released(values: &mut Replies<'_>) -> Option<Answer> {
+    match values.int()? {
+        1 => Some(Ok(Reply::Released)),
+        0 => Some(Ok(Reply::Missing)),
+        -1 => Some(Ok(Reply::Foreign)),
+        _ => None,
+    }
+}
+
+fn inspected(values: &mut Replies<'_>) -> Option<Answer> {
     match values.next()? {
         Value::List(0) => Some(Ok(Reply::Holder(None))),
         Value::List(parts) => Some(Ok(Reply::Holder(Some(rival(values, parts)?)))),

@@ -23,13 +23,11 @@ pub(crate) enum Script {
     PriorState,
     AcquireAny,
     ReleaseAny,
-    Swap,
-    Inspect,
-    Shared,
+    Ask,
 }
 
 impl Script {
-    pub(crate) const ALL: [Self; 15] = [
+    pub(crate) const ALL: [Self; 13] = [
         Self::Acquire,
         Self::Extend,
         Self::Release,
@@ -42,9 +40,7 @@ impl Script {
         Self::PriorState,
         Self::AcquireAny,
         Self::ReleaseAny,
-        Self::Swap,
-        Self::Inspect,
-        Self::Shared,
+        Self::Ask,
     ];
 
     /// The script that carries out `request`; `None`: a command does.
@@ -52,13 +48,12 @@ impl Script {
         Some(match request {
             Request::Acquire { .. } => Self::Acquire,
             Request::AcquireAny(_) => Self::AcquireAny,
-            Request::Swap(_) => Self::Swap,
+            Request::Swap(_) | Request::Inspect { .. } => Self::Ask,
             Request::Extend { .. } => Self::Extend,
             Request::Release { key, .. } if key.as_permit() == Some(Permit::Any) => {
                 Self::ReleaseAny
             }
             Request::Release { .. } => Self::Release,
-            Request::Inspect { .. } => Self::Inspect,
             Request::Status => Self::Status,
             Request::PriorState => Self::PriorState,
             Request::Quarantine { .. } | Request::Seal { .. } => Self::Quarantine,
@@ -77,11 +72,9 @@ impl Script {
             Self::Extend => include_str!("lua/extend.lua"),
             Self::Release => include_str!("lua/release.lua"),
             Self::ReleaseAny => include_str!("lua/release_any.lua"),
-            Self::Swap => include_str!("lua/swap.lua"),
-            Self::Inspect => include_str!("lua/inspect.lua"),
             Self::Status => include_str!("lua/status.lua"),
             Self::PriorState => include_str!("lua/past.lua"),
-            Self::Shared => include_str!("lua/shared.lua"),
+            Self::Ask => include_str!("lua/ask.lua"),
             Self::Quarantine => include_str!("lua/quarantine.lua"),
             Self::Prepare => include_str!("lua/prepare.lua"),
             Self::Accept => include_str!("lua/accept.lua"),

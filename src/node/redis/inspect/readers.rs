@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::node::redis::codec::shared::INTENT;
+use crate::node::redis::codec::ask::INTENT;
 use crate::node::redis::inspect::{Entry, Found, Inspector, KEYS_AT_ONCE, unexpected_of};
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::ErrorReply;

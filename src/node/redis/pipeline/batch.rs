@@ -178,7 +178,7 @@ impl Batch {
             keys.insert(hash);
         }
         let mut groups = self.groups.iter_mut();
-        match groups.find(|group| group.kind == kind && kind != GroupKind::Control) {
+        match groups.find(|group| group.takes(&kind, &pending.request)) {
             Some(group) => group.push(pending),
             None => {
                 let mut requests = queue.vector(room);
@@ -191,7 +191,7 @@ impl Batch {
     /// Prevents the batch from making entries: acquires are answered with
     /// `refusal`, and extends keep what is there.
     pub(crate) fn make_none(&mut self, refusal: NodeError, answers: &mut Completions) {
-        self.turn_away(GroupKind::acquires, &Err(refusal), answers);
+        self.turn_away(CommandGroup::acquires, &Err(refusal), answers);
         let requests = self.groups.iter_mut().flat_map(|group| &mut group.requests);
         for pending in requests {
             if let Request::Extend { if_missing, .. } = &mut pending.request {
@@ -203,12 +203,12 @@ impl Batch {
     /// Answers the groups that must not be sent, and removes them.
     pub(crate) fn turn_away(
         &mut self,
-        is_void: impl Fn(&GroupKind) -> bool,
+        is_void: impl Fn(&CommandGroup) -> bool,
         answer: &Answer,
         answers: &mut Completions,
     ) {
         self.groups.retain_mut(|group| {
-            let is_void = is_void(&group.kind);
+            let is_void = is_void(group);
             if is_void {
                 let requests = group.requests.drain(..);
                 answers.extend(requests.map(|pending| (pending.reply, answer.clone())));

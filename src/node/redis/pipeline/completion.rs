@@ -16,7 +16,6 @@ use crate::node::redis::connection::clock_monitor::{ClockHold, ClockMonitor};
 use crate::node::redis::pipeline::identity_check;
 use crate::node::redis::pipeline::identity_check::Count;
 use crate::node::redis::pipeline::script_reload::{is_released, makes_entries, overtaken};
-use crate::node::redis::pipeline::shared_holders;
 use crate::node::redis::resp::error_reply::{ErrorReply, misfit};
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::node::message::{
@@ -104,7 +103,6 @@ pub(crate) fn settle(
     let fits = match group.kind {
         GroupKind::Remaining(_) => remaining(group, replies, answers),
         GroupKind::Found => not_released(group, replies, answers),
-        GroupKind::Readers => shared_holders::settle(group, replies, answers),
         GroupKind::Recheck => {
             let status = control::asked_status(replies, group.nonce_echo, &dialect.incarnation)?;
             completion.served = Some(status.serving);
@@ -281,7 +279,7 @@ fn batch(
     }
     completion.spent.push(requests);
     completion.ask(GroupKind::Found, absent);
-    completion.ask(GroupKind::Readers, shared);
+    completion.ask(GroupKind::Ask(None), shared);
     completion.ask(GroupKind::Remaining(holders), held);
     Ok(())
 }
@@ -310,18 +308,7 @@ impl Completion {
 
 /// The view that was served when the group was carried out, if its answers show it.
 fn served(kind: &GroupKind, actions: &[ReplyAction]) -> Option<Option<ViewId>> {
-    let (GroupKind::AcquireCommands(view, _)
-    | GroupKind::AcquireTogether(view, _)
-    | GroupKind::AcquireScript(view)
-    | GroupKind::AcquireShared(view)
-    | GroupKind::AcquireAny(view)
-    | GroupKind::Swap(view)
-    | GroupKind::Extend(view)
-    | GroupKind::ExtendShared(view)
-    | GroupKind::Inspect(view)) = kind
-    else {
-        return None;
-    };
+    let view = kind.view()?;
     actions.iter().find_map(|action| match action {
         ReplyAction::Answer(Ok(Reply::Stale(serving))) | ReplyAction::Undo(serving) => {
             Some(*serving)
@@ -329,7 +316,7 @@ fn served(kind: &GroupKind, actions: &[ReplyAction]) -> Option<Option<ViewId>> {
         ReplyAction::Answer(Ok(_))
         | ReplyAction::AskRemaining(_)
         | ReplyAction::AskReaders
-        | ReplyAction::Raise(_) => Some(Some(*view)),
+        | ReplyAction::Raise(_) => Some(Some(view)),
         ReplyAction::Answer(Err(_)) | ReplyAction::AskFound | ReplyAction::Again => None,
     })
 }

@@ -128,7 +128,8 @@ impl Writer {
                 return;
             }
             if is_absent(&self.status) {
-                batch.turn_away(GroupKind::needs_view, &Ok(Reply::Stale(None)), answers);
+                let needs_view = |group: &CommandGroup| group.kind.view().is_some();
+                batch.turn_away(needs_view, &Ok(Reply::Stale(None)), answers);
             }
             if let Some(refusal) = self.clock_hold.and_then(|hold| hold.refusal(now)) {
                 batch.make_none(refusal, answers);

@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::clock;
 use crate::node::WatchEvent;
-use crate::node::redis::codec::shared::INTENT;
+use crate::node::redis::codec::ask::INTENT;
 use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::connection::error::{broken, no_reply, unreachable};
 use crate::node::redis::connection::exchange::Exchange;

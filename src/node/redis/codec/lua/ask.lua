@@ -1,14 +1,17 @@
--- What readers ask, and writers that wait for them, for a batch of distinct keys.
+-- The rare requests, for a batch of distinct keys: those of readers and of writers that
+-- wait for them, SWAP and INSPECT.
 -- Readers share a key as a sorted set: a member is a token, its score the end of its
 -- hold in milliseconds of the server's clock. The set expires with its last member.
 -- The intent of writers is a member too: while it lasts, no reader is admitted.
 -- KEYS: id, counters, then the lock keys.
 -- ARGV: the view, or '' for any; then for each lock key what is asked, token, ttl,
--- slot, floor, count, and the life of an intent; mark.
+-- slot, floor, count, and the life of an intent or the token to swap; mark.
 -- Replies {mark, answer}: the view served ('' for none) where it is another; else a
 -- list, for each key
 --   read, write: the highest count if granted; else a rival
 --   keep, heal:  {'kept' or 'made', count}, {'lost'}, or 'lost' and a rival
+--   swap, seize: the highest count if granted; else {'lost'}, or 'lost' and a rival
+--   inspect:     {} where the key is free; else a rival
 --   release:     1 deleted, 0 nothing there, -1 another holder's
 --   look:        {remaining ttl}
 -- or the name of an error. A rival is {remaining ttl, holder}, or {remaining ttl} of
@@ -17,8 +20,16 @@ local serving = redis.call('GET', KEYS[1]) or ''
 if ARGV[1] ~= '' and serving ~= ARGV[1] then return { ARGV[#ARGV], serving } end
 
 local INTENT = string.rep('0', 32) .. ' intent'
-local time = redis.call('TIME')
-local now = time[1] * 1000 + math.floor(time[2] / 1000)
+
+-- Only readers need the time: some servers refuse writes behind TIME.
+local millis
+local function now()
+  if not millis then
+    local time = redis.call('TIME')
+    millis = time[1] * 1000 + math.floor(time[2] / 1000)
+  end
+  return millis
+end
 
 -- Not tostring: it would write large numbers with an exponent.
 local function text(number) return string.format('%.0f', number) end
@@ -55,7 +66,7 @@ end
 
 local function rival(key, holder)
   if holder then return { redis.call('PTTL', key), holder } end
-  return { math.max((last(key) or now) - now, 0) }
+  return { math.max((last(key) or now()) - now(), 0) }
 end
 
 -- Raises the life of the token that is stored alone. Below 0: it has lost its expiry,
@@ -74,17 +85,34 @@ function ask.look(key, holder)
   return rival(key)
 end
 
+function ask.inspect(key, holder)
+  return holder == false and {} or rival(key, holder)
+end
+
+-- A token takes the place of another one, whose holder has handed its lease over.
+function ask.swap(key, holder, token, ttl, slot, floor, count, before)
+  if holder ~= before then return { 'lost', unpack(ask.inspect(key, holder)) } end
+  redis.call('SET', key, token, 'PX', ttl)
+  return take(slot, count, floor)
+end
+
+-- The same, but it takes a free key too.
+function ask.seize(key, holder, token, ttl, slot, floor, count, before)
+  if holder == false then holder = before end
+  return ask.swap(key, holder, token, ttl, slot, floor, count, before)
+end
+
 function ask.read(key, holder, token, ttl, slot, floor, count)
   count = take(slot, count, floor)
   if holder == false then
-    redis.call('ZADD', key, text(now + ttl), token)
-    redis.call('PEXPIREAT', key, text(now + ttl))
+    redis.call('ZADD', key, text(now() + ttl), token)
+    redis.call('PEXPIREAT', key, text(now() + ttl))
     return count
   end
   if holder or redis.call('ZSCORE', key, INTENT) and not redis.call('ZSCORE', key, token) then
     return rival(key, holder)
   end
-  add(key, token, now + ttl)
+  add(key, token, now() + ttl)
   return count
 end
 
@@ -98,7 +126,7 @@ function ask.write(key, holder, token, ttl, slot, floor, count, life)
     local intent = tonumber(redis.call('ZSCORE', key, INTENT) or 0)
     if redis.call('ZCARD', key) > (intent > 0 and 1 or 0) then
       -- Each change wakes all who wait: it is renewed once half of it has passed.
-      if intent < now + life / 2 then add(key, INTENT, now + life) end
+      if intent < now() + life / 2 then add(key, INTENT, now() + life) end
       return rival(key)
     end
     redis.call('SET', key, token, 'PX', ttl)
@@ -118,7 +146,7 @@ local function extend(key, holder, token, ttl, slot, floor, heals)
     if not heals then return { 'lost' } end
     reply = 'made'
   end
-  add(key, token, now + ttl)
+  add(key, token, now() + ttl)
   local count = counter(slot)
   if floor > count then count = count_to(slot, floor) end
   return { reply, count }
@@ -149,12 +177,12 @@ for i = 3, #KEYS do
     replies[#replies + 1] = 'WRONGTYPE'
   else
     if is_other then
-      redis.call('ZREMRANGEBYSCORE', key, '-inf', '(' .. text(now))
+      redis.call('ZREMRANGEBYSCORE', key, '-inf', '(' .. text(now()))
       holder = nil
     end
     replies[#replies + 1] = ask[ARGV[at]](
       key, holder, ARGV[at + 1], tonumber(ARGV[at + 2]), ARGV[at + 3],
-      tonumber(ARGV[at + 4]), tonumber(ARGV[at + 5]), tonumber(ARGV[at + 6])
+      tonumber(ARGV[at + 4]), tonumber(ARGV[at + 5]), ARGV[at + 6]
     )
   end
 end

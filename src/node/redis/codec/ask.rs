@@ -1,33 +1,16 @@
-//! Requests of readers, and of writers that wait for them: all by one script.
+//! The rare requests, all by one script: those of readers and of writers that wait for them,
+//! SWAP and INSPECT.
 
 use crate::node::redis::codec::capabilities::Dialect;
-use crate::node::redis::codec::command_group::GroupKind;
 use crate::node::redis::codec::encode::{bulk_slot, stored};
 use crate::node::redis::codec::request::PendingRequest;
 use crate::node::redis::codec::scripts::Script;
 use crate::node::redis::resp::encoder::{bulk, bulk_number};
 use crate::proto::lease::{Mode, Token};
-use crate::proto::node::message::{FenceCounterId, IfMissing, Request};
+use crate::proto::node::message::{FenceCounterId, IfMissing, Request, ViewId};
 
 /// The member of a key's readers that is the intent of writers.
 pub(crate) const INTENT: &[u8] = b"00000000000000000000000000000000 intent";
-
-impl GroupKind {
-    /// How a request is sent that the forms for exclusive locks do not express.
-    #[inline]
-    pub(super) fn of_shared(request: &Request) -> Option<Self> {
-        match request {
-            Request::Acquire { view, token, .. } if token.mode() != Mode::Exclusive => {
-                Some(Self::AcquireShared(*view))
-            }
-            Request::Extend { view, token, .. } if token.mode().is_shared() => {
-                Some(Self::ExtendShared(*view))
-            }
-            Request::Release { token, .. } if token.mode().is_shared() => Some(Self::ReleaseShared),
-            _ => None,
-        }
-    }
-}
 
 /// What the script is asked about one key.
 struct Question<'a> {
@@ -39,10 +22,12 @@ struct Question<'a> {
     slot: FenceCounterId,
     floor: u64,
     count: u16,
+    /// The token whose place it takes.
+    before: Option<&'a Token>,
 }
 
 impl<'a> Question<'a> {
-    fn of(request: &'a Request, kind: &GroupKind) -> Option<Self> {
+    fn of(request: &'a Request, view: Option<ViewId>) -> Option<Self> {
         let plain = |what: &'static [u8], token| Self {
             what,
             token,
@@ -50,9 +35,11 @@ impl<'a> Question<'a> {
             slot: FenceCounterId::SINGLE,
             floor: 0,
             count: 0,
+            before: None,
         };
         Some(match request {
-            _ if *kind == GroupKind::Readers => plain(b"look", None),
+            Request::Release { token, .. } => plain(b"release", Some(token)),
+            _ if view.is_none() => plain(b"look", None),
             Request::Acquire {
                 token,
                 ttl,
@@ -70,6 +57,7 @@ impl<'a> Question<'a> {
                 slot: *slot,
                 floor: *floor,
                 count: *count,
+                before: None,
             },
             Request::Extend {
                 token,
@@ -88,8 +76,21 @@ impl<'a> Question<'a> {
                 slot: *slot,
                 floor: *floor,
                 count: 0,
+                before: None,
             },
-            Request::Release { token, .. } => plain(b"release", Some(token)),
+            Request::Swap(swap) => Self {
+                what: match swap.if_missing {
+                    IfMissing::Recreate => b"seize",
+                    IfMissing::Report => b"swap",
+                },
+                token: Some(&swap.token),
+                ttl: swap.ttl.kept_millis(),
+                slot: swap.slot,
+                floor: swap.floor,
+                count: swap.count,
+                before: Some(&swap.from),
+            },
+            Request::Inspect { .. } => plain(b"inspect", None),
             _ => return None,
         })
     }
@@ -108,32 +109,35 @@ impl<'a> Question<'a> {
         bulk_slot(out, self.slot);
         bulk_number(out, self.floor);
         bulk_number(out, self.count);
-        bulk_number(out, life);
+        match self.before {
+            Some(before) => stored(out, before),
+            None => bulk_number(out, life),
+        }
     }
 }
 
 impl Dialect {
     /// Appends the call of the script for `requests`.
-    pub(super) fn shared(
+    pub(super) fn ask(
         &self,
-        kind: &GroupKind,
+        view: Option<ViewId>,
         requests: &[PendingRequest],
         nonce_echo: u32,
         out: &mut Vec<u8>,
     ) {
         let keys = requests.len();
-        self.begin(Script::Shared, 2 + keys, 2 + 7 * keys, out);
+        self.begin(Script::Ask, 2 + keys, 2 + 7 * keys, out);
         bulk(out, &self.id);
         bulk(out, &self.counters);
         self.keys(requests, out);
-        match kind {
-            GroupKind::AcquireShared(view) | GroupKind::ExtendShared(view) => {
-                bulk(out, view.to_string().as_bytes());
-            }
-            _ => bulk(out, b""),
-        }
+        bulk(
+            out,
+            view.map(|view| view.to_string())
+                .unwrap_or_default()
+                .as_bytes(),
+        );
         let questions = requests.iter().map(|pending| &pending.request);
-        let questions = questions.filter_map(|request| Question::of(request, kind));
+        let questions = questions.filter_map(|request| Question::of(request, view));
         questions.for_each(|question| question.encode(out));
         bulk_number(out, nonce_echo);
     }
