@@ -1,7 +1,7 @@
 //! The current view, its nodes, and the tasks that keep both up to date.
 
 pub(crate) mod bootstrap;
-pub(crate) mod delivery;
+pub(crate) mod driver;
 pub(crate) mod first_start;
 mod left_alone;
 mod locked_out;

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock;
-use crate::cluster::first_start::{LOOK, LOOK_AGAIN, OtherStarter, Outcome, Plan};
+use crate::cluster::driver;
+use crate::cluster::first_start::{LOOK, LOOK_AGAIN, NewCluster, OtherStarter, Tried};
 use crate::cluster::left_alone::LeftAlone;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::progress::{ConnectProgress, Listener};
-use crate::cluster::proposer;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::{ClusterSnapshot, STEP_TIMEOUT};
 use crate::config::{ConfigError, Init, OnMismatch};
@@ -77,8 +77,8 @@ impl BootstrapOptions {
 
     /// The start to make where no node serves a view. For nodes that have served
     /// one, it is not known which others were in it.
-    fn first_start(&self) -> Plan<'_> {
-        Plan {
+    fn first_start(&self) -> NewCluster<'_> {
+        NewCluster {
             topology: &self.topology,
             least_epoch: 1,
             longest_ttl: self.topology.max_ttl(),
@@ -131,7 +131,7 @@ pub(crate) async fn establish(
                 }
                 // Nodes that are behind receive the view here. Nodes that lost
                 // their data are found soon.
-                proposer::spread(&view, &handles, None);
+                driver::spread(&view, &handles, &[]);
                 return Ok((view, handles));
             }
         } else if let Some(statuses) = snapshot.check()?.complete() {
@@ -140,20 +140,20 @@ pub(crate) async fn establish(
                     "no node has any state and init = \"never\": connect once with init = \"wait\" (or \"now\" if nothing was locked)",
                 ));
             }
-            let mut plan = options.first_start();
-            if options.on_mismatch.is_none() && alone.waits(&mut plan, seeds, &statuses).await? {
+            let mut cluster = options.first_start();
+            if options.on_mismatch.is_none() && alone.waits(&mut cluster, seeds, &statuses).await? {
                 tolerance = Tolerance::of(options);
                 continue;
             }
-            if let Some(left) = rival.precedence(&plan, seeds, &statuses).await {
+            if let Some(left) = rival.precedence(&cluster, seeds, &statuses).await {
                 tolerance = Tolerance::of(options);
                 pause = options.pause(left);
             } else {
                 options.topology.check_new().map_err(ConfigError::from)?;
-                match plan.attempt(seeds, &statuses, &mut rival).await? {
-                    Outcome::Started(view) => return Ok((view, seeds.to_vec())),
-                    Outcome::Disturbed => tolerance = Tolerance::of(options),
-                    Outcome::Refused(cause) => tolerance.refused(cause)?,
+                match cluster.attempt(seeds, &statuses, &mut rival).await? {
+                    Tried::Started(view) => return Ok((view, seeds.to_vec())),
+                    Tried::Disturbed => tolerance = Tolerance::of(options),
+                    Tried::Refused(cause) => tolerance.refused(cause)?,
                 }
             }
         } else {
@@ -266,7 +266,7 @@ pub(crate) async fn start_again(
     topology.cluster = String::new();
     // Of a joint view, only the members of the old topology.
     let members = &handles[..view.deciders().len()];
-    let plan = Plan {
+    let cluster = NewCluster {
         topology: &topology,
         least_epoch: view.id().epoch.saturating_add(START_LEAP),
         longest_ttl: view.longest_ttl().max(options.topology.max_ttl()),
@@ -289,16 +289,16 @@ pub(crate) async fn start_again(
         };
         statuses.truncate(members.len());
         let mut pause = LOOK_AGAIN;
-        if let Some(left) = rival.precedence(&plan, members, &statuses).await {
+        if let Some(left) = rival.precedence(&cluster, members, &statuses).await {
             pause = options.pause(left);
         } else {
             if has_accepted_change(view, members, &statuses).await {
                 return Ok(FirstStart::Doubtful);
             }
-            match plan.attempt(members, &statuses, &mut rival).await? {
-                Outcome::Started(view) => return Ok(FirstStart::Made(view, members.to_vec())),
-                Outcome::Disturbed => {}
-                Outcome::Refused(cause) => {
+            match cluster.attempt(members, &statuses, &mut rival).await? {
+                Tried::Started(view) => return Ok(FirstStart::Made(view, members.to_vec())),
+                Tried::Disturbed => {}
+                Tried::Refused(cause) => {
                     refusals += 1;
                     if refusals == MAX_REFUSALS || !options.is_awaited {
                         return Err(Error::InitRefused(cause));

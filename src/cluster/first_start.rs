@@ -56,7 +56,7 @@ pub(crate) fn is_newcomers(nonce: &str) -> bool {
 }
 
 /// The cluster to start.
-pub(crate) struct Plan<'a> {
+pub(crate) struct NewCluster<'a> {
     pub(crate) topology: &'a Topology,
     /// The first epoch that is acceptable to this process; 1 where it remembers no cluster.
     pub(crate) least_epoch: u32,
@@ -76,7 +76,7 @@ pub(crate) struct Plan<'a> {
     clippy::large_enum_variant,
     reason = "there is one, for as long as a start takes"
 )]
-pub(crate) enum Outcome {
+pub(crate) enum Tried {
     Started(View),
     /// Another process was quicker, or a member changed: check again.
     Disturbed,
@@ -107,7 +107,7 @@ impl OtherStarter {
     /// continues.
     pub(crate) async fn precedence(
         &mut self,
-        plan: &Plan<'_>,
+        cluster: &NewCluster<'_>,
         handles: &[NodeHandle],
         statuses: &[NodeStatus],
     ) -> Option<Duration> {
@@ -115,7 +115,7 @@ impl OtherStarter {
         let first = &statuses[0];
         let nonce = first.nonce.as_ref()?;
         // A process that remembers the cluster starts it above the fences of before.
-        let is_behind = plan.remembers() && is_newcomers(nonce);
+        let is_behind = cluster.remembers() && is_newcomers(nonce);
         let is_own = self.own.as_ref() == Some(nonce);
         if first.standing() != NodeState::Quarantined || is_own || is_behind {
             return None;
@@ -135,10 +135,10 @@ impl OtherStarter {
             _ if !statuses.iter().all(is_quarantined) => now,
             Some(due) => due,
             None => {
-                self.due = plan.due_of(nonce, handles, statuses).await;
+                self.due = cluster.due_of(nonce, handles, statuses).await;
                 // They do not report since when: a version of ringlock that cannot
                 // record the time leaves them in this state.
-                let longest = outwait(plan.longest_ttl + plan.view_lease) + LONG_GRACE;
+                let longest = outwait(cluster.longest_ttl + cluster.view_lease) + LONG_GRACE;
                 self.due.unwrap_or(since + longest)
             }
         };
@@ -149,7 +149,7 @@ impl OtherStarter {
             let is_reported = self.reported.is_some_and(|reported| now < reported + LOOK);
             if self.due.is_some() && !is_reported {
                 self.reported = Some(now);
-                plan.listener.waits(left);
+                cluster.listener.waits(left);
             }
             // By then, it has usually handed out the view.
             return Some(left + LOOK_AGAIN.mul_f64(rand::random()));
@@ -176,7 +176,7 @@ async fn pasts(handles: &[NodeHandle]) -> Result<Vec<PriorState>, NodeCause> {
     handles.iter().zip(answers).map(past).collect()
 }
 
-impl Plan<'_> {
+impl NewCluster<'_> {
     fn start(&self, nonces: Vec<Nonce>, handles: &[NodeHandle]) -> NewStart {
         let spans = (self.longest_ttl, self.view_lease);
         NewStart::new(nonces, spans, self.least_epoch).not_below(calendar_epoch(time(handles)))
@@ -253,7 +253,7 @@ impl Plan<'_> {
         handles: &[NodeHandle],
         statuses: &[NodeStatus],
         rival: &mut OtherStarter,
-    ) -> Result<Outcome, Error> {
+    ) -> Result<Tried, Error> {
         let nonces: Vec<Nonce> = handles.iter().map(|_| self.fresh_nonce()).collect();
         rival.own = nonces.first().cloned();
         let mut start = self.start(nonces, handles);
@@ -263,18 +263,18 @@ impl Plan<'_> {
             let request = start.quarantine(index, status);
             match node::call(&*handle.node, request, deadline).await {
                 Ok(Reply::Done) => {}
-                Ok(_) => return Ok(Outcome::Disturbed),
-                Err(error) => return Ok(Outcome::Refused(refusal(handle, error))),
+                Ok(_) => return Ok(Tried::Disturbed),
+                Err(error) => return Ok(Tried::Refused(refusal(handle, error))),
             }
         }
         let pasts = match pasts(handles).await {
             Ok(pasts) => pasts,
-            Err(cause) => return Ok(Outcome::Refused(cause)),
+            Err(cause) => return Ok(Tried::Refused(cause)),
         };
         start.heard(clock::now(), &pasts);
         self.shorten(&mut start, &pasts, handles, statuses).await;
         if !self.wait(handles, &start).await {
-            return Ok(Outcome::Disturbed);
+            return Ok(Tried::Disturbed);
         }
         self.hand_out(handles, &start).await
     }
@@ -299,7 +299,7 @@ impl Plan<'_> {
         }
     }
 
-    async fn hand_out(&self, handles: &[NodeHandle], start: &NewStart) -> Result<Outcome, Error> {
+    async fn hand_out(&self, handles: &[NodeHandle], start: &NewStart) -> Result<Tried, Error> {
         let names = handles.iter().map(|handle| handle.name.to_string());
         let nonces = names.zip(start.nonces().iter().cloned()).collect();
         let topology = self.topology.clone().named(&fresh_nonce());
@@ -312,7 +312,7 @@ impl Plan<'_> {
         let adopted = answers.iter().filter(done).count();
         events::first_start(view.id(), adopted, handles.len());
         if adopted >= view.majority() {
-            return Ok(Outcome::Started(view));
+            return Ok(Tried::Started(view));
         }
         let refusals = handles.iter().zip(answers).filter_map(|(handle, answer)| {
             let error = answer.err().filter(|error| error.kind().is_refusal())?;
@@ -322,9 +322,9 @@ impl Plan<'_> {
             // The others may serve the view already; another try would hide this
             // refusal.
             Some((false, cause)) => Err(Error::InitRefused(cause)),
-            Some((true, cause)) => Ok(Outcome::Refused(cause)),
+            Some((true, cause)) => Ok(Tried::Refused(cause)),
             // If one member serves the view, the others learn it at the next check.
-            None => Ok(Outcome::Disturbed),
+            None => Ok(Tried::Disturbed),
         }
     }
 }

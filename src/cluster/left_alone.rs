@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use crate::clock;
-use crate::cluster::first_start::{LOOK_AGAIN, Plan, RECALL, is_newcomers};
+use crate::cluster::first_start::{LOOK_AGAIN, NewCluster, RECALL, is_newcomers};
 use crate::cluster::nodes::NodeHandle;
 use crate::error::Error;
 use crate::proto::node::message::{NodeState, NodeStatus};
@@ -24,29 +24,31 @@ pub(crate) struct LeftAlone {
 
 impl LeftAlone {
     /// Whether they must be left alone for longer: then this takes a moment. Otherwise
-    /// `plan` need not wait once more.
+    /// `cluster` need not wait once more.
     ///
     /// # Errors
     /// As [`remaining`](Self::remaining).
     pub(crate) async fn waits(
         &mut self,
-        plan: &mut Plan<'_>,
+        cluster: &mut NewCluster<'_>,
         handles: &[NodeHandle],
         statuses: &[NodeStatus],
     ) -> Result<bool, Error> {
-        if plan.is_sure || handles.iter().all(|handle| handle.node.is_embedded()) {
+        if cluster.is_sure || handles.iter().all(|handle| handle.node.is_embedded()) {
             return Ok(false);
         }
-        let left = self.remaining(plan.longest_ttl, handles, statuses).await?;
+        let left = self
+            .remaining(cluster.longest_ttl, handles, statuses)
+            .await?;
         if left.is_zero() {
             // Nobody was granted anything in that time. Where another process starts the
             // cluster, it may not have passed.
             let passed = self.since.map(|since| clock::now().saturating_since(since));
-            plan.is_sure = passed >= Some(outwait(plan.longest_ttl));
+            cluster.is_sure = passed >= Some(outwait(cluster.longest_ttl));
             return Ok(false);
         }
-        plan.listener.begins(left, true);
-        plan.listener.waits(left);
+        cluster.listener.begins(left, true);
+        cluster.listener.waits(left);
         clock::sleep_until(clock::now() + left.min(LOOK_AGAIN)).await;
         Ok(true)
     }

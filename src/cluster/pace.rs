@@ -70,9 +70,9 @@ pub(crate) fn stand_by(view: &View, next: &View) -> Duration {
 
 /// When to check without a request: before the confirmation of the view expires, at
 /// a random time that differs between routers. Sooner where a node is about to come back.
-pub(crate) fn idle_until(view_nodes: &ViewNodes, guide: &Transition) -> Instant {
+pub(crate) fn idle_until(view_nodes: &ViewNodes, transition: &Transition) -> Instant {
     let now = clock::now();
-    if guide.awaits_sealed(now) {
+    if transition.awaits_sealed(now) {
         return now + SEALED_PACE;
     }
     let half = view_nodes.view.view_lease() / 2;

@@ -1,5 +1,4 @@
-//! The part that all coordinators share: proposing a view for a vote, and
-//! distributing it.
+//! Puts a view to the vote.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +11,9 @@ use crate::clock;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::snapshot::STEP_TIMEOUT;
 use crate::error::Error;
-use crate::node::{self, ReplyTo};
+use crate::node;
 use crate::proto::backoff::Backoff;
 use crate::proto::membership::paxos::{BallotOutcome, BallotRun, Proposal};
-use crate::proto::membership::transition::{adopt, adopt_under};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{Ballot, Nonce};
 use crate::proto::operation::machine::Refusal;
@@ -112,28 +110,5 @@ async fn poll(mut decision: BallotRun, handles: &[NodeHandle]) -> BallotOutcome 
     BallotOutcome::TooFew {
         voted: 0,
         refusals: Vec::new(),
-    }
-}
-
-/// Distributes a decided view to its members and to those of the view before.
-/// Members that the view does not name refer old clients to it.
-pub(crate) fn spread(view: &View, handles: &[NodeHandle], before: Option<(&View, &[NodeHandle])>) {
-    let node = |index: usize| NodeIndex::new(index as u16);
-    let mut requests = Vec::new();
-    for (index, handle) in handles.iter().enumerate() {
-        requests.push((handle.clone(), adopt(view, node(index))));
-    }
-    if let Some((former, handles)) = before {
-        for (index, handle) in handles.iter().enumerate() {
-            if view.index_of(&handle.name).is_none() {
-                requests.push((handle.clone(), adopt_under(view, former.nonce(node(index)))));
-            }
-        }
-    }
-    // Nodes that it does not reach get the view from the next client that contacts
-    // them.
-    let deadline = clock::now() + STEP_TIMEOUT;
-    for (handle, request) in requests {
-        handle.node.submit(request, deadline, ReplyTo::nobody());
     }
 }

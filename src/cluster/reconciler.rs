@@ -13,7 +13,7 @@ use tokio::task::{JoinError, JoinSet};
 use crate::clock;
 use crate::cluster::bootstrap;
 use crate::cluster::bootstrap::{BootstrapOptions, FirstStart};
-use crate::cluster::delivery::deliver;
+use crate::cluster::driver;
 use crate::cluster::locked_out;
 use crate::cluster::membership::Membership;
 use crate::cluster::nodes::{NodeHandle, Outlook, ViewNodes};
@@ -97,8 +97,8 @@ impl Reconciler {
         let Some(view_nodes) = self.view_nodes() else {
             return;
         };
-        let mut guide = Transition::new(Goal::Keep, Arc::clone(&view_nodes.view));
-        let mut due = idle_until(&view_nodes, &guide);
+        let mut transition = Transition::new(Goal::Keep, Arc::clone(&view_nodes.view));
+        let mut due = idle_until(&view_nodes, &transition);
         let mut fruitless = 0;
         drop(view_nodes);
         loop {
@@ -118,7 +118,7 @@ impl Reconciler {
             let is_idle_look = !is_wanted && !self.turn.is_near();
             if is_idle_look && !self.start.is_empty() {
                 // The start looks whenever something is due.
-                due = idle_until(&view_nodes, &guide);
+                due = idle_until(&view_nodes, &transition);
                 continue;
             }
             let is_worn = self.refresh.worn_epoch() == view_nodes.view.id().epoch;
@@ -131,14 +131,14 @@ impl Reconciler {
                     .handles()
                     .iter()
                     .for_each(|handle| handle.meter.serves());
-                due = idle_until(&view_nodes, &guide);
+                due = idle_until(&view_nodes, &transition);
                 continue;
             }
-            guide.moved(Arc::clone(&view_nodes.view));
-            guide.renew(self.refresh.worn_epoch());
+            transition.moved(Arc::clone(&view_nodes.view));
+            transition.renew(self.refresh.worn_epoch());
             self.refresh.begin();
             let looked_at = clock::now();
-            let (next_step, error) = match self.look(&view_nodes, &mut guide).await {
+            let (next_step, error) = match self.look(&view_nodes, &mut transition).await {
                 Ok(next_step) => (next_step, None),
                 Err(error) => (NextStep::default(), Some(error)),
             };
@@ -156,7 +156,7 @@ impl Reconciler {
             due = next_step
                 .due
                 .unwrap_or(Instant::MAX)
-                .min(idle_until(&view_nodes, &guide));
+                .min(idle_until(&view_nodes, &transition));
             self.refresh.finish(next_step.has_helped, error);
             drop(view_nodes);
             let next = looked_at + PACE * (1 << fruitless);
@@ -203,7 +203,7 @@ impl Reconciler {
     async fn look(
         &mut self,
         view_nodes: &ViewNodes,
-        guide: &mut Transition,
+        transition: &mut Transition,
     ) -> Result<NextStep, Error> {
         let known = view_nodes.view.id();
         let snapshot = ClusterSnapshot::since(view_nodes.handles(), &view_nodes.view).await;
@@ -219,7 +219,7 @@ impl Reconciler {
         {
             return self.follow(newer);
         }
-        self.note(view_nodes, guide, &snapshot);
+        self.note(view_nodes, transition, &snapshot);
         if let Some(view) = locked_out::take_back(view_nodes).await? {
             return self.hand_out(view_nodes, view);
         }
@@ -227,8 +227,8 @@ impl Reconciler {
             // The process that starts the cluster again needs every node to itself.
             VoteOutlook::StartsAnew if self.options.init != Init::Never => Ok(NextStep::default()),
             _ => {
-                self.tell_kept_out(guide);
-                self.attend(view_nodes, guide).await
+                self.tell_kept_out(transition);
+                self.attend(view_nodes, transition).await
             }
         }
     }
@@ -245,8 +245,8 @@ impl Reconciler {
     fn hand_out(&self, view_nodes: &ViewNodes, view: View) -> Result<NextStep, Error> {
         let next_step = self.follow(view)?;
         if let Some((view, handles)) = &next_step.newer {
-            let before = (&*view_nodes.view, view_nodes.handles());
-            proposer::spread(view, handles, Some(before));
+            let former = driver::left_out(&view_nodes.view, view_nodes.handles(), view);
+            driver::spread(view, handles, &former);
         }
         Ok(next_step)
     }
@@ -319,8 +319,13 @@ impl Reconciler {
     }
 
     /// Records the nodes' answers.
-    fn note(&self, view_nodes: &ViewNodes, guide: &mut Transition, snapshot: &ClusterSnapshot<'_>) {
-        let now = clock::now();
+    fn note(
+        &self,
+        view_nodes: &ViewNodes,
+        transition: &mut Transition,
+        snapshot: &ClusterSnapshot<'_>,
+    ) {
+        driver::observe(transition, view_nodes.handles(), snapshot, &[]);
         for (index, (handle, status)) in view_nodes
             .handles()
             .iter()
@@ -334,23 +339,21 @@ impl Reconciler {
                     .saw(NodeIndex::new(index as u16), snapshot.asked_at);
             }
             handle.meter.seen(status.as_ref(), view_nodes.view.id());
-            guide.saw(now, &handle.name, status.clone());
-            guide.watched(&handle.name, handle.node.clock_watched_since());
         }
-        let returning = guide.returning();
+        let returning = transition.returning();
         let back = returning
             .filter_map(|(name, at)| Some((view_nodes.view.index_of(name)?, at + STAND_BY)));
         view_nodes.expect_back(back.collect());
     }
 
     /// Says once of each node that lost its data how long it is kept out.
-    fn tell_kept_out(&mut self, guide: &Transition) {
+    fn tell_kept_out(&mut self, transition: &Transition) {
         let now = clock::now();
         let known = std::mem::take(&mut self.kept_out);
-        for (name, at) in guide.returning() {
+        for (name, at) in transition.returning() {
             if !known.iter().any(|known| known == name) {
                 let wait = at.saturating_since(now);
-                match guide.is_sealed(name) {
+                match transition.is_sealed(name) {
                     true => events::sealed(name, wait),
                     // It returns with its data.
                     false if wait.is_zero() => {}
@@ -365,36 +368,28 @@ impl Reconciler {
     async fn attend(
         &mut self,
         view_nodes: &ViewNodes,
-        guide: &mut Transition,
+        transition: &mut Transition,
     ) -> Result<NextStep, Error> {
-        let mut step = guide.next(clock::now(), proposer::fresh_nonce)?;
-        let mut next_step = NextStep::default();
-        if let Move::Send(requests) = step {
-            let delivery = deliver(view_nodes, requests).await;
-            if delivery.is_taken {
-                self.turn.pass();
-                next_step.has_helped = delivery.is_adopted;
-                next_step.due = Some(clock::now() + PACE);
-                return Ok(next_step);
-            }
-            // They are asked again at the next check.
-            let failed = delivery.failed.iter();
-            failed.for_each(|name| guide.refused(name));
-            step = guide.next(clock::now(), proposer::fresh_nonce)?;
+        let announce = |next: &Move| driver::log(&view_nodes.view, next);
+        let stepped = driver::step(transition, view_nodes.handles(), announce).await?;
+        for (node, error) in stepped.failed {
+            view_nodes.refuses(node, error);
         }
-        let now = clock::now();
-        if !matches!(step, Move::Propose(_)) {
+        if !matches!(stepped.next, Some(Move::Propose(_))) {
             self.turn.pass();
         }
-        match step {
-            Move::Wait { until, .. } => next_step.due = Some(until),
-            Move::Propose(view) => {
+        let (mut next_step, now) = (NextStep::default(), clock::now());
+        next_step.has_helped = stepped.is_adopted;
+        match stepped.next {
+            None => next_step.due = Some(now + PACE),
+            Some(Move::Wait { until, .. }) => next_step.due = Some(until),
+            Some(Move::Propose(view)) => {
                 next_step.due = self.turn.stands_by(now, stand_by(&view_nodes.view, &view));
                 if next_step.due.is_none() {
                     return self.propose(view_nodes, *view).await;
                 }
             }
-            Move::Send(_) | Move::Blocked(_) | Move::Done | Move::Superseded => {}
+            Some(Move::Send(_) | Move::Blocked(_) | Move::Done | Move::Superseded) => {}
         }
         Ok(next_step)
     }

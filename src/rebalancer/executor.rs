@@ -1,22 +1,20 @@
 //! Carrying out a change: check the cluster, execute the [`Transition`]'s next
 //! step, repeat.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock;
+use crate::cluster::driver::{self, Former};
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::cluster::proposer;
-use crate::cluster::proposer::{Vote, fresh_nonce};
+use crate::cluster::proposer::Vote;
 use crate::cluster::snapshot::{ClusterSnapshot, send_all};
 use crate::error::NodeCause;
-use crate::node::ReplyTo;
-use crate::proto::membership::transition::{
-    Goal, Move, Obstacle, Transition, Waiting, adopt_under,
-};
+use crate::proto::membership::transition::{Goal, Move, Obstacle, Transition, Waiting};
 use crate::proto::membership::view::View;
-use crate::proto::node::message::{Nonce, Reply, Request, ViewId};
+use crate::proto::node::message::{Nonce, Reply, ViewId};
 use crate::proto::quorum::majority;
 use crate::proto::time::Instant;
 use crate::rebalancer::{Phase, Progress, RebalanceError, Rebalancer, Report, abort_note};
@@ -32,11 +30,8 @@ pub(crate) struct Executor<'a> {
     rebalancer: &'a Rebalancer,
     transition: Transition,
     goal: Goal,
-    /// All nodes that were contacted, by name.
-    handles: BTreeMap<String, NodeHandle>,
-    /// Members of earlier views that later views do not name, with the nonces for
-    /// notifying them.
-    former: BTreeMap<String, Nonce>,
+    /// Members of earlier views that later views do not name.
+    former: Vec<Former>,
     begun: Instant,
     /// The view in force when the change started.
     from: Arc<View>,
@@ -44,15 +39,9 @@ pub(crate) struct Executor<'a> {
     /// Members that must serve the view in the end, including silent ones.
     awaited: BTreeSet<String>,
     /// The nonces of nodes that were sealed, and whose servers have run on.
-    trusted: BTreeSet<Nonce>,
+    trusted: Vec<Nonce>,
     /// Whether it also outdates plans.
     is_outdating: bool,
-}
-
-/// What follows a step.
-enum NextAction {
-    Observe(Duration),
-    Over,
 }
 
 impl<'a> Executor<'a> {
@@ -69,13 +58,12 @@ impl<'a> Executor<'a> {
                 .with_fenced(fenced)
                 .with_retired(retired),
             goal,
-            handles: BTreeMap::new(),
-            former: BTreeMap::new(),
+            former: Vec::new(),
             begun: clock::now(),
             from: Arc::clone(&view_nodes.view),
             blocked_since: None,
             awaited: BTreeSet::new(),
-            trusted: BTreeSet::new(),
+            trusted: Vec::new(),
             is_outdating: false,
         }
     }
@@ -88,7 +76,7 @@ impl<'a> Executor<'a> {
 
     /// The node with this nonce was sealed, and its server has run on.
     pub(crate) fn trusting(mut self, nonce: Nonce) -> Self {
-        self.trusted.insert(nonce);
+        self.trusted.push(nonce);
         self
     }
 
@@ -105,27 +93,39 @@ impl<'a> Executor<'a> {
     ) -> Result<Report, RebalanceError> {
         loop {
             self.rebalancer.leases.lifecycle().check()?;
-            if let Some(pause) = self.look().await? {
-                clock::sleep_until(clock::now() + pause).await;
+            let (view, handles) = (Arc::clone(self.transition.view()), self.everybody()?);
+            let snapshot = ClusterSnapshot::since(&handles, &view).await;
+            if let Some(newer) = snapshot.successor(&view).await {
+                self.follow(newer, &handles)?;
                 continue;
             }
+            driver::observe(&mut self.transition, &handles, &snapshot, &self.trusted);
             if self.is_overtaken() {
                 return Err(self.stopped().await);
             }
-            let now = clock::now();
-            let mut step = self.transition.next(now, fresh_nonce)?;
-            progress(&self.progress(now, &step));
-            if let Move::Send(requests) = step {
-                if self.send(requests).await {
-                    clock::sleep_until(clock::now() + LOOK_SOON).await;
-                    continue;
+            let start = (self.from.id(), self.begun);
+            let announce = |next: &Move| progress(&progress_at(start, &view, next));
+            let stepped = driver::step(&mut self.transition, &handles, announce).await?;
+            let pause = match stepped.next {
+                None => LOOK_SOON,
+                Some(Move::Send(requests)) => {
+                    let behind = |(name, _): (String, _)| (name, Obstacle::Behind);
+                    let nodes = requests.into_iter().map(behind).collect();
+                    self.persist(RebalanceError::Blocked { nodes })?
                 }
-                step = self.transition.next(clock::now(), fresh_nonce)?;
-            }
-            match self.carry_out(step).await? {
-                NextAction::Observe(pause) => clock::sleep_until(clock::now() + pause).await,
-                NextAction::Over => return Ok(self.report().await),
-            }
+                Some(Move::Wait { until, .. }) => {
+                    self.blocked_since = None;
+                    until.saturating_since(clock::now()).min(LOOK_AGAIN)
+                }
+                Some(Move::Propose(proposal)) => self.propose(&proposal, &handles).await?,
+                Some(Move::Blocked(nodes)) => self.persist(RebalanceError::Blocked { nodes })?,
+                Some(Move::Done) => match self.missing() {
+                    nodes if nodes.is_empty() => return Ok(self.report().await),
+                    nodes => self.persist(RebalanceError::Blocked { nodes })?,
+                },
+                Some(Move::Superseded) => return Err(self.stopped().await),
+            };
+            clock::sleep_until(clock::now() + pause).await;
         }
     }
 
@@ -155,30 +155,8 @@ impl<'a> Executor<'a> {
         }
     }
 
-    /// Checks all nodes, and follows the cluster to a newer view. After that, or if
-    /// it cannot be followed yet, another check is needed.
-    async fn look(&mut self) -> Result<Option<Duration>, RebalanceError> {
-        let handles = self.everybody()?;
-        let snapshot = ClusterSnapshot::since(&handles, self.transition.view()).await;
-        if let Some(view) = snapshot.successor(self.transition.view()).await {
-            self.follow(view)?;
-            return Ok(Some(Duration::ZERO));
-        }
-        let now = clock::now();
-        for (handle, status) in handles.iter().zip(&snapshot.statuses) {
-            self.transition.saw(now, &handle.name, status.clone());
-            let nonce = status.as_ref().and_then(|status| status.nonce.as_ref());
-            let since = match nonce.is_some_and(|nonce| self.trusted.contains(nonce)) {
-                true => Some(Instant::default()),
-                false => handle.node.clock_watched_since(),
-            };
-            self.transition.watched(&handle.name, since);
-        }
-        Ok(None)
-    }
-
     /// The members, and the nodes that the goal names.
-    fn everybody(&mut self) -> Result<Vec<NodeHandle>, RebalanceError> {
+    fn everybody(&self) -> Result<Vec<NodeHandle>, RebalanceError> {
         let registry = self.rebalancer.leases.membership.registry();
         let view = Arc::clone(self.transition.view());
         let goal = match &self.goal {
@@ -188,96 +166,41 @@ impl<'a> Executor<'a> {
         let newcomers = goal
             .iter()
             .filter(|node| view.index_of(&node.name).is_none());
-        let mut everybody = Vec::new();
-        for node in view.members().chain(newcomers) {
-            let handle = registry.member(&node.name, &node.address)?;
-            self.handles.insert(node.name.clone(), handle.clone());
-            everybody.push(handle);
-        }
-        Ok(everybody)
+        let nodes = view.members().chain(newcomers);
+        nodes
+            .map(|node| Ok(registry.member(&node.name, &node.address)?))
+            .collect()
     }
 
-    fn follow(&mut self, view: View) -> Result<(), RebalanceError> {
+    /// Goes on in `view`. `before` are the nodes of the last check.
+    fn follow(&mut self, view: View, before: &[NodeHandle]) -> Result<(), RebalanceError> {
         let membership = &self.rebalancer.leases.membership;
-        for (name, nonce) in self.transition.view().nonces() {
-            if view.index_of(&name).is_none() {
-                self.former.insert(name, nonce);
-            }
-        }
-        self.former.retain(|name, _| view.index_of(name).is_none());
+        self.former
+            .retain(|(handle, _)| view.index_of(&handle.name).is_none());
+        self.former
+            .extend(driver::left_out(self.transition.view(), before, &view));
+        self.former.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
         let handles = membership.registry().members(&view)?;
-        proposer::spread(&view, &handles, None);
-        self.teach(&view);
+        driver::spread(&view, &handles, &self.former);
         self.transition.moved(Arc::new(view.clone()));
         membership.move_up(view, handles);
         Ok(())
     }
 
-    /// Notifies the nodes that are no longer members.
-    fn teach(&self, view: &View) {
-        let deadline = clock::now() + LOOK_AGAIN;
-        for (name, request) in self.lessons(view) {
-            if let Some(handle) = self.handles.get(&name) {
-                let nobody = ReplyTo::nobody();
-                handle.node.submit(request, deadline, nobody);
-            }
-        }
-    }
-
-    fn lessons(&self, view: &View) -> Vec<(String, Request)> {
-        let lesson = |(name, nonce): (&String, _)| (name.clone(), adopt_under(view, nonce));
-        self.former.iter().map(lesson).collect()
-    }
-
-    /// Whether any node carried out its request. The next step does without those that
-    /// failed to.
-    async fn send(&mut self, requests: Vec<(String, Request)>) -> bool {
-        let names: Vec<String> = requests.iter().map(|(name, _)| name.clone()).collect();
-        let send = |(name, request)| Some((self.handles.get(&name)?.clone(), request));
-        let answers = send_all(requests.into_iter().filter_map(send)).await;
-        let failed = names.iter().zip(&answers).filter(|(_, it)| it.is_err());
-        failed.for_each(|(name, _)| self.transition.refused(name));
-        answers.contains(&Ok(Reply::Done))
-    }
-
-    async fn carry_out(&mut self, step: Move) -> Result<NextAction, RebalanceError> {
-        match step {
-            Move::Send(requests) => {
-                let behind = |(name, _): (String, _)| (name, Obstacle::Behind);
-                let nodes = requests.into_iter().map(behind).collect();
-                self.persist(RebalanceError::Blocked { nodes })
-                    .map(NextAction::Observe)
-            }
-            Move::Wait { until, .. } => {
-                self.blocked_since = None;
-                let left = until.saturating_since(clock::now());
-                Ok(NextAction::Observe(left.min(LOOK_AGAIN)))
-            }
-            Move::Propose(view) => self.propose(*view).await,
-            Move::Blocked(nodes) => self
-                .persist(RebalanceError::Blocked { nodes })
-                .map(NextAction::Observe),
-            Move::Done => match self.missing() {
-                nodes if nodes.is_empty() => Ok(NextAction::Over),
-                nodes => self
-                    .persist(RebalanceError::Blocked { nodes })
-                    .map(NextAction::Observe),
-            },
-            Move::Superseded => Err(self.stopped().await),
-        }
-    }
-
-    async fn propose(&mut self, proposal: View) -> Result<NextAction, RebalanceError> {
+    /// Puts a view to the vote, and returns the pause before the next check.
+    async fn propose(
+        &mut self,
+        proposal: &View,
+        handles: &[NodeHandle],
+    ) -> Result<Duration, RebalanceError> {
         let view = Arc::clone(self.transition.view());
-        let membership = &self.rebalancer.leases.membership;
-        let handles = membership.registry().members(&view)?;
-        match proposer::decide(&view, &handles, &proposal).await? {
+        match proposer::decide(&view, handles, proposal).await? {
             Vote::Decided(view) => {
                 self.blocked_since = None;
-                self.follow(*view)?;
-                Ok(NextAction::Observe(LOOK_SOON))
+                self.follow(*view, handles)?;
+                Ok(LOOK_SOON)
             }
-            Vote::Overtaken => Ok(NextAction::Observe(LOOK_SOON)),
+            Vote::Overtaken => Ok(LOOK_SOON),
             Vote::TooFew { voted, refusals } => {
                 let causes = refusals.into_iter().map(|(node, refusal)| NodeCause {
                     node: Arc::clone(&handles[node.get()].name),
@@ -288,7 +211,6 @@ impl<'a> Executor<'a> {
                     needed: majority(view.deciders().len()),
                     causes: causes.collect(),
                 })
-                .map(NextAction::Observe)
             }
         }
     }
@@ -318,43 +240,45 @@ impl<'a> Executor<'a> {
         Ok(if is_soon { LOOK_SOON } else { LOOK_AGAIN })
     }
 
-    fn progress(&self, now: Instant, step: &Move) -> Progress {
-        let view = self.transition.view();
-        let (phase, remaining) = match step {
-            Move::Wait { until, reason } => {
-                let phase = match reason {
-                    Waiting::Quarantine => Phase::Quarantine,
-                    Waiting::Leases => Phase::Joint,
-                };
-                (phase, Some(until.saturating_since(now)))
-            }
-            Move::Blocked(nodes) => (Phase::Blocked(nodes.clone()), None),
-            _ if view.next().is_some() => (Phase::Joint, None),
-            _ if view.id() == self.from.id() => (Phase::Beginning, None),
-            _ => (Phase::Settling, None),
-        };
-        Progress {
-            phase,
-            view: view.id(),
-            elapsed: now.saturating_since(self.begun),
-            remaining,
-        }
-    }
-
     /// Notifies the nodes that are no longer members, and reports which of them
     /// know it.
     async fn report(self) -> Report {
         let view = self.transition.view();
-        let lessons = self.lessons(view);
-        let names: Vec<String> = lessons.iter().map(|(name, _)| name.clone()).collect();
-        let send = |(name, request)| Some((self.handles.get(&name)?.clone(), request));
-        let answers = send_all(lessons.into_iter().filter_map(send)).await;
+        let answers = send_all(driver::referrals(view, &self.former)).await;
+        let names = self
+            .former
+            .iter()
+            .map(|(handle, _)| handle.name.to_string());
         let knows = answers.into_iter().map(|answer| answer == Ok(Reply::Done));
         Report {
             from: self.from.id(),
             to: view.id(),
             elapsed: clock::now().saturating_since(self.begun),
-            retired: names.into_iter().zip(knows).collect(),
+            retired: names.zip(knows).collect(),
         }
+    }
+}
+
+/// How far a change is that has `begun` in the view `from`, ahead of `step` in `view`.
+fn progress_at((from, begun): (ViewId, Instant), view: &View, step: &Move) -> Progress {
+    let now = clock::now();
+    let (phase, remaining) = match step {
+        Move::Wait { until, reason } => {
+            let phase = match reason {
+                Waiting::Quarantine => Phase::Quarantine,
+                Waiting::Leases => Phase::Joint,
+            };
+            (phase, Some(until.saturating_since(now)))
+        }
+        Move::Blocked(nodes) => (Phase::Blocked(nodes.clone()), None),
+        _ if view.next().is_some() => (Phase::Joint, None),
+        _ if view.id() == from => (Phase::Beginning, None),
+        _ => (Phase::Settling, None),
+    };
+    Progress {
+        phase,
+        view: view.id(),
+        elapsed: now.saturating_since(begun),
+        remaining,
     }
 }

@@ -1,0 +1,135 @@
+//! Drives a [`Transition`]: tells it what the nodes report, carries out its next move, and
+//! hands out the view that follows.
+//!
+//! A router's reconciler adds a stand-by before votes, the rebalancer progress and patience.
+//! `handles` are the members of the transition's view, in its order, and then any newcomers.
+
+use std::sync::Arc;
+
+use ringlock_ring::NodeIndex;
+
+use crate::clock;
+use crate::cluster::nodes::NodeHandle;
+use crate::cluster::proposer::fresh_nonce;
+use crate::cluster::snapshot::{ClusterSnapshot, STEP_TIMEOUT, send_all};
+use crate::node::ReplyTo;
+use crate::proto::membership::seal::is_unbroken;
+use crate::proto::membership::topology::TopologyError;
+use crate::proto::membership::transition::{Move, Transition, adopt, adopt_under};
+use crate::proto::membership::view::View;
+use crate::proto::node::message::{NodeError, Nonce, Reply, Request};
+use crate::proto::time::Instant;
+use crate::telemetry::events;
+
+/// What a step has done, and what it leaves to its caller.
+#[derive(Default)]
+pub(crate) struct Stepped {
+    /// `None`: a node has carried out a request, so that all must be observed again.
+    pub(crate) next: Option<Move>,
+    /// A node serves the view because of it.
+    pub(crate) is_adopted: bool,
+    /// The nodes that failed to carry out their requests, by their places among the handles.
+    pub(crate) failed: Vec<(NodeIndex, NodeError)>,
+}
+
+/// A member of an earlier view, with its nonce there.
+pub(crate) type Former = (NodeHandle, Nonce);
+
+/// Records the reports of `handles`. A node with a `trusted` nonce was sealed, and its server
+/// has run on: its clock need not have been watched.
+pub(crate) fn observe(
+    transition: &mut Transition,
+    handles: &[NodeHandle],
+    snapshot: &ClusterSnapshot<'_>,
+    trusted: &[Nonce],
+) {
+    let now = clock::now();
+    for (handle, status) in handles.iter().zip(&snapshot.statuses) {
+        transition.saw(now, &handle.name, status.clone());
+        let nonce = status.as_ref().and_then(|status| status.nonce.as_ref());
+        let since = match nonce.is_some_and(|nonce| trusted.contains(nonce)) {
+            true => Some(Instant::default()),
+            false => handle.node.clock_watched_since(),
+        };
+        transition.watched(&handle.name, since);
+    }
+}
+
+/// Takes the next move, shows it to `announce`, and sends its requests if it has any.
+pub(crate) async fn step(
+    transition: &mut Transition,
+    handles: &[NodeHandle],
+    announce: impl FnOnce(&Move),
+) -> Result<Stepped, TopologyError> {
+    let mut stepped = Stepped::default();
+    let next = transition.next(clock::now(), fresh_nonce)?;
+    announce(&next);
+    let Move::Send(requests) = next else {
+        stepped.next = Some(next);
+        return Ok(stepped);
+    };
+    let (mut sent, mut addressed) = (Vec::new(), Vec::new());
+    for (name, request) in requests {
+        if let Some(place) = handles.iter().position(|handle| *handle.name == name) {
+            sent.push((place, matches!(request, Request::Adopt { .. })));
+            addressed.push((handles[place].clone(), request));
+        }
+    }
+    let answers = send_all(addressed).await;
+    let is_taken = answers.contains(&Ok(Reply::Done));
+    for (answer, (place, is_adoption)) in answers.into_iter().zip(sent) {
+        stepped.is_adopted |= is_adoption && answer == Ok(Reply::Done);
+        if let Err(error) = answer {
+            transition.refused(&handles[place].name);
+            stepped.failed.push((NodeIndex::new(place as u16), error));
+        }
+    }
+    if !is_taken {
+        // This move does without the nodes that failed: they must keep no other out.
+        stepped.next = Some(transition.next(clock::now(), fresh_nonce)?);
+    }
+    Ok(stepped)
+}
+
+/// Says what members of `view` are about to be sent.
+pub(crate) fn log(view: &View, next: &Move) {
+    let Move::Send(requests) = next else { return };
+    for (name, request) in requests {
+        let is_whole = |nonce| {
+            view.index_of(name)
+                .is_some_and(|node| is_unbroken(nonce, view.nonce(node)))
+        };
+        match request {
+            Request::Quarantine { nonce, .. } if is_whole(nonce) => events::whole(name),
+            Request::Quarantine { .. } => events::quarantined(name),
+            _ => events::behind(name, view.id()),
+        }
+    }
+}
+
+/// The members of `before` that `view` does not name.
+pub(crate) fn left_out(before: &View, handles: &[NodeHandle], view: &View) -> Vec<Former> {
+    let former = |handle: &NodeHandle| {
+        let nonce = before.nonce(before.index_of(&handle.name)?);
+        Some((handle.clone(), Arc::clone(nonce)))
+    };
+    let is_out = |handle: &&NodeHandle| view.index_of(&handle.name).is_none();
+    handles.iter().filter(is_out).filter_map(former).collect()
+}
+
+/// The requests by which former members refer old clients to `view`.
+pub(crate) fn referrals(view: &View, former: &[Former]) -> Vec<(NodeHandle, Request)> {
+    let referral = |(handle, nonce): &Former| (handle.clone(), adopt_under(view, nonce));
+    former.iter().map(referral).collect()
+}
+
+/// Gives a decided view to its members and to former ones. Nodes that it does not reach get it
+/// from the next client that contacts them.
+pub(crate) fn spread(view: &View, members: &[NodeHandle], former: &[Former]) {
+    let members = members.iter().cloned().zip(0..);
+    let adoptions = members.map(|(handle, index)| (handle, adopt(view, NodeIndex::new(index))));
+    let deadline = clock::now() + STEP_TIMEOUT;
+    for (handle, request) in adoptions.chain(referrals(view, former)) {
+        handle.node.submit(request, deadline, ReplyTo::nobody());
+    }
+}
