@@ -17,13 +17,14 @@ say "format"
 cargo fmt --all --check
 
 say "lints"
-# Without the bench whose peers bring a hundred crates: scripts/nightly.sh runs it.
-packages=(--workspace --exclude ringlock-modes)
-cargo clippy "${packages[@]}" --all-targets --all-features -- -D warnings
+cargo clippy --workspace --all-targets --all-features -- -D warnings
 # Of fewer features only the library, alone: what other packages ask for would be on.
 cargo clippy --package ringlock --lib -- -D warnings
 cargo clippy --package ringlock --lib --no-default-features -- -D warnings
 [ "${1:-}" != lints ] || exit 0
+
+# As in scripts/test.sh, so that nothing is built twice.
+packages=(--workspace --exclude ringlock-modes)
 
 say "documentation"
 RUSTDOCFLAGS="-D warnings" cargo doc "${packages[@]}" --all-features --no-deps

@@ -1,6 +1,6 @@
 //! How long it takes to find a key's owner, and its five replicas, next to the crates of the field.
 //!
-//! `cargo bench -p ringlock-ring` first prints the ratios to `pingora-ketama`: all contenders take
+//! `cargo bench --bench lookup` first prints the ratios to `pingora-ketama`: all contenders take
 //! turns within each round, so that what slows the machine slows them all, and a ratio is the
 //! median of the rounds' own. Then criterion measures each alone. Before any of it every
 //! contender's answers are checked: against a naive twin, and where two crates follow one
@@ -14,7 +14,7 @@
     reason = "a bench: it prints, and it fails loudly"
 )]
 
-#[path = "../tests/naive/mod.rs"]
+#[path = "../../ring/tests/naive/mod.rs"]
 mod naive;
 
 use std::hint::black_box;
