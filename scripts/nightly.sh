@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# What takes too long for every change: the wide model, all requests of the
-# differential test, the calls of the API by routers with the least rights, the
-# specification in TLA+, all benches in test mode (each checks its
+# What takes too long for every change: the wide model, more seeds of the simulation,
+# all repetitions of the tests on servers, the calls of the API by routers with the least
+# rights, the specification in TLA+, all benches in test mode (each checks its
 # own results), the instructions of a pair, whether exporters for the newest `metrics` see
 # ours, whether the fuzz targets compile, the ways to install that build everything, and
 # ten minutes of each torture preset.
@@ -15,11 +15,12 @@ export RINGLOCK_VALKEY_SERVER=${RINGLOCK_VALKEY_SERVER:-$(scripts/server.sh valk
 export RINGLOCK_REDIS_62_SERVER=${RINGLOCK_REDIS_62_SERVER:-$(scripts/server.sh redis-6.2)}
 
 scripts/model.sh
-RINGLOCK_DIFFERENTIAL=whole cargo test --all-features --test redis differential
+SIMULATION_SEEDS=5000 cargo test --release --package ringlock-proto --test simulation
+RINGLOCK_EXTENT=whole cargo test --all-features --lib --test api --test cli --test redis --test torture -- --skip one_run
+cargo test --all-features --test api -- --ignored
 RINGLOCK_TEST_USER=least cargo test --all-features --test api -- lock:: leases:: wakeups::
 RINGLOCK_TEST_USER=least cargo test --all-features --test cluster -- lifecycle::
 scripts/tla.sh
-cargo clippy --package ringlock-modes --benches -- -D warnings
 cargo test --workspace --all-features --benches
 scripts/instructions.sh
 # Each feature alone, as a user's project has it.

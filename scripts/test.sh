@@ -3,6 +3,7 @@
 #
 #   scripts/test.sh          all of them
 #   scripts/test.sh quick    format, lints, and the tests that need a minute
+#   scripts/test.sh build    installs and builds what they need
 #   scripts/nightly.sh       what takes too long for every change
 #
 # Installs redis-server and PostgreSQL by the system's package manager where they are
@@ -18,7 +19,7 @@ cd "$(dirname "$0")/.."
 . scripts/packages.sh
 
 # Threads for tests that wait for servers and clocks most of their time.
-waiting=6
+waiting=5
 # One set of features for everything, so that each crate is built once.
 all=(cargo test --no-fail-fast --workspace --exclude ringlock-modes --all-features)
 
@@ -38,28 +39,31 @@ fi
 say "build"
 "${all[@]}" --no-run --lib --bins --tests
 cargo build --quiet --workspace --exclude ringlock-modes --all-features --examples
+[ "${1:-}" != build ] || exit 0
 
-# beside NAME COMMAND...: runs it while the script goes on, with its output in a log. It is
-# a process group, which ends with the script.
 logs=$(mktemp -d)
+# beside PART: runs this function while the script goes on, with its output in a log. It is
+# a process group, which ends with the script.
 beside() {
-  local name=$1
-  shift
   set -m
-  "$@" >"$logs/$name" 2>&1 </dev/null &
+  (
+    SECONDS=0
+    "$1"
+    echo "$1 took $SECONDS s"
+  ) >"$logs/$1" 2>&1 </dev/null &
   set +m
-  echo $! >"$logs/$name.pid"
+  echo $! >"$logs/$1.pid"
 }
-# joined NAME...: waits for them, and shows what they printed.
+# joined PART...: waits for them, and shows what they printed.
 joined() {
-  local name result=0
+  local name failed=
   for name; do
-    wait "$(cat "$logs/$name.pid")" || result=$?
+    wait "$(cat "$logs/$name.pid")" || failed="$failed $name"
     rm "$logs/$name.pid"
-    say "beside: $name"
+    say "$name"
     cat "$logs/$name"
   done
-  return "$result"
+  [ -z "$failed" ] || { say "FAILED:$failed"; return 1; }
 }
 ended() {
   local log
@@ -70,34 +74,42 @@ ended() {
 }
 trap ended EXIT
 
-# Those that compute use what time those that wait leave to them.
+# The parts take about as long as each other. All but the first wait most of their time.
+# None is niced: beside other work, it would get no processor at all.
 computing() {
-  nice -n 19 "${all[@]}" --lib --test architecture --test simulation \
-    --test edges --test golden --test properties --test torture -- --skip one_run
-  nice -n 19 "${all[@]}" --test model -- --nocapture >"$logs/rows" || { cat "$logs/rows"; return 1; }
+  "${all[@]}" --lib --bins --test simulation --test edges --test golden --test properties
+  "${all[@]}" --test model -- --nocapture >"$logs/rows" || { cat "$logs/rows"; return 1; }
   awk '/ states +[0-9.]+ s$/ { if (/ breaks /) mutants++; else worlds++; states += $(NF - 3) }
     END { printf "model: every claim holds in %d worlds, %d mutants are caught, %d states", worlds, mutants, states }' \
     "$logs/rows"
   echo "; scripts/model.sh has the wide worlds"
-  nice -n 19 "${all[@]}" --doc
+}
+library() {
+  "${all[@]}" --test api --test released
+  # These wait for leases to expire.
+  RUST_TEST_THREADS=$((2 * waiting)) "${all[@]}" --test cluster
+  # All of it as the user with the least rights: scripts/nightly.sh.
+  RINGLOCK_TEST_USER=least "${all[@]}" --test api -- lock::
+}
+servers() {
+  "${all[@]}" --test redis --test fork
+  "${all[@]}" --test torture -- --skip one_run
+}
+program() {
+  "${all[@]}" --test cli --test examples --test fairness
+  "${all[@]}" --test architecture
+}
+guide_and_torture() {
+  "${all[@]}" --doc
+  # Lists the commands of the guide that it ran.
+  "${all[@]}" --test documents -- --nocapture --skip readme::
+  TORTURE_MINUTES=0.75 "${all[@]}" --test torture -- one_run
 }
 
-say "tests"
-beside computing computing
+parts=(computing library servers program guide_and_torture)
+say "tests, side by side for about three minutes: ${parts[*]}"
 export RUST_TEST_THREADS=$waiting
-# These use most of the machine, one after the other.
-"${all[@]}" --bins --test api --test redis --test cluster --test cli
-# All of it as the user with the least rights: scripts/nightly.sh.
-RINGLOCK_TEST_USER=least "${all[@]}" --test api -- lock::
-
-# The torture waits most of the time.
-TORTURE_MINUTES=0.75 beside torture "${all[@]}" --test torture -- one_run
-"${all[@]}" --test examples
-# Lists the commands of the guide that it ran.
-"${all[@]}" --test documents -- --nocapture --skip readme::
-joined torture computing
-
-say "tests that have the machine to themselves"
-"${all[@]}" --test budget --test fairness --test fork
+for part in "${parts[@]}"; do beside "$part"; done
+joined "${parts[@]}"
 
 say "all is well"

@@ -209,9 +209,6 @@ mod tests {
     /// The minimum number of files in a corpus.
     const SOME: usize = 8;
 
-    /// The number of mutations per target.
-    const MUTATIONS: usize = 20_000;
-
     fn corpus(name: &str) -> Vec<Vec<u8>> {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("fuzz/corpus")
@@ -262,7 +259,7 @@ mod tests {
         let mut rng = StdRng::seed_from_u64(seed);
         for (name, _) in TARGETS {
             let corpus = corpus(name);
-            for _ in 0..MUTATIONS {
+            for _ in 0..ringlock_test_support::amount(4_000, 20_000) {
                 runs(name, &mutation(&corpus, &mut rng));
             }
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ringlock::blocking::Router;
 use ringlock::{Error, Loss, Released, WithError};
-use ringlock_test_support::{ARMS, Arm, Cluster, KEY, PROMPTLY, TestNode, ms};
+use ringlock_test_support::{ARMS, Arm, BRIEF_HOLD, Cluster, KEY, PROMPTLY, TestNode};
 
 fn connect(cluster: &Cluster) -> Router {
     Router::build(cluster.builder().replicas(3)).unwrap()
@@ -54,9 +54,9 @@ fn a_guard_does_what_the_async_one_does() {
         assert!(other.try_acquire(KEY).lock().unwrap_err().is_contention());
         assert_eq!(guard.release().unwrap(), Released::InTime);
 
-        let short = other.acquire(KEY).max_hold(ms(50)).keep_alive();
+        let short = other.acquire(KEY).max_hold(BRIEF_HOLD).keep_alive();
         assert_eq!(short.lock().unwrap().lost(), Loss::MaxHold);
-        let late = other.acquire(KEY).max_hold(ms(50)).with(|lease| {
+        let late = other.acquire(KEY).max_hold(BRIEF_HOLD).with(|lease| {
             lease.lost();
             7
         });
@@ -82,7 +82,7 @@ fn permits_are_taken_by_blocking_calls() {
         assert_eq!(both.release().unwrap(), Released::InTime);
 
         assert!(permits.with(|permit| permit.slot()).unwrap() < 2);
-        let short = permits.acquire().max_hold(ms(50));
+        let short = permits.acquire().max_hold(BRIEF_HOLD);
         let late = short.with(|permit| permit.lost());
         let Err(WithError::Lost { output, .. }) = late else {
             panic!("{arm:?}: {late:?}");

@@ -10,7 +10,7 @@ use ringlock::{
     Acquire, AcquireAll, AcquireMany, Change, Config, ConfigError, Error, MemoryNode, Router,
     RouterBuilder,
 };
-use ringlock_test_support::{ARMS, Arm, Cluster, KEY, MARGIN, PROMPTLY, TestNode, ms};
+use ringlock_test_support::{ARMS, Arm, BRIEF_HOLD, Cluster, KEY, MARGIN, PROMPTLY, TestNode, ms};
 use tokio::time::timeout;
 
 const NANO: Duration = Duration::from_nanos(1);
@@ -262,13 +262,13 @@ async fn counted_attempts_with_any_pause_come_to_an_end() {
                 drop(in_time(what, many.retry_delay(delay).into_future()).await);
             }
             // Even the longest pause ends with the rival's lease.
-            let guard = other.acquire(KEY).ttl(ms(200)).await.unwrap();
+            let guard = other.acquire(KEY).ttl(BRIEF_HOLD).await.unwrap();
             std::mem::forget(guard);
             let acquire = router.acquire(KEY).attempts(2).retry_delay(delay);
             let granted = in_time((arm, delay), acquire.into_future()).await;
             let expected = delay == Duration::MAX;
             assert_eq!(granted.is_ok(), expected, "{arm:?} {delay:?}: {granted:?}");
-            tokio::time::sleep(ms(250)).await;
+            tokio::time::sleep(BRIEF_HOLD + ms(100)).await;
         }
         // Where no lease will end, the pause ends at once.
         if let TestNode::Memory(node) = &cluster.nodes[0] {

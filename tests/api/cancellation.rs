@@ -13,7 +13,9 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use ringlock::{Acquire, Init, MemoryNode, Released, Router, RouterBuilder};
-use ringlock_test_support::{Arm, Cluster, KEY, PROMPTLY, RedisServer, TestNode, eventually, name};
+use ringlock_test_support::{
+    Arm, BRIEF_HOLD, Cluster, KEY, PROMPTLY, RedisServer, TestNode, amount, eventually, name,
+};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -229,7 +231,7 @@ impl Bench {
                 cut_off(guard.release(), cut).await.is_some()
             }
             Call::Lost => {
-                let guard = acquire().ttl(Duration::from_millis(60)).await.unwrap();
+                let guard = acquire().ttl(BRIEF_HOLD).await.unwrap();
                 cut_off(guard.lost(), cut).await.is_some()
             }
             Call::Drained => {
@@ -278,7 +280,7 @@ impl Bench {
                 cut_off(guards.release(), cut).await.is_some()
             }
             Call::LostAll => {
-                let guards = acquire().ttl(Duration::from_millis(60)).await.unwrap();
+                let guards = acquire().ttl(BRIEF_HOLD).await.unwrap();
                 cut_off(guards.lost(), cut).await.is_some()
             }
             Call::AcquireMany => {
@@ -334,7 +336,7 @@ fn cuts(polls: usize, random: &mut StdRng) -> [Cut; 3] {
 async fn drop_every_call_everywhere(arm: Arm) {
     let mut random = StdRng::seed_from_u64(seed());
     let mut total = 0;
-    for replicas in [1, 3, 5] {
+    for replicas in [1, 3, 5].into_iter().take(amount(2, 3)) {
         let bench = Bench::new(arm, replicas).await;
         for call in CALLS {
             let mut reached = 0;
@@ -355,7 +357,7 @@ async fn drop_every_call_everywhere(arm: Arm) {
         }
     }
     println!("{arm:?}: {total} await points in all");
-    assert!(total > 45, "hardly anything was cut: {total}");
+    assert!(total > amount(30, 45), "hardly anything was cut: {total}");
 }
 
 #[tokio::test]
@@ -407,6 +409,8 @@ impl Ground {
             let builder = Router::builder().init(Init::Now).configure(|config| {
                 config.router.key_prefix = format!("ringlock:{namespace}:");
                 config.router.namespace = format!("ringlock!{namespace}");
+                // A hundred routers connect at once, on one thread.
+                config.router.connect_timeout = 4 * PROMPTLY;
                 // The next connect may have to wait for it, and no grant may take longer.
                 config.router.max_ttl = Duration::from_secs(1);
                 config.router.ttl = Duration::from_secs(1);
@@ -477,7 +481,7 @@ async fn drop_connect_everywhere(arm: Arm, nodes: usize) {
             let is_over = first.is_some();
             drop(first.transpose().unwrap());
             // The first may have died as the referee of a first start.
-            let router = timeout(4 * PROMPTLY, builder().connect()).await;
+            let router = timeout(12 * PROMPTLY, builder().connect()).await;
             let router = router.expect("no connect for ever");
             let router = router.unwrap_or_else(|error| panic!("{cut:?}: {error:#}"));
             let guard = router.acquire(KEY).await;
@@ -495,10 +499,10 @@ async fn drop_connect_everywhere(arm: Arm, nodes: usize) {
 
 #[tokio::test]
 async fn a_dropped_connect_is_continued_by_the_next() {
-    tokio::join!(
-        drop_connect_everywhere(Arm::Memory, 1),
-        drop_connect_everywhere(Arm::Memory, 5),
-        drop_connect_everywhere(Arm::Redis, 1),
-        drop_connect_everywhere(Arm::Redis, 3),
-    );
+    for (arm, nodes) in [(Arm::Memory, 5), (Arm::Redis, 3)] {
+        tokio::join!(
+            drop_connect_everywhere(arm, 1),
+            drop_connect_everywhere(arm, nodes)
+        );
+    }
 }

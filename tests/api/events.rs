@@ -11,7 +11,7 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_core::span::Current;
 
-use ringlock_test_support::{RedisServer, ms, name};
+use ringlock_test_support::{BRIEF_HOLD, RedisServer, ms, name};
 
 /// An event, or a span with its fields at its close.
 #[derive(Clone, Debug)]
@@ -246,7 +246,7 @@ fn a_lease_is_reported_from_its_grant_to_its_end() {
         let guard = router.acquire("elsewhere").await.unwrap();
         guard.hand_over().unwrap();
 
-        let guard = router.acquire("lost").ttl(ms(60)).await.unwrap();
+        let guard = router.acquire("lost").ttl(BRIEF_HOLD).await.unwrap();
         node.stop();
         guard.extend().await.unwrap_err();
         guard.lost().await;

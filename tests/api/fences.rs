@@ -11,14 +11,16 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use ringlock::{Fence, Init, Router};
-use ringlock_test_support::{ARMS, Arm, Cluster, TestNode, name};
+use ringlock_test_support::{ARMS, Arm, Cluster, TestNode, amount, name};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::task::JoinSet;
 
 const KEYS: usize = 50;
 const PROCESSES: usize = 2;
 const TASKS: usize = 4;
-const GRANTS: usize = 4_000;
+fn all_grants() -> usize {
+    amount(1_600, 4_000)
+}
 
 /// The environment variable that passes the servers and the replicas to a child
 /// process.
@@ -184,7 +186,7 @@ async fn a_child() {
         tasks.spawn(async move {
             let mut random = StdRng::seed_from_u64(seed);
             let mut leases = Vec::new();
-            for _ in 0..GRANTS / (PROCESSES * TASKS) {
+            for _ in 0..all_grants() / (PROCESSES * TASKS) {
                 let key = random.random_range(0..KEYS);
                 let asked = now();
                 let acquire = router.acquire(format!("orders/{key}"));
@@ -247,7 +249,7 @@ fn grow_in_the_order_of_grants(replicas: usize) {
         }
     }
     let granted: usize = of_key.values().map(Vec::len).sum();
-    assert_eq!((granted, of_key.len()), (GRANTS, KEYS));
+    assert_eq!((granted, of_key.len()), (all_grants(), KEYS));
     for leases in of_key.values_mut() {
         assert_eq!(fault(leases), None, "seed {seed}");
         leases.sort_by_key(|lease| lease.granted);

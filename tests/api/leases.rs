@@ -9,8 +9,8 @@ use ringlock::proto::node::message::Request;
 use ringlock::{Error, Guard, Init, Instant, Key, Loss, MemoryNode, Released, Router, WithError};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{
-    ARMS, Arm, Cluster, KEY, MARGIN, PROMPTLY, RedisServer, TestNode, eventually, is_waiting, ms,
-    name,
+    ARMS, Arm, BRIEF_HOLD, Cluster, KEY, MARGIN, PROMPTLY, RedisServer, TestNode, eventually,
+    is_waiting, ms, name,
 };
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::timeout;
@@ -44,8 +44,9 @@ async fn a_lease_that_is_kept_alive_outlives_its_ttl() {
     let mut cases = tokio::task::JoinSet::new();
     for arm in ARMS {
         for replicas in [1, 3] {
+            // Before any lease: the start of a server blocks the thread.
+            let cluster = Cluster::start(arm, 3);
             cases.spawn(async move {
-                let cluster = Cluster::start(arm, 3);
                 let router = cluster.router(replicas).await;
                 let other = cluster.router(replicas).await;
                 let acquire = router.acquire(KEY).ttl(SHORT_TTL).keep_alive();
@@ -249,7 +250,7 @@ async fn an_extend_after_the_lapse_is_refused_for_good() {
         for replicas in [1, 3] {
             let cluster = Cluster::start(arm, 3);
             let router = cluster.router(replicas).await;
-            let guard = router.acquire(KEY).ttl(ms(60)).await.unwrap();
+            let guard = router.acquire(KEY).ttl(BRIEF_HOLD).await.unwrap();
             sleep_until(guard.valid_until() + ms(1)).await;
             // The first time, the call itself finds the lapse: nothing has
             // inspected the lease before.
@@ -350,7 +351,7 @@ async fn a_release_reports_whether_it_came_in_time() {
             assert_eq!(guard.release().await.unwrap(), Released::InTime);
 
             // Lapsed, and not taken by another holder.
-            let guard = router.acquire(KEY).ttl(ms(50)).await.unwrap();
+            let guard = router.acquire(KEY).ttl(BRIEF_HOLD).await.unwrap();
             sleep_until(guard.valid_until() + ms(1)).await;
             assert_eq!(guard.release().await.unwrap(), Released::TooLate);
 
@@ -414,7 +415,7 @@ async fn scoped_work_learns_when_its_lease_was_lost() {
     for arm in ARMS {
         let cluster = Cluster::start(arm, 3);
         let router = cluster.router(3).await;
-        let acquire = router.acquire(KEY).ttl(ms(150)).max_hold(ms(100));
+        let acquire = router.acquire(KEY).max_hold(BRIEF_HOLD);
         let outcome = acquire.with(async |lease| lease.lost().await).await;
         let is_lost = matches!(
             outcome,

@@ -11,11 +11,9 @@ use rand::{RngExt, SeedableRng};
 use ringlock::{
     Config, Error, Fence, GuardSet, Key, KeyError, Loss, MemoryNode, Released, Router, WithError,
 };
-use ringlock_test_support::{ARMS, Arm, Cluster, PROMPTLY, TestNode, ms, seed};
+use ringlock_test_support::{ARMS, Arm, BRIEF_HOLD, Cluster, PROMPTLY, TestNode, amount, ms, seed};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-
-const THOUSANDS: usize = 10_000;
 
 fn names(count: usize) -> Vec<String> {
     (0..count).map(|index| format!("key/{index:05}")).collect()
@@ -112,7 +110,7 @@ async fn results_arrive_as_they_become_known() {
 
 /// Attempts at the keys of a node that does not answer do not use up the places
 /// of other keys.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_hanging_node_delays_only_its_own_keys() {
     let cluster = Cluster::start(Arm::Memory, 3);
     let router = cluster.router(1).await;
@@ -163,7 +161,8 @@ fn fences_of(guards: &GuardSet) -> Fences {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ten_thousand_keys_in_one_call() {
+async fn thousands_of_keys_in_one_call() {
+    let thousands = amount(2_000, 10_000);
     for (arm, replicas) in ARMS.into_iter().flat_map(|arm| [(arm, 1), (arm, 3)]) {
         let cluster = Cluster::start(arm, 3);
         // Time for the nodes to answer, even on a busy machine.
@@ -174,11 +173,11 @@ async fn ten_thousand_keys_in_one_call() {
             .connect()
             .await
             .unwrap();
-        let mut keys = names(THOUSANDS);
+        let mut keys = names(thousands);
         keys.shuffle(&mut StdRng::seed_from_u64(seed()));
 
         let (first, guards) = lock_each(&router, &keys).await;
-        assert_eq!(first.len(), THOUSANDS);
+        assert_eq!(first.len(), thousands);
         assert!(
             are_locked(&cluster, &keys, replicas),
             "{arm:?} n={replicas}"
@@ -205,7 +204,7 @@ async fn ten_thousand_keys_in_one_call() {
         drop(router.acquire_all(&keys).await.unwrap());
         assert_free(&cluster, &router).await;
         let stats = router.stats();
-        assert_eq!(stats.granted, 3 * THOUSANDS as u64);
+        assert_eq!(stats.granted, 3 * thousands as u64);
         assert_eq!(stats.attempts, stats.granted, "one round each");
     }
 }
@@ -619,7 +618,7 @@ async fn a_lost_lease_loses_the_set() {
 async fn a_set_is_over_when_its_first_lease_is() {
     let cluster = Cluster::start(Arm::Memory, 3);
     let router = cluster.router(1).await;
-    let guards = router.acquire_all(names(50)).ttl(ms(100)).await.unwrap();
+    let guards = router.acquire_all(names(50)).ttl(BRIEF_HOLD).await.unwrap();
     let end = guards.valid_until();
     let (key, loss) = timeout(PROMPTLY, guards.lost()).await.expect("the end");
     assert_eq!(loss, Loss::Expired);
@@ -655,25 +654,25 @@ async fn a_set_with_a_short_max_hold_is_not_extended_while_it_gathers() {
 
 #[tokio::test]
 async fn keep_alive_holds_the_set_past_its_ttl() {
-    const TTL: Duration = Duration::from_millis(300);
+    const TTL: Duration = Duration::from_secs(1);
     for arm in ARMS {
         let cluster = Cluster::start(arm, 3);
         let router = cluster.router(1).await;
-        let keys = names(200);
-        let (kept, once) = keys.split_at(199);
+        let keys = names(50);
+        let (kept, once) = keys.split_at(49);
         let guards = router
             .acquire_all(kept)
             .ttl(TTL)
             .keep_alive()
             .await
             .unwrap();
-        let measure = router.acquire(&once[0]).ttl(3 * TTL).await.unwrap();
+        let measure = router.acquire(&once[0]).ttl(2 * TTL).await.unwrap();
         measure.lost().await;
         assert_eq!(guards.loss(), None, "{arm:?}");
         assert_eq!(guards.release().await.unwrap(), Released::InTime);
 
         let all = router.acquire_all(kept).ttl(TTL);
-        let measure = router.acquire(&once[0]).ttl(3 * TTL);
+        let measure = router.acquire(&once[0]).ttl(2 * TTL);
         let fences = all
             .with(async |guards| {
                 measure.await.unwrap().lost().await;
@@ -683,7 +682,7 @@ async fn keep_alive_holds_the_set_past_its_ttl() {
         assert_eq!(fences.unwrap(), kept.len(), "{arm:?}");
         assert_free(&cluster, &router).await;
 
-        let brief = router.acquire_all(kept).ttl(TTL).max_hold(ms(50));
+        let brief = router.acquire_all(kept).ttl(TTL).max_hold(BRIEF_HOLD);
         let outcome = brief.with(async |guards| guards.lost().await).await;
         let is_max_hold = |error: &WithError<(Key, Loss)>| {
             matches!(

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use metrics_exporter_prometheus::PrometheusHandle;
 use ringlock::{Error, Init, Loss, MemoryNode, Router, RouterBuilder};
 
-use ringlock_test_support::{KEY, RedisServer, is_waiting, ms, name};
+use ringlock_test_support::{BRIEF_HOLD, KEY, RedisServer, is_waiting, ms, name};
 
 /// What the recorders have recorded so far.
 struct Record {
@@ -183,7 +183,7 @@ fn calls_count_by_how_they_end() {
         let router = in_memory(&nodes, 3).connect().await.unwrap();
         let ended =
             |outcome| record.value(&format!("ringlock_acquires_total{{outcome=\"{outcome}\"}}"));
-        let guard = router.acquire(KEY).await.unwrap();
+        let guard = router.acquire(KEY).ttl(ms(30_000)).await.unwrap();
         assert_eq!(ended("granted"), 1.0);
         assert_eq!(record.value("ringlock_acquire_wait_seconds_count"), 1.0);
         assert_eq!(
@@ -274,7 +274,7 @@ fn leases_count_by_how_they_end() {
         drop(guard);
         let guard = router
             .acquire(KEY)
-            .max_hold(ms(20))
+            .max_hold(BRIEF_HOLD)
             .keep_alive()
             .await
             .unwrap();

@@ -285,6 +285,7 @@ async fn idle_leases_end_in_the_second_half_of_their_time() {
 
 /// Further ones are released by their callers.
 #[tokio::test(start_paused = true)]
+#[ignore = "long: scripts/nightly.sh"]
 async fn so_many_idle_leases_are_kept_and_no_more() {
     const MOST: usize = 65_536;
     const AT_ONCE: usize = 16_384;

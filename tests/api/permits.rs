@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use ringlock::{Error, Loss, PermitGuard, Released, Router, WithError};
-use ringlock_test_support::{ARMS, Arm, Cluster, PROMPTLY, TestNode, eventually, is_waiting, ms};
+use ringlock_test_support::{
+    ARMS, Arm, BRIEF_HOLD, Cluster, PROMPTLY, TestNode, eventually, is_waiting, ms,
+};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -332,7 +334,7 @@ async fn work_under_a_permit_is_told_of_its_loss() {
     let lost = permits
         .acquire()
         .ttl(ms(500))
-        .max_hold(ms(50))
+        .max_hold(BRIEF_HOLD)
         .with(work)
         .await;
     let Err(WithError::Lost { output, .. }) = lost else {

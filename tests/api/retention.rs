@@ -334,10 +334,10 @@ async fn a_process_that_locks_a_kept_key_again_and_again_leaves_it_to_others() {
         let other = cluster.router(1).await;
         kept(&router, &cluster, KEY).await;
         let got = tokio::spawn(async move {
-            let guard = other.acquire(KEY).wait(PROMPTLY).await;
+            let guard = other.acquire(KEY).wait(RETAIN / 2).await;
             guard.unwrap().release().await.unwrap()
         });
-        let deadline = Instant::now() + PROMPTLY;
+        let deadline = Instant::now() + RETAIN / 2;
         while !got.is_finished() {
             assert!(Instant::now() < deadline, "{arm:?}");
             drop(router.acquire(KEY).await.unwrap());

@@ -292,7 +292,8 @@ async fn a_writer_that_gives_up_lets_readers_in_again() {
     .await;
 }
 
-#[tokio::test]
+/// By a paused clock, so that the second reader is in time to join the first.
+#[tokio::test(start_paused = true)]
 async fn a_reader_learns_that_its_lease_is_over() {
     let cluster = Cluster::start(Arm::Memory, 1);
     let router = cluster.router(1).await;

@@ -300,9 +300,9 @@ async fn no_waiter_sleeps_past_the_end_of_a_rivals_lease() {
             let cluster = Cluster::start(arm, 3);
             let router = cluster.router(replicas).await;
             let other = cluster.router(replicas).await;
+            let started = Instant::now();
             let guard = router.acquire(KEY).ttl(ms(200)).await.unwrap();
             std::mem::forget(guard);
-            let started = Instant::now();
             let acquire = other.acquire(KEY).retry_delay(Duration::from_secs(60));
             let guard = acquire.wait(Duration::from_secs(120)).await.unwrap();
             let took = started.elapsed();

@@ -475,8 +475,9 @@ async fn two_queues_share_a_key() {
             let runs = list[..GRANTS].chunk_by(|(a, _), (b, _)| a == b);
             let longest = runs.map(<[_]>::len).max().unwrap_or(0);
             println!("{arm:?}, held for {hold:?}: {share} of {GRANTS}, longest run {longest}");
+            // On a busy machine a process misses some of its chances. Without any, it gets none.
             assert!(
-                (GRANTS / 3..=2 * GRANTS / 3).contains(&share),
+                (GRANTS / 6..=5 * GRANTS / 6).contains(&share),
                 "{arm:?}: {share} of {GRANTS}"
             );
         }

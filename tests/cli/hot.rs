@@ -62,7 +62,7 @@ fn a_hot_key_and_its_node_are_found() {
     testbed.init();
     let owner = testbed.run(&["route", "orders/42", "--json"]).json();
     let fight = Fight::over("orders/42", &testbed);
-    let (human, json) = testbed.both(&["status", "--hot", "--for", "2s"], 0);
+    let (human, json) = testbed.both(&["status", "--hot", "--for", "5s"], 0);
     drop(fight);
     for node in nodes(&json) {
         let is_owner = node["node"] == owner["owner"];

@@ -140,9 +140,12 @@ fn what_its_looks_cost() {
         look["nodes"][0]["commands_per_second"].as_f64().unwrap()
     };
     let idle = rate(&mut looks);
+    // At once: looks that count these commands must not pile up unread.
+    let mut locks = redis::pipe();
     for key in 0..2_000 {
-        testbed.set(0, key.to_string(), TOKEN, 60_000);
+        locks.pset_ex(format!("ringlock:{key}"), TOKEN, 60_000);
     }
+    locks.exec(&mut testbed.servers[0].client()).unwrap();
     looks.until("it follows so many keys", |look| followed(look) == 128);
     let busy = rate(&mut looks);
     println!("{idle:.0} commands a second without locks, {busy:.0} with very many");

@@ -71,7 +71,7 @@ impl Scene {
         while self.testbed.run(&["status"]).code != 0 {
             assert!(begun.elapsed() < RESTART, "{}", name(server));
             // Each look is a process, and five scenes look at once.
-            std::thread::sleep(ms(200));
+            std::thread::sleep(ms(500));
         }
         println!("{} is back after {:.1?}", name(server), begun.elapsed());
     }

@@ -132,22 +132,29 @@ fn a_lock_with_a_long_note_is_a_lock() {
 fn a_list_that_lacks_something_says_so() {
     let testbed = Testbed::new(2, 1);
     testbed.init();
-    // More keys of another program than are looked at in one round trip, and at once.
-    let fill = "for i = 1, 1100000 do redis.call('SET', 'session:' .. i, '') end";
+    // More keys of another program than are looked at in one round trip.
+    let others = ringlock_test_support::amount(20_000, 1_100_000);
+    let fill = "for i = 1, tonumber(ARGV[1]) do redis.call('SET', 'session:' .. i, '') end";
     let fill = redis::cmd("EVAL")
         .arg(fill)
         .arg(0)
+        .arg(others)
         .exec(&mut testbed.servers[0].client());
     fill.unwrap();
     for key in ["a", "b", "c"] {
         testbed.set(0, key, TOKEN, 600_000);
     }
-    for (options, code, said) in [
+    // A search is given up only behind its first million names.
+    let given_up = (&["--for", "0s"][..], 8, "longer with --for");
+    let cases = [
         (&[][..], 0, ""),
         (&["--limit", "3"], 0, ""),
         (&["--limit", "2"], 8, "raise --limit"),
-        (&["--for", "0s"], 8, "longer with --for"),
-    ] {
+    ];
+    for (options, code, said) in cases
+        .into_iter()
+        .chain((others > 1_000_000).then_some(given_up))
+    {
         let (human, json) = testbed.both(&[&["locks"], options].concat(), code);
         assert!(human.contains(said), "{options:?}: {human}");
         assert_eq!(json["is_cut_short"], code == 8, "{json}");

@@ -20,8 +20,8 @@ use ringlock::rebalancer::Report;
 use ringlock::{Change, NodeConfig, Router, RouterBuilder};
 use ringlock_test_support::{Cluster, TestNode, name};
 
-/// Short, so that a change takes a second or two.
-const MAX_TTL: Duration = Duration::from_millis(600);
+/// Short, so that a change takes a few seconds, and long enough to be renewed on a busy machine.
+const MAX_TTL: Duration = Duration::from_millis(1_200);
 const VIEW_LEASE: Duration = Duration::from_millis(300);
 
 /// A router of the first `members` nodes that can also reach the others.

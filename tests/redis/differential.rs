@@ -39,12 +39,12 @@ use ringlock::node::redis::{Encoding, RedisNode, RedisOptions};
 use ringlock::proto::node::message::{Reply, Request, ViewId};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{Inbox, ask, now};
-use ringlock_test_support::{RedisServer, seed};
+use ringlock_test_support::{RedisServer, amount, seed};
 
 use dice::{Dice, KEYS, MANY_KEYS, document};
 use pair::{DEADLINE, Pair};
 
-/// Prints the counts, and asserts that the run has seen every kind of reply.
+/// Prints the counts.
 fn report(what: &str, pair: &Pair, started: Instant) {
     let Pair {
         encoding,
@@ -58,6 +58,13 @@ fn report(what: &str, pair: &Pair, started: Instant) {
         "{what}, {encoding:?}: {requests} requests, {of_readers} of readers, 0 differences, \
          {took:.1?} {replies:?}"
     );
+}
+
+/// Whether a run must go on, because some kind of reply has hardly been compared.
+fn lacks_replies(pair: &Pair) -> bool {
+    let Pair {
+        requests, replies, ..
+    } = pair;
     let kinds = [
         "Granted",
         "Holder",
@@ -79,12 +86,16 @@ fn report(what: &str, pair: &Pair, started: Instant) {
     ];
     // A SWAP succeeds only where the key is not read.
     let rare = ["Swapped", "Promised", "Promised(Some", "Preempted"];
-    let often = kinds.map(|kind| (kind, requests / 500));
-    let at_times = rare.map(|kind| (kind, requests / 2000));
-    for (kind, least) in often.into_iter().chain(at_times) {
-        let count = replies.get(kind).copied().unwrap_or(0);
-        assert!(count >= least, "only {count} times {kind}");
-    }
+    let often = kinds.map(|kind| (kind, amount(3, 50)));
+    let at_times = rare.map(|kind| (kind, amount(1, 12)));
+    let is_lacking =
+        |(kind, least): &(&str, usize)| replies.get(*kind).is_none_or(|count| count < least);
+    let lacking = often.into_iter().chain(at_times).find(is_lacking);
+    assert!(
+        lacking.is_none() || *requests < amount(30_000, 500_000),
+        "fewer than {lacking:?}"
+    );
+    lacking.is_some()
 }
 
 /// How often the server received a command.
@@ -101,15 +112,6 @@ fn calls(pair: &mut Pair, command: &str) -> usize {
     calls.map_or(0, |calls| calls.parse().expect("a number"))
 }
 
-/// The requests of a run. `scripts/nightly.sh` makes all of them, the tests of a change a
-/// tenth: each run has a seed of its own.
-fn amount(all: usize) -> usize {
-    match std::env::var_os("RINGLOCK_DIFFERENTIAL") {
-        Some(extent) if extent == "whole" => all,
-        _ => all / 10,
-    }
-}
-
 const FORGETFUL: [&str; 4] = ["--save", "", "--appendonly", "no"];
 
 /// One request at a time, on slots that keys share.
@@ -118,7 +120,7 @@ async fn one_by_one(edition: Edition, encoding: Encoding) {
     let (started, seed) = (Instant::now(), seed());
     let mut dice = Dice::new(seed, false);
     let mut pair = Pair::new(edition, encoding, server);
-    while pair.requests < amount(25_000) {
+    while pair.requests < amount(1_000, 25_000) || lacks_replies(&pair) {
         let step = dice.step(&pair.status());
         pair.take(step).await;
         if pair.requests.is_multiple_of(50) {
@@ -139,7 +141,7 @@ async fn one_by_one(edition: Edition, encoding: Encoding) {
 async fn in_batches(edition: Edition, encoding: Encoding) {
     let mut dice = Dice::new(seed(), true);
     let mut pair = batches(edition, encoding, &mut dice, |pair| {
-        pair.requests < amount(60_000)
+        pair.requests < amount(2_400, 60_000)
     })
     .await;
     if edition == Edition::Valkey && encoding == Encoding::Command {
@@ -154,7 +156,7 @@ async fn of_readers(edition: Edition, encoding: Encoding) {
     let mut dice = Dice::new(seed(), true);
     dice.are_readers = true;
     batches(edition, encoding, &mut dice, |pair| {
-        pair.of_readers < amount(100_000)
+        pair.of_readers < amount(4_000, 100_000)
     })
     .await;
 }
@@ -171,13 +173,13 @@ async fn batches(
     let mut pair = Pair::new(edition, encoding, server);
     pair.is_batched = true;
     let is_late = pair.sends_commands();
-    while goes_on(&pair) {
+    while goes_on(&pair) || lacks_replies(&pair) {
         let mut requests = Vec::new();
         let mut is_tainted = false;
         let mut repeated = HashSet::new();
         if encoding == Encoding::Command && !dice.are_readers {
             // Where most keys are held, setting them together is soon given up.
-            let is_easy = pair.requests < amount(30_000);
+            let is_easy = pair.requests < amount(1_200, 30_000);
             dice.keys = if is_easy { MANY_KEYS } else { KEYS };
             dice.ttls = dice.pick(&[1, 5]);
         }
@@ -227,7 +229,7 @@ async fn with_restarts(edition: Edition, encoding: Encoding) {
     let (started, seed) = (Instant::now(), seed());
     let mut dice = Dice::new(seed, false);
     let mut pair = Pair::new(edition, encoding, server);
-    for _ in 0..4 {
+    while pair.requests < 1_400 || lacks_replies(&pair) {
         for _ in 0..300 {
             let step = dice.step(&pair.status());
             pair.take(step).await;

@@ -5,12 +5,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use ringlock::Router;
-use ringlock_test_support::{Arm, Cluster, KEY, MARGIN, PROMPTLY, ms};
+use ringlock_test_support::{Arm, Cluster, KEY, MARGIN, PROMPTLY, amount, ms};
 use tokio::task::JoinSet;
 
 const READERS: usize = 64;
-
-const WRITES: usize = 100;
 
 /// Reads without a pause for 10 to 20 ms each. Keeps the longest time for which it had the
 /// key: on a busy machine that is longer.
@@ -28,6 +26,7 @@ async fn read_for_ever(router: Router, longest: Arc<Mutex<Duration>>) {
 /// Readers who do not give way leave a writer no gap: it would wait for ever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_writer_waits_for_the_readers_that_are_there() {
+    let writes = amount(30, 100);
     for replicas in [1, 3] {
         let cluster = Cluster::start(Arm::Redis, replicas);
         let mut routers = Vec::new();
@@ -43,7 +42,7 @@ async fn a_writer_waits_for_the_readers_that_are_there() {
             ));
         }
         let (mut waits, mut trips) = (Vec::new(), Vec::new());
-        for round in 0..WRITES {
+        for round in 0..writes {
             let router = &routers[round % 4];
             let begun = Instant::now();
             let free = router.acquire("free").await.unwrap();
@@ -57,7 +56,7 @@ async fn a_writer_waits_for_the_readers_that_are_there() {
         readers.shutdown().await;
         let late = |mut times: Vec<Duration>| {
             times.sort_unstable();
-            times[WRITES * 99 / 100 - 1]
+            times[writes * 99 / 100 - 1]
         };
         let (wait, trip, read) = (late(waits), late(trips), *longest.lock());
         let bound = read + 4 * trip;

@@ -12,6 +12,7 @@ use ringlock::proto::lease::{Key, Token, Ttl};
 use ringlock::proto::node::message::{Answer, Ballot, FenceCounterId, IfMissing, Reply, Request};
 use ringlock::{Init, NodeError, NodeErrorKind, Released, Router};
 use ringlock_test_support::RedisServer;
+use ringlock_test_support::amount;
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{GRACE, Inbox, VIEW, acquire, ask, now, release, serving};
 
@@ -427,10 +428,14 @@ async fn scripts_that_are_flushed_all_the_time() {
             let mut wrong = Vec::new();
             let deadline = Instant::now() + GRACE;
             // Continues until scripts were missing for certain.
-            while rounds < 100 || unloaded(&server) == 0 {
+            while rounds < amount(20, 100) as u32 || unloaded(&server) == 0 {
                 wrong.extend(round(&node, rounds).await);
                 rounds += 1;
-                assert!(Instant::now() < deadline, "nothing was ever flushed");
+                let is_in_time = Instant::now() < deadline;
+                assert!(
+                    is_in_time || unloaded(&server) > 0,
+                    "nothing was ever flushed"
+                );
             }
             // Connecting uses scripts too.
             for _ in 0..10 {
@@ -565,7 +570,7 @@ async fn routers_under_flushes() {
             let router = builder.init(Init::Now).replicas(replicas).connect();
             let router = router.await.unwrap();
             let flusher = Flusher::on(servers.iter().map(|(server, _)| server));
-            for round in 0..100 {
+            for round in 0..amount(25, 100) {
                 let key = format!("k{}", round % 7);
                 let guard = router.acquire(&key).await.unwrap();
                 guard.extend().await.unwrap();

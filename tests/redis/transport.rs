@@ -20,7 +20,7 @@ use ringlock_test_support::edition::Edition;
 use ringlock_test_support::fake::{Answers, FakeServer};
 use ringlock_test_support::node::{GRACE, Inbox, VIEW, acquire, ask, now, serving};
 use ringlock_test_support::{
-    ARMS, Arm, Cluster, PROMPTLY, RedisServer, TestNode, eventually, least_user, ms,
+    ARMS, Arm, Cluster, PROMPTLY, RedisServer, TestNode, amount, eventually, least_user, ms,
     retention_rights, sharing_rights,
 };
 use tokio::task::JoinSet;
@@ -395,7 +395,7 @@ async fn disturb(command: &[&str]) {
         let traffic = Traffic::start(&[router.clone(), other.clone()]);
         let mut disturbed = 0;
         for _ in 0..20 {
-            traffic.goes_on(50).await;
+            traffic.goes_on(amount(10, 50)).await;
             for node in &cluster.nodes {
                 let TestNode::Redis(server) = node else {
                     unreachable!("the arm is Redis");
@@ -594,9 +594,8 @@ async fn an_answer_that_has_arrived_counts() {
 /// node timeout would double the load, and serve nobody.
 #[tokio::test]
 async fn many_callers_ask_a_busy_node_once() {
-    const CALLERS: u64 = 6_000;
     // Longer than a server stands still on a busy machine.
-    let node_timeout = ms(100);
+    let node_timeout = ms(400);
     for replicas in [1, 3] {
         let cluster = Cluster::start(Arm::Redis, 3);
         let router = cluster
@@ -604,22 +603,31 @@ async fn many_callers_ask_a_busy_node_once() {
             .replicas(replicas)
             .node_timeout(node_timeout);
         let router = router.connect().await.unwrap();
-        let (mut calls, begun) = (JoinSet::new(), Instant::now());
-        for caller in 0..CALLERS {
-            let call = router
-                .acquire(caller.to_string())
-                .ttl(ms(30_000))
-                .wait(LONG);
-            calls.spawn(async move { call.await?.release().await });
+        // The queue must be longer than a node timeout, however fast the machine is.
+        let (mut callers, mut took) = (1_000, Duration::ZERO);
+        while took <= node_timeout * 2 && callers < 64_000 {
+            callers *= 2;
+            let before = router.stats().attempts;
+            let (mut calls, begun) = (JoinSet::new(), Instant::now());
+            for caller in 0..callers {
+                let call = router
+                    .acquire(caller.to_string())
+                    .ttl(ms(30_000))
+                    .wait(LONG);
+                calls.spawn(async move { call.await?.release().await });
+            }
+            for released in calls.join_all().await {
+                assert_eq!(released.unwrap(), Released::InTime);
+            }
+            took = begun.elapsed();
+            assert_eq!(
+                router.stats().attempts - before,
+                callers,
+                "{:?}",
+                router.stats()
+            );
         }
-        for released in calls.join_all().await {
-            assert_eq!(released.unwrap(), Released::InTime);
-        }
-        assert!(
-            begun.elapsed() > node_timeout,
-            "the queue was too short to test"
-        );
-        assert_eq!(router.stats().attempts, CALLERS, "{:?}", router.stats());
+        assert!(took > node_timeout, "the queue was too short to test");
     }
 }
 
@@ -855,7 +863,11 @@ async fn a_queue_that_is_full_refuses_instead_of_growing() {
     server.freeze();
     let inbox = Inbox::new(REQUESTS);
     for index in 0..REQUESTS {
-        node.submit(acquire("k", 1), now() + LONG, inbox.slot(index));
+        node.submit(
+            acquire(&index.to_string(), 1),
+            now() + LONG,
+            inbox.slot(index),
+        );
         if index % 1000 == 0 {
             tokio::task::yield_now().await;
         }

@@ -1,6 +1,7 @@
 //! What an acquire and its release may allocate in the client, and what a held lease
-//! and an idle waiter may occupy. That does not depend on how busy the machine is,
-//! unlike any time. `scripts/instructions.sh` counts instructions.
+//! and an idle waiter may occupy. It needs an idle machine, where batches are fuller and the
+//! checks that fall due by the clock are fewer: `scripts/check.sh` runs it alone.
+//! `scripts/instructions.sh` counts instructions.
 
 #![allow(
     clippy::unwrap_used,

@@ -370,6 +370,12 @@ pub(crate) const OUT_OF_REACH: Scenario = Scenario {
     ..HANDOVER
 };
 
+/// Its first ticks, among which a mutant is found sooner.
+pub(crate) const OUT_OF_REACH_BRIEFLY: Scenario = Scenario {
+    horizon: 2,
+    ..OUT_OF_REACH
+};
+
 /// The same with four members, of which two confirm a view.
 pub(crate) const OUT_OF_REACH_OF_FOUR: Scenario = Scenario {
     name: "owner change out of reach, four members",
@@ -584,6 +590,7 @@ each_holds! {
     an_epoch_of_three_renewed_breaks_no_claim: RENEWED_OF_THREE,
     votes_to_continue_and_to_abort_break_no_claim: ABORT_VOTE,
     an_owner_change_breaks_no_claim: HANDOVER,
+    #[ignore = "long: scripts/model.sh"]
     a_new_node_breaks_no_claim: WHOLE,
     late_requests_of_a_change_break_no_claim: HANDOVER_LATE,
     a_shorter_ttl_breaks_no_claim: SHRINK,
@@ -608,6 +615,7 @@ each_holds! {
     more_replicas_break_no_claim: GROW,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     coordinators_with_different_goals_break_no_claim: RIVALS,
+    #[ignore = "long: scripts/model.sh"]
     coordinators_with_one_goal_break_no_claim: ALLIES,
     #[ignore = "long: scripts/model.sh"]
     a_passage_taken_back_breaks_no_claim: ABORT,

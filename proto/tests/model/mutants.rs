@@ -14,9 +14,9 @@ use stateright::{Checker, HasDiscoveries, Model};
 
 use crate::changes::{
     ABORT_AGAIN, ABORT_TWICE, ABORT_UNSEEN, ABORT_VOTE, CARRY, CARRY_VANISH, FORGOTTEN_PASSAGE,
-    GROW, HANDOVER, HEIR_WIPED, OUT_OF_REACH, OUT_OF_REACH_OF_FOUR, OUTDATE, OVERLAP,
-    OWNER_RESYNCED, OWNER_WIPED, OWNER_WIPED_LONGER, PAXOS, PAXOS_RESYNC, PAXOS_WIPE, RAISED,
-    RENEWED, REPLACE, REPLACE_CARRY, REPLICA_WIPED, RIVALS, SHRINK, SHRUNK, WIPED_TWICE,
+    GROW, HANDOVER, HEIR_WIPED, OUT_OF_REACH, OUT_OF_REACH_BRIEFLY, OUT_OF_REACH_OF_FOUR, OUTDATE,
+    OVERLAP, OWNER_RESYNCED, OWNER_WIPED, OWNER_WIPED_LONGER, PAXOS, PAXOS_RESYNC, PAXOS_WIPE,
+    RAISED, RENEWED, REPLACE, REPLACE_CARRY, REPLICA_WIPED, RIVALS, SHRINK, SHRUNK, WIPED_TWICE,
 };
 use crate::forgotten::{APART, CONFIGURED, FLUSHED, PROMOTED, RIVAL_NEWCOMERS};
 use crate::graced::{GRACE, GRACE_OF_THREE};
@@ -124,7 +124,7 @@ each_is_caught! { Mutant;
     #[ignore = "long: scripts/model.sh; the same safeguard is removed from a smaller world"]
     without_a_wait_for_what_a_new_owner_forgot: NoPassageWait in FORGOTTEN_PASSAGE,
     with_a_passage_one_tick_early: ShortPassageWait in SHRINK,
-    without_the_view_lease_in_the_wait: NoViewLeaseWait in OUT_OF_REACH,
+    without_the_view_lease_in_the_wait: NoViewLeaseWait in OUT_OF_REACH_BRIEFLY,
     without_confirmation_in_a_change: NoConfirmation in OUT_OF_REACH,
     with_a_third_that_confirms: FewConfirm in OUT_OF_REACH,
     with_a_quarter_that_confirms: FewConfirm in OUT_OF_REACH_OF_FOUR,

@@ -62,10 +62,12 @@ const PARTS_ALONE: Scenario = Scenario {
 
 each_holds! {
     acquires_in_parts_break_no_claim: PARTS,
+    #[ignore = "long: scripts/model.sh"]
     acquires_in_parts_of_three_break_no_claim: PARTS_OF_THREE,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     acquires_in_parts_under_two_views_break_no_claim: PARTS_VIEWS,
     #[ignore = "minutes: scripts/model.sh"]
     acquires_in_parts_of_a_wiped_owner_break_no_claim: PARTS_WIPED,
+    #[ignore = "long: scripts/model.sh"]
     acquires_in_parts_during_an_owner_change_break_no_claim: PARTS_HANDOVER,
 }

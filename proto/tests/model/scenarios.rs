@@ -417,6 +417,7 @@ each_holds! {
     an_extend_breaks_no_claim: EXTENDS,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     extends_of_different_length_break_no_claim: LENGTHS,
+    #[ignore = "long: scripts/model.sh"]
     repeated_extends_break_no_claim: REPEATS,
     requests_out_of_order_break_no_claim: OVERTAKING,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]

@@ -188,7 +188,9 @@ each_holds! {
     a_sealed_owner_breaks_no_claim: SEALED,
     #[ignore = "long: scripts/model.sh"]
     a_sealed_owner_that_is_late_breaks_no_claim: SEALED_LATE,
+    #[ignore = "long: scripts/model.sh"]
     a_sealed_replica_breaks_no_claim: SEALED_OF_THREE,
     an_owner_that_is_sealed_in_a_change_breaks_no_claim: SEALED_IN_CHANGE,
+    #[ignore = "long: scripts/model.sh"]
     a_stepped_clock_of_a_sealed_owner_breaks_no_claim: STEPPED,
 }

@@ -164,6 +164,7 @@ each_holds! {
     two_readers_of_three_break_no_claim: READERS_OF_THREE,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_writer_that_becomes_a_reader_breaks_no_claim: DOWNGRADE,
+    #[ignore = "long: scripts/model.sh"]
     a_writer_of_three_that_becomes_a_reader_breaks_no_claim: DOWNGRADE_OF_THREE,
     a_reader_that_dies_breaks_no_claim: READER_DIES,
     #[ignore = "minutes: scripts/model.sh"]

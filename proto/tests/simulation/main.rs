@@ -57,8 +57,11 @@ use crate::checker::{Violation, check};
 use crate::mutants::Mutant;
 use crate::report::Tally;
 
-/// Number of seeds in every test run.
-const SEEDS: u64 = 500;
+/// Number of seeds in every test run; `scripts/nightly.sh` has more.
+const SEEDS: u64 = 100;
+
+/// A mutant is caught within so many.
+const MOST_SEEDS: u64 = 500;
 
 fn setting(name: &str) -> Option<u64> {
     let value = std::env::var(name).ok()?;
@@ -128,12 +131,12 @@ fn replay() {
 fn every_mutant_is_caught() {
     for mutant in Mutant::ALL {
         let begun = Instant::now();
-        let (tally, broken) = run_all(SEEDS, Some(mutant), true);
+        let (tally, broken) = run_all(MOST_SEEDS, Some(mutant), true);
         let (runs, elapsed) = (tally.runs, begun.elapsed());
         println!(
             "{mutant:?}: {runs} seeds, {elapsed:?}, {:?}",
             broken.first()
         );
-        assert!(!broken.is_empty(), "{mutant:?} survives {SEEDS} seeds");
+        assert!(!broken.is_empty(), "{mutant:?} survives {MOST_SEEDS} seeds");
     }
 }

@@ -10,12 +10,12 @@ use ringlock_test_support::node::now;
 use ringlock_test_support::{Arm, Cluster, RedisServer, TestNode, eventually, ms, name, seed};
 
 /// Long enough that no lease lapses because the machine is busy.
-const MAX_TTL: Duration = Duration::from_secs(2);
-const LESS: Duration = Duration::from_millis(1_500);
-const TTL: Duration = Duration::from_millis(1_400);
+const MAX_TTL: Duration = Duration::from_millis(2_500);
+const LESS: Duration = Duration::from_millis(2_200);
+const TTL: Duration = Duration::from_secs(2);
 
 const MEMBERS: usize = 5;
-const HELD: usize = 60;
+const HELD: usize = 24;
 
 /// Nodes `a` to `e` and two that may join. `b` is also reachable over TCP.
 fn cluster(arm: Arm) -> (Cluster, Option<u16>) {
@@ -34,6 +34,8 @@ async fn connect(cluster: &Cluster, replicas: usize) -> Router {
         config.router.ttl = TTL;
         config.router.max_ttl = MAX_TTL;
         config.router.view_lease = ms(500);
+        // Rings are built on the thread that renews the leases.
+        config.ring.vnodes = 32;
     });
     builder.connect().await.unwrap()
 }

@@ -118,7 +118,7 @@ async fn die_at(dies_at: u64, is_done: bool, heir: Heir) -> bool {
         let applied = rebalancer.apply(&plan, |_| {});
         let died = async {
             while !fate.is_dead() {
-                tokio::time::sleep(ms(1)).await;
+                tokio::time::sleep(ms(10)).await;
             }
         };
         tokio::select! {
@@ -178,7 +178,7 @@ async fn scene_after(
     scene.settled(context).await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_coordinator_dies_at_every_step() {
     let mut steps = 0;
     // A change has about thirty steps.

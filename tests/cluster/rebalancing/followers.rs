@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use ringlock::rebalancer::Phase;
 use ringlock::{Change, Error, Guard, Init, NodeConfig, OnMismatch, Router, RouterBuilder};
 
@@ -101,9 +102,9 @@ async fn drowsy(cluster: &Cluster, replicas: usize) -> Router {
 }
 
 async fn extend_all(guards: &[Guard]) {
-    for guard in guards {
-        guard.extend().await.unwrap();
-    }
+    try_join_all(guards.iter().map(Guard::extend))
+        .await
+        .unwrap();
 }
 
 /// It works in the old view until a node reports a newer one.
@@ -114,7 +115,7 @@ async fn single_attempts_and_extends_over_a_change() {
             let cluster = Cluster::start(arm, 4);
             let leader = drowsy(&cluster, replicas).await;
             let first = epoch(&leader);
-            let keys: Vec<String> = (0..40).map(|key| format!("held-{key}")).collect();
+            let keys: Vec<String> = (0..12).map(|key| format!("held-{key}")).collect();
             let mut routers = Vec::new();
             let mut held = Vec::new();
             // Each call has its own router, which has not seen the change yet.
@@ -137,11 +138,7 @@ async fn single_attempts_and_extends_over_a_change() {
                     let _ = reached.try_send(());
                 }
             });
-            let at_each_view = async {
-                seen.recv().await.unwrap();
-                assert_eq!(epoch(&routers[0]), first, "it has not heard of it");
-                extend_all(&held).await;
-                assert_eq!(epoch(&routers[0]), first + 1);
+            let single_attempts = async {
                 for key in 0..40 {
                     let router = &routers[1 + key % 2];
                     let guard = router.try_acquire(format!("joint-{key}")).await;
@@ -152,11 +149,17 @@ async fn single_attempts_and_extends_over_a_change() {
                 }
             };
             let meanwhile = async {
-                at_each_view.await;
-                loop {
-                    extend_all(&held).await;
-                    tokio::time::sleep(ms(200)).await;
-                }
+                seen.recv().await.unwrap();
+                assert_eq!(epoch(&routers[0]), first, "it has not heard of it");
+                extend_all(&held).await;
+                assert_eq!(epoch(&routers[0]), first + 1);
+                let extends = async {
+                    loop {
+                        tokio::time::sleep(ms(200)).await;
+                        extend_all(&held).await;
+                    }
+                };
+                tokio::join!(single_attempts, extends);
             };
             let report = tokio::select! {
                 report = applied => report.unwrap(),

@@ -41,7 +41,7 @@ async fn a_quorum_does_not_mind() {
             let guard = routers[tries % 2].try_acquire(format!("free-{tries}"));
             guard.await.unwrap().release().await.unwrap();
             tries += 1;
-            tokio::time::sleep(ms(2)).await;
+            tokio::time::sleep(ms(10)).await;
         }
         println!("{arm:?}: {tries} single attempts");
         workload.stop().await.check(50);
@@ -102,7 +102,7 @@ async fn a_second_loss_during_quarantine() {
         let first = epoch(&router);
         let key = key_of(&router, "b");
         cluster.nodes[1].wipe();
-        let is_quarantined = |error: &Error| matches!(causes(error)[..], [Cause::Quarantined { remaining }] if remaining < ms(1_300));
+        let is_quarantined = |error: &Error| matches!(causes(error)[..], [Cause::Quarantined { remaining }] if remaining < MAX_TTL + ms(700));
         loop {
             let error = router.try_acquire(&key).await.unwrap_err();
             if is_quarantined(&error) {
@@ -238,7 +238,7 @@ async fn removal(fence_off: bool) -> Duration {
     let cluster = Cluster::start(Arm::Memory, 3);
     let connected = builder(&cluster, 3)
         .replicas(1)
-        .configure(|config| config.router.view_lease = ms(2_500))
+        .configure(|config| config.router.view_lease = ms(4_000))
         .connect();
     let router: Router = connected.await.unwrap();
     cluster.nodes[0].stop();
@@ -257,7 +257,7 @@ async fn removal(fence_off: bool) -> Duration {
 async fn fencing_a_dead_node_off_saves_the_view_lease() {
     let (plain, fenced) = tokio::join!(removal(false), removal(true));
     println!("{plain:?}, fenced off {fenced:?}");
-    assert!(plain >= ms(2_500) + MAX_TTL, "{plain:?}");
-    assert!((MAX_TTL..ms(2_500)).contains(&fenced), "{fenced:?}");
+    assert!(plain >= ms(4_000) + MAX_TTL, "{plain:?}");
+    assert!((MAX_TTL..ms(4_000)).contains(&fenced), "{fenced:?}");
     assert!(VIEW_LEASE < MAX_TTL);
 }

@@ -1,12 +1,13 @@
 //! The number of permits changes while callers take them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use ringlock::{Change, Error, PermitGuard, Router};
-use ringlock_test_support::{ARMS, Arm, Cluster, PROMPTLY, eventually};
+use ringlock_test_support::node::now;
+use ringlock_test_support::{ARMS, Arm, Cluster, PROMPTLY, eventually, ms};
 use tokio::task::JoinSet;
 
 use crate::rebalancing::{MAX_TTL, apply, builder};
@@ -42,7 +43,7 @@ fn slots(held: &[PermitGuard]) -> BTreeSet<u16> {
 
 /// Callers of both routers, each of which asserts that nobody else has its slot.
 fn crowd(routers: &[Router], is_over: &Arc<AtomicBool>) -> JoinSet<usize> {
-    let in_use = Arc::new(Mutex::new(BTreeSet::new()));
+    let in_use = Arc::new(Mutex::new(BTreeMap::new()));
     let mut callers = JoinSet::new();
     for caller in 0..8 {
         let semaphore = routers[caller % 2].permits("api/crowd");
@@ -52,11 +53,18 @@ fn crowd(routers: &[Router], is_over: &Arc<AtomicBool>) -> JoinSet<usize> {
             while !is_over.load(Ordering::Relaxed) {
                 let permit = semaphore.acquire().ttl(MAX_TTL).wait(PROMPTLY).await;
                 let permit = permit.expect("a permit");
-                let is_new = in_use.lock().insert(permit.slot());
-                // Of a lease that has ended, the next holder may be there already.
-                assert!(is_new || permit.loss().is_some(), "{permit:?}");
-                tokio::task::yield_now().await;
-                in_use.lock().remove(&permit.slot());
+                let (lease, end) = ((permit.slot(), caller), permit.valid_until());
+                {
+                    // Either holder may have slept past the end of its lease.
+                    let (mut in_use, now) = (in_use.lock(), now());
+                    in_use.insert(lease, end);
+                    let valid = in_use
+                        .iter()
+                        .filter(|&(&(slot, _), &end)| slot == lease.0 && now < end);
+                    assert!(valid.count() <= 1, "{permit:?}");
+                }
+                tokio::time::sleep(ms(10)).await;
+                in_use.lock().remove(&lease);
                 drop(permit);
                 granted += 1;
             }

@@ -180,7 +180,7 @@ async fn a_plan_as_text() {
             by: newcomer(&cluster, 6),
         },
         reweight("d", 7),
-        Change::MaxTtl(ms(700)),
+        Change::MaxTtl(ms(1_300)),
         Change::Replicas {
             prefix: Some("p/".into()),
             replicas: Some(5),
@@ -210,7 +210,7 @@ async fn a_plan_as_text() {
         ("\"weight\": 7", "\"weight\": 8"),
         ("\"weight\": 7", "\"weight\": 0"),
         ("\"sets\": 0.", "\"sets\": 0.1"),
-        ("\"max_ttl_ms\": 600", "\"max_ttl_ms\": 0"),
+        ("\"max_ttl_ms\": 1200", "\"max_ttl_ms\": 0"),
     ] {
         assert!(text.contains(from), "{from} in {text}");
         let error = Plan::from_json(&text.replace(from, to)).unwrap_err();

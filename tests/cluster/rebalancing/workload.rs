@@ -91,7 +91,7 @@ impl Crew {
                     match acquire.await {
                         Ok(guard) => {
                             let from = now().as_nanos();
-                            tokio::time::sleep(ms(random.random_range(0..8))).await;
+                            tokio::time::sleep(ms(random.random_range(0..30))).await;
                             history.push(Tenure::of(&guard, from));
                             // The history shows whether it was in time.
                             let _ = guard.release().await;

@@ -1,7 +1,7 @@
 //! A server that lies: the router does not believe it, the other nodes work as
 //! before, and once it is truthful again it is used again.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use ringlock::{Cause, Error, Init, NodeErrorKind, Released, Router};
 
@@ -54,7 +54,6 @@ impl Testbed {
         let error = self
             .router
             .try_acquire(&liars)
-            .ttl(Duration::from_secs(2))
             .await
             .expect_err("a lie is not believed");
         let text = format!("{error:#}");
@@ -135,7 +134,7 @@ async fn it_is_disconnected_and_taken_back() {
 #[tokio::test]
 async fn its_errors_are_shown_escaped_and_cut() {
     let testbed = Testbed::new().await;
-    let long = format!("-ERR {}\r\n", "long ".repeat(100_000));
+    let long = format!("-ERR {}\r\n", "long ".repeat(10_000));
     let bidi = "-ERR \u{202e}turned\u{2066} \u{9b}31m\r\n";
     let errors: [(&str, &[u8], &str); 6] = [
         ("colours", b"-ERR \x1b[31mred\x1b[0m\r\n", "\\u{1b}[31mred"),

@@ -40,6 +40,18 @@ pub const PROMPTLY: Duration = Duration::from_secs(5);
 /// How late anything may be on a shared machine.
 pub const MARGIN: Duration = Duration::from_secs(1);
 
+/// A ttl or `max_hold` that is soon over, but not before its lease is granted on a busy machine.
+pub const BRIEF_HOLD: Duration = Duration::from_millis(500);
+
+/// How often a test repeats something: `daily` in the tests of a change, and `whole` with
+/// `RINGLOCK_EXTENT=whole`, as in `scripts/nightly.sh`.
+pub fn amount(daily: usize, whole: usize) -> usize {
+    match std::env::var_os("RINGLOCK_EXTENT") {
+        Some(extent) if extent == "whole" => whole,
+        _ => daily,
+    }
+}
+
 /// Call it before a subscriber is set for one thread. `tracing` asks the
 /// subscriber of the thread that first uses a callsite, as long as the process
 /// has one subscriber: a thread without one then turns the callsite off for all.

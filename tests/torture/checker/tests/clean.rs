@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use ringlock_test_support::amount;
 
 use super::*;
 use crate::history::{Back, Release};
@@ -439,7 +440,7 @@ impl World {
 
 #[test]
 fn a_clean_history_breaks_no_claim_and_puts_each_to_the_test() {
-    for seed in 0..30 {
+    for seed in 0..amount(5, 30) as u64 {
         println!("seed {seed}");
         let records = history(seed);
         let report = check(&records, &rules(3));

@@ -5,6 +5,7 @@
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
+use ringlock_test_support::amount;
 
 use super::clean::{CALM, history};
 use super::*;
@@ -50,7 +51,7 @@ const MUTANTS: [(&str, Claim, Mutate); 21] = [
 
 #[test]
 fn every_defect_is_found() {
-    for seed in 0..4 {
+    for seed in 0..amount(1, 4) as u64 {
         let clean = history(seed);
         for (what, claim, mutate) in MUTANTS {
             println!("seed {seed}: {what}");
