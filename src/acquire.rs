@@ -24,7 +24,7 @@ use crate::acquire::retry::{Limits, RetryPolicy};
 use crate::config::LEAST_HOLD;
 use crate::error::{Error, Loss};
 use crate::lease::guard::{Granted, Guard};
-use crate::lease::manager::Leases;
+use crate::lease::leases::Leases;
 use crate::lease::scoped::{Fallible, WithError, settle};
 use crate::proto::lease::{HandedOver, IntoKey, Key, MAX_LABEL_BYTES, MAX_NOTE_BYTES, Token, Ttl};
 use crate::proto::lease_record::reserve::Reserve;

@@ -274,7 +274,7 @@ const LATE: Duration = Duration::from_millis(10);
 ///
 /// Cancel safe: dropping the call leaves the request in flight.
 pub(crate) async fn call(node: &dyn Node, request: Request, deadline: Instant) -> Answer {
-    let slot = Arc::new(Slot::default());
+    let slot = Arc::new(Mailbox::default());
     node.submit(
         request,
         deadline,
@@ -297,9 +297,9 @@ pub(crate) async fn call(node: &dyn Node, request: Request, deadline: Instant) -
 }
 
 #[derive(Default)]
-struct Slot(Mutex<(Option<Answer>, Option<std::task::Waker>)>);
+struct Mailbox(Mutex<(Option<Answer>, Option<std::task::Waker>)>);
 
-impl Slot {
+impl Mailbox {
     fn poll(&self, context: &Context<'_>) -> Poll<Answer> {
         let mut slot = self.0.lock();
         if let Some(answer) = slot.0.take() {
@@ -310,7 +310,7 @@ impl Slot {
     }
 }
 
-impl Sink for Slot {
+impl Sink for Mailbox {
     fn accept(self: Arc<Self>, _: u32, answer: Answer) {
         let mut slot = self.0.lock();
         slot.0 = Some(answer);

@@ -32,7 +32,7 @@ use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::cluster::snapshot::{ClusterSnapshot, STEP_TIMEOUT};
 use crate::config::ConfigError;
 use crate::error::{Causes, Error, NodeCause};
-use crate::lease::manager::Leases;
+use crate::lease::leases::Leases;
 use crate::node;
 use crate::proto::membership::topology::TopologyError;
 use crate::proto::membership::transition::{Goal, Obstacle};

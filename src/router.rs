@@ -20,7 +20,7 @@ use crate::clock;
 use crate::config::IntoConfig;
 use crate::error::Error;
 use crate::lease::guard::Guard;
-use crate::lease::manager::Leases;
+use crate::lease::leases::Leases;
 use crate::lease::scoped::{Fallible, WithError};
 use crate::node::MemoryNode;
 use crate::proto::lease::IntoKey;

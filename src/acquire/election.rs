@@ -9,7 +9,7 @@ use crate::acquire::Acquire;
 use crate::acquire::watch::Holders;
 use crate::error::Error;
 use crate::lease::guard::{Guard, Released};
-use crate::lease::manager::Leases;
+use crate::lease::leases::Leases;
 use crate::proto::lease::{Fence, IntoKey};
 
 /// An election; see [`Router::election`](crate::Router::election).

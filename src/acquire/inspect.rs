@@ -9,7 +9,7 @@ use ringlock_ring::NodeIndex;
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
 use crate::error::Error;
-use crate::lease::manager::Leases;
+use crate::lease::leases::Leases;
 use crate::node;
 use crate::proto::lease::{Holder, Key};
 use crate::proto::node::message::{Answer, CurrentHolder, Reply, Request};

@@ -12,7 +12,7 @@ use futures_core::Stream;
 use crate::acquire::inspect::HeldKey;
 use crate::clock;
 use crate::error::Error;
-use crate::lease::manager::Leases;
+use crate::lease::leases::Leases;
 use crate::proto::lease::{Holder, Key};
 use crate::runtime::task::{Boxed, SameProcess};
 

@@ -9,8 +9,8 @@ use serde::Serialize;
 
 use crate::clock;
 use crate::error::{Causes, Error, Loss};
+use crate::lease::leases::Leases;
 use crate::lease::local_queue::ticket::Ticket;
-use crate::lease::manager::Leases;
 use crate::lease::renewal::Renewals;
 use crate::lease::state::Lease;
 use crate::proto::lease::{Fence, HandedOver, Key, Ttl};
@@ -44,7 +44,7 @@ pub struct Guard {
     /// number: the guard is copied in whole words without it.
     attempts: u32,
     /// The router lives as long as its leases.
-    _manager: Arc<Leases>,
+    leases: Arc<Leases>,
 }
 
 /// An attempt that won.
@@ -87,12 +87,12 @@ pub enum Released {
 
 impl Guard {
     #[inline]
-    pub(crate) fn new(won: Granted, manager: Arc<Leases>) -> Self {
+    pub(crate) fn new(won: Granted, leases: Arc<Leases>) -> Self {
         Self {
             lease: won.lease,
             fence: won.fence,
             attempts: 1,
-            _manager: manager,
+            leases,
         }
     }
 
@@ -107,7 +107,7 @@ impl Guard {
     pub(crate) fn begin(&self, ticket: Option<Ticket<Lease>>) {
         events::granted(&self.lease.key, self.fence, self.lease.ttl.get());
         let streak = ticket.as_ref().map(|ticket| ticket.streak);
-        let queues = &self._manager.queues;
+        let queues = &self.leases.queues;
         self.lease
             .count_holder(self.fence, streak.unwrap_or_default(), queues);
         if let Some(ticket) = ticket {
@@ -477,7 +477,7 @@ impl Drop for Guard {
         if self.is_elsewhere() {
             // The lease and its router belong to the parent process; this is a
             // copy.
-            std::mem::forget((Arc::clone(&self.lease), Arc::clone(&self._manager)));
+            std::mem::forget((Arc::clone(&self.lease), Arc::clone(&self.leases)));
             return;
         }
         if self.attempts > 0 {

@@ -169,19 +169,19 @@ const SETS: usize = 8;
 /// a set is full, its oldest streak is forgotten first.
 #[derive(Debug)]
 pub(crate) struct RecentStreaks {
-    slots: [Slot; WAYS * SETS],
+    slots: [Remembered; WAYS * SETS],
 }
 
 impl Default for RecentStreaks {
     fn default() -> Self {
         Self {
-            slots: [Slot::default(); WAYS * SETS],
+            slots: [Remembered::default(); WAYS * SETS],
         }
     }
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Slot {
+struct Remembered {
     /// The hash of the key.
     hash: u64,
     streak: Streak,
@@ -190,7 +190,7 @@ struct Slot {
 }
 
 impl RecentStreaks {
-    fn set(&mut self, hash: u64) -> &mut [Slot] {
+    fn set(&mut self, hash: u64) -> &mut [Remembered] {
         let first = hash as usize % SETS * WAYS;
         &mut self.slots[first..first + WAYS]
     }
@@ -209,7 +209,7 @@ impl RecentStreaks {
         let index = set.iter().position(|slot| slot.hash == hash);
         let oldest = || (0..WAYS).min_by_key(|&index| set[index].until);
         if let Some(index) = index.or_else(oldest) {
-            set[index] = Slot {
+            set[index] = Remembered {
                 hash,
                 streak,
                 until,
@@ -223,7 +223,7 @@ impl RecentStreaks {
         let Some(slot) = set.iter_mut().find(|slot| slot.hash == hash) else {
             return Streak::default();
         };
-        let Slot { streak, until, .. } = std::mem::take(slot);
+        let Remembered { streak, until, .. } = std::mem::take(slot);
         if now < until {
             streak
         } else {

@@ -13,7 +13,7 @@ use crate::acquire::Acquire;
 use crate::clock;
 use crate::error::Error;
 use crate::lease::guard::Guard;
-use crate::lease::manager::Leases;
+use crate::lease::leases::Leases;
 
 /// The key of the note. One name is enough: it is read at once.
 const KEY: &str = "ringlock/abort";

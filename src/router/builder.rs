@@ -17,7 +17,7 @@ use crate::config::retain::RetainRules;
 use crate::config::{Config, ConfigError, Init, NodeConfig, first_duplicate};
 use crate::error::Error;
 use crate::lease::context::LeaseContext;
-use crate::lease::manager::{Defaults, Leases};
+use crate::lease::leases::{Defaults, Leases};
 use crate::node::{MemoryNode, Node};
 use crate::proto::lease::Ttl;
 use crate::proto::membership::topology::Override;

@@ -147,7 +147,7 @@ fn torture(settings: &Settings, directory: &Path, sockets: &Path) -> Vec<String>
     }
     redis_store::record(&data, &log);
     runtime.block_on(sweep(&testbed, &log));
-    testbed.close_eyes();
+    testbed.stop_observers();
     println!(
         "swept after {:?}; faults: {:?}",
         began.elapsed(),

@@ -151,7 +151,7 @@ impl Testbed {
     }
 
     /// Stops the lookers.
-    pub(crate) fn close_eyes(&self) {
+    pub(crate) fn stop_observers(&self) {
         self.is_over.store(true, Ordering::Relaxed);
         for observer in self.lookers.lock().drain(..) {
             observer.join().expect("an observer");

@@ -457,7 +457,7 @@ mod tests {
         /// Added to the fence at each grant.
         step: i64,
         fence: Arc<AtomicU64>,
-        farewell: ReleaseOutcome,
+        released: ReleaseOutcome,
     }
 
     impl Locker for Careless {
@@ -473,15 +473,15 @@ mod tests {
 
         async fn release(&self, _: u64) -> Result<ReleaseOutcome, Fault> {
             tokio::task::yield_now().await;
-            Ok(self.farewell)
+            Ok(self.released)
         }
     }
 
-    fn play(tasks: usize, step: i64, farewell: ReleaseOutcome, pace: Pace) -> (Turn, Faults) {
+    fn play(tasks: usize, step: i64, released: ReleaseOutcome, pace: Pace) -> (Turn, Faults) {
         let locker = Careless {
             step,
             fence: Arc::new(AtomicU64::new(1 << 32)),
-            farewell,
+            released,
         };
         let checked = Checked::new(locker, Arc::new(KeySpace::new("k", 1, 0.0)));
         let load = Load {

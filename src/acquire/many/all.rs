@@ -10,7 +10,7 @@ use crate::acquire::settings::settings;
 use crate::acquire::{Acquire, Acquiring};
 use crate::clock;
 use crate::error::Error;
-use crate::lease::manager::Leases;
+use crate::lease::leases::Leases;
 use crate::lease::scoped::{Fallible, WithError, settle};
 use crate::proto::lease::{IntoKey, Key};
 use crate::telemetry::events;

@@ -33,7 +33,7 @@ const LEAST_WINDOW: usize = 64;
 const LEAST_PAUSE: Duration = Duration::from_millis(1);
 
 /// Why a round did not lock its first missing key.
-enum Obstacle {
+enum Missing {
     /// Other callers of this process are ahead.
     Queue(QueueWait<Lease>),
     /// The attempt failed.
@@ -119,13 +119,11 @@ impl SetContest {
     }
 
     /// Waits for a key that a round did not lock.
-    async fn lock(&self, key: &Key, obstacle: Obstacle) -> Result<Guard, Error> {
+    async fn lock(&self, key: &Key, obstacle: Missing) -> Result<Guard, Error> {
         let contest = self.of(key);
         let (guard, turn) = match obstacle {
-            Obstacle::Refused(mut turn, failed) => {
-                (contest.persist(&mut turn, failed).await?, turn)
-            }
-            Obstacle::Queue(wait) => {
+            Missing::Refused(mut turn, failed) => (contest.persist(&mut turn, failed).await?, turn),
+            Missing::Queue(wait) => {
                 let mut turn = contest.entered(wait.turn().await)?;
                 match contest.take_over(&mut turn) {
                     Some(kept) => (kept, turn),
@@ -205,7 +203,7 @@ impl SetContest {
         &self,
         keys: &[Key],
         width: usize,
-    ) -> Result<(Vec<Guard>, Option<Obstacle>), Error> {
+    ) -> Result<(Vec<Guard>, Option<Missing>), Error> {
         // Dropped last: the next caller's requests queue up behind the releases.
         let (mut turns, mut queue) = self.turns(keys)?;
         let contests: Vec<_> = keys.iter().map(|key| self.of(key)).collect();
@@ -263,8 +261,8 @@ impl SetContest {
             }
         }
         let obstacle = match refused {
-            Some(failed) => Some(Obstacle::Refused(turns[end].take(), failed)),
-            None => queue.take().map(Obstacle::Queue),
+            Some(failed) => Some(Missing::Refused(turns[end].take(), failed)),
+            None => queue.take().map(Missing::Queue),
         };
         let won = won.into_iter().map_while(|guard| guard).collect();
         Ok((won, obstacle))

@@ -17,7 +17,7 @@ use crate::acquire::settings::settings;
 use crate::clock;
 use crate::error::Error;
 use crate::lease::guard::Guard;
-use crate::lease::manager::Leases;
+use crate::lease::leases::Leases;
 use crate::proto::lease::{IntoKey, Key};
 use crate::proto::time::Instant;
 

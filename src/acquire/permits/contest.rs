@@ -43,7 +43,7 @@ struct PermitContest {
 }
 
 /// An attempt that did not get them.
-struct Obstacle {
+struct Refused {
     failed: Box<FailedAttempt>,
     /// How many permits there are.
     limit: u16,
@@ -157,9 +157,9 @@ impl PermitContest {
     }
 
     /// Waits until a permit may be free; false: not before the deadline.
-    async fn wait(&self, pacer: &mut RetryPacer, obstacle: &Obstacle) -> bool {
+    async fn wait(&self, pacer: &mut RetryPacer, obstacle: &Refused) -> bool {
         let _waiting = self.each.leases.counters().waiting.enter();
-        let Obstacle { failed, limit, .. } = obstacle;
+        let Refused { failed, limit, .. } = obstacle;
         let first = rand::random_range(0..*limit);
         let watched = (0..*limit.min(&MOST_WATCHED)).map(|offset| (first + offset) % limit);
         let watched = watched.map(|number| self.semaphore.permit(Permit::Number(number)));
@@ -174,7 +174,7 @@ impl PermitContest {
 
     /// One attempt at all the permits, under one view and its number of permits. `free`
     /// are known to be free.
-    async fn attempt(&self, free: &[u16]) -> Result<Result<Vec<Guard>, Obstacle>, Error> {
+    async fn attempt(&self, free: &[u16]) -> Result<Result<Vec<Guard>, Refused>, Error> {
         let view_nodes = self.each.leases.nodes();
         let key = self.semaphore.clone();
         let limit = view_nodes.view.permits(&key);
@@ -228,7 +228,7 @@ impl PermitContest {
         view_nodes: Arc<ViewNodes>,
         key: Key,
         choice: PermitChoice,
-    ) -> Result<Vec<Guard>, Obstacle> {
+    ) -> Result<Vec<Guard>, Refused> {
         let (contest, now) = (self.of(&key), clock::now());
         let is_guest = self.each.leases.lifecycle().is_guest();
         let answer_by = contest.answer_by(is_guest, now);
@@ -237,7 +237,7 @@ impl PermitContest {
         let machine = Running::Permits(Box::new(machine));
         let attempt = Operation::start(machine, &lease, Arc::clone(&lease.view_nodes), answer_by);
         let by = now + ROUNDS * lease.view_nodes.node_timeout(self.limits.ttl);
-        let refused = |failed, free| Obstacle {
+        let refused = |failed, free| Refused {
             failed,
             limit: choice.limit,
             free,
@@ -261,7 +261,7 @@ impl PermitContest {
     }
 
     /// The error of an attempt, in terms of the semaphore.
-    fn explained(&self, obstacle: &Obstacle) -> Error {
+    fn explained(&self, obstacle: &Refused) -> Error {
         match obstacle.failed.error.clone() {
             Error::Contended {
                 holder, remaining, ..

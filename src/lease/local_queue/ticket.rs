@@ -80,9 +80,9 @@ impl<H: Expires> Ticket<H> {
 }
 
 impl<H: Expires> HeldTurn<H> {
-    /// Other processes get a chance before the next turn, as `way` says.
-    pub(crate) fn give_way(&mut self, way: Streak) {
-        self.streak = way;
+    /// Other processes get a chance before the next turn, as `streak` says.
+    pub(crate) fn give_way(&mut self, streak: Streak) {
+        self.streak = streak;
     }
 
     /// Counts the grant of the lease, which took `trip`.

@@ -55,7 +55,7 @@ impl Leases {
         reserved: Option<String>,
     ) -> Arc<Self> {
         let queues = LocalQueue::new(Arc::clone(&context.counters));
-        let manager = Arc::new(Self {
+        let leases = Arc::new(Self {
             membership,
             idle: IdleLeases::new(&queues),
             queues,
@@ -65,15 +65,15 @@ impl Leases {
             defaults,
             reserved,
         });
-        let weak = Arc::downgrade(&manager);
+        let weak = Arc::downgrade(&leases);
         task::spawn(Arc::clone(&context.scheduler).run(), move || {
             context.lifecycle.end();
             context.scheduler.end();
-            if let Some(manager) = weak.upgrade() {
-                manager.wake_all();
+            if let Some(leases) = weak.upgrade() {
+                leases.wake_all();
             }
         });
-        manager
+        leases
     }
 
     /// The nodes of the current view.
