@@ -548,6 +548,19 @@ async fn an_attempt_that_ended_in_a_stall_is_made_again_at_once() {
 /// Longer than a server may owe an answer.
 const STANDSTILL: Duration = Duration::from_millis(3_200);
 
+/// It stands still for longer than a server may take to accept a connection.
+#[tokio::test]
+async fn a_process_that_stood_still_while_it_connected_blames_no_server() {
+    let server = RedisServer::start();
+    let node = RedisNode::new(&server.url(), RedisOptions::default()).unwrap();
+    server.freeze();
+    let mut status = std::pin::pin!(ask(&node, Request::Status, LONG));
+    assert!(tokio::time::timeout(ms(20), &mut status).await.is_err());
+    server.thaw();
+    std::thread::sleep(STANDSTILL);
+    status.await.unwrap();
+}
+
 /// The answers are there when the process continues: the server was not at fault.
 #[tokio::test]
 async fn a_process_that_stood_still_keeps_its_connections() {

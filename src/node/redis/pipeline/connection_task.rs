@@ -29,6 +29,9 @@ const MOST_PATIENCE: Duration = Duration::from_secs(2);
 /// not run, and says nothing about the server. A busy machine is not as late.
 const STALL: Duration = Duration::from_millis(500);
 
+/// How often an attempt looks at whether this process runs.
+const BEAT: Duration = Duration::from_millis(100);
+
 /// The pause between attempts to reach a server that probably restarts: until it is back its
 /// keys cannot be locked.
 const RESTARTING: Backoff = Backoff {
@@ -163,10 +166,8 @@ impl ConnectionTask {
         let connecting = clock::within(Some(attempt.deadline), connecting);
         tokio::pin!(connecting);
         loop {
-            let timer = self
-                .pipeline
-                .task_input(&mut VecDeque::new(), report_at)
-                .timer;
+            let beat = report_at.map(|at| at.min(clock::now() + BEAT));
+            let timer = self.pipeline.task_input(&mut VecDeque::new(), beat).timer;
             tokio::select! {
                 biased;
                 connected = &mut connecting => {
@@ -178,6 +179,12 @@ impl ConnectionTask {
                 }
                 _ = clock::within(timer, self.pipeline.attention()) => {
                     let now = clock::now();
+                    // Time in which this process did not run is no silence of the server.
+                    if let (Some(at), Some(timer)) = (report_at, timer)
+                        && now > timer + BEAT
+                    {
+                        report_at = Some(at + self.pipeline.late(timer));
+                    }
                     self.pipeline.expire(now, Instant::default());
                     if report_at.is_some_and(|at| now >= at) {
                         report_at = None;
