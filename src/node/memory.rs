@@ -207,7 +207,9 @@ impl Node for MemoryNode {
             self.freed(key);
         }
         let arrives = now + delay;
-        let is_lost = condition == Condition::Hung || arrives > deadline;
+        // An answer that is there at once counts, however late this process has asked.
+        let is_late = !delay.is_zero() && arrives > deadline;
+        let is_lost = condition == Condition::Hung || is_late;
         if !is_lost && delay.is_zero() {
             return reply.send(Ok(answer));
         }

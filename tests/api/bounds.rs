@@ -5,11 +5,13 @@
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
+use ringlock::node::{Node, Request};
 use ringlock::rebalancer::RebalanceError;
 use ringlock::{
     Acquire, AcquireAll, AcquireMany, Change, Config, ConfigError, Error, MemoryNode, Router,
     RouterBuilder,
 };
+use ringlock_test_support::node::{Inbox, now};
 use ringlock_test_support::{ARMS, Arm, BRIEF_HOLD, Cluster, KEY, MARGIN, PROMPTLY, TestNode, ms};
 use tokio::time::timeout;
 
@@ -522,4 +524,12 @@ async fn nodes_are_waited_for_as_long_as_configured() {
             );
         }
     }
+}
+
+#[tokio::test]
+async fn a_node_in_memory_answers_a_process_that_is_late() {
+    let (node, inbox) = (MemoryNode::new("a"), Inbox::new(1));
+    node.submit(Request::Status, now() - ms(1), inbox.slot(0));
+    let answers = inbox.all(ms(1_000)).await;
+    assert!(answers[0].is_ok(), "{answers:?}");
 }
