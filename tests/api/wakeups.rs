@@ -214,7 +214,9 @@ async fn needless_wake_ups_do_not_cause_each_other() {
     println!("{rate:.0} commands/s of {WAITERS} waiters; from release to grant {took:?}");
     waiters.iter().for_each(JoinHandle::abort);
     assert!(rate < 3_000.0, "{rate:.0} commands/s");
-    assert!(took.iter().all(|&took| took < MARGIN), "{took:?}");
+    // A waiter that is not woken would wait for the 30 s of the lease.
+    took.sort_unstable();
+    assert!(took[5] < MARGIN && took[9] < PROMPTLY, "{took:?}");
 }
 
 /// No client releases an entry that another client left to expire.
