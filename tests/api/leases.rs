@@ -540,7 +540,8 @@ impl Node for Late {
 async fn a_lapsed_lease_is_released_at_the_lapse() {
     const TTL: Duration = Duration::from_secs(4);
     let mut cases = tokio::task::JoinSet::new();
-    for is_after in [false, true] {
+    // With a delay, the answer to the late request is a timeout instead of a grant.
+    for (is_after, delay) in [(false, ms(0)), (false, ms(1)), (true, ms(1))] {
         cases.spawn(async move {
             let nodes: Vec<MemoryNode> = (0..3).map(|i| MemoryNode::new(name(i))).collect();
             let late = Arc::new(Late {
@@ -562,6 +563,7 @@ async fn a_lapsed_lease_is_released_at_the_lapse() {
                 lapse - TTL / 2
             };
             sleep_until(arrives).await;
+            nodes[2].set_delay(delay);
             late.let_go();
             assert_eq!(nodes[2].locked().len(), 1, "after the lapse: {is_after}");
             sleep_until(lapse).await;

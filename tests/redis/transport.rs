@@ -873,7 +873,7 @@ async fn a_queue_that_is_full_refuses_instead_of_growing() {
     const REQUESTS: usize = 70_000;
     let server = RedisServer::start();
     let node = serving(&server.url(), RedisOptions::default()).await;
-    server.freeze();
+    // No answer is read while this thread submits.
     let inbox = Inbox::new(REQUESTS);
     for index in 0..REQUESTS {
         node.submit(
@@ -881,13 +881,9 @@ async fn a_queue_that_is_full_refuses_instead_of_growing() {
             now() + LONG,
             inbox.slot(index),
         );
-        if index % 1000 == 0 {
-            tokio::task::yield_now().await;
-        }
     }
     let refused = REQUESTS - inbox.missing();
     assert!(refused > 0, "all are queued");
-    server.thaw();
     // Queued requests are carried out before the node ends.
     node.close();
     let mut counts = HashMap::new();
