@@ -96,7 +96,7 @@ servers() {
   "${all[@]}" --test torture -- --skip one_run
 }
 program() {
-  "${all[@]}" --test cli --test examples --test fairness
+  "${all[@]}" --test cli --test examples
   "${all[@]}" --test architecture
 }
 guide_and_torture() {
@@ -111,5 +111,8 @@ say "tests, side by side for about three minutes: ${parts[*]}"
 export RUST_TEST_THREADS=$waiting
 for part in "${parts[@]}"; do beside "$part"; done
 joined "${parts[@]}"
+
+say "tests that have the machine to themselves"
+"${all[@]}" --test fairness
 
 say "all is well"

@@ -82,7 +82,7 @@ fn runs(fences: &[Vec<Fence>]) -> Vec<usize> {
 #[test]
 fn no_process_starves() {
     let seconds = std::env::var("RINGLOCK_SCENE_SECONDS");
-    let seconds = seconds.map_or(3, |text| text.parse().unwrap());
+    let seconds = seconds.map_or(5, |text| text.parse().unwrap());
     for arm in [Arm::Redis, Arm::Memory] {
         for replicas in [1, 3] {
             let cluster = Cluster::start(arm, replicas);
