@@ -120,7 +120,7 @@ async fn one_by_one(edition: Edition, encoding: Encoding) {
     let (started, seed) = (Instant::now(), seed());
     let mut dice = Dice::new(seed, false);
     let mut pair = Pair::new(edition, encoding, server);
-    while pair.requests < amount(1_000, 25_000) || lacks_replies(&pair) {
+    while pair.requests < amount(2_500, 25_000) || lacks_replies(&pair) {
         let step = dice.step(&pair.status());
         pair.take(step).await;
         if pair.requests.is_multiple_of(50) {
@@ -141,13 +141,13 @@ async fn one_by_one(edition: Edition, encoding: Encoding) {
 async fn in_batches(edition: Edition, encoding: Encoding) {
     let mut dice = Dice::new(seed(), true);
     let mut pair = batches(edition, encoding, &mut dice, |pair| {
-        pair.requests < amount(2_400, 60_000)
+        pair.requests < amount(6_000, 60_000)
     })
     .await;
     if edition == Edition::Valkey && encoding == Encoding::Command {
         let together = calls(&mut pair, "msetex");
         println!("keys were set together {together} times");
-        assert!(together > pair.requests / 1_000, "{together}");
+        assert!(together > amount(6, 60), "{together}");
     }
 }
 
@@ -179,7 +179,7 @@ async fn batches(
         let mut repeated = HashSet::new();
         if encoding == Encoding::Command && !dice.are_readers {
             // Where most keys are held, setting them together is soon given up.
-            let is_easy = pair.requests < amount(1_200, 30_000);
+            let is_easy = pair.requests < amount(4_500, 30_000);
             dice.keys = if is_easy { MANY_KEYS } else { KEYS };
             dice.ttls = dice.pick(&[1, 5]);
         }
