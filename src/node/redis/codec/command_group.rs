@@ -171,11 +171,8 @@ impl CommandGroup {
 
     /// Whether it asks for locks.
     pub(crate) fn acquires(&self) -> bool {
-        let first = self.requests.first().map(|pending| &pending.request);
-        matches!(
-            first,
-            Some(Request::Acquire { .. } | Request::AcquireAny(_) | Request::Swap(_))
-        )
+        let first = self.requests.first();
+        first.is_some_and(|pending| pending.request.acquirer().is_some())
     }
 
     /// Adds a request that is asked in the same way.
