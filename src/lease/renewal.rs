@@ -104,7 +104,12 @@ impl Due for Lease {
         match self.update(|tenure| tenure.take_due(now, node_timeout)) {
             // The lease records what comes of it.
             Some(Timed::Extend) => drop(self.renew(self.ttl)),
-            Some(Timed::Release) => self.release(now),
+            Some(Timed::Release) => {
+                // The thread that ended the lease may not have passed its turn on yet.
+                let turn = self.state.lock().take_turn();
+                self.release(now);
+                self.pass(turn, now);
+            }
             None => {}
         }
         self.read(|tenure| tenure.wake_at(now))
