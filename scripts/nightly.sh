@@ -16,7 +16,7 @@ export RINGLOCK_REDIS_62_SERVER=${RINGLOCK_REDIS_62_SERVER:-$(scripts/server.sh 
 
 scripts/model.sh
 SIMULATION_SEEDS=5000 cargo test --release --package ringlock-proto --test simulation
-RINGLOCK_EXTENT=whole cargo test --all-features --lib --test api --test cli --test redis --test torture -- --skip one_run
+RINGLOCK_EXTENT=whole cargo test --all-features --lib --test api --test cli --test cluster --test redis --test torture -- --skip one_run
 cargo test --all-features --test api -- --ignored
 RINGLOCK_TEST_USER=least cargo test --all-features --test api -- lock:: leases:: wakeups::
 RINGLOCK_TEST_USER=least cargo test --all-features --test cluster -- lifecycle::

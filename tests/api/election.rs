@@ -42,7 +42,7 @@ async fn one_leader_follows_the_other_under_a_higher_number() {
 }
 
 /// A term is not bounded by `max_hold`, and a candidate waits out an outage.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_term_ends_with_its_lease_and_the_next_one_follows() {
     let cluster = Cluster::start(Arm::Memory, 1);
     let builder = cluster.builder().configure(|config| {

@@ -11,7 +11,7 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_core::span::Current;
 
-use ringlock_test_support::{BRIEF_HOLD, RedisServer, ms, name};
+use ringlock_test_support::{BRIEF_HOLD, PROMPTLY, RedisServer, ms, name};
 
 /// An event, or a span with its fields at its close.
 #[derive(Clone, Debug)]
@@ -293,7 +293,8 @@ fn a_lease_is_reported_from_its_grant_to_its_end() {
 fn nothing_is_reported_at_info_while_nothing_happens() {
     let listener = reported(async |listener| {
         let nodes: Vec<MemoryNode> = (0..3).map(|index| MemoryNode::new(name(index))).collect();
-        let router = in_memory(&nodes, 3).connect().await.unwrap();
+        let builder = in_memory(&nodes, 3).ttl(PROMPTLY);
+        let router = builder.connect().await.unwrap();
         listener.reported.lock().unwrap().clear();
         for _ in 0..100 {
             router

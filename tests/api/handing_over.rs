@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use ringlock::{Error, Loss, Router};
-use ringlock_test_support::{ARMS, Arm, Cluster, KEY, PROMPTLY, TestNode, eventually, ms};
+use ringlock_test_support::{
+    ARMS, Arm, BRIEF_HOLD, Cluster, KEY, PROMPTLY, TestNode, eventually, ms,
+};
 use tokio::time::timeout;
 
 fn loss(result: Result<ringlock::Guard, Error>) -> Loss {
@@ -100,7 +102,7 @@ async fn a_lease_that_nobody_adopts_frees_its_key() {
     for arm in ARMS {
         let cluster = Cluster::start(arm, 3);
         let (router, other) = (cluster.router(3).await, cluster.router(3).await);
-        let guard = router.acquire(KEY).ttl(ms(300)).await.unwrap();
+        let guard = router.acquire(KEY).ttl(BRIEF_HOLD).await.unwrap();
         let text = guard.hand_over().unwrap();
         let next = other.acquire(KEY).await.unwrap();
         assert_eq!(loss(router.adopt(&text).await), Loss::TakenOver);

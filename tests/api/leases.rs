@@ -114,16 +114,16 @@ async fn a_lease_is_kept_alive_up_to_max_hold() {
             let router = cluster.router(replicas).await;
             let other = cluster.router(replicas).await;
             let acquire = router.acquire(KEY).ttl(Duration::from_secs(20));
-            let acquire = acquire.keep_alive_every(ms(20)).max_hold(ms(150));
+            let acquire = acquire.keep_alive_every(ms(20)).max_hold(BRIEF_HOLD);
             let started = now();
             let guard = acquire.await.unwrap();
             // Not the ttl: nothing extends the lease past this.
-            assert!(guard.remaining() <= ms(150), "{:?}", guard.remaining());
-            assert!(guard.valid_until() <= now() + ms(150));
+            assert!(guard.remaining() <= BRIEF_HOLD, "{:?}", guard.remaining());
+            assert!(guard.valid_until() <= now() + BRIEF_HOLD);
             let loss = timeout(PROMPTLY, guard.lost()).await.expect("the end");
             let took = now().saturating_since(started);
             assert_eq!(loss, Loss::MaxHold, "{arm:?}");
-            assert!(took >= ms(150) && took < ms(150) + MARGIN, "{took:?}");
+            assert!(took >= BRIEF_HOLD && took < BRIEF_HOLD + MARGIN, "{took:?}");
             assert_eq!(guard.remaining(), Duration::ZERO);
             assert!(matches!(
                 guard.extend().await,
@@ -581,7 +581,7 @@ async fn a_lapsed_lease_is_released_at_the_lapse() {
 
 /// The lease is granted and lapses while the task of its caller does not run, as on a busy
 /// machine, and the answer of a third node finds that first.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lease_that_lapsed_before_its_caller_ran_blocks_no_other() {
     const TTL: Duration = Duration::from_millis(200);
     let late = [1, 2].map(|index| {

@@ -11,7 +11,9 @@ use rand::{RngExt, SeedableRng};
 use ringlock::{
     Config, Error, Fence, GuardSet, Key, KeyError, Loss, MemoryNode, Released, Router, WithError,
 };
-use ringlock_test_support::{ARMS, Arm, BRIEF_HOLD, Cluster, PROMPTLY, TestNode, amount, ms, seed};
+use ringlock_test_support::{
+    ARMS, Arm, BRIEF_HOLD, Cluster, PROMPTLY, RENEWED_TTL, TestNode, amount, ms, seed,
+};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -229,7 +231,6 @@ impl Holders {
 async fn contend(arm: Arm, replicas: usize) {
     const KEYS: usize = 9;
     const CALLERS: usize = 12;
-    const ROUNDS: usize = 25;
     let cluster = Cluster::start(arm, 3);
     let mut routers = Vec::new();
     for _ in 0..4 {
@@ -249,7 +250,7 @@ async fn contend(arm: Arm, replicas: usize) {
         let holders = Arc::clone(&holders);
         let mut random = StdRng::seed_from_u64(seed + caller as u64);
         callers.spawn(async move {
-            for round in 0..ROUNDS {
+            for round in 0..amount(10, 25) {
                 let mut keys: Vec<usize> = (0..KEYS).collect();
                 keys.shuffle(&mut random);
                 keys.truncate(random.random_range(2..=5));
@@ -288,8 +289,12 @@ async fn a_failure_leaves_nothing_locked() {
         let cluster = Cluster::start(arm, 3);
         let router = cluster.router(replicas).await;
         let other = cluster.router(replicas).await;
-        let keys = names(300);
-        for (holder, busy) in [(&other, 0), (&other, 150), (&router, 299)] {
+        let keys = names(amount(100, 300));
+        for (holder, busy) in [
+            (&other, 0),
+            (&other, keys.len() / 2),
+            (&router, keys.len() - 1),
+        ] {
             let theirs = holder.acquire(&keys[busy]).await.unwrap();
             let error = router.acquire_all(&keys).wait(ms(1_000)).await.unwrap_err();
             let Error::TimedOut { last, .. } = &error else {
@@ -402,18 +407,20 @@ async fn one_set_spans_both_modes() {
 }
 
 /// The lease that was granted first is still fresh when the last is granted,
-/// long after its ttl.
+/// after its ttl.
 #[tokio::test]
 async fn leases_outlast_the_wait_for_the_others() {
-    const TTL: Duration = Duration::from_millis(400);
+    const TTL: Duration = RENEWED_TTL;
     for (arm, replicas) in ARMS.into_iter().flat_map(|arm| [(arm, 1), (arm, 3)]) {
         let cluster = Cluster::start(arm, 3);
         let router = cluster.router(replicas).await;
         let other = cluster.router(replicas).await;
-        let theirs = other.acquire("c").ttl(3 * TTL).await.unwrap();
+        let theirs = other.acquire("c").await.unwrap();
         let acquire = router.acquire_all(["a", "b", "c", "d"]).ttl(TTL);
         let acquiring = tokio::spawn(acquire.wait(2 * PROMPTLY).into_future());
-        theirs.lost().await;
+        // Each of two leases, three times a ttl.
+        let is_outlasted = || router.stats().extended >= 8;
+        ringlock_test_support::eventually(2 * PROMPTLY, "a ttl is over", is_outlasted).await;
         assert!(!acquiring.is_finished(), "{arm:?}");
         assert!(
             locked(&cluster).contains(&"a".to_owned()),
@@ -425,8 +432,7 @@ async fn leases_outlast_the_wait_for_the_others() {
         );
         drop(theirs);
         let guards = acquiring.await.unwrap().unwrap();
-        let extended = router.stats().extended;
-        assert!(extended >= 4, "{arm:?}: only {extended} extends");
+        assert_eq!(router.stats().lost, 0, "{arm:?}");
         let left = guards.remaining();
         assert!(left > TTL / 3, "{arm:?}: {left:?} left");
         assert_eq!(guards.release().await.unwrap(), Released::InTime);
@@ -436,7 +442,7 @@ async fn leases_outlast_the_wait_for_the_others() {
 
 /// If a key is lost while the set is incomplete, the call waits for it again,
 /// in order.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lease_lost_on_the_way_is_taken_again() {
     const TTL: Duration = Duration::from_millis(400);
     let cluster = Cluster::start(Arm::Memory, 1);
@@ -654,7 +660,7 @@ async fn a_set_with_a_short_max_hold_is_not_extended_while_it_gathers() {
 
 #[tokio::test]
 async fn keep_alive_holds_the_set_past_its_ttl() {
-    const TTL: Duration = Duration::from_secs(1);
+    const TTL: Duration = RENEWED_TTL;
     for arm in ARMS {
         let cluster = Cluster::start(arm, 3);
         let router = cluster.router(1).await;
@@ -666,13 +672,17 @@ async fn keep_alive_holds_the_set_past_its_ttl() {
             .keep_alive()
             .await
             .unwrap();
-        let measure = router.acquire(&once[0]).ttl(2 * TTL).await.unwrap();
+        let measure = router
+            .acquire(&once[0])
+            .ttl(TTL + BRIEF_HOLD)
+            .await
+            .unwrap();
         measure.lost().await;
         assert_eq!(guards.loss(), None, "{arm:?}");
         assert_eq!(guards.release().await.unwrap(), Released::InTime);
 
         let all = router.acquire_all(kept).ttl(TTL);
-        let measure = router.acquire(&once[0]).ttl(2 * TTL);
+        let measure = router.acquire(&once[0]).ttl(TTL + BRIEF_HOLD);
         let fences = all
             .with(async |guards| {
                 measure.await.unwrap().lost().await;

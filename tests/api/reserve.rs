@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ringlock::{Error, Loss, Released};
 use ringlock_test_support::node::now;
-use ringlock_test_support::{ARMS, Arm, Cluster, KEY, PROMPTLY, ms};
+use ringlock_test_support::{ARMS, Arm, BRIEF_HOLD, Cluster, KEY, MARGIN, PROMPTLY, ms};
 use tokio::time::timeout;
 
 const LONG: Duration = Duration::from_secs(20);
@@ -27,7 +27,7 @@ async fn a_key_stays_locked_for_its_least_time() {
                 cluster.router(replicas).await,
                 cluster.router(replicas).await,
             );
-            let (least, ttl) = (ms(700), ms(300));
+            let (least, ttl) = (MARGIN + ms(300), MARGIN);
             // Longer than the ttl: it must not end with the lease. Shorter: nor with the ttl.
             for ttl in [ttl, LONG] {
                 let started = now();
@@ -93,7 +93,7 @@ async fn an_extend_proves_the_ttl_and_not_the_grace() {
         assert!(guard.valid_until() > end, "{arm:?}");
         assert!(guard.remaining() <= PROMPTLY, "{:?}", guard.remaining());
         let limited = router.acquire("other").ttl(PROMPTLY).grace(LONG);
-        let limited = limited.max_hold(ms(300)).keep_alive().await.unwrap();
+        let limited = limited.max_hold(BRIEF_HOLD).keep_alive().await.unwrap();
         assert_eq!(limited.lost().await, Loss::MaxHold);
         assert!(router.inspect("other").await.unwrap().is_some(), "{arm:?}");
     }

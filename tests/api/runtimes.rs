@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use ringlock::rebalancer::RebalanceError;
 use ringlock::{Change, Error, Guard, Loss, Released, Router, WithError};
 use ringlock_test_support::{
-    ARMS, Arm, Cluster, KEY, MARGIN, PROMPTLY, TestNode, eventually, ms, node,
+    ARMS, Arm, Cluster, KEY, MARGIN, PROMPTLY, RENEWED_TTL, TestNode, eventually, ms, node,
 };
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
@@ -228,7 +228,7 @@ fn shutdown_closes_every_handle_and_no_lease() {
         let runtime = two_threads();
         let router = runtime.block_on(cluster.router(3));
         let other = runtime.block_on(cluster.router(3));
-        let ttl = ms(900);
+        let ttl = RENEWED_TTL;
         let (kept, plain, _theirs) = runtime.block_on(async {
             let kept = router.acquire(KEY).ttl(ttl).keep_alive().await.unwrap();
             let plain = router.acquire("plain").await.unwrap();

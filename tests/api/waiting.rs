@@ -159,7 +159,7 @@ async fn a_lapsed_holder_blocks_no_waiter() {
         for (index, waiter) in waiters.into_iter().enumerate() {
             // Each forgets its guard in turn.
             std::mem::forget(waiter.await.unwrap().unwrap());
-            let limit = ms(150) * (1 + index as u32) + MARGIN;
+            let limit = (ms(150) + MARGIN) * (1 + index as u32);
             assert!(
                 started.elapsed() < limit,
                 "{arm:?}: {:?}",

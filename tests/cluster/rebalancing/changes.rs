@@ -7,7 +7,9 @@ use ringlock::{Change, Guard, NodeConfig, Router};
 use crate::rebalancing::workload::{Crew, Tenure};
 use crate::rebalancing::{apply, newcomer, spares};
 use ringlock_test_support::node::now;
-use ringlock_test_support::{Arm, Cluster, RedisServer, TestNode, eventually, ms, name, seed};
+use ringlock_test_support::{
+    ARMS, Arm, Cluster, RedisServer, TestNode, eventually, ms, name, seed,
+};
 
 /// Long enough that no lease lapses because the machine is busy.
 const MAX_TTL: Duration = Duration::from_millis(2_500);
@@ -96,6 +98,7 @@ fn every_change(
     changes
 }
 
+#[tokio::main(flavor = "current_thread")]
 async fn every_change_under_load(arm: Arm, replicas: usize) {
     let seed = seed();
     let (cluster, port) = cluster(arm);
@@ -143,21 +146,24 @@ async fn every_change_under_load(arm: Arm, replicas: usize) {
     .await;
 }
 
-/// Both arms at once: they mostly wait.
-#[tokio::test]
-async fn every_change_sharded() {
-    tokio::join!(
-        every_change_under_load(Arm::Memory, 1),
-        every_change_under_load(Arm::Redis, 1)
-    );
+/// Both arms at once, since they mostly wait. Each has a thread: while one starts its
+/// servers, the other has leases to renew.
+fn every_change_of(replicas: usize) {
+    std::thread::scope(|scope| {
+        for arm in ARMS {
+            scope.spawn(move || every_change_under_load(arm, replicas));
+        }
+    });
 }
 
-#[tokio::test]
-async fn every_change_of_quorums() {
-    tokio::join!(
-        every_change_under_load(Arm::Memory, 3),
-        every_change_under_load(Arm::Redis, 3)
-    );
+#[test]
+fn every_change_sharded() {
+    every_change_of(1);
+}
+
+#[test]
+fn every_change_of_quorums() {
+    every_change_of(3);
 }
 
 /// A plan of many changes takes no longer than a plan of one.

@@ -1,4 +1,6 @@
 //! Servers that come back empty, and dead ones that are removed.
+//!
+//! A restart blocks the thread of its test. Where leases must live on, a worker renews them.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +22,7 @@ fn causes(error: &Error) -> Vec<Cause> {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_quorum_does_not_mind() {
     for arm in ARMS {
         let seed = seed();
@@ -137,10 +139,15 @@ async fn restart_during_the_change(arm: Arm, replicas: usize, lost: usize) {
     let seed = seed();
     println!("{arm:?} n={replicas}, node {} restarts", name(lost));
     let mut cluster = Cluster::start(arm, 4);
-    let routers = [
-        connect(&cluster, 3, replicas).await,
-        connect(&cluster, 3, replicas).await,
-    ];
+    // The leases of a quorum must outlive the restart and three views on a busy machine.
+    let ttl = if replicas > 1 { 2 * MAX_TTL } else { MAX_TTL };
+    let connect = || {
+        let builder = builder(&cluster, 3).replicas(replicas).ttl(ttl);
+        builder
+            .configure(|config| config.router.max_ttl = ttl)
+            .connect()
+    };
+    let routers = [connect().await.unwrap(), connect().await.unwrap()];
     let workload = Crew::start(&routers, 8, MAX_TTL, seed);
     let mut held = Vec::new();
     for key in 0..20 {
@@ -187,7 +194,7 @@ async fn restart_during_the_change(arm: Arm, replicas: usize, lost: usize) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_new_node_restarts_during_the_change() {
     for replicas in [1, 3] {
         restart_during_the_change(Arm::Redis, replicas, 3).await;
@@ -195,7 +202,7 @@ async fn a_new_node_restarts_during_the_change() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn an_old_node_restarts_during_the_change() {
     for replicas in [1, 3] {
         restart_during_the_change(Arm::Redis, replicas, 1).await;

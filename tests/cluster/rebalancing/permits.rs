@@ -74,8 +74,7 @@ fn crowd(routers: &[Router], is_over: &Arc<AtomicBool>) -> JoinSet<usize> {
     callers
 }
 
-async fn a_number_that_changes(arm: Arm, replicas: usize) {
-    let cluster = Cluster::start(arm, 3);
+async fn a_number_that_changes(cluster: Cluster, arm: Arm, replicas: usize) {
     let routers = [
         connect(&cluster, replicas).await,
         connect(&cluster, replicas).await,
@@ -124,7 +123,9 @@ async fn a_number_that_changes(arm: Arm, replicas: usize) {
 async fn the_number_of_permits_changes_under_load() {
     let mut runs = JoinSet::new();
     for (arm, replicas) in ARMS.into_iter().flat_map(|arm| [(arm, 1), (arm, 3)]) {
-        runs.spawn(a_number_that_changes(arm, replicas));
+        // Not on a worker, which has permits to renew.
+        let cluster = Cluster::start(arm, 3);
+        runs.spawn(a_number_that_changes(cluster, arm, replicas));
     }
     while let Some(run) = runs.join_next().await {
         run.unwrap();

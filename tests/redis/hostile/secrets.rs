@@ -13,7 +13,7 @@ use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
-use ringlock_test_support::{RedisServer, ms};
+use ringlock_test_support::{MARGIN, RedisServer, ms};
 
 /// Needs escaping in a URL, so that the two forms differ.
 const SECRET: &str = "Zx9/s3cr@t Qk7";
@@ -128,13 +128,13 @@ async fn in_logs_errors_and_what_is_stored() {
     let builder = || {
         let names = ["a", "b", "c"].into_iter().zip(&urls);
         let short = |config: &mut Config| {
-            config.router.connect_timeout = ms(300);
-            config.router.max_ttl = ms(300);
+            config.router.connect_timeout = MARGIN;
+            config.router.max_ttl = MARGIN;
             config.router.view_lease = ms(300);
         };
         let builder = Router::builder()
             .init(Init::Now)
-            .ttl(ms(300))
+            .ttl(MARGIN)
             .configure(short);
         names.fold(builder, |builder, (name, url)| builder.node(name, url))
     };

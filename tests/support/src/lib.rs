@@ -43,6 +43,9 @@ pub const MARGIN: Duration = Duration::from_secs(1);
 /// A ttl or `max_hold` that is soon over, but not before its lease is granted on a busy machine.
 pub const BRIEF_HOLD: Duration = Duration::from_millis(500);
 
+/// A ttl that a test can outwait, and that is renewed in time on a busy machine.
+pub const RENEWED_TTL: Duration = Duration::from_millis(1_500);
+
 /// How often a test repeats something: `daily` in the tests of a change, and `whole` with
 /// `RINGLOCK_EXTENT=whole`, as in `scripts/nightly.sh`.
 pub fn amount(daily: usize, whole: usize) -> usize {
