@@ -10,10 +10,10 @@
 # missing, and two more servers below target/ by pip (scripts/server.sh): the tests run on
 # real servers, and a missing one is a failure.
 set -euo pipefail
-# A script that is started in the background ignores interrupts, and so would the
-# programs that the tests interrupt. A shell cannot undo that for itself.
-if [ -z "${RINGLOCK_TEST_SIGNALS:-}" ] && env --default-signal=INT,QUIT true 2>/dev/null; then
-  RINGLOCK_TEST_SIGNALS=default exec env --default-signal=INT,QUIT "$0" "$@"
+# A script that is started in the background or by nohup ignores signals, and so would the
+# programs that the tests send them to. A shell cannot undo that for itself.
+if [ -z "${RINGLOCK_TEST_SIGNALS:-}" ] && env --default-signal true 2>/dev/null; then
+  RINGLOCK_TEST_SIGNALS=default exec env --default-signal "$0" "$@"
 fi
 cd "$(dirname "$0")/.."
 . scripts/packages.sh
@@ -76,38 +76,39 @@ trap ended EXIT
 
 # The parts take about as long as each other. All but the first wait most of their time.
 # None is niced: beside other work, it would get no processor at all.
+# The mutants, which test the checkers, are in scripts/check.sh.
 computing() {
-  "${all[@]}" --lib --bins --test simulation --test edges --test golden --test properties
-  "${all[@]}" --test model -- --nocapture >"$logs/rows" || { cat "$logs/rows"; return 1; }
-  awk '/ states +[0-9.]+ s$/ { if (/ breaks /) mutants++; else worlds++; states += $(NF - 3) }
-    END { printf "model: every claim holds in %d worlds, %d mutants are caught, %d states", worlds, mutants, states }' \
-    "$logs/rows"
+  export RUST_TEST_THREADS=3
+  "${all[@]}" --lib --bins --test architecture --test edges --test golden --test properties
+  "${all[@]}" --test simulation --test torture -- --skip mutant --skip one_run
+  "${all[@]}" --test model -- --nocapture --skip mutant >"$logs/rows" || { cat "$logs/rows"; return 1; }
+  awk '/ states +[0-9.]+ s$/ { worlds++; states += $(NF - 3) }
+    END { printf "model: every claim holds in %d worlds, %d states", worlds, states }' "$logs/rows"
   echo "; scripts/model.sh has the wide worlds"
 }
 library() {
   "${all[@]}" --test api --test released
-  # These wait for leases to expire.
-  RUST_TEST_THREADS=$((2 * waiting)) "${all[@]}" --test cluster
   # All of it as the user with the least rights: scripts/nightly.sh.
   RINGLOCK_TEST_USER=least "${all[@]}" --test api -- lock::
 }
+clusters() {
+  "${all[@]}" --test cluster --test examples --test fork
+}
 servers() {
-  "${all[@]}" --test redis --test fork
-  "${all[@]}" --test torture -- --skip one_run
+  RUST_TEST_THREADS=7 "${all[@]}" --test redis
 }
 program() {
-  "${all[@]}" --test cli --test examples
-  "${all[@]}" --test architecture
+  "${all[@]}" --test cli
 }
 guide_and_torture() {
-  "${all[@]}" --doc
   # Lists the commands of the guide that it ran.
   "${all[@]}" --test documents -- --nocapture --skip readme::
+  "${all[@]}" --doc
   TORTURE_MINUTES=0.75 "${all[@]}" --test torture -- one_run
 }
 
-parts=(computing library servers program guide_and_torture)
-say "tests, side by side for about three minutes: ${parts[*]}"
+parts=(computing library clusters servers program guide_and_torture)
+say "tests, side by side for two to three minutes: ${parts[*]}"
 export RUST_TEST_THREADS=$waiting
 for part in "${parts[@]}"; do beside "$part"; done
 joined "${parts[@]}"

@@ -96,6 +96,7 @@ const IMPURE: [&str; 21] = [
 type Segments = Vec<String>;
 
 /// One source file without its unit tests.
+#[derive(Clone)]
 struct Source {
     path: String,
     /// Its module, from the crate's root.
@@ -419,8 +420,16 @@ fn too_long(source: &Source) -> Vec<String> {
         .collect()
 }
 
-/// The files below `folder`, without those of the programs.
+/// The files below `folder`. All tests share one parse, which takes seconds.
 fn sources(folder: &str) -> Vec<Source> {
+    static PARSED: LazyLock<BTreeMap<&str, Vec<Source>>> = LazyLock::new(|| {
+        let folders = ["src", "proto/src", "ring/src", "benches/harness/src"];
+        folders.map(|folder| (folder, parse(folder))).into()
+    });
+    PARSED[folder].clone()
+}
+
+fn parse(folder: &str) -> Vec<Source> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut folders = vec![root.join(folder)];
     let mut sources = Vec::new();

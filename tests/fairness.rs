@@ -12,7 +12,7 @@ use std::sync::{Arc, Barrier};
 use std::time::{Duration, Instant};
 
 use ringlock::{Fence, Router, RouterBuilder};
-use ringlock_test_support::{Arm, Cluster, KEY, ms};
+use ringlock_test_support::{ARMS, Arm, Cluster, KEY, ms};
 
 /// Contenders, each with its own thread, runtime and connections, as separate
 /// processes have.
@@ -79,32 +79,37 @@ fn runs(fences: &[Vec<Fence>]) -> Vec<usize> {
     runs.map(<[_]>::len).collect()
 }
 
-#[test]
-fn no_process_starves() {
+fn all_get_their_turns(arm: Arm, replicas: usize) {
     let seconds = std::env::var("RINGLOCK_SCENE_SECONDS");
     let seconds = seconds.map_or(5, |text| text.parse().unwrap());
-    for arm in [Arm::Redis, Arm::Memory] {
-        for replicas in [1, 3] {
-            let cluster = Cluster::start(arm, replicas);
-            let fences = scene(&cluster, replicas, PROCESSES, Duration::from_secs(seconds));
-            let rounds: Vec<usize> = fences.iter().map(Vec::len).collect();
-            let runs = runs(&fences);
-            let (jain, longest) = (jain(&rounds), runs.iter().max().unwrap());
-            let over = runs.iter().filter(|&&run| run > MAX_LOCAL_HANDOFFS).count();
-            println!(
-                "{arm:?} n={replicas}: {rounds:?} rounds, Jain {jain:.3}, longest run {longest}, {over} of {} runs above {MAX_LOCAL_HANDOFFS}",
-                runs.len()
-            );
-            // On a shared machine a waiter may miss its chance, or start late.
-            // If one contender gets everything, the index is 0.25, in one run.
-            assert!(jain > 0.45, "{arm:?} n={replicas}: {rounds:?} rounds");
-            assert!(
-                *longest <= 32 * MAX_LOCAL_HANDOFFS,
-                "{arm:?} n={replicas}: {longest}"
-            );
-            assert!(2 * over <= runs.len(), "{arm:?} n={replicas}: {over} runs");
+    let cluster = Cluster::start(arm, replicas);
+    let fences = scene(&cluster, replicas, PROCESSES, Duration::from_secs(seconds));
+    let rounds: Vec<usize> = fences.iter().map(Vec::len).collect();
+    let runs = runs(&fences);
+    let (jain, longest) = (jain(&rounds), runs.iter().max().unwrap());
+    let over = runs.iter().filter(|&&run| run > MAX_LOCAL_HANDOFFS).count();
+    println!(
+        "{arm:?} n={replicas}: {rounds:?} rounds, Jain {jain:.3}, longest run {longest}, {over} of {} runs above {MAX_LOCAL_HANDOFFS}",
+        runs.len()
+    );
+    // On a shared machine a waiter may miss its chance, or start late.
+    // If one contender gets everything, the index is 0.25, in one run.
+    assert!(jain > 0.45, "{arm:?} n={replicas}: {rounds:?} rounds");
+    assert!(
+        *longest <= 32 * MAX_LOCAL_HANDOFFS,
+        "{arm:?} n={replicas}: {longest}"
+    );
+    assert!(2 * over <= runs.len(), "{arm:?} n={replicas}: {over} runs");
+}
+
+/// The scenes run side by side: each has one holder, who sleeps.
+#[test]
+fn no_process_starves() {
+    std::thread::scope(|scope| {
+        for (arm, replicas) in ARMS.into_iter().flat_map(|arm| [(arm, 1), (arm, 3)]) {
+            scope.spawn(move || all_get_their_turns(arm, replicas));
         }
-    }
+    });
 }
 
 /// The number of grants of these keys in `span`, one after the other.

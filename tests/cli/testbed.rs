@@ -18,7 +18,7 @@ pub(crate) const OTHER: &str = "000000000000000000000000000000cd web-2:43";
 
 /// The end of a script that waits for a signal: the shell runs traps between
 /// the sleeps, whenever the signal arrives. It lasts at least ten seconds.
-pub(crate) const WAIT: &str = "for i in $(seq 1000); do sleep 0.01; done";
+pub(crate) const WAIT: &str = "for i in $(seq 300); do sleep 0.05; done";
 
 /// The ttl of a lock that must not be lost on a busy machine.
 pub(crate) const TTL: &str = "20s";
