@@ -18,8 +18,9 @@ fi
 cd "$(dirname "$0")/.."
 . scripts/packages.sh
 
-# Threads for tests that wait for servers and clocks most of their time.
-waiting=5
+# Threads for tests that wait for servers and clocks most of their time. More of them are
+# no faster on two cores, and leave each test too small a share of a busy machine.
+waiting=4
 # One set of features for everything, so that each crate is built once.
 all=(cargo test --no-fail-fast --workspace --exclude ringlock-modes --all-features)
 
@@ -92,13 +93,13 @@ library() {
   RINGLOCK_TEST_USER=least "${all[@]}" --test api -- lock::
 }
 clusters() {
-  "${all[@]}" --test cluster --test examples --test fork
+  "${all[@]}" --test cluster
 }
 servers() {
-  RUST_TEST_THREADS=7 "${all[@]}" --test redis
+  RUST_TEST_THREADS=5 "${all[@]}" --test redis
 }
 program() {
-  "${all[@]}" --test cli
+  "${all[@]}" --test cli --test examples --test fork
 }
 guide_and_torture() {
   # Lists the commands of the guide that it ran.

@@ -157,12 +157,12 @@ async fn blocking_threads_of_a_runtime_may_call() {
 #[tokio::test]
 async fn in_an_async_task_a_call_blocks_and_ends() {
     let cluster = Cluster::start(Arm::Redis, 3);
-    let held = cluster.router(3).await.acquire("held").keep_alive().await;
     let router = connect(&cluster);
     for _ in 0..200 {
         // More often than a task may wait for tokio's own before it must yield.
         drop(router.acquire(KEY).lock().unwrap());
     }
+    let held = cluster.router(3).await.acquire("held").keep_alive().await;
     let waiting = router.acquire("held").wait(Duration::from_millis(200));
     let error = waiting.lock().unwrap_err();
     assert!(error.is_contention(), "{error}");

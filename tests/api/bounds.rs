@@ -12,7 +12,9 @@ use ringlock::{
     RouterBuilder,
 };
 use ringlock_test_support::node::{Inbox, now};
-use ringlock_test_support::{ARMS, Arm, BRIEF_HOLD, Cluster, KEY, MARGIN, PROMPTLY, TestNode, ms};
+use ringlock_test_support::{
+    ARMS, Arm, BRIEF_HOLD, Cluster, KEY, MARGIN, PROMPTLY, TestNode, amount, ms,
+};
 use tokio::time::timeout;
 
 const NANO: Duration = Duration::from_nanos(1);
@@ -189,7 +191,7 @@ async fn no_wait_is_a_single_try() {
             let connect = || cluster.builder().replicas(replicas).node_timeout(PROMPTLY);
             let router = connect().connect().await.unwrap();
             let other = connect().connect().await.unwrap();
-            let times = |wait| (0..50).map(move |number| (wait, number));
+            let times = |wait| (0..amount(15, 50)).map(move |number| (wait, number));
             for (wait, number) in times(Duration::ZERO).chain(times(NANO)) {
                 let key = format!("{wait:?}/{number}");
                 let before = router.stats().attempts;

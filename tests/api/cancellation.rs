@@ -475,7 +475,10 @@ async fn drop_connect_everywhere(arm: Arm, nodes: usize) {
     let mut runs = JoinSet::new();
     for cut in (0..=polls).flat_map(|polls| cuts(polls, &mut random)) {
         let namespace: String = format!("{}-{:?}", cut.polls, cut.then);
-        let builder = ground.fresh(&namespace);
+        let fresh = ground.fresh(&namespace);
+        // Some hundred connections are made at once, by one thread.
+        let builder =
+            move || fresh().configure(|config| config.router.connect_timeout = 6 * PROMPTLY);
         runs.spawn(async move {
             let first = cut_off(builder().connect(), cut).await;
             let is_over = first.is_some();

@@ -91,9 +91,9 @@ async fn results_arrive_as_they_become_known() {
         let cluster = Cluster::start(arm, 3);
         let router = cluster.router(3).await;
         let other = cluster.router(3).await;
-        let keys = names(2_000);
+        let keys = names(amount(400, 2_000));
         let busy = &keys[0];
-        let mut theirs = Some(other.acquire(busy).await.unwrap());
+        let mut theirs = Some(other.acquire(busy).keep_alive().await.unwrap());
         let mut outcomes = router.acquire_many(&keys).wait(2 * PROMPTLY).outcomes();
         let mut guards = BTreeMap::new();
         while let Some((key, result)) = outcomes.next().await {

@@ -18,10 +18,10 @@ use std::time::Duration;
 
 use ringlock::rebalancer::Report;
 use ringlock::{Change, NodeConfig, Router, RouterBuilder};
-use ringlock_test_support::{Cluster, TestNode, name};
+use ringlock_test_support::{Cluster, RENEWED_TTL, TestNode, name};
 
 /// Short, so that a change takes a few seconds, and long enough to be renewed on a busy machine.
-const MAX_TTL: Duration = Duration::from_millis(1_200);
+const MAX_TTL: Duration = RENEWED_TTL;
 const VIEW_LEASE: Duration = Duration::from_millis(300);
 
 /// A router of the first `members` nodes that can also reach the others.
@@ -33,6 +33,16 @@ fn builder(cluster: &Cluster, members: usize) -> RouterBuilder {
         // A single attempt starts again under a newer view within two of them.
         config.router.node_timeout = Some(MAX_TTL / 3);
         config.router.view_lease = VIEW_LEASE;
+    })
+}
+
+/// The same with twice the time, for leases that are renewed beside other work.
+fn patient(cluster: &Cluster, members: usize) -> RouterBuilder {
+    let builder = builder(cluster, members).ttl(2 * MAX_TTL);
+    builder.configure(|config| {
+        config.router.max_ttl = 2 * MAX_TTL;
+        config.router.node_timeout = Some(2 * MAX_TTL / 3);
+        config.router.view_lease = 2 * VIEW_LEASE;
     })
 }
 

@@ -12,9 +12,9 @@ use ringlock_test_support::{
 };
 
 /// Long enough that no lease lapses because the machine is busy.
-const MAX_TTL: Duration = Duration::from_millis(2_500);
-const LESS: Duration = Duration::from_millis(2_200);
-const TTL: Duration = Duration::from_secs(2);
+const MAX_TTL: Duration = Duration::from_millis(3_200);
+const LESS: Duration = Duration::from_millis(3_000);
+const TTL: Duration = Duration::from_millis(2_800);
 
 const MEMBERS: usize = 5;
 const HELD: usize = 24;

@@ -8,12 +8,14 @@ use ringlock::rebalancer::Phase;
 use ringlock::{Cause, Change, Error, Router};
 
 use crate::rebalancing::workload::{Crew, fault};
-use crate::rebalancing::{MAX_TTL, VIEW_LEASE, apply, builder, connect, epoch, key_of, newcomer};
+use crate::rebalancing::{
+    MAX_TTL, VIEW_LEASE, apply, builder, connect, epoch, key_of, newcomer, patient,
+};
 use ringlock_test_support::{ARMS, Arm, Cluster, MARGIN, eventually, ms, name, seed};
 
 /// How long a node stays away: quarantine, standby, and an allowance for a busy
 /// machine.
-const RETURN: Duration = Duration::from_secs(8);
+const RETURN: Duration = Duration::from_secs(12);
 
 fn causes(error: &Error) -> Vec<Cause> {
     match error {
@@ -27,7 +29,8 @@ async fn a_quorum_does_not_mind() {
     for arm in ARMS {
         let seed = seed();
         let mut cluster = Cluster::start(arm, 3);
-        let routers = [connect(&cluster, 3, 3).await, connect(&cluster, 3, 3).await];
+        let connect = || patient(&cluster, 3).replicas(3).connect();
+        let routers = [connect().await.unwrap(), connect().await.unwrap()];
         let first = epoch(&routers[0]);
         let workload = Crew::start(&routers, 8, MAX_TTL, seed);
         let mut held = Vec::new();
@@ -43,7 +46,7 @@ async fn a_quorum_does_not_mind() {
             let guard = routers[tries % 2].try_acquire(format!("free-{tries}"));
             guard.await.unwrap().release().await.unwrap();
             tries += 1;
-            tokio::time::sleep(ms(10)).await;
+            tokio::time::sleep(ms(30)).await;
         }
         println!("{arm:?}: {tries} single attempts");
         workload.stop().await.check(50);
@@ -52,7 +55,7 @@ async fn a_quorum_does_not_mind() {
         }
         assert!(epoch(&routers[0]) <= first + 2, "a storm of epochs");
         let before = epoch(&routers[0]);
-        tokio::time::sleep(2 * MAX_TTL).await;
+        tokio::time::sleep(3 * MAX_TTL).await;
         assert_eq!(epoch(&routers[0]), before, "it goes on by itself");
     }
 }
@@ -139,14 +142,9 @@ async fn restart_during_the_change(arm: Arm, replicas: usize, lost: usize) {
     let seed = seed();
     println!("{arm:?} n={replicas}, node {} restarts", name(lost));
     let mut cluster = Cluster::start(arm, 4);
-    // The leases of a quorum must outlive the restart and three views on a busy machine.
-    let ttl = if replicas > 1 { 2 * MAX_TTL } else { MAX_TTL };
-    let connect = || {
-        let builder = builder(&cluster, 3).replicas(replicas).ttl(ttl);
-        builder
-            .configure(|config| config.router.max_ttl = ttl)
-            .connect()
-    };
+    // Only the leases of a quorum must live on.
+    let builder = if replicas > 1 { patient } else { builder };
+    let connect = || builder(&cluster, 3).replicas(replicas).connect();
     let routers = [connect().await.unwrap(), connect().await.unwrap()];
     let workload = Crew::start(&routers, 8, MAX_TTL, seed);
     let mut held = Vec::new();

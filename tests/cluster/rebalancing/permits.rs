@@ -10,13 +10,13 @@ use ringlock_test_support::node::now;
 use ringlock_test_support::{ARMS, Arm, Cluster, PROMPTLY, eventually, ms};
 use tokio::task::JoinSet;
 
-use crate::rebalancing::{MAX_TTL, apply, builder};
+use crate::rebalancing::{MAX_TTL, apply, patient};
 
 const KEY: &str = "api/stripe";
 
 async fn connect(cluster: &Cluster, replicas: usize) -> Router {
     // Permits are counted by single attempts, which a busy machine must not fail.
-    let builder = builder(cluster, 3).node_timeout(MAX_TTL / 2);
+    let builder = patient(cluster, 3);
     let builder = builder.replicas(replicas).permits("api/", 3);
     builder.connect().await.unwrap()
 }
@@ -63,7 +63,7 @@ fn crowd(routers: &[Router], is_over: &Arc<AtomicBool>) -> JoinSet<usize> {
                         .filter(|&(&(slot, _), &end)| slot == lease.0 && now < end);
                     assert!(valid.count() <= 1, "{permit:?}");
                 }
-                tokio::time::sleep(ms(10)).await;
+                tokio::time::sleep(ms(40)).await;
                 in_use.lock().remove(&lease);
                 drop(permit);
                 granted += 1;

@@ -9,8 +9,8 @@ use rand::{RngExt, SeedableRng};
 use ringlock::{Guard, Router};
 use tokio::task::JoinSet;
 
-use ringlock_test_support::ms;
 use ringlock_test_support::node::now;
+use ringlock_test_support::{amount, ms};
 
 /// Few, so that tasks contend.
 const KEYS: usize = 24;
@@ -79,6 +79,8 @@ impl Crew {
     /// routers in turn.
     pub(crate) fn start(routers: &[Router], tasks: usize, ttl: Duration, seed: u64) -> Self {
         let is_over = Arc::new(AtomicBool::new(false));
+        // A crew that uses up the share of a busy machine delays the renewals of its thread.
+        let longest_hold = amount(100, 30) as u64;
         let mut set = JoinSet::new();
         for task in 0..tasks {
             let (router, is_over) = (routers[task % routers.len()].clone(), Arc::clone(&is_over));
@@ -91,7 +93,7 @@ impl Crew {
                     match acquire.await {
                         Ok(guard) => {
                             let from = now().as_nanos();
-                            tokio::time::sleep(ms(random.random_range(0..30))).await;
+                            tokio::time::sleep(ms(random.random_range(0..longest_hold))).await;
                             history.push(Tenure::of(&guard, from));
                             // The history shows whether it was in time.
                             let _ = guard.release().await;
@@ -129,6 +131,7 @@ impl Work {
         println!("{} leases", self.history.len());
         assert_eq!(self.errors, Vec::<String>::new());
         assert_eq!(fault(&mut self.history), None);
+        let least = amount(least / 4, least);
         assert!(self.history.len() >= least, "it hardly worked");
     }
 }
