@@ -80,8 +80,8 @@ trap ended EXIT
 # The mutants, which test the checkers, are in scripts/check.sh.
 computing() {
   export RUST_TEST_THREADS=3
-  "${all[@]}" --lib --bins --test architecture --test edges --test golden --test properties
-  "${all[@]}" --test simulation --test torture -- --skip mutant --skip one_run
+  "${all[@]}" --lib --bins
+  "${all[@]}" --test simulation -- --skip mutant
   "${all[@]}" --test model -- --nocapture --skip mutant >"$logs/rows" || { cat "$logs/rows"; return 1; }
   awk '/ states +[0-9.]+ s$/ { worlds++; states += $(NF - 3) }
     END { printf "model: every claim holds in %d worlds, %d states", worlds, states }' "$logs/rows"
@@ -94,12 +94,13 @@ library() {
 }
 clusters() {
   "${all[@]}" --test cluster
+  "${all[@]}" --test architecture --test torture -- --skip mutant --skip one_run
 }
 servers() {
   RUST_TEST_THREADS=5 "${all[@]}" --test redis
 }
 program() {
-  "${all[@]}" --test cli --test examples --test fork
+  "${all[@]}" --test cli --test examples --test fork --test edges --test golden --test properties
 }
 guide_and_torture() {
   # Lists the commands of the guide that it ran.

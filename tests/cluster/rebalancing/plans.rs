@@ -210,7 +210,7 @@ async fn a_plan_as_text() {
         ("\"weight\": 7", "\"weight\": 8"),
         ("\"weight\": 7", "\"weight\": 0"),
         ("\"sets\": 0.", "\"sets\": 0.1"),
-        ("\"max_ttl_ms\": 1200", "\"max_ttl_ms\": 0"),
+        ("\"max_ttl_ms\": 1500", "\"max_ttl_ms\": 0"),
     ] {
         assert!(text.contains(from), "{from} in {text}");
         let error = Plan::from_json(&text.replace(from, to)).unwrap_err();
