@@ -18,8 +18,8 @@ fi
 cd "$(dirname "$0")/.."
 . scripts/packages.sh
 
-# Threads for tests that wait for servers and clocks most of their time. More of them are
-# no faster on two cores, and leave each test too small a share of a busy machine.
+# Threads for tests that wait for servers and clocks most of their time. More of them
+# leave each test too small a share of a busy machine.
 waiting=4
 # One set of features for everything, so that each crate is built once.
 all=(cargo test --no-fail-fast --workspace --exclude ringlock-modes --all-features)
