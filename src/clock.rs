@@ -1,5 +1,6 @@
 //! The only module that reads the clock.
 
+mod allowance;
 #[cfg(any(target_os = "linux", target_os = "android"))]
 mod corrections;
 pub(crate) mod paused;
@@ -9,6 +10,8 @@ use std::time::Duration;
 use rustix::time::{ClockId, Timespec, clock_gettime};
 
 use crate::proto::time::Instant;
+
+pub(crate) use allowance::Allowance;
 
 /// The longest time that a timer sleeps before the clock is read again: the
 /// runtime's timers stop while the machine is suspended.

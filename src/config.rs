@@ -153,8 +153,8 @@ pub struct RouterConfig {
     #[serde(with = "duration::option", skip_serializing_if = "Option::is_none")]
     pub node_timeout: Option<Duration>,
     /// How long [`connect`](crate::Router::connect) waits for enough nodes, without
-    /// the wait of a first start. An attempt to connect to one node has nine tenths
-    /// of it, and at least two seconds.
+    /// the wait of a first start, and without time in which this process does not run.
+    /// An attempt to connect to one node has nine tenths of it, and at least two seconds.
     #[serde(with = "duration")]
     pub connect_timeout: Duration,
     /// The prefix of a key's name on the server; `""` shares keys with other

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::clock;
+use crate::clock::{self, Allowance};
 use crate::proto::lease::{Key, RecallId};
 pub use crate::proto::node::message::{Answer, Reply, Request};
 use crate::proto::node::message::{NodeError, NodeErrorKind};
@@ -267,9 +267,6 @@ impl Drop for ReplyTo {
 /// they may run on a runtime that is stalled.
 const BACKSTOP: Duration = Duration::from_millis(250);
 
-/// A timer that fires this much later shows that its process gets too little processor time.
-const LATE: Duration = Duration::from_millis(10);
-
 /// Submits one request and waits for its answer.
 ///
 /// Cancel safe: dropping the call leaves the request in flight.
@@ -280,20 +277,14 @@ pub(crate) async fn call(node: &dyn Node, request: Request, deadline: Instant) -
         deadline,
         ReplyTo::new(Arc::clone(&slot) as Arc<dyn Sink>, 0),
     );
-    let mut limit = deadline + BACKSTOP;
-    loop {
-        let answer = std::future::poll_fn(|context| slot.poll(context));
-        if let Some(answer) = clock::within(Some(limit), answer).await {
-            return answer;
-        }
-        let now = clock::now();
-        if now < limit + LATE {
-            let message = "no answer: the runtime that created the router is not running";
-            return Err(NodeError::new(NodeErrorKind::Timeout, message));
-        }
-        // The node's tasks may be as late as this one.
-        limit = now + BACKSTOP;
-    }
+    let answer = std::future::poll_fn(|context| slot.poll(context));
+    let answer = Allowance::until(deadline.max(clock::now()) + BACKSTOP)
+        .limit(answer)
+        .await;
+    answer.unwrap_or_else(|| {
+        let message = "no answer: the runtime that created the router is not running";
+        Err(NodeError::new(NodeErrorKind::Timeout, message))
+    })
 }
 
 #[derive(Default)]

@@ -27,7 +27,7 @@ pub use change::Change;
 pub use force::ForceOutlook;
 pub use plan::{Detour, Moves, Plan};
 
-use crate::clock;
+use crate::clock::{self, Allowance};
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::cluster::snapshot::{ClusterSnapshot, STEP_TIMEOUT};
 use crate::config::ConfigError;
@@ -486,8 +486,8 @@ impl Rebalancer {
     async fn refreshed(&self) -> Result<Arc<ViewNodes>, RebalanceError> {
         self.leases.lifecycle().check()?;
         let view_nodes = self.leases.nodes();
-        let deadline = Some(clock::now() + 2 * STEP_TIMEOUT);
-        let look = view_nodes.refresh.look(deadline).await;
+        let look = view_nodes.refresh.look(None);
+        let look = Allowance::of(2 * STEP_TIMEOUT).limit(look).await.flatten();
         if let Some(error) = look.and_then(|look| look.error) {
             return Err(error.into());
         }

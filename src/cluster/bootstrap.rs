@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock;
+use crate::clock::{self, Allowance};
 use crate::cluster::driver;
 use crate::cluster::first_start::{LOOK, LOOK_AGAIN, NewCluster, OtherStarter, Tried};
 use crate::cluster::left_alone::LeftAlone;
@@ -103,7 +103,7 @@ pub(crate) async fn establish(
     let mut alone = LeftAlone::default();
     loop {
         let mut pause = LOOK_AGAIN;
-        let snapshot = ClusterSnapshot::of_seeds(seeds).await;
+        let snapshot = tolerance.left.spend(ClusterSnapshot::of_seeds(seeds)).await;
         if snapshot.newest().is_some() {
             if let Some(found) = snapshot.newest_view().await? {
                 let names = snapshot.names_in(&found);
@@ -150,7 +150,8 @@ pub(crate) async fn establish(
                 pause = options.pause(left);
             } else {
                 options.topology.check_new().map_err(ConfigError::from)?;
-                match cluster.attempt(seeds, &statuses, &mut rival).await? {
+                let tried = Box::pin(cluster.attempt(seeds, &statuses, &mut rival));
+                match tolerance.left.spend(tried).await? {
                     Tried::Started(view) => return Ok((view, seeds.to_vec())),
                     Tried::Disturbed => tolerance = Tolerance::of(options),
                     Tried::Refused(cause) => tolerance.refused(cause)?,
@@ -159,16 +160,17 @@ pub(crate) async fn establish(
         } else {
             tolerance.silent(&snapshot, options);
         }
-        if clock::now() >= tolerance.until {
+        if tolerance.left.is_spent() {
             return Err(tolerance.verdict(snapshot));
         }
-        clock::sleep_until(clock::now() + pause).await;
+        let pause = clock::sleep_until(clock::now() + pause);
+        tolerance.left.spend(pause).await;
     }
 }
 
 /// How long to tolerate nodes that do not behave as required.
 struct Tolerance {
-    until: Instant,
+    left: Allowance,
     /// When the nodes that do not answer were last reported.
     reported: Option<Instant>,
     /// When the program says that it waits for them.
@@ -179,7 +181,7 @@ struct Tolerance {
 impl Tolerance {
     fn of(options: &BootstrapOptions) -> Self {
         Self {
-            until: clock::now() + options.tolerance,
+            left: Allowance::of(options.tolerance),
             reported: None,
             told_at: None,
             refused: None,
@@ -200,7 +202,7 @@ impl Tolerance {
     fn silent(&mut self, snapshot: &ClusterSnapshot<'_>, options: &BootstrapOptions) {
         let now = clock::now();
         let told_at = *self.told_at.get_or_insert(now + SILENCE);
-        let is_told = now >= told_at && now < self.until;
+        let is_told = now >= told_at && !self.left.is_spent();
         let is_reported = self
             .reported
             .is_some_and(|reported| now < reported + REPORT);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use ringlock_ring::NodeIndex;
 
-use crate::clock;
+use crate::clock::{self, Allowance};
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::progress::Listener;
 use crate::cluster::proposer::fresh_nonce;
@@ -235,11 +235,10 @@ impl NewCluster<'_> {
         if self.is_sure || is_embedded {
             return start.spare_the_wait(now);
         }
-        let limit = Some(now + RECALL);
         let pairs = handles.iter().zip(statuses);
         let asked = pairs.map(|(handle, status)| async {
             let remembered = handle.node.remembers(&status.incarnation);
-            clock::within(limit, remembered).await.flatten()
+            Allowance::of(RECALL).limit(remembered).await.flatten()
         });
         let remembered = join_all(asked).await;
         start.recalled(clock::now(), pasts, &remembered);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use crate::clock;
+use crate::clock::{self, Allowance};
 use crate::cluster::first_start::{LOOK_AGAIN, NewCluster, RECALL, is_newcomers};
 use crate::cluster::nodes::NodeHandle;
 use crate::error::Error;
@@ -89,12 +89,12 @@ impl LeftAlone {
 
 /// Since when the nodes show that nobody has touched them.
 async fn alone_since(handles: &[NodeHandle], statuses: &[NodeStatus]) -> Instant {
-    let now = clock::now();
     let asked = handles.iter().zip(statuses).map(async |(handle, status)| {
         let remembered = handle.node.remembers(&status.incarnation);
-        let remembered = clock::within(Some(now + RECALL), remembered).await;
+        let remembered = Allowance::of(RECALL).limit(remembered).await;
         remembered.flatten().unwrap_or_default()
     });
     let remembered = join_all(asked).await.into_iter().min().unwrap_or_default();
-    now - certainly_passed(remembered)
+    // A node counts up to its answer, which may be long after the question.
+    clock::now() - certainly_passed(remembered)
 }

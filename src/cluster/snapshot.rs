@@ -9,7 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use ringlock_ring::NodeIndex;
 
-use crate::clock;
+use crate::clock::{self, Allowance};
 use crate::cluster::nodes::NodeHandle;
 use crate::error::{Cause, Error, NodeCause};
 use crate::node;
@@ -61,13 +61,14 @@ async fn gather(
             (index, node::call(&*handle.node, request, deadline).await)
         })
         .collect();
-    let (mut answered, mut until, mut left) = (0, deadline, STEP_TIMEOUT);
-    while let Some(Some((index, answer))) = clock::within(Some(until), calls.next()).await {
+    let mut allowance = Allowance::until(deadline);
+    let (mut answered, mut left) = (0, STEP_TIMEOUT);
+    while let Some(Some((index, answer))) = allowance.limit(calls.next()).await {
         answered += usize::from(answer.is_ok());
         left = left.min(grace(&answer));
         answers[index] = answer;
         if answered >= enough {
-            until = until.min(clock::now() + left);
+            allowance.cut_to(left);
         }
     }
     answers

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::acquire::Acquire;
-use crate::clock;
+use crate::clock::{self, Allowance};
 use crate::error::Error;
 use crate::lease::guard::Guard;
 use crate::lease::leases::Leases;
@@ -35,7 +35,7 @@ impl Note {
         let lock = Acquire::new(Arc::clone(leases), KEY, true)
             .ttl(ttl)
             .into_future();
-        let guard = clock::within(Some(clock::now() + LIMIT), lock).await;
+        let guard = Allowance::of(LIMIT).limit(lock).await;
         Self(guard.and_then(Result::ok))
     }
 }
@@ -60,7 +60,7 @@ pub(crate) async fn author(leases: &Arc<Leases>) -> Option<String> {
     let lock = Acquire::new(Arc::clone(leases), KEY, true)
         .ttl(ttl)
         .into_future();
-    match clock::within(Some(clock::now() + LIMIT), lock).await? {
+    match Allowance::of(LIMIT).limit(lock).await? {
         Err(Error::Contended {
             holder: Some(holder),
             ..

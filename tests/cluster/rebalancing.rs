@@ -26,23 +26,22 @@ const VIEW_LEASE: Duration = Duration::from_millis(300);
 
 /// A router of the first `members` nodes that can also reach the others.
 fn builder(cluster: &Cluster, members: usize) -> RouterBuilder {
-    let builder = cluster.builder_of(members);
-    spares(builder, cluster, members).configure(|config| {
-        config.router.ttl = MAX_TTL;
-        config.router.max_ttl = MAX_TTL;
-        // A single attempt starts again under a newer view within two of them.
-        config.router.node_timeout = Some(MAX_TTL / 3);
-        config.router.view_lease = VIEW_LEASE;
-    })
+    stretched(cluster, members, 1)
 }
 
 /// The same with twice the time, for leases that are renewed beside other work.
 fn patient(cluster: &Cluster, members: usize) -> RouterBuilder {
-    let builder = builder(cluster, members).ttl(2 * MAX_TTL);
-    builder.configure(|config| {
-        config.router.max_ttl = 2 * MAX_TTL;
-        config.router.node_timeout = Some(2 * MAX_TTL / 3);
-        config.router.view_lease = 2 * VIEW_LEASE;
+    stretched(cluster, members, 2)
+}
+
+fn stretched(cluster: &Cluster, members: usize, times: u32) -> RouterBuilder {
+    let builder = cluster.builder_of(members);
+    spares(builder, cluster, members).configure(|config| {
+        config.router.ttl = times * MAX_TTL;
+        config.router.max_ttl = times * MAX_TTL;
+        // A single attempt starts again under a newer view within two of them.
+        config.router.node_timeout = Some(times * MAX_TTL / 3);
+        config.router.view_lease = times * VIEW_LEASE;
     })
 }
 

@@ -26,6 +26,7 @@ mod read_storm;
 mod refusals;
 mod sentinel;
 mod slots;
+mod standstill;
 #[cfg(feature = "tls")]
 mod tls;
 mod transport;

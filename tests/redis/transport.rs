@@ -6,7 +6,6 @@ use std::collections::HashMap;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use ringlock::node::Node;
@@ -17,7 +16,6 @@ use ringlock::{
     Cause, Error, Guard, Init, NodeConfig, NodeErrorKind, Released, Router, RouterBuilder,
 };
 use ringlock_test_support::edition::Edition;
-use ringlock_test_support::fake::{Answers, FakeServer};
 use ringlock_test_support::node::{GRACE, Inbox, VIEW, acquire, ask, now, serving};
 use ringlock_test_support::{
     ARMS, Arm, Cluster, PROMPTLY, RedisServer, TestNode, amount, eventually, least_user, ms,
@@ -524,83 +522,6 @@ async fn a_frozen_server_fails_requests_at_their_deadlines() {
         granted(&late),
         "what had timed out in the queue was never sent: {late:?}"
     );
-}
-
-/// This process, not the server, was not running in the time of the attempt.
-#[tokio::test]
-async fn an_attempt_that_ended_in_a_stall_is_made_again_at_once() {
-    let server = RedisServer::start();
-    drop(serving(&server.url(), RedisOptions::default()).await);
-    let fake = FakeServer::before(&server).await;
-    fake.answer(Answers::Nothing);
-    let mut options = RedisOptions::default();
-    // An attempt has two seconds.
-    options.connect_timeout = ms(1_000);
-    let node = RedisNode::new(&fake.url(), options).unwrap();
-    ask(&node, Request::Status, ms(100)).await.unwrap_err();
-    fake.answer(Answers::Truth);
-    // Nothing else runs on this runtime, the node's task included.
-    std::thread::sleep(ms(2_800));
-    let answer = ask(&node, acquire("k", 1), GRACE).await;
-    assert_eq!(answer, Ok(Reply::Granted { counter: 1 }));
-}
-
-/// Longer than a server may owe an answer.
-const STANDSTILL: Duration = Duration::from_millis(3_200);
-
-/// It stands still for longer than a server may take to accept a connection.
-#[tokio::test]
-async fn a_process_that_stood_still_while_it_connected_blames_no_server() {
-    let server = RedisServer::start();
-    let node = RedisNode::new(&server.url(), RedisOptions::default()).unwrap();
-    server.freeze();
-    let mut status = std::pin::pin!(ask(&node, Request::Status, LONG));
-    assert!(tokio::time::timeout(ms(20), &mut status).await.is_err());
-    server.thaw();
-    std::thread::sleep(STANDSTILL);
-    status.await.unwrap();
-}
-
-/// The answers are there when the process continues: the server was not at fault.
-#[tokio::test]
-async fn a_process_that_stood_still_keeps_its_connections() {
-    let server = RedisServer::start();
-    let builder = Router::builder().init(Init::Now).node("a", server.url());
-    let router = builder.connect().await.unwrap();
-    let mut client = server.client();
-    let mut connections = || -> usize {
-        let info: String = redis::cmd("INFO").arg("stats").query(&mut client).unwrap();
-        let (_, rest) = info.split_once("total_connections_received:").unwrap();
-        rest.lines().next().unwrap().parse().unwrap()
-    };
-    let before = connections();
-    let mut acquire = std::pin::pin!(router.acquire("k").wait(6 * STANDSTILL).into_future());
-    let is_asked = std::future::poll_fn(|context| Poll::Ready(acquire.as_mut().poll(context)));
-    assert!(is_asked.await.is_pending());
-    std::thread::sleep(STANDSTILL);
-    acquire.await.unwrap().release().await.unwrap();
-    assert_eq!(connections(), before);
-}
-
-/// A process that gets no processor for longer than a node may take does not blame the node.
-#[tokio::test]
-async fn an_answer_that_has_arrived_counts() {
-    for replicas in [1, 3] {
-        let cluster = Cluster::start(Arm::Redis, 3);
-        let router = cluster.builder().replicas(replicas).node_timeout(ms(300));
-        let router = router.connect().await.unwrap();
-        for _ in 0..3 {
-            let mut attempt = std::pin::pin!(router.try_acquire("k").into_future());
-            let is_asked =
-                std::future::poll_fn(|context| Poll::Ready(attempt.as_mut().poll(context)));
-            if let Poll::Ready(early) = is_asked.await {
-                early.unwrap().release().await.unwrap();
-                continue;
-            }
-            std::thread::sleep(ms(400));
-            attempt.await.unwrap().release().await.unwrap();
-        }
-    }
 }
 
 /// Callers that come faster than they can be served wait for their turn. To ask again after a

@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock;
+use crate::clock::{self, Allowance};
 use crate::node::redis::codec::decode;
 use crate::node::redis::codec::key_replies::left_of;
 use crate::node::redis::codec::scripts::Script;
@@ -411,8 +411,8 @@ impl Inspector<'_> {
     ) -> Result<T, NodeError> {
         let closed = || NodeError::new(NodeErrorKind::Closed, "the connection is gone");
         let mut exchange = self.exchange.take().ok_or_else(closed)?;
-        let deadline = clock::now() + ANSWER_LIMIT;
-        let answer = clock::within(Some(deadline), question(&mut exchange)).await;
+        let answer = question(&mut exchange);
+        let answer = Allowance::of(ANSWER_LIMIT).limit(answer).await;
         let answer = answer.unwrap_or_else(|| Err(self.server.late()))?;
         self.exchange = Some(exchange);
         Ok(answer)

@@ -55,7 +55,7 @@ async fn a_quorum_does_not_mind() {
         }
         assert!(epoch(&routers[0]) <= first + 2, "a storm of epochs");
         let before = epoch(&routers[0]);
-        tokio::time::sleep(3 * MAX_TTL).await;
+        tokio::time::sleep(4 * MAX_TTL).await;
         assert_eq!(epoch(&routers[0]), before, "it goes on by itself");
     }
 }

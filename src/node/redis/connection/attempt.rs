@@ -12,7 +12,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
-use crate::clock;
+use crate::clock::{self, Allowance};
 use crate::node::redis::connection::address::Address;
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 use crate::proto::time::Instant;
@@ -44,6 +44,11 @@ impl Attempt {
             deadline,
             step: Mutex::new("connecting"),
         }
+    }
+
+    /// Runs `future` for as long as the attempt lasts.
+    pub(crate) async fn limit<F: Future>(&self, future: F) -> Option<F::Output> {
+        Allowance::until(self.deadline).limit(future).await
     }
 
     /// Records that the attempt has reached `step`.

@@ -6,7 +6,6 @@
 use std::fmt;
 use std::sync::atomic::Ordering;
 
-use crate::clock;
 use crate::node::redis::connection::address::{Locators, Place};
 use crate::node::redis::connection::attempt::{Attempt, staggered};
 use crate::proto::node::message::{NodeError, NodeErrorKind};
@@ -33,7 +32,7 @@ impl<T: fmt::Display> Locators<T> {
         let order = (0..count).map(|offset| (first + offset) % count);
         let asked = order.map(|index| {
             let locator = all[index];
-            let answer = clock::within(Some(attempt.deadline), ask(locator));
+            let answer = attempt.limit(ask(locator));
             async move {
                 let place = answer.await.unwrap_or_else(|| Err(late(locator)))?;
                 Ok((index, place))

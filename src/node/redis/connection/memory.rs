@@ -58,7 +58,7 @@ pub(crate) async fn remembered(address: &Address, incarnation: &str) -> Option<D
             _ => None,
         }
     };
-    clock::within(Some(attempt.deadline), asked).await.flatten()
+    attempt.limit(asked).await.flatten()
 }
 
 /// What a server shows that reports this, and has carried out so many commands.

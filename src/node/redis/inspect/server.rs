@@ -4,7 +4,6 @@ use std::fmt;
 use std::time::Duration;
 
 use super::{ANSWER_LIMIT, Inspector};
-use crate::clock;
 use crate::config::{Config, ConfigError, NodeConfig, Password, substitute};
 use crate::node::redis::connection::address::Address;
 use crate::node::redis::connection::attempt::Attempt;
@@ -129,7 +128,7 @@ impl Server {
     pub async fn open(&self) -> Result<Inspector<'_>, NodeError> {
         let attempt = Attempt::begin(self.connect_timeout);
         let opening = Exchange::open(&self.address, &attempt);
-        let opened = clock::within(Some(attempt.deadline), opening).await;
+        let opened = attempt.limit(opening).await;
         Ok(Inspector {
             server: self,
             exchange: Some(opened.unwrap_or_else(|| Err(attempt.late(&self.address)))?),

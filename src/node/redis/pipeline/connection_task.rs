@@ -25,10 +25,6 @@ use crate::telemetry::events;
 const LEAST_PATIENCE: Duration = Duration::from_millis(900);
 const MOST_PATIENCE: Duration = Duration::from_secs(2);
 
-/// An attempt that ends this much later than it should shows that this process did
-/// not run, and says nothing about the server. A busy machine is not as late.
-const STALL: Duration = Duration::from_millis(500);
-
 /// How often an attempt looks at whether this process runs.
 const BEAT: Duration = Duration::from_millis(100);
 
@@ -50,6 +46,7 @@ pub(crate) struct ConnectionTask {
     options: RedisOptions,
     pipeline: Arc<Pipeline>,
     clock_monitor: ClockMonitor,
+    made_at: Instant,
 }
 
 impl ConnectionTask {
@@ -65,11 +62,13 @@ impl ConnectionTask {
             options,
             pipeline,
             clock_monitor: ClockMonitor::default(),
+            made_at: clock::now(),
         }
     }
 
     /// Runs until the pipeline is closed and everything in it is answered.
     pub(crate) async fn run(mut self) {
+        self.excuse(self.made_at);
         let mut failures = 0;
         let mut reported = None;
         let mut known = None;
@@ -142,19 +141,8 @@ impl ConnectionTask {
         }
     }
 
-    /// Connects.
-    async fn connect(&self) -> Result<Connection, NodeError> {
-        loop {
-            // Each further round follows a stall of this process.
-            if let Some(connected) = self.attempt().await {
-                return connected;
-            }
-        }
-    }
-
     /// One attempt to connect. Waiting requests still expire at their deadlines.
-    /// `None`: this process did not run in the time of the attempt.
-    async fn attempt(&self) -> Option<Result<Connection, NodeError>> {
+    async fn connect(&self) -> Result<Connection, NodeError> {
         let attempt = Attempt::begin(self.options.connect_timeout);
         let patience = self.options.connect_timeout / 2;
         let patience = patience.clamp(LEAST_PATIENCE, MOST_PATIENCE);
@@ -163,36 +151,40 @@ impl ConnectionTask {
             attempt::backed_if_silent(attempt::limit(self.options.connect_timeout), || {
                 connect(&self.address, &self.options, &attempt)
             });
-        let connecting = clock::within(Some(attempt.deadline), connecting);
+        let connecting = attempt.limit(connecting);
         tokio::pin!(connecting);
         loop {
             let beat = report_at.map(|at| at.min(clock::now() + BEAT));
             let timer = self.pipeline.task_input(&mut VecDeque::new(), beat).timer;
-            tokio::select! {
+            let connected = tokio::select! {
                 biased;
-                connected = &mut connecting => {
-                    return match connected {
-                        Some(connected) => Some(connected),
-                        None if clock::now() > attempt.deadline + STALL => None,
-                        None => Some(Err(attempt.late(&self.address))),
-                    };
-                }
-                _ = clock::within(timer, self.pipeline.attention()) => {
-                    let now = clock::now();
-                    // Time in which this process did not run is no silence of the server.
-                    if let (Some(at), Some(timer)) = (report_at, timer)
-                        && now > timer + BEAT
-                    {
-                        report_at = Some(at + self.pipeline.late(timer));
-                    }
-                    self.pipeline.expire(now, Instant::default());
-                    if report_at.is_some_and(|at| now >= at) {
-                        report_at = None;
-                        self.pipeline.fail(&attempt.late(&self.address));
-                    }
-                }
+                connected = &mut connecting => Some(connected),
+                _ = clock::within(timer, self.pipeline.attention()) => None,
+            };
+            let now = clock::now();
+            if let (Some(at), Some(timer)) = (report_at, timer) {
+                report_at = Some(at + self.excuse(timer));
+            }
+            if let Some(connected) = connected {
+                return connected.unwrap_or_else(|| Err(attempt.late(&self.address)));
+            }
+            self.pipeline.expire(now, Instant::default());
+            if report_at.is_some_and(|at| now >= at) {
+                report_at = None;
+                self.pipeline.fail(&attempt.late(&self.address));
             }
         }
+    }
+
+    /// For how long this process has stood still since something was `due`. That is no
+    /// silence of the server: requests about the node get the time back.
+    fn excuse(&self, due: Instant) -> Duration {
+        if clock::now() <= due + BEAT {
+            return Duration::ZERO;
+        }
+        let delay = self.pipeline.late(due);
+        self.pipeline.postpone(delay);
+        delay
     }
 }
 

@@ -10,6 +10,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::BuildHasherDefault;
+use std::time::Duration;
 
 use crate::node::redis::codec::request::{OpenRequest, PendingRequest};
 use crate::proto::node::message::Request;
@@ -251,6 +252,20 @@ impl Queue {
         (!self.is_empty()).then_some(self.expires)
     }
 
+    /// Gives requests about the node more time. Those about a key keep their deadlines, which
+    /// follow from a lease or from a caller's wait.
+    pub(crate) fn postpone(&mut self, delay: Duration) {
+        for pending in self
+            .urgent
+            .iter_mut()
+            .chain(self.ordinary.iter_mut().flatten())
+        {
+            if pending.request.key().is_none() {
+                pending.deadline = pending.deadline + delay;
+            }
+        }
+    }
+
     /// Takes out the requests whose time has run out, after a sign of life at `heard_at`.
     pub(crate) fn expire(&mut self, now: Instant, heard_at: Instant) -> Vec<PendingRequest> {
         let mut expired = Vec::new();
@@ -308,8 +323,6 @@ enum Line {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::node::{Patience, ReplyTo};
     use crate::proto::lease::{Key, Token, Ttl};
@@ -482,6 +495,18 @@ mod tests {
         assert_eq!((queue.len(), queue.expires()), (2, Some(at(7))));
         let left: Vec<_> = queue.take_all().map(|pending| pending.request).collect();
         assert_eq!(left, [release("d"), acquire("b")]);
+    }
+
+    #[test]
+    fn only_requests_about_the_node_are_postponed() {
+        let mut queue = Queue::default();
+        for request in [acquire("a"), extend("b"), release("c"), Request::Status] {
+            queue.push(pending(request, 5));
+        }
+        queue.postpone(Duration::from_millis(10));
+        assert_eq!(queue.expire(at(5), Instant::default()).len(), 3);
+        assert_eq!(queue.expires(), Some(at(15)));
+        assert_eq!(queue.pop().map(|next| next.request), Some(Request::Status));
     }
 
     #[test]

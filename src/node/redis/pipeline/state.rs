@@ -341,6 +341,11 @@ impl Pipeline {
         delay
     }
 
+    /// See [`Queue::postpone`].
+    pub(crate) fn postpone(&self, delay: Duration) {
+        self.state.lock().queue.postpone(delay);
+    }
+
     /// The timer has fired: answers what has waited for too long. The server was last heard
     /// at `heard_at`.
     pub(crate) fn expire(&self, now: Instant, heard_at: Instant) {

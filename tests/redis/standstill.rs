@@ -1,0 +1,186 @@
+//! A process that gets no processor for a while blames no server for that time.
+//!
+//! Each runtime here has one thread: while that sleeps, the router's tasks stand still too.
+
+use std::task::Poll;
+use std::time::Duration;
+
+use ringlock::node::redis::inspect::Server;
+use ringlock::node::redis::{RedisNode, RedisOptions};
+use ringlock::proto::node::message::{Reply, Request};
+use ringlock::{Change, Error, Init, NodeConfig, Router, RouterBuilder};
+use ringlock_test_support::fake::{Answers, FakeServer};
+use ringlock_test_support::node::{GRACE, acquire, ask, serving};
+use ringlock_test_support::{Arm, Cluster, PROMPTLY, RedisServer, is_waiting, ms};
+
+/// Longer than a server may owe an answer.
+const STANDSTILL: Duration = Duration::from_millis(3_200);
+
+/// Runs `call`, and stands still twice: before the router's tasks have seen its request, and
+/// while `server` answers.
+async fn interrupted<T>(server: &RedisServer, call: impl Future<Output = T>) -> T {
+    let mut call = std::pin::pin!(call);
+    server.freeze();
+    assert!(is_waiting(&mut call).await);
+    std::thread::sleep(STANDSTILL);
+    let early = tokio::time::timeout(ms(50), &mut call).await;
+    server.thaw();
+    if let Ok(early) = early {
+        return early;
+    }
+    std::thread::sleep(STANDSTILL);
+    call.await
+}
+
+/// A router that waits for `server` for less than a standstill.
+fn builder(server: &RedisServer) -> RouterBuilder {
+    let builder = Router::builder().init(Init::Now).node("a", server.url());
+    builder.configure(|config| config.router.connect_timeout = ms(3_000))
+}
+
+async fn connects(server: RedisServer) {
+    interrupted(&server, builder(&server).connect())
+        .await
+        .unwrap();
+}
+
+async fn plans(server: RedisServer) {
+    let member = RedisServer::start();
+    let router = builder(&member).connect().await.unwrap();
+    let joins = Change::Add(NodeConfig::new("b", server.url()));
+    interrupted(&server, router.rebalancer().plan([joins]))
+        .await
+        .unwrap();
+}
+
+async fn finds_who_is_left(server: RedisServer) {
+    let mut lost = RedisServer::start();
+    let router = builder(&server).node("b", lost.url());
+    let router = router.connect().await.unwrap();
+    lost.kill();
+    let rebalancer = router.rebalancer();
+    let outlook = rebalancer.force_outlook(["b".to_owned()], []);
+    assert_eq!(interrupted(&server, outlook).await.unwrap().stopped, ["a"]);
+}
+
+async fn inspects(server: RedisServer) {
+    // Without a database to select, nothing would be asked.
+    let url = format!("{}?db=1", server.url());
+    let inspected = Server::new(&url, &RedisOptions::default()).unwrap();
+    interrupted(&server, inspected.open()).await.unwrap();
+}
+
+async fn reads_facts(server: RedisServer) {
+    let inspected = Server::new(&server.url(), &RedisOptions::default()).unwrap();
+    let mut inspector = inspected.open().await.unwrap();
+    interrupted(&server, inspector.facts()).await.unwrap();
+}
+
+#[test]
+fn no_limit_for_a_server_runs_out_in_a_standstill() {
+    std::thread::scope(|scenes| {
+        scenes.spawn(|| block_on(connects(RedisServer::start())));
+        scenes.spawn(|| block_on(plans(RedisServer::start())));
+        scenes.spawn(|| block_on(finds_who_is_left(RedisServer::start())));
+        scenes.spawn(|| block_on(inspects(RedisServer::start())));
+        scenes.spawn(|| block_on(reads_facts(RedisServer::start())));
+    });
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn block_on(scene: impl Future<Output = ()>) {
+    scene.await;
+}
+
+#[tokio::test]
+async fn a_process_that_is_always_late_gives_up_on_a_silent_server() {
+    let server = RedisServer::start();
+    server.freeze();
+    let hog = tokio::spawn(async {
+        loop {
+            std::thread::sleep(ms(150));
+            tokio::task::yield_now().await;
+        }
+    });
+    let builder = builder(&server).configure(|config| config.router.connect_timeout = ms(500));
+    let connected = tokio::time::timeout(6 * PROMPTLY, builder.connect()).await;
+    hog.abort();
+    assert!(
+        matches!(connected, Ok(Err(Error::Unreachable { .. }))),
+        "{connected:?}"
+    );
+}
+
+/// This process, not the server, was not running in the time of the attempt.
+#[tokio::test]
+async fn an_attempt_that_ended_in_a_stall_is_made_again_at_once() {
+    let server = RedisServer::start();
+    drop(serving(&server.url(), RedisOptions::default()).await);
+    let fake = FakeServer::before(&server).await;
+    fake.answer(Answers::Nothing);
+    let mut options = RedisOptions::default();
+    // An attempt has two seconds.
+    options.connect_timeout = ms(1_000);
+    let node = RedisNode::new(&fake.url(), options).unwrap();
+    ask(&node, Request::Status, ms(100)).await.unwrap_err();
+    fake.answer(Answers::Truth);
+    // Nothing else runs on this runtime, the node's task included.
+    std::thread::sleep(ms(2_800));
+    let answer = ask(&node, acquire("k", 1), GRACE).await;
+    assert_eq!(answer, Ok(Reply::Granted { counter: 1 }));
+}
+
+/// It stands still for longer than a server may take to accept a connection.
+#[tokio::test]
+async fn a_process_that_stood_still_while_it_connected_blames_no_server() {
+    let server = RedisServer::start();
+    let node = RedisNode::new(&server.url(), RedisOptions::default()).unwrap();
+    server.freeze();
+    let mut status = std::pin::pin!(ask(&node, Request::Status, 4 * PROMPTLY));
+    assert!(tokio::time::timeout(ms(20), &mut status).await.is_err());
+    server.thaw();
+    std::thread::sleep(STANDSTILL);
+    status.await.unwrap();
+}
+
+/// The answers are there when the process continues: the server was not at fault.
+#[tokio::test]
+async fn a_process_that_stood_still_keeps_its_connections() {
+    let server = RedisServer::start();
+    let builder = Router::builder().init(Init::Now).node("a", server.url());
+    let router = builder.connect().await.unwrap();
+    let mut client = server.client();
+    let mut connections = || -> usize {
+        let info: String = redis::cmd("INFO").arg("stats").query(&mut client).unwrap();
+        let (_, rest) = info.split_once("total_connections_received:").unwrap();
+        rest.lines().next().unwrap().parse().unwrap()
+    };
+    let before = connections();
+    let mut acquire = std::pin::pin!(router.acquire("k").wait(6 * STANDSTILL).into_future());
+    let is_asked = std::future::poll_fn(|context| Poll::Ready(acquire.as_mut().poll(context)));
+    assert!(is_asked.await.is_pending());
+    std::thread::sleep(STANDSTILL);
+    acquire.await.unwrap().release().await.unwrap();
+    assert_eq!(connections(), before);
+}
+
+/// A process that gets no processor for longer than a node may take does not blame the node.
+#[tokio::test]
+async fn an_answer_that_has_arrived_counts() {
+    for replicas in [1, 3] {
+        let cluster = Cluster::start(Arm::Redis, 3);
+        let router = cluster.builder().replicas(replicas).node_timeout(ms(300));
+        let router = router.connect().await.unwrap();
+        for _ in 0..3 {
+            let mut attempt = std::pin::pin!(router.try_acquire("k").into_future());
+            let is_asked =
+                std::future::poll_fn(|context| Poll::Ready(attempt.as_mut().poll(context)));
+            if let Poll::Ready(early) = is_asked.await {
+                early.unwrap().release().await.unwrap();
+                continue;
+            }
+            std::thread::sleep(ms(400));
+            attempt.await.unwrap().release().await.unwrap();
+        }
+    }
+}
