@@ -4,7 +4,7 @@
 use std::time::Instant;
 
 use ringlock::Router;
-use ringlock_test_support::{Arm, Cluster, PROMPTLY, RedisServer, TestNode, ms};
+use ringlock_test_support::{Arm, Cluster, PROMPTLY, RedisServer, TestNode, ms, pause_since};
 
 use crate::testbed::Testbed;
 
@@ -69,15 +69,15 @@ fn loading(server: &mut RedisServer) {
 
 /// The error of an acquire, once it has the reason.
 async fn refused(router: &Router, key: &str, reason: &str) {
-    let deadline = Instant::now() + PROMPTLY;
+    let begun = Instant::now();
     loop {
         let outcome = router.try_acquire(key).await.map(drop);
         let text = outcome.map_err(|error| format!("{error:#}")).err();
         if text.as_ref().is_some_and(|text| text.contains(reason)) {
             return;
         }
-        assert!(Instant::now() < deadline, "not {reason}, but {text:?}");
-        tokio::time::sleep(ms(10)).await;
+        assert!(begun.elapsed() < PROMPTLY, "not {reason}, but {text:?}");
+        tokio::time::sleep(pause_since(begun)).await;
     }
 }
 

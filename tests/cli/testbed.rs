@@ -5,13 +5,12 @@ use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read};
 use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
-use std::time::Instant;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use ringlock_test_support::{PROMPTLY, RedisServer, ms, name};
+use ringlock_test_support::{PROMPTLY, RedisServer, name, wait_until};
 
 pub(crate) const TOKEN: &str = "000000000000000000000000000000ab web-1:42";
 pub(crate) const OTHER: &str = "000000000000000000000000000000cd web-2:43";
@@ -207,15 +206,8 @@ impl Drop for Job {
 }
 
 /// Polls until `condition` holds.
-pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PROMPTLY;
-    while !condition() {
-        assert!(
-            Instant::now() < deadline,
-            "it did not come about that {what}"
-        );
-        std::thread::sleep(ms(1));
-    }
+pub(crate) fn until(what: &str, condition: impl FnMut() -> bool) {
+    wait_until(PROMPTLY, what, condition);
 }
 
 pub(crate) fn names(list: &Value) -> Vec<&str> {

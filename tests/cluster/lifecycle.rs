@@ -9,7 +9,9 @@ use ringlock::proto::node::message::{NodeState, NodeStatus, Nonce, Reply, Reques
 use ringlock::{
     Cause, Config, Error, Fence, Guard, Init, NodeConfig, OnMismatch, Router, RouterBuilder, ViewId,
 };
-use ringlock_test_support::{ARMS, Arm, Cluster, KEY, RedisServer, TestNode, ms, name, node};
+use ringlock_test_support::{
+    ARMS, Arm, Cluster, KEY, RedisServer, TestNode, ms, name, node, pause_since,
+};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -56,15 +58,15 @@ async fn acquire_until<T>(
     what: &str,
     mut hoped: impl FnMut(Result<Guard, Error>) -> Result<T, String>,
 ) -> T {
-    let deadline = Instant::now() + PROMPTLY;
+    let begun = Instant::now();
     loop {
         let outcome = router.try_acquire(key).await;
         let last = match hoped(outcome) {
             Ok(found) => return found,
             Err(last) => last,
         };
-        assert!(Instant::now() < deadline, "not {what}, but {last}");
-        tokio::time::sleep(ms(5)).await;
+        assert!(begun.elapsed() < PROMPTLY, "not {what}, but {last}");
+        tokio::time::sleep(pause_since(begun)).await;
     }
 }
 

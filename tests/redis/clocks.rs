@@ -128,6 +128,8 @@ async fn a_clock_that_is_corrected_gives_no_lock_away_and_keeps_no_key() {
         assert!(refused.is_contention(), "{refused}");
         let free = rival.try_acquire(format!("other-{other}")).await.unwrap();
         free.release().await.unwrap();
+        // Ever more often towards the end, where a fast clock would show.
+        tokio::time::sleep((guard.remaining() / 50).min(ms(20))).await;
     }
 }
 
@@ -173,5 +175,6 @@ async fn a_step_back_keeps_nobody_out() {
     while now() < deadline {
         let guard = router.acquire(KEY).await.unwrap();
         guard.release().await.unwrap();
+        tokio::time::sleep(ms(5)).await;
     }
 }

@@ -13,7 +13,7 @@ use ringlock::{
 };
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::GRACE;
-use ringlock_test_support::{KEY, PROMPTLY, RedisServer, eventually, ms};
+use ringlock_test_support::{KEY, PROMPTLY, RedisServer, eventually, pause_since};
 use tempfile::TempDir;
 
 /// A server with a user whose password changes, and the file that contains the
@@ -78,16 +78,16 @@ impl Vault {
 
 /// Extends until it succeeds.
 async fn extends_again(guard: &Guard) {
-    let deadline = Instant::now() + GRACE;
+    let begun = Instant::now();
     while let Err(error) = guard.extend().await {
-        assert!(Instant::now() < deadline, "{error}");
-        tokio::time::sleep(ms(1)).await;
+        assert!(begun.elapsed() < GRACE, "{error}");
+        tokio::time::sleep(pause_since(begun)).await;
     }
 }
 
 /// Extends until it fails with a wrong password; returns the error's text.
 async fn is_denied(guard: &Guard) -> String {
-    let deadline = Instant::now() + GRACE;
+    let begun = Instant::now();
     loop {
         if let Err(Error::NoQuorum { causes, .. }) = guard.extend().await
             && let Cause::Failed(error) = &causes[0].cause
@@ -95,8 +95,8 @@ async fn is_denied(guard: &Guard) -> String {
         {
             return format!("{error:#}");
         }
-        assert!(Instant::now() < deadline, "it is not refused");
-        tokio::time::sleep(ms(1)).await;
+        assert!(begun.elapsed() < GRACE, "it is not refused");
+        tokio::time::sleep(pause_since(begun)).await;
     }
 }
 

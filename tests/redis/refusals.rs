@@ -11,10 +11,9 @@ use ringlock::node::redis::{Encoding, RedisNode, RedisOptions};
 use ringlock::proto::lease::{Key, Token, Ttl};
 use ringlock::proto::node::message::{Answer, Ballot, FenceCounterId, IfMissing, Reply, Request};
 use ringlock::{Init, NodeError, NodeErrorKind, Released, Router};
-use ringlock_test_support::RedisServer;
-use ringlock_test_support::amount;
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{GRACE, Inbox, VIEW, acquire, ask, now, release, serving};
+use ringlock_test_support::{RedisServer, amount, pause_since, wait_until};
 
 const LONG: Duration = Duration::from_secs(60);
 const ENCODINGS: [Encoding; 3] = [Encoding::Script, Encoding::Pipeline, Encoding::Command];
@@ -137,7 +136,7 @@ fn provoke(cause: &Cause, server: &RedisServer) -> Option<JoinHandle<()>> {
                 .exec(&mut admin)
                 .unwrap();
             run(&mut admin, &["BGSAVE"]);
-            wait_for("the snapshot fails", || {
+            wait_until(GRACE, "the snapshot fails", || {
                 let info: String = redis::cmd("INFO")
                     .arg("persistence")
                     .query(&mut admin)
@@ -154,7 +153,7 @@ fn provoke(cause: &Cause, server: &RedisServer) -> Option<JoinHandle<()>> {
                     .exec(&mut slow);
                 assert!(endless.is_err(), "it ended");
             });
-            wait_for("the script is slow", || {
+            wait_until(GRACE, "the script is slow", || {
                 redis::cmd("PING").exec(&mut admin).is_err()
             });
             return Some(script);
@@ -177,14 +176,6 @@ fn heal(cause: &Cause, server: &RedisServer, admin: &mut redis::Connection) {
     }
 }
 
-fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + GRACE;
-    while !condition() {
-        assert!(Instant::now() < deadline, "{what}");
-        std::thread::sleep(Duration::from_millis(2));
-    }
-}
-
 /// Repeats the request until `is_it` holds for the answer.
 async fn asked_until(
     node: &RedisNode,
@@ -192,14 +183,14 @@ async fn asked_until(
     what: &str,
     is_it: impl Fn(&Answer) -> bool,
 ) -> Answer {
-    let deadline = Instant::now() + GRACE;
+    let begun = Instant::now();
     loop {
         let answer = ask(node, request(), LONG).await;
         if is_it(&answer) {
             return answer;
         }
-        assert!(Instant::now() < deadline, "{what}: {answer:?}");
-        tokio::time::sleep(Duration::from_millis(2)).await;
+        assert!(begun.elapsed() < GRACE, "{what}: {answer:?}");
+        tokio::time::sleep(pause_since(begun)).await;
     }
 }
 

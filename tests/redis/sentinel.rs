@@ -9,7 +9,7 @@ use ringlock::{
 };
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::process::{ServerProcess, free_port};
-use ringlock_test_support::{MARGIN, PROMPTLY, RedisServer, ms};
+use ringlock_test_support::{MARGIN, PROMPTLY, RedisServer, ms, pause_since, wait_until};
 use tempfile::TempDir;
 
 /// The name of the service.
@@ -17,9 +17,6 @@ const SERVICE: &str = "main";
 
 /// Longer than a failover takes on a busy machine.
 const FAILOVER: Duration = Duration::from_secs(40);
-
-/// The pause between two polls of a condition.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
 const MAX_TTL: Duration = Duration::from_secs(3);
 
@@ -113,7 +110,7 @@ impl Watched {
             .chain(of_primary.iter().map(String::as_str))
             .collect();
         let (replica, _) = RedisServer::start_on_tcp(&arguments);
-        wait_until("the replica is in sync", PROMPTLY, || {
+        wait_until(PROMPTLY, "the replica is in sync", || {
             fact(&replica, "master_link_status").as_deref() == Some("up")
         });
         let quorum = sentinels / 2 + 1;
@@ -123,7 +120,7 @@ impl Watched {
         for sentinel in &sentinels {
             // A sentinel that does not know the others and the replica yet
             // decides nothing.
-            wait_until("a sentinel knows the replica", FAILOVER, || {
+            wait_until(FAILOVER, "a sentinel knows the replica", || {
                 let is_fit = |replica: &HashMap<String, String>| {
                     replica["flags"] == "slave" && replica["master-link-status"] == "ok"
                 };
@@ -132,7 +129,7 @@ impl Watched {
         }
         let others = sentinels.len() - 1;
         for sentinel in &sentinels {
-            wait_until("the sentinels know each other", FAILOVER, || {
+            wait_until(FAILOVER, "the sentinels know each other", || {
                 let mut question = redis::cmd("SENTINEL");
                 question.arg("SENTINELS").arg(SERVICE);
                 let known: Vec<redis::Value> = question.query(&mut sentinel.client()).unwrap();
@@ -180,14 +177,6 @@ fn fact(server: &RedisServer, name: &str) -> Option<String> {
         .map(|(_, value)| value.trim().to_owned())
 }
 
-fn wait_until(what: &str, limit: Duration, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + limit;
-    while !condition() {
-        assert!(Instant::now() < deadline, "in {limit:?}, not: {what}");
-        std::thread::sleep(LOOK_AGAIN);
-    }
-}
-
 fn builder() -> RouterBuilder {
     Router::builder()
         .init(Init::Now)
@@ -208,13 +197,13 @@ fn key_of_a(router: &Router) -> String {
 
 /// Tries until it is granted.
 async fn granted(router: &Router, key: &str) -> Guard {
-    let deadline = Instant::now() + FAILOVER;
+    let begun = Instant::now();
     loop {
         match router.try_acquire(key).await {
             Ok(guard) => return guard,
-            Err(error) => assert!(Instant::now() < deadline, "{error}"),
+            Err(error) => assert!(begun.elapsed() < FAILOVER, "{error}"),
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(pause_since(begun)).await;
     }
 }
 
@@ -227,7 +216,7 @@ async fn fails_over(mut watched: Watched, builder: impl Fn() -> RouterBuilder) {
     let first = router.acquire(&key).await.unwrap();
     let before = first.fence();
     assert_eq!(first.release().await.unwrap(), Released::InTime);
-    wait_until("the replica has the state", PROMPTLY, || {
+    wait_until(PROMPTLY, "the replica has the state", || {
         let exists = redis::cmd("EXISTS")
             .arg("ringlock!id")
             .query(&mut admin(&watched.replica));
@@ -238,7 +227,7 @@ async fn fails_over(mut watched: Watched, builder: impl Fn() -> RouterBuilder) {
     assert!(last > before);
     watched.primary.kill();
     let killed_at = Instant::now();
-    wait_until("the replica is promoted", FAILOVER, || {
+    wait_until(FAILOVER, "the replica is promoted", || {
         fact(&watched.replica, "role").as_deref() == Some("master")
     });
     let promoted = killed_at.elapsed();
@@ -255,7 +244,7 @@ async fn fails_over(mut watched: Watched, builder: impl Fn() -> RouterBuilder) {
     assert!(next.fence() > last, "{:?} after {last:?}", next.fence());
     // The routers follow by themselves, including tracking.
     let waiting = tokio::spawn(router.acquire(&key).wait(12 * PROMPTLY).into_future());
-    wait_until("somebody is told when it is free", PROMPTLY, || {
+    wait_until(PROMPTLY, "somebody is told when it is free", || {
         fact(&watched.replica, "tracking_total_keys").as_deref() == Some("1")
     });
     let fence = next.fence();
@@ -313,7 +302,7 @@ async fn a_failover_on_request() {
         .arg(&["FAILOVER", SERVICE])
         .exec(&mut watched.sentinels[0].client())
         .unwrap();
-    wait_until("the primary is a replica", FAILOVER, || {
+    wait_until(FAILOVER, "the primary is a replica", || {
         fact(&watched.primary, "role").as_deref() == Some("slave")
     });
     let next = granted(&router, &key).await;
@@ -347,14 +336,14 @@ async fn a_failover_of_a_sealed_node() {
         .arg(&["FAILOVER", SERVICE])
         .exec(&mut watched.sentinels[0].client())
         .unwrap();
-    wait_until("the node serves", FAILOVER, || {
+    wait_until(FAILOVER, "the node serves", || {
         router.view().id().epoch > before
     });
     println!("it serves after {:?}", begun.elapsed());
     assert!(begun.elapsed() < LONG, "it waits for what it has");
     assert_eq!(fact(&watched.replica, "role").as_deref(), Some("master"));
     let end = held.valid_until();
-    wait_until("the lease is extended", LONG, || held.valid_until() > end);
+    wait_until(LONG, "the lease is extended", || held.valid_until() > end);
     assert_eq!(held.release().await.unwrap(), Released::InTime);
 }
 

@@ -7,16 +7,13 @@ use std::time::{Duration, Instant};
 
 use ringlock::{Guard, Init, Permits, Released, Router, RouterBuilder};
 use ringlock_test_support::edition::Edition;
-use ringlock_test_support::{PROMPTLY, RedisCluster, eventually, ms};
+use ringlock_test_support::{PROMPTLY, RedisCluster, eventually, ms, pause_since};
 use tokio::runtime::Handle;
 
 const MAX_TTL: Duration = Duration::from_secs(3);
 
 /// Longer than a failover and a readmission take on a busy machine.
 const READMITTED: Duration = Duration::from_secs(40);
-
-/// The pause between two tries.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
 /// One node at each primary, named by its tag.
 fn tags(cluster: &RedisCluster) -> [String; 3] {
@@ -45,13 +42,13 @@ fn keys_of(router: &Router, prefix: &str, tag: &str) -> impl Iterator<Item = Str
 
 /// Tries until it is granted.
 async fn granted(router: &Router, key: &str) -> Guard {
-    let deadline = Instant::now() + READMITTED;
+    let begun = Instant::now();
     loop {
         match router.try_acquire(key).await {
             Ok(guard) => return guard,
-            Err(error) => assert!(Instant::now() < deadline, "{error}"),
+            Err(error) => assert!(begun.elapsed() < READMITTED, "{error}"),
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(pause_since(begun)).await;
     }
 }
 

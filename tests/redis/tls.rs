@@ -12,7 +12,7 @@ use ringlock::{Cause, Error, Init, NodeError, NodeErrorKind, Released, Router, R
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::GRACE;
 use ringlock_test_support::process::{ServerProcess, free_port};
-use ringlock_test_support::{KEY, PROMPTLY, RedisServer, eventually, name};
+use ringlock_test_support::{KEY, PROMPTLY, RedisServer, eventually, name, pause_since};
 use tempfile::TempDir;
 
 /// An authority, and a directory for its certificates.
@@ -293,10 +293,10 @@ async fn renewed_certificates_are_picked_up() {
         assert!(Instant::now() < deadline, "{error}");
     }
     authority.sign("client", &["client"], Term::Running);
-    let deadline = Instant::now() + GRACE;
+    let begun = Instant::now();
     while let Err(error) = guard.extend().await {
-        assert!(Instant::now() < deadline, "{error}");
-        tokio::time::sleep(Duration::from_millis(1)).await;
+        assert!(begun.elapsed() < GRACE, "{error}");
+        tokio::time::sleep(pause_since(begun)).await;
     }
     assert_eq!(guard.release().await.unwrap(), Released::InTime);
 }

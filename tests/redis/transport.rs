@@ -19,7 +19,7 @@ use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{GRACE, Inbox, VIEW, acquire, ask, now, serving};
 use ringlock_test_support::{
     ARMS, Arm, Cluster, PROMPTLY, RedisServer, TestNode, amount, eventually, least_user, ms,
-    retention_rights, sharing_rights,
+    pause_since, retention_rights, sharing_rights,
 };
 use tokio::task::JoinSet;
 
@@ -300,13 +300,13 @@ async fn lasting(router: &Router, key: &str) -> Guard {
 
 /// Extends until it succeeds: requests in flight may fail, the lease may not.
 async fn extends_again(guard: &Guard) {
-    let deadline = Instant::now() + GRACE;
+    let begun = Instant::now();
     loop {
         match guard.extend().await {
             Ok(()) => return,
             Err(error @ Error::NoQuorum { .. }) => {
-                assert!(Instant::now() < deadline, "{error}");
-                tokio::time::sleep(Duration::from_millis(1)).await;
+                assert!(begun.elapsed() < GRACE, "{error}");
+                tokio::time::sleep(pause_since(begun)).await;
             }
             Err(error) => panic!("{error}"),
         }
@@ -437,13 +437,13 @@ fn key(name: &str) -> Key {
 
 /// The node's status, once it is connected again.
 async fn status(node: &RedisNode) -> ringlock::proto::node::message::NodeStatus {
-    let deadline = Instant::now() + GRACE;
+    let begun = Instant::now();
     loop {
         match ask(node, Request::Status, LONG).await {
             Ok(Reply::Status(status)) => return *status,
-            answer => assert!(Instant::now() < deadline, "{answer:?}"),
+            answer => assert!(begun.elapsed() < GRACE, "{answer:?}"),
         }
-        tokio::time::sleep(Duration::from_millis(1)).await;
+        tokio::time::sleep(pause_since(begun)).await;
     }
 }
 
@@ -635,14 +635,14 @@ async fn a_durable_server_keeps_its_leases_through_a_restart() {
     server.spawn();
     extends_again(&guard).await;
     // The other router must reconnect first.
-    let deadline = Instant::now() + GRACE;
+    let begun = Instant::now();
     loop {
         let refused = other.try_acquire("k").await.expect_err("it is held");
         if refused.is_contention() {
             break;
         }
-        assert!(Instant::now() < deadline, "{refused}");
-        tokio::time::sleep(Duration::from_millis(1)).await;
+        assert!(begun.elapsed() < GRACE, "{refused}");
+        tokio::time::sleep(pause_since(begun)).await;
     }
     assert_eq!(guard.release().await.unwrap(), Released::InTime);
     let next = other.acquire("k").await.unwrap();
@@ -740,7 +740,7 @@ async fn a_promoted_replica_is_not_durable_whatever_the_operator_says() {
 
 /// The refusal of a node that serves no view, once it is connected again.
 async fn refused_without_view(router: &Router, key: &str) -> Error {
-    let deadline = Instant::now() + GRACE;
+    let begun = Instant::now();
     loop {
         let error = router
             .try_acquire(key)
@@ -751,10 +751,10 @@ async fn refused_without_view(router: &Router, key: &str) -> Error {
         };
         match &causes[0].cause {
             Cause::NoView | Cause::Quarantined { .. } => return error,
-            Cause::Failed(_) => assert!(Instant::now() < deadline, "{error}"),
+            Cause::Failed(_) => assert!(begun.elapsed() < GRACE, "{error}"),
             other => panic!("{other}"),
         }
-        tokio::time::sleep(Duration::from_millis(1)).await;
+        tokio::time::sleep(pause_since(begun)).await;
     }
 }
 

@@ -16,7 +16,7 @@ use ringlock::proto::membership::view::{Nonces, View};
 use ringlock::proto::node::message::{Ballot, FenceCounterId, Reply, Request, ViewId};
 use ringlock::{Change, Config, Error, Fence, Format, Init, NodeConfig, OnMismatch, Plan, Router};
 use ringlock_test_support::node::{GRACE, ask};
-use ringlock_test_support::{RedisServer, ms};
+use ringlock_test_support::{RedisServer, ms, pause_since};
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -529,7 +529,7 @@ async fn a_view_of_a_later_version_is_reported_by_its_form() {
     upgrade(&servers);
     // A running router keeps its view, grants nothing under it, and reports
     // why.
-    let deadline = Instant::now() + GRACE;
+    let begun = Instant::now();
     loop {
         let error = router
             .try_acquire("k")
@@ -540,8 +540,8 @@ async fn a_view_of_a_later_version_is_reported_by_its_form() {
             assert!(format!("{error:#}").contains("upgrade"), "{error}");
             break;
         }
-        assert!(Instant::now() < deadline, "{error}");
-        tokio::time::sleep(ms(1)).await;
+        assert!(begun.elapsed() < GRACE, "{error}");
+        tokio::time::sleep(pause_since(begun)).await;
     }
     assert_eq!(router.route("k").unwrap().view, stable().id());
     guard

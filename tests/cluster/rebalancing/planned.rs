@@ -86,7 +86,7 @@ impl Probe {
                 if until.load(Ordering::Relaxed) {
                     break;
                 }
-                tokio::time::sleep(ms(5)).await;
+                tokio::time::sleep(ms(20)).await;
             }
             longest
         });

@@ -10,9 +10,9 @@ use ringlock::proto::node::lock_table::LockTable;
 use ringlock::proto::node::message::{
     Answer, FenceCounterId, Incarnation, NodeState, NodeStatus, Reply, Request, ViewId,
 };
-use ringlock_test_support::RedisServer;
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{ask, now};
+use ringlock_test_support::{RedisServer, pause_since};
 
 use super::dice::{Step, ttl};
 use super::state::{Image, incarnation, stored_key};
@@ -332,10 +332,10 @@ impl Pair {
         self.server.restart();
         self.client = self.server.client();
         self.table.restart(incarnation(&mut self.client));
-        let deadline = Instant::now() + DEADLINE;
+        let begun = Instant::now();
         while let Err(error) = ask(&self.node, Request::Status, DEADLINE).await {
-            assert!(Instant::now() < deadline, "not reconnected: {error}");
-            tokio::time::sleep(Duration::from_millis(1)).await;
+            assert!(begun.elapsed() < DEADLINE, "not reconnected: {error}");
+            tokio::time::sleep(pause_since(begun)).await;
         }
     }
 }

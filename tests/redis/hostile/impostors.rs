@@ -7,7 +7,7 @@ use ringlock::{Cause, Error, Init, Router, RouterBuilder};
 
 use ringlock_test_support::fake::FakeServer;
 use ringlock_test_support::node::GRACE;
-use ringlock_test_support::{RedisServer, ms};
+use ringlock_test_support::{RedisServer, ms, pause_since};
 
 fn builder() -> RouterBuilder {
     Router::builder()
@@ -99,7 +99,7 @@ async fn another_member_grants_nothing_after_a_reconnect() {
         .await
         .unwrap();
     liar.lead_to(&ours[1], false);
-    let deadline = Instant::now() + GRACE;
+    let begun = Instant::now();
     loop {
         let error = router
             .try_acquire(&key)
@@ -111,8 +111,8 @@ async fn another_member_grants_nothing_after_a_reconnect() {
         {
             break;
         }
-        assert!(Instant::now() < deadline, "{error}");
-        tokio::time::sleep(ms(1)).await;
+        assert!(begun.elapsed() < GRACE, "{error}");
+        tokio::time::sleep(pause_since(begun)).await;
     }
     // Neither of the two is quarantined for it.
     let other = key_of(&router, "b", "k");
@@ -126,7 +126,7 @@ async fn another_member_grants_nothing_after_a_reconnect() {
     held.extend().await.unwrap();
     // Once the route is correct again, the node is usable again.
     liar.lead_to(&ours[0], false);
-    let deadline = Instant::now() + GRACE;
+    let begun = Instant::now();
     loop {
         match router.try_acquire(&key).await {
             Err(error) if error.is_contention() => break,
@@ -135,11 +135,11 @@ async fn another_member_grants_nothing_after_a_reconnect() {
                     matches!(causes[0].cause, Cause::Failed(_) | Cause::NoView),
                     "{causes:?}"
                 );
-                assert!(Instant::now() < deadline, "{causes:?}");
+                assert!(begun.elapsed() < GRACE, "{causes:?}");
             }
             other => panic!("{other:?}"),
         }
-        tokio::time::sleep(ms(1)).await;
+        tokio::time::sleep(pause_since(begun)).await;
     }
     held.release().await.unwrap();
     router.acquire(&key).await.unwrap().release().await.unwrap();

@@ -7,7 +7,7 @@ use ringlock::{Cause, Error, Init, NodeErrorKind, Released, Router};
 
 use ringlock_test_support::fake::FakeServer;
 use ringlock_test_support::node::GRACE;
-use ringlock_test_support::{RedisServer, ms};
+use ringlock_test_support::{RedisServer, ms, pause_since};
 
 /// Three nodes, the first of which may lie, and a router with one replica for
 /// each key.
@@ -79,14 +79,14 @@ impl Testbed {
     async fn recovers(&self, tag: &str) {
         self.liar.tell_the_truth();
         let (liars, _) = self.keys(tag);
-        let deadline = Instant::now() + GRACE;
+        let begun = Instant::now();
         let guard = loop {
             match self.router.try_acquire(&liars).await {
                 Ok(guard) => break guard,
-                Err(error) => assert!(Instant::now() < deadline, "{tag}: {error}"),
+                Err(error) => assert!(begun.elapsed() < GRACE, "{tag}: {error}"),
             }
             // An attempt that fails at once would never let other tasks run.
-            tokio::time::sleep(ms(1)).await;
+            tokio::time::sleep(pause_since(begun)).await;
         };
         assert_eq!(guard.release().await.unwrap(), Released::InTime, "{tag}");
     }

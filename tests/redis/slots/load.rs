@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use ringlock::{Fence, Router};
 use ringlock_test_support::edition::Edition;
-use ringlock_test_support::{RedisCluster, ms, seed};
+use ringlock_test_support::{RedisCluster, amount, ms, seed};
 use tokio::task::JoinSet;
 
 use super::{builder, granted, keys_of, tags};
@@ -59,7 +59,7 @@ impl Ledger {
             self.grants.fetch_add(1, Ordering::Relaxed);
             // Some are held while a server is lost.
             let is_long = index.is_multiple_of(16);
-            tokio::time::sleep(ms(if is_long { 500 } else { 1 })).await;
+            tokio::time::sleep(ms(if is_long { 500 } else { amount(20, 1) as u64 })).await;
             if guard.loss().is_none() {
                 last.lock().unwrap().holds_until = Instant::now();
             }

@@ -15,6 +15,7 @@ pub mod edition;
 pub mod fake;
 pub mod fork;
 pub mod node;
+mod polling;
 pub mod process;
 pub mod proxy;
 mod redis_cluster;
@@ -24,9 +25,10 @@ mod users;
 
 use std::sync::OnceLock;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 pub use cluster::{ARMS, Arm, Cluster, TestNode};
+pub use polling::{eventually, pause_since, wait_until};
 pub use redis_cluster::RedisCluster;
 pub use server::RedisServer;
 pub use users::{least_user, operators_rights, retention_rights, sharing_rights};
@@ -78,18 +80,6 @@ pub async fn is_waiting<F: Future + Unpin>(future: &mut F) -> bool {
     let mut future = std::pin::Pin::new(future);
     let once = |context: &mut Context<'_>| Poll::Ready(future.as_mut().poll(context).is_pending());
     std::future::poll_fn(once).await
-}
-
-/// Polls until `condition` holds, for at most `limit`.
-pub async fn eventually(limit: Duration, what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + limit;
-    while !condition() {
-        assert!(
-            Instant::now() < deadline,
-            "in {limit:?} it did not come about that {what}"
-        );
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
 }
 
 /// The seed of a random test: that of the environment variable `RINGLOCK_SEED`,

@@ -1,11 +1,12 @@
 //! A real Redis Cluster: three primaries with a replica each.
 
 use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use redis::{FromRedisValue, cmd};
 
 use crate::edition::Edition;
+use crate::polling::wait_until;
 use crate::process::free_port;
 use crate::server::{RedisServer, connect};
 
@@ -16,9 +17,6 @@ const SLOTS: usize = 16_384;
 
 /// A cluster forms, and fails over, no later than this on a busy machine.
 const SETTLED: Duration = Duration::from_secs(40);
-
-/// The pause between two polls of a condition.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
 /// Servers of one Redis Cluster on the loopback.
 #[derive(Debug)]
@@ -51,7 +49,7 @@ impl RedisCluster {
         let cluster = Self {
             servers: servers.collect(),
         };
-        wait_until("every server knows the others", || {
+        wait_until(SETTLED, "every server knows the others", || {
             let is_alone = |index: &usize| {
                 let known = info(
                     cluster.server(*index),
@@ -75,7 +73,7 @@ impl RedisCluster {
             ask::<()>(cluster.server(index), &["ADDSLOTSRANGE", &first, &last]);
             let primary: String = ask(cluster.server(index), &["MYID"]);
             // A server that counts the others may still know one by a name of its own.
-            wait_until("a replica knows its primary", || {
+            wait_until(SETTLED, "a replica knows its primary", || {
                 let known: String = ask(cluster.server(PRIMARIES + index), &["NODES"]);
                 known.contains(&primary)
             });
@@ -174,11 +172,11 @@ impl RedisCluster {
     pub fn revive(&mut self, index: usize) {
         self.servers[index].0.spawn();
         let linked = || info(self.server(index), "INFO", "master_link_status");
-        wait_until("it is a replica", || linked() == Some("up".into()));
+        wait_until(SETTLED, "it is a replica", || linked() == Some("up".into()));
     }
 
     fn becomes(&self, index: usize, role: &str) {
-        wait_until(role, || {
+        wait_until(SETTLED, role, || {
             info(self.server(index), "INFO", "role").as_deref() == Some(role)
         });
     }
@@ -212,7 +210,9 @@ impl RedisCluster {
     }
 
     fn settles(&self, what: &str, is_settled: impl Fn(&RedisServer) -> bool) {
-        wait_until(what, || self.servers.iter().all(|(one, _)| is_settled(one)));
+        wait_until(SETTLED, what, || {
+            self.servers.iter().all(|(one, _)| is_settled(one))
+        });
     }
 }
 
@@ -224,14 +224,6 @@ fn partner(index: usize) -> usize {
 fn slots_of(primary: usize) -> Range<usize> {
     let first = |index| index * SLOTS / PRIMARIES;
     first(primary)..first(primary + 1)
-}
-
-fn wait_until(what: &str, condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + SETTLED;
-    while !condition() {
-        assert!(Instant::now() < deadline, "in {SETTLED:?}, not: {what}");
-        std::thread::sleep(LOOK_AGAIN);
-    }
 }
 
 /// The answer to a CLUSTER command.
