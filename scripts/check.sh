@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # What a change must pass beside the tests (scripts/test.sh): format, lints, documentation
 # without a warning, licences and sources of the dependencies, alert rules, whether library
-# and program build the ways in which their users install them, whether the checkers catch
-# their mutants, and the budgets of allocations, which need an idle machine.
+# and program build the ways in which their users install them, the model of the protocol,
+# whether the checkers catch their mutants, and the budgets of allocations, which need an idle
+# machine.
 #
 #   scripts/check.sh          all of it
 #   scripts/check.sh lints    format and lints alone
@@ -43,6 +44,10 @@ say "installation"
 install_test_programs
 # Lists the README's commands, which it runs.
 cargo test "${packages[@]}" --all-features --test documents -- --nocapture readme::
+
+say "model"
+# Prints a row for each world; scripts/model.sh has the wide ones.
+cargo test "${packages[@]}" --all-features --test model -- --nocapture --skip mutant
 
 say "mutants"
 cargo test "${packages[@]}" --all-features --test model --test simulation --test torture -- mutant

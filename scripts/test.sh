@@ -38,7 +38,8 @@ if [ "${1:-}" = quick ]; then
 fi
 
 say "build"
-"${all[@]}" --no-run --lib --bins --tests
+# Without `model`.
+"${all[@]}" --no-run --lib --bins --test '[!m]*'
 cargo build --quiet --workspace --exclude ringlock-modes --all-features --examples
 [ "${1:-}" != build ] || exit 0
 
@@ -77,30 +78,26 @@ trap ended EXIT
 
 # The parts take about as long as each other. All but the first wait most of their time.
 # None is niced: beside other work, it would get no processor at all.
-# The mutants, which test the checkers, are in scripts/check.sh.
+# The model checker, and the mutants that test the checkers, are in scripts/check.sh.
 computing() {
   export RUST_TEST_THREADS=3
-  "${all[@]}" --lib --bins
-  "${all[@]}" --test simulation -- --skip mutant
-  "${all[@]}" --test model -- --nocapture --skip mutant >"$logs/rows" || { cat "$logs/rows"; return 1; }
-  awk '/ states +[0-9.]+ s$/ { worlds++; states += $(NF - 3) }
-    END { printf "model: every claim holds in %d worlds, %d states", worlds, states }' "$logs/rows"
-  echo "; scripts/model.sh has the wide worlds"
+  "${all[@]}" --lib --bins --test architecture --test edges --test golden --test properties \
+    --test examples --test fork --test released
+  "${all[@]}" --test simulation --test torture -- --skip mutant --skip one_run
 }
 library() {
-  "${all[@]}" --test api --test released
+  "${all[@]}" --test api
   # All of it as the user with the least rights: scripts/nightly.sh.
   RINGLOCK_TEST_USER=least "${all[@]}" --test api -- lock::
 }
 clusters() {
   "${all[@]}" --test cluster
-  "${all[@]}" --test architecture --test torture -- --skip mutant --skip one_run
 }
 servers() {
   RUST_TEST_THREADS=5 "${all[@]}" --test redis
 }
 program() {
-  "${all[@]}" --test cli --test examples --test fork --test edges --test golden --test properties
+  "${all[@]}" --test cli
 }
 guide_and_torture() {
   # Lists the commands of the guide that it ran.
@@ -110,7 +107,7 @@ guide_and_torture() {
 }
 
 parts=(computing library clusters servers program guide_and_torture)
-say "tests, side by side for three to four minutes: ${parts[*]}"
+say "tests, side by side for two to three minutes: ${parts[*]}"
 export RUST_TEST_THREADS=$waiting
 for part in "${parts[@]}"; do beside "$part"; done
 joined "${parts[@]}"
