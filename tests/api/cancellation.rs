@@ -16,7 +16,7 @@ use ringlock::{Acquire, Init, MemoryNode, Released, Router, RouterBuilder};
 use ringlock_test_support::{
     Arm, BRIEF_HOLD, Cluster, KEY, PROMPTLY, RedisServer, TestNode, amount, eventually, name,
 };
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -409,8 +409,6 @@ impl Ground {
             let builder = Router::builder().init(Init::Now).configure(|config| {
                 config.router.key_prefix = format!("ringlock:{namespace}:");
                 config.router.namespace = format!("ringlock!{namespace}");
-                // A hundred routers connect at once, on one thread.
-                config.router.connect_timeout = 4 * PROMPTLY;
                 // The next connect may have to wait for it, and no grant may take longer.
                 config.router.max_ttl = Duration::from_secs(1);
                 config.router.ttl = Duration::from_secs(1);
@@ -466,20 +464,20 @@ async fn polls_of_connect(ground: &Ground) -> usize {
     polls
 }
 
-/// Taking over from a dead router takes seconds: all cuts run concurrently,
+/// Taking over from a dead router takes seconds: cuts run concurrently,
 /// each in its own cluster.
 async fn drop_connect_everywhere(arm: Arm, nodes: usize) {
     let ground = Ground::new(arm, nodes);
     let polls = polls_of_connect(&ground).await;
     let mut random = StdRng::seed_from_u64(seed());
     let mut runs = JoinSet::new();
+    // One thread of a busy machine serves no more routers within their ttl.
+    let turns = Arc::new(Semaphore::new(8));
     for cut in (0..=polls).flat_map(|polls| cuts(polls, &mut random)) {
         let namespace: String = format!("{}-{:?}", cut.polls, cut.then);
-        let fresh = ground.fresh(&namespace);
-        // Some hundred connections are made at once, by one thread.
-        let builder =
-            move || fresh().configure(|config| config.router.connect_timeout = 6 * PROMPTLY);
+        let (builder, turns) = (ground.fresh(&namespace), Arc::clone(&turns));
         runs.spawn(async move {
+            let _turn = turns.acquire().await.unwrap();
             let first = cut_off(builder().connect(), cut).await;
             let is_over = first.is_some();
             drop(first.transpose().unwrap());

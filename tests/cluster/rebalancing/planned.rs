@@ -8,7 +8,7 @@ use ringlock::rebalancer::RebalanceError;
 use ringlock::{Guard, Router};
 use ringlock_test_support::node::{direct, quarantine_as};
 use ringlock_test_support::{
-    ARMS, Arm, Cluster, RedisServer, TestNode, eventually, ms, name, seed,
+    ARMS, Arm, Cluster, RedisServer, TestNode, amount, eventually, ms, name, seed,
 };
 use tokio::task::JoinHandle;
 
@@ -118,7 +118,7 @@ async fn restarts(
         let guard = routers[key % 2].acquire(format!("held-{key}"));
         held.push(guard.keep_alive().await.unwrap());
     }
-    let workload = Crew::start(&routers, 16, MAX_TTL, seed);
+    let workload = Crew::start(&routers, amount(6, 16), MAX_TTL, seed);
     // A router vouches for the clocks of servers that it has watched for so long.
     tokio::time::sleep(MAX_TTL + ms(200)).await;
     let mut out = Vec::new();
