@@ -5,6 +5,7 @@
 use std::task::Poll;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use ringlock::node::redis::inspect::Server;
 use ringlock::node::redis::{RedisNode, RedisOptions};
 use ringlock::proto::node::message::{Reply, Request};
@@ -183,4 +184,28 @@ async fn an_answer_that_has_arrived_counts() {
             attempt.await.unwrap().release().await.unwrap();
         }
     }
+}
+
+/// Behind large batches a request waits for the node's task, which sends it after the standstill.
+#[tokio::test]
+async fn a_server_is_not_silent_before_it_is_asked() {
+    let server = RedisServer::start();
+    let router = builder(&server).node_timeout(ms(1_000));
+    let router = router.connect().await.unwrap();
+    let acquire = |key: usize| {
+        let call = router.acquire(key.to_string()).ttl(ms(30_000));
+        call.wait(4 * PROMPTLY).into_future()
+    };
+    let _held = try_join_all((1..2_000).map(acquire)).await.unwrap();
+    // The last answer is no sign of life any more.
+    tokio::time::sleep(ms(1_100)).await;
+    let before = router.stats().attempts;
+    let mut call = std::pin::pin!(acquire(0));
+    server.freeze();
+    assert!(is_waiting(&mut call).await);
+    std::thread::sleep(ms(1_500));
+    assert!(tokio::time::timeout(ms(50), &mut call).await.is_err());
+    server.thaw();
+    drop(call.await.unwrap());
+    assert_eq!(router.stats().attempts - before, 1);
 }

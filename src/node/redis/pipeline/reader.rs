@@ -253,8 +253,11 @@ impl<'a> ConnectionReader<'a> {
     /// stuck.
     fn expire(&mut self) -> bool {
         let now = clock::now();
-        self.pipeline.expire(now, self.heard_at);
         self.pipeline.collect_sent(&mut self.in_flight);
+        // A server is not silent before it is asked, which a late process does late.
+        let asked_at = self.in_flight.front().map_or(now, |oldest| oldest.sent_at);
+        self.heard_at = self.heard_at.max(asked_at);
+        self.pipeline.expire(now, self.heard_at);
         let mut is_stuck = false;
         for group in self.trust.held().chain(&mut self.in_flight) {
             is_stuck |= group.expire(now, self.heard_at);
