@@ -209,3 +209,43 @@ async fn a_server_is_not_silent_before_it_is_asked() {
     drop(call.await.unwrap());
     assert_eq!(router.stats().attempts - before, 1);
 }
+
+/// More callers than may be in flight: the others wait in the queue.
+const FLOOD: usize = 1_500;
+
+/// The answers lie in the socket for a good part of the time that the callers have. Taken for
+/// the server's pace, that would make it hopeless to send what waits.
+#[tokio::test]
+async fn a_standstill_does_not_make_a_server_slow() {
+    const TTL: Duration = Duration::from_secs(30);
+
+    let server = RedisServer::start();
+    let router = builder(&server).connect().await.unwrap();
+    let acquire = |key: usize| router.acquire(key.to_string()).ttl(TTL).wait(TTL);
+    let mut calls: Vec<_> = (0..FLOOD).map(|key| acquire(key).into_future()).collect();
+    server.freeze();
+    for call in &mut calls {
+        assert!(is_waiting(&mut tokio::task::unconstrained(call)).await);
+    }
+    // The node's task sees that answers are owed.
+    tokio::task::yield_now().await;
+    server.thaw();
+    std::thread::sleep(TTL / 4);
+    let _held = try_join_all(calls).await.unwrap();
+    assert_eq!(router.stats().attempts, FLOOD as u64);
+}
+
+#[tokio::test]
+async fn a_process_that_is_late_says_so() {
+    let server = RedisServer::start();
+    let router = builder(&server).node_timeout(ms(300));
+    let router = router.connect().await.unwrap();
+    server.freeze();
+    let mut attempt = router.try_acquire("k").into_future();
+    assert!(tokio::time::timeout(ms(1), &mut attempt).await.is_err());
+    std::thread::sleep(ms(1_000));
+    let error = format!("{:#}", attempt.await.unwrap_err());
+    let cause = "this process gets too little processor time";
+    assert!(error.contains(cause), "{error}");
+    assert!(router.stats().late_ms >= 500, "{:?}", router.stats());
+}

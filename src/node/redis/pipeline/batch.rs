@@ -8,6 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::node::redis::codec::capabilities::Capabilities;
 use crate::node::redis::codec::command_group::{CommandGroup, GroupKind, SlotCounts};
 use crate::node::redis::codec::request::{Completions, PendingRequest};
+use crate::node::redis::pipeline::congestion::Trip;
 use crate::node::redis::pipeline::queue::{MAX_BATCH, Queue};
 use crate::proto::lease::Key;
 use crate::proto::node::message::{Answer, IfMissing, NodeError, Request, ViewId};
@@ -68,9 +69,9 @@ impl JoinBackoff {
 /// The batches in flight, as far as later requests depend on them.
 #[derive(Debug, Default)]
 pub(crate) struct InFlight {
-    /// For each batch: the keys it sets, its number of requests, and when it
-    /// was sent; the oldest first.
-    batches: VecDeque<(SetKeys, usize, Instant)>,
+    /// For each batch: the keys it sets, its number of requests, and its time;
+    /// the oldest first.
+    batches: VecDeque<(SetKeys, usize, Trip)>,
     requests: usize,
     /// Batches whose keys are set together.
     together: usize,
@@ -90,16 +91,23 @@ impl InFlight {
     /// A batch of `requests` requests is sent, which sets these keys.
     pub(crate) fn begin(&mut self, requests: usize, set_keys: SetKeys, now: Instant) {
         self.together += usize::from(set_keys.are_together);
-        self.batches.push_back((set_keys, requests, now));
+        self.batches.push_back((set_keys, requests, Trip::new(now)));
         self.requests += requests;
     }
 
-    /// The oldest batch is answered. Returns its size, and when it was sent.
-    pub(crate) fn end(&mut self) -> Option<(usize, Instant)> {
-        let (set_keys, requests, sent_at) = self.batches.pop_front()?;
+    /// See [`Trip::excuse`].
+    pub(crate) fn excuse(&mut self, due: Instant, now: Instant) {
+        for (.., trip) in &mut self.batches {
+            trip.excuse(due, now);
+        }
+    }
+
+    /// The oldest batch is answered. Returns its size and its time.
+    pub(crate) fn end(&mut self) -> Option<(usize, Trip)> {
+        let (set_keys, requests, trip) = self.batches.pop_front()?;
         self.together -= usize::from(set_keys.are_together);
         self.requests -= requests;
-        Some((requests, sent_at))
+        Some((requests, trip))
     }
 
     /// Whether a request must not be sent before what is in flight is settled.

@@ -4,7 +4,8 @@
 //! nothing can be taken back. So the window shrinks while answers take much
 //! longer than they could, and grows again while they do not: it is halved and
 //! raised by one, as TCP's congestion window is (Jacobson, “Congestion
-//! Avoidance and Control”, 1988), with the delay as the signal.
+//! Avoidance and Control”, 1988), with the delay as the signal. Time in which this
+//! process was late itself is no part of that signal.
 
 use std::time::Duration;
 
@@ -20,9 +21,33 @@ const TIMES: u32 = 4;
 /// no time, and a busy machine is late by more than a multiple of that.
 const SLACK: Duration = Duration::from_millis(20);
 
+/// How often a connection that is owed answers looks at whether this process runs. So much of
+/// a standstill goes unnoticed, which is less than [`SLACK`].
+pub(crate) const BEAT: Duration = Duration::from_millis(10);
+
 /// With each answer the quickest time grows by one part in this many: the path
 /// to the server may have changed.
 const AGING: u32 = 64;
+
+/// The time of a batch in flight.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Trip {
+    sent_at: Instant,
+    /// For how long of it this process would not have read an answer.
+    own_delay: Duration,
+}
+
+impl Trip {
+    pub(crate) fn new(sent_at: Instant) -> Self {
+        let own_delay = Duration::ZERO;
+        Self { sent_at, own_delay }
+    }
+
+    /// This process did at `now` what was `due` earlier.
+    pub(crate) fn excuse(&mut self, due: Instant, now: Instant) {
+        self.own_delay += now.saturating_since(due.max(self.sent_at));
+    }
+}
 
 /// The window of one connection.
 #[derive(Debug)]
@@ -31,8 +56,10 @@ pub(crate) struct Window {
     /// Answers in time since the window last changed.
     in_time: u32,
     quickest: Duration,
-    /// How long answers take now; smoothed.
+    /// How long it takes now until an answer is read; smoothed.
     expected: Duration,
+    /// The same without the delays of this process.
+    pace: Duration,
     /// When the window last shrank. What was sent before does not show the
     /// effect.
     shrunk_at: Instant,
@@ -45,6 +72,7 @@ impl Default for Window {
             in_time: 0,
             quickest: Duration::MAX,
             expected: Duration::ZERO,
+            pace: Duration::ZERO,
             shrunk_at: Instant::default(),
         }
     }
@@ -61,12 +89,20 @@ impl Window {
         self.expected
     }
 
-    /// A batch that was sent at `sent_at` has been answered at `now`.
-    pub(crate) fn answered(&mut self, sent_at: Instant, now: Instant) {
-        let took = now.saturating_since(sent_at);
-        self.expected = (self.expected * 3 + took) / 4;
-        self.quickest = self.quickest.min(took);
-        if sent_at < self.shrunk_at {
+    /// How much of that is the server's.
+    pub(crate) fn pace(&self) -> Duration {
+        self.pace
+    }
+
+    /// A batch has been answered at `now`.
+    pub(crate) fn answered(&mut self, trip: Trip, now: Instant) {
+        let whole = now.saturating_since(trip.sent_at);
+        // The server worked while this process did not: only a whole time shows how quick it is.
+        self.quickest = self.quickest.min(whole);
+        let took = whole.saturating_sub(trip.own_delay).max(self.quickest);
+        self.expected = (self.expected * 3 + whole) / 4;
+        self.pace = (self.pace * 3 + took) / 4;
+        if trip.sent_at < self.shrunk_at {
             return;
         }
         if took > TIMES * self.quickest + SLACK {
@@ -102,7 +138,7 @@ mod tests {
             now = free_at;
             let sent_at = sent.remove(0);
             took = now.saturating_since(sent_at);
-            window.answered(sent_at, now);
+            window.answered(Trip::new(sent_at), now);
         }
         took
     }
@@ -127,11 +163,11 @@ mod tests {
         let slow = Duration::from_millis(15);
         let took = last_took(&mut window, start + Duration::from_secs(1), slow, 100);
         assert!(took <= 4 * slow, "{took:?}");
-        assert!(window.expected() >= slow);
+        assert!(window.pace() >= slow);
         let later = start + Duration::from_secs(60);
         last_took(&mut window, later, Duration::from_micros(100), 500);
         assert!(window.has_room(MOST as usize - 1));
-        assert!(window.expected() < Duration::from_millis(5));
+        assert!(window.pace() < Duration::from_millis(5));
     }
 
     #[test]
@@ -147,8 +183,27 @@ mod tests {
         let mut window = Window::default();
         for batch in 0..200 {
             let sent_at = Instant::default() + Duration::from_millis(10 * batch);
-            window.answered(sent_at, sent_at + Duration::from_millis(80));
+            window.answered(Trip::new(sent_at), sent_at + Duration::from_millis(80));
         }
         assert!(window.has_room(MOST as usize - 1));
+    }
+
+    /// Neither for a slow server, nor for one that used to answer in no time.
+    #[test]
+    fn a_late_process_does_not_mistake_a_distant_server() {
+        let [round_trip, standstill] = [80, 500].map(Duration::from_millis);
+        let mut window = Window::default();
+        for batch in 0..200 {
+            let sent_at = Instant::default() + Duration::from_secs(batch);
+            let (mut trip, mut now) = (Trip::new(sent_at), sent_at + round_trip);
+            if batch % 2 == 1 {
+                now = sent_at + standstill;
+                trip.excuse(sent_at + BEAT, now);
+            }
+            window.answered(trip, now);
+            assert!(window.has_room(MOST as usize - 1), "{window:?}");
+        }
+        assert!(window.pace() < round_trip + SLACK, "{window:?}");
+        assert!(window.expected() > standstill / 2, "{window:?}");
     }
 }

@@ -18,6 +18,7 @@ use crate::node::redis::connection::error::{broken, no_reply};
 use crate::node::redis::connection::handshake::Connection;
 use crate::node::redis::connection::stream::{Receiver, Sender};
 use crate::node::redis::pipeline::completion::{Completion, Server, settle};
+use crate::node::redis::pipeline::congestion::BEAT;
 use crate::node::redis::pipeline::identity_check;
 use crate::node::redis::pipeline::identity_check::{Checks, Count, ReplyTrust};
 use crate::node::redis::pipeline::state::Pipeline;
@@ -50,6 +51,8 @@ pub(crate) struct ConnectionReader<'a> {
     recheck_at: Instant,
     /// When the server last gave a sign of life, as far as this process was there to notice.
     heard_at: Instant,
+    /// While answers are owed: when this task runs again, unless it is late.
+    beat_at: Option<Instant>,
     /// Oldest first; the pipeline holds what was sent last.
     in_flight: VecDeque<CommandGroup>,
     inbox: Inbox,
@@ -145,6 +148,7 @@ impl<'a> ConnectionReader<'a> {
             count: Count::default(),
             recheck_at: clock::now() + RECHECK,
             heard_at: clock::now(),
+            beat_at: None,
             in_flight: VecDeque::new(),
             inbox: Inbox::default(),
             answers: Completions::new(),
@@ -168,7 +172,8 @@ impl<'a> ConnectionReader<'a> {
 
     async fn pump(&mut self, mut receiver: Receiver, mut sender: Sender) -> NodeError {
         let timer = tokio::time::sleep(Duration::ZERO);
-        tokio::pin!(timer);
+        let beat = tokio::time::sleep(Duration::ZERO);
+        tokio::pin!(timer, beat);
         let mut timer_at = None;
         let mut backlog = Backlog::default();
         loop {
@@ -187,6 +192,10 @@ impl<'a> ConnectionReader<'a> {
                     let left = at.saturating_since(clock::now());
                     timer.as_mut().reset(tokio::time::Instant::now() + left);
                 }
+            }
+            if self.beat_at.is_none() && !self.in_flight.is_empty() {
+                self.beat_at = Some(clock::now() + BEAT);
+                beat.as_mut().reset(tokio::time::Instant::now() + BEAT);
             }
             // While replies keep arriving, the timer is never polled.
             let is_late = timer_at.is_some_and(|at| clock::now() >= at);
@@ -218,7 +227,15 @@ impl<'a> ConnectionReader<'a> {
                         return NodeError::new(NodeErrorKind::Timeout, message);
                     }
                 }
+                () = beat.as_mut(), if self.beat_at.is_some() => self.end_beat(Instant::MAX),
             }
+        }
+    }
+
+    /// Ends a beat that is due `by` this time. What it is late by is not the server's delay.
+    fn end_beat(&mut self, by: Instant) {
+        if let Some(due) = self.beat_at.take_if(|due| *due <= by) {
+            self.pipeline.excuse(due);
         }
     }
 
@@ -243,6 +260,7 @@ impl<'a> ConnectionReader<'a> {
             Ok(0) => Err(self.broken(&io::ErrorKind::UnexpectedEof.into())),
             Ok(_) => {
                 self.heard_at = clock::now();
+                self.end_beat(self.heard_at);
                 self.take_in()
             }
             Err(error) => Err(self.broken(&error)),

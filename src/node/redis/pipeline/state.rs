@@ -341,6 +341,14 @@ impl Pipeline {
         delay
     }
 
+    /// The node's task would have read no answer since it was `due`.
+    pub(crate) fn excuse(&self, due: Instant) {
+        let now = due + self.late(due);
+        if let Some(writer) = self.state.lock().writer() {
+            writer.in_flight.excuse(due, now);
+        }
+    }
+
     /// See [`Queue::postpone`].
     pub(crate) fn postpone(&self, delay: Duration) {
         self.state.lock().queue.postpone(delay);

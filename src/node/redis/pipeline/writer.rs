@@ -54,7 +54,7 @@ pub(crate) struct Writer {
     read_clock_at: Instant,
     checks: Checks,
     window: Window,
-    in_flight: InFlight,
+    pub(crate) in_flight: InFlight,
     /// Requests in a batch, on average of late.
     usual_size: f32,
     /// The node's task is about to send what waits.
@@ -184,7 +184,7 @@ impl Writer {
     /// Answers acquires for which the server's answer would come too late. The last of them are
     /// sent in any case, which shows how quick the server is now.
     fn drop_hopeless(&self, queue: &mut Queue, now: Instant, answers: &mut Completions) {
-        let answered_at = now + ANSWER_TIME_MARGIN * self.window.expected();
+        let answered_at = now + ANSWER_TIME_MARGIN * self.window.pace();
         while let Some(hopeless) = queue.pop_hopeless(answered_at) {
             answers.push((hopeless.reply, Err(unsent_in_time())));
         }
@@ -199,9 +199,9 @@ impl Writer {
     /// This many batches are answered at `now`.
     pub(crate) fn end_batches(&mut self, batches: usize, now: Instant) {
         for _ in 0..batches {
-            if let Some((requests, sent_at)) = self.in_flight.end() {
+            if let Some((requests, trip)) = self.in_flight.end() {
                 self.usual_size += (requests as f32 - self.usual_size) * SIZE_SMOOTHING;
-                self.window.answered(sent_at, now);
+                self.window.answered(trip, now);
             }
         }
     }
