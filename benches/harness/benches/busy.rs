@@ -2,14 +2,17 @@
 //! control group with a quota.
 //!
 //! ```sh
-//! cargo bench --bench busy                          # every row, five minutes
-//! cargo bench --bench busy -- --loops 8             # idle and beside eight busy loops
-//! cargo bench --bench busy -- --quota 0.1           # idle and with 10 % of one core
+//! cargo bench --bench busy                   # every row, six minutes
+//! cargo bench --bench busy -- --loops 8      # idle and beside eight busy loops
+//! cargo bench --bench busy -- --quota 0.1    # idle and with 10 % of one core
 //! ```
 //!
+//! The rows take turns of `--seconds`, in `--rounds` rounds: the speed of a machine drifts by
+//! more than they differ. Rates and ratios are the medians of the rounds.
+//!
 //! The client is a process of its own; the servers, which starve beside busy loops as it
-//! does, have no quota. Fails if a call does, if 4,096 tasks get much less than 256 do, or if
-//! a renewed lease is lost.
+//! does, have no quota. Fails if a call does, if a renewed lease is lost, or if 4,096 tasks get
+//! much less than 256 do, or much less for their processor time than on the idle machine.
 
 #![allow(missing_docs, reason = "a program")]
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "it reports")]
@@ -26,11 +29,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use ringlock::{Guard, Released};
 use ringlock_bench::process::Process;
 use ringlock_bench::resources::processor_time;
 use ringlock_bench::servers::Server;
+use ringlock_bench::statistics::median;
 use ringlock_bench::{arguments, cluster};
 use tokio::task::JoinSet;
 
@@ -59,6 +62,9 @@ const CALL: usize = 16_384;
 
 /// The share of what 256 tasks get that 4,096 must get: their data fits the caches less well.
 const LEAST_OF_MANY: f64 = 0.7;
+
+/// The share of the idle machine's pairs per processor time that 4,096 tasks must get.
+const LEAST_OF_IDLE: f64 = 0.7;
 
 /// What takes processor time from the client.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -129,25 +135,41 @@ impl Drop for ControlGroup {
 /// A client under a [`Shortage`].
 struct Client {
     process: Process,
+    id: String,
     _loops: Vec<Process>,
     _group: Option<ControlGroup>,
 }
 
+/// What a client got in one turn.
+#[derive(Clone, Copy, Debug)]
+struct Turn {
+    pairs_per_s: f64,
+    failures: f64,
+    micros_per_pair: f64,
+    longest_wait_ms: f64,
+}
+
+/// The turns of one client, by [`TASKS`].
+type Round = [Turn; TASKS.len()];
+
 impl Client {
-    /// Starts a client, which connects in peace. `None` if the machine allows no control
-    /// groups.
-    fn start(servers: &[Server], replicas: usize, shortage: Shortage) -> Option<Self> {
+    /// Starts a client, which connects in peace.
+    fn start(servers: &[Server], replicas: usize) -> Self {
         let urls: Vec<String> = servers.iter().take(replicas).map(Server::url).collect();
         let mut process = Process::start(|command| {
             command.args([CLIENT, &replicas.to_string()]).args(urls);
         })
         .expect("a client");
-        let id = process.line().expect("its id");
-        let mut client = Self {
+        Self {
+            id: process.line().expect("its id"),
             process,
             _loops: Vec::new(),
             _group: None,
-        };
+        }
+    }
+
+    /// The client from now on. `None` if the machine allows no control groups.
+    fn under(mut self, shortage: Shortage) -> Option<Self> {
         match shortage {
             Shortage::None => {}
             Shortage::Loops(loops) => {
@@ -155,18 +177,30 @@ impl Client {
                     Process::start(|command| {
                         command.args([LOOP, "600"]);
                     })
+                    .expect("a loop")
                 };
-                client._loops = (0..loops)
-                    .map(|index| start(index).expect("a loop"))
-                    .collect();
+                self._loops = (0..loops).map(start).collect();
             }
             Shortage::Quota(share) => {
                 let group = ControlGroup::new(share)?;
-                group.take_in(&id);
-                client._group = Some(group);
+                group.take_in(&self.id);
+                self._group = Some(group);
             }
         }
-        Some(client)
+        Some(self)
+    }
+
+    fn turn(&mut self, tasks: usize, seconds: f64) -> Turn {
+        let figures = self.ask(&format!("load {tasks} {seconds}"));
+        let &[pairs_per_s, failures, micros_per_pair, longest_wait_ms] = &figures[..] else {
+            panic!("{figures:?}");
+        };
+        Turn {
+            pairs_per_s,
+            failures,
+            micros_per_pair,
+            longest_wait_ms,
+        }
     }
 
     fn ask(&mut self, order: &str) -> Vec<f64> {
@@ -178,45 +212,51 @@ impl Client {
     }
 }
 
-/// One row of the table. Returns the pairs per second of each number of tasks, and whether no
-/// call failed.
-fn row(servers: &[Server], replicas: usize, shortage: Shortage, seconds: f64) -> Option<bool> {
-    let mut client = Client::start(servers, replicas, shortage)?;
-    let mut rates = Vec::new();
-    let mut all_failures = 0.0;
-    for tasks in TASKS {
-        let figures = client.ask(&format!("load {tasks} {seconds}"));
-        let &[pairs, failures, micros, p99] = &figures[..] else {
-            panic!("{figures:?}");
+/// Prints the rows of one client, beside the rounds of the `idle` one. Returns whether they
+/// are within the bounds.
+fn report(name: &str, rounds: &[Round], idle: &[Round]) -> bool {
+    let mut is_good = true;
+    for (index, tasks) in TASKS.into_iter().enumerate() {
+        let each = |figure: &dyn Fn(&Round, &Round) -> f64| -> Vec<f64> {
+            let pairs = rounds.iter().zip(idle);
+            pairs.map(|(own, idle)| figure(own, idle)).collect()
         };
+        let pairs = median(&each(&|own, _| own[index].pairs_per_s));
+        let of_256 = median(&each(&|own, _| own[index].pairs_per_s / own[1].pairs_per_s));
+        let micros = median(&each(&|own, _| own[index].micros_per_pair));
+        let of_idle = median(&each(&|own, idle| {
+            idle[index].micros_per_pair / own[index].micros_per_pair
+        }));
+        let turns = || rounds.iter().map(|round| round[index]);
+        let failures: f64 = turns().map(|turn| turn.failures).sum();
+        let wait = turns().map(|turn| turn.longest_wait_ms).fold(0.0, f64::max);
         println!(
-            "{:<20} {replicas:>8} {tasks:>6} {pairs:>9.0} {failures:>8} {micros:>9.1} {p99:>9.0}",
-            shortage.to_string()
+            "{name} {tasks:>6} {pairs:>8.0} {of_256:>7.2} {micros:>8.1} {of_idle:>8.2} {failures:>9} {wait:>8.0}"
         );
-        rates.push(pairs);
-        all_failures += failures;
+        let is_flood = index + 1 == TASKS.len();
+        let is_kept = of_256 >= LEAST_OF_MANY && of_idle >= LEAST_OF_IDLE;
+        is_good &= failures == 0.0 && (is_kept || !is_flood);
     }
-    let is_kept = rates[2] >= LEAST_OF_MANY * rates[1];
-    Some(is_kept && all_failures == 0.0)
+    is_good
 }
 
-/// Leases that a client without time must keep. Returns whether it has.
+/// Leases that a client without time must keep, first alone and then amid a flood of other
+/// calls. Returns whether it has.
 fn leases(servers: &[Server], shortage: Shortage, leases: f64, seconds: f64) -> Option<bool> {
-    let mut client = Client::start(servers, 1, Shortage::None)?;
+    let mut client = Client::start(servers, 1);
     client.ask(&format!("hold {leases}"));
     // Only now does it get little: the leases must be kept, not taken.
-    let group = match shortage {
-        Shortage::Quota(share) => Some(ControlGroup::new(share)?),
-        _ => None,
-    };
-    if let Some(group) = &group {
-        client.process.order("id").expect("a client that listens");
-        group.take_in(&client.process.line().expect("its id"));
-    }
+    let mut client = client.under(shortage)?;
     let lost = client.ask(&format!("keep {seconds}"))[0];
     println!("{shortage}: {lost} of {leases} renewed leases of {TTL:?} lost in {seconds} s");
-    drop(client);
-    Some(lost == 0.0)
+    let [.., tasks] = TASKS;
+    let flood = client.turn(tasks, seconds);
+    let lost = client.ask("keep 0")[0];
+    println!(
+        "{lost} after as long again beside {tasks} tasks, which got {:.0} pairs/s and {} failures",
+        flood.pairs_per_s, flood.failures
+    );
+    Some(lost == 0.0 && flood.failures == 0.0)
 }
 
 fn main() -> ExitCode {
@@ -229,7 +269,8 @@ fn main() -> ExitCode {
         }
         _ => {}
     }
-    let seconds = arguments::number_or("--seconds", 4.0, 0.2);
+    let seconds = arguments::number_or("--seconds", 1.0, 0.2);
+    let rounds = arguments::number_or("--rounds", 5.0, 1.0).max(1.0) as usize;
     let held = arguments::number_or("--leases", 10_000.0, 100.0);
     let loops = arguments::number_or("--loops", 0.0, 2.0) as usize;
     let quota = arguments::number_or("--quota", 0.0, 0.0);
@@ -243,21 +284,33 @@ fn main() -> ExitCode {
         (loops, _) => shortages.push(Shortage::Loops(loops)),
     }
     let servers = Server::start_all(5).expect("servers");
+    let mut measured = vec![REPLICAS.map(|_| Vec::new()); shortages.len()];
+    for round in 1..=rounds {
+        eprintln!("round {round} of {rounds}");
+        for (mode, replicas) in REPLICAS.into_iter().enumerate() {
+            for (&shortage, measured) in shortages.iter().zip(&mut measured) {
+                if let Some(mut client) = Client::start(&servers, replicas).under(shortage) {
+                    measured[mode].push(TASKS.map(|tasks| client.turn(tasks, seconds)));
+                }
+            }
+        }
+    }
     println!(
-        "{:<20} {:>8} {:>6} {:>9} {:>8} {:>9} {:>9}",
-        "", "replicas", "tasks", "pairs/s", "failures", "µs/pair", "p99 ms"
+        "{:<17} replicas  tasks  pairs/s  of 256  µs/pair  of idle  failures  wait ms",
+        ""
     );
     let mut is_good = true;
-    for &shortage in &shortages {
-        for replicas in REPLICAS {
-            match row(&servers, replicas, shortage, seconds) {
-                Some(is_kept) => is_good &= is_kept,
-                None => println!("{shortage}: not measured, this user may make no control group"),
+    for (shortage, own) in shortages.iter().zip(&measured) {
+        for (mode, replicas) in REPLICAS.into_iter().enumerate() {
+            let name = format!("{:<17} {replicas:>8}", shortage.to_string());
+            match own[mode].is_empty() {
+                true => println!("{name}: not measured, this user may make no control group"),
+                false => is_good &= report(&name, &own[mode], &measured[0][mode]),
             }
         }
     }
     if let Some(&shortage @ Shortage::Quota(_)) = shortages.last() {
-        let kept = leases(&servers, shortage, held, (5.0 * seconds).max(1.0));
+        let kept = leases(&servers, shortage, held, 2.0 * TTL.as_secs_f64() * seconds);
         is_good &= kept.unwrap_or(true);
     }
     // A build without optimization has other figures.
@@ -285,8 +338,7 @@ async fn serve(replicas: usize, urls: &[String]) {
         .connect()
         .await
         .expect("a router");
-    let id = std::process::id();
-    println!("{id}");
+    println!("{}", std::process::id());
     let mut guards = Vec::new();
     let mut lines = std::io::stdin().lines();
     while let Some(Ok(line)) = tokio::task::block_in_place(|| lines.next()) {
@@ -305,7 +357,7 @@ async fn serve(replicas: usize, urls: &[String]) {
                 let lost = guards.iter().filter(|guard| guard.loss().is_some());
                 println!("{}", lost.count());
             }
-            _ => println!("{id}"),
+            order => panic!("{order:?}"),
         }
     }
 }
@@ -324,27 +376,23 @@ async fn hold(router: &ringlock::Router, leases: usize) -> Vec<Guard> {
     guards
 }
 
-/// Lets `tasks` acquire and release for `span`, after a quarter of it that does not count.
-/// Prints the pairs per second, the calls that failed, the processor time of a pair in
-/// microseconds, and the 99th percentile of the waits in milliseconds.
+/// Lets `tasks` acquire and release for `span`, once all of them are under way. Prints the
+/// fields of a [`Turn`].
 async fn load(router: &ringlock::Router, tasks: usize, span: Duration) {
     let (pairs, failures) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-    let (is_over, waits) = (
-        Arc::new(AtomicBool::new(false)),
-        Arc::new(Mutex::new(Vec::new())),
-    );
+    let is_over = Arc::new(AtomicBool::new(false));
     let mut crowd = JoinSet::new();
     for _ in 0..tasks {
         let (router, pairs, failures) = (router.clone(), Arc::clone(&pairs), Arc::clone(&failures));
-        let (is_over, waits) = (Arc::clone(&is_over), Arc::clone(&waits));
+        let is_over = Arc::clone(&is_over);
         crowd.spawn(async move {
-            let mut own = Vec::new();
+            let mut longest = Duration::ZERO;
             while !is_over.load(Ordering::Relaxed) {
                 let began = Instant::now();
                 let key = format!("key-{}", rand::random_range(0..KEYS));
                 let outcome = match router.acquire(key).await {
                     Ok(guard) => {
-                        own.push(began.elapsed());
+                        longest = longest.max(began.elapsed());
                         guard.release().await.map_err(|error| error.to_string())
                     }
                     Err(error) => Err(error.to_string()),
@@ -359,10 +407,14 @@ async fn load(router: &ringlock::Router, tasks: usize, span: Duration) {
                     }
                 };
             }
-            waits.lock().append(&mut own);
+            longest
         });
     }
-    tokio::time::sleep(span / 4).await;
+    // The first calls also pay for the start of their tasks, and for fresh memory.
+    let ended = || pairs.load(Ordering::Relaxed) + failures.load(Ordering::Relaxed);
+    while ended() < tasks as u64 {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
     let (before, cpu, start) = (
         pairs.load(Ordering::Relaxed),
         processor_time(),
@@ -372,16 +424,12 @@ async fn load(router: &ringlock::Router, tasks: usize, span: Duration) {
     let done = (pairs.load(Ordering::Relaxed) - before) as f64;
     let (cpu, took) = (processor_time() - cpu, start.elapsed());
     is_over.store(true, Ordering::Relaxed);
-    while let Some(ended) = crowd.join_next().await {
-        ended.expect("a task that ends");
-    }
-    let mut waits = std::mem::take(&mut *waits.lock());
-    let p99 = ringlock_bench::statistics::percentile(&mut waits, 0.99);
+    let longest = crowd.join_all().await.into_iter().max().unwrap_or_default();
     println!(
         "{} {} {} {}",
         done / took.as_secs_f64(),
         failures.load(Ordering::Relaxed),
         cpu.as_secs_f64() * 1e6 / done.max(1.0),
-        p99.as_secs_f64() * 1e3,
+        longest.as_secs_f64() * 1e3,
     );
 }
