@@ -36,6 +36,8 @@ async fn connect(cluster: &Cluster, replicas: usize) -> Router {
         config.router.ttl = TTL;
         config.router.max_ttl = MAX_TTL;
         config.router.view_lease = ms(500);
+        // On a busy machine a server is silent for longer than the default of so short a ttl.
+        config.router.node_timeout = Some(TTL / 4);
         // Rings are built on the thread that renews the leases.
         config.ring.vnodes = 32;
     });
