@@ -26,7 +26,9 @@ cargo clippy --package ringlock --lib --no-default-features -- -D warnings
 [ "${1:-}" != lints ] || exit 0
 
 # As in scripts/test.sh, so that nothing is built twice.
-packages=(--workspace --exclude ringlock-modes)
+export CARGO_INCREMENTAL=0
+packages=(--workspace --exclude ringlock-modes --exclude ringlock-model)
+model=(cargo test --package ringlock-model --test model)
 
 say "documentation"
 RUSTDOCFLAGS="-D warnings" cargo doc "${packages[@]}" --all-features --no-deps
@@ -47,10 +49,11 @@ cargo test "${packages[@]}" --all-features --test documents -- --nocapture readm
 
 say "model"
 # Prints a row for each world; scripts/model.sh has the wide ones.
-cargo test "${packages[@]}" --all-features --test model -- --nocapture --skip mutant
+"${model[@]}" -- --nocapture --skip mutant
 
 say "mutants"
-cargo test "${packages[@]}" --all-features --test model --test simulation --test torture -- mutant
+"${model[@]}" -- mutant
+cargo test "${packages[@]}" --all-features --test simulation --test torture -- mutant
 
 say "allocations"
 cargo test "${packages[@]}" --all-features --test budget

@@ -22,7 +22,7 @@ cd "$(dirname "$0")/.."
 # leave each test too small a share of a busy machine.
 waiting=4
 # One set of features for everything, so that each crate is built once.
-all=(cargo test --no-fail-fast --workspace --exclude ringlock-modes --all-features)
+all=(cargo test --no-fail-fast --workspace --exclude ringlock-modes --exclude ringlock-model --all-features)
 
 say() { printf '\n== %s (%d s)\n' "$*" "$SECONDS"; }
 
@@ -38,9 +38,9 @@ if [ "${1:-}" = quick ]; then
 fi
 
 say "build"
-# Without `model`.
-"${all[@]}" --no-run --lib --bins --test '[!m]*'
-cargo build --quiet --workspace --exclude ringlock-modes --all-features --examples
+# What only pays for later edits slows a first build.
+export CARGO_INCREMENTAL=0
+"${all[@]}" --no-run
 [ "${1:-}" != build ] || exit 0
 
 logs=$(mktemp -d)

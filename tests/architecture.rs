@@ -535,7 +535,7 @@ fn code(text: &str) -> impl Iterator<Item = &str> {
 /// The source of the protocol's model.
 static MODEL: LazyLock<String> = LazyLock::new(|| {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let files = std::fs::read_dir(root.join("proto/tests/model")).unwrap();
+    let files = std::fs::read_dir(root.join("proto/model")).unwrap();
     files
         .map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap())
         .collect()
@@ -678,8 +678,8 @@ fn named(name: &str) -> Option<Named<'_>> {
     if path.contains(['{', '…', ' ']) {
         return None;
     }
-    let path = match (first, rest.split_once('/')) {
-        ("src" | "tests" | "ring" | "benches", _) | ("proto", Some(("src" | "tests", _))) => {
+    let path = match (first, rest.split('/').next()) {
+        ("src" | "tests" | "ring" | "benches", _) | ("proto", Some("src" | "tests" | "model")) => {
             path.to_owned()
         }
         ("proto", _) => format!("proto/src/{rest}"),

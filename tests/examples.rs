@@ -1,5 +1,5 @@
 //! The examples, run as their head comments say. They are built by
-//! `cargo build --workspace --all-features --examples`.
+//! `cargo test --workspace --all-features --no-run`.
 
 #![allow(
     clippy::unwrap_used,

@@ -3,7 +3,7 @@
 //! The driver, its machines and the node's table are the ones that run in production. The
 //! world around them is two clients, one key, an explicit clock that ticks,
 //! coordinators that change which nodes there are, and messages that arrive late,
-//! twice or never. `cargo test -p ringlock-proto --test model -- --nocapture` prints how much of it
+//! twice or never. `cargo test -p ringlock-model -- --nocapture` prints how much of it
 //! was explored, `scripts/model.sh` explores more.
 //!
 //! * `world`, `steps`: states, and the steps between them
