@@ -21,8 +21,8 @@ const TIMES: u32 = 4;
 /// no time, and a busy machine is late by more than a multiple of that.
 const SLACK: Duration = Duration::from_millis(20);
 
-/// How often a connection that is owed answers looks at whether this process runs. So much of
-/// a standstill goes unnoticed, which is less than [`SLACK`].
+/// How often a busy connection looks at whether this process runs. So much of a standstill
+/// goes unnoticed, which is less than [`SLACK`].
 pub(crate) const BEAT: Duration = Duration::from_millis(10);
 
 /// With each answer the quickest time grows by one part in this many: the path

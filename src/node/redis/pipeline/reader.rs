@@ -4,8 +4,11 @@
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
+
+use tokio::time::Sleep;
 
 use crate::clock;
 use crate::node::redis::codec::capabilities::Dialect;
@@ -18,7 +21,6 @@ use crate::node::redis::connection::error::{broken, no_reply};
 use crate::node::redis::connection::handshake::Connection;
 use crate::node::redis::connection::stream::{Receiver, Sender};
 use crate::node::redis::pipeline::completion::{Completion, Server, settle};
-use crate::node::redis::pipeline::congestion::BEAT;
 use crate::node::redis::pipeline::identity_check;
 use crate::node::redis::pipeline::identity_check::{Checks, Count, ReplyTrust};
 use crate::node::redis::pipeline::state::Pipeline;
@@ -51,8 +53,6 @@ pub(crate) struct ConnectionReader<'a> {
     recheck_at: Instant,
     /// When the server last gave a sign of life, as far as this process was there to notice.
     heard_at: Instant,
-    /// While answers are owed: when this task runs again, unless it is late.
-    beat_at: Option<Instant>,
     /// Oldest first; the pipeline holds what was sent last.
     in_flight: VecDeque<CommandGroup>,
     inbox: Inbox,
@@ -148,7 +148,6 @@ impl<'a> ConnectionReader<'a> {
             count: Count::default(),
             recheck_at: clock::now() + RECHECK,
             heard_at: clock::now(),
-            beat_at: None,
             in_flight: VecDeque::new(),
             inbox: Inbox::default(),
             answers: Completions::new(),
@@ -174,7 +173,7 @@ impl<'a> ConnectionReader<'a> {
         let timer = tokio::time::sleep(Duration::ZERO);
         let beat = tokio::time::sleep(Duration::ZERO);
         tokio::pin!(timer, beat);
-        let mut timer_at = None;
+        let (mut timer_at, mut beat_at) = (None, None);
         let mut backlog = Backlog::default();
         loop {
             let recheck = is_absent(&self.status).then_some(self.recheck_at);
@@ -186,17 +185,8 @@ impl<'a> ConnectionReader<'a> {
             if input.is_over && !backlog.is_pending {
                 return closed();
             }
-            if timer_at != input.timer {
-                timer_at = input.timer;
-                if let Some(at) = timer_at {
-                    let left = at.saturating_since(clock::now());
-                    timer.as_mut().reset(tokio::time::Instant::now() + left);
-                }
-            }
-            if self.beat_at.is_none() && !self.in_flight.is_empty() {
-                self.beat_at = Some(clock::now() + BEAT);
-                beat.as_mut().reset(tokio::time::Instant::now() + BEAT);
-            }
+            set(timer.as_mut(), &mut timer_at, input.timer);
+            set(beat.as_mut(), &mut beat_at, input.beat);
             // While replies keep arriving, the timer is never polled.
             let is_late = timer_at.is_some_and(|at| clock::now() >= at);
             self.inbox.bytes.reserve(READ_SIZE);
@@ -227,15 +217,11 @@ impl<'a> ConnectionReader<'a> {
                         return NodeError::new(NodeErrorKind::Timeout, message);
                     }
                 }
-                () = beat.as_mut(), if self.beat_at.is_some() => self.end_beat(Instant::MAX),
+                () = beat.as_mut(), if beat_at.is_some() => {
+                    beat_at = None;
+                    self.pipeline.beat();
+                }
             }
-        }
-    }
-
-    /// Ends a beat that is due `by` this time. What it is late by is not the server's delay.
-    fn end_beat(&mut self, by: Instant) {
-        if let Some(due) = self.beat_at.take_if(|due| *due <= by) {
-            self.pipeline.excuse(due);
         }
     }
 
@@ -260,7 +246,6 @@ impl<'a> ConnectionReader<'a> {
             Ok(0) => Err(self.broken(&io::ErrorKind::UnexpectedEof.into())),
             Ok(_) => {
                 self.heard_at = clock::now();
-                self.end_beat(self.heard_at);
                 self.take_in()
             }
             Err(error) => Err(self.broken(&error)),
@@ -423,6 +408,16 @@ impl<'a> ConnectionReader<'a> {
 
     fn broken(&self, error: &io::Error) -> NodeError {
         broken(self.address, error)
+    }
+}
+
+/// Sets `timer`, which is set to `at`, to `wanted`.
+fn set(timer: Pin<&mut Sleep>, at: &mut Option<Instant>, wanted: Option<Instant>) {
+    if std::mem::replace(at, wanted) != wanted
+        && let Some(wanted) = wanted
+    {
+        let left = wanted.saturating_since(clock::now());
+        timer.reset(tokio::time::Instant::now() + left);
     }
 }
 

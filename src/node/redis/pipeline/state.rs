@@ -74,6 +74,8 @@ enum ConnectionState {
 pub(crate) struct TaskInput {
     /// When to check the clock, if anything waits.
     pub(crate) timer: Option<Instant>,
+    /// When to show that it runs: see [`Pipeline::beat`].
+    pub(crate) beat: Option<Instant>,
     /// Bytes that no caller could send at once.
     pub(crate) backlog: Option<Vec<u8>>,
     /// The pipeline is closed, and all that was queued has been sent.
@@ -165,6 +167,9 @@ impl Pipeline {
             };
             if !queue.is_empty() {
                 writer.fill(queue, &mut answers, &self.meter.batch);
+            }
+            if writer.begin_beat() {
+                self.attention.notify_one();
             }
             let Some(socket) = writer.socket_for_output() else {
                 if writer.has_backlog() {
@@ -327,6 +332,7 @@ impl Pipeline {
         state.timer = times.into_iter().flatten().min();
         TaskInput {
             timer: state.timer,
+            beat: state.writer().and_then(|writer| writer.beat),
             is_over: state.is_closed && is_idle && backlog.is_none(),
             backlog,
         }
@@ -341,11 +347,18 @@ impl Pipeline {
         delay
     }
 
-    /// The node's task would have read no answer since it was `due`.
-    pub(crate) fn excuse(&self, due: Instant) {
-        let now = due + self.late(due);
+    /// The node's task runs although no answer has come. What it is late by is not the server's
+    /// delay.
+    pub(crate) fn beat(&self) {
         if let Some(writer) = self.state.lock().writer() {
-            writer.in_flight.excuse(due, now);
+            self.end_beat(writer, clock::now());
+            writer.begin_beat();
+        }
+    }
+
+    fn end_beat(&self, writer: &mut Writer, now: Instant) {
+        if let Some(due) = writer.end_beat(now) {
+            self.late(due);
         }
     }
 
@@ -414,6 +427,7 @@ impl Pipeline {
             for group in completion.follow_ups {
                 writer.push(group);
             }
+            self.end_beat(writer, now);
             if completion.batches > 0 {
                 writer.end_batches(completion.batches, now);
             }

@@ -12,7 +12,7 @@ use crate::node::redis::codec::scripts::Script;
 use crate::node::redis::connection::clock_monitor::{ClockHold, READ_EVERY};
 use crate::node::redis::connection::stream::Socket;
 use crate::node::redis::pipeline::batch::{Batch, InFlight, JoinBackoff, gather};
-use crate::node::redis::pipeline::congestion::Window;
+use crate::node::redis::pipeline::congestion::{BEAT, Window};
 use crate::node::redis::pipeline::identity_check::{Check, Checks};
 use crate::node::redis::pipeline::queue::{MAX_BATCH, Queue};
 use crate::node::redis::pipeline::{identity_check, script_reload};
@@ -54,7 +54,9 @@ pub(crate) struct Writer {
     read_clock_at: Instant,
     checks: Checks,
     window: Window,
-    pub(crate) in_flight: InFlight,
+    in_flight: InFlight,
+    /// When the node's task runs again, unless it is late.
+    pub(crate) beat: Option<Instant>,
     /// Requests in a batch, on average of late.
     usual_size: f32,
     /// The node's task is about to send what waits.
@@ -101,6 +103,7 @@ impl Writer {
             checks,
             window: Window::default(),
             in_flight: InFlight::default(),
+            beat: None,
             usual_size: 0.0,
             is_gathering: false,
             sent: VecDeque::new(),
@@ -194,6 +197,24 @@ impl Writer {
     /// full batch, it is sent at once.
     pub(crate) fn gathers(&self, waiting: usize) -> bool {
         self.usual_size >= LEAST_GATHERED && waiting < MAX_BATCH
+    }
+
+    /// Sets the next beat where one is due; true if it has. A batch that is alone in flight
+    /// needs none: its caller would pay for a wake-up, and the window keeps nothing back.
+    pub(crate) fn begin_beat(&mut self) -> bool {
+        let begins = self.beat.is_none() && self.in_flight.batches() > 1;
+        if begins {
+            self.beat = Some(clock::now() + BEAT);
+        }
+        begins
+    }
+
+    /// Ends the beat if it is due at `now`, and returns when it was. The node's task would have
+    /// read no answer since then.
+    pub(crate) fn end_beat(&mut self, now: Instant) -> Option<Instant> {
+        let due = self.beat.take_if(|due| *due <= now)?;
+        self.in_flight.excuse(due, now);
+        Some(due)
     }
 
     /// This many batches are answered at `now`.
