@@ -1,7 +1,11 @@
 //! Leases on in-memory nodes follow tokio's clock where a test pauses it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use ringlock::node::{Node, ReplyTo};
+use ringlock::proto::node::message::Request;
 use ringlock::{
     Change, Error, Init, Loss, MemoryNode, NodeConfig, Released, Router, RouterBuilder, WithError,
 };
@@ -231,6 +235,64 @@ async fn nodes_have_a_twentieth_of_the_ttl_to_answer() {
         let took = begun.elapsed();
         assert!(!silent.is_contention(), "{silent}");
         assert!(took >= limit && took <= limit + TICK, "{ttl}: {took:?}");
+    }
+}
+
+/// A node that notes when it gets extends, and lets them wait for longer than their deadline,
+/// as a server does that answers others meanwhile.
+#[derive(Debug)]
+struct Busy {
+    node: MemoryNode,
+    patience: Duration,
+    extends: Mutex<Vec<Instant>>,
+}
+
+impl Node for Busy {
+    fn submit(&self, request: Request, deadline: ringlock::Instant, reply: ReplyTo) {
+        if matches!(request, Request::Extend { .. }) {
+            self.extends.lock().push(Instant::now());
+        }
+        self.node.submit(request, deadline + self.patience, reply);
+    }
+
+    fn address(&self) -> String {
+        self.node.address()
+    }
+
+    fn is_embedded(&self) -> bool {
+        true
+    }
+
+    fn close(&self) {}
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renewal_is_repeated_when_it_has_failed_and_not_before() {
+    // The node timeout is one second, and a renewal is due every ten.
+    let ttl = 30 * SECOND;
+    for (patience, pauses) in [
+        (Duration::ZERO, SECOND..SECOND * 5 / 4),
+        (4 * SECOND, 5 * SECOND..6 * SECOND),
+    ] {
+        let busy = Arc::new(Busy {
+            node: MemoryNode::new("a"),
+            patience,
+            extends: Mutex::default(),
+        });
+        let builder = Router::builder().custom_node("a", Arc::clone(&busy) as Arc<dyn Node>);
+        let router = builder.connect().await.unwrap();
+        let guard = router.acquire(KEY).ttl(ttl).keep_alive().await.unwrap();
+        busy.node.hang();
+        sleep(ttl * 3 / 4).await;
+        let extends = busy.extends.lock().clone();
+        assert!(extends.len() > 2, "{extends:?}");
+        for pair in extends.windows(2) {
+            let pause = pair[1] - pair[0];
+            assert!(pauses.contains(&pause), "{patience:?}: {pause:?}");
+        }
+        busy.node.start();
+        sleep(ttl).await;
+        assert_eq!(guard.loss(), None, "{patience:?}");
     }
 }
 

@@ -242,8 +242,7 @@ fn report(name: &str, rounds: &[Round], idle: &[Round]) -> bool {
 
 /// Leases that a client without time must keep, first alone and then amid a flood of other
 /// calls. Returns whether it has.
-fn leases(servers: &[Server], shortage: Shortage, leases: f64, seconds: f64) -> Option<bool> {
-    let mut client = Client::start(servers, 1);
+fn leases(mut client: Client, shortage: Shortage, leases: f64, seconds: f64) -> Option<bool> {
     client.ask(&format!("hold {leases}"));
     // Only now does it get little: the leases must be kept, not taken.
     let mut client = client.under(shortage)?;
@@ -310,8 +309,12 @@ fn main() -> ExitCode {
         }
     }
     if let Some(&shortage @ Shortage::Quota(_)) = shortages.last() {
-        let kept = leases(&servers, shortage, held, 2.0 * TTL.as_secs_f64() * seconds);
-        is_good &= kept.unwrap_or(true);
+        for replicas in REPLICAS {
+            println!("replicas = {replicas}");
+            let client = Client::start(&servers, replicas);
+            let kept = leases(client, shortage, held, 2.0 * TTL.as_secs_f64() * seconds);
+            is_good &= kept.unwrap_or(true);
+        }
     }
     // A build without optimization has other figures.
     arguments::verdict(is_good || !arguments::is_measurement())

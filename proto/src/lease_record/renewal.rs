@@ -16,6 +16,8 @@ pub struct RenewalSchedule {
     at: Instant,
     /// The last extend failed because it needs a newer view.
     awaits_view: bool,
+    /// An extend that it has begun has no outcome yet.
+    is_under_way: bool,
     /// Nodes may still answer the attempt that was granted.
     is_new: bool,
 }
@@ -29,6 +31,7 @@ impl RenewalSchedule {
         Self {
             at: on_grid(now, interval.mul_f64(1.0 - random / 2.0)),
             awaits_view: false,
+            is_under_way: false,
             is_new: true,
         }
     }
@@ -39,12 +42,13 @@ impl RenewalSchedule {
     pub fn extended(&mut self, now: Instant, interval: Duration, max_ttl: Duration, random: f64) {
         let interval = interval.min(max_ttl / 3);
         self.at = on_grid(now, interval - interval.mul_f64(random / 10.0));
-        self.awaits_view = false;
+        (self.awaits_view, self.is_under_way) = (false, false);
     }
 
     /// Records an extend that failed with these answers.
     pub fn failed(&mut self, refusals: &[(NodeIndex, Refusal)]) {
         self.awaits_view |= refusals.iter().any(|(_, refusal)| refusal.is_stale());
+        self.is_under_way = false;
     }
 
     /// Every node has had time to answer the attempt. Where not all vouch for the lease, it
@@ -62,20 +66,20 @@ impl RenewalSchedule {
     }
 
     /// Whether a renewal is due at `now`; if so, the following one is not before
-    /// `retry`, unless this one succeeds.
+    /// `retry`, unless this one succeeds. None is due while one is under way (PROTOCOL X10).
     pub fn take_due(&mut self, now: Instant, retry: Instant) -> bool {
         let is_due = self.at <= now;
         if is_due {
             self.at = retry;
         }
-        is_due
+        is_due && !std::mem::replace(&mut self.is_under_way, true)
     }
 
     /// Handles a newer view: if the last extend failed because it needs one, makes
     /// the next extend due at `now` and returns true.
     pub fn view_changed(&mut self, now: Instant) -> bool {
         if self.awaits_view {
-            self.at = now;
+            (self.at, self.is_under_way) = (now, false);
         }
         self.awaits_view
     }
@@ -127,8 +131,29 @@ mod tests {
         let (due, retry) = (schedule.next(), T0 + 2 * INTERVAL);
         assert!(!schedule.take_due(T0, retry));
         assert!(schedule.take_due(due, retry));
+        schedule.failed(&[]);
         assert!(!schedule.take_due(due, retry));
         assert!(schedule.take_due(retry, retry + INTERVAL));
+    }
+
+    #[test]
+    fn an_extend_that_is_under_way_is_not_repeated() {
+        let mut schedule = RenewalSchedule::new(INTERVAL, T0, 0.0);
+        let take_next = |schedule: &mut RenewalSchedule| {
+            let now = schedule.next();
+            let is_taken = schedule.take_due(now, now + INTERVAL);
+            assert!(schedule.next() > now);
+            is_taken
+        };
+        assert!(take_next(&mut schedule));
+        assert!(!take_next(&mut schedule) && !take_next(&mut schedule));
+        schedule.failed(&[(NodeIndex::new(0), Refusal::Stale(None))]);
+        assert!(take_next(&mut schedule) && !take_next(&mut schedule));
+        // What is under way in the old view will fail too.
+        assert!(schedule.view_changed(schedule.next()));
+        assert!(take_next(&mut schedule));
+        schedule.extended(schedule.next(), INTERVAL, 3 * INTERVAL, 0.0);
+        assert!(take_next(&mut schedule));
     }
 
     #[test]

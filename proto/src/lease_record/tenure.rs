@@ -339,7 +339,7 @@ impl<V: InView + Clone> Tenure<V> {
     }
 
     /// What to begin at `now`, after a look at whether it has [ended](Self::end). An extend that
-    /// fails is followed by the next after `node_timeout`.
+    /// fails is followed by the next after little more than `node_timeout`.
     pub fn take_due(&mut self, now: Instant, node_timeout: Duration) -> Option<Timed> {
         if self.ended.is_some() {
             let kept_until = &mut self.terms.reserve.as_mut()?.until;
@@ -349,9 +349,9 @@ impl<V: InView + Clone> Tenure<V> {
         }
         let renewals = self.renewals.as_mut()?;
         renewals.answered(now, self.record.is_vouched_by_all());
-        renewals
-            .take_due(now, now + node_timeout)
-            .then_some(Timed::Extend)
+        // By then an extend to silent nodes has failed, and is no longer under way.
+        let retry = now + node_timeout + node_timeout / 8;
+        renewals.take_due(now, retry).then_some(Timed::Extend)
     }
 
     /// When to wake it first, if it is kept alive: by then all nodes have had time to answer
