@@ -302,6 +302,9 @@ impl<'a> Timeline<'a> {
                     away.push((trouble.struck, trouble.mended));
                 }
                 Fault::Slain { worker } => {
+                    // A stall is recorded at its end, which the worker may not have seen.
+                    let away = reading.away.entry(*worker).or_default();
+                    away.push((trouble.struck.saturating_sub(MARGIN), trouble.struck));
                     let worker = self.workers.entry(*worker).or_default();
                     worker.slain = Some(trouble.struck);
                 }

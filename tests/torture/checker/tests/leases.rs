@@ -174,6 +174,9 @@ fn a_stopped_process_cannot_be_reported() {
     let later = [by(2300, 1, Action::Moved { epoch: 1 })];
     let late = with(&with(&slain, &later), &slay(2400));
     assert_eq!(broken(&late), [Claim::Loss], "it lived, and wrote on");
+    let stalled = [by(2190, 1, Action::Moved { epoch: 1 })];
+    let unrecorded = with(&with(&slain, &stalled), &slay(2200));
+    assert_eq!(broken(&unrecorded), [], "it may have died in a stall");
 }
 
 #[test]
