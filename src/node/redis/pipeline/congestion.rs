@@ -188,9 +188,9 @@ mod tests {
         assert!(window.has_room(MOST as usize - 1));
     }
 
-    /// Neither for a slow server, nor for one that used to answer in no time.
+    /// Nor does it make the round trip look shorter, so that the usual one would be slow.
     #[test]
-    fn a_late_process_does_not_mistake_a_distant_server() {
+    fn a_standstill_is_not_slowness() {
         let [round_trip, standstill] = [80, 500].map(Duration::from_millis);
         let mut window = Window::default();
         for batch in 0..200 {

@@ -185,8 +185,8 @@ impl<'a> ConnectionReader<'a> {
             if input.is_over && !backlog.is_pending {
                 return closed();
             }
-            set(timer.as_mut(), &mut timer_at, input.timer);
-            set(beat.as_mut(), &mut beat_at, input.beat);
+            move_timer(timer.as_mut(), &mut timer_at, input.timer);
+            move_timer(beat.as_mut(), &mut beat_at, input.beat);
             // While replies keep arriving, the timer is never polled.
             let is_late = timer_at.is_some_and(|at| clock::now() >= at);
             self.inbox.bytes.reserve(READ_SIZE);
@@ -411,8 +411,8 @@ impl<'a> ConnectionReader<'a> {
     }
 }
 
-/// Sets `timer`, which is set to `at`, to `wanted`.
-fn set(timer: Pin<&mut Sleep>, at: &mut Option<Instant>, wanted: Option<Instant>) {
+/// Moves `timer` from `at` to `wanted`, where these differ.
+fn move_timer(timer: Pin<&mut Sleep>, at: &mut Option<Instant>, wanted: Option<Instant>) {
     if std::mem::replace(at, wanted) != wanted
         && let Some(wanted) = wanted
     {

@@ -199,10 +199,11 @@ impl Writer {
         self.usual_size >= LEAST_GATHERED && waiting < MAX_BATCH
     }
 
-    /// Sets the next beat where one is due; true if it has. A batch that is alone in flight
-    /// needs none: its caller would pay for a wake-up, and the window keeps nothing back.
+    /// Sets the next beat where one is due; true if it has. A single caller needs none, and would
+    /// pay for its wake-ups.
     pub(crate) fn begin_beat(&mut self) -> bool {
-        let begins = self.beat.is_none() && self.in_flight.batches() > 1;
+        let batches = self.in_flight.batches();
+        let begins = self.beat.is_none() && (batches > 1 || !self.window.has_room(batches));
         if begins {
             self.beat = Some(clock::now() + BEAT);
         }
