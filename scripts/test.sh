@@ -107,7 +107,7 @@ guide_and_torture() {
 }
 
 parts=(computing library clusters servers program guide_and_torture)
-say "tests, side by side for two to three minutes: ${parts[*]}"
+say "tests, side by side for about two minutes: ${parts[*]}"
 export RUST_TEST_THREADS=$waiting
 for part in "${parts[@]}"; do beside "$part"; done
 joined "${parts[@]}"
