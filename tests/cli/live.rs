@@ -86,9 +86,11 @@ fn it_shows_keys_and_what_the_nodes_do() {
     let testbed = Testbed::new(3, 1);
     testbed.init();
     let mut looks = Looks::begin(&testbed);
-    let look = looks.until("there are rates", |look| {
+    looks.until("there are rates", |look| {
         look["nodes"][0]["attempts_per_second"].is_number()
     });
+    // The first rates are those of a moment, in which the commands of one look are many.
+    let look = looks.until("it looks again", |_| true);
     assert_eq!(look["keys"], Value::Array(Vec::new()), "{look:#}");
     for node in look["nodes"].as_array().unwrap() {
         assert_eq!(
