@@ -232,17 +232,25 @@ async fn a_standstill_does_not_make_a_server_slow() {
     assert_eq!(router.stats().attempts, FLOOD as u64);
 }
 
+/// The standstill begins while the node's task, woken by an earlier timer, waits for last
+/// replies.
 #[tokio::test]
 async fn a_process_that_is_late_says_so() {
     let server = RedisServer::start();
-    let router = builder(&server).node_timeout(ms(300));
+    let router = builder(&server).node_timeout(ms(1_000));
     let router = router.connect().await.unwrap();
+    // Whatever comes of it, it leaves a timer.
+    drop(router.try_acquire("earlier").ttl(ms(400)).await);
     server.freeze();
+    std::thread::sleep(ms(250));
     let mut attempt = router.try_acquire("k").into_future();
-    assert!(tokio::time::timeout(ms(1), &mut attempt).await.is_err());
-    std::thread::sleep(ms(1_000));
+    assert!(is_waiting(&mut attempt).await);
+    // One turn for the timer to fire, and one for the task.
+    tokio::task::yield_now().await;
+    tokio::task::yield_now().await;
+    std::thread::sleep(STANDSTILL);
     let error = format!("{:#}", attempt.await.unwrap_err());
     let cause = "this process gets too little processor time";
     assert!(error.contains(cause), "{error}");
-    assert!(router.stats().late_ms >= 500, "{:?}", router.stats());
+    assert!(router.stats().late_ms >= 2_000, "{:?}", router.stats());
 }

@@ -204,13 +204,14 @@ impl<'a> ConnectionReader<'a> {
                 },
                 () = self.pipeline.attention() => self.pipeline.resume().await,
                 () = async { if !is_late { timer.as_mut().await } }, if timer_at.is_some() => {
-                    // Time in which this process did not run is no silence of the server.
-                    if let Some(at) = timer_at.take() {
-                        let noticed = self.heard_at + self.pipeline.late(at);
-                        self.heard_at = noticed.min(clock::now());
-                    }
                     if let Err(error) = self.catch_up(&mut receiver).await {
                         return error;
+                    }
+                    // Time in which this process did not run is no silence of the server. That
+                    // may be the time of the last read, in which other tasks have the thread.
+                    if let Some(at) = timer_at.take() {
+                        let noticed = self.heard_at + self.pipeline.late(at + LAST_READ);
+                        self.heard_at = noticed.min(clock::now());
                     }
                     if self.expire() {
                         let message = format!("{} has stopped answering", self.address);
