@@ -179,10 +179,11 @@ impl ConnectionTask {
     /// For how long this process has stood still since something was `due`. That is no
     /// silence of the server: requests about the node get the time back.
     fn excuse(&self, due: Instant) -> Duration {
-        if clock::now() <= due + BEAT {
+        let now = clock::now();
+        if now <= due + BEAT {
             return Duration::ZERO;
         }
-        let delay = self.pipeline.late(due);
+        let delay = self.pipeline.late(due, now);
         self.pipeline.postpone(delay);
         delay
     }

@@ -210,8 +210,9 @@ impl<'a> ConnectionReader<'a> {
                     // Time in which this process did not run is no silence of the server. That
                     // may be the time of the last read, in which other tasks have the thread.
                     if let Some(at) = timer_at.take() {
-                        let noticed = self.heard_at + self.pipeline.late(at + LAST_READ);
-                        self.heard_at = noticed.min(clock::now());
+                        let now = clock::now();
+                        let delay = self.pipeline.late(at + LAST_READ, now);
+                        self.heard_at = (self.heard_at + delay).min(now);
                     }
                     if self.expire() {
                         let message = format!("{} has stopped answering", self.address);

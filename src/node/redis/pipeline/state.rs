@@ -338,10 +338,9 @@ impl Pipeline {
         }
     }
 
-    /// By how much this process is late for what was due `at` this time.
-    pub(crate) fn late(&self, at: Instant) -> Duration {
-        let now = clock::now();
-        let delay = now.saturating_since(at);
+    /// Records and returns by how much this process is late at `now` for what was `due`.
+    pub(crate) fn late(&self, due: Instant, now: Instant) -> Duration {
+        let delay = now.saturating_since(due);
         lateness::note(delay, now);
         self.meter.delay.note_span(delay);
         delay
@@ -358,7 +357,7 @@ impl Pipeline {
 
     fn end_beat(&self, writer: &mut Writer, now: Instant) {
         if let Some(due) = writer.end_beat(now) {
-            self.late(due);
+            self.late(due, now);
         }
     }
 
