@@ -234,14 +234,16 @@ impl ViewNodes {
     /// How long a node may take to answer about a lease of `ttl`: as configured,
     /// and at most half of the ttl. Without a setting it is 5 % of the ttl, within
     /// bounds (redsync's rule; the floor keeps short leases usable).
+    #[inline]
     pub(crate) fn node_timeout(&self, ttl: Ttl) -> Duration {
         match self.node_timeout {
-            Some(configured) => configured.min(ttl.get() / 2),
+            Some(configured) => configured.min(half(ttl)),
             None => Duration::from_millis((ttl.as_millis() / 20).clamp(50, 1000).into()),
         }
     }
 
     /// When to stop waiting for a node that is asked at `now`, if it is silent.
+    #[inline]
     pub(crate) fn deadline(&self, ttl: Ttl, now: Instant, limit: Option<Instant>) -> Instant {
         let own = now + self.node_timeout(ttl);
         limit.map_or(own, |limit| own.min(limit))
@@ -249,10 +251,11 @@ impl ViewNodes {
 
     /// The same for one that answers others meanwhile. An answer that comes later than half of
     /// the ttl is worth little, and who has set no `limit` does not mean to wait.
+    #[inline]
     pub(crate) fn patience(&self, ttl: Ttl, now: Instant, limit: Option<Instant>) -> Patience {
         let silence = self.node_timeout(ttl);
-        let latest = limit.unwrap_or(now + 2 * silence);
-        Patience::new(silence, latest.min(now + ttl.get() / 2))
+        let latest = limit.unwrap_or_else(|| now + 2 * silence);
+        Patience::new(silence, latest.min(now + half(ttl)))
     }
 
     pub(crate) fn causes(&self, refusals: Vec<(NodeIndex, Refusal)>) -> Vec<NodeCause> {
@@ -353,4 +356,9 @@ impl fmt::Debug for ViewNodes {
             .field("handles", &self.handles)
             .finish()
     }
+}
+
+/// Each request needs it, and the division of a [`Duration`] is slow.
+fn half(ttl: Ttl) -> Duration {
+    Duration::from_micros(500 * u64::from(ttl.as_millis()))
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 
-use self::codec::request::OpenRequest;
+use self::codec::request::PendingRequest;
 use self::connection::address::Address;
 use self::connection::memory;
 use self::pipeline::state::Pipeline;
@@ -116,7 +116,7 @@ fn reached_at(url: &str, options: &RedisOptions) -> Result<Arc<Address>, String>
 
 impl Node for RedisNode {
     fn submit(&self, request: Request, deadline: Instant, reply: ReplyTo) {
-        self.pipeline.submit(OpenRequest {
+        self.pipeline.submit(PendingRequest {
             request,
             deadline,
             reply,

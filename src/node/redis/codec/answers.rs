@@ -12,7 +12,7 @@ use smallvec::smallvec;
 use crate::node::redis::codec::capabilities::DeleteIf;
 use crate::node::redis::codec::command_group::{CommandGroup, GroupKind};
 use crate::node::redis::codec::decode::{ReplyAction, decode, not_released};
-use crate::node::redis::codec::request::OpenRequest;
+use crate::node::redis::codec::request::PendingRequest;
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::parser::{Replies, reply_len};
 use crate::proto::lease::{Holder, Key, Token, Ttl};
@@ -137,11 +137,11 @@ fn release() -> Request {
 }
 
 fn read(kind: GroupKind, request: Request, replies: &str) -> ReplyAction {
-    let request = OpenRequest {
+    let request = PendingRequest {
         request,
-        ..OpenRequest::default()
+        ..PendingRequest::default()
     };
-    let group = CommandGroup::new(kind, vec![Box::new(request)], Instant::default());
+    let group = CommandGroup::new(kind, vec![request], Instant::default());
     let mut actions = decode(&group, replies.as_bytes()).unwrap();
     actions.remove(0)
 }

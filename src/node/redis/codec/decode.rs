@@ -318,7 +318,6 @@ mod tests {
     use super::*;
     use crate::node::redis::codec::capabilities::DeleteIf;
     use crate::node::redis::codec::command_group::SlotCounts;
-    use crate::node::redis::codec::request::OpenRequest;
     use crate::proto::lease::{Key, Ttl};
     use crate::proto::node::message::NodeErrorKind;
     use crate::proto::time::Instant;
@@ -333,11 +332,9 @@ mod tests {
         request: impl Fn(Key) -> Request,
         replies: &str,
     ) -> Vec<ReplyAction> {
-        let requests = ["a", "b"].map(|name| {
-            Box::new(OpenRequest {
-                request: request(Key::new(name).unwrap()),
-                ..OpenRequest::default()
-            })
+        let requests = ["a", "b"].map(|name| PendingRequest {
+            request: request(Key::new(name).unwrap()),
+            ..PendingRequest::default()
         });
         let group = CommandGroup::new(kind, requests.into(), Instant::default());
         let refused = |error| for_all(&group.requests, &error);

@@ -8,20 +8,20 @@ use crate::runtime::lateness;
 
 const NO_ANSWER: &str = "no answer within the node timeout";
 
-/// A request that has not been answered yet. It moves from the queue to its batch and to
-/// its answer: boxed, it stays where it is. The queue reuses the boxes.
-pub(crate) type PendingRequest = Box<OpenRequest>;
-
-/// What a [`PendingRequest`] consists of.
+/// A request that has not been answered yet.
+///
+/// Queues and batches hold it by value, although it is large. Thousands of requests do not fit
+/// the caches, and the processor reads ahead only where they lie side by side: in boxes, they
+/// made a pair on a quorum a quarter dearer among 4,096 calls.
 #[derive(Debug)]
-pub(crate) struct OpenRequest {
+pub(crate) struct PendingRequest {
     pub(crate) request: Request,
     pub(crate) deadline: Instant,
     pub(crate) reply: ReplyTo,
 }
 
-impl Default for OpenRequest {
-    /// None: the content of a box that is free.
+impl Default for PendingRequest {
+    /// What is left where a request was taken out.
     fn default() -> Self {
         Self {
             request: Request::Status,
@@ -31,7 +31,7 @@ impl Default for OpenRequest {
     }
 }
 
-impl OpenRequest {
+impl PendingRequest {
     /// Whether it is worth waiting at `now` for a server that was last heard at `heard_at`.
     pub(crate) fn is_awaited(&mut self, now: Instant, heard_at: Instant) -> bool {
         self.deadline = self.deadline.max(self.reply.waits_until(heard_at));

@@ -6,7 +6,7 @@ use crate::config::RouterConfig;
 use crate::node::ReplyTo;
 use crate::node::redis::codec::capabilities::{Capabilities, DeleteIf, Dialect};
 use crate::node::redis::codec::command_group::{CommandGroup, GroupKind, SlotCounts};
-use crate::node::redis::codec::request::OpenRequest;
+use crate::node::redis::codec::request::PendingRequest;
 use crate::node::redis::codec::scripts::{Script, Scripts};
 use crate::node::redis::options::permit_names;
 use crate::proto::lease::{Holder, Key, Mode, Permit, Token, Ttl};
@@ -163,12 +163,10 @@ pub(crate) fn group(kind: u8, keys: &[Key], sink: &mut impl FnMut() -> ReplyTo) 
         29 => (GroupKind::Ask(None), all(acquire)),
         other => (GroupKind::Control, vec![control(other)]),
     };
-    let pending = |request| {
-        Box::new(OpenRequest {
-            request,
-            deadline: Instant::default(),
-            reply: sink(),
-        })
+    let pending = |request| PendingRequest {
+        request,
+        deadline: Instant::default(),
+        reply: sink(),
     };
     let requests = requests.into_iter().map(pending).collect();
     CommandGroup::new(kind, requests, Instant::default())

@@ -313,11 +313,10 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    use crate::node::redis::codec::request::OpenRequest;
     use crate::proto::lease::{Token, Ttl};
     use crate::proto::node::message::FenceCounterId;
 
-    fn release(key: &str) -> OpenRequest {
+    fn release(key: &str) -> PendingRequest {
         let request = Request::Release {
             key: Key::new(key).unwrap(),
             token: Token::new(1, None),
@@ -325,14 +324,14 @@ mod tests {
         pending(request)
     }
 
-    fn pending(request: Request) -> OpenRequest {
-        OpenRequest {
+    fn pending(request: Request) -> PendingRequest {
+        PendingRequest {
             request,
-            ..OpenRequest::default()
+            ..PendingRequest::default()
         }
     }
 
-    fn queued(requests: impl IntoIterator<Item = OpenRequest>) -> Queue {
+    fn queued(requests: impl IntoIterator<Item = PendingRequest>) -> Queue {
         let mut queue = Queue::default();
         requests.into_iter().for_each(|pending| queue.push(pending));
         queue
@@ -377,7 +376,7 @@ mod tests {
             floor,
             count: 1,
         });
-        let returns_time = |requests: Vec<OpenRequest>| {
+        let returns_time = |requests: Vec<PendingRequest>| {
             let mut queue = queued(requests);
             let (capabilities, in_flight) = (Capabilities::default(), InFlight::default());
             let now = Instant::default();

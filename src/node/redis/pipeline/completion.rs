@@ -10,7 +10,7 @@ use crate::node::ReplyTo;
 use crate::node::redis::codec::capabilities::Dialect;
 use crate::node::redis::codec::command_group::{CommandGroup, GroupKind};
 use crate::node::redis::codec::decode::ReplyAction;
-use crate::node::redis::codec::request::{Completions, OpenRequest, PendingRequest};
+use crate::node::redis::codec::request::{Completions, PendingRequest};
 use crate::node::redis::codec::{control, decode, key_replies};
 use crate::node::redis::connection::clock_monitor::{ClockHold, ClockMonitor};
 use crate::node::redis::pipeline::identity_check;
@@ -28,7 +28,7 @@ use crate::proto::node::message::{
 pub(crate) struct Completion {
     /// Batches that are answered in full.
     pub(crate) batches: usize,
-    /// Their vectors, which the next batches use.
+    /// Their emptied vectors, which the next batches use.
     pub(crate) spent: SmallVec<[Vec<PendingRequest>; 2]>,
     /// Requests that are queued ahead of all others.
     pub(crate) again: Vec<PendingRequest>,
@@ -233,7 +233,6 @@ fn batch(
     let mut held = Vec::new();
     let mut holders = Vec::new();
     let mut requests = group.requests;
-    // Those that are answered leave their boxes for later requests.
     for (pending, action) in requests.iter_mut().zip(actions) {
         let answer = match action {
             ReplyAction::AskReaders => {
@@ -275,8 +274,8 @@ fn batch(
             }
         };
         answers.push((pending.take_reply(), answer));
-        pending.request = Request::Status;
     }
+    requests.clear();
     completion.spent.push(requests);
     completion.ask(GroupKind::Found, absent);
     completion.ask(GroupKind::Ask(None), shared);
@@ -431,11 +430,11 @@ fn raise(pending: &PendingRequest) -> Option<PendingRequest> {
 
 /// A request that the node itself sends after another.
 fn follow_up(pending: &PendingRequest, request: Request) -> PendingRequest {
-    Box::new(OpenRequest {
+    PendingRequest {
         request,
         deadline: pending.deadline,
         reply: ReplyTo::nobody(),
-    })
+    }
 }
 
 impl CommandGroup {

@@ -12,7 +12,8 @@ use std::collections::{HashMap, VecDeque};
 use std::hash::BuildHasherDefault;
 use std::time::Duration;
 
-use crate::node::redis::codec::request::{OpenRequest, PendingRequest};
+use crate::node::redis::codec::request::PendingRequest;
+use crate::proto::lease::Token;
 use crate::proto::node::message::Request;
 use crate::proto::time::Instant;
 use crate::runtime::given_hash::GivenHash;
@@ -24,11 +25,8 @@ pub(crate) const MAX_BATCH: usize = 64;
 /// Requests that may wait in each line; one more is refused.
 const MAX_LINE: usize = 65_536;
 
-/// Vectors that are kept for later batches: as many as few callers have in flight.
-const MAX_SPARE: usize = 4;
-
-/// Boxes that are kept for later requests: as many as are in flight at most.
-const MAX_FREE: usize = 1024;
+/// Vectors that are kept for later batches: as many as are in flight at most.
+const MAX_SPARE: usize = 16;
 
 /// Requests that have not been sent yet.
 #[derive(Debug, Default)]
@@ -53,8 +51,6 @@ pub(crate) struct Queue {
     expires: Instant,
     /// Emptied vectors of batches that have been answered.
     spare: Vec<Vec<PendingRequest>>,
-    /// Boxes of requests that have been answered.
-    free: Vec<PendingRequest>,
 }
 
 /// Where an acquire waits.
@@ -135,15 +131,9 @@ impl Queue {
     }
 
     /// Queues a request.
-    pub(crate) fn push(&mut self, open: OpenRequest) {
-        self.expect(open.deadline);
-        let pending = match self.free.pop() {
-            Some(mut free) => {
-                *free = open;
-                free
-            }
-            None => Box::new(open),
-        };
+    #[inline]
+    pub(crate) fn push(&mut self, pending: PendingRequest) {
+        self.expect(pending.deadline);
         let line = self.line(&pending.request);
         if !self.is_literal {
             self.note(&pending.request);
@@ -163,9 +153,10 @@ impl Queue {
                 // It takes over an entry that exists.
                 has_entry: matches!(request, Request::Swap(_)),
             };
-            let twin = self.wanted.insert(token.random(), place);
-            if let Some(place) = self.wanted.get_mut(&token.random()) {
-                place.has_entry |= twin.is_some();
+            if self.wanted.insert(token.random(), place).is_some() {
+                let has_entry = true;
+                self.wanted
+                    .insert(token.random(), Place { has_entry, ..place });
             }
         } else if let Request::Extend { token, .. } = request
             && let Some(place) = self.wanted.get_mut(&token.random())
@@ -202,20 +193,24 @@ impl Queue {
     }
 
     /// Takes the next one.
+    // Inlined, so that the request is copied into its batch only.
+    #[inline]
     pub(crate) fn pop(&mut self) -> Option<PendingRequest> {
         let first = [&mut self.again, &mut self.urgent, &mut self.releases];
-        let next = first.into_iter().find_map(VecDeque::pop_front);
-        next.or_else(|| self.pop_ordinary())
+        let line = first.into_iter().find(|line| !line.is_empty());
+        match line {
+            Some(line) => line.pop_front(),
+            None => self.pop_ordinary(),
+        }
     }
 
+    #[inline]
     fn pop_ordinary(&mut self) -> Option<PendingRequest> {
-        self.oldest()?;
-        let next = self.ordinary.pop_front()??;
-        self.went = self.went.wrapping_add(1);
-        if let Some(token) = next.request.acquirer() {
-            self.wanted.remove(&token.random());
+        if let Some(random) = self.oldest()?.request.acquirer().map(Token::random) {
+            self.wanted.remove(&random);
         }
-        Some(next)
+        self.went = self.went.wrapping_add(1);
+        self.ordinary.pop_front()?
     }
 
     /// Takes the first acquire if more wait than one batch takes, and its answer would be too
@@ -236,12 +231,8 @@ impl Queue {
         vector
     }
 
-    /// Takes back a [`Self::vector`] whose requests have been answered.
-    pub(crate) fn reuse(&mut self, mut vector: Vec<PendingRequest>) {
-        if self.free.len() < MAX_FREE {
-            self.free.append(&mut vector);
-        }
-        vector.clear();
+    /// Takes back a [`Self::vector`] that is empty again.
+    pub(crate) fn reuse(&mut self, vector: Vec<PendingRequest>) {
         if self.spare.len() < MAX_SPARE {
             self.spare.push(vector);
         }
@@ -266,10 +257,15 @@ impl Queue {
         }
     }
 
-    /// Takes out the requests whose time has run out, after a sign of life at `heard_at`.
+    /// Takes out the requests whose time has run out, after a sign of life at `heard_at`. Where
+    /// none waits, it gives back the memory of a flood.
     pub(crate) fn expire(&mut self, now: Instant, heard_at: Instant) -> Vec<PendingRequest> {
         let mut expired = Vec::new();
-        if self.is_empty() || now < self.expires {
+        if self.is_empty() {
+            *self = Self::new(self.is_literal);
+            return expired;
+        }
+        if now < self.expires {
             return expired;
         }
         let mut earliest = Instant::MAX;
@@ -281,14 +277,13 @@ impl Queue {
             is_awaited
         };
         for line in [&mut self.again, &mut self.urgent, &mut self.releases] {
-            let queued = std::mem::take(line);
-            line.reserve(queued.len());
-            for mut pending in queued {
-                match is_awaited(&mut pending) {
-                    true => line.push_back(pending),
-                    false => expired.push(pending),
+            line.retain_mut(|pending| {
+                let stays = is_awaited(pending);
+                if !stays {
+                    expired.push(std::mem::take(pending));
                 }
-            }
+                stays
+            });
         }
         // The places of the others stay.
         for place in &mut self.ordinary {
@@ -325,7 +320,7 @@ enum Line {
 mod tests {
     use super::*;
     use crate::node::{Patience, ReplyTo};
-    use crate::proto::lease::{Key, Token, Ttl};
+    use crate::proto::lease::{Key, Ttl};
     use crate::proto::node::message::{FenceCounterId, IfMissing, ViewId};
 
     const VIEW: ViewId = ViewId {
@@ -337,8 +332,8 @@ mod tests {
         Instant::default() + Duration::from_millis(millis)
     }
 
-    fn pending(request: Request, millis: u64) -> OpenRequest {
-        OpenRequest {
+    fn pending(request: Request, millis: u64) -> PendingRequest {
+        PendingRequest {
             request,
             deadline: at(millis),
             reply: ReplyTo::nobody(),
@@ -401,7 +396,7 @@ mod tests {
         }
         queue.push_again(
             [acquire("c"), release("c")]
-                .map(|next| Box::new(pending(next, 9)))
+                .map(|next| pending(next, 9))
                 .into(),
         );
         let order = [
@@ -487,7 +482,7 @@ mod tests {
         for (request, deadline) in [(acquire("a"), 5), (acquire("b"), 9), (extend("c"), 5)] {
             queue.push(pending(request, deadline));
         }
-        queue.push_again(vec![Box::new(pending(release("d"), 7))]);
+        queue.push_again(vec![pending(release("d"), 7)]);
         assert_eq!(queue.expires(), Some(at(5)));
         let silent = Instant::default();
         assert!(queue.expire(at(4), silent).is_empty());
@@ -495,6 +490,25 @@ mod tests {
         assert_eq!((queue.len(), queue.expires()), (2, Some(at(7))));
         let left: Vec<_> = queue.take_all().map(|pending| pending.request).collect();
         assert_eq!(left, [release("d"), acquire("b")]);
+    }
+
+    #[test]
+    fn the_memory_of_a_flood_is_given_back() {
+        let mut queue = Queue::default();
+        for random in 10..1000 {
+            for request in [acquire_by("a", random), extend("b"), release("c")] {
+                queue.push(pending(request, 9));
+            }
+        }
+        while queue.pop().is_some() {}
+        assert!(queue.expire(at(9), at(9)).is_empty());
+        let room = [
+            queue.urgent.capacity(),
+            queue.releases.capacity(),
+            queue.ordinary.capacity(),
+            queue.wanted.capacity(),
+        ];
+        assert_eq!(room, [0; 4]);
     }
 
     #[test]
@@ -513,7 +527,7 @@ mod tests {
     fn who_waits_for_a_server_that_answers_others_has_more_time() {
         let mut queue = Queue::default();
         let patience = Patience::new(Duration::from_millis(5), at(20));
-        queue.push(OpenRequest {
+        queue.push(PendingRequest {
             reply: ReplyTo::nobody().with(patience),
             ..pending(acquire("a"), 5)
         });
@@ -525,7 +539,7 @@ mod tests {
             1,
             "nobody waits any more"
         );
-        queue.push(OpenRequest {
+        queue.push(PendingRequest {
             reply: ReplyTo::nobody().with(patience),
             ..pending(acquire("a"), 5)
         });

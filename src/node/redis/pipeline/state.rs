@@ -13,7 +13,7 @@ use crate::clock;
 use crate::config::RouterConfig;
 use crate::node::redis::codec::command_group::CommandGroup;
 use crate::node::redis::codec::request::{
-    Completions, OpenRequest, closed, deliver, forked, overloaded, unasked, withdrawn,
+    Completions, PendingRequest, closed, deliver, forked, overloaded, unasked, withdrawn,
 };
 use crate::node::redis::pipeline::completion::Completion;
 use crate::node::redis::pipeline::queue::Queue;
@@ -117,7 +117,7 @@ impl Pipeline {
 
     /// Queues a request, or answers at once why it cannot; sends it if the
     /// connection is free.
-    pub(crate) fn submit(&self, pending: OpenRequest) {
+    pub(crate) fn submit(&self, pending: PendingRequest) {
         if self.origin.is_elsewhere() {
             return pending.reply.send(Err(forked().unsent()));
         }
