@@ -81,7 +81,7 @@ trap ended EXIT
 # The model checker, and the mutants that test the checkers, are in scripts/check.sh.
 computing() {
   export RUST_TEST_THREADS=3
-  "${all[@]}" --lib --bins --test architecture --test edges --test golden --test properties \
+  "${all[@]}" --lib --bin ringlock --test architecture --test edges --test golden --test properties \
     --test examples --test fork --test released
   "${all[@]}" --test simulation --test torture -- --skip mutant --skip one_run
 }

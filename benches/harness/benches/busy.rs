@@ -222,7 +222,9 @@ fn report(name: &str, rounds: &[Round], idle: &[Round]) -> bool {
             pairs.map(|(own, idle)| figure(own, idle)).collect()
         };
         let pairs = median(&each(&|own, _| own[index].pairs_per_s));
-        let of_256 = median(&each(&|own, _| own[index].pairs_per_s / own[1].pairs_per_s));
+        let of_256 = median(&each(&|own @ [_, by_256, _], _| {
+            own[index].pairs_per_s / by_256.pairs_per_s
+        }));
         let micros = median(&each(&|own, _| own[index].micros_per_pair));
         let of_idle = median(&each(&|own, idle| {
             idle[index].micros_per_pair / own[index].micros_per_pair
