@@ -21,6 +21,7 @@ use ringlock_test_support::fake::{Answers, FakeServer};
 use ringlock_test_support::node::{
     GRACE, Inbox, VIEW, acquire, adopt, ask, extend, now, quarantine, release, serving,
 };
+use ringlock_test_support::process::free_port;
 use ringlock_test_support::{ARMS, Arm, Cluster, RedisServer, TestNode, seed};
 
 const SECRET: &str = "s3cret";
@@ -333,10 +334,7 @@ async fn one_server_under_two_names() {
 #[tokio::test]
 async fn a_node_that_cannot_be_reached() {
     let server = RedisServer::start();
-    let gone = std::net::TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap();
+    let gone = format!("127.0.0.1:{}", free_port("127.0.0.1"));
     let silent = FakeServer::answering(Answers::Nothing).await;
     let stopped = MemoryNode::new("b");
     stopped.stop();
@@ -590,7 +588,7 @@ async fn servers_that_must_not_hold_locks() {
             ["volatile-ttl", "set it to noeviction"],
         ),
         (
-            RedisServer::start_on_tcp(&["--cluster-enabled", "yes"]).0,
+            RedisServer::start_in_cluster_mode(Edition::System, &[]).0,
             ["cluster mode", "redis+cluster://"],
         ),
     ];

@@ -1,7 +1,6 @@
 //! Nodes that are hash tags of a Redis Cluster, from the first command on.
 
 use ringlock_test_support::edition::Edition;
-use ringlock_test_support::process::free_port;
 use ringlock_test_support::{RedisCluster, RedisServer};
 
 use crate::testbed::{Testbed, until};
@@ -110,9 +109,7 @@ fn the_next_host_is_that_of_the_slot(testbed: &Testbed, cluster: &RedisCluster) 
 /// The certificates and the names of the configuration apply to its proposal too.
 #[test]
 fn a_proposal_uses_the_configuration() {
-    let bus = free_port("127.0.0.1").to_string();
-    let own = ["--cluster-enabled", "yes", "--cluster-port", &bus];
-    let (server, port) = RedisServer::start_on_tcp(&own);
+    let (server, port, _) = RedisServer::start_in_cluster_mode(Edition::System, &[]);
     let mut client = server.client();
     let run = |client: &mut redis::Connection, line: &str| {
         let words: Vec<&str> = line.split(' ').collect();

@@ -255,8 +255,8 @@ fn status_begins_with_what_it_means_for_locks() {
 /// Valkey calls the mode by another name than Redis, and its clusters may have databases.
 #[test]
 fn a_valkey_cluster_has_databases() {
-    let arguments = ["--cluster-enabled", "yes", "--cluster-databases", "4"];
-    let (server, port) = RedisServer::start_edition_on_tcp(Edition::Valkey, &arguments);
+    let arguments = ["--cluster-databases", "4"];
+    let (server, port, _) = RedisServer::start_in_cluster_mode(Edition::Valkey, &arguments);
     let slots = ["ADDSLOTSRANGE", "0", "16383"];
     redis::cmd("CLUSTER")
         .arg(&slots)

@@ -36,16 +36,7 @@ impl Sentinel {
     /// Watches the primary at `port` of the loopback, and decides alone where
     /// `quorum` is 1.
     fn start(primary: u16, quorum: usize) -> Self {
-        for _ in 0..10 {
-            let port = free_port("127.0.0.1");
-            if let Some(sentinel) = Self::try_start(port, primary, quorum) {
-                return sentinel;
-            }
-        }
-        panic!("no sentinel starts");
-    }
-
-    fn try_start(port: u16, primary: u16, quorum: usize) -> Option<Self> {
+        let port = free_port("127.0.0.1");
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("sentinel.conf");
         let settings = format!(
@@ -60,11 +51,12 @@ impl Sentinel {
         std::fs::write(&file, settings).unwrap();
         let mut process = ServerProcess::sentinel(Edition::System.program(), &file);
         let started = process.start(&[], PROMPTLY, || connect(port).map(drop));
-        started.ok().map(|()| Self {
+        started.expect("a sentinel");
+        Self {
             _process: process,
             port,
             _directory: directory,
-        })
+        }
     }
 
     fn client(&self) -> redis::Connection {

@@ -306,25 +306,21 @@ async fn renewed_certificates_are_picked_up() {
 fn start_sentinel(authority: &Authority, primary: u16) -> (ServerProcess, u16) {
     let (certificate, key) = authority.sign("sentinel", &["localhost"], Term::Running);
     let file = authority.directory.path().join("sentinel.conf");
-    for _ in 0..10 {
-        let port = free_port("127.0.0.1");
-        let settings = format!(
-            "port 0\ntls-port {port}\nbind 127.0.0.1\ndir {}\ntls-cert-file {}\n\
-             tls-key-file {}\ntls-ca-cert-file {}\ntls-replication yes\n\
-             sentinel monitor main 127.0.0.1 {primary} 1\n",
-            authority.directory.path().display(),
-            text(&certificate),
-            text(&key),
-            text(&authority.ca()),
-        );
-        std::fs::write(&file, settings).unwrap();
-        let mut process = ServerProcess::sentinel(Edition::System.program(), &file);
-        let listens = || Ok(TcpStream::connect(("127.0.0.1", port)).map(drop)?);
-        if process.start(&[], PROMPTLY, listens).is_ok() {
-            return (process, port);
-        }
-    }
-    panic!("no sentinel starts");
+    let port = free_port("127.0.0.1");
+    let settings = format!(
+        "port 0\ntls-port {port}\nbind 127.0.0.1\ndir {}\ntls-cert-file {}\n\
+         tls-key-file {}\ntls-ca-cert-file {}\ntls-replication yes\n\
+         sentinel monitor main 127.0.0.1 {primary} 1\n",
+        authority.directory.path().display(),
+        text(&certificate),
+        text(&key),
+        text(&authority.ca()),
+    );
+    std::fs::write(&file, settings).unwrap();
+    let mut process = ServerProcess::sentinel(Edition::System.program(), &file);
+    let listens = || Ok(TcpStream::connect(("127.0.0.1", port)).map(drop)?);
+    process.start(&[], PROMPTLY, listens).expect("a sentinel");
+    (process, port)
 }
 
 /// Sentinels report an address, and certificates are for names.

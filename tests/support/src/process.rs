@@ -3,12 +3,13 @@
 use std::ffi::OsString;
 use std::fmt;
 use std::fs::OpenOptions;
-use std::net::TcpListener;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use redis::{RedisError, RedisResult};
+use tokio::net::TcpSocket;
 
 /// The pause between two looks at a server that starts.
 const LOOK_AGAIN: Duration = Duration::from_millis(2);
@@ -188,8 +189,44 @@ pub fn signal(child: &Child, name: &str) -> bool {
     done.expect("kill must be installed").success()
 }
 
-/// A TCP port of `host` that is free now; it may be taken a moment later.
+/// A TCP port of the address `host` on which nothing listens.
+///
+/// On Linux it stays reserved until this process ends: a server may listen on it, also after a
+/// restart, but no other test is given it.
 pub fn free_port(host: &str) -> u16 {
-    let listener = TcpListener::bind((host, 0)).expect("a free port");
-    listener.local_addr().expect("its address").port()
+    let host: IpAddr = host.parse().expect("an address");
+    let socket = match host {
+        IpAddr::V4(_) => TcpSocket::new_v4(),
+        IpAddr::V6(_) => TcpSocket::new_v6(),
+    };
+    let socket = socket.expect("a socket");
+    socket.set_reuseaddr(true).expect("a port to share");
+    socket.bind(SocketAddr::new(host, 0)).expect("a free port");
+    let port = socket.local_addr().expect("its address").port();
+    // Other systems would keep the server out as well.
+    if cfg!(target_os = "linux") {
+        std::mem::forget(socket);
+    }
+    port
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::collections::HashSet;
+    use std::net::TcpListener;
+
+    use super::*;
+
+    /// Among so many, a port that was merely free would come up again.
+    #[test]
+    fn a_port_is_kept_for_its_server() {
+        let kept: HashSet<u16> = (0..100).map(|_| free_port("127.0.0.1")).collect();
+        for _ in 0..2000 {
+            let other = TcpListener::bind("127.0.0.1:0").unwrap();
+            assert!(!kept.contains(&other.local_addr().unwrap().port()));
+        }
+        for port in kept {
+            TcpListener::bind(("127.0.0.1", port)).unwrap();
+        }
+    }
 }

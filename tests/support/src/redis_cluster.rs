@@ -7,7 +7,6 @@ use redis::{FromRedisValue, cmd};
 
 use crate::edition::Edition;
 use crate::polling::wait_until;
-use crate::process::free_port;
 use crate::server::{RedisServer, connect};
 
 /// Primaries of the cluster; so many servers follow as their replicas.
@@ -28,23 +27,19 @@ impl RedisCluster {
     /// Starts the servers, and waits until every primary has its replica.
     pub fn start(edition: Edition) -> Self {
         let server = |_| {
-            let bus = free_port("127.0.0.1").to_string();
-            let own = ["--cluster-enabled", "yes", "--cluster-port", &bus];
             let soon = [
                 "--cluster-node-timeout",
                 "1000",
                 "--repl-diskless-sync-delay",
                 "0",
             ];
-            let (server, port) =
-                RedisServer::start_edition_on_tcp(edition, &[&own[..], &soon].concat());
-            (server, port, bus)
+            RedisServer::start_in_cluster_mode(edition, &soon)
         };
         let servers: Vec<_> = (0..2 * PRIMARIES).map(server).collect();
         for (index, (server, _, _)) in servers.iter().enumerate() {
             ask::<()>(server, &["SET-CONFIG-EPOCH", &(index + 1).to_string()]);
         }
-        let (port, bus) = (servers[0].1.to_string(), servers[0].2.clone());
+        let (port, bus) = (servers[0].1.to_string(), servers[0].2.to_string());
         let servers = servers.into_iter().map(|(server, port, _)| (server, port));
         let cluster = Self {
             servers: servers.collect(),

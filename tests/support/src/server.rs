@@ -8,7 +8,7 @@ use redis::{Connection, FromRedisValue, RedisResult, Value, cmd};
 use tempfile::TempDir;
 
 use crate::edition::Edition;
-use crate::process::{NotStarted, ServerProcess, free_port};
+use crate::process::{ServerProcess, free_port};
 use crate::users::{DEFAULT_PASSWORD, LEAST_PASSWORD, is_least, least_user, retention_rights};
 
 /// A start takes no longer on a busy machine.
@@ -76,22 +76,28 @@ impl RedisServer {
         Self::start_on(Edition::System, "127.0.0.1", "--tls-port", arguments)
     }
 
+    /// Starts a server in cluster mode that knows no other; returns its port and that of its bus.
+    pub fn start_in_cluster_mode(edition: Edition, arguments: &[&str]) -> (Self, u16, u16) {
+        let bus = free_port("127.0.0.1");
+        let own = [
+            "--cluster-enabled",
+            "yes",
+            "--cluster-port",
+            &bus.to_string(),
+        ];
+        let (server, port) = Self::start_edition_on_tcp(edition, &[&own, arguments].concat());
+        (server, port, bus)
+    }
+
     fn start_on(edition: Edition, host: &str, kind: &str, arguments: &[&str]) -> (Self, u16) {
-        // A port that is free now may be taken a moment later.
-        for _ in 0..10 {
-            let port = free_port(host);
-            // A caller that asks for a port writes the url itself, including
-            // the user.
-            let mut server = Self::unstarted(edition);
-            let number = port.to_string();
-            let own = [kind, &number, "--bind", host, "--save", ""];
-            server.process.add(own.iter().chain(arguments));
-            match server.try_spawn() {
-                Ok(()) => return (server, port),
-                Err(error) => println!("port {port}: {error}"),
-            }
-        }
-        panic!("redis-server does not start");
+        let port = free_port(host);
+        // A caller that asks for a port writes the url itself, including the user.
+        let mut server = Self::unstarted(edition);
+        let number = port.to_string();
+        let own = [kind, &number, "--bind", host, "--save", ""];
+        server.process.add(own.iter().chain(arguments));
+        server.spawn();
+        (server, port)
     }
 
     fn unstarted(edition: Edition) -> Self {
@@ -139,7 +145,17 @@ impl RedisServer {
 
     /// Starts the server again in the same directory, after [`Self::kill`].
     pub fn spawn(&mut self) {
-        self.try_spawn().unwrap_or_else(|error| panic!("{error}"));
+        let socket = self.socket();
+        let ping = || {
+            let answer = connect(&socket).and_then(|mut client| cmd("PING").exec(&mut client));
+            match answer {
+                // A refused login is an answer too.
+                Err(error) if error.to_string().contains("NOAUTH") => Ok(()),
+                answer => answer,
+            }
+        };
+        let started = self.process.start(&[], START, ping);
+        started.unwrap_or_else(|error| panic!("{error}"));
     }
 
     /// The same, up to the moment when it answers that it loads its data.
@@ -151,19 +167,6 @@ impl RedisServer {
         };
         let started = self.process.start(&[], START, ping);
         started.unwrap_or_else(|error| panic!("{error}"));
-    }
-
-    fn try_spawn(&mut self) -> Result<(), NotStarted> {
-        let socket = self.socket();
-        let ping = || {
-            let answer = connect(&socket).and_then(|mut client| cmd("PING").exec(&mut client));
-            match answer {
-                // A refused login is an answer too.
-                Err(error) if error.to_string().contains("NOAUTH") => Ok(()),
-                answer => answer,
-            }
-        };
-        self.process.start(&[], START, ping)
     }
 
     /// Makes it take 0.2 s to load each key at its next start.
