@@ -2,7 +2,7 @@
 //! control group with a quota.
 //!
 //! ```sh
-//! cargo bench --bench busy                   # every row, six minutes
+//! cargo bench --bench busy                   # every row, five minutes
 //! cargo bench --bench busy -- --loops 8      # idle and beside eight busy loops
 //! cargo bench --bench busy -- --quota 0.1    # idle and with 10 % of one core
 //! ```
