@@ -23,14 +23,16 @@ async fn newest() -> (RedisServer, RedisNode) {
 }
 
 /// The number of requests that are put in flight first, so that the following
-/// requests wait for the same batch: one full batch.
-const AHEAD: usize = 64;
+/// requests wait for the same batch. It is half a batch: where the window has shrunk, most
+/// of them wait too, and the others must fit in behind them.
+const AHEAD: usize = 32;
 
 /// The answers to requests that wait for the same batch: the node reads no
 /// answer to the requests in flight yet.
 async fn together(node: &RedisNode, requests: impl IntoIterator<Item = Request>) -> Vec<Answer> {
     let ahead = std::iter::repeat_n(Request::Status, AHEAD);
     let requests: Vec<_> = ahead.chain(requests).collect();
+    assert!(requests.len() < 2 * AHEAD, "more than a batch");
     let inbox = Inbox::new(requests.len());
     for (index, request) in requests.into_iter().enumerate() {
         node.submit(request, now() + LONG, inbox.slot(index));
@@ -103,14 +105,14 @@ async fn a_release_by_command_reports_what_is_there() {
 async fn free_keys_are_set_together() {
     let (server, node) = newest().await;
     calls(&server, "msetex");
-    let names: Vec<_> = (0..64).map(|key| format!("k{key}")).collect();
+    let names: Vec<_> = (0..30).map(|key| format!("k{key}")).collect();
     let answers = together(&node, names.iter().map(|name| acquire(name, 1))).await;
     for (count, answer) in (1..).zip(answers) {
         assert_eq!(answer, Ok(Reply::Granted { counter: count }));
     }
-    assert_eq!(keys(&server).len(), 64);
+    assert_eq!(keys(&server).len(), 30);
     let left: i64 = redis::cmd("PTTL")
-        .arg("ringlock:k63")
+        .arg("ringlock:k29")
         .query(&mut server.client())
         .unwrap();
     // A tenth more than the ttl, because the server's clock may be corrected.
