@@ -1,5 +1,5 @@
 //! The coordinator of a change may die at any step, and several may run at
-//! once.
+//! once. The clock is paused: on a busy machine a change would end before its abort begins.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -92,7 +92,7 @@ fn joining(name: &str) -> NodeConfig {
     NodeConfig::new(name, format!("memory://{name}"))
 }
 
-/// For leases that must outlive a busy machine: dozens of cases run at once.
+/// For leases that are kept alive through a change.
 const LONG_TTL: Duration = Duration::from_millis(1_500);
 
 /// What the process does that finds an incomplete change.
@@ -203,7 +203,7 @@ async fn a_coordinator_dies_at_every_step() {
     assert!(steps >= 60, "a replacement takes more steps: {steps}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_dropped_change_can_be_taken_back() {
     let scene = Scene::new();
     let router = scene.router(&Fate::immortal()).await;
@@ -228,7 +228,7 @@ async fn a_dropped_change_can_be_taken_back() {
     assert_eq!(scene.settled("applied").await, ["b", "c", "d"]);
 }
 
-/// Long enough for another router to take a change back on a busy machine.
+/// Long enough for another router to take a change back.
 const UNHURRIED: Duration = Duration::from_secs(3);
 
 /// Takes a change back in the joint view. Returns the error of the change, the
@@ -307,7 +307,7 @@ enum TakesBack {
     Two,
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_abort_wins_over_a_running_change() {
     use Begins::{Apply, Resume};
     use TakesBack::{Abort, OutdatePlans, Two};
@@ -335,7 +335,7 @@ async fn an_abort_wins_over_a_running_change() {
 
 /// The process that aborts dies at each of its steps: its decisions hold, and
 /// otherwise the change goes on.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_aborting_coordinator_dies_at_every_step() {
     let deaths = (1..12).flat_map(|step| [(step, false), (step, true)]);
     let ends = join_all(deaths.map(|(step, is_done)| abort_dies_at(step, is_done))).await;
@@ -448,7 +448,7 @@ async fn race(seed: u64) {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn two_coordinators() {
     let seed = seed();
     let races = stream::iter(0..200).map(|index| race(seed.wrapping_add(index)));
