@@ -23,16 +23,19 @@ async fn newest() -> (RedisServer, RedisNode) {
 }
 
 /// The number of requests that are put in flight first, so that the following
-/// requests wait for the same batch. It is half a batch: where the window has shrunk, most
-/// of them wait too, and the others must fit in behind them.
-const AHEAD: usize = 32;
+/// requests wait for the same batch: one full batch.
+const AHEAD: usize = 64;
 
 /// The answers to requests that wait for the same batch: the node reads no
 /// answer to the requests in flight yet.
 async fn together(node: &RedisNode, requests: impl IntoIterator<Item = Request>) -> Vec<Answer> {
-    let ahead = std::iter::repeat_n(Request::Status, AHEAD);
+    let requests: Vec<_> = requests.into_iter().collect();
+    // Where the window has shrunk, those ahead wait too. A key is in a batch once, so the
+    // batch of this one ends before the requests begin.
+    let key = requests[0].key().unwrap().clone();
+    let last = Request::Inspect { view: VIEW, key };
+    let ahead = std::iter::repeat_n(Request::Status, AHEAD - 1).chain([last]);
     let requests: Vec<_> = ahead.chain(requests).collect();
-    assert!(requests.len() < 2 * AHEAD, "more than a batch");
     let inbox = Inbox::new(requests.len());
     for (index, request) in requests.into_iter().enumerate() {
         node.submit(request, now() + LONG, inbox.slot(index));
@@ -105,14 +108,14 @@ async fn a_release_by_command_reports_what_is_there() {
 async fn free_keys_are_set_together() {
     let (server, node) = newest().await;
     calls(&server, "msetex");
-    let names: Vec<_> = (0..30).map(|key| format!("k{key}")).collect();
+    let names: Vec<_> = (0..64).map(|key| format!("k{key}")).collect();
     let answers = together(&node, names.iter().map(|name| acquire(name, 1))).await;
     for (count, answer) in (1..).zip(answers) {
         assert_eq!(answer, Ok(Reply::Granted { counter: count }));
     }
-    assert_eq!(keys(&server).len(), 30);
+    assert_eq!(keys(&server).len(), 64);
     let left: i64 = redis::cmd("PTTL")
-        .arg("ringlock:k29")
+        .arg("ringlock:k63")
         .query(&mut server.client())
         .unwrap();
     // A tenth more than the ttl, because the server's clock may be corrected.
@@ -308,7 +311,7 @@ async fn commands_that_the_user_may_not_use_are_done_without() {
         // The node finds out by a refusal.
         works(&server, &node).await;
         let stats = stats(&server);
-        // Two releases, and the STATUS requests.
+        // Two releases, and the requests ahead.
         assert_eq!(count(&stats, "evalsha"), 2 + 2 * AHEAD, "{denied}");
         assert_eq!(count(&stats, "delifeq"), 0, "{denied}");
         let later = RedisNode::new(&server.url(), RedisOptions::default()).unwrap();
