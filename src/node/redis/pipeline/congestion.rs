@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::proto::time::Instant;
 
 /// The most batches that may be in flight at once.
-const MOST: u32 = 16;
+pub(crate) const MOST: u32 = 16;
 
 /// An answer may take this many times as long as the quickest one, …
 const TIMES: u32 = 4;

@@ -13,6 +13,7 @@ use std::hash::BuildHasherDefault;
 use std::time::Duration;
 
 use crate::node::redis::codec::request::PendingRequest;
+use crate::node::redis::pipeline::congestion;
 use crate::proto::lease::Token;
 use crate::proto::node::message::Request;
 use crate::proto::time::Instant;
@@ -26,7 +27,7 @@ pub(crate) const MAX_BATCH: usize = 64;
 const MAX_LINE: usize = 65_536;
 
 /// Vectors that are kept for later batches: as many as are in flight at most.
-const MAX_SPARE: usize = 16;
+const MAX_SPARE: usize = congestion::MOST as usize;
 
 /// Requests that have not been sent yet.
 #[derive(Debug, Default)]
