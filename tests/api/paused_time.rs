@@ -9,7 +9,7 @@ use ringlock::proto::node::message::Request;
 use ringlock::{
     Change, Error, Init, Loss, MemoryNode, NodeConfig, Released, Router, RouterBuilder, WithError,
 };
-use ringlock_test_support::{Arm, Cluster, KEY, ms, name};
+use ringlock_test_support::{Arm, Cluster, KEY, TestNode, ms, name};
 use tokio::time::{Instant, advance, pause, resume, sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -294,6 +294,67 @@ async fn a_renewal_is_repeated_when_it_has_failed_and_not_before() {
         sleep(ttl).await;
         assert_eq!(guard.loss(), None, "{patience:?}");
     }
+}
+
+/// People raise it for a busy machine, where they need every try.
+#[tokio::test(start_paused = true)]
+async fn a_long_node_timeout_costs_no_renewal() {
+    let ttl = 30 * SECOND;
+    for node_timeout in [SECOND, ttl / 3, ttl / 2] {
+        let node = MemoryNode::new("a");
+        let builder = Router::builder()
+            .memory_node(node.clone())
+            .configure(|config| config.router.node_timeout = Some(node_timeout));
+        let router = builder.ttl(ttl).connect().await.unwrap();
+        let guard = router.acquire(KEY).keep_alive().await.unwrap();
+        let mut renewals = guard.renewals();
+        renewals.next().await.unwrap();
+        node.stop();
+        sleep(ttl * 3 / 4).await;
+        node.start();
+        let renewed = timeout(ttl / 10 + TICK, renewals.next()).await;
+        assert!(matches!(renewed, Ok(Some(_))), "{node_timeout:?}");
+    }
+}
+
+/// The router hears of the view from the first answer to an extend, before the extend fails.
+#[tokio::test(start_paused = true)]
+async fn a_renewal_that_a_view_overtakes_is_repeated_at_once() {
+    let ttl = 30 * SECOND;
+    let cluster = Cluster::start(Arm::Memory, 3);
+    let connect = || {
+        let builder = cluster.builder().replicas(3).configure(|config| {
+            config.router.node_timeout = Some(ttl / 2);
+            // It does not look for a newer view by itself.
+            config.router.view_lease = 5 * MINUTE;
+        });
+        builder.ttl(ttl).connect()
+    };
+    let (router, coordinator) = (connect().await.unwrap(), connect().await.unwrap());
+    let guard = router.acquire(KEY).keep_alive().await.unwrap();
+    let mut renewals = guard.renewals();
+    renewals.next().await.unwrap();
+    let TestNode::Memory(silent) = &cluster.nodes[2] else {
+        unreachable!("the arm has no server");
+    };
+    let (before, renewed_at) = (router.route(KEY).unwrap().view, Instant::now());
+    let rebalancer = coordinator.rebalancer();
+    let (node, weight) = (name(0), 3);
+    let plan = rebalancer.plan([Change::Reweight { node, weight }]).await;
+    let plan = plan.unwrap();
+    let next_renewal = async {
+        sleep(SECOND).await;
+        silent.hang();
+        assert_eq!(router.route(KEY).unwrap().view, before);
+        renewals.next().await
+    };
+    tokio::select! {
+        _ = rebalancer.apply(&plan, |_| {}) => unreachable!("it waits for the lease"),
+        renewed = next_renewal => assert!(renewed.is_some(), "{:?}", guard.loss()),
+    }
+    assert!(router.route(KEY).unwrap().view > before);
+    let took = renewed_at.elapsed();
+    assert!(took < ttl / 3 + SECOND, "{took:?}");
 }
 
 /// The others need not answer first.

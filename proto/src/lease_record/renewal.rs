@@ -75,13 +75,14 @@ impl RenewalSchedule {
         is_due && !std::mem::replace(&mut self.is_under_way, true)
     }
 
-    /// Handles a newer view: if the last extend failed because it needs one, makes
-    /// the next extend due at `now` and returns true.
+    /// Handles a newer view: if the last extend has failed for lack of it, or is under way
+    /// without it, makes the next extend due at `now` and returns true.
     pub fn view_changed(&mut self, now: Instant) -> bool {
-        if self.awaits_view {
-            (self.at, self.is_under_way) = (now, false);
+        let is_due = std::mem::take(&mut self.is_under_way) || self.awaits_view;
+        if is_due {
+            self.at = now;
         }
-        self.awaits_view
+        is_due
     }
 
     /// When the next extend is due.
@@ -147,9 +148,9 @@ mod tests {
         };
         assert!(take_next(&mut schedule));
         assert!(!take_next(&mut schedule) && !take_next(&mut schedule));
-        schedule.failed(&[(NodeIndex::new(0), Refusal::Stale(None))]);
+        schedule.failed(&[]);
         assert!(take_next(&mut schedule) && !take_next(&mut schedule));
-        // What is under way in the old view will fail too.
+        // What is under way in the old view will fail.
         assert!(schedule.view_changed(schedule.next()));
         assert!(take_next(&mut schedule));
         schedule.extended(schedule.next(), INTERVAL, 3 * INTERVAL, 0.0);

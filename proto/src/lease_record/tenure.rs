@@ -322,6 +322,9 @@ impl<V: InView + Clone> Tenure<V> {
                     renewals.extended(now, keep.interval(), at.view().max_ttl(), random);
                 }
             }
+            // An extend in a newer view has taken its place.
+            ExtendOutcome::Unchanged { .. }
+                if at.view().id() != self.record.newest().at.view().id() => {}
             ExtendOutcome::Unchanged { refusals, .. } => {
                 if let Some(renewals) = &mut self.renewals {
                     renewals.failed(refusals);
@@ -339,7 +342,8 @@ impl<V: InView + Clone> Tenure<V> {
     }
 
     /// What to begin at `now`, after a look at whether it has [ended](Self::end). An extend that
-    /// fails is followed by the next after little more than `node_timeout`.
+    /// fails is followed by the next after little more than `node_timeout`, and within a tenth
+    /// of the ttl (PROTOCOL X10).
     pub fn take_due(&mut self, now: Instant, node_timeout: Duration) -> Option<Timed> {
         if self.ended.is_some() {
             let kept_until = &mut self.terms.reserve.as_mut()?.until;
@@ -350,7 +354,8 @@ impl<V: InView + Clone> Tenure<V> {
         let renewals = self.renewals.as_mut()?;
         renewals.answered(now, self.record.is_vouched_by_all());
         // By then an extend to silent nodes has failed, and is no longer under way.
-        let retry = now + node_timeout + node_timeout / 8;
+        let failed_after = node_timeout + node_timeout / 8;
+        let retry = now + failed_after.min(self.terms.ttl.get() / 10);
         renewals.take_due(now, retry).then_some(Timed::Extend)
     }
 
@@ -377,8 +382,7 @@ impl<V: InView + Clone> Tenure<V> {
         renewal.map_or(end, |renewal| renewal.min(end))
     }
 
-    /// Handles a newer view: if the last extend failed because it needs one, makes
-    /// the next extend due at `now` and returns true.
+    /// Handles a newer view. Returns whether an extend is due at `now` because of it.
     pub fn view_changed(&mut self, now: Instant) -> bool {
         let renewals = self.renewals.as_mut();
         renewals.is_some_and(|renewals| renewals.view_changed(now))
@@ -464,6 +468,30 @@ mod tests {
         assert_eq!((tenure.ended(), tenure.granted_at()), (None, now));
         tenure.end(Some(Loss::Released), now);
         assert_eq!(tenure.pass_on(T0 + SECOND, terms, None, now, 0.0), None);
+    }
+
+    #[test]
+    fn the_failure_of_an_extend_that_was_overtaken_begins_no_third() {
+        let mut tenure = granted(Some(KeepAlive::new(SECOND / 3, T0 + 9 * SECOND)));
+        let (old, new) = (tenure.base().clone(), joint_at(10, &OLD, &NEW, &[]));
+        let (key, token, ttl) = (key(0), Token::new(7, None), tenure.terms().ttl);
+        let failed = ExtendOutcome::Unchanged {
+            kept: 0,
+            refusals: Vec::new(),
+        };
+        let mut now = T0 + SECOND / 2;
+        assert_eq!(tenure.take_due(now, SECOND), Some(Timed::Extend));
+        assert!(tenure.view_changed(now));
+        assert_eq!(tenure.take_due(now, SECOND), Some(Timed::Extend));
+        let second = tenure.extend(Some(Arc::clone(&new)), (&key, &token), ttl, now);
+        for (at, placement, due) in [
+            (old.at, old.placement, None),
+            (new, second.unwrap().placement, Some(Timed::Extend)),
+        ] {
+            tenure.extended(&at, &placement, &failed, now, 0.0);
+            now = tenure.wake_at(now).unwrap();
+            assert_eq!(tenure.take_due(now, SECOND), due);
+        }
     }
 
     #[test]
