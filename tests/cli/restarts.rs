@@ -33,8 +33,9 @@ impl Scene {
         let text = std::fs::read_to_string(testbed.file()).unwrap();
         // A single owner must be back before its leases end.
         let ttl = if replicas == 1 && is_durable { 10 } else { 3 };
+        // Under a shorter view lease, the looks of 35 routers crowd other tests out.
         let times = format!(
-            "ttl = \"{ttl}s\"\nmax_ttl = \"{ttl}s\"\nview_lease = \"500ms\"\nnode_timeout = \"500ms\""
+            "ttl = \"{ttl}s\"\nmax_ttl = \"{ttl}s\"\nview_lease = \"3s\"\nnode_timeout = \"500ms\""
         );
         let node = format!("[[node]]\ndurable = {is_durable}");
         let text = text.replace("ttl = \"1s\"", &times);
