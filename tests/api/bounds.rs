@@ -13,7 +13,7 @@ use ringlock::{
 };
 use ringlock_test_support::node::{Inbox, now};
 use ringlock_test_support::{
-    ARMS, Arm, BRIEF_HOLD, Cluster, KEY, MARGIN, PROMPTLY, TestNode, amount, ms,
+    ARMS, Arm, BRIEF_HOLD, Cluster, KEY, MARGIN, PROMPTLY, TestNode, amount, eventually, ms,
 };
 use tokio::time::timeout;
 
@@ -173,6 +173,11 @@ async fn every_setting_of_a_call_at_its_ends() {
                         }
                     }
                     guard.release().await.unwrap();
+                    // A release waits for a majority. An entry at the third node would be
+                    // contention to a call that one more node is late for.
+                    let is_free = |node: &TestNode| node.locked().is_empty();
+                    let are_free = || cluster.nodes.iter().all(is_free);
+                    eventually(PROMPTLY, "no node has an entry", are_free).await;
                 }
             }
             assert!(in_time("shutdown", router.shutdown()).await);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use ringlock::blocking::{Guard, Router};
 use ringlock::{Config, Loss};
-use ringlock_test_support::{RedisServer, ms, name};
+use ringlock_test_support::{RedisServer, amount, ms, name};
 
 use crate::testbed::{Job, Testbed, until};
 
@@ -16,7 +16,7 @@ const WITH_A_LOG: &[&str] = &["--appendonly", "yes", "--appendfsync", "always"];
 /// A restart takes three times the `max_ttl`, and the machine may be busy.
 const RESTART: Duration = Duration::from_secs(60);
 
-/// Servers, of which the first three are a cluster, and twenty leases that are kept alive.
+/// Servers, of which the first three are a cluster, and leases that are kept alive.
 struct Scene {
     testbed: Testbed,
     /// Those of a program that uses the library. The guards hold its router.
@@ -33,7 +33,7 @@ impl Scene {
         let text = std::fs::read_to_string(testbed.file()).unwrap();
         // A single owner must be back before its leases end.
         let ttl = if replicas == 1 && is_durable { 10 } else { 3 };
-        // Under a shorter view lease, the looks of 35 routers crowd other tests out.
+        // Under a shorter view lease, the looks of all these routers crowd other tests out.
         let times = format!(
             "ttl = \"{ttl}s\"\nmax_ttl = \"{ttl}s\"\nview_lease = \"3s\"\nnode_timeout = \"500ms\""
         );
@@ -48,7 +48,7 @@ impl Scene {
             lease.lock().unwrap()
         };
         let run = |n| Job::start(&testbed, &[&format!("exec/{n}")], "echo ready; cat");
-        let jobs = (0..4).map(run).collect();
+        let jobs = (0..amount(2, 4)).map(run).collect();
         let guards: Vec<Guard> = (0..16).map(hold).collect();
         // A node that is slow at first has a lease only after an extend or two.
         for _ in 0..2 {
@@ -82,8 +82,8 @@ impl Scene {
         let losses = self.guards.iter().filter_map(|guard| guard.loss());
         let losses: Vec<Loss> = losses.collect();
         let ends = self.jobs.into_iter().map(|job| job.end(true).code);
-        let ends: Vec<i32> = ends.collect();
-        assert_eq!((&*losses, &*ends), (&[][..], &[0; 4][..]), "{what}");
+        let failures: Vec<i32> = ends.filter(|&code| code != 0).collect();
+        assert_eq!((losses, failures), (Vec::new(), Vec::new()), "{what}");
     }
 }
 
