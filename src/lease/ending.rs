@@ -100,8 +100,8 @@ impl Lease {
     }
 
     /// Passes its turn to the next caller of this process: behind the releases, so that the
-    /// requests of that one queue up behind them. If another process has recalled the lease,
-    /// it goes first.
+    /// requests of that one queue up behind them. After the callers of a retained lease,
+    /// other processes that wait go first.
     pub(super) fn pass(&self, turn: Option<HeldTurn<Self>>, now: Instant) {
         let Some(mut turn) = turn else { return };
         let retained = self.retained.as_ref();

@@ -167,12 +167,15 @@ impl Retained {
         self.trip.store(trip, Ordering::Relaxed);
     }
 
-    /// How its process leaves the key to another one that has recalled it. `None`: it need
-    /// not, because few of its callers held it; the next leases are then not retained.
+    /// How its process leaves the key to others after it, also without a recall: one who waits
+    /// may have seen a lease that named nobody. `None`: it need not, because it had one caller,
+    /// or so few before a recall that the next leases are not retained.
     pub(crate) fn yields_as(&self) -> Option<Streak> {
-        let is_due = self.is_recalled() && self.holders.load(Ordering::Relaxed) >= WORTH_A_RECALL;
+        let is_recalled = self.is_recalled();
+        let least = if is_recalled { WORTH_A_RECALL } else { 2 };
+        let is_due = self.holders.load(Ordering::Relaxed) >= least;
         let trip = Duration::from_micros(self.trip.load(Ordering::Relaxed).into());
-        is_due.then(|| Streak::recalled(trip, self.pauses.load(Ordering::Relaxed)))
+        is_due.then(|| Streak::retained(trip, self.pauses.load(Ordering::Relaxed), is_recalled))
     }
 
     /// Whether the next caller may take it over at `now`: its end is watched from its first

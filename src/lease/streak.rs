@@ -71,14 +71,15 @@ impl Streak {
         self.grants = u16::MAX;
     }
 
-    /// Another process has asked for the key. It would never find it free if this process
-    /// asked for it again at once. `trip` and `pauses` are those of the lease's own grant:
-    /// where its pause was too short for the others, the next one is longer.
-    pub(crate) fn recalled(trip: Duration, pauses: u8) -> Self {
+    /// The callers of a retained lease, which another process may have recalled. That one would
+    /// never find the key free if this one asked for it again at once. `trip` and `pauses` are
+    /// those of the lease's own grant: where its pause was too short for the others, the next
+    /// one is longer.
+    pub(crate) fn retained(trip: Duration, pauses: u8, is_recalled: bool) -> Self {
         let mut streak = Self::default();
         streak.count(trip);
         streak.exhaust();
-        (streak.pauses, streak.is_recalled) = (pauses, true);
+        (streak.pauses, streak.is_recalled) = (pauses, is_recalled);
         streak
     }
 
@@ -288,7 +289,7 @@ mod tests {
         let mut streaks = RecentStreaks::default();
         let mut last = Duration::ZERO;
         for unused in 0..3 {
-            let recalled = Streak::recalled(Duration::ZERO, unused);
+            let recalled = Streak::retained(Duration::ZERO, unused, true);
             streaks.keep(1, recalled, NOW);
             let mut next = streaks.resume(1, NOW + LEAST_REMINDER / 2);
             assert!(next.is_due(16) && next.is_recalled);

@@ -7,7 +7,8 @@ use parking_lot::Mutex;
 use ringlock::node::{Node, ReplyTo};
 use ringlock::proto::node::message::Request;
 use ringlock::{
-    Change, Error, Init, Loss, MemoryNode, NodeConfig, Released, Router, RouterBuilder, WithError,
+    Change, Error, Init, Key, Loss, MemoryNode, NodeConfig, Released, Router, RouterBuilder,
+    WithError,
 };
 use ringlock_test_support::{Arm, Cluster, KEY, TestNode, ms, name};
 use tokio::time::{Instant, advance, pause, resume, sleep, timeout};
@@ -472,5 +473,29 @@ async fn a_writer_that_is_gone_keeps_readers_out_for_a_second_at_most() {
             "n={replicas}: {took:?}"
         );
         assert_eq!((read.loss(), late.loss()), (None, None));
+    }
+}
+
+/// One who waits may not know whom to recall it from: it has seen a lease that was not kept.
+#[tokio::test(start_paused = true)]
+async fn a_key_that_is_kept_again_and_again_is_left_to_who_waits() {
+    /// More than a lease has fences.
+    const CALLERS: u64 = 300;
+    for is_wanted in [false, true] {
+        let node = MemoryNode::new("a");
+        let builder = Router::builder().memory_node(node.clone());
+        let router = builder.retain(10 * SECOND).connect().await.unwrap();
+        if is_wanted {
+            node.want(&Key::new(KEY).unwrap());
+        }
+        // Without a pause, each of the two leases takes one round trip.
+        node.set_delay(ms(1));
+        let begun = Instant::now();
+        for _ in 0..CALLERS {
+            drop(router.acquire(KEY).await.unwrap());
+        }
+        let (took, leases) = (begun.elapsed(), router.stats().granted);
+        assert_eq!((leases, router.stats().reused), (2, CALLERS - 2));
+        assert_eq!(took > 2 * TICK, is_wanted, "{took:?}");
     }
 }
