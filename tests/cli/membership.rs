@@ -187,7 +187,11 @@ fn a_first_start_says_what_it_waits_for() {
 /// It also says so where it waits for servers, or for one that lost its data.
 #[test]
 fn a_command_says_which_node_it_waits_for() {
-    let mut testbed = Testbed::short(3, 3, 1);
+    let mut testbed = Testbed::new(3, 1);
+    // It says nothing of less than a second, and some of the wait has passed when it looks.
+    testbed.configure(&testbed.urls(), 1, &SHORT.replace("\"1s\"", "\"3s\""));
+    let run = testbed.run(&["init", "--now"]);
+    assert_eq!(run.code, 0, "{run:?}");
     let key = (0..).map(|key| format!("k{key}"));
     let is_on_a = |key: &String| testbed.run(&["route", key, "--json"]).json()["owner"] == "a";
     let key = { key }.find(is_on_a).unwrap();
