@@ -322,11 +322,10 @@ impl<V: InView + Clone> Tenure<V> {
                     renewals.extended(now, keep.interval(), at.view().max_ttl(), random);
                 }
             }
-            // An extend in a newer view has taken its place.
-            ExtendOutcome::Unchanged { .. }
-                if at.view().id() != self.record.newest().at.view().id() => {}
             ExtendOutcome::Unchanged { refusals, .. } => {
-                if let Some(renewals) = &mut self.renewals {
+                // Otherwise an extend in a newer view has taken its place.
+                let is_latest = at.view().id() == self.record.newest().at.view().id();
+                if is_latest && let Some(renewals) = &mut self.renewals {
                     renewals.failed(refusals);
                 }
             }
