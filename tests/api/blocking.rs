@@ -6,14 +6,10 @@ use std::time::Duration;
 
 use ringlock::blocking::Router;
 use ringlock::{Error, Loss, Released, WithError};
-use ringlock_test_support::{ARMS, Arm, BRIEF_HOLD, Cluster, KEY, PROMPTLY, TestNode};
+use ringlock_test_support::{ARMS, Arm, BRIEF_HOLD, Cluster, KEY, PROMPTLY};
 
 fn connect(cluster: &Cluster) -> Router {
     Router::build(cluster.builder().replicas(3)).unwrap()
-}
-
-fn locked(cluster: &Cluster) -> Vec<String> {
-    cluster.nodes.iter().flat_map(TestNode::locked).collect()
 }
 
 /// Increments a number in two steps, which only a lock makes safe.
@@ -127,9 +123,9 @@ fn a_program_that_ends_leaves_nothing_locked() {
     assert!(guards.iter().all(|(_, result)| result.is_ok()));
     drop(router);
     // The slowest of three replicas may lag behind.
-    assert!(locked(&cluster).len() >= 200);
+    assert!(cluster.locked().len() >= 200);
     drop(guards);
-    assert_eq!(locked(&cluster), [""; 0]);
+    assert_eq!(cluster.locked(), [""; 0]);
 }
 
 #[test]

@@ -175,8 +175,7 @@ async fn every_setting_of_a_call_at_its_ends() {
                     guard.release().await.unwrap();
                     // A release waits for a majority. An entry at the third node would be
                     // contention to a call that one more node is late for.
-                    let is_free = |node: &TestNode| node.locked().is_empty();
-                    let are_free = || cluster.nodes.iter().all(is_free);
+                    let are_free = || cluster.locked().is_empty();
                     eventually(PROMPTLY, "no node has an entry", are_free).await;
                 }
             }

@@ -41,7 +41,7 @@ async fn one_adopter_gets_the_lease_under_a_higher_fence() {
             won.extend().await.unwrap();
             won.release().await.unwrap();
             // A majority has answered. The others may still have the adopter's entry.
-            let is_free = || cluster.nodes.iter().all(|node| node.locked().is_empty());
+            let is_free = || cluster.locked().is_empty();
             eventually(PROMPTLY, "every node has released it", is_free).await;
             assert_eq!(loss(other.adopt(&text).await), Loss::Gone);
             assert!(other.try_acquire(KEY).await.is_ok());

@@ -28,10 +28,6 @@ async fn sleep_until(instant: Instant) {
     tokio::time::sleep(instant.saturating_since(now())).await;
 }
 
-fn locked(cluster: &Cluster) -> Vec<String> {
-    cluster.nodes.iter().flat_map(TestNode::locked).collect()
-}
-
 /// Waits until every node has answered all earlier requests: a shutdown waits
 /// for all answers to a release, and each node answers in order.
 async fn all_have_answered(router: &Router) {
@@ -60,7 +56,7 @@ async fn a_lease_that_is_kept_alive_outlives_its_ttl() {
                 let extended = router.stats().extended;
                 assert!((3..=10).contains(&extended), "{extended} extends");
                 assert_eq!(guard.release().await.unwrap(), Released::InTime);
-                assert_eq!(locked(&cluster), [""; 0]);
+                assert_eq!(cluster.locked(), [""; 0]);
             });
         }
     }
@@ -373,7 +369,7 @@ async fn a_release_reports_whether_it_came_in_time() {
             cluster.nodes.iter().for_each(TestNode::stop);
             assert_eq!(guard.release().await.unwrap(), Released::Unknown);
             cluster.nodes.iter().for_each(TestNode::start);
-            let freed = || locked(&cluster).is_empty();
+            let freed = || cluster.locked().is_empty();
             eventually(PROMPTLY, "the release gets through", freed).await;
         }
     }
@@ -397,7 +393,7 @@ async fn the_last_handle_ends_the_tasks_and_still_releases() {
             drop(first);
             drop(clone);
             drop(last);
-            let freed = || locked(&cluster).is_empty();
+            let freed = || cluster.locked().is_empty();
             eventually(PROMPTLY, "the key is released", freed).await;
             let ended = || {
                 let alive = tokio::runtime::Handle::current()
@@ -432,7 +428,7 @@ async fn scoped_work_learns_when_its_lease_was_lost() {
         });
         assert!(outcome.await.unwrap(), "{arm:?}: it was not kept alive");
         assert!(router.drained().await);
-        assert_eq!(locked(&cluster), [""; 0]);
+        assert_eq!(cluster.locked(), [""; 0]);
     }
 }
 
@@ -448,7 +444,7 @@ async fn scoped_work_that_panics_or_is_dropped_releases() {
         let ended: Result<Result<(), WithError<()>>, _> = panicking.await;
         assert!(ended.unwrap_err().is_panic());
         assert!(router.drained().await);
-        assert_eq!(locked(&cluster), [""; 0], "{arm:?} after a panic");
+        assert_eq!(cluster.locked(), [""; 0], "{arm:?} after a panic");
 
         let (begun, has_begun) = tokio::sync::oneshot::channel();
         let endless = tokio::spawn({
@@ -462,11 +458,11 @@ async fn scoped_work_that_panics_or_is_dropped_releases() {
             }
         });
         has_begun.await.unwrap();
-        assert!(!locked(&cluster).is_empty());
+        assert!(!cluster.locked().is_empty());
         endless.abort();
         assert!(endless.await.unwrap_err().is_cancelled());
         assert!(router.drained().await);
-        assert_eq!(locked(&cluster), [""; 0], "{arm:?} after a drop");
+        assert_eq!(cluster.locked(), [""; 0], "{arm:?} after a drop");
         drop(router.try_acquire(KEY).await.unwrap());
     }
 }
@@ -660,7 +656,7 @@ async fn short_lives_leave_nothing_locked() {
         if arm == Arm::Redis {
             assert!(router.stats().extended > 0);
         }
-        assert_eq!(locked(&cluster), [""; 0], "{arm:?}");
+        assert_eq!(cluster.locked(), [""; 0], "{arm:?}");
     }
 }
 
@@ -692,7 +688,7 @@ async fn a_lease_forced_out_stays_out() {
             }
             assert!(guard.loss().is_some(), "{case}");
             assert_eq!(guard.remaining(), Duration::ZERO, "{case}");
-            let is_free = || locked(&cluster).is_empty();
+            let is_free = || cluster.locked().is_empty();
             eventually(PROMPTLY, "nothing is left of it", is_free).await;
             assert_eq!(guard.release().await.unwrap(), Released::TooLate, "{case}");
         }
@@ -756,7 +752,7 @@ async fn a_holder_that_is_forced_out_learns_of_it_within_a_third_of_the_ttl() {
             // The entries of a later holder are left alone.
             all_have_answered(&router).await;
             let entries = if is_rival { nodes } else { 0 };
-            assert_eq!(locked(&cluster).len(), entries, "{arm:?} n={nodes}");
+            assert_eq!(cluster.locked().len(), entries, "{arm:?} n={nodes}");
             if let Some(next) = next {
                 assert_eq!(next.release().await.unwrap(), Released::InTime);
             }
@@ -790,7 +786,7 @@ async fn replicas_are_healed_one_after_the_other() {
             }
         }
         assert_eq!(guard.release().await.unwrap(), Released::InTime);
-        assert_eq!(locked(&cluster), [""; 0]);
+        assert_eq!(cluster.locked(), [""; 0]);
     }
 }
 

@@ -8,9 +8,7 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
-use ringlock::{
-    Config, Error, Fence, GuardSet, Key, KeyError, Loss, MemoryNode, Released, Router, WithError,
-};
+use ringlock::{Config, Error, Fence, GuardSet, Key, KeyError, Loss, Released, Router, WithError};
 use ringlock_test_support::{
     ARMS, Arm, BRIEF_HOLD, Cluster, PROMPTLY, RENEWED_TTL, TestNode, amount, ms, seed,
 };
@@ -23,16 +21,9 @@ fn names(count: usize) -> Vec<String> {
 
 /// All locked keys, once per node that has the entry.
 fn locked(cluster: &Cluster) -> Vec<String> {
-    let mut locked: Vec<String> = cluster.nodes.iter().flat_map(TestNode::locked).collect();
+    let mut locked = cluster.locked();
     locked.sort();
     locked
-}
-
-fn memory(cluster: &Cluster, index: usize) -> &MemoryNode {
-    match &cluster.nodes[index] {
-        TestNode::Memory(node) => node,
-        TestNode::Redis(_) => panic!("no in-memory node"),
-    }
 }
 
 /// Whether each of `keys`, and nothing else, is locked on at least a majority
@@ -116,7 +107,7 @@ async fn results_arrive_as_they_become_known() {
 async fn a_hanging_node_delays_only_its_own_keys() {
     let cluster = Cluster::start(Arm::Memory, 3);
     let router = cluster.router(1).await;
-    memory(&cluster, 1).hang();
+    cluster.memory(1).hang();
     let keys = names(4_000);
     let is_stuck = |key: &str| &*router.route(key).unwrap().owner == "b";
     let stuck = keys.iter().filter(|key| is_stuck(key)).count();
@@ -326,7 +317,7 @@ async fn a_busy_key_is_waited_for_whatever_is_behind_it() {
     let stuck = keys.iter().rfind(|key| on("b", key)).unwrap();
     assert!(busy < stuck);
     let theirs = other.acquire(busy).await.unwrap();
-    memory(&cluster, 1).hang();
+    cluster.memory(1).hang();
     let acquire = router.acquire_all([stuck, busy]).wait(2 * PROMPTLY);
     let acquiring = tokio::spawn(acquire.into_future());
     let is_waiting = || router.stats().waiting == 1;
@@ -336,7 +327,7 @@ async fn a_busy_key_is_waited_for_whatever_is_behind_it() {
         0,
         "the node that hangs was waited for"
     );
-    memory(&cluster, 1).start();
+    cluster.memory(1).start();
     theirs.release().await.unwrap();
     let guards = acquiring.await.unwrap().unwrap();
     assert_eq!(guards.release().await.unwrap(), Released::InTime);
@@ -458,7 +449,7 @@ async fn a_lease_lost_on_the_way_is_taken_again() {
         locked(&cluster).len() == 3
     })
     .await;
-    let node = memory(&cluster, 0);
+    let node = cluster.memory(0);
     node.locked().iter().for_each(|(key, _)| {
         if key.as_bytes() == b"b" {
             node.delete(key);
@@ -500,7 +491,7 @@ async fn a_set_is_given_up_in_time_while_a_node_hangs() {
     let acquiring = tokio::spawn(acquire.into_future());
     let granted = || locked(&cluster).contains(early);
     ringlock_test_support::eventually(PROMPTLY, "the first is locked", granted).await;
-    memory(&cluster, 0).hang();
+    cluster.memory(0).hang();
     // By then a third of the ttl has passed.
     tokio::time::sleep_until((began + WAIT - ms(200)).into()).await;
     theirs.release().await.unwrap();
@@ -546,7 +537,7 @@ async fn an_outage_of_one_key_leaves_the_others_free() {
             _ => None,
         };
         if outage != Outage::DuringTheWait {
-            memory(&cluster, 1).stop();
+            cluster.memory(1).stop();
         }
         let sibling = match outage {
             Outage::MetBySibling => {
@@ -564,7 +555,7 @@ async fn an_outage_of_one_key_leaves_the_others_free() {
             _ => router.stats().granted > 0,
         };
         ringlock_test_support::eventually(PROMPTLY, "the set waits", is_waiting).await;
-        memory(&cluster, 1).stop();
+        cluster.memory(1).stop();
 
         for caller in [&router, &other] {
             for key in [early, late] {
@@ -574,7 +565,7 @@ async fn an_outage_of_one_key_leaves_the_others_free() {
             }
         }
         assert!(!together.is_finished(), "{outage:?}");
-        memory(&cluster, 1).start();
+        cluster.memory(1).start();
         drop(holder);
         if let Some(sibling) = sibling {
             drop(sibling.await.unwrap().unwrap());
@@ -595,7 +586,7 @@ async fn a_lost_lease_loses_the_set() {
         let other = cluster.router(replicas).await;
         let guards = router.acquire_all(["a", "b", "c"]).await.unwrap();
         let lost = tokio::spawn(guards.lost());
-        for node in (0..3).map(|index| memory(&cluster, index)) {
+        for node in (0..3).map(|index| cluster.memory(index)) {
             for (key, _) in node.locked() {
                 if key.as_bytes() == b"b" {
                     node.delete(&key);

@@ -10,7 +10,7 @@ use ringlock::{
     Change, Error, Init, Key, Loss, MemoryNode, NodeConfig, Released, Router, RouterBuilder,
     WithError,
 };
-use ringlock_test_support::{Arm, Cluster, KEY, TestNode, ms, name};
+use ringlock_test_support::{Arm, Cluster, KEY, ms, name};
 use tokio::time::{Instant, advance, pause, resume, sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -335,9 +335,7 @@ async fn a_renewal_that_a_view_overtakes_is_repeated_at_once() {
     let guard = router.acquire(KEY).keep_alive().await.unwrap();
     let mut renewals = guard.renewals();
     renewals.next().await.unwrap();
-    let TestNode::Memory(silent) = &cluster.nodes[2] else {
-        unreachable!("the arm has no server");
-    };
+    let silent = cluster.memory(2);
     let (before, renewed_at) = (router.route(KEY).unwrap().view, Instant::now());
     let rebalancer = coordinator.rebalancer();
     let (node, weight) = (name(0), 3);

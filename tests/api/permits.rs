@@ -22,7 +22,7 @@ async fn router(cluster: &Cluster, replicas: usize) -> Router {
 }
 
 fn locked(cluster: &Cluster) -> BTreeSet<String> {
-    cluster.nodes.iter().flat_map(TestNode::locked).collect()
+    cluster.locked().into_iter().collect()
 }
 
 /// Asserts that nothing is locked once the pending releases are answered.
@@ -281,10 +281,7 @@ async fn dropped_calls_leave_no_permit_taken() {
         // A node answers only after the caller is gone.
         if let (Arm::Memory, 1) = (arm, replicas) {
             let owner = router.route(KEY).unwrap().owner;
-            let TestNode::Memory(node) = &cluster.nodes[usize::from(owner.as_bytes()[0] - b'a')]
-            else {
-                panic!("no in-memory node")
-            };
+            let node = cluster.memory(usize::from(owner.as_bytes()[0] - b'a'));
             node.hang();
             let refused = permits.try_acquire().await.unwrap_err();
             assert!(!refused.is_contention(), "{refused}");

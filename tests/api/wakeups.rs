@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use ringlock::{Error, Fence, Guard, Init, MemoryNode, Router};
+use ringlock::{Error, Fence, Guard, Init, Router};
 use ringlock_test_support::{
     ARMS, Arm, Cluster, KEY, MARGIN, PROMPTLY, RedisServer, TestNode, eventually, ms,
 };
@@ -360,10 +360,7 @@ async fn a_lost_watch_does_not_wait_forever() {
     let router = cluster.router(1).await;
     let guard = holder.acquire(KEY).await.unwrap();
     let waiter = waiter(&cluster, &router, 1).await;
-    let TestNode::Memory(node) = &cluster.nodes[0] else {
-        panic!("no in-memory node");
-    };
-    let node: &MemoryNode = node;
+    let node = cluster.memory(0);
     node.hang();
     drop(guard);
     node.start();

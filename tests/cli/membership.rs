@@ -20,8 +20,13 @@ pub(crate) const JOINT: &str = "both replica sets agree";
 impl Testbed {
     /// Servers of which the first `members` are a cluster.
     pub(crate) fn short(servers: usize, members: usize, replicas: usize) -> Self {
+        Self::with_times(servers, members, replicas, SHORT)
+    }
+
+    /// The same with other `times` than [`SHORT`].
+    fn with_times(servers: usize, members: usize, replicas: usize, times: &str) -> Self {
         let testbed = Self::new(servers, replicas);
-        testbed.configure(&testbed.urls()[..members], replicas, SHORT);
+        testbed.configure(&testbed.urls()[..members], replicas, times);
         let run = testbed.run(&["init", "--now"]);
         assert_eq!(run.code, 0, "{run:?}");
         testbed
@@ -187,11 +192,8 @@ fn a_first_start_says_what_it_waits_for() {
 /// It also says so where it waits for servers, or for one that lost its data.
 #[test]
 fn a_command_says_which_node_it_waits_for() {
-    let mut testbed = Testbed::new(3, 1);
     // It says nothing of less than a second, and some of the wait has passed when it looks.
-    testbed.configure(&testbed.urls(), 1, &SHORT.replace("\"1s\"", "\"3s\""));
-    let run = testbed.run(&["init", "--now"]);
-    assert_eq!(run.code, 0, "{run:?}");
+    let mut testbed = Testbed::with_times(3, 3, 1, "max_ttl = \"3s\"\nview_lease = \"300ms\"");
     let key = (0..).map(|key| format!("k{key}"));
     let is_on_a = |key: &String| testbed.run(&["route", key, "--json"]).json()["owner"] == "a";
     let key = { key }.find(is_on_a).unwrap();

@@ -424,9 +424,7 @@ async fn a_newer_view_is_followed_without_the_node_that_hangs() {
         let nonce = status(node).await.nonce.unwrap();
         assert_eq!(adopt(node, &new, &nonce).await, Reply::Done);
     }
-    let TestNode::Memory(hanging) = &cluster.nodes[2] else {
-        unreachable!("the arm has no servers")
-    };
+    let hanging = cluster.memory(2);
     hanging.hang();
     held.extend()
         .await
@@ -569,9 +567,7 @@ async fn a_node_that_restarted_with_its_data_counts_as_lost() {
     let mut keys = keys_of(&router, 1);
     let held = router.acquire(keys.next().unwrap()).await.unwrap();
     let quorum = router.acquire("q/1").await.unwrap();
-    let TestNode::Memory(node) = &cluster.nodes[1] else {
-        unreachable!()
-    };
+    let node = cluster.memory(1);
     node.restart();
     assert!(!node.locked().is_empty(), "it has its data");
     assert_eq!(

@@ -141,11 +141,8 @@ async fn every_change_under_load(arm: Arm, replicas: usize) {
     for router in routers {
         assert!(router.shutdown().await);
     }
-    let locked = || cluster.nodes.iter().map(TestNode::locked);
-    eventually(ms(5_000), "nothing is locked", || {
-        locked().all(|keys| keys.is_empty())
-    })
-    .await;
+    let are_free = || cluster.locked().is_empty();
+    eventually(ms(5_000), "nothing is locked", are_free).await;
 }
 
 /// Both arms at once, since they mostly wait. Each has a thread: while one starts its

@@ -142,6 +142,19 @@ impl Cluster {
             .expect("a router")
     }
 
+    /// The keys that are locked now, once for each node that has them.
+    pub fn locked(&self) -> Vec<String> {
+        self.nodes.iter().flat_map(TestNode::locked).collect()
+    }
+
+    /// A node of a cluster in memory.
+    pub fn memory(&self, index: usize) -> &MemoryNode {
+        match &self.nodes[index] {
+            TestNode::Memory(node) => node,
+            TestNode::Redis(_) => panic!("no in-memory node"),
+        }
+    }
+
     /// The node that owns `key`.
     pub fn owner(&mut self, router: &Router, key: &str) -> &mut TestNode {
         let owner = router.route(key).expect("a route").owner;
