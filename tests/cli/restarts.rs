@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use redis::Commands;
 use ringlock::blocking::{Guard, Router};
 use ringlock::{Config, Loss};
 use ringlock_test_support::{RedisServer, amount, ms, name};
@@ -148,4 +149,41 @@ fn right_behind_a_change() {
         }
     }
     scene.end("changes");
+}
+
+/// Notes at a server that its node has served for so many minutes; as version 0.1 does, not at all.
+fn has_served(server: &RedisServer, minutes: Option<u64>) {
+    let mut client = server.client();
+    let (now, _): (u64, u64) = redis::cmd("TIME").query(&mut client).unwrap();
+    let () = match minutes {
+        Some(minutes) => client.hset("ringlock!m", "admitted", (now - minutes * 60) * 1000),
+        None => client.hdel("ringlock!m", "admitted"),
+    }
+    .unwrap();
+}
+
+#[test]
+fn only_a_node_that_came_later_than_the_others_settles() {
+    let testbed = Testbed::new(3, 3);
+    testbed.configure(&testbed.urls(), 3, "max_ttl = \"20m\"");
+    testbed.init();
+    for (what, own, others, state) in [
+        ("a new cluster", 0, Some(2), "serving"),
+        ("a cluster of about max_ttl", 19, Some(21), "serving"),
+        ("just readmitted", 0, Some(21), "settling"),
+        ("readmitted a while ago", 19, Some(40), "settling"),
+        ("readmitted long ago", 21, Some(600), "serving"),
+        ("durable, in a young cluster", 0, Some(15), "settling"),
+        ("beside nodes of 0.1", 19, None, "settling"),
+    ] {
+        for (server, minutes) in testbed.servers.iter().zip([Some(own), others, others]) {
+            has_served(server, minutes);
+        }
+        let run = testbed.run(&["status", "--json"]);
+        let states = [0, 1, 2].map(|node| run.json()["nodes"][node]["state"].clone());
+        assert_eq!(states, [state, "serving", "serving"], "{what}");
+        let code = if state == "settling" { 4 } else { 0 };
+        assert_eq!(run.code, code, "{what}");
+        assert_eq!(testbed.run(&["readmit"]).code, code, "{what}");
+    }
 }

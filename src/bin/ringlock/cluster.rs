@@ -298,19 +298,23 @@ impl ClusterSnapshot<'_> {
     /// How long it takes at most until the leases that are kept alive count on this node,
     /// if it has come back: the loss of another one before that may end them.
     ///
-    /// All nodes of a new cluster are new, and no lease is older. A readmission takes
-    /// `max_ttl`, so that there the others have served for longer. New nodes have settled
-    /// when their change ends.
+    /// The nodes of a new cluster begin moments apart, and no lease is older. A node that
+    /// lost its data is `max_ttl` behind the others. Half of that tells the two apart, also
+    /// on a slow machine. New nodes have settled when their change ends.
     pub(crate) fn settles_in(&self, seen: &Seen<'_>) -> Option<Duration> {
         let view = self.view.as_ref().filter(|view| view.next().is_none())?;
         let span = view.longest_ttl();
-        let left = span.checked_sub(seen.served_for?)?;
+        let own = seen.served_for?;
+        let left = span.checked_sub(own)?;
         let mut reports = self.server_reports.iter();
         let is_older = reports.any(|report| {
             let other = report.seen.as_ref().ok();
             other.is_some_and(|other| {
                 let is_member = self.is_member(&report.name) && other.serving().is_some();
-                is_member && other.served_for.is_none_or(|served| served >= span)
+                is_member
+                    && other
+                        .served_for
+                        .is_none_or(|served| served >= own + span / 2)
             })
         });
         (is_older && view.has_quorums()).then_some(left)
