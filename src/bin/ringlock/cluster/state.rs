@@ -1,7 +1,20 @@
-//! The state of a node, as operators see it.
+//! The state of a node, as operators see it, and the reason that they are given.
+
+use std::time::Duration;
 
 use console::style;
+use ringlock::NodeErrorKind;
+use ringlock::proto::membership::new_start::{VoteOutlook, vote_outlook};
+use ringlock::proto::membership::view::View;
+use ringlock::proto::node::message::NodeState;
+use ringlock::proto::time::outwait;
 use serde::Serialize;
+
+use super::{ClusterSnapshot, Seen};
+use crate::output::span;
+
+/// How much longer than `max_ttl` a router may take to readmit a node.
+const READMISSION: Duration = Duration::from_secs(1);
 
 /// The state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -67,5 +80,160 @@ impl State {
             _ => word.red(),
         };
         word.to_string()
+    }
+}
+
+impl ClusterSnapshot<'_> {
+    /// The state of each node in the order of the sightings, with the reason
+    /// where there is one.
+    pub(crate) fn states(&self) -> Vec<(State, Option<String>)> {
+        let votes = |view| vote_outlook(view, |name| self.status(name)) == VoteOutlook::Votes;
+        let can_vote = self.view.as_ref().is_some_and(votes);
+        let states = self
+            .server_reports
+            .iter()
+            .enumerate()
+            .map(
+                |(index, server_report)| match (&server_report.seen, self.twin(index)) {
+                    (_, Some(twin)) => {
+                        let reason = format!(
+                            "it is the same server as node {}: give each node its own server",
+                            twin.name
+                        );
+                        (State::Unsuitable, Some(reason))
+                    }
+                    (Ok(seen), None) => {
+                        let is_out = !self.is_member(&server_report.name);
+                        let newest = self.view.as_ref().map(|view| (view, is_out));
+                        let found = state(seen, newest, can_vote);
+                        match self.settles_in(seen).filter(|_| found.0 == State::Serving) {
+                            Some(left) => (State::Settling, Some(settling(left))),
+                            None => found,
+                        }
+                    }
+                    (Err(error), None) => {
+                        let state = match error.kind() {
+                            NodeErrorKind::Denied => State::Denied,
+                            NodeErrorKind::Unsuitable => State::Unsuitable,
+                            _ => State::Unreachable,
+                        };
+                        (state, Some(error.to_string()))
+                    }
+                },
+            );
+        states.collect()
+    }
+
+    /// How long it takes at most until the leases that are kept alive count on this node,
+    /// if it has come back: the loss of another one before that may end them.
+    ///
+    /// The nodes of a new cluster begin moments apart, and no lease is older. A node that
+    /// lost its data is `max_ttl` behind the others. Half of that tells the two apart, also
+    /// on a slow machine. New nodes have settled when their change ends.
+    pub(crate) fn settles_in(&self, seen: &Seen<'_>) -> Option<Duration> {
+        let view = self.view.as_ref().filter(|view| view.next().is_none())?;
+        let span = view.longest_ttl();
+        let own = seen.served_for?;
+        let left = span.checked_sub(own)?;
+        let mut reports = self.server_reports.iter();
+        let is_older = reports.any(|report| {
+            let other = report.seen.as_ref().ok();
+            other.is_some_and(|other| {
+                let is_member = self.is_member(&report.name) && other.serving().is_some();
+                is_member
+                    && other
+                        .served_for
+                        .is_none_or(|served| served >= own + span / 2)
+            })
+        });
+        (is_older && view.has_quorums()).then_some(left)
+    }
+}
+
+/// `newest` is the newest view, and whether the node is not a member of it.
+/// `can_vote` is whether its members can readmit nodes.
+fn state(
+    seen: &Seen<'_>,
+    newest: Option<(&View, bool)>,
+    can_vote: bool,
+) -> (State, Option<String>) {
+    if let Err(error) = seen.facts.check() {
+        return (State::Unsuitable, Some(error.to_string()));
+    }
+    let known = newest.map(|(view, _)| view.id());
+    let is_out = newest.is_some_and(|(_, is_out)| is_out);
+    let (state, reason) = match seen.status.standing() {
+        NodeState::Serving(view) if is_out && Some(view) == known => (
+            State::Retired,
+            "it has left the cluster and knows it: it may be switched off and removed from the configuration".into(),
+        ),
+        NodeState::Serving(view) if is_out => (
+            State::Retired,
+            format!("it is not a member of the cluster, and serves view {view}: empty it before any other use"),
+        ),
+        _ if is_out => (
+            State::Retired,
+            "it is not a member of the cluster: `ringlock plan add` makes it one".into(),
+        ),
+        NodeState::Serving(view) if Some(view) == known => {
+            let reason = seen.refusal.as_ref().map(ToString::to_string);
+            let state = if reason.is_some() { State::Refusing } else { State::Serving };
+            return (state, reason);
+        }
+        NodeState::Serving(view) => (
+            State::Behind,
+            format!("it serves view {view}; the next router that connects gives it the newest view"),
+        ),
+        NodeState::Quarantined if seen.is_sealed() => (State::Sealed, sealed(newest.map(|(view, _)| view))),
+        NodeState::Quarantined => (State::Quarantined, quarantined(newest.map(|(view, _)| view).filter(|_| can_vote))),
+        NodeState::Absent if seen.status.nonce.is_none() => {
+            (State::Absent, "it has no state: it is new, or lost its data".into())
+        }
+        NodeState::Absent if seen.is_sealed() => (
+            State::Absent,
+            "it was sealed before it restarted, and serves as soon as a router sees it".into(),
+        ),
+        NodeState::Absent => (
+            State::Absent,
+            "it restarted or was replaced since it was admitted: its data may be lost, and it grants nothing".into(),
+        ),
+    };
+    let reason = match &seen.refusal {
+        Some(refusal) => format!("{refusal}; {reason}"),
+        None => reason,
+    };
+    (state, Some(reason))
+}
+
+fn settling(left: Duration) -> String {
+    format!(
+        "it serves again, and the leases that are kept alive are on it in {} at most: restart no other server before",
+        span(left)
+    )
+}
+
+/// What to do about a sealed node.
+fn sealed(view: Option<&View>) -> String {
+    let within = view.map_or_else(String::new, |view| {
+        format!(" within {}", span(view.longest_ttl()))
+    });
+    format!(
+        "it grants nothing until its server has restarted: restart it{within}, or take the seal back with `ringlock seal --undo`"
+    )
+}
+
+/// When a quarantined node serves again, at most: the wait counts in full,
+/// whenever the quarantine began.
+fn quarantined(view: Option<&View>) -> String {
+    let waits = "it waits to be readmitted and grants nothing";
+    match view {
+        Some(view) => {
+            let at_most = outwait(view.longest_ttl()) + READMISSION;
+            format!(
+                "{waits}; while a router runs, it is readmitted in {} at most; if none runs that long, use `ringlock readmit --wait`",
+                span(at_most)
+            )
+        }
+        None => waits.into(),
     }
 }
