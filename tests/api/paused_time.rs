@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 use ringlock::node::{Node, ReplyTo};
 use ringlock::proto::node::message::Request;
 use ringlock::{
-    Change, Error, Init, Key, Loss, MemoryNode, NodeConfig, Released, Router, RouterBuilder,
-    WithError,
+    Change, Config, Error, Init, Key, Loss, MemoryNode, NodeConfig, Released, Router,
+    RouterBuilder, WithError,
 };
 use ringlock_test_support::{Arm, Cluster, KEY, ms, name};
 use tokio::time::{Instant, advance, pause, resume, sleep, timeout};
@@ -496,4 +496,37 @@ async fn a_key_that_is_kept_again_and_again_is_left_to_who_waits() {
         assert_eq!((leases, router.stats().reused), (2, CALLERS - 2));
         assert_eq!(took > 2 * TICK, is_wanted, "{took:?}");
     }
+}
+
+/// The last extends of the leases that were granted early count towards the wait.
+#[tokio::test(start_paused = true)]
+async fn a_set_is_given_up_in_time_while_a_node_hangs() {
+    const TTL: Duration = Duration::from_secs(4);
+    const WAIT: Duration = Duration::from_millis(1_700);
+    let cluster = Cluster::start(Arm::Memory, 3);
+    let slow = |config: &mut Config| config.router.node_timeout = Some(TTL / 2);
+    let router = cluster.builder().replicas(1).configure(slow);
+    let router = router.connect().await.unwrap();
+    let owner = |key: &str| router.route(key).unwrap().owner;
+    let keys: Vec<String> = (100..200).map(|index| format!("key/{index}")).collect();
+    let early = keys.iter().find(|key| *owner(key) == *"a").unwrap();
+    let mut behind = keys.iter().filter(|key| *key > early);
+    let late = behind.find(|key| *owner(key) != *"a").unwrap();
+
+    let other = cluster.router(1).await;
+    let theirs = other.acquire(late).await.unwrap();
+    let acquire = router.acquire_all([early, late]).ttl(TTL).wait(WAIT);
+    let began = Instant::now();
+    let acquiring = tokio::spawn(acquire.into_future());
+    sleep(TICK).await;
+    assert!(cluster.locked().contains(early));
+    cluster.memory(0).hang();
+    // By then a third of the ttl has passed.
+    sleep(WAIT - ms(200)).await;
+    theirs.release().await.unwrap();
+    let error = acquiring.await.unwrap().unwrap_err();
+    let took = began.elapsed();
+    assert!(took <= WAIT + TICK, "{took:?}");
+    assert!(matches!(error, Error::TimedOut { .. }), "{error}");
+    assert!(!error.is_contention(), "{error}");
 }

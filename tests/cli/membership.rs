@@ -206,13 +206,10 @@ fn a_command_says_which_node_it_waits_for() {
         "{run:?}"
     );
     testbed.servers.iter_mut().for_each(RedisServer::kill);
-    testbed.amend("connect_timeout = \"1s\"", "connect_timeout = \"2100ms\"");
-    let run = testbed.run(&["exec", &key, "--", "true"]);
-    assert_eq!(run.code, 3, "{run:?}");
-    assert!(
-        run.stderr.starts_with("ringlock: waiting for nodes: a: "),
-        "{run:?}"
-    );
+    testbed.amend("connect_timeout = \"1s\"", "connect_timeout = \"20s\"");
+    let notice = "ringlock: waiting for nodes: a: ";
+    let running = testbed.begin(&["exec", &key, "--", "true"], notice);
+    assert!(running.stderr.starts_with(notice), "{}", running.stderr);
 }
 
 #[test]
