@@ -8,7 +8,7 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
-use ringlock_test_support::RedisServer;
+use ringlock_test_support::{RENEWED_TTL, RedisServer};
 use serde::Deserialize;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -28,8 +28,9 @@ impl Shell {
             folder: tempfile::tempdir().unwrap(),
         };
         let url = shell.server.admin_url();
+        let ttl = format!("{}ms", RENEWED_TTL.as_millis());
         let text = format!(
-            "[router]\nttl = \"300ms\"\nmax_ttl = \"300ms\"\nview_lease = \"300ms\"\n{settings}\n\
+            "[router]\nttl = \"{ttl}\"\nmax_ttl = \"{ttl}\"\nview_lease = \"300ms\"\n{settings}\n\
              [[node]]\nname = \"a\"\nurl = \"{url}\"\n"
         );
         fs::write(shell.file("ringlock.toml"), text).unwrap();
