@@ -174,12 +174,17 @@ pub(crate) struct Patience {
     /// How long the node may be silent, in milliseconds.
     silence: u32,
     latest: Instant,
+    /// The caller has set a limit, which is at `latest` or later.
+    is_limited: bool,
 }
 
 impl Patience {
-    pub(crate) fn new(silence: Duration, latest: Instant) -> Self {
-        let silence = u32::try_from(silence.as_millis()).unwrap_or(u32::MAX);
-        Self { silence, latest }
+    pub(crate) fn new(silence: Duration, latest: Instant, is_limited: bool) -> Self {
+        Self {
+            silence: u32::try_from(silence.as_millis()).unwrap_or(u32::MAX),
+            latest,
+            is_limited,
+        }
     }
 
     /// When to stop waiting for a node that was last heard at `heard_at`.
@@ -224,6 +229,12 @@ impl ReplyTo {
     #[cfg(feature = "redis")]
     pub(crate) fn latest(&self) -> Instant {
         self.patience.latest
+    }
+
+    /// The same, if its caller must be back by a limit.
+    #[cfg(feature = "redis")]
+    pub(crate) fn limit(&self) -> Option<Instant> {
+        self.patience.is_limited.then_some(self.patience.latest)
     }
 
     /// Discards the answer.

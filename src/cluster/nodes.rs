@@ -255,7 +255,7 @@ impl ViewNodes {
     pub(crate) fn patience(&self, ttl: Ttl, now: Instant, limit: Option<Instant>) -> Patience {
         let silence = self.node_timeout(ttl);
         let latest = limit.unwrap_or_else(|| now + 2 * silence);
-        Patience::new(silence, latest.min(now + half(ttl)))
+        Patience::new(silence, latest.min(now + half(ttl)), limit.is_some())
     }
 
     pub(crate) fn causes(&self, refusals: Vec<(NodeIndex, Refusal)>) -> Vec<NodeCause> {

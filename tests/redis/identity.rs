@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use ringlock::node::redis::{Encoding, RedisNode, RedisOptions};
@@ -11,7 +11,8 @@ use ringlock::proto::node::message::{Answer, Ballot, NodeErrorKind, NodeState, R
 use ringlock::{Init, Router};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{GRACE, VIEW, acquire, ask, now, release, serving};
-use ringlock_test_support::{KEY, RedisServer, eventually, ms, name};
+use ringlock_test_support::proxy::{Mode, Proxy};
+use ringlock_test_support::{KEY, MARGIN, RedisServer, eventually, ms, name};
 
 /// The longest time that a change without a push may go unnoticed, and a little
 /// more.
@@ -585,4 +586,25 @@ async fn what_checks_cost() {
             ),
         }
     }
+}
+
+/// A late answer counts only after a check of the server, which takes as long again.
+#[tokio::test]
+async fn a_slow_server_does_not_prolong_a_wait() {
+    const ROUND_TRIP: Duration = Duration::from_secs(2);
+    const WAIT: Duration = Duration::from_millis(2_300);
+
+    let server = RedisServer::start();
+    let proxy = Proxy::in_mode(server.socket(), Mode::Pass);
+    let builder = Router::builder().init(Init::Now).node("a", proxy.url());
+    let router = builder.node_timeout(2 * WAIT).connect().await.unwrap();
+    // The quicker the server has been, the later its check.
+    for _ in 0..20 {
+        router.acquire("k").await.unwrap().release().await.unwrap();
+    }
+    proxy.set(Mode::SlowReplies(ROUND_TRIP));
+    let begun = Instant::now();
+    let outcome = router.acquire("k").wait(WAIT).await;
+    let took = begun.elapsed();
+    assert!(took < WAIT + MARGIN, "{took:?}: {outcome:?}");
 }

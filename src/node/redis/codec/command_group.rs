@@ -181,13 +181,11 @@ impl CommandGroup {
         self.requests.push(pending);
     }
 
-    /// The server has answered at `now`, and what else must be asked of it has as long as the
-    /// requests had.
+    /// The server has answered at `now`, and the answers wait for a check of it.
     pub(crate) fn answered(&mut self, now: Instant) {
         self.due = self.given_up;
         for pending in &mut self.requests {
-            let allowed = pending.deadline.saturating_since(self.sent_at);
-            pending.deadline = pending.deadline.max(now + allowed);
+            pending.await_check(self.sent_at, now);
             self.due = self.due.min(pending.deadline);
         }
     }

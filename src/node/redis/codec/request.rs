@@ -1,12 +1,18 @@
 //! A request that waits for its answer, and the answers that the node gives
 //! without the server.
 
+use std::time::Duration;
+
 use crate::node::ReplyTo;
 use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Request};
 use crate::proto::time::Instant;
 use crate::runtime::lateness;
 
 const NO_ANSWER: &str = "no answer within the node timeout";
+
+/// The time for a check, also beyond a caller's limit: a process that stood still finds answers
+/// that came in time. Servers that need longer are checked with each batch.
+const LEAST_CHECK: Duration = Duration::from_millis(50);
 
 /// A request that has not been answered yet.
 ///
@@ -36,6 +42,14 @@ impl PendingRequest {
     pub(crate) fn is_awaited(&mut self, now: Instant, heard_at: Instant) -> bool {
         self.deadline = self.deadline.max(self.reply.waits_until(heard_at));
         now < self.deadline
+    }
+
+    /// Its answer is read at `now`, and counts after a check of the server. That has as long as
+    /// the request had from `sent_at` on, but does not prolong a caller's wait.
+    pub(crate) fn await_check(&mut self, sent_at: Instant, now: Instant) {
+        let again = now + self.deadline.saturating_since(sent_at);
+        let limit = self.reply.limit().unwrap_or(Instant::MAX);
+        self.deadline = self.deadline.max(again.min(limit.max(now + LEAST_CHECK)));
     }
 
     /// When nobody wants the answer any more.
@@ -114,4 +128,30 @@ pub(crate) fn closed() -> NodeError {
 pub(crate) fn forked() -> NodeError {
     let message = "the connection belongs to the process that this one was forked from";
     NodeError::new(NodeErrorKind::Closed, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::Patience;
+
+    #[test]
+    fn a_check_has_the_time_of_its_request_within_the_limit_of_its_caller() {
+        let at = |millis| Instant::default() + Duration::from_millis(millis);
+        for (what, is_limited, read_at, expected) in [
+            ("an early answer", true, 120, 420),
+            ("a late one", true, 280, 500),
+            ("after a standstill", true, 900, 950),
+            ("the same without a limit", false, 900, 1_200),
+        ] {
+            let patience = Patience::new(Duration::from_millis(300), at(500), is_limited);
+            let mut pending = PendingRequest {
+                deadline: at(300),
+                reply: ReplyTo::nobody().with(patience),
+                ..PendingRequest::default()
+            };
+            pending.await_check(at(0), at(read_at));
+            assert_eq!(pending.deadline, at(expected), "{what}");
+        }
+    }
 }

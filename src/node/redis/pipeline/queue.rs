@@ -527,7 +527,7 @@ mod tests {
     #[test]
     fn who_waits_for_a_server_that_answers_others_has_more_time() {
         let mut queue = Queue::default();
-        let patience = Patience::new(Duration::from_millis(5), at(20));
+        let patience = Patience::new(Duration::from_millis(5), at(20), false);
         queue.push(PendingRequest {
             reply: ReplyTo::nobody().with(patience),
             ..pending(acquire("a"), 5)
