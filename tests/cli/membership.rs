@@ -24,7 +24,7 @@ impl Testbed {
     }
 
     /// The same with other `times` than [`SHORT`].
-    fn with_times(servers: usize, members: usize, replicas: usize, times: &str) -> Self {
+    pub(crate) fn with_times(servers: usize, members: usize, replicas: usize, times: &str) -> Self {
         let testbed = Self::new(servers, replicas);
         testbed.configure(&testbed.urls()[..members], replicas, times);
         let run = testbed.run(&["init", "--now"]);
@@ -206,10 +206,14 @@ fn a_command_says_which_node_it_waits_for() {
         "{run:?}"
     );
     testbed.servers.iter_mut().for_each(RedisServer::kill);
-    testbed.amend("connect_timeout = \"1s\"", "connect_timeout = \"20s\"");
-    let notice = "ringlock: waiting for nodes: a: ";
-    let running = testbed.begin(&["exec", &key, "--", "true"], notice);
-    assert!(running.stderr.starts_with(notice), "{}", running.stderr);
+    // The notice is due after two seconds, and a busy machine needs time to give it.
+    testbed.amend("connect_timeout = \"1s\"", "connect_timeout = \"5s\"");
+    let run = testbed.run(&["exec", &key, "--", "true"]);
+    assert_eq!(run.code, 3, "{run:?}");
+    assert!(
+        run.stderr.starts_with("ringlock: waiting for nodes: a: "),
+        "{run:?}"
+    );
 }
 
 #[test]

@@ -164,9 +164,7 @@ fn has_served(server: &RedisServer, minutes: Option<u64>) {
 
 #[test]
 fn only_a_node_that_came_later_than_the_others_settles() {
-    let testbed = Testbed::new(3, 3);
-    testbed.configure(&testbed.urls(), 3, "max_ttl = \"20m\"");
-    testbed.init();
+    let testbed = Testbed::with_times(3, 3, 3, "max_ttl = \"20m\"");
     for (what, own, others, state) in [
         ("a new cluster", 0, Some(2), "serving"),
         ("a cluster of about max_ttl", 19, Some(21), "serving"),
