@@ -135,17 +135,12 @@ impl ClusterSnapshot<'_> {
         let span = view.longest_ttl();
         let own = seen.served_for?;
         let left = span.checked_sub(own)?;
-        let mut reports = self.server_reports.iter();
-        let is_older = reports.any(|report| {
-            let other = report.seen.as_ref().ok();
-            other.is_some_and(|other| {
-                let is_member = self.is_member(&report.name) && other.serving().is_some();
-                is_member
-                    && other
-                        .served_for
-                        .is_none_or(|served| served >= own + span / 2)
-            })
-        });
+        let is_ahead = |served| served >= own + span / 2;
+        let reports = self.server_reports.iter();
+        let is_older = reports
+            .filter(|report| self.is_member(&report.name))
+            .filter_map(|report| report.seen.as_ref().ok())
+            .any(|other| other.serving().is_some() && other.served_for.is_none_or(is_ahead));
         (is_older && view.has_quorums()).then_some(left)
     }
 }

@@ -45,7 +45,7 @@ impl PendingRequest {
     }
 
     /// Its answer is read at `now`, and counts after a check of the server. That has as long as
-    /// the request had from `sent_at` on, but does not prolong a caller's wait.
+    /// the request had from `sent_at` on. Beyond a caller's limit it has [`LEAST_CHECK`] at most.
     pub(crate) fn await_check(&mut self, sent_at: Instant, now: Instant) {
         let again = now + self.deadline.saturating_since(sent_at);
         let limit = self.reply.limit().unwrap_or(Instant::MAX);
