@@ -235,15 +235,19 @@ impl Topology {
             .map(|(_, prefix)| prefix)
     }
 
+    /// Returns the recorded key prefix as it was configured. `None` if no prefix was recorded,
+    /// or only the beginning of a long one.
+    pub fn decoded_key_prefix(&self) -> Option<String> {
+        let recorded = self.key_prefix()?;
+        let prefix = unescape(recorded)?;
+        // A truncated prefix ends in a digest, and does not survive the round trip.
+        (encode_key_prefix(&prefix) == recorded).then_some(prefix)
+    }
+
     /// Records the prefix of the cluster's keys after its name.
     #[must_use]
     pub fn with_key_prefix(mut self, prefix: &str) -> Self {
-        let mut text: String = prefix.escape_default().collect();
-        if text.len() > LONGEST_PREFIX {
-            // The escaped text is ASCII only.
-            text.truncate(LONGEST_PREFIX);
-            text += &format!("#{:016x}", xxh3_64(prefix.as_bytes()));
-        }
+        let text = encode_key_prefix(prefix);
         let name = self.cluster.split(PREFIX_MARK).next().unwrap_or_default();
         self.cluster = format!("{name}{PREFIX_MARK}{text}");
         self
@@ -351,6 +355,40 @@ impl Topology {
             .members(members)
             .build()?)
     }
+}
+
+/// Returns `prefix` as a topology records it: see [`Topology::key_prefix`].
+pub fn encode_key_prefix(prefix: &str) -> String {
+    let mut text: String = prefix.escape_default().collect();
+    if text.len() > LONGEST_PREFIX {
+        // The escaped text is ASCII only.
+        text.truncate(LONGEST_PREFIX);
+        text += &format!("#{:016x}", xxh3_64(prefix.as_bytes()));
+    }
+    text
+}
+
+/// Reverses [`str::escape_default`].
+fn unescape(text: &str) -> Option<String> {
+    let mut plain = String::new();
+    let mut rest = text;
+    while let Some((before, escape)) = rest.split_once('\\') {
+        plain += before;
+        let (code, tail) = escape.split_at_checked(1)?;
+        rest = tail;
+        plain.push(match code {
+            "t" => '\t',
+            "r" => '\r',
+            "n" => '\n',
+            "u" => {
+                let (digits, tail) = tail.strip_prefix('{')?.split_once('}')?;
+                rest = tail;
+                char::from_u32(u32::from_str_radix(digits, 16).ok()?)?
+            }
+            quoted => quoted.chars().next()?,
+        });
+    }
+    Some(plain + rest)
 }
 
 /// A topology with its routing tables.
@@ -546,6 +584,22 @@ impl Topology {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_recorded_key_prefix_is_decoded_unless_it_was_truncated() {
+        let recorded = |prefix: &str| Topology::sample(&["a"], 1).with_key_prefix(prefix);
+        for prefix in [
+            "",
+            "lock/",
+            "a\\u{41}\\",
+            "\t\r\n'\"\0 schl\u{fc}ssel \u{1f512}",
+        ] {
+            assert_eq!(recorded(prefix).decoded_key_prefix().unwrap(), prefix);
+        }
+        assert!(recorded(&"x".repeat(256)).decoded_key_prefix().is_some());
+        assert_eq!(recorded(&"x".repeat(257)).decoded_key_prefix(), None);
+        assert_eq!(Topology::sample(&["a"], 1).decoded_key_prefix(), None);
+    }
     use crate::membership::view::View;
 
     #[test]
