@@ -1,9 +1,10 @@
 //! The current view, its nodes, and the tasks that keep both up to date.
 
+mod alias;
 pub(crate) mod bootstrap;
+mod config_check;
+pub(crate) mod connect;
 pub(crate) mod driver;
-pub(crate) mod first_start;
-mod left_alone;
 mod locked_out;
 pub(crate) mod membership;
 pub(crate) mod nodes;

@@ -97,6 +97,9 @@ pub struct Config {
     /// right.
     #[serde(skip)]
     pub(crate) only_seeds: bool,
+    /// Whether a router connects with a view that the servers have only stored.
+    #[serde(skip)]
+    pub(crate) accepts_stored_view: bool,
     /// The file that it was read from.
     #[serde(skip)]
     pub(crate) origin: Origin,
@@ -158,7 +161,8 @@ pub struct RouterConfig {
     #[serde(with = "duration")]
     pub connect_timeout: Duration,
     /// The prefix of a key's name on the server; `""` shares keys with other
-    /// Redlock clients.
+    /// Redlock clients. A cluster keeps the prefix that it was created with. A router with the
+    /// default adopts the cluster's prefix, and a router with any other one must match it.
     pub key_prefix: String,
     /// The prefix of the names under which ringlock keeps its own state on the
     /// server; a `!` follows it. Clusters that share servers need different
@@ -374,6 +378,15 @@ impl Config {
     #[must_use]
     pub fn as_served(mut self) -> Self {
         self.only_seeds = true;
+        self
+    }
+
+    /// Lets a router connect although no node serves a view, if the servers have stored one.
+    /// Such a router locks nothing; `ringlock force` uses it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn accepting_stored_view(mut self) -> Self {
+        self.accepts_stored_view = true;
         self
     }
 

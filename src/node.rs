@@ -114,6 +114,20 @@ pub trait Node: fmt::Debug + Send + Sync {
         Box::pin(std::future::ready(None))
     }
 
+    /// Returns other servers that may have been this node before a failover and are still
+    /// primaries. A bootstrap stops them before it counts its wait.
+    #[doc(hidden)]
+    fn other_primaries(&self) -> Pin<Box<dyn Future<Output = Vec<Arc<dyn Node>>> + Send + '_>> {
+        Box::pin(std::future::ready(Vec::new()))
+    }
+
+    /// Replaces a connection that was made before `time`, because the node's address may lead
+    /// to another server by now. Returns true if there was such a connection.
+    #[doc(hidden)]
+    fn reconnect_if_older(&self, _time: Instant) -> bool {
+        false
+    }
+
     /// The time since the beginning of 1970 by the node's clock, where it is known.
     fn wall_clock(&self) -> Option<Duration> {
         None

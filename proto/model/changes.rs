@@ -141,7 +141,7 @@ pub(crate) const OWNER_WIPED: Scenario = Scenario {
     losses: 1,
     losable: &[0],
     coordinators: &[&[Aim::Keep]],
-    ballots: &[1],
+    ballots: &[2],
     prompt: &[1, 2],
     claims: Claim::CHANGE,
     sights: &[
@@ -179,7 +179,7 @@ pub(crate) const WIPED_TWICE: Scenario = Scenario {
     ttl: 1,
     horizon: 2,
     losses: 2,
-    ballots: &[2],
+    ballots: &[3],
     ..OWNER_WIPED
 };
 
@@ -189,8 +189,8 @@ pub(crate) const REPLICA_WIPED: Scenario = Scenario {
     replicas: 3,
     max_ttl: 1,
     ttl: 1,
-    horizon: 1,
-    prompt: &[2],
+    horizon: 2,
+    prompt: &[1, 2],
     ..OWNER_WIPED
 };
 

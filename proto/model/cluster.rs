@@ -54,6 +54,11 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
+    /// The indexes of its nodes.
+    pub(crate) fn homes(&self) -> std::ops::Range<usize> {
+        self.nodes.0..self.nodes.1
+    }
+
     pub(crate) fn topology(&self) -> Topology {
         let (from, to) = self.nodes;
         let millis = |ticks: u8| span(ticks).as_millis() as u64;
@@ -81,8 +86,7 @@ impl Plan {
 
     /// The nodes of both plans, each with its nonce from `nonce`.
     pub(crate) fn nonces(&self, other: &Self, nonce: impl Fn(usize) -> String) -> Nonces {
-        let homes = |plan: &Self| plan.nodes.0..plan.nodes.1;
-        let all = homes(self).chain(homes(other));
+        let all = self.homes().chain(other.homes());
         all.map(|home| (name(home).into(), nonce(home).into()))
             .collect()
     }

@@ -178,7 +178,10 @@ impl Explored {
             }
         }
         for node in everybody {
-            let status = self.status(world, node);
+            let mut status = self.status(world, node);
+            if let Some(status) = &mut status {
+                self.assume_served(coordinator.transition.view(), node, status);
+            }
             coordinator.transition.saw(now, name(node), status);
             let since = sealed::watched_since(&self.scenario);
             coordinator.transition.watched(name(node), since);
@@ -236,7 +239,8 @@ impl Explored {
                 }
             }
             Move::Propose(view) if coordinator.ballots < scenario.ballots[who] => {
-                let motion = Arc::new(mutations::motion(scenario, *view));
+                let view = self.without_exclusion(world, *view)?;
+                let motion = Arc::new(mutations::motion(scenario, view));
                 self.library.shelve(&motion);
                 self.call_vote(world, (who, coordinator), motion);
                 if scenario.is_vote_brief {

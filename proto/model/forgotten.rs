@@ -1,8 +1,9 @@
 //! Worlds in which a cluster is lost, and started by processes that do not remember it:
 //! they wait less where the nodes show that they have forgotten nothing.
 
+use crate::cluster::Plan;
 use crate::properties::{Claim, Seen};
-use crate::scenario::{Change, Loss, Scenario};
+use crate::scenario::{Change, Loss, Scenario, Source};
 use crate::scenarios::{BASE, each_holds};
 
 /// The only node restarts without data.
@@ -13,7 +14,8 @@ pub(crate) const RESTARTED: Scenario = Scenario {
     loss: Some(Loss::Wipe),
     losses: 1,
     starters: &[1],
-    newcomers: true,
+    sources: &[Source::File(BASE.plan())],
+    has_data_ages: true,
     claims: Claim::CHANGE,
     sights: &[
         Seen::Granted,
@@ -44,6 +46,10 @@ pub(crate) const PROMOTED: Scenario = Scenario {
 pub(crate) const APART: Scenario = Scenario {
     name: "a forgotten cluster, extended",
     spares: 1,
+    sources: &[Source::File(Plan {
+        nodes: (0, 2),
+        ..BASE.plan()
+    })],
     losable: &[0],
     ..RESTARTED
 };
@@ -56,6 +62,10 @@ pub(crate) const RIVAL_NEWCOMERS: Scenario = Scenario {
     horizon: 2,
     losses: 2,
     starters: &[1, 1],
+    sources: &[Source::File(Plan {
+        max_ttl: 1,
+        ..BASE.plan()
+    }); 2],
     sights: &[
         Seen::Granted,
         Seen::Again,
@@ -75,6 +85,11 @@ pub(crate) const CONFIGURED: Scenario = Scenario {
     ttl: 1,
     attempts: [1, 1],
     loss: None,
+    sources: &[Source::File(Plan {
+        nodes: (1, 3),
+        max_ttl: 1,
+        ..BASE.plan()
+    })],
     // The operator quarantines the nodes, and does nothing else.
     change: Change::Force { wait: 99 },
     sights: &[Seen::Granted, Seen::Again, Seen::Stale, Seen::Moved],

@@ -10,7 +10,8 @@
 //! * `client`, `actions`, `outcomes`: a process around the driver
 //! * `cluster`, `lease`: nodes and views, and what a lease is based on in each
 //! * `coordinator`: the driver around the machines that change views
-//! * `starter`: the driver that starts a cluster again
+//! * `starter`: the driver around a bootstrap
+//! * `deployments`: failovers, outdated configurations, wrong clocks and durable restarts
 //! * `memory`, `forgotten`: what nodes show of their past to processes that remember no
 //!   cluster, and their worlds
 //! * `recovery`: whether a cluster can be brought to a stable state
@@ -45,6 +46,7 @@ mod client;
 mod cluster;
 mod coordinator;
 mod cow;
+mod deployments;
 mod faults;
 mod fences;
 mod forgotten;

@@ -18,6 +18,10 @@ use crate::changes::{
     OVERLAP, OWNER_RESYNCED, OWNER_WIPED, OWNER_WIPED_LONGER, PAXOS, PAXOS_RESYNC, PAXOS_WIPE,
     RAISED, RENEWED, REPLACE, REPLACE_CARRY, REPLICA_WIPED, RIVALS, SHRINK, SHRUNK, WIPED_TWICE,
 };
+use crate::deployments::{
+    DURABLE, FAILOVER, FAILOVER_AND_LOSS, FAILOVER_CONFIRMED, FAILOVER_OF_ONE, FORCED_START,
+    ONE_URL, ONE_URL_ALONE, SLOW_CLOCK, SLOW_CLOCKS, STALE_FILE, STALE_FILE_ALONE,
+};
 use crate::forgotten::{APART, CONFIGURED, FLUSHED, PROMOTED, RIVAL_NEWCOMERS};
 use crate::graced::{GRACE, GRACE_OF_THREE};
 use crate::hasty::{HASTY, HASTY_RETAINED};
@@ -34,7 +38,7 @@ use crate::scenarios::{
     CUT_OFF, EXTENDS, FORCED, FORCED_SLOW, LATE, LENGTHS, OVERTAKING, QUORUM, REINITIALISE,
     REINITIALISE_THREE, RESTART, RESYNC, RESYNC_THREE, SINGLE, VANISH, VIEWS, WIPE,
 };
-use crate::sealed::{SEALED, STEPPED};
+use crate::sealed::{SEALED, SEALED_RIVALS, STEPPED};
 use crate::shared::{DOWNGRADE, READ_EXTENDS_OF_THREE, READ_WRITE, READ_WRITE_OF_THREE, READERS};
 use crate::transferred::{HANDED, HANDED_OF_THREE};
 use crate::world::Explored;
@@ -204,9 +208,23 @@ each_is_caught! { Mutant;
     with_the_next_restart_too_early: SettledEarly in RESTARTS,
     with_a_sealed_node_that_serves: SealedServes in SEALED,
     with_a_seal_that_counts_for_any_nonce: AnySealCounts in SEALED,
+    with_a_seal_that_counts_for_any_nonce_of_two: AnySealCounts in SEALED_RIVALS,
     with_a_seal_without_a_nonce: SealWithoutNonce in SEALED,
     with_a_sealed_node_back_under_its_nonce: SameNonceAgain in SEALED,
     with_a_clock_that_is_stepped_during_a_restart: StepIgnored in STEPPED,
+    without_an_exclusion: NoExclusion in FAILOVER,
+    with_an_exclusion_that_few_serve: ExclusionUnserved in FAILOVER,
+    without_the_view_lease_after_an_exclusion: NoViewLeaseAfterExclusion in FAILOVER_CONFIRMED,
+    without_the_view_lease_in_a_restart: NoViewLeaseInRestart in FAILOVER_AND_LOSS,
+    with_a_replaced_server_left_running: ReplacedIgnored in FAILOVER_OF_ONE,
+    with_a_stored_wait_ignored: RecordIgnored in STALE_FILE,
+    with_a_stored_member_count_ignored: RecordIgnored in ONE_URL,
+    with_a_stored_max_ttl_ignored: StoredViewIgnored in STALE_FILE_ALONE,
+    with_stored_members_ignored: StoredViewIgnored in ONE_URL_ALONE,
+    with_a_forced_start_one_tick_early: ShortNewStartWait in FORCED_START,
+    with_the_epoch_of_one_slow_clock: SlowestClock in SLOW_CLOCK,
+    with_the_epoch_of_slow_clocks: SlowestClock in SLOW_CLOCKS,
+    with_a_restamp_after_lost_writes: RestampAfterLoss in DURABLE,
 }
 
 /// Mutants of the world of semaphores.

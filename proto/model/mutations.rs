@@ -141,6 +141,7 @@ pub(crate) fn clock(scenario: &Scenario, view: &View, tick: u8) -> Instant {
         Some(Mutant::ShorterTtlWaited) if is_joint => {
             outwait(view.longest_ttl()) - outwait(view.max_ttl())
         }
+        Some(Mutant::NoViewLeaseAfterExclusion) => view.longest_view_lease() + tick / 10,
         Some(Mutant::NoQuarantineWait) => span(100),
         Some(Mutant::ShortQuarantineWait) => tick,
         _ => Duration::ZERO,

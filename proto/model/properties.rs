@@ -126,6 +126,14 @@ impl Claim {
         Self::Robbed,
     ];
 
+    /// Where a client may be connected to a server that the others no longer use.
+    pub(crate) const DEPLOYMENT: &'static [Self] = &[
+        Self::Exclusion,
+        Self::FenceOrder,
+        Self::Ends,
+        Self::OneDocument,
+    ];
+
     /// For transitions that are taken back.
     pub(crate) const ABORT: &'static [Self] = &[
         Self::Exclusion,
@@ -273,6 +281,9 @@ sights! {
     Disturbed: "a new start disturbed",
     TakenOver: "a wait taken over",
     Remembered: "a wait shortened by what nodes remember",
+    Refused: "a bootstrap refused",
+    GrantedByReplaced: "granted by a replaced server",
+    Restamped: "a durable server re-stamped",
     Reused: "an idle lease handed over",
     Recalled: "an idle lease recalled",
     RecalledInUse: "a lease in use recalled",

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlock_proto::membership::new_start::{NewStart, START_LEAP, VoteOutlook, vote_outlook};
+use ringlock_proto::membership::bootstrap::{self, Bootstrap, History, Report, Step};
+use ringlock_proto::membership::new_start::{VoteOutlook, vote_outlook};
 use ringlock_proto::membership::paxos::{BallotOutcome, BallotRun, Proposal};
 use ringlock_proto::membership::transition::{Goal, Move, Transition};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
-use ringlock_proto::node::message::{Ballot, NodeStatus, Reply, Request};
+use ringlock_proto::node::message::{Ballot, NodeStatus};
 
 use crate::cluster::{home, home_of, key, name};
 use crate::cow::digest;
@@ -117,34 +118,50 @@ impl<'a> Recovery<'a> {
         if vote_outlook != VoteOutlook::StartsAnew || self.model.scenario.is(Mutant::NoNewStart) {
             return;
         }
-        let homes: Vec<usize> = view.members().map(|node| home_of(&node.name)).collect();
-        let nonce = |home: &usize| format!("nonce-rescue-start-{home}").into();
-        let nonces = homes.iter().map(nonce).collect();
-        let mut start = NewStart::new(
-            nonces,
-            (view.longest_ttl(), Duration::ZERO),
-            self.known + START_LEAP,
-        );
-        let mut pasts = Vec::new();
-        for (member, &home) in homes.iter().enumerate() {
-            let request = start.quarantine(member, &seen[home]);
-            assert_eq!(self.nodes[home].apply(at(0), &request), Reply::Done);
-            match self.nodes[home].apply(at(0), &Request::PriorState) {
-                Reply::PriorState(past) => pasts.push(past),
-                other => panic!("{other:?}"),
-            }
-        }
-        start.heard(at(0), &pasts);
-        let nonces = homes.iter().zip(start.nonces());
-        let nonces = nonces.map(|(&home, nonce)| (name(home).into(), Arc::clone(nonce)));
-        let topology = view.topology().clone();
-        let next = View::stable(start.epoch(), topology, &nonces.collect()).unwrap();
+        let homes: Vec<usize> = view.deciders().map(|node| home(&view, node)).collect();
+        let mut goal = bootstrap::Goal::restart(&view, Duration::ZERO);
+        goal.requirements.epoch = self.known;
+        let servers = homes
+            .iter()
+            .map(|&home| (name(home).into(), seen[home].clone()));
+        let bootstrap = Bootstrap::new(goal, servers, at(0), Duration::ZERO, 99);
+        let Some(next) = self.bootstrap(bootstrap, &homes) else {
+            return;
+        };
         for &home in &homes {
             faults::adopt(&mut self.nodes[home], &next, home);
         }
         let next = Arc::new(next);
         self.model.library.shelve(&next);
-        self.transition = Transition::new(goal(&next, self.way), next);
+        self.transition = Transition::new(self::goal(&next, self.way), next);
+    }
+
+    /// Runs an undisturbed bootstrap, and returns its view.
+    fn bootstrap(&mut self, mut bootstrap: Bootstrap, homes: &[usize]) -> Option<View> {
+        let mut now = at(0);
+        for step in 0..PATIENCE {
+            match bootstrap
+                .next(|| format!("nonce-rescue-start-{step}").into())
+                .unwrap()
+            {
+                Step::Send(index, request) => {
+                    let reply = self.nodes[homes[index]].apply(at(0), &request);
+                    bootstrap.on_reply(now, index, &request, &reply);
+                    continue;
+                }
+                Step::Observe => {}
+                Step::Wait(until) => now = until,
+                Step::Adopt(view) => return Some(*view),
+                Step::Stop(_) => return None,
+            }
+            let report = |&home: &usize| Report {
+                history: Some(History::default()),
+                status: faults::status(&self.nodes[home]),
+                wall_clock: None,
+            };
+            bootstrap.observe(now, now, Duration::ZERO, homes.iter().map(report).collect());
+        }
+        None
     }
 
     fn vote(&mut self, motion: View) {

@@ -37,6 +37,11 @@ pub(crate) enum Loss {
     Flush,
     /// A replica that had received nothing takes the server's place.
     Promote,
+    /// A replica without the entries takes the owner's place. The owner's server runs on, and
+    /// client 0 stays connected to it.
+    Failover,
+    /// Another incarnation with every write, which a process may re-stamp.
+    Durable,
     /// The node is sealed, and restarts with its data or an earlier copy of them.
     Planned,
     /// The same, while its clock is stepped ahead: its entries end early.
@@ -79,6 +84,19 @@ pub(crate) enum Aim {
     Abort,
     /// Take a transition back, or outdate its plan before it begins.
     Outdate,
+}
+
+/// Where a starter's knowledge of the cluster comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// It is a router that remembers the newest view.
+    Memory,
+    /// A configuration file.
+    File(Plan),
+    /// A list of URLs.
+    Urls(Plan),
+    /// An operator who continues with these nodes.
+    Force(Plan),
 }
 
 /// A bounded world. By default clients and nodes are alike, so that orders which
@@ -160,8 +178,14 @@ pub(crate) struct Scenario {
     /// Attempts of each process that starts the cluster again where most members
     /// lost their data.
     pub(crate) starters: &'static [u8],
-    /// Whether these processes remember no cluster.
-    pub(crate) newcomers: bool,
+    /// The source of each of them; [`Source::Memory`] by default.
+    pub(crate) sources: &'static [Source],
+    /// Whether servers show them for how long they have lost no data.
+    pub(crate) has_data_ages: bool,
+    /// Whether they can find and reach a replaced server.
+    pub(crate) finds_replaced: bool,
+    /// Nodes whose wall clocks are years behind.
+    pub(crate) slow_clocks: &'static [usize],
     /// Whether the coordinators remember an epoch far above that of the cluster.
     pub(crate) raises: bool,
     /// Whether the spares were quarantined long ago, as all coordinators know.
@@ -190,7 +214,7 @@ pub(crate) struct Scenario {
 
 impl Scenario {
     /// The topology of epoch 1.
-    pub(crate) fn plan(&self) -> Plan {
+    pub(crate) const fn plan(&self) -> Plan {
         Plan {
             nodes: (0, self.nodes),
             replicas: self.replicas,
@@ -402,4 +426,22 @@ pub(crate) enum Mutant {
     SameNonceAgain,
     /// A node that was sealed is whole, whatever its clock did.
     StepIgnored,
+    /// A new server is admitted after the whole wait, without a view that excludes the old one.
+    NoExclusion,
+    /// The wait begins before a majority serves the view that excludes the old server.
+    ExclusionUnserved,
+    /// The wait after an exclusion leaves out `view_lease`.
+    NoViewLeaseAfterExclusion,
+    /// The wait of a cluster that restarts leaves out `view_lease`.
+    NoViewLeaseInRestart,
+    /// A bootstrap does not stop a replaced server that it can reach.
+    ReplacedIgnored,
+    /// A bootstrap ignores the requirements that other processes have stored.
+    RecordIgnored,
+    /// A bootstrap ignores the view that a server has kept.
+    StoredViewIgnored,
+    /// The slowest clock sets the first epoch.
+    SlowestClock,
+    /// A server is re-stamped although it lost writes.
+    RestampAfterLoss,
 }

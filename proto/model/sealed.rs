@@ -55,6 +55,23 @@ pub(crate) const SEALED_LATE: Scenario = Scenario {
     ..SEALED
 };
 
+/// Two processes readmit the owner, and either may act on an outdated observation: also where
+/// the node has loaded the same copy once more.
+pub(crate) const SEALED_RIVALS: Scenario = Scenario {
+    name: "owner sealed, two coordinators",
+    extends: [0, 0],
+    coordinators: &[&[Aim::Keep], &[Aim::Keep]],
+    ballots: &[1, 1],
+    is_eager: false,
+    sights: &[
+        Seen::Granted,
+        Seen::Readmitted,
+        Seen::Moved,
+        Seen::Overtaken,
+    ],
+    ..SEALED
+};
+
 /// One of three replicas.
 pub(crate) const SEALED_OF_THREE: Scenario = Scenario {
     name: "replica sealed",
@@ -190,6 +207,7 @@ each_holds! {
     a_sealed_owner_that_is_late_breaks_no_claim: SEALED_LATE,
     #[ignore = "long: scripts/model.sh"]
     a_sealed_replica_breaks_no_claim: SEALED_OF_THREE,
+    a_sealed_owner_that_two_readmit_breaks_no_claim: SEALED_RIVALS,
     an_owner_that_is_sealed_in_a_change_breaks_no_claim: SEALED_IN_CHANGE,
     #[ignore = "long: scripts/model.sh"]
     a_stepped_clock_of_a_sealed_owner_breaks_no_claim: STEPPED,

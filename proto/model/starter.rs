@@ -1,58 +1,59 @@
-//! Starters: the driver around [`NewStart`].
+//! Starters: processes that drive a [`Bootstrap`].
 //!
-//! Each step is atomic: an observation that most members lost their data; the
-//! quarantine of one member, with the last of which all report what they remember;
-//! the final status check, after which the view is written. Each member may adopt
-//! the written view at any time.
-//!
-//! Newcomers are processes that remember no cluster. They begin where no member serves,
-//! and ask the members what they show of their past.
+//! Each step is atomic: an observation of all servers, or one request. A starter may pause
+//! between any two steps. Each member may adopt the view that a starter has written at any time.
 
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlock_proto::membership::new_start::{NewStart, START_LEAP, VoteOutlook, vote_outlook};
-use ringlock_proto::membership::view::{Nonces, View};
-use ringlock_proto::node::message::{NodeStatus, PriorState, Reply, Request};
+use ringlock_proto::membership::bootstrap::{Bootstrap, Goal, History, Report, Step, StopReason};
+use ringlock_proto::membership::identity::stored_view;
+use ringlock_proto::membership::new_start::{VoteOutlook, vote_outlook};
+use ringlock_proto::membership::view::View;
+use ringlock_proto::node::lock_table::LockTable;
+use ringlock_proto::node::message::{NodeStatus, Reply, Request};
 use ringlock_proto::time::Instant;
 
-use crate::cluster::{Plan, home, member, name};
+use crate::cluster::{Plan, home, home_of, member, name};
 use crate::cow::Shared;
 use crate::faults;
-use crate::properties::Seen;
-use crate::scenario::{Change, Mutant, at};
+use crate::properties::{Claim, Seen};
+use crate::scenario::{Change, Mutant, Source, at, span};
 use crate::world::{Explored, World};
+
+/// The time from 1970 to 2020, where the calendar's epochs begin.
+const CALENDAR_BEGIN: Duration = Duration::from_secs((50 * 365 + 12) * 86_400);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Starter {
-    /// Attempts started.
+    /// Bootstraps begun.
     tries: u8,
-    /// What the members showed before they were quarantined, where a mutant believes it.
-    shown: Vec<Option<Duration>>,
+    /// The ages of the servers' data when the bootstrap began, where a mutant believes them.
+    early_data_ages: Vec<Option<Duration>>,
     stage: Stage,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Stage {
     Idle,
-    /// The number of members quarantined so far, and the states they were seen in.
-    Stopping(NewStart, Vec<NodeStatus>, usize),
-    Waiting(NewStart),
+    Running(Box<Run>),
     Over(Arc<View>),
 }
 
-/// The reading of a starter's clock. It runs ahead of the nodes' by the margin of a
-/// wait, even where the nodes measured a part of the wait.
-fn starter_clock(tick: u8) -> Instant {
-    at(tick) + Duration::from_millis(90) * u32::from(tick)
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Run {
+    bootstrap: Bootstrap,
+    servers: Range<usize>,
+    /// Nonces drawn.
+    nonces: u8,
 }
 
 impl Starter {
     pub(crate) fn new() -> Self {
         Self {
             tries: 0,
-            shown: Vec::new(),
+            early_data_ages: Vec::new(),
             stage: Stage::Idle,
         }
     }
@@ -66,204 +67,286 @@ impl Starter {
     }
 }
 
-/// The newest view that a node serves, or the first where none serves one.
-fn newest(model: &Explored, world: &World) -> Arc<View> {
-    let served = world.nodes.iter().filter_map(|table| faults::served(table));
-    let newest = served.max();
-    newest.map_or_else(|| Arc::clone(&model.first), |id| model.library.find(id))
+/// The reading of a starter's clock. It runs ahead of the nodes' by the margin of a wait, even
+/// where the nodes measured a part of the wait.
+fn starter_clock(tick: u8) -> Instant {
+    at(tick) + Duration::from_millis(90) * u32::from(tick)
+}
+
+/// The order is the same for all starters. The owner of the key comes last, so it may go on
+/// serving while the others wait.
+fn in_order(servers: &Range<usize>) -> impl Iterator<Item = usize> + use<> {
+    servers.clone().rev()
+}
+
+fn ask(table: &LockTable, now: Instant, request: &Request) -> Reply {
+    table.clone().apply(now, request)
 }
 
 impl Explored {
+    fn source(&self, who: usize) -> Source {
+        let source = self.scenario.sources.get(who);
+        source.copied().unwrap_or(Source::Memory)
+    }
+
     /// Whether a starter may take a step.
     pub(crate) fn may_start(&self, world: &World, who: usize) -> bool {
         let starter = &world.starters[who];
         match &starter.stage {
-            Stage::Idle => starter.tries < self.scenario.starters[who] && self.is_lost(world),
-            Stage::Stopping(..) => true,
-            Stage::Waiting(start) => {
-                let early = self.scenario.is(Mutant::ShortNewStartWait);
-                starter_clock(world.tick + u8::from(early)) >= start.due()
+            Stage::Idle => {
+                starter.tries < self.scenario.starters[who] && self.goal(world, who).is_some()
             }
+            Stage::Running(run) => match run.bootstrap.next(|| "unused".into()).unwrap() {
+                Step::Wait(until) => self.observation_time(world) >= until,
+                _ => true,
+            },
             Stage::Over(_) => false,
         }
     }
 
-    /// The nodes that starters know. An owner that is cut off is in no configuration.
-    fn configured(&self, world: &World) -> Range<usize> {
-        let is_cut_off = matches!(self.scenario.change, Change::Force { .. });
-        usize::from(is_cut_off)..world.nodes.len()
+    /// The time at which a starter believes that it asks the servers.
+    fn observation_time(&self, world: &World) -> Instant {
+        let is_early = self.scenario.is(Mutant::ShortNewStartWait);
+        starter_clock(world.tick + u8::from(is_early))
     }
 
-    fn statuses(&self, world: &World) -> Vec<NodeStatus> {
-        let nodes = &world.nodes[self.configured(world)];
-        nodes.iter().map(|table| faults::status(table)).collect()
-    }
-
-    fn is_lost(&self, world: &World) -> bool {
-        if self.scenario.newcomers {
-            let mut nodes = world.nodes[self.configured(world)].iter();
-            return nodes.all(|table| faults::served(table).is_none());
+    /// What a starter makes of the servers that it knows; `None` if it has nothing to do.
+    fn goal(&self, world: &World, who: usize) -> Option<(Goal, Range<usize>)> {
+        let newest = |servers: Range<usize>| {
+            let served = world.nodes[servers]
+                .iter()
+                .filter_map(|it| faults::served(it));
+            served.max().map(|id| self.library.find(id))
+        };
+        let (plan, names_all_nodes) = match self.source(who) {
+            Source::Memory => {
+                // A router remembers the newest view, whether or not a node still serves it.
+                return self.restart_goal(world, world.decided.last()?, span(0));
+            }
+            Source::Force(plan) => {
+                let goal = Goal::force(world.decided.last()?, plan.topology());
+                return Some((goal, plan.homes()));
+            }
+            Source::File(plan) => (plan, true),
+            Source::Urls(plan) => (plan, false),
+        };
+        if let Some(view) = newest(plan.homes()).or_else(|| self.stored(world, plan)) {
+            return self.restart_goal(world, &view, span(plan.max_ttl));
         }
-        let view = newest(self, world);
+        // D12: an outdated configuration meets a server that has some state.
+        let real = self.scenario.plan();
+        let is_outdated = plan.max_ttl < real.max_ttl || plan.homes().len() < real.homes().len();
+        let mut statuses = world.nodes[plan.homes()]
+            .iter()
+            .map(|it| faults::status(it));
+        if is_outdated && statuses.all(|status| status.nonce.is_none()) {
+            return None;
+        }
+        let goal = Goal::first(plan.topology(), names_all_nodes, false);
+        Some((goal, plan.homes()))
+    }
+
+    fn stored(&self, world: &World, plan: Plan) -> Option<Arc<View>> {
+        // The operator of these scenarios runs an earlier version, which keeps no document.
+        let is_erased = matches!(self.scenario.change, Change::Force { .. });
+        if is_erased || self.scenario.is(Mutant::StoredViewIgnored) {
+            return None;
+        }
+        let stored = world.nodes[plan.homes()].iter().filter_map(|table| {
+            let Reply::Document(document) = ask(table, at(0), &Request::Document) else {
+                return None;
+            };
+            stored_view(&faults::status(table), &document?).unwrap()
+        });
+        stored.max_by_key(View::id).map(Arc::new)
+    }
+
+    fn restart_goal(
+        &self,
+        world: &World,
+        view: &View,
+        max_ttl: Duration,
+    ) -> Option<(Goal, Range<usize>)> {
         let statuses: Vec<NodeStatus> = world.nodes.iter().map(|it| faults::status(it)).collect();
-        let status = |name: &str| Some(&statuses[crate::cluster::home_of(name)]);
-        vote_outlook(&view, status) == VoteOutlook::StartsAnew
+        if vote_outlook(view, |name| Some(&statuses[home_of(name)])) != VoteOutlook::StartsAnew {
+            return None;
+        }
+        let mut goal = Goal::restart(view, max_ttl);
+        if self.scenario.is(Mutant::NoViewLeaseInRestart) {
+            goal.requirements.wait = view.longest_ttl();
+        }
+        let first = home(view, view.deciders().next()?);
+        Some((goal, first..first + view.deciders().len()))
     }
 
     /// The starter's next step.
     pub(crate) fn start(&self, world: &mut World, who: usize) {
         let mut starter = (*world.starters[who]).clone();
-        starter.stage = match starter.stage {
+        starter.stage = match std::mem::replace(&mut starter.stage, Stage::Idle) {
             Stage::Idle => {
                 starter.tries += 1;
-                let statuses = self.statuses(world);
+                let (goal, servers) = self.goal(world, who).unwrap();
                 if self.scenario.is(Mutant::ShownBefore) {
-                    starter.shown = self.shown(world);
+                    starter.early_data_ages = self.data_ages(world);
                 }
-                let tries = starter.tries;
-                let nonce = |node: usize| format!("start-{who}-{tries}-{node}").into();
-                let nonces = (0..statuses.len()).map(nonce).collect();
-                let span = self.first.longest_ttl();
-                // A router remembers the view that it has used, and its members.
-                let known = world.decided.last().unwrap().id().epoch;
-                let (lease, least) = if self.scenario.newcomers {
-                    (self.first.longest_view_lease(), 1)
-                } else if self.scenario.is(Mutant::NewStartBelow) {
-                    (Duration::ZERO, 1)
-                } else {
-                    (Duration::ZERO, known + START_LEAP)
+                let seen = |home| (name(home).into(), self.status_for(world, who, home));
+                let statuses = in_order(&servers).map(seen);
+                let now = starter_clock(world.tick);
+                let run = Run {
+                    bootstrap: Bootstrap::new(goal, statuses, now, span(0), 50 + who as u64),
+                    servers,
+                    nonces: 0,
                 };
-                let start = NewStart::new(nonces, (span, lease), least);
-                Stage::Stopping(start, statuses, 0)
+                self.advance(world, (who, &starter), run)
             }
-            Stage::Stopping(start, statuses, stopped) => {
-                self.stop_one(world, start, (statuses, stopped), &starter.shown)
-            }
-            Stage::Waiting(start) => self.write(world, &start),
+            Stage::Running(run) => self.advance(world, (who, &starter), *run),
             over @ Stage::Over(_) => over,
         };
+        if !matches!(starter.stage, Stage::Running(_)) {
+            starter.early_data_ages.clear();
+        }
         world.starters[who] = Shared::new(starter);
     }
 
-    fn stop_one(
-        &self,
-        world: &mut World,
-        mut start: NewStart,
-        (statuses, stopped): (Vec<NodeStatus>, usize),
-        shown_before: &[Option<Duration>],
-    ) -> Stage {
-        let now = at(world.tick);
-        // The order is the same for all starters. The owner of the key comes
-        // last: it may continue to serve while the others wait.
-        let member = statuses.len() - 1 - stopped;
-        let request = start.quarantine(member, &statuses[member]);
-        let configured = self.configured(world);
-        let reply =
-            world.nodes[configured.start + member].update(|table| table.apply(now, &request));
-        if reply != Reply::Done {
-            self.see(Seen::Disturbed);
-            return Stage::Idle;
-        }
-        if stopped + 1 < statuses.len() {
-            return Stage::Stopping(start, statuses, stopped + 1);
-        }
-        let mut pasts: Vec<PriorState> = (world.nodes[configured].iter())
-            .map(
-                |table| match (**table).clone().apply(now, &Request::PriorState) {
-                    Reply::PriorState(past) => past,
-                    other => panic!("{other:?}"),
-                },
-            )
-            .collect();
-        if self.scenario.is(Mutant::LongestQuarantineCounts) {
-            let longest = pasts.iter().map(|past| past.quarantined_for).max();
-            for past in &mut pasts {
-                past.quarantined_for = longest.flatten();
+    /// Sends one request or makes one observation.
+    fn advance(&self, world: &mut World, (who, starter): (usize, &Starter), mut run: Run) -> Stage {
+        let (tries, nonces) = (starter.tries, run.nonces + 1);
+        let fresh = || format!("start-{who}-{tries}-{nonces}").into();
+        if let Step::Send(index, mut request) = run.bootstrap.next(fresh).unwrap() {
+            run.nonces = nonces;
+            let to = in_order(&run.servers).nth(index).unwrap();
+            self.restore_expected_nonce(world, (who, to), &mut request);
+            let now = at(world.tick);
+            let reply = world.nodes[to].update(|table| table.apply(now, &request));
+            if matches!(reply, Reply::Refused(_)) {
+                self.see(Seen::Disturbed);
             }
+            (run.bootstrap).on_reply(starter_clock(world.tick), index, &request, &reply);
+            return Stage::Running(Box::new(run));
         }
-        if pasts
-            .iter()
-            .any(|past| past.quarantined_for > Some(Duration::ZERO))
-        {
+        if self.stop_replaced_server(world) {
+            run.bootstrap.restart_wait();
+        }
+        self.observe(world, (who, starter), &mut run);
+        match run.bootstrap.next(fresh).unwrap() {
+            Step::Adopt(view) => Stage::Over(self.write(*view)),
+            Step::Stop(reason) => {
+                self.see(match reason {
+                    StopReason::LargerCluster(_) | StopReason::ClocksDisagree(_) => Seen::Refused,
+                    StopReason::Superseded | StopReason::ChangeAccepted => Seen::Disturbed,
+                });
+                Stage::Idle
+            }
+            _ => Stage::Running(Box::new(run)),
+        }
+    }
+
+    fn observe(&self, world: &World, (who, starter): (usize, &Starter), run: &mut Run) {
+        let data_ages = match self.scenario.mutant {
+            Some(Mutant::ShownBefore) => starter.early_data_ages.clone(),
+            _ => self.data_ages(world),
+        };
+        let history = |home: usize| {
+            let Reply::PriorState(prior) =
+                ask(&world.nodes[home], at(world.tick), &Request::PriorState)
+            else {
+                panic!("PAST has one reply");
+            };
+            let data_age = data_ages.get(home).copied().flatten();
+            History { prior, data_age }
+        };
+        let mut histories: Vec<History> = in_order(&run.servers).map(history).collect();
+        self.forge(&mut histories);
+        if (histories.iter()).any(|history| history.prior.quarantined_for > Some(Duration::ZERO)) {
             self.see(Seen::TakenOver);
         }
-        if self.scenario.is(Mutant::NewStartBelow) {
-            pasts.iter_mut().for_each(|past| past.epoch = 0);
-        }
-        let now = starter_clock(world.tick);
-        if self.scenario.newcomers {
-            let shown = match self.scenario.is(Mutant::ShownBefore) {
-                true => shown_before.to_vec(),
-                false => self.shown(world),
-            };
-            self.recall(&mut start, now, pasts, shown);
-        } else {
-            start.heard(now, &pasts);
-        }
-        Stage::Waiting(start)
-    }
-
-    /// What each configured node shows of its past.
-    fn shown(&self, world: &World) -> Vec<Option<Duration>> {
-        let memories = &world.memories[self.configured(world)];
-        let shown = memories
-            .iter()
-            .map(|it| it.shown(&self.scenario, world.tick));
-        shown.collect()
-    }
-
-    /// A newcomer hears what the members remember, and what they show.
-    fn recall(
-        &self,
-        start: &mut NewStart,
-        now: Instant,
-        mut pasts: Vec<PriorState>,
-        mut shown: Vec<Option<Duration>>,
-    ) {
-        if self.scenario.is(Mutant::LongestMemoryCounts) {
-            let longest = shown.iter().max().copied().flatten();
-            shown.fill(longest);
-        }
-        if self.scenario.is(Mutant::MemoryOfServed) {
-            for (past, shown) in pasts.iter_mut().zip(&shown) {
-                past.quarantined_for = past.quarantined_for.max(*shown);
-            }
-        }
-        start.heard(now, &pasts);
-        let due = start.due();
-        start.recalled(now, &pasts, &shown);
-        if start.due() < due {
+        // D13: the calendar has passed every epoch. A slow clock is years behind.
+        let hours = world.decided.last().unwrap().id().epoch + 2;
+        let today = CALENDAR_BEGIN + Duration::from_secs(3600) * hours;
+        let clock = |home: usize| {
+            let is_slow = self.scenario.slow_clocks.contains(&home);
+            if is_slow { Duration::ZERO } else { today }
+        };
+        let reports = in_order(&run.servers).zip(&histories);
+        let reports = reports.map(|(home, history)| Report {
+            history: Some(*history),
+            status: self.status_for(world, who, home),
+            wall_clock: (!self.scenario.is(Mutant::SlowestClock)).then(|| clock(home)),
+        });
+        let own_clock = match self.scenario.mutant {
+            Some(Mutant::SlowestClock) => run.servers.clone().map(clock).fold(today, Duration::min),
+            _ => today,
+        };
+        let (asked_at, now) = (self.observation_time(world), starter_clock(world.tick));
+        (run.bootstrap).observe(asked_at, now, own_clock, reports.collect());
+        let is_old = |history: &History| history.data_age > history.prior.quarantined_for;
+        if run.bootstrap.is_first() && run.bootstrap.due().is_some() && histories.iter().all(is_old)
+        {
             self.see(Seen::Remembered);
         }
     }
 
-    fn write(&self, world: &World, start: &NewStart) -> Stage {
-        let statuses = self.statuses(world).into_iter().map(Some);
-        let statuses: Vec<_> = statuses.collect();
-        if !start.is_undisturbed(&statuses) {
-            self.see(Seen::Disturbed);
-            return Stage::Idle;
+    /// For how long each server shows that it has lost no data.
+    fn data_ages(&self, world: &World) -> Vec<Option<Duration>> {
+        let memories = world.memories.iter();
+        memories
+            .map(|it| it.shown(&self.scenario, world.tick))
+            .collect()
+    }
+
+    /// Alters the servers' histories as the scenario's mutant does.
+    fn forge(&self, histories: &mut [History]) {
+        let quarantined = histories.iter().map(|it| it.prior.quarantined_for).max();
+        let oldest = histories.iter().map(|it| it.data_age).max();
+        for History { prior, data_age } in histories {
+            match self.scenario.mutant {
+                Some(Mutant::LongestQuarantineCounts) => {
+                    prior.quarantined_for = quarantined.flatten()
+                }
+                Some(Mutant::LongestMemoryCounts) => *data_age = oldest.flatten(),
+                Some(Mutant::MemoryOfServed) => {
+                    prior.quarantined_for = prior.quarantined_for.max(*data_age);
+                }
+                _ => {}
+            }
         }
-        let nonces: Nonces = (start.nonces().iter().enumerate())
-            .map(|(member, nonce)| {
-                let home = self.configured(world).start + member;
-                (name(home).into(), Arc::clone(nonce))
-            })
-            .collect();
-        let configured = self.configured(world);
-        let plan = Plan {
-            nodes: (configured.start, configured.end),
-            ..self.scenario.plan()
-        };
-        let epoch = match self.scenario.newcomers && start.is_first() {
-            // The clients of a first view remember no cluster either. Those of the model
-            // do, and learn of higher epochs only.
-            true => world.decided.last().unwrap().id().epoch + 1,
-            false => start.epoch(),
-        };
-        let view = Arc::new(View::stable(epoch, plan.topology(), &nonces).unwrap());
+    }
+
+    /// The status of a server as a starter reads it. A mutant reads no records of others.
+    fn status_for(&self, world: &World, who: usize, home: usize) -> NodeStatus {
+        let mut status = faults::status(&world.nodes[home]);
+        if self.scenario.is(Mutant::RecordIgnored)
+            && self.source(who) != Source::Memory
+            && let Some(nonce) = &mut status.nonce
+            && nonce.contains('~')
+            && !nonce.starts_with(&format!("start-{who}-"))
+        {
+            *nonce = format!("{}-new", nonce.replace('~', "_")).into();
+        }
+        status
+    }
+
+    /// Undoes [`status_for`](Self::status_for) in a request.
+    fn restore_expected_nonce(
+        &self,
+        world: &World,
+        (who, to): (usize, usize),
+        request: &mut Request,
+    ) {
+        if let Request::Quarantine { expected_nonce, .. } = request
+            && *expected_nonce == self.status_for(world, who, to).nonce
+        {
+            *expected_nonce = faults::status(&world.nodes[to]).nonce;
+        }
+    }
+
+    fn write(&self, mut view: View) -> Arc<View> {
+        if self.scenario.is(Mutant::NewStartBelow) {
+            view = View::stable(1, view.topology().clone(), &view.nonces()).unwrap();
+        }
+        let view = Arc::new(view);
         self.library.shelve(&view);
-        Stage::Over(view)
+        view
     }
 
     /// Whether `to` would adopt what the starter has written.
@@ -280,6 +363,10 @@ impl Explored {
         let Some(view) = world.starters[who].written().cloned() else {
             return;
         };
+        // The model's clients never use a lower epoch, but new processes would.
+        if !world.fences.are_none() && view.id().epoch <= self.first.id().epoch {
+            world.accuse(Claim::FenceOrder, &self.scenario);
+        }
         self.decide(world, &view);
         let node = member(&view, to).unwrap();
         world.nodes[home(&view, node)]

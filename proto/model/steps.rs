@@ -2,6 +2,7 @@
 
 use ringlock_proto::lease::Token;
 use ringlock_proto::node::lock_table::LockTable;
+use ringlock_proto::node::message::Reply;
 
 use crate::client::{Client, Op};
 use crate::cluster::{SECOND_NONCE, key};
@@ -31,6 +32,7 @@ impl Act {
                 | Act::Observe(_)
                 | Act::Proceed(_)
                 | Act::Lose(..)
+                | Act::Restamp(_)
                 | Act::Seal(_)
                 | Act::Start(_)
                 | Act::Follow(..)
@@ -86,6 +88,7 @@ impl Explored {
             }
             Act::Repeat(address) => repeat(world, address),
             Act::Lose(to, entries) => self.lose(world, to, entries),
+            Act::Restamp(to) => self.restamp(world, to),
             Act::Seal(to) => self.seal(world, to),
             Act::Quarantine => self.quarantine(world),
             Act::Adopt(to) => {
@@ -135,7 +138,8 @@ impl Explored {
                 table.update(|table| table.sweep(now));
             }
         }
-        for table in world.copies.iter_mut().flatten() {
+        let replaced = world.replaced.iter_mut().map(|(table, _)| table);
+        for table in world.copies.iter_mut().flatten().chain(replaced) {
             table.update(|table| table.sweep(now));
         }
         for who in 0..world.clients.len() {
@@ -202,7 +206,7 @@ impl Explored {
         let others = world.others(&self.scenario, &message);
         let advance = pipeline::advance(&self.scenario, world, &message);
         let reply = match advance {
-            Advance::Whole => faults::carry_out(&self.scenario, world, &message),
+            Advance::Whole => self.carry_out(world, &message),
             Advance::Done(reply) => Some(reply),
             Advance::Part(progress) => {
                 let mut rest = (*message).clone();
@@ -220,7 +224,7 @@ impl Explored {
         {
             world.accuse(Claim::NotTaken, &self.scenario);
         }
-        if matches!(reply, ringlock_proto::node::message::Reply::Made { .. }) {
+        if matches!(reply, Reply::Made { .. }) {
             self.see(Seen::Healed);
         }
         let address = Address {
@@ -243,6 +247,17 @@ impl Explored {
         }
     }
 
+    /// Delivers a request to the server that its client is connected to.
+    fn carry_out(&self, world: &mut World, message: &Message) -> Option<Reply> {
+        let is_replaced = world.swap_replaced(&message.address);
+        let reply = faults::carry_out(&self.scenario, world, message);
+        world.swap_replaced(&message.address);
+        if is_replaced && matches!(reply, Some(Reply::Granted { .. })) {
+            self.see(Seen::GrantedByReplaced);
+        }
+        reply
+    }
+
     fn lose(&self, world: &mut World, to: usize, entries: Entries) {
         self.check_restart(world, to);
         world.losses += 1;
@@ -254,6 +269,13 @@ impl Explored {
             Some(Loss::Flush | Loss::Promote) => {
                 world.nodes[to] = Shared::new(LockTable::new("run-1"));
             }
+            Some(Loss::Failover) => world.fail_over(to),
+            Some(Loss::Durable) => world.nodes[to].update(|table| {
+                table.restart("run-2");
+                if self.scenario.is(Mutant::RestampAfterLoss) {
+                    table.delete(&key());
+                }
+            }),
             Some(Loss::Resync) => world.nodes[to] = faults::resynced(self, to),
             Some(Loss::Restart) => world.nodes[to].update(|table| {
                 if entries == Entries::Gone {
@@ -313,7 +335,9 @@ impl World {
     }
 
     pub(crate) fn is_entry(&self, node: usize, token: &Token) -> bool {
-        let mut live = self.nodes[node].live(at(self.tick));
+        let replaced = self.replaced.iter().filter(|_| node == 0);
+        let tables = replaced.map(|(table, _)| table).chain([&self.nodes[node]]);
+        let mut live = tables.flat_map(|table| table.live(at(self.tick)));
         live.any(|(_, holder, _)| holder.is_of_holder(token))
     }
 

@@ -64,6 +64,8 @@ pub(crate) struct World {
     pub(crate) losses: u8,
     /// What was saved of each node when it was sealed, where nodes are.
     pub(crate) copies: Vec<Option<Shared<LockTable>>>,
+    /// The owner's previous server, which still runs, and the tick of the failover.
+    pub(crate) replaced: Option<(Shared<LockTable>, u8)>,
     /// What each node shows of its past, where newcomers ask for it.
     pub(crate) memories: Vec<Memory>,
     /// Nodes where client 0's lease was released by force, as a bit mask.
@@ -120,6 +122,8 @@ pub(crate) enum Act {
     Repeat(Address),
     /// A node loses all its data, or all but its entries.
     Lose(usize, Entries),
+    /// A process re-stamps a durable node.
+    Restamp(usize),
     /// The operator seals a node.
     Seal(usize),
     /// The operator quarantines the reachable nodes.
@@ -197,10 +201,11 @@ impl Model for Explored {
                 Some(Loss::Planned | Loss::Stepped) => vec![None; scenario.nodes + scenario.spares],
                 _ => Vec::new(),
             },
-            memories: match scenario.newcomers {
+            memories: match scenario.has_data_ages {
                 true => vec![Memory::default(); scenario.nodes + scenario.spares],
                 false => Vec::new(),
             },
+            replaced: None,
             forced: 0,
             renewals: 0,
             quarantined_at: None,
@@ -393,8 +398,13 @@ impl Explored {
                 {
                     acts.push(Act::Lose(to, Entries::Gone));
                 }
+                Some(Loss::Failover | Loss::Durable)
+                    if world.losses < scenario.losses && is_losable && faults::serves(table, 1) =>
+                {
+                    acts.push(Act::Lose(to, Entries::Gone));
+                }
                 Some(Loss::Planned | Loss::Stepped) => world.plans(scenario, to, acts),
-                Some(Loss::Restart) if world.losses < scenario.losses => {
+                Some(Loss::Restart) if world.losses < scenario.losses && is_losable => {
                     acts.push(Act::Lose(to, Entries::Gone));
                     if !scenario.is(Mutant::StampSurvives) {
                         acts.push(Act::Lose(to, Entries::Kept));
@@ -407,6 +417,9 @@ impl Explored {
                     }
                 }
                 _ => {}
+            }
+            if world.may_restamp(scenario, to) {
+                acts.push(Act::Restamp(to));
             }
             let is_due = match scenario.change {
                 Change::Never => false,

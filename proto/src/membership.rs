@@ -1,11 +1,15 @@
 //! Which nodes there are, and how that changes: views, the vote on the next view,
 //! the coordinator's steps, and the start of a cluster.
 
+pub mod bootstrap;
+pub mod identity;
 pub mod labels;
 pub mod new_start;
 mod observation;
 mod obstacle;
 pub mod paxos;
+pub mod placeholder;
+pub mod quarantine_record;
 mod requests;
 pub mod seal;
 pub mod shortfall;

@@ -47,6 +47,8 @@ impl NodeHandle {
 pub(crate) struct ViewNodes {
     pub(crate) view: Arc<View>,
     handles: Vec<NodeHandle>,
+    /// When the router switched to this view.
+    pub(crate) created_at: Instant,
     pub(crate) confirmations: Confirmations,
     /// Nodes that lost their data, and when they may be readmitted.
     pub(crate) returning: Mutex<Vec<(NodeIndex, Instant)>>,
@@ -80,6 +82,7 @@ impl ViewNodes {
             view,
             confirmations: Confirmations::new(handles.len()),
             handles,
+            created_at: clock::now(),
             returning: Mutex::default(),
             outlook: Mutex::default(),
             refusing: Mutex::default(),

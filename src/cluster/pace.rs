@@ -22,8 +22,7 @@ pub(crate) const SLOWEST: u32 = 5;
 /// quicker.
 pub(crate) const STAND_BY: Duration = Duration::from_secs(1);
 
-/// The same for a view that readmits a node which was sealed: nothing can be locked there
-/// until then.
+/// The same for a view that readmits a sealed node, or starts the wait of a lost one.
 const BRIEF_STAND_BY: Duration = Duration::from_millis(50);
 
 /// The time between two checks while a node is sealed or restarts.
@@ -62,9 +61,10 @@ pub(crate) fn stand_by(view: &View, next: &View) -> Duration {
         let (before, after) = (view.nonce(node), after.map(|after| next.nonce(after)));
         after.is_some_and(|after| after != before && is_unbroken(after, before))
     };
-    match (0..view.len()).any(is_sealed) {
-        true => BRIEF_STAND_BY,
-        false => STAND_BY,
+    if next.is_exclusion() || (0..view.len()).any(is_sealed) {
+        BRIEF_STAND_BY
+    } else {
+        STAND_BY
     }
 }
 

@@ -75,6 +75,14 @@ impl Listener {
         }
     }
 
+    /// Creates a listener that neither logs nor prints anything.
+    pub(crate) fn silent() -> Self {
+        Self {
+            hear: None,
+            is_told: Arc::new(AtomicBool::new(true)),
+        }
+    }
+
     pub(crate) fn report(&self, progress: &ConnectProgress) {
         if let Some(hear) = &self.hear {
             hear(progress);

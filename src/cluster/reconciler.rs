@@ -11,8 +11,8 @@ use ringlock_ring::NodeIndex;
 use tokio::task::{JoinError, JoinSet};
 
 use crate::clock;
-use crate::cluster::bootstrap;
-use crate::cluster::bootstrap::{BootstrapOptions, FirstStart};
+use crate::cluster::bootstrap::{Audience, Outcome};
+use crate::cluster::connect::{self, ConnectOptions};
 use crate::cluster::driver;
 use crate::cluster::locked_out;
 use crate::cluster::membership::Membership;
@@ -26,6 +26,7 @@ use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::config::Init;
 use crate::error::{Cause, Error, KeptOut};
+use crate::proto::membership::identity::is_listed;
 use crate::proto::membership::new_start::{RestartObstacle, START_LEAP, VoteOutlook, vote_outlook};
 use crate::proto::membership::transition::{Goal, Move, Transition};
 use crate::proto::membership::view::View;
@@ -44,12 +45,12 @@ const START_AGAIN: Duration = Duration::from_secs(2);
 struct Reconciler {
     refresh: Arc<RefreshSignal>,
     registry: Arc<NodeRegistry>,
-    options: BootstrapOptions,
+    options: ConnectOptions,
     membership: Weak<Membership>,
     /// When to propose a view that is due, unless another router has done so.
     turn: Turn,
     /// Starts a cluster again after most members lost their data.
-    start: JoinSet<Result<FirstStart, Error>>,
+    start: JoinSet<Result<Outcome, Error>>,
     /// The next start is not before this time, because the last one failed.
     start_at: Instant,
     /// The view that may still be served elsewhere.
@@ -61,10 +62,26 @@ struct Reconciler {
 }
 
 /// Starts the task on the current runtime. It ends together with `membership`.
-pub(crate) fn start(membership: &Arc<Membership>, options: BootstrapOptions) {
+pub(crate) fn start(membership: &Arc<Membership>, options: ConnectOptions) {
     let reconciler = Reconciler::new(membership, options);
     let refresh = Arc::clone(&reconciler.refresh);
     membership.own(task::spawn(reconciler.run(), move || refresh.close()));
+}
+
+/// Reconnects to each member whose server is not the one that the view lists. After a failover,
+/// an open connection stays with the old primary, and this router would compete with the
+/// others to admit that server. Returns true if any connection was replaced.
+fn reconnect_unlisted(view_nodes: &ViewNodes, snapshot: &ClusterSnapshot<'_>) -> bool {
+    let view = &view_nodes.view;
+    // A name lookup may go on returning the old address for a while.
+    let time = view_nodes.created_at.max(clock::now() - view.view_lease());
+    let unlisted = snapshot.answers().filter(|(handle, status)| {
+        let node = view.index_of(&handle.name);
+        status.standing() != NodeState::Absent
+            && node.is_some_and(|node| !is_listed(view, node, status))
+    });
+    let replaced = unlisted.filter(|(handle, _)| handle.node.reconnect_if_older(time));
+    replaced.count() > 0
 }
 
 /// What to do after a check.
@@ -77,7 +94,7 @@ struct NextStep {
 }
 
 impl Reconciler {
-    fn new(membership: &Arc<Membership>, options: BootstrapOptions) -> Self {
+    fn new(membership: &Arc<Membership>, options: ConnectOptions) -> Self {
         Self {
             refresh: Arc::clone(&membership.current().refresh),
             registry: Arc::clone(membership.registry()),
@@ -166,10 +183,17 @@ impl Reconciler {
     }
 
     /// Handles the end of a try to start the cluster again; false: it has changed nothing.
-    fn has_news(&mut self, started: Result<Result<FirstStart, Error>, JoinError>) -> bool {
+    fn has_news(&mut self, started: Result<Result<Outcome, Error>, JoinError>) -> bool {
         match started {
-            Ok(Ok(FirstStart::Made(view, handles))) => self.move_up(view, handles),
-            Ok(Ok(FirstStart::Doubtful)) => {
+            Ok(Ok(Outcome::Started(view))) => {
+                if let Ok(handles) = self.registry.members(&view) {
+                    self.move_up(*view, handles);
+                }
+            }
+            Ok(Ok(Outcome::Refused(cause))) => {
+                return self.has_news(Ok(Err(Error::InitRefused(cause))));
+            }
+            Ok(Ok(Outcome::ChangeAccepted)) => {
                 self.doubtful = self.view_nodes().map(|view_nodes| view_nodes.view.id());
             }
             Ok(Err(error)) => {
@@ -183,7 +207,7 @@ impl Reconciler {
                 self.start_at = clock::now() + START_AGAIN;
                 return false;
             }
-            Ok(Ok(FirstStart::Needless)) | Err(_) => {}
+            Ok(Ok(Outcome::Interrupted)) | Err(_) => {}
         }
         true
     }
@@ -206,9 +230,23 @@ impl Reconciler {
         transition: &mut Transition,
     ) -> Result<NextStep, Error> {
         let known = view_nodes.view.id();
-        let snapshot = ClusterSnapshot::since(view_nodes.handles(), &view_nodes.view).await;
-        if let Some(newer) = snapshot.successor(&view_nodes.view).await {
-            return self.follow(newer);
+        let mut may_reconnect = true;
+        let snapshot = loop {
+            let view = &view_nodes.view;
+            let snapshot = ClusterSnapshot::since(view_nodes.handles(), view).await;
+            if let Some(newer) = snapshot.successor(view).await {
+                return self.follow(newer);
+            }
+            let has_reconnected =
+                std::mem::take(&mut may_reconnect) && reconnect_unlisted(view_nodes, &snapshot);
+            if !has_reconnected && !self.registry.verify_aliases(view, &snapshot).await? {
+                break snapshot;
+            }
+        };
+        if self.start.is_empty()
+            && let Some(stored) = snapshot.later_view(&view_nodes.view).await?
+        {
+            return self.follow(stored);
         }
         snapshot.check_form(Some(known))?;
         if let Some(other) = snapshot.started_apart(&view_nodes.view).await {
@@ -308,14 +346,15 @@ impl Reconciler {
                 *due.lock() = Some(clock::now() + *remaining);
             }
         });
-        let options = BootstrapOptions {
-            listener,
-            is_awaited: false,
-            ..self.options.clone()
-        };
+        let max_ttl = self.options.topology.max_ttl();
         let (view, handles) = (Arc::clone(&view_nodes.view), view_nodes.handles().to_vec());
-        self.start
-            .spawn(async move { bootstrap::start_again(&options, &view, &handles).await });
+        self.start.spawn(async move {
+            let audience = Audience {
+                listener: &listener,
+                is_waiting: false,
+            };
+            connect::restart(&view, &handles, max_ttl, audience).await
+        });
     }
 
     /// Records the nodes' answers.
@@ -425,9 +464,12 @@ impl Reconciler {
         let is_renewal = view.nonces() == before.nonces();
         match proposer::decide(before, view_nodes.handles(), &view).await? {
             Vote::Decided(view) => {
-                match is_renewal {
-                    true => events::epoch_renewed(view.id()),
-                    false => events::readmitted(view.id()),
+                if is_renewal {
+                    events::epoch_renewed(view.id());
+                } else if view.is_exclusion() {
+                    events::excluded(view.id());
+                } else {
+                    events::readmitted(view.id());
                 }
                 self.hand_out(view_nodes, *view)
             }

@@ -5,11 +5,15 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 
+use crate::cluster::alias::AliasedNode;
 use crate::cluster::nodes::NodeHandle;
+use crate::cluster::snapshot::ClusterSnapshot;
 use crate::config::{Config, ConfigError, NodeConfig, substitute};
 use crate::node::{MemoryNode, Node};
+use crate::proto::membership::topology::encode_key_prefix;
 use crate::proto::membership::view::View;
 use crate::telemetry::metrics::NodeMeter;
 
@@ -28,6 +32,8 @@ struct KnownNode {
     address: Option<String>,
     /// Provided by the caller: never made again or dropped.
     is_given: bool,
+    /// The same as `node`, if the configured address differs from the view's.
+    aliased: Option<Arc<AliasedNode>>,
 }
 
 impl NodeRegistry {
@@ -41,6 +47,7 @@ impl NodeRegistry {
             meter: NodeMeter::of(name),
             address: None,
             is_given,
+            aliased: None,
         };
         let mut nodes: BTreeMap<String, KnownNode> = given
             .into_iter()
@@ -87,6 +94,53 @@ impl NodeRegistry {
         Ok(())
     }
 
+    pub(crate) fn key_prefix(&self) -> String {
+        self.0.lock().config.router.key_prefix.clone()
+    }
+
+    /// Replaces the configured nodes with nodes that use `prefix`.
+    pub(crate) fn set_key_prefix(&self, prefix: &str) -> Result<(), ConfigError> {
+        let mut contents = self.0.lock();
+        let Contents { config, known } = &mut *contents;
+        config.router.key_prefix = prefix.into();
+        config.check()?;
+        known.retain(|name, known| known.is_given || config.named(name).is_some());
+        for node in &config.nodes {
+            if let Some(known) = known.get_mut(&node.name).filter(|known| !known.is_given) {
+                known.node.close();
+                (known.node, known.address, known.aliased) = (make(config, node)?, None, None);
+            }
+        }
+        Ok(())
+    }
+
+    /// Chooses an address for each member of `view` whose configured address differs from the
+    /// view's. Returns true if any has changed, which outdates `snapshot`.
+    pub(crate) async fn verify_aliases(
+        &self,
+        view: &View,
+        snapshot: &ClusterSnapshot<'_>,
+    ) -> Result<bool, ConfigError> {
+        let aliased: Vec<_> = {
+            let contents = self.0.lock();
+            let aliased = |(name, known): (&String, &KnownNode)| {
+                let (aliased, node) = (known.aliased.clone()?, view.index_of(name)?);
+                Some((aliased, node, snapshot.status(name)))
+            };
+            contents.known.iter().filter_map(aliased).collect()
+        };
+        let is_translated = (aliased.iter())
+            .any(|(aliased, node, status)| aliased.is_identified(view, *node, *status));
+        let checks = aliased.iter().map(|(aliased, node, status)| {
+            let member = view.member(*node);
+            aliased.verify((view, *node), *status, is_translated, || {
+                let config = &self.0.lock().config;
+                make(config, &config.reach_at(&member.name, &member.address))
+            })
+        });
+        Ok(try_join_all(checks).await?.contains(&true))
+    }
+
     /// The nodes that the configuration names.
     pub(crate) fn seeds(&self) -> Vec<NodeHandle> {
         let contents = self.0.lock();
@@ -97,10 +151,20 @@ impl NodeRegistry {
     }
 
     /// The members of `view`, in its order. A member that the configuration names
-    /// is reached by its configured url, until a view reports that it has moved.
+    /// is reached by its configured url, until a view reports that it has moved or
+    /// [`verify_aliases`](Self::verify_aliases) finds the url outdated.
     /// Any other member is reached at the address in the view, as the user of the
     /// first configured node.
     pub(crate) fn members(&self, view: &View) -> Result<Vec<NodeHandle>, ConfigError> {
+        // C12: a process that did not remember the cluster has recreated it with another prefix.
+        let own = self.key_prefix();
+        if (view.topology().key_prefix()).is_some_and(|served| served != encode_key_prefix(&own)) {
+            return Err(ConfigError::Setting {
+                setting: "router.key_prefix",
+                value: format!("{own:?}"),
+                remedy: "the cluster was recreated with another prefix after it lost its data: connect again with that prefix, or with the default",
+            });
+        }
         view.members()
             .map(|node| self.member(&node.name, &node.address))
             .collect()
@@ -116,7 +180,11 @@ impl NodeRegistry {
         } = &mut *contents;
         if let Some(known) = nodes.get_mut(name) {
             let has_moved = known.address.as_ref().is_some_and(|old| old != address);
-            known.address = Some(address.into());
+            let is_first_view = known.address.replace(address.into()).is_none();
+            if is_first_view && known.is_alias_for(address) {
+                let aliased = Arc::new(AliasedNode::new(Arc::clone(&known.node)));
+                (known.node, known.aliased) = (Arc::clone(&aliased) as _, Some(aliased));
+            }
             if known.is_given || !has_moved {
                 return Ok(known.handle(name));
             }
@@ -127,6 +195,7 @@ impl NodeRegistry {
             meter: NodeMeter::of(name),
             address: Some(address.into()),
             is_given: false,
+            aliased: None,
         };
         let handle = known.handle(name);
         nodes.insert(name.into(), known);
@@ -156,6 +225,7 @@ impl NodeRegistry {
             node: made,
             meter: NodeMeter::of(&node.name),
             is_given: false,
+            aliased: None,
         };
         let handle = known.handle(&node.name);
         nodes.insert(node.name.clone(), known);
@@ -187,6 +257,12 @@ impl NodeRegistry {
 }
 
 impl KnownNode {
+    fn is_alias_for(&self, address: &str) -> bool {
+        let is_server = |address: &str| !address.starts_with("memory://");
+        let own = self.node.address();
+        !self.is_given && own != address && is_server(&own) && is_server(address)
+    }
+
     fn handle(&self, name: &str) -> NodeHandle {
         NodeHandle {
             name: name.into(),

@@ -13,6 +13,8 @@ use crate::clock::{self, Allowance};
 use crate::cluster::nodes::NodeHandle;
 use crate::error::{Cause, Error, NodeCause};
 use crate::node;
+use crate::proto::membership::identity::{identifies, stored_view};
+use crate::proto::membership::new_start::{VoteOutlook, vote_outlook};
 use crate::proto::membership::topology::TopologyError;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{
@@ -217,18 +219,22 @@ impl<'p> ClusterSnapshot<'p> {
     /// The nodes that `view` knows by another name, as their nonces show: pairs of the
     /// configured and the served name.
     pub(crate) fn names_in(&self, view: &View) -> Vec<(Arc<str>, String)> {
-        let strangers = self.answers().filter(|(handle, status)| {
-            view.index_of(&handle.name).is_none() && status.served() == Some(view.id())
-        });
+        let strangers = self
+            .answers()
+            .filter(|(handle, _)| view.index_of(&handle.name).is_none());
         let names = strangers.filter_map(|(handle, status)| {
-            let is_same = |name: &&str| {
-                let member = view.index_of(name).map(|node| view.nonce(node));
-                member.is_some() && member == status.nonce.as_ref()
-            };
-            let served = view.members().map(|node| &*node.name).find(is_same)?;
-            Some((Arc::clone(&handle.name), served.to_owned()))
+            let mut members = (0..view.len()).map(|node| NodeIndex::new(node as u16));
+            let name = &view
+                .member(members.find(|&node| identifies(view, node, status))?)
+                .name;
+            let is_taken = self.handles.iter().any(|other| *other.name == *name);
+            (!is_taken).then(|| (Arc::clone(&handle.name), name.clone()))
         });
-        names.collect()
+        let mut names: Vec<(Arc<str>, String)> = names.collect();
+        // Two addresses may lead to one server, or to a server and its copy.
+        names.sort_by(|a, b| a.1.cmp(&b.1));
+        names.dedup_by(|a, b| a.1 == b.1);
+        names
     }
 
     /// The newest view that any node serves.
@@ -299,6 +305,51 @@ impl<'p> ClusterSnapshot<'p> {
             events::foreign(id);
         }
         None
+    }
+
+    /// Returns the newest view that a server has kept from before it stopped serving.
+    ///
+    /// # Errors
+    /// [`TopologyError::Form`]: a document has a newer format version.
+    pub(crate) async fn stored_view(&self) -> Result<Option<View>, Error> {
+        let has_state =
+            |(_, status): &(_, &NodeStatus)| status.nonce.is_some() && status.served().is_none();
+        let stopped: Vec<_> = self.answers().filter(has_state).collect();
+        let requests = stopped
+            .iter()
+            .map(|(handle, _)| ((*handle).clone(), Request::Document));
+        let answers = send_all(requests.collect::<Vec<_>>()).await;
+        let mut views = Vec::new();
+        for ((handle, status), answer) in stopped.into_iter().zip(answers) {
+            match answer {
+                Ok(Reply::Document(Some(document))) => match stored_view(status, &document) {
+                    Ok(view) => views.extend(view),
+                    Err(error @ TopologyError::Form { .. }) => return Err(error.into()),
+                    Err(error) => events::unreadable(&handle.name, &error),
+                },
+                Ok(_) => {}
+                // Without the document, this server could become a smaller cluster (T5).
+                Err(error) => {
+                    let (node, cause) = (Arc::clone(&handle.name), Cause::Failed(error));
+                    return Err(Error::Node(NodeCause { node, cause }));
+                }
+            }
+        }
+        Ok(views.into_iter().max_by_key(View::id))
+    }
+
+    /// Returns the [successor](Self::successor) of `known`. If `known` would be restarted without
+    /// a vote, a later view that a server has only stored counts too: that view may have more
+    /// members or a longer `max_ttl`.
+    pub(crate) async fn later_view(&self, known: &View) -> Result<Option<View>, Error> {
+        if let Some(served) = self.successor(known).await {
+            return Ok(Some(served));
+        }
+        if vote_outlook(known, |name| self.status(name)) != VoteOutlook::StartsAnew {
+            return Ok(None);
+        }
+        let stored = self.stored_view().await?;
+        Ok(stored.filter(|stored| stored.id().epoch > known.id().epoch))
     }
 
     /// The view of a cluster that most of the nodes belong to, started by a process that did

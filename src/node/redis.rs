@@ -18,6 +18,7 @@ use tokio::task::JoinHandle;
 
 use self::codec::request::PendingRequest;
 use self::connection::address::Address;
+use self::connection::former_primaries::former_primaries;
 use self::connection::memory;
 use self::pipeline::state::Pipeline;
 use self::tracking::Tracker;
@@ -50,6 +51,8 @@ pub struct RedisNode {
     pipeline: Arc<Pipeline>,
     driver: JoinHandle<()>,
     tracker: Arc<Tracker>,
+    /// The options as they were given, for other servers of the same service.
+    options: RedisOptions,
     /// The server does not follow a clock that is paused.
     _time: RealTime,
 }
@@ -71,6 +74,7 @@ impl RedisNode {
 
     /// A node that is reported as `name`.
     fn start(name: &str, address: Arc<Address>, options: RedisOptions) -> Self {
+        let given = options.clone();
         let options = options.named_at(&address);
         let pipeline = Arc::new(Pipeline::new(PipelineMeter::of(name), options.literal));
         let tracker = Tracker::new(Arc::clone(&address), &options);
@@ -89,6 +93,7 @@ impl RedisNode {
             pipeline,
             driver,
             tracker,
+            options: given,
             _time: RealTime::here(),
         }
     }
@@ -164,6 +169,21 @@ impl Node for RedisNode {
         incarnation: &'a str,
     ) -> Pin<Box<dyn Future<Output = Option<Duration>> + Send + 'a>> {
         Box::pin(memory::remembered(&self.address, incarnation))
+    }
+
+    fn other_primaries(&self) -> Pin<Box<dyn Future<Output = Vec<Arc<dyn Node>>> + Send + '_>> {
+        Box::pin(async {
+            let start = |address: Address| {
+                let (name, options) = (address.to_string(), self.options.clone());
+                Arc::new(Self::start(&name, Arc::new(address), options)) as Arc<dyn Node>
+            };
+            let found = former_primaries(&self.address).await;
+            found.into_iter().map(start).collect()
+        })
+    }
+
+    fn reconnect_if_older(&self, time: Instant) -> bool {
+        self.pipeline.replace_connection(time)
     }
 
     fn wall_clock(&self) -> Option<Duration> {

@@ -5,24 +5,21 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlock_ring::NodeIndex;
-
 use super::{Change, Moves, Phase, Progress, RebalanceError, Rebalancer, Report, plan};
 use crate::clock;
+use crate::cluster::bootstrap::{self, Audience, Outcome};
 use crate::cluster::nodes::NodeHandle;
+use crate::cluster::progress::Listener;
 use crate::cluster::proposer::fresh_nonce;
-use crate::cluster::snapshot::{ClusterSnapshot, ask_all, send_all};
-use crate::proto::lease::EPOCH_LEAP;
+use crate::cluster::snapshot::{ClusterSnapshot, send_all};
+use crate::proto::membership::bootstrap::Goal;
 use crate::proto::membership::topology::Topology;
-use crate::proto::membership::transition::{Obstacle, adopt, quarantine};
+use crate::proto::membership::transition::{Obstacle, quarantine};
 use crate::proto::membership::view::{Nonces, View};
-use crate::proto::node::message::{NodeState, NodeStatus, Reply, Request, ViewId};
+use crate::proto::node::message::{NodeStatus, ViewId};
 use crate::proto::quorum::majority;
-use crate::proto::time::{Instant, outwait};
+use crate::proto::time::outwait;
 use crate::telemetry::events;
-
-/// How often the remaining time is reported.
-const REPORT: Duration = Duration::from_millis(500);
 
 /// The risks that the caller accepts, in addition to the promise of
 /// [`Rebalancer::force`].
@@ -53,14 +50,12 @@ pub struct ForceOutlook {
 /// The findings before anything is changed.
 struct Assessment {
     before: Arc<View>,
-    topology: Topology,
-    nonces: Nonces,
+    goal: Goal,
     /// Members that are not abandoned.
     left: Vec<NodeHandle>,
     /// Abandoned nodes that answer nevertheless.
     answering: Vec<NodeHandle>,
     abandoned: BTreeSet<String>,
-    wait: Duration,
 }
 
 impl Rebalancer {
@@ -97,17 +92,14 @@ impl Rebalancer {
     ) -> Result<ForceOutlook, RebalanceError> {
         let assessment = self.assessment(abandoned, changes).await?;
         let Assessment {
-            before,
-            topology,
-            left,
-            ..
+            before, goal, left, ..
         } = &assessment;
         let from = before.next().unwrap_or(before.topology());
         Ok(ForceOutlook {
             view: before.id(),
             stopped: left.iter().map(|handle| handle.name.to_string()).collect(),
-            moves: plan::moves(from, topology)?,
-            wait: assessment.wait,
+            moves: plan::moves(from, &goal.topology)?,
+            wait: outwait(goal.requirements.wait),
             abandoned: assessment.abandoned.into_iter().collect(),
         })
     }
@@ -149,40 +141,53 @@ impl Rebalancer {
         self.leases.lifecycle().check()?;
         let Assessment {
             before,
-            topology,
-            nonces,
+            goal,
             left,
             answering,
             abandoned,
-            wait,
         } = self.assessment(abandoned, changes).await?;
-        let highest = stop_all(&left, &before, &nonces).await?;
+        let snapshot = ClusterSnapshot::of(&left).await;
+        let silent = left
+            .iter()
+            .filter(|node| snapshot.status(&node.name).is_none());
+        check_heard(silent)?;
+        if let Some(view) = snapshot
+            .newest()
+            .filter(|view| view.epoch > before.id().epoch)
+        {
+            return Err(RebalanceError::Superseded { view });
+        }
+        let statuses = snapshot.complete().unwrap_or_default();
         stop_abandoned(&answering).await;
         events::forced(&abandoned);
-        let until = clock::now() + wait;
-        while clock::now() < until {
-            let now = clock::now();
-            progress(&progress_of(before.id(), begun, now, until));
-            clock::sleep_until(until.min(now + REPORT)).await;
-        }
-        let is_own = |(handle, status): &(&NodeHandle, &NodeStatus)| {
-            let own = nonces.get(&*handle.name);
-            own.is_none()
-                || status.standing() == NodeState::Quarantined && status.nonce.as_ref() == own
+        let audience = Audience {
+            listener: &Listener::silent(),
+            is_waiting: true,
         };
-        let snapshot = ClusterSnapshot::of(&left).await;
-        if snapshot.answers().filter(is_own).count() < left.len() {
-            return Err(RebalanceError::Superseded { view: before.id() });
-        }
-        let view = View::stable(highest + EPOCH_LEAP, topology, &nonces)?;
+        let on_wait = |remaining| {
+            progress(&Progress {
+                phase: Phase::Quarantine,
+                view: before.id(),
+                elapsed: clock::now().saturating_since(begun),
+                remaining: Some(remaining),
+            });
+        };
+        let view = match bootstrap::run(goal, &left, statuses, audience, on_wait).await? {
+            Outcome::Started(view) => *view,
+            Outcome::Refused(cause) => {
+                let nodes = vec![(cause.node.to_string(), Obstacle::Refuses)];
+                return Err(RebalanceError::Blocked { nodes });
+            }
+            Outcome::Interrupted | Outcome::ChangeAccepted => {
+                let snapshot = ClusterSnapshot::of(&left).await;
+                check_heard(
+                    left.iter()
+                        .filter(|node| snapshot.status(&node.name).is_none()),
+                )?;
+                return Err(RebalanceError::Superseded { view: before.id() });
+            }
+        };
         let (to, members) = (view.id(), membership.registry().members(&view)?);
-        let answers = ask_all(&members, |index| adopt(&view, NodeIndex::new(index as u16))).await;
-        // If one of them serves the view, the others learn it.
-        if !answers.contains(&Ok(Reply::Done)) {
-            let behind = |handle: &NodeHandle| (handle.name.to_string(), Obstacle::Behind);
-            let nodes = members.iter().map(behind).collect();
-            return Err(RebalanceError::Blocked { nodes });
-        }
         membership.move_up(view, members);
         Ok(Report {
             from: before.id(),
@@ -225,26 +230,25 @@ impl Rebalancer {
             return Err(RebalanceError::VotePossible { voters, needed });
         }
         let is_left = |handle: &&NodeHandle| !abandoned.contains(&*handle.name);
-        let left: Vec<NodeHandle> = view_nodes
+        let mut left: Vec<NodeHandle> = view_nodes
             .handles()
             .iter()
             .filter(is_left)
             .cloned()
             .collect();
+        // Every process quarantines the servers in the same order.
+        left.sort_by(|a, b| a.name.cmp(&b.name));
         let has_answered = |handle: &NodeHandle| {
             let mut answers = snapshot.answers();
             answers.any(|(answering, _)| answering.name == handle.name)
         };
         check_heard(left.iter().filter(|handle| !has_answered(handle)))?;
-        let span = before.longest_ttl().max(topology.max_ttl()) + before.longest_view_lease();
         Ok(Assessment {
+            goal: Goal::force(&before, topology),
             before,
-            topology,
-            nonces,
             left,
             answering,
             abandoned,
-            wait: outwait(span),
         })
     }
 }
@@ -288,61 +292,5 @@ fn check_heard<'a>(silent: impl Iterator<Item = &'a NodeHandle>) -> Result<(), R
     match nodes.is_empty() {
         true => Ok(()),
         false => Err(RebalanceError::Blocked { nodes }),
-    }
-}
-
-/// Makes all nodes that are left stop serving; those that continue get these
-/// nonces. Returns the highest epoch that any of them has served.
-async fn stop_all(
-    left: &[NodeHandle],
-    before: &View,
-    nonces: &Nonces,
-) -> Result<u32, RebalanceError> {
-    let snapshot = ClusterSnapshot::of(left).await;
-    let silent = left.iter().zip(&snapshot.statuses);
-    let silent = silent.filter(|(_, status)| status.is_none());
-    check_heard(silent.map(|(handle, _)| handle))?;
-    let newest = snapshot.newest();
-    if let Some(view) = newest.filter(|newest| newest.epoch > before.id().epoch) {
-        return Err(RebalanceError::Superseded { view });
-    }
-    let epochs = snapshot.answers().filter_map(|(_, status)| status.serving);
-    let highest = epochs.map(|view| view.epoch).max().unwrap_or(0);
-    let requests = snapshot.answers().map(|(handle, status)| {
-        // Nodes that the topology no longer names stop serving, too.
-        let nonce = nonces
-            .get(&*handle.name)
-            .map_or_else(fresh_nonce, Arc::clone);
-        (handle.clone(), quarantine(status, nonce))
-    });
-    let answers = send_all(requests).await;
-    if answers.iter().any(|answer| *answer != Ok(Reply::Done)) {
-        return Err(RebalanceError::Superseded { view: before.id() });
-    }
-    // STATUS reports what a node serves. A node that had been quarantined before
-    // serves nothing, and remembers epochs that this process may not know of.
-    let mut highest = highest.max(before.id().epoch);
-    let mut silent = Vec::new();
-    for (handle, answer) in left
-        .iter()
-        .zip(ask_all(left, |_| Request::PriorState).await)
-    {
-        match answer {
-            Ok(Reply::PriorState(past)) => highest = highest.max(past.epoch),
-            _ => silent.push((handle.name.to_string(), Obstacle::Silent)),
-        }
-    }
-    match silent.is_empty() {
-        true => Ok(highest),
-        false => Err(RebalanceError::Blocked { nodes: silent }),
-    }
-}
-
-fn progress_of(view: ViewId, begun: Instant, now: Instant, until: Instant) -> Progress {
-    Progress {
-        phase: Phase::Quarantine,
-        view,
-        elapsed: now.saturating_since(begun),
-        remaining: Some(until.saturating_since(now)),
     }
 }

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::acquire::clean_label;
-use crate::cluster::bootstrap;
-use crate::cluster::bootstrap::BootstrapOptions;
+use crate::cluster::connect::{self, ConnectOptions};
 use crate::cluster::membership::Membership;
 use crate::cluster::nodes::ViewNodes;
 use crate::cluster::progress::{ConnectProgress, Listener};
@@ -197,13 +196,13 @@ impl RouterBuilder {
             .map(|handle| (handle.name, handle.node.address()))
             .collect();
         let address = |node: &NodeConfig| addresses.get(&*node.name).cloned().unwrap_or_default();
-        let options = BootstrapOptions {
+        let options = ConnectOptions {
             topology: config.topology(address),
             init: config.router.init,
             on_mismatch: (!config.only_seeds).then_some(config.router.on_mismatch),
             tolerance: config.router.connect_timeout,
             listener,
-            is_awaited: true,
+            accepts_stored_view: config.accepts_stored_view,
         };
         establish(&config, options, Arc::new(registry)).await
     }
@@ -212,12 +211,17 @@ impl RouterBuilder {
 /// Finds the view that the cluster serves, and starts the router's tasks.
 async fn establish(
     config: &Config,
-    options: BootstrapOptions,
+    mut options: ConnectOptions,
     registry: Arc<NodeRegistry>,
 ) -> Result<Router, Error> {
     // Until a router owns the nodes, they are closed on every way out.
     let closing = Closing(Some(Arc::clone(&registry)));
-    let (view, handles) = bootstrap::establish(&options, &registry, &registry.seeds()).await?;
+    let (view, handles) = connect::establish(&mut options, &registry).await?;
+    let reserved = config
+        .router
+        .clone()
+        .key_prefix(registry.key_prefix())
+        .reserved_keys();
     let context = Arc::new(LeaseContext::default());
     let nodes = ViewNodes::new(Arc::new(view), handles, Arc::new(RefreshSignal::default()))
         .with_node_timeout(config.router.node_timeout);
@@ -237,7 +241,6 @@ async fn establish(
         retain: RetainRules::of(config)?,
         label,
     };
-    let reserved = config.router.reserved_keys();
     let leases = Leases::start(Arc::clone(&membership), context, defaults, reserved);
     reconciler::start(&membership, options);
     Ok(Router { leases })

@@ -175,6 +175,19 @@ pub(crate) fn kept_out(node: &str, wait: Duration) {
     );
 }
 
+/// A view excludes nodes whose servers lost their data or were replaced.
+pub(crate) fn excluded(view: ViewId) {
+    info!(target: NODE, event = "excluded", %view, "nodes that lost their data are excluded: their previous servers can no longer grant locks");
+}
+
+/// The configured address of a node leads to a server that is not that node.
+pub(crate) fn outdated_address(node: &str, configured: &str, listed: &str) {
+    warn!(target: NODE, event = "outdated_address", node = %Plain(node), configured = %Plain(configured), listed = %Plain(listed), "the server at the configured address is not this node: using the address in the view");
+    notice::unless_heard(&Plain(format_args!(
+        "the server at {configured} is not node {node}: using {listed}, the address that the cluster has for the node"
+    )));
+}
+
 /// Nodes are readmitted.
 pub(crate) fn readmitted(view: ViewId) {
     info!(target: NODE, event = "readmitted", %view, "nodes that lost their data are readmitted");
@@ -246,9 +259,18 @@ pub(crate) fn mismatch(view: ViewId, differences: &str) {
     )));
 }
 
-/// The cluster's first router had another prefix: each router keeps its prefix.
+/// A process that may create a cluster names only some of the cluster's nodes.
+pub(crate) fn partial_node_list(view: ViewId, unlisted: &str) {
+    const RISK: &str = "if the listed servers restart empty, this process creates a second cluster on them and a key can have two holders: list all nodes, or set init = \"never\" (RINGLOCK_INIT=never for the CLI)";
+    warn!(target: VIEW, event = "partial_node_list", %view, unlisted = %Plain(unlisted), "some nodes of the cluster are not listed; {RISK}");
+    notice::unless_heard(&Plain(format_args!(
+        "warning: the node list leaves out {unlisted}; {RISK}"
+    )));
+}
+
+/// The cluster has another key prefix than this router, which therefore does not connect.
 pub(crate) fn other_key_prefix(view: ViewId, served: &str, own: &str) {
-    error!(target: VIEW, event = "other_key_prefix", %view, served = %Plain(served), own = %Plain(own), "routers of this cluster use another key_prefix: they and this router do not exclude each other");
+    error!(target: VIEW, event = "other_key_prefix", %view, served = %Plain(served), own = %Plain(own), "routers of this cluster use another key_prefix: they and this router would not exclude each other");
 }
 
 /// A node belongs to another cluster.

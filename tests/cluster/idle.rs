@@ -83,8 +83,10 @@ async fn who_waits_is_served_once_the_locks_of_before_have_expired() {
         let each = (asked(&cluster) - before) / 10 / SPAN.as_secs() / nodes as u64;
         println!("{lost} of {nodes}: {took:?}, {each} requests a second of each caller to a node");
         assert!(each <= 8, "{lost} of {nodes}: {each} requests a second");
+        // Only other nodes can confirm a view to the clients of a replaced server.
+        let view_lease = routers[0].view().view_lease() * u32::from(nodes > 1);
         assert!(
-            took <= outwait(SPAN) + 3 * ms(1_000),
+            took <= outwait(SPAN + view_lease) + 3 * ms(1_000),
             "{lost} of {nodes}: {took:?}"
         );
     }

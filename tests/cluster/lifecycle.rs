@@ -21,6 +21,9 @@ const PROMPTLY: Duration = Duration::from_secs(10);
 /// A short longest ttl: a first start waits for it.
 const MAX_TTL: Duration = Duration::from_millis(300);
 
+/// A node that lost its data waits for this in addition.
+const VIEW_LEASE: Duration = Duration::from_secs(1);
+
 /// Sends a request to a node directly, without a router.
 async fn ask(node: &TestNode, request: Request) -> Reply {
     let answer = node::ask(&*node::direct(node), request, PROMPTLY).await;
@@ -33,6 +36,15 @@ async fn status(node: &TestNode) -> NodeStatus {
 
 async fn serving(node: &TestNode) -> Option<ViewId> {
     status(node).await.served()
+}
+
+/// Polls until the node's status satisfies `condition`.
+async fn status_until(node: &TestNode, what: &str, condition: impl Fn(&NodeStatus) -> bool) {
+    let begun = Instant::now();
+    while !condition(&status(node).await) {
+        assert!(begun.elapsed() < PROMPTLY, "the node is not {what}");
+        tokio::task::yield_now().await;
+    }
 }
 
 async fn document(node: &TestNode) -> Option<Arc<str>> {
@@ -98,6 +110,7 @@ async fn refused_by(router: &Router, key: &str, node: &str) -> Error {
 fn short(builder: RouterBuilder) -> RouterBuilder {
     builder.ttl(ms(200)).configure(|config| {
         config.router.max_ttl = MAX_TTL;
+        config.router.view_lease = VIEW_LEASE;
     })
 }
 
@@ -136,7 +149,10 @@ async fn a_new_cluster_waits_until_old_locks_have_expired() {
     let started = Instant::now();
     let waiting = short(cluster.builder()).init(Init::Wait).replicas(3);
     let waiting = tokio::spawn(waiting.connect());
-    while status(&cluster.nodes[0]).await.nonce.is_none() {}
+    status_until(&cluster.nodes[0], "quarantined", |status| {
+        status.nonce.is_some()
+    })
+    .await;
     for node in &cluster.nodes {
         let served = serving(node).await;
         let waited = started.elapsed();
@@ -203,7 +219,7 @@ async fn ten_routers_at_once_agree_on_one_view() {
         for node in &cluster.nodes {
             // A router returns at a majority; its last adoptions are still in
             // flight.
-            while serving(node).await.is_none() {}
+            status_until(node, "serving", |status| status.served().is_some()).await;
             assert_eq!(serving(node).await, Some(route.view), "{arm:?}");
             assert_eq!(document(node).await.as_ref(), Some(&first), "{arm:?}");
         }
@@ -240,7 +256,10 @@ async fn taken_over(arm: Arm) {
         builder.configure(|config| config.router.max_ttl = ms(2_000))
     };
     let doomed = tokio::spawn(builder().connect());
-    while status(&cluster.nodes[0]).await.nonce.is_none() {}
+    status_until(&cluster.nodes[0], "quarantined", |status| {
+        status.nonce.is_some()
+    })
+    .await;
     doomed.abort();
     assert!(
         doomed.await.unwrap_err().is_cancelled(),
@@ -716,7 +735,9 @@ async fn a_majority_that_lost_its_data_starts_again_above_its_fences() {
                 for router in &routers {
                     // A router that saw most nodes a moment ago may still use
                     // one that kept its data, until that node is stopped.
+                    let begun = Instant::now();
                     loop {
+                        assert!(begun.elapsed() < PROMPTLY, "{what}: no new epoch");
                         let guard = granted(router, KEY).await;
                         assert!(guard.fence() > highest, "{what}");
                         highest = guard.fence();
@@ -730,9 +751,7 @@ async fn a_majority_that_lost_its_data_starts_again_above_its_fences() {
                 let view = routers[0].route(KEY).unwrap().view;
                 assert_eq!(routers[1].route(KEY).unwrap().view, view, "{what}");
                 for node in &cluster.nodes {
-                    while serving(node).await != Some(view) {
-                        tokio::time::sleep(ms(5)).await;
-                    }
+                    status_until(node, "serving", |status| status.served() == Some(view)).await;
                 }
             }
         }

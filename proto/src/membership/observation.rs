@@ -14,6 +14,9 @@ pub(super) struct NodeObservation {
     pub(super) quarantined: Option<(Nonce, Instant)>,
     /// The highest epoch that it was observed to serve as a member.
     pub(super) reached: u32,
+    /// The placeholder that the view lists for the node, and when a majority was first seen to
+    /// serve a view with that placeholder.
+    pub(super) excluded: Option<(Nonce, Instant)>,
     /// Since when its clock is known not to have been stepped ahead.
     pub(super) watched_since: Option<Instant>,
     /// Since that answer it has not carried out a request.

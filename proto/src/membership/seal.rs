@@ -42,7 +42,12 @@ pub fn unsealed(own: &str, fresh: &str) -> Nonce {
 
 /// Whether a node with this nonce is sealed, unless it serves.
 pub fn is_sealed(nonce: &str) -> bool {
-    nonce.contains(THEN) && nonce.ends_with(SEALED)
+    has_lineage(nonce) && nonce.ends_with(SEALED)
+}
+
+/// Returns true if the nonce names an earlier one.
+pub fn has_lineage(nonce: &str) -> bool {
+    nonce.contains(THEN)
 }
 
 /// Whether a node that serves nothing under `nonce` has every entry that it made as a member

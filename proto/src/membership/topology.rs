@@ -262,6 +262,14 @@ impl Topology {
         self
     }
 
+    /// Removes the cluster's name, and keeps its key prefix.
+    #[must_use]
+    pub fn unnamed(mut self) -> Self {
+        let name = self.cluster.find(PREFIX_MARK).unwrap_or(self.cluster.len());
+        self.cluster.drain(..name);
+        self
+    }
+
     /// Whether both use the same key names on the servers, as far as recorded.
     fn shares_key_prefix(&self, other: &Self) -> bool {
         match (self.key_prefix(), other.key_prefix()) {

@@ -21,7 +21,6 @@ pub use crate::membership::obstacle::Obstacle;
 pub use crate::membership::requests::{adopt, adopt_under, quarantine, seal};
 use crate::membership::takeback::TransitionStop;
 use crate::membership::topology::{Topology, TopologyError};
-use crate::membership::transition::returns::next_nonce;
 use crate::membership::view::{Nonces, View};
 use crate::node::message::{NodeState, NodeStatus, Nonce, Request, ViewId};
 use crate::quorum::majority;
@@ -72,7 +71,7 @@ pub enum Move {
 /// The reason for a wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Waiting {
-    /// Locks that a node without memory may have held must expire.
+    /// Leases from the previous server of a node must expire.
     Quarantine,
     /// Leases, and reliance on views, from before the joint view must expire.
     Leases,
@@ -185,6 +184,7 @@ impl Transition {
         let observation = self.sights.entry(name.into()).or_default();
         observation.saw(now, listed, status);
         self.note_change(now);
+        self.record_exclusions(now);
     }
 
     /// A node did not carry out the request that was sent to it. Until the node
@@ -196,16 +196,26 @@ impl Transition {
         }
     }
 
+    /// Returns true if `node` was seen to serve `epoch` or a later one as a member.
+    fn has_reached(&self, node: NodeIndex, epoch: u32) -> bool {
+        let observation = self.sights.get(&self.view.member(node).name);
+        observation.is_some_and(|observation| observation.reached >= epoch)
+    }
+
+    /// Returns true if so many acceptors have reached `epoch` that no earlier view can be
+    /// confirmed any more (G6).
+    fn has_majority_reached(&self, epoch: u32) -> bool {
+        let acceptors = self.view.deciders();
+        let needed = majority(acceptors.len());
+        acceptors
+            .filter(|&node| self.has_reached(node, epoch))
+            .count()
+            >= needed
+    }
+
     fn note_change(&mut self, now: Instant) {
         let since = self.view.since();
-        let is_reached = |node: NodeIndex| {
-            let name = &self.view.member(node).name;
-            let observation = self.sights.get(name);
-            observation.is_some_and(|observation| observation.reached >= since)
-        };
-        let deciders = self.view.deciders();
-        let needed = majority(deciders.len());
-        if self.known_at.is_none() && deciders.filter(|&node| is_reached(node)).count() >= needed {
+        if self.known_at.is_none() && self.has_majority_reached(since) {
             self.known_at = Some(now);
         }
         let is_fenced = |node: NodeIndex| self.fenced.contains(&self.view.member(node).name);
@@ -213,7 +223,7 @@ impl Transition {
             && self.known_at.is_some()
             && self
                 .view
-                .is_cut_off(|node| is_reached(node) || is_fenced(node))
+                .is_cut_off(|node| self.has_reached(node, since) || is_fenced(node))
         {
             self.cut_off_at = Some(now);
         }
@@ -235,14 +245,14 @@ impl Transition {
         if !requests.is_empty() {
             return Ok(Move::Send(requests));
         }
-        let waits = self.forgetful();
-        let ready: Nonces = waits
+        let changes = self.nonce_changes();
+        let ready: Nonces = changes
             .iter()
-            .filter(|(_, (_, due))| *due <= now)
+            .filter(|(_, (_, due))| due.is_some_and(|due| due <= now))
             .map(|(name, (nonce, _))| (name.clone(), Arc::clone(nonce)))
             .collect();
         if !ready.is_empty() {
-            return self.readmit(ready).map(propose);
+            return self.with_nonces(ready).map(propose);
         }
         let is_in_progress = self.view.next().is_some();
         let is_repeated = self.repeats == Some(self.view.id().epoch);
@@ -261,8 +271,10 @@ impl Transition {
                 _ => self.begin(to),
             },
         }?;
-        let soonest = waits.values().map(|(_, due)| *due).min();
+        let soonest = changes.values().filter_map(|(_, due)| *due).min();
         Ok(match (soonest, step) {
+            // A node is excluded, and too few acceptors serve that view for its wait to begin.
+            (None, Move::Done) if !changes.is_empty() => Move::Blocked(self.out()),
             (Some(until), Move::Done | Move::Blocked(_)) => Move::Wait {
                 until,
                 reason: Waiting::Quarantine,
@@ -311,19 +323,12 @@ impl Transition {
             let is_listed =
                 member.is_some_and(|node| Some(self.view.nonce(node)) == status.nonce.as_ref());
             let request = match status.standing() {
-                NodeState::Absent => {
-                    let listed = member.map(|node| self.view.nonce(node));
-                    Some(quarantine(status, next_nonce(status, listed, fresh())))
+                _ if self.needs_quarantine(&name, status) => {
+                    Some(quarantine(status, self.next_nonce(&name, status, fresh())))
                 }
-                NodeState::Serving(view) if !is_listed => {
-                    let is_retired = self.retired.get(&name) == Some(&view);
-                    (member.is_none() && is_retired).then(|| quarantine(status, fresh()))
-                }
+                _ if !is_listed => None,
                 NodeState::Serving(view) if view.epoch >= self.view.id().epoch => None,
-                NodeState::Serving(_) => member.map(|node| adopt(&self.view, node)),
-                NodeState::Quarantined => member
-                    .filter(|_| is_listed)
-                    .map(|node| adopt(&self.view, node)),
+                _ => member.map(|node| adopt(&self.view, node)),
             };
             requests.extend(request.map(|request| (name, request)));
         }
@@ -340,7 +345,7 @@ impl Transition {
     }
 
     /// The same topologies, with these members under new nonces.
-    fn readmit(&self, ready: Nonces) -> Result<View, TopologyError> {
+    fn with_nonces(&self, ready: Nonces) -> Result<View, TopologyError> {
         let mut nonces = self.view.nonces();
         nonces.extend(ready);
         let (epoch, current) = (self.view.id().epoch + 1, self.view.topology().clone());

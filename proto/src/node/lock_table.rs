@@ -45,6 +45,8 @@ struct Member {
     /// one with lower epochs.
     past: u32,
     view: Option<(ViewId, Arc<str>)>,
+    /// The document of the last view in which the node was a member before the quarantine.
+    past_document: Option<Arc<str>>,
     /// For the view that follows, no lower ballot is accepted.
     promised: Option<Ballot>,
     accepted: Option<Accepted>,
@@ -303,8 +305,9 @@ impl LockTable {
     }
 
     fn document(&self) -> Option<Arc<str>> {
-        let (_, document) = self.member.as_ref()?.view.as_ref()?;
-        Some(Arc::clone(document))
+        let member = self.member.as_ref()?;
+        let adopted = member.view.as_ref().map(|(_, document)| document);
+        adopted.or(member.past_document.as_ref()).cloned()
     }
 
     fn past(&self, now: Instant) -> PriorState {
@@ -343,6 +346,7 @@ impl LockTable {
             nonce: Arc::clone(nonce),
             stamped: Arc::clone(&self.incarnation),
             view: None,
+            past_document: self.member.as_ref().and_then(Member::last_membership),
             promised: None,
             accepted: None,
         });
@@ -396,6 +400,7 @@ impl LockTable {
                     .is_none_or(|(own, _)| own.epoch < view.epoch)
                 {
                     member.view = Some((view, Arc::clone(document)));
+                    member.past_document = None;
                     member.since = None;
                     member.promised = None;
                     member.accepted = None;
@@ -436,6 +441,18 @@ impl LockTable {
 }
 
 impl Member {
+    /// Returns the last document that lists the node. The document of a retired node only
+    /// refers clients to the cluster.
+    fn last_membership(&self) -> Option<Arc<str>> {
+        match &self.view {
+            Some((_, document)) => {
+                let is_listed = document.contains(&format!("\"{}\"", self.nonce));
+                is_listed.then(|| Arc::clone(document))
+            }
+            None => self.past_document.clone(),
+        }
+    }
+
     /// The highest epoch that the node has served.
     fn epoch(&self) -> u32 {
         let served = self.view.as_ref().map_or(0, |(view, _)| view.epoch);

@@ -245,7 +245,8 @@ pub enum Request {
     },
     /// Report the node's status and the view that it serves.
     Status,
-    /// Return the document of the view that the node serves.
+    /// Return the document of the view that the node serves, or in which the node was last
+    /// a member.
     Document,
     /// Return what the node remembers from before it was quarantined.
     PriorState,
@@ -405,7 +406,7 @@ pub enum Reply {
     Stale(Option<ViewId>),
     /// STATUS.
     Status(Box<NodeStatus>),
-    /// DOCUMENT; `None` where no view is served.
+    /// DOCUMENT; `None` if the node has none.
     Document(Option<Arc<str>>),
     /// PAST.
     PriorState(PriorState),

@@ -213,6 +213,11 @@ impl Seen<'_> {
         self.status.serving.is_none() && is_sealed(nonce)
     }
 
+    /// Returns true if the server has a view's document, whether or not it serves that view.
+    pub(crate) fn has_document(&self) -> bool {
+        self.document.is_some()
+    }
+
     /// The view that it serves, if the server may hold locks.
     pub(crate) fn serving(&self) -> Option<ViewId> {
         match self.status.standing() {

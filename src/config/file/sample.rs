@@ -80,6 +80,7 @@ fn sample() -> Config {
             .key("/etc/redis/client.key")
             .name("redis.example"),
         only_seeds: false,
+        accepts_stored_view: false,
         origin: Origin::default(),
     }
 }

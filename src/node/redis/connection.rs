@@ -6,6 +6,7 @@ pub(crate) mod clock_monitor;
 pub(crate) mod cluster;
 pub(crate) mod error;
 pub(crate) mod exchange;
+pub(crate) mod former_primaries;
 pub(crate) mod handshake;
 pub(crate) mod locators;
 pub(crate) mod memory;

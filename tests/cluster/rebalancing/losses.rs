@@ -41,7 +41,8 @@ async fn a_quorum_does_not_mind() {
         cluster.nodes[1].wipe();
         let deadline = Instant::now() + RETURN;
         let mut tries = 0;
-        while routers.iter().any(|router| epoch(router) == first) {
+        // One view excludes the node, and the next readmits it.
+        while routers.iter().any(|router| epoch(router) < first + 2) {
             assert!(Instant::now() < deadline, "it is not readmitted");
             let guard = routers[tries % 2].try_acquire(format!("free-{tries}"));
             guard.await.unwrap().release().await.unwrap();

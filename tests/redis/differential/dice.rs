@@ -311,6 +311,7 @@ pub(super) fn ttl(steps: u32) -> Ttl {
     Ttl::new(TTL_STEP * steps, TTL_STEP * 100).unwrap()
 }
 
+/// Lists two of the three nonces: a quarantine keeps only a document that lists the node.
 pub(super) fn document(view: ViewId) -> Arc<str> {
-    format!("the document of\r\n{view}").into()
+    format!("the document of \"n1\" and \"n2\"\r\n{view}").into()
 }

@@ -58,6 +58,7 @@ impl Image {
         note("inc", status.stamped.as_deref());
         note("doc", document.as_deref());
         let view = document.as_deref().and_then(|text| text.lines().nth(1));
+        let view = view.filter(|_| status.serving.is_some());
         note("epoch", view.and_then(|view| view.split(':').next()));
         let (highest, since) = past(table, &status);
         note("highest", highest.as_deref());

@@ -1,15 +1,30 @@
-//! Members that come back: without their data, or whole, because they were sealed before.
+//! Members whose server was restarted or replaced (PROTOCOL §8).
+//!
+//! Behind DNS or a virtual IP, a failover looks like a restart, and the previous server may
+//! still be granting locks. So a node returns in two views. The first *excludes* the node by
+//! listing a placeholder for it. The second admits the new server, once no lease from the
+//! previous server can be valid. Only a sealed node skips the first view, because its previous
+//! server grants nothing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringlock_ring::NodeIndex;
 
-use crate::membership::observation::NodeObservation;
+use crate::membership::placeholder::{excluded_at, placeholder, replaces};
+use crate::membership::quarantine_record::{QuarantineRecord, Requirements, is_for_new_cluster};
 use crate::membership::seal::{is_sealed, is_whole, unsealed};
 use crate::membership::transition::Transition;
-use crate::node::message::{NodeStatus, Nonce};
+use crate::node::message::{NodeState, NodeStatus, Nonce};
 use crate::time::{Instant, outwait};
+
+/// The next step for a member whose server is quarantined under an unlisted nonce.
+enum Return {
+    /// The view must list a placeholder for the node.
+    Exclude,
+    /// The server may be admitted at this time; `None` until the wait has begun.
+    Admit(Option<Instant>),
+}
 
 impl Transition {
     /// The clock of a node has not been stepped ahead since this time, as this process saw,
@@ -36,60 +51,115 @@ impl Transition {
         returning.any(|(name, due)| now < due && self.is_sealed(name))
     }
 
-    /// Members that lost their data or are sealed, and when each has been excluded long
-    /// enough.
+    /// Returns the members that lost their data or are sealed, each with the earliest time of
+    /// its readmission.
     pub fn returning(&self) -> impl Iterator<Item = (&str, Instant)> {
-        let due = move |node: NodeIndex| {
-            let name = &self.view.member(node).name;
-            let (_, due) = self.return_of(node, self.sights.get(name)?)?;
-            Some((name.as_str(), due))
-        };
-        let members = (0..self.view.len()).map(|node| NodeIndex::new(node as u16));
-        members.filter_map(due)
+        self.members().filter_map(|node| {
+            let name = self.view.member(node).name.as_str();
+            let (_, since) = self.sights.get(name)?.quarantined.as_ref()?;
+            match self.next_return_step(node)? {
+                Return::Admit(Some(due)) => Some((name, due)),
+                Return::Exclude | Return::Admit(None) => Some((name, self.after_exclusion(*since))),
+            }
+        })
     }
 
-    /// Members that are quarantined under another nonce than the listed one, and
-    /// when each may be readmitted.
-    pub(super) fn forgetful(&self) -> BTreeMap<String, (Nonce, Instant)> {
-        let entry = |node: NodeIndex| {
-            let name = &self.view.member(node).name;
-            let observation = self.sights.get(name)?;
-            observation.status.as_ref()?;
-            Some((name.clone(), self.return_of(node, observation)?))
-        };
-        let members = (0..self.view.len()).map(|node| NodeIndex::new(node as u16));
-        members.filter_map(entry).collect()
+    fn members(&self) -> impl Iterator<Item = NodeIndex> + use<> {
+        (0..self.view.len()).map(|node| NodeIndex::new(node as u16))
     }
 
-    /// The nonce of a member in quarantine, and when it may be readmitted: once every lease
-    /// that it may have forgotten is over. One that was sealed and is back has forgotten
-    /// none, unless its clock has ended them.
-    fn return_of(
-        &self,
-        node: NodeIndex,
-        observation: &NodeObservation,
-    ) -> Option<(Nonce, Instant)> {
+    /// Returns the nonces that the next view should list instead, each with the time from
+    /// which it may. The time is `None` while the wait has not begun.
+    pub(super) fn nonce_changes(&self) -> BTreeMap<String, (Nonce, Option<Instant>)> {
+        let change = |node: NodeIndex| {
+            let name = &self.view.member(node).name;
+            let nonce = self.status(name)?.nonce.as_ref()?;
+            let change = match self.next_return_step(node)? {
+                Return::Exclude => {
+                    let epoch = self.view.id().epoch + 1;
+                    let placeholder = placeholder(self.view.nonce(node), epoch);
+                    (placeholder, Some(Instant::default()))
+                }
+                Return::Admit(due) => (Arc::clone(nonce), due),
+            };
+            Some((name.clone(), change))
+        };
+        self.members().filter_map(change).collect()
+    }
+
+    fn next_return_step(&self, node: NodeIndex) -> Option<Return> {
+        let observation = self.sights.get(&self.view.member(node).name)?;
         let (nonce, since) = observation.quarantined.as_ref()?;
         let listed = self.view.nonce(node);
         if nonce == listed {
             return None;
         }
-        let is_back = !is_sealed(nonce) && is_whole(nonce, listed);
-        let since = match observation.watched_since.filter(|_| is_back) {
-            Some(watched) => watched.min(*since),
-            None => *since,
-        };
-        Some((Arc::clone(nonce), since + outwait(self.view.longest_ttl())))
-    }
-}
-
-/// The nonce for a node without memory that is in the state `status`. One that was sealed as
-/// the member that the view lists has its memory, and keeps the proof.
-pub(super) fn next_nonce(status: &NodeStatus, listed: Option<&Nonce>, fresh: Nonce) -> Nonce {
-    match (&status.nonce, listed) {
-        (Some(own), Some(listed)) if status.serving.is_none() && is_whole(own, listed) => {
-            unsealed(own, &fresh)
+        if excluded_at(listed).is_some() {
+            let excluded = observation.excluded.as_ref();
+            let excluded = excluded.filter(|(placeholder, _)| placeholder == listed);
+            // M3: a server that keeps restarting is not admitted, and uses up no epochs.
+            let stable_at = *since + outwait(self.view.longest_ttl());
+            let due = excluded.map(|(_, at)| self.after_exclusion(*at).max(stable_at));
+            return Some(Return::Admit(due));
         }
-        _ => fresh,
+        if !is_whole(nonce, listed) {
+            return Some(Return::Exclude);
+        }
+        // M8, M9: a sealed server that is back has lost no entry, unless its clock was stepped.
+        let watched = observation.watched_since.filter(|_| !is_sealed(nonce));
+        let since = watched.map_or(*since, |watched| watched.min(*since));
+        Some(Return::Admit(Some(
+            since + outwait(self.view.longest_ttl()),
+        )))
+    }
+
+    /// Clients of the previous server rely on the earlier view for `view_lease`, and the last
+    /// lease that they get lasts `max_ttl`.
+    fn after_exclusion(&self, excluded: Instant) -> Instant {
+        excluded + outwait(self.view.longest_ttl() + self.view.longest_view_lease())
+    }
+
+    /// Starts the wait of each excluded node whose placeholder a majority now serves.
+    pub(super) fn record_exclusions(&mut self, now: Instant) {
+        for node in self.members() {
+            let listed = self.view.nonce(node);
+            if excluded_at(listed).is_some_and(|epoch| self.has_majority_reached(epoch)) {
+                let name = self.view.member(node).name.clone();
+                let excluded = &mut self.sights.entry(name).or_default().excluded;
+                if excluded.as_ref().is_none_or(|(known, _)| known != listed) {
+                    *excluded = Some((Arc::clone(listed), now));
+                }
+            }
+        }
+    }
+
+    /// Returns true if the server of the node `name` must be quarantined under a new nonce.
+    pub(super) fn needs_quarantine(&self, name: &str, status: &NodeStatus) -> bool {
+        let listed = self.view.index_of(name).map(|node| self.view.nonce(node));
+        match (status.standing(), listed.zip(status.nonce.as_ref())) {
+            (NodeState::Absent, _) => true,
+            // T5: a process that knows only this server is about to make a cluster of it.
+            (NodeState::Quarantined, Some((listed, nonce))) => {
+                nonce != listed && is_for_new_cluster(status)
+            }
+            (NodeState::Quarantined, None) => false,
+            // The node's address leads back to the server that was excluded.
+            (NodeState::Serving(_), Some((listed, nonce))) => replaces(listed, nonce),
+            (NodeState::Serving(view), None) => self.retired.get(name) == Some(&view),
+        }
+    }
+
+    /// Returns the nonce for that quarantine. A server that was sealed as the listed member
+    /// keeps the proof; any other member records what a bootstrap would have to respect.
+    pub(super) fn next_nonce(&self, name: &str, status: &NodeStatus, fresh: Nonce) -> Nonce {
+        let Some(node) = self.view.index_of(name) else {
+            return fresh;
+        };
+        match &status.nonce {
+            Some(own) if status.serving.is_none() && is_whole(own, self.view.nonce(node)) => {
+                unsealed(own, &fresh)
+            }
+            _ => QuarantineRecord::new(name, Requirements::from_view(&self.view)).to_nonce(&fresh),
+        }
     }
 }

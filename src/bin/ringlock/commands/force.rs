@@ -4,6 +4,7 @@ use std::process::ExitCode;
 use std::time::SystemTime;
 
 use clap::Args;
+use ringlock::proto::membership::quarantine_record::QuarantineRecord;
 use ringlock::proto::node::message::NodeState;
 use ringlock::rebalancer::{ForceOutlook, RebalanceError};
 use ringlock::{Change, Config, Init};
@@ -48,15 +49,20 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// The configuration without the abandoned nodes, if all others wait in quarantine, as
-    /// an interrupted `force` leaves them. There is no view to change then: the cluster is
-    /// started from them.
+    /// Returns the configuration without the abandoned nodes, if all others wait in quarantine
+    /// and have stored no view, as an interrupted `force` of an earlier version leaves them.
     async fn left_waiting(&self, config: &Config) -> Result<Option<Config>, Failure> {
         let cluster = Cluster::new(config)?;
         let snapshot = cluster.snapshot().await?;
         let is_abandoned = |name: &String| self.abandon.contains(name);
         let waits = |report: &ServerReport<'_>| match &report.seen {
-            Ok(seen) => seen.status.standing() == NodeState::Quarantined,
+            Ok(seen) => {
+                let record = QuarantineRecord::from_status(&seen.status);
+                let has_stored_view = seen.has_document();
+                seen.status.standing() == NodeState::Quarantined
+                    && !has_stored_view
+                    && record.is_none_or(|record| record.requirements.is_forced)
+            }
             Err(_) => false,
         };
         let (abandoned, left): (Vec<_>, Vec<_>) =
@@ -104,7 +110,7 @@ pub(crate) async fn run(
     });
     let mut silent = None;
     let changed = change_run::run(
-        config,
+        config.accepting_stored_view(),
         output,
         Patience::default(),
         async |rebalancer, watch| {

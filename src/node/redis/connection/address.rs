@@ -152,6 +152,20 @@ impl Address {
         })
     }
 
+    /// Returns the address of the server at `place`, with this node's login and database.
+    pub(crate) fn with_place(&self, place: Place) -> Self {
+        Self {
+            shown: place.to_string(),
+            place,
+            username: self.username.clone(),
+            password: self.password.clone(),
+            later_login: self.later_login.clone(),
+            database: self.database,
+            tls: self.tls.clone(),
+            names: self.names.clone(),
+        }
+    }
+
     /// Whether other servers report where the node is.
     pub(crate) fn is_located(&self) -> bool {
         matches!(self.place, Place::Service(_) | Place::Slot(_))

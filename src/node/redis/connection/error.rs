@@ -40,3 +40,9 @@ pub(crate) fn bad_credentials(whence: &str, error: &ErrorReply<'_>) -> NodeError
         format!("the server refuses the credentials: check {whence} ({code})"),
     )
 }
+
+/// The error of requests in flight on a connection that this process replaces.
+pub(crate) fn replaced() -> NodeError {
+    let message = "reconnecting, because the cluster no longer lists this server for the node";
+    NodeError::new(NodeErrorKind::Unreachable, message)
+}

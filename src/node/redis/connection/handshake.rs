@@ -22,8 +22,11 @@ use crate::node::redis::options::{Encoding, RedisOptions};
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::{ErrorReply, unexpected};
 use crate::node::redis::resp::parser::{Replies, Value};
+use crate::proto::membership::seal::has_lineage;
+use crate::proto::membership::transition::quarantine;
 use crate::proto::node::message::{NodeError, NodeErrorKind, NodeState, NodeStatus, Request};
 use crate::proto::time::Instant;
+use crate::runtime::random;
 use crate::telemetry::events;
 
 /// The mark of the questions that are asked here: one at a time, whose answer
@@ -89,6 +92,13 @@ pub(crate) async fn connect(
         dialect.incarnation = known.into_bytes();
         status.incarnation = String::from_utf8_lossy(stamp::text(&dialect.incarnation)).into();
     }
+    if has_broken_seal(&status, &identity) {
+        let nonce = format!("{:032x}", random::unique()).into();
+        exchange
+            .call(&dialect, &quarantine(&status, nonce), MARK)
+            .await?;
+        status = exchange.status(&dialect).await?;
+    }
     if options.durable && status.standing() == NodeState::Absent {
         exchange.restamp(&dialect, &status, &identity).await?;
         status = exchange.status(&dialect).await?;
@@ -102,6 +112,18 @@ pub(crate) async fn connect(
         is_reported,
         verified_at,
     })
+}
+
+/// Returns true if the server has the nonce of a sealed copy, but has evicted keys. That nonce
+/// would get the server readmitted without a wait (M8), so it is replaced before any coordinator
+/// can read it.
+fn has_broken_seal(status: &NodeStatus, identity: &Identity) -> bool {
+    let has_evicted = identity
+        .fact("evicted_keys")
+        .is_some_and(|keys| keys != "0");
+    let is_sealed_copy =
+        status.serving.is_none() && status.nonce.as_deref().is_some_and(has_lineage);
+    has_evicted && is_sealed_copy && status.standing() == NodeState::Absent
 }
 
 impl<'a> Exchange<'a> {

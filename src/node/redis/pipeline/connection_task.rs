@@ -9,6 +9,7 @@ use crate::clock;
 use crate::node::redis::connection::address::Address;
 use crate::node::redis::connection::attempt::{self, Attempt};
 use crate::node::redis::connection::clock_monitor::ClockMonitor;
+use crate::node::redis::connection::error::replaced;
 use crate::node::redis::connection::handshake::{Connection, connect};
 use crate::node::redis::options::RedisOptions;
 use crate::node::redis::pipeline::reader::ConnectionReader;
@@ -92,7 +93,7 @@ impl ConnectionTask {
                     .await;
                     known = Some(status);
                     lost_at = clock::now();
-                    if error.kind() != NodeErrorKind::Closed {
+                    if error.kind() != NodeErrorKind::Closed && error != replaced() {
                         self.pipeline.lost();
                         events::connection_lost(&self.name, &self.address, &error);
                     }

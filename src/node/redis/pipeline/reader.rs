@@ -17,7 +17,7 @@ use crate::node::redis::codec::request::{Completions, closed, deliver};
 use crate::node::redis::connection::address::Address;
 use crate::node::redis::connection::clock_monitor;
 use crate::node::redis::connection::clock_monitor::{ClockMonitor, Verdict};
-use crate::node::redis::connection::error::{broken, no_reply};
+use crate::node::redis::connection::error::{broken, no_reply, replaced};
 use crate::node::redis::connection::handshake::Connection;
 use crate::node::redis::connection::stream::{Receiver, Sender};
 use crate::node::redis::pipeline::completion::{Completion, Server, settle};
@@ -179,6 +179,9 @@ impl<'a> ConnectionReader<'a> {
             let recheck = is_absent(&self.status).then_some(self.recheck_at);
             let due = [recheck, self.trust.due()].into_iter().flatten().min();
             let input = self.pipeline.task_input(&mut self.in_flight, due);
+            if input.is_replaced {
+                return replaced();
+            }
             if let Some(bytes) = input.backlog {
                 backlog = Backlog::of(bytes);
             }

@@ -54,6 +54,8 @@ struct State {
     /// The node's task checks the clock no later than this.
     timer: Option<Instant>,
     connection: ConnectionState,
+    /// When the present connection was made.
+    connected_at: Instant,
     is_closed: bool,
 }
 
@@ -65,6 +67,8 @@ enum ConnectionState {
     Connecting,
     /// It is sent.
     Up(Box<Writer>),
+    /// It waits for the next connection: the node's task is about to close this one.
+    Replaced(Box<Writer>),
     /// It fails at once: the server could not be reached a moment ago.
     Down(NodeError),
 }
@@ -80,6 +84,8 @@ pub(crate) struct TaskInput {
     pub(crate) backlog: Option<Vec<u8>>,
     /// The pipeline is closed, and all that was queued has been sent.
     pub(crate) is_over: bool,
+    /// The connection must be replaced.
+    pub(crate) is_replaced: bool,
 }
 
 impl State {
@@ -89,7 +95,7 @@ impl State {
             _ if self.is_closed => closed(),
             ConnectionState::Down(error) => error.clone(),
             _ if self.queue.is_full_for(request) => overloaded(),
-            ConnectionState::Connecting | ConnectionState::Up(_) => return None,
+            _ => return None,
         };
         Some(error.unsent())
     }
@@ -250,8 +256,21 @@ impl Pipeline {
     pub(crate) fn connected(&self, writer: Writer) {
         let mut state = self.state.lock();
         state.connection = ConnectionState::Up(Box::new(writer));
+        state.connected_at = clock::now();
         self.meter.connected.set(1);
         self.lead(state);
+    }
+
+    /// Sends nothing more on a connection that was made before `time`, and has the node's task
+    /// replace it. Returns true if there was such a connection.
+    pub(crate) fn replace_connection(&self, time: Instant) -> bool {
+        let mut state = self.state.lock();
+        let is_old = state.connected_at < time && state.writer().is_some();
+        if is_old && let ConnectionState::Up(writer) = std::mem::take(&mut state.connection) {
+            state.connection = ConnectionState::Replaced(writer);
+            self.attention.notify_one();
+        }
+        is_old
     }
 
     /// The connection is gone: what was sent on it is returned, and new
@@ -260,7 +279,7 @@ impl Pipeline {
         let connection = std::mem::take(&mut self.state.lock().connection);
         self.meter.connected.set(0);
         match connection {
-            ConnectionState::Up(writer) => writer.sent,
+            ConnectionState::Up(writer) | ConnectionState::Replaced(writer) => writer.sent,
             _ => VecDeque::new(),
         }
     }
@@ -333,6 +352,7 @@ impl Pipeline {
         TaskInput {
             timer: state.timer,
             beat: state.writer().and_then(|writer| writer.beat),
+            is_replaced: matches!(state.connection, ConnectionState::Replaced(_)),
             is_over: state.is_closed && is_idle && backlog.is_none(),
             backlog,
         }

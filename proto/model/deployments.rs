@@ -1,0 +1,302 @@
+//! Worlds with what real deployments have: a replaced server that keeps running, processes with
+//! outdated files or partial URL lists, wrong wall clocks, and durable restarts.
+
+use ringlock_proto::membership::placeholder::excluded_at;
+use ringlock_proto::membership::view::View;
+use ringlock_proto::node::lock_table::LockTable;
+use ringlock_proto::node::message::{NodeState, NodeStatus, Request};
+
+use crate::cluster::{Plan, home_of, key, member};
+use crate::cow::Shared;
+use crate::faults;
+use crate::network::Address;
+use crate::properties::{Claim, Seen};
+use crate::scenario::{Aim, Loss, Mutant, Scenario, Source, at};
+use crate::scenarios::{BASE, each_holds};
+use crate::world::{Explored, World};
+
+/// A replica takes the place of the key's owner, and client 0 stays with the old primary.
+pub(crate) const FAILOVER: Scenario = Scenario {
+    name: "failover, the old primary runs on",
+    nodes: 3,
+    max_ttl: 1,
+    ttl: 1,
+    attempts: [1, 1],
+    horizon: 2,
+    loss: Some(Loss::Failover),
+    losses: 1,
+    losable: &[0],
+    coordinators: &[&[Aim::Keep]],
+    ballots: &[2],
+    prompt: &[0, 1],
+    claims: Claim::DEPLOYMENT,
+    sights: &[Seen::GrantedByReplaced, Seen::Readmitted, Seen::Moved],
+    ..BASE
+};
+
+/// Client 0 confirms its view before the failover, and relies on that afterward.
+pub(crate) const FAILOVER_CONFIRMED: Scenario = Scenario {
+    name: "failover within the view lease",
+    view_lease: 2,
+    attempts: [2, 1],
+    horizon: 3,
+    prompt: &[0, 1, 2],
+    ..FAILOVER
+};
+
+/// A second node loses its data, so the cluster is bootstrapped without a vote.
+pub(crate) const FAILOVER_AND_LOSS: Scenario = Scenario {
+    name: "failover, and a majority lost",
+    losses: 2,
+    losable: &[0, 1],
+    coordinators: &[],
+    ballots: &[],
+    starters: &[1],
+    sights: &[Seen::GrantedByReplaced, Seen::Moved],
+    ..FAILOVER_CONFIRMED
+};
+
+/// The only node fails over, and its sentinels name the old primary.
+pub(crate) const FAILOVER_OF_ONE: Scenario = Scenario {
+    name: "failover of the only node",
+    nodes: 1,
+    view_lease: 1,
+    horizon: 2,
+    losses: 1,
+    losable: &[0],
+    starters: &[1, 1],
+    prompt: &[],
+    finds_replaced: true,
+    ..FAILOVER_AND_LOSS
+};
+
+const ONE_NODE: Plan = Plan {
+    nodes: (0, 1),
+    replicas: 1,
+    max_ttl: 1,
+    view_lease: 1,
+};
+
+/// The only server restarts empty. One process remembers the cluster, and another has a file
+/// with half of the real `max_ttl`.
+pub(crate) const STALE_FILE: Scenario = Scenario {
+    name: "a file with a shorter max_ttl",
+    attempts: [1, 1],
+    horizon: 3,
+    loss: Some(Loss::Wipe),
+    losses: 1,
+    starters: &[1, 1],
+    sources: &[Source::Memory, Source::File(ONE_NODE)],
+    claims: Claim::DEPLOYMENT,
+    sights: &[Seen::Granted, Seen::Again, Seen::Moved, Seen::TakenOver],
+    ..BASE
+};
+
+/// The server restarts with a snapshot, and only the process with that file runs.
+pub(crate) const STALE_FILE_ALONE: Scenario = Scenario {
+    name: "a shorter max_ttl meets a snapshot",
+    max_ttl: 3,
+    ttl: 3,
+    loss: Some(Loss::Restart),
+    starters: &[1],
+    sources: &[Source::File(ONE_NODE)],
+    sights: &[Seen::Granted, Seen::Again, Seen::Moved],
+    ..STALE_FILE
+};
+
+/// One of three replicas restarts empty, and a process names only that server.
+pub(crate) const ONE_URL: Scenario = Scenario {
+    name: "one URL of three",
+    nodes: 3,
+    replicas: 3,
+    max_ttl: 1,
+    ttl: 1,
+    horizon: 1,
+    losable: &[0],
+    coordinators: &[&[Aim::Keep]],
+    ballots: &[0],
+    starters: &[1],
+    sources: &[Source::Urls(ONE_NODE)],
+    sights: &[Seen::Granted, Seen::Refused],
+    ..STALE_FILE
+};
+
+/// The server restarts with a snapshot while no router runs.
+pub(crate) const ONE_URL_ALONE: Scenario = Scenario {
+    name: "one URL of three meets a snapshot",
+    horizon: 2,
+    loss: Some(Loss::Restart),
+    coordinators: &[],
+    ballots: &[],
+    sights: &[Seen::Granted, Seen::Again],
+    ..ONE_URL
+};
+
+/// An operator abandons the key's owner, which its clients still reach.
+pub(crate) const FORCED_START: Scenario = Scenario {
+    name: "force without the owner",
+    loss: None,
+    losses: 0,
+    coordinators: &[],
+    ballots: &[],
+    starters: &[1],
+    sources: &[Source::Force(Plan {
+        nodes: (1, 3),
+        view_lease: 2,
+        ..ONE_NODE
+    })],
+    prompt: &[1, 2],
+    sights: &[Seen::Again, Seen::Unconfirmed, Seen::Moved],
+    ..FAILOVER_CONFIRMED
+};
+
+/// Both servers lose their data, no process remembers the cluster, and one clock is not set.
+pub(crate) const SLOW_CLOCK: Scenario = Scenario {
+    name: "total loss, one clock behind",
+    nodes: 2,
+    max_ttl: 1,
+    ttl: 1,
+    horizon: 1,
+    losses: 2,
+    starters: &[1],
+    sources: &[Source::File(Plan {
+        nodes: (0, 2),
+        ..ONE_NODE
+    })],
+    slow_clocks: &[1],
+    sights: &[Seen::Granted, Seen::Again, Seen::Moved],
+    ..STALE_FILE
+};
+
+/// Both clocks are not set.
+pub(crate) const SLOW_CLOCKS: Scenario = Scenario {
+    name: "total loss, all clocks behind",
+    slow_clocks: &[0, 1],
+    sights: &[Seen::Granted, Seen::Refused],
+    ..SLOW_CLOCK
+};
+
+/// The owner restarts with every write. One process re-stamps it, while another, whose file
+/// does not say `durable`, quarantines it.
+pub(crate) const DURABLE: Scenario = Scenario {
+    name: "durable owner restarted",
+    prompt: &[0, 1, 2],
+    loss: Some(Loss::Durable),
+    claims: Claim::CHANGE,
+    sights: &[
+        Seen::Restamped,
+        Seen::Contended,
+        Seen::Readmitted,
+        Seen::Moved,
+    ],
+    ..FAILOVER
+};
+
+/// The same with one node, where the other process begins a bootstrap.
+pub(crate) const DURABLE_ALONE: Scenario = Scenario {
+    name: "durable node restarted, bootstrap",
+    losable: &[0],
+    loss: Some(Loss::Durable),
+    starters: &[1],
+    sources: &[Source::File(ONE_NODE)],
+    claims: Claim::CHANGE,
+    sights: &[
+        Seen::Restamped,
+        Seen::Contended,
+        Seen::Disturbed,
+        Seen::Moved,
+    ],
+    ..STALE_FILE
+};
+
+impl World {
+    /// The key's owner fails over to a replica that lacks the entries; any other node is wiped.
+    pub(crate) fn fail_over(&mut self, to: usize) {
+        if to > 0 {
+            self.nodes[to] = Shared::new(LockTable::new("run-2"));
+            return;
+        }
+        self.replaced = Some((self.nodes[to].clone(), self.tick));
+        self.nodes[to].update(|table| {
+            table.delete(&key());
+            table.restart("run-2");
+        });
+    }
+
+    /// Exchanges the owner with its replaced server, if the message is one of client 0 to the
+    /// owner. Returns whether it did.
+    pub(crate) fn swap_replaced(&mut self, address: &Address) -> bool {
+        let is_routed = (address.client, address.node) == (0, 0);
+        let replaced = self.replaced.as_mut().filter(|_| is_routed);
+        replaced
+            .map(|(table, _)| std::mem::swap(table, &mut self.nodes[0]))
+            .is_some()
+    }
+
+    /// Whether a process may re-stamp the server of `to`.
+    pub(crate) fn may_restamp(&self, scenario: &Scenario, to: usize) -> bool {
+        scenario.loss == Some(Loss::Durable)
+            && faults::status(&self.nodes[to]).standing() == NodeState::Absent
+    }
+}
+
+impl Explored {
+    pub(crate) fn restamp(&self, world: &mut World, to: usize) {
+        self.see(Seen::Restamped);
+        let expected = faults::status(&world.nodes[to]).stamped.unwrap();
+        world.nodes[to].update(|table| drop(table.apply(at(0), &Request::Restamp { expected })));
+    }
+
+    /// A starter quarantines the replaced server, if it can find it. Returns whether it did.
+    pub(crate) fn stop_replaced_server(&self, world: &mut World) -> bool {
+        let is_found = self.scenario.finds_replaced && !self.scenario.is(Mutant::ReplacedIgnored);
+        let replaced = world.replaced.as_mut();
+        let serving = replaced.filter(|(table, _)| is_found && faults::served(table).is_some());
+        let stop = |table: &mut LockTable| faults::quarantine(table, at(0), "stopped");
+        serving.map(|(table, _)| table.update(stop)).is_some()
+    }
+
+    /// The view that a mutant proposes instead of an exclusion: it admits the new server
+    /// directly, after the whole wait. `None` until then.
+    pub(crate) fn without_exclusion(&self, world: &World, view: View) -> Option<View> {
+        if !self.scenario.is(Mutant::NoExclusion) {
+            return Some(view);
+        }
+        let (_, since) = world.replaced.as_ref()?;
+        let mut nonces = view.nonces();
+        for (name, nonce) in &mut nonces {
+            if excluded_at(nonce).is_some() {
+                *nonce = faults::status(&world.nodes[home_of(name)]).nonce?;
+            }
+        }
+        let is_due = world.tick >= since + self.scenario.max_ttl + self.scenario.view_lease;
+        is_due.then(|| View::stable(view.id().epoch, view.topology().clone(), &nonces).unwrap())
+    }
+
+    /// A mutant takes a member that is behind for one that serves `view`.
+    pub(crate) fn assume_served(&self, view: &View, home: usize, status: &mut NodeStatus) {
+        let listed = member(view, home).map(|node| view.nonce(node));
+        if self.scenario.is(Mutant::ExclusionUnserved)
+            && status.served().is_some()
+            && status.nonce.as_ref() == listed
+        {
+            status.serving = Some(view.id());
+        }
+    }
+}
+
+each_holds! {
+    a_failover_breaks_no_claim: FAILOVER,
+    a_failover_within_the_view_lease_breaks_no_claim: FAILOVER_CONFIRMED,
+    a_failover_with_a_lost_majority_breaks_no_claim: FAILOVER_AND_LOSS,
+    a_failover_of_the_only_node_breaks_no_claim: FAILOVER_OF_ONE,
+    a_shorter_max_ttl_breaks_no_claim: STALE_FILE,
+    a_shorter_max_ttl_at_a_snapshot_breaks_no_claim: STALE_FILE_ALONE,
+    one_url_breaks_no_claim: ONE_URL,
+    one_url_at_a_snapshot_breaks_no_claim: ONE_URL_ALONE,
+    a_forced_start_breaks_no_claim: FORCED_START,
+    one_slow_clock_breaks_no_claim: SLOW_CLOCK,
+    slow_clocks_break_no_claim: SLOW_CLOCKS,
+    a_durable_restart_breaks_no_claim: DURABLE,
+    a_durable_restart_during_a_bootstrap_breaks_no_claim: DURABLE_ALONE,
+}

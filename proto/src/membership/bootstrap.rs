@@ -1,0 +1,414 @@
+//! Giving a cluster a view without a vote: at its first start, after most members lost their
+//! data, and by `force` (PROTOCOL §7).
+//!
+//! The procedure has three steps:
+//!
+//! 1. Quarantine every server. A quarantined server grants nothing.
+//! 2. Wait until every server has granted nothing for as long as any earlier lease can last.
+//! 3. Send a view that lists the nonces of step 1.
+//!
+//! All progress is stored on the servers: each knows since when it is quarantined, and its
+//! nonce carries the [`Requirements`]. Any process can therefore continue after another one
+//! has exited, and the strictest requirements apply whichever process finishes.
+//!
+//! The process whose nonce is on the first server is the *leader*; the others follow, and take
+//! over when the leader is late or knows less. Leadership only avoids wasted work. At most one
+//! view results because a process sends a view only after it has seen its own nonces on all
+//! servers, a server adopts only a view that lists its nonce, and a quarantine is a
+//! compare-and-set that fails on a server that has adopted a view.
+
+mod calendar;
+mod server;
+
+use std::time::Duration;
+
+use self::calendar::agreed_epoch;
+use self::server::Server;
+pub use self::server::{History, Report};
+use crate::lease::EPOCH_LEAP;
+use crate::membership::new_start::START_LEAP;
+use crate::membership::quarantine_record::{QuarantineRecord, Requirements};
+use crate::membership::requests::quarantine;
+use crate::membership::topology::{Topology, TopologyError};
+use crate::membership::view::{Nonces, View};
+use crate::node::message::{Ballot, NodeStatus, Nonce, Reply, Request};
+use crate::time::{Instant, outwait};
+
+/// What a process wants to start, and what it knows about earlier locks.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Goal {
+    /// The topology of the new view.
+    pub topology: Topology,
+    /// What the process knows without asking the servers.
+    pub requirements: Requirements,
+    /// Whether the topology is known to name all nodes of the cluster. A list of URLs may name
+    /// only some.
+    pub names_all_nodes: bool,
+    /// Whether the operator promises that nothing was locked on servers that have never served.
+    pub is_unused: bool,
+}
+
+impl Goal {
+    /// A first start by a process that knows no view.
+    pub fn first(topology: Topology, names_all_nodes: bool, is_unused: bool) -> Self {
+        let requirements = Requirements {
+            wait: topology.max_ttl(),
+            members: topology.nodes.len(),
+            ..Requirements::default()
+        };
+        Self {
+            topology,
+            requirements,
+            names_all_nodes,
+            is_unused,
+        }
+    }
+
+    /// A restart of the cluster of `view`, most of whose members lost their data. `max_ttl` is
+    /// the configured one, which may be newer than the view.
+    pub fn restart(view: &View, max_ttl: Duration) -> Self {
+        let mut requirements = Requirements::from_view(view);
+        requirements.wait += max_ttl.saturating_sub(view.longest_ttl());
+        Self {
+            // If the cluster still runs elsewhere, a new name keeps its clients apart.
+            topology: view.topology().clone().unnamed(),
+            requirements,
+            names_all_nodes: true,
+            is_unused: false,
+        }
+    }
+
+    /// An operator's decision to continue the cluster of `view` with `topology`.
+    pub fn force(view: &View, topology: Topology) -> Self {
+        let requirements = Requirements {
+            epoch: view.id().epoch,
+            wait: view.longest_ttl().max(topology.max_ttl()) + view.longest_view_lease(),
+            members: topology.nodes.len(),
+            is_forced: true,
+        };
+        Self {
+            topology,
+            requirements,
+            names_all_nodes: true,
+            is_unused: false,
+        }
+    }
+}
+
+/// The next thing for the driver to do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Ask every server, and pass the answers to [`Bootstrap::observe`].
+    Observe,
+    /// Send the request to the server at this index, and pass the reply to
+    /// [`Bootstrap::on_reply`].
+    Send(usize, Request),
+    /// Observe again at this time, or earlier.
+    Wait(Instant),
+    /// Send this view to its members. The bootstrap is over.
+    Adopt(Box<View>),
+    /// The bootstrap cannot continue.
+    Stop(StopReason),
+}
+
+/// Why a bootstrap cannot continue.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum StopReason {
+    /// A server has adopted a view since the bootstrap began.
+    Superseded,
+    /// A surviving member has accepted a membership change. The lost members may have decided
+    /// that change, so the cluster may be running on other nodes.
+    ChangeAccepted,
+    /// The server at this index belongs to a cluster with nodes that the goal does not name.
+    LargerCluster(usize),
+    /// The clocks of the servers at these indexes are hours away from this process's clock.
+    ClocksDisagree(Vec<usize>),
+}
+
+/// One process's part in a bootstrap.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Bootstrap {
+    goal: Goal,
+    /// In the same order in every process.
+    servers: Vec<Server>,
+    /// How late a leader may be before this process takes over.
+    takeover_delay: Duration,
+    /// When the latest observation was requested.
+    observed_at: Instant,
+    /// A request has failed, so the latest observation is outdated.
+    is_outdated: bool,
+    /// The epoch by the calendar, or the servers whose clocks disagree about it.
+    calendar: (u32, Vec<usize>),
+    /// The ballot with which surviving members are asked what they have accepted.
+    ballot: Ballot,
+    stopped: Option<StopReason>,
+}
+
+impl Bootstrap {
+    /// Begins a bootstrap of `servers`: node names with the statuses that led to `goal`. The
+    /// servers must include every node of the goal's topology.
+    ///
+    /// `takeover_delay` should differ between processes, and `proposer` must be unique.
+    pub fn new(
+        goal: Goal,
+        servers: impl IntoIterator<Item = (String, NodeStatus)>,
+        now: Instant,
+        takeover_delay: Duration,
+        proposer: u64,
+    ) -> Self {
+        let servers = servers.into_iter();
+        let mut bootstrap = Self {
+            servers: servers
+                .map(|(name, status)| Server::new(name, status, now))
+                .collect(),
+            goal,
+            takeover_delay,
+            observed_at: now,
+            is_outdated: true,
+            calendar: (0, Vec::new()),
+            ballot: Ballot { round: 1, proposer },
+            stopped: None,
+        };
+        if bootstrap.goal.requirements.is_forced {
+            // F1: the abandoned nodes may have granted locks until now.
+            bootstrap.restart_wait();
+        }
+        bootstrap
+    }
+
+    /// Discards the time waited so far, for every process: a server outside this bootstrap may
+    /// have granted locks until now.
+    pub fn restart_wait(&mut self) {
+        self.servers.iter_mut().for_each(Server::restart_wait);
+        self.is_outdated = true;
+    }
+
+    /// Returns true if the next observation must include each server's [`History`].
+    pub fn needs_history(&self) -> bool {
+        self.servers.iter().any(Server::needs_history)
+    }
+
+    /// Returns, for each server, the incarnation whose [data age](History::data_age) could
+    /// shorten the wait.
+    pub fn incarnations_for_data_age(&self) -> impl Iterator<Item = Option<&str>> {
+        let is_useful = self.is_first() && !self.goal.is_unused;
+        self.servers.iter().map(move |server| {
+            (is_useful && server.needs_history()).then_some(&*server.status.incarnation)
+        })
+    }
+
+    /// Records one report for each server. All were requested at or after `asked_at`, and
+    /// received by `now`. `wall_clock` is this process's time since 1970.
+    pub fn observe(
+        &mut self,
+        asked_at: Instant,
+        now: Instant,
+        wall_clock: Duration,
+        reports: Vec<Report>,
+    ) {
+        debug_assert_eq!(reports.len(), self.servers.len());
+        let clocks: Vec<_> = reports.iter().map(|report| report.wall_clock).collect();
+        self.calendar = agreed_epoch(wall_clock, &clocks);
+        for (server, report) in self.servers.iter_mut().zip(reports) {
+            if server.has_adopted(&report.status) {
+                self.stopped = Some(StopReason::Superseded);
+            }
+            server.observe(now, report);
+        }
+        (self.observed_at, self.is_outdated) = (asked_at, false);
+    }
+
+    /// Records the reply to a [`Step::Send`].
+    pub fn on_reply(&mut self, now: Instant, server: usize, request: &Request, reply: &Reply) {
+        match (request, reply) {
+            (Request::Quarantine { nonce, .. }, Reply::Done) => {
+                self.servers[server].on_quarantined(now, nonce);
+            }
+            (Request::Prepare { .. }, Reply::Promised(accepted)) => {
+                self.servers[server].is_vote_checked = true;
+                let accepted = accepted.as_ref();
+                let view = accepted.and_then(|next| View::read(next.view, &next.document).ok());
+                if view.is_some_and(|view| view.next().is_some()) {
+                    self.stopped = Some(StopReason::ChangeAccepted);
+                }
+            }
+            (_, Reply::Preempted(higher)) => {
+                self.ballot.round = higher.round.saturating_add(1);
+            }
+            _ => self.is_outdated = true,
+        }
+    }
+
+    /// Returns the next step. `fresh` returns a text that was never used before.
+    ///
+    /// # Errors
+    /// [`TopologyError`]: the topology is invalid, or the epochs are exhausted.
+    pub fn next(&self, mut fresh: impl FnMut() -> Nonce) -> Result<Step, TopologyError> {
+        if let Some(reason) = &self.stopped {
+            return Ok(Step::Stop(reason.clone()));
+        }
+        if self.is_outdated {
+            return Ok(Step::Observe);
+        }
+        let required = self.requirements();
+        if let Some(step) = self.refusal(required).or_else(|| self.follow(required)) {
+            return Ok(step);
+        }
+        if let Some(step) = self.check_votes() {
+            return Ok(step);
+        }
+        let mut servers = self.servers.iter().enumerate();
+        if let Some((index, server)) = servers.find(|(_, server)| !server.is_claimed(required)) {
+            let Some(skipped) = server.skipped() else {
+                return Ok(Step::Observe);
+            };
+            let mut record = QuarantineRecord::new(&server.name, required);
+            record.skipped = skipped;
+            let request = quarantine(&server.status, record.to_nonce(&fresh()));
+            return Ok(Step::Send(index, request));
+        }
+        // The history is read after the last quarantine, and confirms all of them (T1).
+        let Some(due) = self.due() else {
+            return Ok(Step::Observe);
+        };
+        if self.observed_at < due {
+            return Ok(Step::Wait(due));
+        }
+        Ok(Step::Adopt(Box::new(self.view(required, &fresh())?)))
+    }
+
+    /// Returns true if neither this process nor any server remembers a view.
+    pub fn is_first(&self) -> bool {
+        self.requirements().epoch == 0 && self.unknown_cluster().is_none()
+    }
+
+    /// Returns true if the first server has this process's nonce.
+    pub fn is_leader(&self) -> bool {
+        self.servers[0].is_own()
+    }
+
+    /// Returns when every earlier lease is over. `None` until every server is quarantined and
+    /// has reported its history.
+    pub fn due(&self) -> Option<Instant> {
+        let (wait, is_first) = (outwait(self.requirements().wait), self.is_first());
+        let mut due = Instant::default();
+        for server in &self.servers {
+            // T2: the server that stopped last decides. Clocks that run ahead shorten nothing.
+            due = due.max(server.idle_until(wait, is_first)?);
+        }
+        let is_waived = is_first && self.goal.is_unused;
+        Some(if is_waived { Instant::default() } else { due })
+    }
+
+    /// Combines what this process knows with what the servers have stored.
+    fn requirements(&self) -> Requirements {
+        let own = self.goal.requirements;
+        let records = self.servers.iter().filter_map(Server::record);
+        let mut required = records.fold(own, |all, record| all.merge(record.requirements));
+        if own.is_forced {
+            (required.members, required.is_forced) = (own.members, true);
+        }
+        let served = self.servers.iter().map(|server| server.served_epoch).max();
+        let served = served.unwrap_or_default();
+        // T3: without the view of that epoch, its other members are unknown.
+        let has_peers = served > required.epoch || required.members > 1;
+        required.epoch = required.epoch.max(served);
+        if own.epoch == 0 && required.epoch > 0 && has_peers {
+            let wait = own.wait + self.goal.topology.view_lease();
+            required.wait = required.wait.max(wait);
+        }
+        required
+    }
+
+    /// Returns a server that an earlier version quarantined for a cluster that it remembered.
+    /// Such a version stores no record.
+    fn unknown_cluster(&self) -> Option<usize> {
+        self.servers.iter().position(Server::has_unknown_cluster)
+    }
+
+    /// Returns the step of a process that must not create this cluster.
+    fn refusal(&self, required: Requirements) -> Option<Step> {
+        // T5: the nodes that the goal leaves out may be serving the same keys.
+        if let Some(server) = self.unknown_cluster()
+            && !self.goal.names_all_nodes
+        {
+            return Some(Step::Stop(StopReason::LargerCluster(server)));
+        }
+        let is_waived = required.epoch == 0 && self.goal.is_unused;
+        // A file may describe a smaller cluster than an abandoned first start did.
+        let may_shrink = is_waived || required.epoch == 0 && self.goal.names_all_nodes;
+        if required.members > self.goal.topology.nodes.len() && !may_shrink {
+            // Another process may be about to finish the first start of the larger cluster.
+            let wait = self.wait_for_leader().filter(|_| required.epoch == 0);
+            let has_record = |server: &Server| server.record().is_some();
+            let server = self.servers.iter().position(has_record).unwrap_or(0);
+            return wait.or(Some(Step::Stop(StopReason::LargerCluster(server))));
+        }
+        // T4: only the calendar keeps the fences above those of a forgotten cluster.
+        let (_, wrong_clocks) = &self.calendar;
+        if self.is_first() && !is_waived && !wrong_clocks.is_empty() {
+            if self.needs_history() {
+                return Some(Step::Observe);
+            }
+            return Some(Step::Stop(StopReason::ClocksDisagree(wrong_clocks.clone())));
+        }
+        None
+    }
+
+    /// Returns the step of a follower. `None` if this process leads or takes over (T7).
+    fn follow(&self, required: Requirements) -> Option<Step> {
+        let first = &self.servers[0];
+        let leader_knows_enough = match first.record() {
+            Some(record) => record.requirements.covers(required),
+            None => first.has_unknown_cluster() && required.epoch == 0,
+        };
+        let must_restart = self.servers.iter().any(Server::must_restart_wait);
+        if first.is_own() || !first.is_quarantined() || !leader_knows_enough || must_restart {
+            return None;
+        }
+        self.wait_for_leader()
+    }
+
+    /// Returns the step that waits for the leader. `None` if the leader is overdue.
+    fn wait_for_leader(&self) -> Option<Step> {
+        if self.needs_history() {
+            return Some(Step::Observe);
+        }
+        let due = self.due().unwrap_or_default();
+        let overdue = due.max(self.servers[0].unchanged_since) + self.takeover_delay;
+        (self.observed_at < overdue).then_some(Step::Wait(overdue))
+    }
+
+    /// T6: asks each surviving member what it has accepted, before a quarantine erases that.
+    fn check_votes(&self) -> Option<Step> {
+        let own = self.goal.requirements;
+        let mut servers = self.servers.iter().enumerate();
+        servers.find_map(|(index, server)| {
+            let view = server.status.served()?;
+            let is_unchecked = view.epoch == own.epoch && !own.is_forced && !server.is_vote_checked;
+            let ballot = self.ballot;
+            is_unchecked.then_some(Step::Send(index, Request::Prepare { view, ballot }))
+        })
+    }
+
+    fn view(&self, required: Requirements, name: &str) -> Result<View, TopologyError> {
+        // T4, F2: the margins cover views that nobody saw.
+        let margin = match required {
+            Requirements { epoch: 0, .. } => 1,
+            Requirements {
+                is_forced: true, ..
+            } => EPOCH_LEAP,
+            _ => START_LEAP,
+        };
+        let epoch = required.epoch.saturating_add(margin).max(self.calendar.0);
+        let topology = self.goal.topology.clone().named(name);
+        let is_member = |server: &&Server| topology.nodes.iter().any(|n| n.name == server.name);
+        let nonces: Nonces = (self.servers.iter().filter(is_member))
+            .filter_map(|server| Some((server.name.clone(), server.status.nonce.clone()?)))
+            .collect();
+        View::stable(epoch, topology, &nonces)
+    }
+}
+
+#[cfg(test)]
+mod tests;

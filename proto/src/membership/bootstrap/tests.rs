@@ -1,0 +1,300 @@
+//! A bootstrap against lock tables, with a clock that the test advances.
+
+use super::*;
+use crate::membership::new_start::calendar_epoch;
+use crate::membership::transition::adopt;
+use crate::node::lock_table::LockTable;
+use crate::time::certainly_passed;
+
+const TAKEOVER_DELAY: Duration = Duration::from_millis(500);
+const NAMES: [&str; 3] = ["a", "b", "c"];
+
+/// A day in 2026.
+const TODAY: Duration = Duration::from_secs(20_500 * 86_400);
+
+fn secs(secs: u64) -> Duration {
+    Duration::from_secs(secs)
+}
+
+/// A topology with a `view_lease` of 10 s.
+fn topology(nodes: usize, max_ttl: u64) -> Topology {
+    let mut topology = Topology::sample(&NAMES[..nodes], 1).unnamed();
+    topology.max_ttl_ms = max_ttl * 1000;
+    topology
+}
+
+fn first(nodes: usize, max_ttl: u64) -> Goal {
+    Goal::first(topology(nodes, max_ttl), true, false)
+}
+
+struct Servers {
+    tables: Vec<LockTable>,
+    data_ages: Vec<Option<Duration>>,
+    clocks: Vec<Duration>,
+    now: Instant,
+    nonces: u32,
+}
+
+impl Servers {
+    fn new(count: usize) -> Self {
+        Self {
+            tables: vec![LockTable::new("run-1"); count],
+            data_ages: vec![None; count],
+            clocks: vec![TODAY; count],
+            now: Instant::from_nanos(1),
+            nonces: 0,
+        }
+    }
+
+    fn status(&mut self, server: usize) -> NodeStatus {
+        match self.tables[server].apply(self.now, &Request::Status) {
+            Reply::Status(status) => *status,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn begin(&mut self, goal: Goal) -> Bootstrap {
+        let servers = 0..goal.topology.nodes.len();
+        let servers: Vec<_> = servers
+            .map(|at| (NAMES[at].into(), self.status(at)))
+            .collect();
+        Bootstrap::new(goal, servers, self.now, TAKEOVER_DELAY, 1)
+    }
+
+    fn observe(&mut self, bootstrap: &mut Bootstrap) {
+        let reports = (0..bootstrap.servers.len()).map(|at| {
+            let Reply::PriorState(prior) = self.tables[at].apply(self.now, &Request::PriorState)
+            else {
+                panic!("PAST has one reply");
+            };
+            let data_age = self.data_ages[at];
+            Report {
+                history: Some(History { prior, data_age }),
+                status: self.status(at),
+                wall_clock: Some(self.clocks[at]),
+            }
+        });
+        let reports = reports.collect();
+        bootstrap.observe(self.now, self.now, TODAY, reports);
+    }
+
+    /// Runs up to the next wait or the end.
+    fn run(&mut self, bootstrap: &mut Bootstrap) -> Step {
+        self.observe(bootstrap);
+        for _ in 0..50 {
+            let step = bootstrap.next(|| {
+                self.nonces += 1;
+                format!("n{}", self.nonces).into()
+            });
+            match step.unwrap() {
+                Step::Observe => self.observe(bootstrap),
+                Step::Send(at, request) => {
+                    let reply = self.tables[at].apply(self.now, &request);
+                    bootstrap.on_reply(self.now, at, &request, &reply);
+                }
+                step => return step,
+            }
+        }
+        panic!("no progress: {bootstrap:?}");
+    }
+
+    /// Runs to the end. Returns the view and the time waited.
+    fn finish(&mut self, bootstrap: &mut Bootstrap) -> (View, Duration) {
+        let began = self.now;
+        loop {
+            match self.run(bootstrap) {
+                Step::Wait(until) => self.now = until,
+                Step::Adopt(view) => {
+                    for node in view.deciders() {
+                        let reply = self.tables[node.get()].apply(self.now, &adopt(&view, node));
+                        assert_eq!(reply, Reply::Done);
+                    }
+                    return (*view, self.now.saturating_since(began));
+                }
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+
+    fn complete(&mut self, goal: Goal) -> (View, Duration) {
+        let mut bootstrap = self.begin(goal);
+        self.finish(&mut bootstrap)
+    }
+
+    /// Runs up to the first wait or the end, in a process that exits then.
+    fn interrupt(&mut self, goal: Goal) -> Step {
+        let mut bootstrap = self.begin(goal);
+        self.run(&mut bootstrap)
+    }
+
+    /// Starts a cluster, and then replaces all its servers with empty ones.
+    fn lose(&mut self, goal: Goal) -> View {
+        let (view, _) = self.complete(goal);
+        self.tables.fill(LockTable::new("run-2"));
+        view
+    }
+}
+
+#[test]
+fn a_first_start_waits_for_max_ttl_unless_the_operator_waives_it() {
+    let (view, waited) = Servers::new(3).complete(first(3, 30));
+    assert_eq!(view.id().epoch, calendar_epoch(TODAY));
+    assert_eq!(waited, outwait(secs(30)));
+    let (_, waited) = Servers::new(3).complete(Goal::first(topology(3, 30), true, true));
+    assert_eq!(waited, Duration::ZERO);
+}
+
+#[test]
+fn the_youngest_data_sets_the_wait_of_a_first_start() {
+    let waited = |data_ages: [Option<u64>; 2]| {
+        let mut servers = Servers::new(2);
+        servers.data_ages = data_ages.map(|age| age.map(secs)).into();
+        servers.complete(first(2, 30)).1
+    };
+    assert_eq!(waited([Some(900), Some(900)]), Duration::ZERO);
+    assert_eq!(waited([Some(900), None]), outwait(secs(30)));
+    let expected = outwait(secs(30)) - certainly_passed(secs(12));
+    assert_eq!(waited([Some(900), Some(12)]), expected);
+}
+
+#[test]
+fn a_restart_adds_view_lease_only_if_there_are_other_members() {
+    for (nodes, wait) in [(1, 30), (3, 40)] {
+        let mut servers = Servers::new(nodes);
+        let lost = servers.lose(first(nodes, 30));
+        servers.data_ages.fill(Some(secs(900)));
+        let (view, waited) = servers.complete(Goal::restart(&lost, secs(2)));
+        assert_eq!(waited, outwait(secs(wait)));
+        assert_eq!(view.id().epoch, lost.id().epoch + START_LEAP);
+        assert_ne!(view.cluster(), lost.cluster());
+    }
+}
+
+#[test]
+fn a_process_that_knows_less_keeps_the_stored_wait_and_epoch() {
+    let mut servers = Servers::new(1);
+    let lost = servers.lose(first(1, 60));
+    servers.interrupt(Goal::restart(&lost, secs(60)));
+    servers.now = servers.now + secs(20);
+    let (view, waited) = servers.complete(Goal::first(topology(1, 2), false, true));
+    let left = outwait(secs(60)) - certainly_passed(secs(20));
+    assert_eq!(waited, left + TAKEOVER_DELAY);
+    assert_eq!(view.id().epoch, lost.id().epoch + START_LEAP);
+}
+
+#[test]
+fn a_process_that_knows_more_takes_over_at_once() {
+    let mut servers = Servers::new(3);
+    let lost = servers.lose(first(3, 30));
+    let mut newcomer = servers.begin(first(3, 2));
+    servers.run(&mut newcomer);
+    let mut veteran = servers.begin(Goal::restart(&lost, secs(30)));
+    servers.run(&mut veteran);
+    servers.run(&mut newcomer);
+    assert!(veteran.is_leader() && !newcomer.is_leader());
+    assert_eq!(servers.finish(&mut veteran).1, outwait(secs(40)));
+    assert_eq!(
+        servers.run(&mut newcomer),
+        Step::Stop(StopReason::Superseded)
+    );
+}
+
+#[test]
+fn a_server_that_is_flushed_during_the_wait_starts_it_again() {
+    let mut servers = Servers::new(2);
+    let mut bootstrap = servers.begin(first(2, 30));
+    servers.run(&mut bootstrap);
+    servers.now = servers.now + secs(31);
+    servers.tables[1] = LockTable::new("run-1");
+    assert_eq!(servers.finish(&mut bootstrap).1, outwait(secs(30)));
+}
+
+#[test]
+fn part_of_a_cluster_does_not_become_a_cluster() {
+    let refused = Step::Stop(StopReason::LargerCluster(0));
+    let mut servers = Servers::new(3);
+    let lost = servers.lose(first(3, 30));
+    servers.interrupt(Goal::restart(&lost, secs(30)));
+    assert_eq!(servers.interrupt(first(1, 30)), refused);
+
+    // The process of a first start is given its time.
+    let mut servers = Servers::new(3);
+    servers.interrupt(first(3, 30));
+    let mut partial = servers.begin(Goal::first(topology(1, 30), false, false));
+    let Step::Wait(overdue) = servers.run(&mut partial) else {
+        panic!("it waits");
+    };
+    servers.now = overdue;
+    assert_eq!(servers.run(&mut partial), refused);
+}
+
+#[test]
+fn a_quarantine_by_an_earlier_version_is_given_its_full_wait() {
+    let mut servers = Servers::new(1);
+    servers.data_ages.fill(Some(secs(900)));
+    let request = quarantine(&servers.status(0), "no record".into());
+    assert_eq!(servers.tables[0].apply(servers.now, &request), Reply::Done);
+    let by_url = servers.interrupt(Goal::first(topology(1, 30), false, false));
+    assert_eq!(by_url, Step::Stop(StopReason::LargerCluster(0)));
+    let (_, waited) = servers.complete(first(1, 30));
+    assert_eq!(waited, outwait(secs(30)) + TAKEOVER_DELAY);
+}
+
+#[test]
+fn force_discards_earlier_time_in_quarantine_for_every_process() {
+    let mut servers = Servers::new(3);
+    let lost = servers.lose(first(3, 30));
+    servers.interrupt(Goal::restart(&lost, secs(30)));
+    servers.now = servers.now + secs(3600);
+    let step = servers.interrupt(Goal::force(&lost, topology(1, 30)));
+    assert_eq!(step, Step::Wait(servers.now + outwait(secs(40))));
+    let (view, waited) = servers.complete(first(1, 30));
+    assert_eq!(waited, outwait(secs(40)) + TAKEOVER_DELAY);
+    assert_eq!(view.id().epoch, lost.id().epoch + EPOCH_LEAP);
+}
+
+#[test]
+fn a_change_that_a_survivor_has_accepted_needs_an_operator() {
+    let mut servers = Servers::new(3);
+    let (view, _) = servers.complete(first(3, 30));
+    let epoch = view.id().epoch + 1;
+    let (from, to) = (view.topology().clone(), topology(2, 30));
+    let joint = View::joint(epoch, from, to, epoch, &view.nonces()).unwrap();
+    let accept = Request::Accept {
+        view: view.id(),
+        ballot: Ballot {
+            round: 5,
+            proposer: 9,
+        },
+        next: joint.id(),
+        document: joint.document().clone(),
+    };
+    assert_eq!(servers.tables[2].apply(servers.now, &accept), Reply::Done);
+    servers.tables[..2].fill(LockTable::new("run-2"));
+    let step = servers.interrupt(Goal::restart(&view, secs(30)));
+    assert_eq!(step, Step::Stop(StopReason::ChangeAccepted));
+    assert_eq!(servers.status(2).served(), Some(view.id()));
+}
+
+#[test]
+fn most_clocks_must_agree_with_this_process_at_a_first_start() {
+    let year = secs(365 * 86_400);
+    let epoch = |clocks: &[Duration], is_unused| {
+        let mut servers = Servers::new(clocks.len());
+        servers.clocks = clocks.into();
+        servers.data_ages.fill(Some(secs(900)));
+        match servers.interrupt(Goal::first(topology(clocks.len(), 30), true, is_unused)) {
+            Step::Adopt(view) => Ok(view.id().epoch),
+            Step::Stop(StopReason::ClocksDisagree(servers)) => Err(servers),
+            other => panic!("{other:?}"),
+        }
+    };
+    let (slow, fast, today) = (TODAY - year, TODAY + year, calendar_epoch(TODAY));
+    assert_eq!(epoch(&[TODAY, slow, TODAY], false), Ok(today));
+    assert_eq!(epoch(&[TODAY, TODAY, fast], false), Ok(today));
+    assert_eq!(epoch(&[slow, TODAY, slow], false), Err(vec![0, 2]));
+    assert_eq!(epoch(&[fast], false), Err(vec![0]));
+    // On the operator's word there are no earlier fences to stay above.
+    assert_eq!(epoch(&[slow], true), Ok(calendar_epoch(slow)));
+    assert_eq!(epoch(&[fast], true), Ok(today));
+}

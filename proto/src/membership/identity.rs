@@ -1,0 +1,103 @@
+//! Deciding whether a server is a given node, and at which address to reach the node.
+//!
+//! The address in the view is authoritative (PROTOCOL C11). A configuration may have another
+//! address for a node, an *alias*: either a tunnel or NAT leads to the same server, or the
+//! configuration is outdated and leads to an unrelated one.
+
+use ringlock_ring::NodeIndex;
+
+use crate::membership::placeholder::replaces;
+use crate::membership::quarantine_record::QuarantineRecord;
+use crate::membership::seal::is_unbroken;
+use crate::membership::topology::TopologyError;
+use crate::membership::view::View;
+use crate::node::message::{NodeState, NodeStatus, Nonce};
+
+/// Returns true if the server is the one that `view` lists as `node`, with its data intact.
+pub fn is_listed(view: &View, node: NodeIndex, status: &NodeStatus) -> bool {
+    status.standing() != NodeState::Absent && status.nonce.as_ref() == Some(view.nonce(node))
+}
+
+/// Returns true if the server's state shows that it is or was `node`, or is a copy of `node`.
+pub fn identifies(view: &View, node: NodeIndex, status: &NodeStatus) -> bool {
+    let listed = view.nonce(node);
+    let name = &view.member(node).name;
+    let nonce = status.nonce.as_deref();
+    nonce.is_some_and(|nonce| is_unbroken(nonce, listed) || replaces(listed, nonce))
+        || QuarantineRecord::from_status(status).is_some_and(|record| record.is_for(name))
+}
+
+/// Returns the view in which a server that serves none was last a member. `document` is the
+/// server's answer to DOCUMENT.
+///
+/// # Errors
+/// [`TopologyError`]: the document cannot be read.
+pub fn stored_view(status: &NodeStatus, document: &str) -> Result<Option<View>, TopologyError> {
+    let view = View::read_stored(document)?;
+    // A retired server only has the document to refer clients to the cluster. A quarantine
+    // drops such a document (B9).
+    let is_own = |nonce: &Nonce| Some(nonce) == status.nonce.as_ref();
+    let is_retired = status.serving.is_some() && !view.nonces().values().any(is_own);
+    Ok((!is_retired).then_some(view))
+}
+
+/// Returns true if `node` must be reached at the view's address instead of its alias.
+///
+/// `at_alias` and `at_view_address` are the answers of the two servers. `is_translated` says
+/// that another node has identified itself at an alias, so this process is known to reach the
+/// cluster through other addresses than the view's.
+pub fn rejects_alias(
+    view: &View,
+    node: NodeIndex,
+    at_alias: Option<&NodeStatus>,
+    at_view_address: Option<&NodeStatus>,
+    is_translated: bool,
+) -> bool {
+    let is_node = |status: &NodeStatus| identifies(view, node, status);
+    if at_alias.is_some_and(|status| is_listed(view, node, status)) {
+        return false;
+    }
+    at_view_address.is_some_and(is_node) || !(is_translated || at_alias.is_some_and(is_node))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::membership::quarantine_record::Requirements;
+    use crate::membership::topology::Topology;
+
+    #[test]
+    fn an_alias_needs_proof() {
+        let nonces = [("a".to_owned(), "listed".into())].into();
+        let view = View::stable(7, Topology::sample(&["a"], 1), &nonces).unwrap();
+        let server = |nonce: Option<&str>, stamped: &str| NodeStatus {
+            serving: None,
+            nonce: nonce.map(Into::into),
+            stamped: Some(stamped.into()),
+            incarnation: "run".into(),
+        };
+        let (listed, empty) = (server(Some("listed"), "run"), server(None, ""));
+        let promoted = server(Some("listed"), "another run");
+        let record = QuarantineRecord::new("a", Requirements::from_view(&view));
+        let quarantined = server(Some(&record.to_nonce("f")), "run");
+        for (alias, direct, is_translated, is_rejected) in [
+            (Some(&listed), Some(&promoted), false, false),
+            // An outdated address.
+            (Some(&empty), Some(&listed), true, true),
+            (None, Some(&listed), true, true),
+            (Some(&empty), None, false, true),
+            (Some(&empty), Some(&empty), false, true),
+            // A replica was promoted, and the configuration names it.
+            (Some(&promoted), Some(&listed), false, true),
+            (Some(&promoted), None, false, false),
+            (Some(&quarantined), None, false, false),
+            // The view's address means nothing in this process's network.
+            (Some(&empty), None, true, false),
+            (Some(&empty), Some(&empty), true, false),
+        ] {
+            let node = NodeIndex::new(0);
+            let found = rejects_alias(&view, node, alias, direct, is_translated);
+            assert_eq!(found, is_rejected, "{alias:?} {direct:?} {is_translated}");
+        }
+    }
+}

@@ -1,0 +1,234 @@
+//! What a process knows about a cluster, stored in the nonce of a quarantine.
+//!
+//! A server that lost its data knows nothing about its cluster, and the process that
+//! quarantines the server may exit. The record lets any other process continue without a
+//! shorter wait, a lower epoch or fewer nodes (PROTOCOL T2). Because the record is part of the
+//! nonce, one compare-and-set writes both, and routers of earlier versions ignore it:
+//!
+//! ```text
+//! RANDOM~EPOCH~WAIT_MS~MEMBERS~NODE~SKIPPED_MS[~force][-new]
+//! ```
+
+use std::time::Duration;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::membership::view::View;
+use crate::node::message::{NodeStatus, Nonce};
+
+/// Ends the nonces of a process that remembers no cluster, in every version.
+const NEW_CLUSTER: &str = "-new";
+
+const FORCED: &str = "force";
+
+/// What a bootstrap must respect.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Requirements {
+    /// The highest epoch known to have been served; 0 if none is known.
+    pub epoch: u32,
+    /// How long every member must grant nothing.
+    pub wait: Duration,
+    /// The number of nodes in the cluster.
+    pub members: usize,
+    /// Whether an operator has abandoned the other nodes of the cluster.
+    pub is_forced: bool,
+}
+
+impl Requirements {
+    /// Returns the requirements for restarting the cluster of `view`.
+    pub fn from_view(view: &View) -> Self {
+        // A replaced server that still runs can grant for as long as its clients rely on the
+        // other members' confirmations. A single node has no other members.
+        let view_lease = if view.len() > 1 {
+            view.longest_view_lease()
+        } else {
+            Duration::ZERO
+        };
+        Self {
+            epoch: view.id().epoch,
+            wait: view.longest_ttl() + view_lease,
+            members: view.deciders().len(),
+            is_forced: false,
+        }
+    }
+
+    /// Combines two sets of requirements: the longer wait, and the membership of the later one.
+    #[must_use]
+    pub fn merge(self, other: Self) -> Self {
+        let age = |requirements: &Self| {
+            (
+                requirements.epoch,
+                requirements.is_forced,
+                requirements.members,
+            )
+        };
+        Self {
+            wait: self.wait.max(other.wait),
+            ..std::cmp::max_by_key(self, other, age)
+        }
+    }
+
+    /// Returns true if `other` requires nothing in addition to `self`.
+    pub fn covers(self, other: Self) -> bool {
+        self.epoch >= other.epoch
+            && self.wait >= other.wait
+            && (self.is_forced || !other.is_forced && self.members >= other.members)
+    }
+}
+
+/// The record in the nonce of one quarantined server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct QuarantineRecord {
+    /// What a bootstrap must respect.
+    pub requirements: Requirements,
+    /// Time in quarantine, by the server's clock, that does not count toward the wait: other
+    /// servers may have granted locks during that time.
+    pub skipped: Duration,
+    /// A hash of the name of the node that the server was quarantined as.
+    node: u32,
+}
+
+impl QuarantineRecord {
+    /// Creates the record for the server of the node `name`.
+    pub fn new(name: &str, requirements: Requirements) -> Self {
+        Self {
+            requirements,
+            skipped: Duration::ZERO,
+            node: name_hash(name),
+        }
+    }
+
+    /// Reads the record of a server that has served no view since its quarantine. The nonce of
+    /// a server that was admitted keeps its record, but that record is outdated.
+    pub fn from_status(status: &NodeStatus) -> Option<Self> {
+        let nonce = status.nonce.as_ref().filter(|_| status.serving.is_none())?;
+        let text = nonce.strip_suffix(NEW_CLUSTER).unwrap_or(nonce);
+        let mut fields = text.split('~').skip(1);
+        let millis = |field: &str| field.parse().ok().map(Duration::from_millis);
+        let epoch = fields.next()?.parse().ok()?;
+        let wait = millis(fields.next()?)?;
+        let members = fields.next()?.parse().ok()?;
+        let node = u32::from_str_radix(fields.next()?, 16).ok()?;
+        let skipped = millis(fields.next()?)?;
+        // A seal appends to the last field, so the nonce of a sealed server has no record.
+        let is_forced = match fields.next() {
+            None => false,
+            Some(FORCED) => true,
+            Some(_) => return None,
+        };
+        let requirements = Requirements {
+            epoch,
+            wait,
+            members,
+            is_forced,
+        };
+        Some(Self {
+            requirements,
+            skipped,
+            node,
+        })
+    }
+
+    /// Returns true if the server was quarantined as the node `name`.
+    pub fn is_for(&self, name: &str) -> bool {
+        self.node == name_hash(name)
+    }
+
+    /// Returns a nonce with this record. `fresh` must never have been used.
+    pub fn to_nonce(&self, fresh: &str) -> Nonce {
+        let Requirements {
+            epoch,
+            wait,
+            members,
+            is_forced,
+        } = self.requirements;
+        let (wait, skipped) = (wait.as_millis(), self.skipped.as_millis());
+        let mut nonce = format!("{fresh}~{epoch}~{wait}~{members}~{:x}~{skipped}", self.node);
+        if is_forced {
+            nonce.extend(["~", FORCED]);
+        }
+        if epoch == 0 {
+            nonce += NEW_CLUSTER;
+        }
+        nonce.into()
+    }
+}
+
+/// Returns true if the server was quarantined by a process that remembers no cluster.
+pub fn is_for_new_cluster(status: &NodeStatus) -> bool {
+    let nonce = status.nonce.as_deref();
+    status.serving.is_none() && nonce.is_some_and(|nonce| nonce.ends_with(NEW_CLUSTER))
+}
+
+fn name_hash(name: &str) -> u32 {
+    xxh3_64(name.as_bytes()) as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::membership::seal::sealed;
+    use crate::node::message::ViewId;
+
+    fn status(nonce: Nonce) -> NodeStatus {
+        NodeStatus {
+            nonce: Some(nonce),
+            ..NodeStatus::default()
+        }
+    }
+
+    fn requirements(epoch: u32, secs: u64, members: usize, is_forced: bool) -> Requirements {
+        Requirements {
+            epoch,
+            wait: Duration::from_secs(secs),
+            members,
+            is_forced,
+        }
+    }
+
+    #[test]
+    fn a_record_is_read_back_until_its_server_is_admitted() {
+        let node = format!("{:x}", name_hash("a"));
+        for (requirements, text) in [
+            (requirements(0, 30, 1, false), "0~30000~1~NODE~7-new"),
+            (requirements(9, 40, 3, false), "9~40000~3~NODE~7"),
+            (requirements(9, 40, 2, true), "9~40000~2~NODE~7~force"),
+        ] {
+            let mut record = QuarantineRecord::new("a", requirements);
+            record.skipped = Duration::from_millis(7);
+            let nonce = record.to_nonce("f");
+            assert_eq!(*nonce, format!("f~{}", text.replace("NODE", &node)));
+            assert!(record.is_for("a") && !record.is_for("b"));
+            let quarantined = status(nonce.clone());
+            assert_eq!(QuarantineRecord::from_status(&quarantined), Some(record));
+            assert_eq!(is_for_new_cluster(&quarantined), requirements.epoch == 0);
+
+            let serving = Some(ViewId {
+                epoch: 10,
+                digest: 0,
+            });
+            let admitted = NodeStatus {
+                serving,
+                ..quarantined
+            };
+            assert_eq!(QuarantineRecord::from_status(&admitted), None);
+            assert!(!is_for_new_cluster(&admitted));
+            let sealed = status(sealed(&nonce, "g"));
+            assert_eq!(QuarantineRecord::from_status(&sealed), None);
+        }
+        for nonce in ["f", "f-new", "f~1~2", "f~x~1~1~1~1"] {
+            assert_eq!(QuarantineRecord::from_status(&status(nonce.into())), None);
+        }
+    }
+
+    #[test]
+    fn merged_requirements_have_the_longest_wait_and_the_latest_membership() {
+        let (old, new) = (requirements(3, 60, 5, false), requirements(7, 2, 3, false));
+        assert_eq!(old.merge(new), requirements(7, 60, 3, false));
+        assert_eq!(new.merge(old), old.merge(new));
+        assert!(!new.covers(old) && !old.covers(new));
+        let forced = requirements(7, 2, 1, true);
+        assert_eq!(new.merge(forced), forced);
+        assert!(forced.covers(new) && !new.covers(forced));
+    }
+}

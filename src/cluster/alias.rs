@@ -1,0 +1,190 @@
+//! A member whose configured address differs from the view's (PROTOCOL C11).
+//!
+//! The configured address may be a tunnel to the same server, or it may be outdated. It is used
+//! until [`rejects_alias`] says otherwise, so a process never quarantines or admits a server at
+//! an outdated address.
+
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use ringlock_ring::NodeIndex;
+
+use crate::clock;
+use crate::cluster::snapshot::STEP_TIMEOUT;
+use crate::config::ConfigError;
+use crate::node::{self, Interest, Node, RecallSink, ReplyTo, Watch};
+use crate::proto::lease::{Key, RecallId};
+use crate::proto::membership::identity::{identifies, is_listed, rejects_alias};
+use crate::proto::membership::view::View;
+use crate::proto::node::message::{NodeStatus, Reply, Request, ViewId};
+use crate::proto::time::Instant;
+use crate::telemetry::events;
+
+/// A node that is reached at one of two addresses.
+#[derive(Debug)]
+pub(crate) struct AliasedNode {
+    alias: Arc<dyn Node>,
+    /// The node at the view's address, once the alias was rejected.
+    direct: OnceLock<Arc<dyn Node>>,
+    is_direct: AtomicBool,
+    /// The listed server has answered at the alias, so the alias is not outdated.
+    is_verified: AtomicBool,
+    /// The view and the alias's answer on which the present choice is based.
+    basis: Mutex<Option<(ViewId, Option<NodeStatus>)>>,
+}
+
+impl AliasedNode {
+    pub(crate) fn new(alias: Arc<dyn Node>) -> Self {
+        Self {
+            alias,
+            direct: OnceLock::new(),
+            is_direct: AtomicBool::new(false),
+            is_verified: AtomicBool::new(false),
+            basis: Mutex::default(),
+        }
+    }
+
+    fn current(&self) -> &dyn Node {
+        let direct = self.direct.get();
+        &**direct.filter(|_| self.is_direct()).unwrap_or(&self.alias)
+    }
+
+    fn is_direct(&self) -> bool {
+        self.is_direct.load(Ordering::Acquire)
+    }
+
+    /// Returns true if the alias is known to lead to `node`. `status` is the node's last answer.
+    pub(crate) fn is_identified(
+        &self,
+        view: &View,
+        node: NodeIndex,
+        status: Option<&NodeStatus>,
+    ) -> bool {
+        self.is_verified.load(Ordering::Relaxed)
+            || !self.is_direct() && status.is_some_and(|status| identifies(view, node, status))
+    }
+
+    /// Chooses the address of `node`, whose last answer is `status`. Returns true if the choice
+    /// has changed. `connect` creates a node at the view's address.
+    pub(crate) async fn verify(
+        &self,
+        (view, node): (&View, NodeIndex),
+        status: Option<&NodeStatus>,
+        is_translated: bool,
+        connect: impl FnOnce() -> Result<Arc<dyn Node>, ConfigError>,
+    ) -> Result<bool, ConfigError> {
+        let was_direct = self.is_direct();
+        if status.is_some_and(|status| is_listed(view, node, status)) {
+            self.is_verified.fetch_or(!was_direct, Ordering::Relaxed);
+            return Ok(false);
+        }
+        if self.is_verified.load(Ordering::Relaxed) {
+            return Ok(false);
+        }
+        let at_alias = if was_direct {
+            ask_status(&*self.alias).await
+        } else {
+            status.cloned()
+        };
+        let basis = Some((view.id(), at_alias.clone()));
+        if *self.basis.lock() == basis {
+            return Ok(false);
+        }
+        let direct = self.direct.get().cloned().map_or_else(connect, Ok)?;
+        let at_view_address = ask_status(&*direct).await;
+        let (at_alias, at_view_address) = (at_alias.as_ref(), at_view_address.as_ref());
+        let is_direct = rejects_alias(view, node, at_alias, at_view_address, is_translated);
+        if is_direct {
+            direct.set_longest_ttl(view.longest_ttl());
+            self.direct.get_or_init(|| direct);
+        }
+        if is_direct && !was_direct && at_alias.is_some() {
+            let member = view.member(node);
+            events::outdated_address(&member.name, &self.alias.address(), &member.address);
+        }
+        self.is_direct.store(is_direct, Ordering::Release);
+        *self.basis.lock() = basis;
+        Ok(is_direct != was_direct)
+    }
+}
+
+async fn ask_status(node: &dyn Node) -> Option<NodeStatus> {
+    match node::call(node, Request::Status, clock::now() + STEP_TIMEOUT).await {
+        Ok(Reply::Status(status)) => Some(*status),
+        _ => None,
+    }
+}
+
+impl Node for AliasedNode {
+    fn submit(&self, request: Request, deadline: Instant, reply: ReplyTo) {
+        self.current().submit(request, deadline, reply);
+    }
+
+    fn watch(&self, key: &Key) -> Option<Watch> {
+        self.current().watch(key)
+    }
+
+    fn observe(&self, key: &Key) -> Option<Watch> {
+        self.current().observe(key)
+    }
+
+    fn want(&self, key: &Key) {
+        self.current().want(key);
+    }
+
+    fn interest(&self, key: &Key) -> Interest {
+        self.current().interest(key)
+    }
+
+    fn intent(&self, key: &Key) -> Interest {
+        self.current().intent(key)
+    }
+
+    fn recall(&self, owner: RecallId, key: &Key) {
+        self.current().recall(owner, key);
+    }
+
+    fn hear_recalls(&self, owner: RecallId, sink: &Weak<dyn RecallSink>) -> bool {
+        self.current().hear_recalls(owner, sink)
+    }
+
+    fn set_longest_ttl(&self, ttl: Duration) {
+        let nodes = self.direct.get().into_iter().chain([&self.alias]);
+        nodes.for_each(|node| node.set_longest_ttl(ttl));
+    }
+
+    fn remembers<'a>(
+        &'a self,
+        incarnation: &'a str,
+    ) -> Pin<Box<dyn Future<Output = Option<Duration>> + Send + 'a>> {
+        self.current().remembers(incarnation)
+    }
+
+    fn other_primaries(&self) -> Pin<Box<dyn Future<Output = Vec<Arc<dyn Node>>> + Send + '_>> {
+        self.current().other_primaries()
+    }
+
+    fn reconnect_if_older(&self, time: Instant) -> bool {
+        self.current().reconnect_if_older(time)
+    }
+
+    fn wall_clock(&self) -> Option<Duration> {
+        self.current().wall_clock()
+    }
+
+    fn clock_watched_since(&self) -> Option<Instant> {
+        self.current().clock_watched_since()
+    }
+
+    fn address(&self) -> String {
+        self.current().address()
+    }
+
+    fn close(&self) {
+        let nodes = self.direct.get().into_iter().chain([&self.alias]);
+        nodes.for_each(|node| node.close());
+    }
+}

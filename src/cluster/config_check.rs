@@ -1,0 +1,110 @@
+//! Comparing a router's configuration with the view of its cluster.
+
+use crate::cluster::connect::ConnectOptions;
+use crate::cluster::nodes::NodeHandle;
+use crate::cluster::registry::NodeRegistry;
+use crate::cluster::snapshot::ClusterSnapshot;
+use crate::config::{Init, OnMismatch, RouterConfig};
+use crate::error::Error;
+use crate::proto::membership::shortfall::Shortfall;
+use crate::proto::membership::topology::{Node, Topology};
+use crate::proto::membership::topology_diff::differences;
+use crate::proto::membership::view::View;
+use crate::telemetry::events;
+
+/// Makes a router with the default key prefix use the cluster's (C12). Returns true if the
+/// router's nodes were replaced for that.
+///
+/// # Errors
+/// [`Error::TopologyMismatch`]: the router has a prefix of its own, and the cluster another one.
+pub(crate) fn adopt_key_prefix(
+    options: &mut ConnectOptions,
+    view: &View,
+    registry: &NodeRegistry,
+) -> Result<bool, Error> {
+    let prefixes = view
+        .topology()
+        .key_prefix()
+        .zip(options.topology.key_prefix());
+    let Some((served, own)) = prefixes.filter(|(served, own)| served != own) else {
+        return Ok(false);
+    };
+    let is_default = registry.key_prefix() == RouterConfig::default().key_prefix;
+    let may_adopt = is_default && options.on_mismatch != Some(OnMismatch::Refuse);
+    let Some(prefix) = view.topology().decoded_key_prefix().filter(|_| may_adopt) else {
+        events::other_key_prefix(view.id(), served, own);
+        return Err(Error::TopologyMismatch {
+            serving: view.id(),
+            differences: format!(
+                "router.key_prefix is \"{served}\" as served and \"{own}\" as configured, and routers with different prefixes do not exclude each other (a separate cluster needs its own namespace)"
+            ),
+        });
+    };
+    registry.set_key_prefix(&prefix)?;
+    options.topology = options.topology.clone().with_key_prefix(&prefix);
+    Ok(true)
+}
+
+/// Returns how the configuration differs from `view`; `None` if it matches or only names
+/// addresses.
+fn mismatch(options: &ConnectOptions, view: &View) -> Option<String> {
+    options.on_mismatch?;
+    let configured = &options.topology;
+    let matches = |topology: &Topology| {
+        topology.agrees_with(configured) && differences(topology, configured).is_empty()
+    };
+    let served = view.next().unwrap_or(view.topology());
+    let is_match = matches(served) || matches(view.topology());
+    (!is_match).then(|| differences(served, configured).join("; "))
+}
+
+/// Refuses a cluster that differs from the configuration in a way that the router must not
+/// accept.
+pub(crate) async fn compare(
+    options: &ConnectOptions,
+    view: &View,
+    seeds: &[NodeHandle],
+) -> Result<(), Error> {
+    let Some(differences) = mismatch(options, view) else {
+        return Ok(());
+    };
+    if options.on_mismatch == Some(OnMismatch::Refuse) {
+        return Err(Error::TopologyMismatch {
+            serving: view.id(),
+            differences,
+        });
+    }
+    // A program that asks for a quorum relies on it.
+    let served = view.next().unwrap_or(view.topology());
+    let Some(shortfall) = Shortfall::of(served, &options.topology) else {
+        return Ok(());
+    };
+    let asked = ClusterSnapshot::of(seeds).await;
+    let shortfall = shortfall.without(|name| asked.status(name).is_none());
+    Err(Error::LessSafe {
+        serving: view.id(),
+        differences: shortfall.to_string(),
+        remedy: shortfall.remedy(),
+    })
+}
+
+/// Warns about the differences that the router accepts.
+pub(crate) fn report(options: &ConnectOptions, view: &View, seeds: &[NodeHandle]) {
+    if let Some(differences) = mismatch(options, view) {
+        events::mismatch(view.id(), &differences);
+    }
+    // D12: if the listed servers restart empty while no router runs, this process would create
+    // a second cluster on them.
+    let is_listed = |node: &&Node| {
+        let mut seeds = seeds.iter();
+        seeds.any(|seed| *seed.name == node.name || seed.node.address() == node.address)
+    };
+    let nodes = &view.topology().nodes;
+    let unlisted: Vec<&str> = (nodes.iter().filter(|node| !is_listed(node)))
+        .map(|node| node.name.as_str())
+        .collect();
+    // A URL that does not answer may lead to any of the nodes.
+    if options.init != Init::Never && !unlisted.is_empty() && seeds.len() < nodes.len() {
+        events::partial_node_list(view.id(), &unlisted.join(", "));
+    }
+}

@@ -1,0 +1,353 @@
+//! Finding the view that a cluster serves when a router connects, and starting a
+//! [bootstrap](crate::cluster::bootstrap) if the cluster needs one.
+//!
+//! Any number of routers may do this at the same time, and any of them may exit at any point.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::clock::{self, Allowance};
+use crate::cluster::bootstrap::{self, Audience, Outcome, RETRY_DELAY};
+use crate::cluster::config_check;
+use crate::cluster::driver;
+use crate::cluster::nodes::NodeHandle;
+use crate::cluster::progress::{ConnectProgress, Listener};
+use crate::cluster::registry::NodeRegistry;
+use crate::cluster::snapshot::ClusterSnapshot;
+use crate::config::{ConfigError, Init, OnMismatch};
+use crate::error::{Cause, Error, NodeCause};
+use crate::proto::membership::bootstrap::Goal;
+use crate::proto::membership::new_start::{VoteOutlook, vote_outlook};
+use crate::proto::membership::quarantine_record::QuarantineRecord;
+use crate::proto::membership::topology::Topology;
+use crate::proto::membership::view::View;
+use crate::proto::node::message::{NodeErrorKind, NodeStatus};
+use crate::proto::time::Instant;
+
+/// How often the nodes that do not answer are reported.
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long a connect waits for nodes before it logs a warning.
+const WARNING_DELAY: Duration = Duration::from_secs(2);
+
+/// What a router's configuration says about its cluster.
+#[derive(Clone, Debug)]
+pub(crate) struct ConnectOptions {
+    pub(crate) topology: Topology,
+    pub(crate) init: Init,
+    /// `None`: the nodes are only addresses to ask, and any topology is accepted.
+    pub(crate) on_mismatch: Option<OnMismatch>,
+    /// How long to wait for nodes that do not answer.
+    pub(crate) tolerance: Duration,
+    /// Receives what the connect waits for.
+    pub(crate) listener: Listener,
+    /// Whether to connect with a view that the servers have only stored, and none serves.
+    pub(crate) accepts_stored_view: bool,
+}
+
+impl ConnectOptions {
+    /// Renames nodes: `names` are pairs of the configured name and the cluster's.
+    fn rename(&mut self, names: &[(Arc<str>, String)]) {
+        for node in &mut self.topology.nodes {
+            if let Some((_, served)) = names.iter().find(|(own, _)| **own == *node.name) {
+                node.name.clone_from(served);
+            }
+        }
+        self.topology = self.topology.clone().canonical();
+    }
+
+    fn audience(&self) -> Audience<'_> {
+        Audience {
+            listener: &self.listener,
+            is_waiting: true,
+        }
+    }
+}
+
+/// The result of one round of [`establish`].
+enum Round {
+    Connected(Box<View>, Vec<NodeHandle>),
+    /// A bootstrap has ended without a view, or the configuration was adapted.
+    Changed,
+    Refused(NodeCause),
+    /// Too few nodes answer. `answered` of them do.
+    Silent {
+        answered: usize,
+        causes: Vec<NodeCause>,
+    },
+}
+
+impl Round {
+    fn silent(snapshot: &ClusterSnapshot<'_>) -> Self {
+        Self::Silent {
+            answered: snapshot.answers().count(),
+            causes: snapshot.silent().to_vec(),
+        }
+    }
+}
+
+/// Finds the view that the cluster serves, or gives the cluster one. Returns the view and its
+/// members. `options` and `registry` take on the cluster's node names and key prefix.
+///
+/// Cancel safe: any process may continue at any point.
+pub(crate) async fn establish(
+    options: &mut ConnectOptions,
+    registry: &NodeRegistry,
+) -> Result<(View, Vec<NodeHandle>), Error> {
+    let mut tolerance = Tolerance::new(options);
+    loop {
+        let round = tolerance
+            .left
+            .spend(Box::pin(round(options, registry)))
+            .await;
+        let round = round.or_else(|error| match error {
+            // A node has stopped answering since its status was read.
+            Error::Node(cause) if !is_permanent(&cause) => Ok(Round::Silent {
+                answered: 0,
+                causes: vec![cause],
+            }),
+            error => Err(error),
+        });
+        let error = match round? {
+            Round::Connected(view, handles) => {
+                config_check::report(options, &view, &registry.seeds());
+                return Ok((*view, handles));
+            }
+            Round::Changed => {
+                tolerance = Tolerance::new(options);
+                None
+            }
+            Round::Refused(cause) if is_permanent(&cause) => return Err(Error::InitRefused(cause)),
+            Round::Refused(cause) => Some(Error::InitRefused(cause)),
+            Round::Silent { causes, .. } if causes.is_empty() => Some(Error::Uninitialised {
+                detail: "another router is initialising it and has not finished".into(),
+            }),
+            Round::Silent { answered, causes } => {
+                tolerance.report(&causes, &options.listener);
+                Some(Error::Unreachable { answered, causes })
+            }
+        };
+        if let Some(error) = error.filter(|_| tolerance.left.is_spent()) {
+            return Err(error);
+        }
+        let pause = clock::sleep_until(clock::now() + RETRY_DELAY);
+        tolerance.left.spend(pause).await;
+    }
+}
+
+async fn round(options: &mut ConnectOptions, registry: &NodeRegistry) -> Result<Round, Error> {
+    let seeds = registry.seeds();
+    let snapshot = ClusterSnapshot::of_seeds(&seeds).await;
+    let is_served = snapshot.newest().is_some();
+    let known = if is_served {
+        snapshot.newest_view().await?
+    } else {
+        snapshot.check()?.stored_view().await?
+    };
+    if let Some(known) = &known
+        && config_check::adopt_key_prefix(options, known, registry)?
+    {
+        return Box::pin(round(options, registry)).await;
+    }
+    let Some(known) = known.filter(|_| !continues_force(options, &snapshot)) else {
+        return match snapshot.complete().filter(|_| !is_served) {
+            Some(statuses) => first_start(options, &seeds, statuses).await,
+            None => Ok(Round::silent(&snapshot)),
+        };
+    };
+    let names = snapshot.names_in(&known);
+    if !names.is_empty() {
+        options.rename(&names);
+        registry.rename(&names)?;
+        return Box::pin(round(options, registry)).await;
+    }
+    config_check::compare(options, &known, &seeds).await?;
+    join(options, known, &snapshot, registry).await
+}
+
+/// Returns true if an interrupted `force` has left exactly the configured nodes waiting. The
+/// view that they have stored names abandoned nodes.
+fn continues_force(options: &ConnectOptions, snapshot: &ClusterSnapshot<'_>) -> bool {
+    let is_forced = |status: &Option<NodeStatus>| {
+        let record = status.as_ref().and_then(QuarantineRecord::from_status);
+        record.is_some_and(|QuarantineRecord { requirements, .. }| {
+            requirements.is_forced && requirements.members == snapshot.statuses.len()
+        })
+    };
+    let is_file = options.on_mismatch.is_some();
+    is_file && snapshot.statuses.iter().all(is_forced)
+}
+
+/// Bootstraps a cluster that no configured server remembers.
+async fn first_start(
+    options: &ConnectOptions,
+    seeds: &[NodeHandle],
+    statuses: Vec<NodeStatus>,
+) -> Result<Round, Error> {
+    if options.init == Init::Never {
+        return Err(Error::Uninitialised {
+            detail: "no node has any state and init = \"never\": connect once with init = \"wait\" (or \"now\" if nothing was locked)".into(),
+        });
+    }
+    options.topology.check_new().map_err(ConfigError::from)?;
+    // Nothing was locked before on in-memory nodes.
+    let is_embedded = seeds.iter().all(|seed| seed.node.is_embedded());
+    let is_unused = options.init == Init::Now || is_embedded;
+    let goal = Goal::first(
+        options.topology.clone(),
+        options.on_mismatch.is_some(),
+        is_unused,
+    );
+    let outcome = bootstrap::run(goal, seeds, statuses, options.audience(), drop).await?;
+    Ok(match outcome {
+        Outcome::Started(view) => Round::Connected(view, seeds.to_vec()),
+        Outcome::Refused(cause) => Round::Refused(cause),
+        Outcome::Interrupted | Outcome::ChangeAccepted => Round::Changed,
+    })
+}
+
+/// Joins the cluster of `known`, a view that `seeds` serve or have stored.
+async fn join(
+    options: &ConnectOptions,
+    mut known: View,
+    seeds: &ClusterSnapshot<'_>,
+    registry: &NodeRegistry,
+) -> Result<Round, Error> {
+    // The seeds may have been retired since, so the members are asked for later views.
+    let mut first_round = Some(seeds);
+    loop {
+        let handles = registry.members(&known)?;
+        let members;
+        let snapshot = match first_round.take().filter(|seeds| seeds.is_of(&handles)) {
+            Some(seeds) => seeds,
+            None => {
+                members = ClusterSnapshot::since(&handles, &known).await;
+                &members
+            }
+        };
+        if let Some(newer) = snapshot.check()?.later_view(&known).await? {
+            known = newer;
+            continue;
+        }
+        if seeds.newest().is_none()
+            && let Some(served) = snapshot.started_apart(&known).await
+        {
+            // The stored view is of a cluster that has been recreated since.
+            known = served;
+            continue;
+        }
+        if registry.verify_aliases(&known, snapshot).await? {
+            continue;
+        }
+        snapshot.check_form(Some(known.id()))?;
+        snapshot.recognise(&known)?;
+        let is_served = seeds.newest().or(snapshot.newest()).is_some();
+        let outlook = vote_outlook(&known, |name| snapshot.status(name));
+        let must_restart = outlook == VoteOutlook::StartsAnew;
+        if !is_served && !options.accepts_stored_view {
+            // A configured node that does not answer may serve a later view.
+            if let Some(silent) = [snapshot, seeds]
+                .into_iter()
+                .find(|it| it.complete().is_none())
+            {
+                return Ok(Round::silent(silent));
+            }
+            if options.init == Init::Never {
+                return Err(Error::Uninitialised {
+                    detail: "every node has lost its data and init = \"never\": connect once with init = \"wait\"".into(),
+                });
+            }
+        }
+        if must_restart && options.init != Init::Never {
+            let max_ttl = options.topology.max_ttl();
+            match restart(&known, &handles, max_ttl, options.audience()).await? {
+                Outcome::Started(view) => {
+                    let members = handles[..view.len()].to_vec();
+                    return Ok(Round::Connected(view, members));
+                }
+                Outcome::Refused(cause) => return Ok(Round::Refused(cause)),
+                Outcome::Interrupted => return Ok(Round::Changed),
+                // An acquire returns the reason.
+                Outcome::ChangeAccepted => {}
+            }
+        } else {
+            // Nodes that are behind receive the view here.
+            driver::spread(&known, &handles, &[]);
+        }
+        return Ok(Round::Connected(Box::new(known), handles));
+    }
+}
+
+/// Bootstraps the cluster of `view` if most of its members, `handles`, have lost their data and
+/// all answer (B8). `max_ttl` is the configured one.
+///
+/// Cancel safe: any process may continue at any point.
+pub(crate) async fn restart(
+    view: &View,
+    handles: &[NodeHandle],
+    max_ttl: Duration,
+    audience: Audience<'_>,
+) -> Result<Outcome, Error> {
+    let snapshot = ClusterSnapshot::of(handles).await;
+    let is_lost = vote_outlook(view, |name| snapshot.status(name)) == VoteOutlook::StartsAnew
+        && snapshot
+            .newest()
+            .is_none_or(|newest| newest.epoch <= view.id().epoch)
+        && snapshot.later_view(view).await?.is_none()
+        && snapshot.started_apart(view).await.is_none();
+    let Some(mut statuses) = snapshot.check()?.complete().filter(|_| is_lost) else {
+        return Ok(Outcome::Interrupted);
+    };
+    // Of a joint view, only the old topology is restarted.
+    let members = &handles[..view.deciders().len()];
+    statuses.truncate(members.len());
+    bootstrap::run(
+        Goal::restart(view, max_ttl),
+        members,
+        statuses,
+        audience,
+        drop,
+    )
+    .await
+}
+
+/// Returns true if waiting cannot make the node accept a bootstrap.
+fn is_permanent(cause: &NodeCause) -> bool {
+    matches!(&cause.cause, Cause::Failed(error)
+        if matches!(error.kind(), NodeErrorKind::Denied | NodeErrorKind::Unsuitable))
+}
+
+/// How much longer a connect waits for nodes, and when it last reported them.
+struct Tolerance {
+    left: Allowance,
+    reported_at: Option<Instant>,
+    /// When to log a warning.
+    warn_at: Option<Instant>,
+}
+
+impl Tolerance {
+    fn new(options: &ConnectOptions) -> Self {
+        Self {
+            left: Allowance::of(options.tolerance),
+            reported_at: None,
+            warn_at: None,
+        }
+    }
+
+    fn report(&mut self, causes: &[NodeCause], listener: &Listener) {
+        let now = clock::now();
+        let warn_at = *self.warn_at.get_or_insert(now + WARNING_DELAY);
+        if now >= warn_at && !self.left.is_spent() {
+            self.warn_at = Some(Instant::MAX);
+            listener.awaits(causes);
+        } else if self
+            .reported_at
+            .is_some_and(|at| now < at + REPORT_INTERVAL)
+        {
+            return;
+        }
+        self.reported_at = Some(now);
+        let causes = causes.to_vec();
+        listener.report(&ConnectProgress::Unreachable { causes });
+    }
+}

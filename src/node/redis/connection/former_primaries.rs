@@ -1,0 +1,88 @@
+//! Finding the servers that were a service's primary before a failover.
+//!
+//! Sentinel leaves an old primary running for some seconds before it makes it a replica, and
+//! clients with open connections go on using it.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use crate::clock;
+use crate::config::node_url::Endpoint;
+use crate::node::redis::connection::address::{Address, Place, Service};
+use crate::node::redis::connection::attempt::Attempt;
+use crate::node::redis::connection::exchange::Exchange;
+use crate::node::redis::resp::encoder::command;
+use crate::node::redis::resp::parser::{Replies, Value};
+
+/// How long the sentinels may take to answer, and then the servers that they name.
+const STEP_TIMEOUT: Duration = Duration::from_millis(800);
+
+/// The most servers of one service that are asked.
+const MAX_SERVERS: usize = 32;
+
+/// Returns the servers of the service at `address` that are primaries although the sentinels
+/// name another one. Servers and sentinels that do not answer are left out.
+pub(crate) async fn former_primaries(address: &Address) -> Vec<Address> {
+    let Place::Service(service) = &address.place else {
+        return Vec::new();
+    };
+    let attempt = Attempt::until(clock::now() + STEP_TIMEOUT);
+    let sentinels = service.sentinels.all.iter();
+    let lists = sentinels.map(|sentinel| attempt.limit(service.servers(sentinel, &attempt)));
+    let (current, lists) = tokio::join!(service.primary(&attempt), join_all(lists));
+    let Some(current) = current.ok().and_then(|place| place.endpoint()) else {
+        return Vec::new();
+    };
+    let mut servers: Vec<Endpoint> = Vec::new();
+    for server in lists.into_iter().flatten().flatten().flatten() {
+        if server != current && !servers.contains(&server) && servers.len() < MAX_SERVERS {
+            servers.push(server);
+        }
+    }
+    let attempt = Attempt::until(clock::now() + STEP_TIMEOUT);
+    let checks = servers.into_iter().map(async |server| {
+        let address = address.with_place(Place::at(server, service.is_tls));
+        let identity = async {
+            let mut exchange = Exchange::open(&address, &attempt).await.ok()?;
+            exchange.introduce().await.ok()
+        };
+        attempt.limit(identity).await??.check_role().ok()?;
+        Some(address)
+    });
+    join_all(checks).await.into_iter().flatten().collect()
+}
+
+impl Service {
+    /// Returns every server of the service that `sentinel` knows. While a failover is in
+    /// progress the old primary is still the service's master, and afterward a replica.
+    async fn servers(&self, sentinel: &Address, attempt: &Attempt) -> Option<Vec<Endpoint>> {
+        let opened = Exchange::open_at(sentinel, &sentinel.place, attempt).await;
+        let write = |out: &mut Vec<u8>| {
+            for question in [&b"MASTER"[..], b"REPLICAS"] {
+                command(out, &[b"SENTINEL", question, self.name.as_bytes()]);
+            }
+        };
+        let answers = opened.ok()?.ask(write, 2).await.ok()?;
+        Some(endpoints(&answers))
+    }
+}
+
+/// Reads the `ip` and `port` fields of each server in the replies of a sentinel.
+fn endpoints(replies: &[u8]) -> Vec<Endpoint> {
+    let mut values = Replies::of(replies);
+    let mut texts = Vec::new();
+    while let Some(value) = values.next() {
+        if let Value::Bulk(text) = value {
+            texts.push(String::from_utf8_lossy(text));
+        }
+    }
+    let endpoint = |fields: &[_]| match fields {
+        [ip, host, port, number] if ip == "ip" && port == "port" => Some(Endpoint {
+            host: String::from(std::borrow::Cow::clone(host)),
+            port: number.parse().ok()?,
+        }),
+        _ => None,
+    };
+    texts.windows(4).filter_map(endpoint).collect()
+}
