@@ -14,7 +14,7 @@ use crate::settings::{
 };
 
 /// The shortest time in which a node that lost its data is let in again.
-pub(crate) const RECOVERY: Duration = Duration::from_secs(5);
+pub(crate) const RECOVERY: Duration = Duration::from_secs(5).saturating_add(VIEW_LEASE);
 
 /// One fault of the plan.
 #[derive(Clone, Debug)]
@@ -176,7 +176,8 @@ fn crowds(kinds: &[Kind], end: Duration, random: &mut StdRng) -> Vec<Planned> {
 /// Every member loses its data in turn, all within the longest ttl, in a random
 /// order; then nothing happens for so long that grants must have resumed.
 fn rounds(end: Duration, random: &mut StdRng) -> Vec<Planned> {
-    let quiet = Duration::from_nanos(resumption_bound(MAX_TTL.as_nanos() as Time));
+    let [max_ttl, view_lease] = [MAX_TTL, VIEW_LEASE].map(|span| span.as_nanos() as Time);
+    let quiet = Duration::from_nanos(resumption_bound(max_ttl, view_lease));
     let mut planned = Vec::new();
     let mut at = Duration::from_secs(2);
     while at < end {

@@ -6,7 +6,7 @@ use crate::checker::timeline::Timeline;
 use crate::checker::verdicts::{Claim, Verdicts};
 use crate::history::{Action, SECOND, Time};
 
-/// How much longer than the longest ttl it may take until something is granted
+/// How much longer than `max_ttl + view_lease` it may take until something is granted
 /// after the last fault: routers reconnect within two seconds, the members are
 /// checked every half second, and a node that is let in again waits up to a
 /// second more.
@@ -15,13 +15,14 @@ const SLACK: Time = 5 * SECOND;
 /// The calls in a quiet time that are necessary to expect a grant.
 const ENOUGH: usize = 10;
 
-/// How long it may take.
-pub(crate) fn bound(max_ttl: Time) -> Time {
-    max_ttl + SLACK
+/// Returns the longest allowed time from the last fault to the next grant. Readmission and
+/// bootstrap both wait `max_ttl + view_lease`, because a replaced server may still be granting.
+pub(crate) fn bound(max_ttl: Time, view_lease: Time) -> Time {
+    max_ttl + view_lease + SLACK
 }
 
 pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) {
-    let bound = bound(timeline.rules.max_ttl);
+    let bound = bound(timeline.rules.max_ttl, timeline.rules.view_lease);
     let calm = timeline.order.iter().find(|it| it.action == Action::Calm);
     let end = calm.map_or(timeline.horizon, |it| it.at);
     let mut granted: Vec<Time> = timeline

@@ -108,23 +108,23 @@ fn grants_that_do_not_resume_are_seen() {
             ]
         })
         .collect();
-    // The longest ttl is two seconds, and five more are allowed.
+    // `max_ttl + view_lease` is three seconds, and five more are allowed.
     let round = [&killed(1_000, 1, "a")[..], &killed(2_000, 2, "b"), &asks].concat();
     let again = killed(20_000, 3, "c");
     let early = with(
         &round,
-        &[&got(1, 9_000)[..], &again, &got(2, 22_000)].concat(),
+        &[&got(1, 10_000)[..], &again, &got(2, 22_000)].concat(),
     );
     assert_eq!(broken(&early), []);
     assert_eq!(examined(&early, Claim::Resumption), 1);
     let late = with(
         &round,
-        &[&got(1, 9_200)[..], &again, &got(2, 22_000)].concat(),
+        &[&got(1, 10_200)[..], &again, &got(2, 22_000)].concat(),
     );
     assert_eq!(broken(&late), [Claim::Resumption]);
     // The next fault comes too soon to judge.
-    let soon = killed(9_000, 3, "c");
-    let soon = with(&round, &[&soon[..], &got(1, 10_000)].concat());
+    let soon = killed(10_000, 3, "c");
+    let soon = with(&round, &[&soon[..], &got(1, 11_000)].concat());
     assert_eq!(examined(&soon, Claim::Resumption), 0);
     // A machine that stalled gets more time.
     let stood = with(&late, &[stalled(3_000, 4_000, 1)]);
