@@ -11,7 +11,7 @@ use ringlock::{Change, Router};
 
 use crate::history::Action;
 use crate::log::Log;
-use crate::process::{Reported, node};
+use crate::process::Reported;
 use crate::settings::{PERMITS, SEMAPHORE};
 
 /// How long nodes may block a change: as long as faults last.
@@ -99,9 +99,9 @@ fn draw(router: &Router, reported: &Reported, random: &mut StdRng) -> Change {
     match (random.random_range(0..10), spare) {
         (0..5, Some((name, url))) => Change::Replace {
             node: member.clone(),
-            by: node(name, url),
+            by: reported.node(name, url),
         },
-        (5..7, Some((name, url))) => Change::Add(node(name, url)),
+        (5..7, Some((name, url))) => Change::Add(reported.node(name, url)),
         (5..8, _) if members.len() > FEWEST => Change::Remove {
             node: member.clone(),
         },

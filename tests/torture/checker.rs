@@ -5,6 +5,7 @@
 //! each allowance is a constant with its reason.
 //!
 //! * `spans`, `entities`, `timeline`: the history by subject
+//! * `eras`: the total data losses across which fences need not rise
 //! * `exclusion`, `permits`, `documents`, `redis_writes`, `leases`, `quorums`, `waits`, `closing`:
 //!   claims on the workers' records
 //! * `linearizability`: the order of a key's leases, as a checker of others judges it
@@ -18,6 +19,7 @@ mod closing;
 mod continuity;
 mod documents;
 mod entities;
+mod eras;
 mod exclusion;
 mod leases;
 mod linearizability;
@@ -56,6 +58,10 @@ pub(crate) struct Rules {
     pub(crate) view_lease: Time,
     /// Whether a time service corrects the servers' clocks all the time.
     pub(crate) is_slewed: bool,
+    /// Whether a node may have two live servers, and CLI jobs take part. The observer sees one
+    /// server of each node, and jobs report neither their views nor their deadlines, so only the
+    /// claims for which [`Claim::applies_to_deployments`] holds are judged.
+    pub(crate) is_deployment: bool,
     /// Those at the start.
     pub(crate) nodes: Vec<String>,
     /// Which workers retain their leases.
@@ -69,20 +75,24 @@ pub(crate) struct Rules {
 pub(crate) fn check(records: &[Record], rules: &Rules) -> Report {
     let timeline = Timeline::read(records, rules);
     let mut verdicts = Verdicts::default();
-    let sights = observations::check(&timeline, &mut verdicts);
     exclusion::check(&timeline, &mut verdicts);
     permits::check(&timeline, &mut verdicts);
     documents::check(&timeline, &mut verdicts);
     redis_writes::check(&timeline, &mut verdicts);
-    let reported_late = leases::check(&timeline, &mut verdicts);
-    quorums::check(&timeline, &sights, &mut verdicts);
-    let availability = availability::check(&timeline, &sights, &mut verdicts);
-    let waits = waits::check(&timeline, &mut verdicts);
-    resumption::check(&timeline, &mut verdicts);
+    let (mut reported_late, mut availability, mut waits) = Default::default();
+    if !rules.is_deployment {
+        let sights = observations::check(&timeline, &mut verdicts);
+        reported_late = leases::check(&timeline, &mut verdicts);
+        quorums::check(&timeline, &sights, &mut verdicts);
+        availability = availability::check(&timeline, &sights, &mut verdicts);
+        waits = waits::check(&timeline, &mut verdicts);
+        resumption::check(&timeline, &mut verdicts);
+    }
     let counts = closing::check(&timeline, &mut verdicts);
     let start = timeline.order.first().map_or(0, |record| record.at);
     Report {
         lasted: timeline.horizon - start,
+        is_deployment: rules.is_deployment,
         counts,
         availability,
         waits,
@@ -135,6 +145,7 @@ fn violations(timeline: &Timeline<'_>, verdicts: &Verdicts) -> Vec<Violation> {
 fn asked_by(action: &Action) -> Option<crate::history::Ask> {
     match action {
         Action::Asked { ask, .. }
+        | Action::Launched { ask, .. }
         | Action::Granted { ask, .. }
         | Action::Refused { ask, .. }
         | Action::Abandoned { ask }

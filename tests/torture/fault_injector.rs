@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use redis::Cmd;
 
 use crate::fault_schedule::Planned;
@@ -12,13 +12,16 @@ use crate::history::{Action, Back, Fault};
 use crate::log::Log;
 use crate::processes::Processes;
 use crate::server::Server;
-use crate::settings::is_durable;
 use crate::testbed::{Place, Testbed};
 use ringlock_test_support::proxy::Mode;
+use ringlock_test_support::wait_until;
 
 /// How long a fault is delayed until few enough nodes are in trouble; then it
 /// is left out.
 const PATIENCE: Duration = Duration::from_secs(3);
+
+/// Longer than any planned fault lasts, including the restart of its server.
+const MAX_FAULT_DURATION: Duration = Duration::from_secs(60);
 
 /// The longest lag of a replica.
 const MOST_LAG: Duration = Duration::from_secs(1);
@@ -33,6 +36,10 @@ pub(crate) struct FaultInjector {
     pub(crate) log: Arc<Log>,
     /// Nodes with an active fault.
     active: Mutex<BTreeSet<String>>,
+    /// The node of the deployment event in progress; it is also in `active`.
+    reserved: Mutex<Option<String>>,
+    /// Each planned fault holds a read lock while it lasts.
+    planned: RwLock<()>,
     next: Mutex<u64>,
     /// How often there was each fault, and how many were left out.
     counts: Mutex<BTreeMap<String, u32>>,
@@ -49,6 +56,8 @@ impl FaultInjector {
             processes,
             log,
             active: Mutex::default(),
+            reserved: Mutex::default(),
+            planned: RwLock::default(),
             next: Mutex::new(1),
             counts: Mutex::default(),
         })
@@ -86,7 +95,41 @@ impl FaultInjector {
         trouble
     }
 
+    /// Waits until no planned fault is active, and skips new ones while the guard lives.
+    pub(crate) fn suspend(&self) -> RwLockWriteGuard<'_, ()> {
+        self.planned.write()
+    }
+
+    /// Runs a deployment event at `node`, once no planned fault is active there. Planned faults
+    /// continue at the other nodes and at the workers.
+    pub(crate) fn with_node<T>(&self, node: &str, event: impl FnOnce(&Place) -> T) -> T {
+        wait_until(MAX_FAULT_DURATION, "the node has no fault", || {
+            self.active.lock().insert(node.into())
+        });
+        *self.reserved.lock() = Some(node.into());
+        let place = &self.testbed.places[node];
+        let result = event(place);
+        place.sight.forget();
+        *self.reserved.lock() = None;
+        self.active.lock().remove(node);
+        result
+    }
+
+    /// Kills a worker, and starts another, which opens new connections.
+    pub(crate) fn replace_worker(&self, worker: u32) {
+        let mut id = 0;
+        self.processes.slay(worker, |fault| id = self.struck(fault));
+        self.log.write(Action::Mended { id });
+    }
+
+    fn skip(&self) {
+        *self.counts.lock().entry("left out".into()).or_default() += 1;
+    }
+
     fn one(&self, planned: &Planned) {
+        let Some(_active) = self.planned.try_read() else {
+            return self.skip();
+        };
         match &planned.fault {
             Fault::Paused { worker } => {
                 let mut id = 0;
@@ -94,27 +137,24 @@ impl FaultInjector {
                 self.processes.pause(*worker, planned.span, struck);
                 self.log.write(Action::Mended { id });
             }
-            Fault::Slain { worker } => {
-                let mut id = 0;
-                self.processes
-                    .slay(*worker, |fault| id = self.struck(fault));
-                self.log.write(Action::Mended { id });
-            }
+            Fault::Slain { worker } => self.replace_worker(*worker),
             fault => {
                 let node = fault.node().expect("a node");
-                if self.admit(node, planned.is_crowd) {
+                if self.admit(node, planned) {
+                    let _withdrawn = fault.erases().then(|| self.testbed.anchors.withdraw(node));
                     let place = &self.testbed.places[node];
                     self.strike(place, planned);
                     place.sight.forget();
                     self.active.lock().remove(node);
                 } else {
-                    *self.counts.lock().entry("left out".into()).or_default() += 1;
+                    self.skip();
                 }
             }
         }
     }
 
-    fn struck(&self, fault: Fault) -> u64 {
+    /// Records the start of a fault, and returns its id.
+    pub(crate) fn struck(&self, fault: Fault) -> u64 {
         let id = {
             let mut next = self.next.lock();
             *next += 1;
@@ -128,7 +168,7 @@ impl FaultInjector {
     }
 
     /// Waits until a node may be struck, so that a majority stays well.
-    fn admit(&self, node: &str, is_crowd: bool) -> bool {
+    fn admit(&self, node: &str, planned: &Planned) -> bool {
         let deadline = Instant::now() + PATIENCE;
         loop {
             {
@@ -136,8 +176,9 @@ impl FaultInjector {
                 let mut troubled = self.testbed.at_risk();
                 troubled.extend(active.iter().cloned());
                 troubled.insert(node.into());
-                let is_minority = 2 * troubled.len() < self.testbed.fewest_voters();
-                if !active.contains(node) && (is_crowd || is_minority) {
+                if !active.contains(node)
+                    && (planned.is_crowd || self.is_tolerable(&troubled, planned))
+                {
                     active.insert(node.into());
                     return true;
                 }
@@ -147,6 +188,21 @@ impl FaultInjector {
             }
             std::thread::sleep(Duration::from_millis(20));
         }
+    }
+
+    /// Whether `planned` may begin, if these nodes are then in trouble.
+    fn is_tolerable(&self, troubled: &BTreeSet<String>, planned: &Planned) -> bool {
+        let voters = self.testbed.fewest_voters();
+        if !self.testbed.layout.is_deployment {
+            return 2 * troubled.len() < voters;
+        }
+        // Safety does not depend on a majority, so a fault may overlap a deployment event, and
+        // may hit a cluster of one or two nodes. Only an outage erases the last healthy server,
+        // because the promises after a total data loss depend on which process acts first.
+        let reserved = self.reserved.lock();
+        let others = troubled.iter().filter(|&it| Some(it) != reserved.as_ref());
+        let others = others.count();
+        (others == 1 || 2 * others < voters) && (!planned.fault.erases() || troubled.len() < voters)
     }
 
     fn strike(&self, place: &Place, planned: &Planned) {
@@ -182,7 +238,7 @@ impl FaultInjector {
                 let promoted = place.server.lock().promote(lag, || id = self.struck(fault));
                 if let Err(error) = promoted {
                     println!("no replica to promote: {error}");
-                    *self.counts.lock().entry("left out".into()).or_default() += 1;
+                    self.skip();
                     return;
                 }
                 place.proxy.hang_up();
@@ -212,7 +268,7 @@ impl FaultInjector {
                 };
                 self.during(place, fault, span, |it| disk(it, true), empty);
             }
-            Fault::Paused { .. } | Fault::Slain { .. } => unreachable!("no fault of a node"),
+            other => unreachable!("{other:?} is not a planned fault of a node"),
         }
     }
 
@@ -236,7 +292,7 @@ impl FaultInjector {
     fn kill(&self, place: &Place, node: &str, back: Back, planned: &Planned) {
         // A node that lost data it promised to keep would be lying.
         let back = match back {
-            Back::Truncated if is_durable(node) => Back::Whole,
+            Back::Truncated if self.testbed.layout.is_durable(node) => Back::Whole,
             back => back,
         };
         let node = node.into();

@@ -9,9 +9,8 @@ use rand::{RngExt, SeedableRng};
 
 use crate::checker::resumption_bound;
 use crate::history::{Back, Fault, Time};
-use crate::settings::{
-    CALM, MAX_TTL, MEMBERS, Preset, SERVERS, Settings, VIEW_LEASE, WORKERS, is_durable,
-};
+use crate::layout::Layout;
+use crate::settings::{CALM, MAX_TTL, MEMBERS, Preset, Settings, VIEW_LEASE, WORKERS};
 
 /// The shortest time in which a node that lost its data is let in again.
 pub(crate) const RECOVERY: Duration = Duration::from_secs(5).saturating_add(VIEW_LEASE);
@@ -110,24 +109,41 @@ fn kinds(preset: Preset) -> &'static [Kind] {
         Preset::Changes => &[Kind::Kill, Kind::Slay, Kind::Stall, Kind::Cut, Kind::Pause],
         Preset::Rolling => &[Kind::Kill],
         Preset::Majority => &[Kind::Stall, Kind::Cut, Kind::Freeze, Kind::Deaf],
+        Preset::Failover
+        | Preset::Sentinel
+        | Preset::Stale
+        | Preset::Partial
+        | Preset::Blackout => &[
+            Kind::Kill,
+            Kind::Freeze,
+            Kind::Stall,
+            Kind::Cut,
+            Kind::Deaf,
+            Kind::Slow,
+            Kind::Flush,
+            Kind::Disconnect,
+            Kind::Pause,
+            Kind::Slay,
+        ],
     }
 }
 
 /// The whole plan of a run.
 pub(crate) fn plan(settings: &Settings, has_shim: bool) -> Vec<Planned> {
     let mut random = StdRng::seed_from_u64(settings.seed);
+    let layout = settings.layout();
     let end = settings.length.saturating_sub(CALM);
     let kinds = kinds(settings.preset).iter().copied();
     let kinds: Vec<_> = kinds
         .filter(|kind| has_shim || !SHIMMED.contains(kind))
         .collect();
     if settings.preset == Preset::Majority {
-        return crowds(&kinds, end, &mut random);
+        return crowds(&kinds, &layout, end, &mut random);
     }
     if settings.preset == Preset::Rolling {
         return rounds(end, &mut random);
     }
-    let gap = if settings.preset == Preset::Ci {
+    let gap = if settings.preset == Preset::Ci || settings.preset.is_deployment() {
         1_500
     } else {
         900
@@ -139,7 +155,7 @@ pub(crate) fn plan(settings: &Settings, has_shim: bool) -> Vec<Planned> {
     while at < end {
         let kind = kinds[random.random_range(0..kinds.len())];
         if kind != Kind::Step || at >= steps_from {
-            let one = draw(kind, at, &mut random);
+            let one = draw(kind, at, &layout, &mut random);
             if kind == Kind::Step {
                 steps_from = at + one.span + RECOVERY;
             }
@@ -151,14 +167,14 @@ pub(crate) fn plan(settings: &Settings, has_shim: bool) -> Vec<Planned> {
 }
 
 /// Three of five members are away at once, so that no vote is possible.
-fn crowds(kinds: &[Kind], end: Duration, random: &mut StdRng) -> Vec<Planned> {
+fn crowds(kinds: &[Kind], layout: &Layout, end: Duration, random: &mut StdRng) -> Vec<Planned> {
     let mut planned = Vec::new();
     let mut at = Duration::from_secs(2);
     while at < end {
         let span = Duration::from_millis(random.random_range(1_500..5_000));
         for node in index::sample(random, MEMBERS, MEMBERS / 2 + 1) {
             let kind = kinds[random.random_range(0..kinds.len())];
-            let fault = fault(kind, ringlock_test_support::name(node), random);
+            let fault = fault(kind, ringlock_test_support::name(node), layout, random);
             planned.push(Planned {
                 at: at + Duration::from_millis(random.random_range(0..200)),
                 fault,
@@ -200,8 +216,8 @@ fn rounds(end: Duration, random: &mut StdRng) -> Vec<Planned> {
     planned
 }
 
-fn draw(kind: Kind, at: Duration, random: &mut StdRng) -> Planned {
-    let node = ringlock_test_support::name(random.random_range(0..SERVERS));
+fn draw(kind: Kind, at: Duration, layout: &Layout, random: &mut StdRng) -> Planned {
+    let node = ringlock_test_support::name(random.random_range(0..layout.servers));
     let span = match kind {
         Kind::Step => MAX_TTL + VIEW_LEASE,
         Kind::Kill => Duration::from_millis(random.random_range(0..1_500)),
@@ -210,14 +226,14 @@ fn draw(kind: Kind, at: Duration, random: &mut StdRng) -> Planned {
     };
     Planned {
         at,
-        fault: fault(kind, node, random),
+        fault: fault(kind, node, layout, random),
         span,
         chance: random.random(),
         is_crowd: false,
     }
 }
 
-fn fault(kind: Kind, node: String, random: &mut StdRng) -> Fault {
+fn fault(kind: Kind, node: String, layout: &Layout, random: &mut StdRng) -> Fault {
     // One more than the workers: the last one is the changer.
     let worker = random.random_range(0..=WORKERS as u32);
     match kind {
@@ -225,6 +241,10 @@ fn fault(kind: Kind, node: String, random: &mut StdRng) -> Fault {
             let back = [Back::Whole, Back::Truncated, Back::Empty];
             let back = back[random.random_range(0..back.len())];
             Fault::Killed { node, back }
+        }
+        // Clients connect to the address that Sentinel names, so no proxy is in between.
+        Kind::Stall | Kind::Cut | Kind::Deaf | Kind::Slow if layout.has_sentinel(&node) => {
+            Fault::Frozen { node }
         }
         Kind::Freeze => Fault::Frozen { node },
         Kind::Stall => Fault::Stalled { node },
@@ -238,7 +258,7 @@ fn fault(kind: Kind, node: String, random: &mut StdRng) -> Fault {
         Kind::Scripts => Fault::ScriptsFlushed { node },
         Kind::Disconnect => Fault::Disconnected { node },
         // An operator promises that no replica takes a durable server's place.
-        Kind::Promote if is_durable(&node) => Fault::Killed {
+        Kind::Promote if layout.is_durable(&node) => Fault::Killed {
             node,
             back: Back::Whole,
         },

@@ -97,6 +97,10 @@ pub(crate) enum Action {
     /// It uses another view now.
     Moved { epoch: u32 },
 
+    // CLI jobs: the other records of a job are those of a worker's request.
+    /// `ringlock exec` was started for this request, with this configuration.
+    Launched { ask: Ask, setup: Setup },
+
     // The guarded resource.
     /// A write with this fence arrived and was taken, or refused as stale.
     /// `believed`: the holder had checked, and its lease was still valid.
@@ -135,6 +139,9 @@ pub(crate) enum Action {
     Struck { id: u64, fault: Fault },
     /// Fault `id` is over.
     Mended { id: u64 },
+    /// Every server is empty, and no running process remembers the cluster. Fences may restart
+    /// at `calendar_epoch`, the number of hours since 2020.
+    Forgotten { calendar_epoch: u64 },
     /// A change of membership ended, or failed.
     Changed { what: String, error: Option<String> },
     /// The most permits of the semaphore that a later call may find: written before a
@@ -191,6 +198,19 @@ pub(crate) enum Fault {
     Disconnected { node: String },
     /// A replica that lagged behind has replaced it.
     Promoted { node: String },
+    /// A replica was promoted, but only new connections reach it: the old primary keeps running.
+    Superseded { node: String },
+    /// `SENTINEL FAILOVER`. It lasts until Sentinel has demoted the old primary.
+    SentinelFailover { node: String },
+    /// `ringlock seal` succeeded; a restart or a failover follows.
+    Sealed { node: String, then: AfterSeal },
+    /// These servers restarted together.
+    Outage {
+        nodes: Vec<String>,
+        restart: Restart,
+        /// Whether the long-lived routers kept running.
+        has_routers: bool,
+    },
     /// Its wall clock was stepped forward by this many milliseconds.
     Stepped { node: String, millis: u64 },
     /// It has no memory left for writes.
@@ -214,6 +234,38 @@ pub(crate) enum Back {
     Empty,
 }
 
+/// The data with which a server restarts in a deployment event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Restart {
+    /// An RDB snapshot, which may lack the last writes.
+    Snapshot,
+    Empty,
+}
+
+/// What happens to a sealed server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum AfterSeal {
+    Restart(Restart),
+    Failover,
+}
+
+/// The configuration of a CLI job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Setup {
+    /// The up-to-date file.
+    Current,
+    /// A file in which this node has a former address, where an empty server listens.
+    OldAddress(String),
+    /// A file with a shorter `max_ttl`.
+    ShortMaxTtl,
+    /// A file without the cluster's `key_prefix`.
+    NoKeyPrefix,
+    /// A file from the time when the cluster had only these nodes.
+    FewerNodes(Vec<String>),
+    /// No file, but the URLs of these nodes.
+    Urls(Vec<String>),
+}
+
 impl Fault {
     /// The node that it concerns.
     pub(crate) fn node(&self) -> Option<&str> {
@@ -228,11 +280,26 @@ impl Fault {
             | Self::ScriptsFlushed { node }
             | Self::Disconnected { node }
             | Self::Promoted { node }
+            | Self::Superseded { node }
+            | Self::SentinelFailover { node }
+            | Self::Sealed { node, .. }
             | Self::Stepped { node, .. }
             | Self::Full { node }
             | Self::DiskFull { node } => Some(node),
-            Self::Paused { .. } | Self::Slain { .. } => None,
+            Self::Paused { .. } | Self::Slain { .. } | Self::Outage { .. } => None,
         }
+    }
+
+    /// Whether this fault of a single node may leave its server without cluster state.
+    pub(crate) fn erases(&self) -> bool {
+        matches!(
+            self,
+            Self::Flushed { .. }
+                | Self::Killed {
+                    back: Back::Truncated | Back::Empty,
+                    ..
+                }
+        )
     }
 
     /// Whether the node cannot answer while it lasts.

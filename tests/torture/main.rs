@@ -9,19 +9,23 @@
     reason = "a test that cannot go on fails"
 )]
 
+mod anchors;
 mod changer;
 mod checker;
+mod deployment;
 mod documents;
 mod fault_injector;
 mod fault_schedule;
 mod fenced_store;
 mod history;
+mod layout;
 mod log;
 mod observer;
 mod process;
 mod processes;
 mod recorder;
 mod redis_store;
+mod sentinel;
 mod server;
 mod settings;
 mod supervisor;
@@ -39,4 +43,10 @@ fn one_run() {
 #[test]
 fn the_process() {
     process::live();
+}
+
+/// Not a test by itself, but the command that `ringlock exec` runs for [`one_run`].
+#[test]
+fn the_job() {
+    deployment::run_job_command();
 }

@@ -76,6 +76,7 @@ impl Sight {
 /// Observes `node` until `is_over`.
 pub(crate) fn start(
     node: String,
+    key_prefix: &'static str,
     target: Target,
     log: Arc<Log>,
     is_over: Arc<AtomicBool>,
@@ -83,6 +84,7 @@ pub(crate) fn start(
     let sight = Arc::new(Sight::default());
     let observer = Observer {
         node,
+        key_prefix,
         target,
         log,
         sight: Arc::clone(&sight),
@@ -94,6 +96,7 @@ pub(crate) fn start(
 
 struct Observer {
     node: String,
+    key_prefix: &'static str,
     target: Target,
     log: Arc<Log>,
     sight: Arc<Sight>,
@@ -127,7 +130,7 @@ impl Inside {
 }
 
 /// One fact of a section of INFO; empty if it is not there.
-fn fact(connection: &mut Connection, section: &str, name: &str) -> RedisResult<String> {
+pub(crate) fn fact(connection: &mut Connection, section: &str, name: &str) -> RedisResult<String> {
     let info: String = cmd("INFO").arg(section).query(connection)?;
     let mut lines = info.lines();
     let fact = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
@@ -154,7 +157,7 @@ impl Observer {
         look.arg(LOOK).arg(KEYS + usize::from(PERMITS) + 2);
         look.arg("ringlock!id").arg("ringlock!m");
         for index in 0..KEYS {
-            look.arg(format!("ringlock:{}", key(index)));
+            look.arg(format!("{}{}", self.key_prefix, key(index)));
         }
         for number in 0..PERMITS {
             look.arg(format!("ringlock!p:{}", permit(number)));

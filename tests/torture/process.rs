@@ -12,8 +12,9 @@ use ringlock::{Init, NodeConfig, Router, RouterBuilder};
 use serde::{Deserialize, Serialize};
 
 use crate::history::{Action, MS};
+use crate::layout::Layout;
 use crate::log::{Log, now};
-use crate::settings::{MAX_TTL, PERMITS, RETAIN, SEMAPHORE, VIEW_LEASE, is_durable, retains};
+use crate::settings::{MAX_TTL, PERMITS, RETAIN, SEMAPHORE, VIEW_LEASE, retains};
 use crate::{changer, worker};
 use ringlock_test_support::process::signal;
 
@@ -38,7 +39,7 @@ pub(crate) struct Reported {
     pub(crate) role: Role,
     pub(crate) number: u32,
     pub(crate) seed: u64,
-    pub(crate) replicas: usize,
+    pub(crate) layout: Layout,
     /// The directory of its history.
     pub(crate) directory: PathBuf,
     /// The directory of the sockets.
@@ -52,9 +53,11 @@ pub(crate) struct Reported {
 impl Reported {
     /// A router of the cluster, for any process.
     pub(crate) fn builder(&self) -> RouterBuilder {
-        let builder = Router::builder().replicas(self.replicas).init(Init::Never);
+        let builder = Router::builder()
+            .replicas(self.layout.replicas)
+            .init(Init::Never);
         let builder = self.members.iter().fold(builder, |builder, (name, url)| {
-            builder.node_config(node(name, url))
+            builder.node_config(self.node(name, url))
         });
         let builder = builder.permits(SEMAPHORE, PERMITS).shared_leases();
         let retains = self.role == Role::Worker && retains(self.number);
@@ -64,7 +67,15 @@ impl Reported {
             config.router.retain = if retains { RETAIN } else { Duration::ZERO };
             config.router.max_ttl = MAX_TTL;
             config.router.view_lease = VIEW_LEASE;
+            config.router.key_prefix = self.layout.key_prefix().into();
         })
+    }
+
+    /// Returns the configuration of a node.
+    pub(crate) fn node(&self, name: &str, url: &str) -> NodeConfig {
+        let mut node = NodeConfig::new(name, url);
+        node.durable = self.layout.is_durable(name);
+        node
     }
 
     /// Connects, with any number of attempts; `None`: the run is over first.
@@ -78,13 +89,6 @@ impl Reported {
         }
         None
     }
-}
-
-/// A node as it is configured.
-pub(crate) fn node(name: &str, url: &str) -> NodeConfig {
-    let mut node = NodeConfig::new(name, url);
-    node.durable = is_durable(name);
-    node
 }
 
 /// A child process; it is killed on drop.

@@ -81,6 +81,25 @@ impl Processes {
         *process = self.hire(place.role);
     }
 
+    /// Stops every process with SIGSTOP while `during` runs, then replaces them all. No router
+    /// of theirs runs meanwhile, yet their leases stay valid and must be waited for. `record` is
+    /// called before each process is killed.
+    pub(crate) fn suspend_all<T>(&self, record: impl Fn(Fault), during: impl FnOnce() -> T) -> T {
+        let mut processes: Vec<_> = self.places.iter().map(|it| it.process.lock()).collect();
+        for process in &processes {
+            process.pause();
+        }
+        let result = during();
+        for (place, process) in self.places.iter().zip(&mut processes) {
+            record(Fault::Slain {
+                worker: process.number,
+            });
+            process.slay();
+            **process = self.hire(place.role);
+        }
+        result
+    }
+
     /// Those that ended by themselves, by number.
     pub(crate) fn dead(&self) -> Vec<u32> {
         // A paused process is not dead.

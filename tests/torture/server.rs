@@ -10,6 +10,13 @@ use ringlock_test_support::process::{NotStarted, ServerProcess, free_port};
 use ringlock_test_support::proxy::Target;
 use ringlock_test_support::server;
 use ringlock_test_support::shim::Shim;
+use ringlock_test_support::wait_until;
+
+use crate::history::Restart;
+use crate::observer::fact;
+
+/// The address of every TCP listener.
+pub(crate) const HOST: &str = "127.0.0.1";
 
 /// A start, or the copying of a few keys, takes no longer on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -24,6 +31,7 @@ pub(crate) struct Server {
     root: PathBuf,
     generation: u32,
     process: ServerProcess,
+    port: Option<u16>,
     is_durable: bool,
     pub(crate) shim: Option<Shim>,
     target: Target,
@@ -42,6 +50,7 @@ impl Server {
             process: process(&directory(&root, 0), is_durable, shim.as_ref()),
             root,
             generation: 0,
+            port: None,
             is_durable,
             shim,
             target,
@@ -52,7 +61,7 @@ impl Server {
         server
     }
 
-    fn socket(&self) -> PathBuf {
+    pub(crate) fn socket(&self) -> PathBuf {
         socket(&directory(&self.root, self.generation))
     }
 
@@ -140,11 +149,31 @@ impl Server {
     /// is a replica that was detached that much earlier, which is equivalent to
     /// a link that delays everything. An error: nothing was done.
     pub(crate) fn promote(&mut self, lag: Duration, struck: impl FnOnce()) -> RedisResult<()> {
-        let port = free_port("127.0.0.1");
+        let replica = self.start_replica()?;
+        struck();
+        drop(self.switch_to(replica, lag)?);
+        Ok(())
+    }
+
+    /// Returns the server's TCP port, on which it listens from now on, also after a restart.
+    pub(crate) fn listen(&mut self) -> RedisResult<u16> {
+        if let Some(port) = self.port {
+            return Ok(port);
+        }
+        let port = free_port(HOST);
         self.order(cmd("CONFIG").arg("SET").arg("port").arg(port))?;
-        let next = directory(&self.root, self.generation + 1);
+        self.process.add(["--port", &port.to_string()]);
+        Ok(*self.port.insert(port))
+    }
+
+    /// Starts a replica, and waits until it is in sync.
+    pub(crate) fn start_replica(&mut self) -> RedisResult<Standby> {
+        let primary = self.listen()?;
+        let (generation, port) = (self.generation + 1, free_port(HOST));
+        let next = directory(&self.root, generation);
         let mut process = process(&next, self.is_durable, self.shim.as_ref());
-        let replica_of = ["--replicaof", &format!("127.0.0.1 {port}")];
+        process.add(["--port", &port.to_string()]);
+        let replica_of = ["--replicaof", &format!("{HOST} {primary}")];
         let socket = socket(&next);
         let has_started = match process.start(&replica_of, PATIENCE, || is_ready(&socket)) {
             Ok(()) => true,
@@ -153,25 +182,82 @@ impl Server {
         };
         let mut replica = connect(&socket)?;
         let deadline = Instant::now() + PATIENCE;
-        loop {
-            let info: String = cmd("INFO").arg("replication").query(&mut replica)?;
-            if info.contains("master_link_status:up") {
-                break;
-            }
+        while fact(&mut replica, "replication", "master_link_status")? != "up" {
             if !has_started || Instant::now() >= deadline {
                 return Err(std::io::Error::other("the replica found no primary").into());
             }
             std::thread::sleep(Duration::from_millis(5));
         }
-        struck();
-        cmd("REPLICAOF").arg("NO").arg("ONE").exec(&mut replica)?;
-        std::thread::sleep(lag);
-        self.target.set(socket);
-        self.kill();
-        self.generation += 1;
-        self.process = process;
-        Ok(())
+        Ok(Standby {
+            generation,
+            process,
+            port,
+            socket,
+        })
     }
+
+    /// Promotes `replica`, and leads new connections to it `lag` later. Returns the old primary,
+    /// which keeps running with its connections until it is dropped.
+    pub(crate) fn switch_to(
+        &mut self,
+        mut replica: Standby,
+        lag: Duration,
+    ) -> RedisResult<Standby> {
+        let mut connection = connect(&replica.socket)?;
+        cmd("REPLICAOF")
+            .arg("NO")
+            .arg("ONE")
+            .exec(&mut connection)?;
+        std::thread::sleep(lag);
+        self.swap(&mut replica);
+        Ok(replica)
+    }
+
+    /// Makes `standby` the node's server, and leaves the previous one in its place.
+    pub(crate) fn swap(&mut self, standby: &mut Standby) {
+        standby.socket = self.socket();
+        std::mem::swap(&mut self.generation, &mut standby.generation);
+        std::mem::swap(&mut self.process, &mut standby.process);
+        let port = self.port.replace(standby.port);
+        standby.port = port.expect("a server with a replica has a port");
+        self.target.set(self.socket());
+    }
+
+    /// Writes an RDB snapshot.
+    pub(crate) fn save(&self) {
+        self.order(&cmd("SAVE")).expect("a snapshot");
+    }
+
+    /// Starts the killed server with its last snapshot, or empty.
+    pub(crate) fn restart(&mut self, restart: Restart) {
+        self.wipe();
+        if restart == Restart::Empty {
+            return self.spawn();
+        }
+        // A server with an append-only file ignores its snapshot.
+        let socket = self.socket();
+        let started = self
+            .process
+            .start(&["--appendonly", "no"], PATIENCE, || is_ready(&socket));
+        started.expect("a server that loads its snapshot");
+        let enable = cmd("CONFIG").arg(&["SET", "appendonly", "yes"]).take();
+        self.order(&enable).expect("an append-only file");
+        let mut connection = connect(&socket).expect("a connection");
+        wait_until(PATIENCE, "the append-only file is written", || {
+            ["aof_rewrite_scheduled", "aof_rewrite_in_progress"]
+                .iter()
+                .all(|name| fact(&mut connection, "persistence", name).expect("INFO") == "0")
+        });
+    }
+}
+
+/// A node's second server: a replica, or a replaced primary. Killed on drop.
+#[derive(Debug)]
+pub(crate) struct Standby {
+    generation: u32,
+    process: ServerProcess,
+    pub(crate) port: u16,
+    pub(crate) socket: PathBuf,
 }
 
 /// The directory of one generation.
@@ -193,6 +279,7 @@ fn process(directory: &Path, is_durable: bool, shim: Option<&Shim>) -> ServerPro
     }
     let fsync = if is_durable { "always" } else { "everysec" };
     process.add(["--save", "", "--appendonly", "yes", "--appendfsync", fsync]);
+    process.add(["--bind", HOST]);
     process.add(["--auto-aof-rewrite-percentage", "0"]);
     process.add(["--repl-diskless-sync-delay", "0"]);
     process

@@ -6,6 +6,8 @@ use std::time::Duration;
 use ringlock::Key;
 use ringlock::proto::lease::Permit;
 
+use crate::layout::Layout;
+
 /// Members of a new cluster.
 pub(crate) const MEMBERS: usize = 5;
 
@@ -72,9 +74,19 @@ pub(crate) enum Preset {
     /// All members are restarted without their data, one after the other and
     /// faster than any is let in again; then there is a quiet time.
     Rolling,
+    /// Replicas are promoted while the old primaries keep their connections; seals.
+    Failover,
+    /// `SENTINEL FAILOVER` in clusters of one to three nodes; seals.
+    Sentinel,
+    /// CLI jobs with outdated config files; total data loss while routers run.
+    Stale,
+    /// CLI jobs that name only some nodes; restarts from snapshots while no router runs.
+    Partial,
+    /// Total data loss, with and without snapshots, mostly while no router runs.
+    Blackout,
 }
 
-const PRESETS: [(&str, Preset); 10] = [
+const PRESETS: [(&str, Preset); 15] = [
     ("ci", Preset::Ci),
     ("kills", Preset::Kills),
     ("network", Preset::Network),
@@ -85,6 +97,11 @@ const PRESETS: [(&str, Preset); 10] = [
     ("single", Preset::Single),
     ("majority", Preset::Majority),
     ("rolling", Preset::Rolling),
+    ("failover", Preset::Failover),
+    ("sentinel", Preset::Sentinel),
+    ("stale", Preset::Stale),
+    ("partial", Preset::Partial),
+    ("blackout", Preset::Blackout),
 ];
 
 impl Preset {
@@ -98,6 +115,14 @@ impl Preset {
             _ if seed.is_multiple_of(4) => 5,
             _ => 3,
         }
+    }
+
+    /// Whether the preset has CLI jobs and the events of [`crate::deployment`].
+    pub(crate) fn is_deployment(self) -> bool {
+        matches!(
+            self,
+            Self::Failover | Self::Sentinel | Self::Stale | Self::Partial | Self::Blackout
+        )
     }
 
     /// Whether the membership changes continuously.
@@ -150,8 +175,8 @@ impl Settings {
         settings
     }
 
-    pub(crate) fn replicas(&self) -> usize {
-        self.preset.replicas(self.seed)
+    pub(crate) fn layout(&self) -> Layout {
+        Layout::new(self.preset, self.seed)
     }
 }
 
@@ -169,14 +194,4 @@ pub(crate) fn permit(number: u16) -> String {
 /// The number of the permit that has this name.
 pub(crate) fn number_of(name: &str) -> Option<u16> {
     (0..PERMITS).find(|&number| permit(number) == name)
-}
-
-/// The names of all servers.
-pub(crate) fn names() -> Vec<String> {
-    (0..SERVERS).map(ringlock_test_support::name).collect()
-}
-
-/// Whether the server keeps every write.
-pub(crate) fn is_durable(name: &str) -> bool {
-    (0..DURABLE).any(|index| ringlock_test_support::name(index) == name)
 }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ringlock::Router;
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
@@ -16,11 +17,11 @@ use crate::log::{Log, read_all};
 use crate::process::{self, Role};
 use crate::processes::Processes;
 use crate::settings::{
-    CALM, KEYS, MAX_TTL, MEMBERS, PERMITS, Preset, SEMAPHORE, Settings, VIEW_LEASE, WORKERS, key,
-    names, number_of, permit, retains,
+    CALM, KEYS, MAX_TTL, PERMITS, Preset, SEMAPHORE, Settings, VIEW_LEASE, WORKERS, key, number_of,
+    permit, retains,
 };
 use crate::testbed::{self, Testbed};
-use crate::{changer, fenced_store, redis_store};
+use crate::{changer, deployment, fenced_store, redis_store};
 
 /// How long a key may take to be granted after the last fault.
 const SWEEP: Duration = Duration::from_secs(10);
@@ -31,8 +32,8 @@ const RESUMES: usize = 3;
 pub(crate) fn run(settings: &Settings) {
     let sockets = quick_directory();
     let (directory, kept) = directory(settings);
-    let replicas = settings.replicas();
-    println!("{settings:?}, replicas {replicas}, history in {directory:?}");
+    let layout = settings.layout();
+    println!("{settings:?}, {layout:?}, history in {directory:?}");
     let mut trouble = if settings.is_again {
         Vec::new()
     } else {
@@ -44,11 +45,12 @@ pub(crate) fn run(settings: &Settings) {
         println!("{count:>8} {what}");
     }
     let rules = Rules {
-        replicas,
+        replicas: layout.replicas,
         max_ttl: MAX_TTL.as_nanos() as Time,
         view_lease: VIEW_LEASE.as_nanos() as Time,
         is_slewed: settings.is_slewed,
-        nodes: names()[..MEMBERS].to_vec(),
+        is_deployment: layout.is_deployment,
+        nodes: layout.names()[..layout.members].to_vec(),
         retains,
         permit: number_of,
     };
@@ -58,6 +60,9 @@ pub(crate) fn run(settings: &Settings) {
     let is_rolling = settings.preset == Preset::Rolling;
     if is_rolling && examined(Claim::Resumption) == 0 {
         trouble.push("no round was followed by a quiet time".into());
+    }
+    if layout.is_deployment {
+        trouble.extend(deployment::coverage_gaps(settings, &records));
     }
     let is_well = trouble.is_empty() && report.violations.is_empty();
     if let (Some(kept), false) = (kept, is_well) {
@@ -127,13 +132,21 @@ fn torture(settings: &Settings, directory: &Path, sockets: &Path) -> Vec<String>
         Arc::clone(&processes),
         Arc::clone(&log),
     );
-    let mut trouble = injector.carry_out(plan, began);
+    let mut trouble = if settings.preset.is_deployment() {
+        deployment::run(settings, (directory, sockets), &injector, plan)
+    } else {
+        injector.carry_out(plan, began)
+    };
     let rest = (began + settings.length).saturating_duration_since(Instant::now() + CALM);
     std::thread::sleep(rest);
     log.write(Action::Calm);
     println!("calm after {:?}", began.elapsed());
     let mut failed = processes.dismiss(Role::Changer);
-    if let Err(error) = runtime.block_on(finish(&testbed, &log)) {
+    let Some(router) = testbed.router() else {
+        testbed.stop_observers();
+        return trouble;
+    };
+    if let Err(error) = runtime.block_on(finish(&router, &log)) {
         trouble.push(format!("the last change cannot be finished: {error}"));
     }
     let troubled = testbed.heal();
@@ -146,7 +159,7 @@ fn torture(settings: &Settings, directory: &Path, sockets: &Path) -> Vec<String>
         trouble.push(format!("processes that did not end well: {failed:?}"));
     }
     redis_store::record(&data, &log);
-    runtime.block_on(sweep(&testbed, &log));
+    runtime.block_on(sweep(&router, &log));
     testbed.stop_observers();
     println!(
         "swept after {:?}; faults: {:?}",
@@ -182,8 +195,8 @@ fn processes(
 }
 
 /// Completes a change that was left incomplete.
-async fn finish(testbed: &Testbed, log: &Log) -> Result<(), String> {
-    let rebalancer = testbed.router.rebalancer().patience(2 * changer::PATIENCE);
+async fn finish(router: &Router, log: &Log) -> Result<(), String> {
+    let rebalancer = router.rebalancer().patience(2 * changer::PATIENCE);
     let mut last = Ok(());
     for _ in 0..RESUMES {
         // The router follows by itself: it may be a moment behind.
@@ -200,10 +213,10 @@ async fn finish(testbed: &Testbed, log: &Log) -> Result<(), String> {
 }
 
 /// Requests every key once, and all permits at once.
-async fn sweep(testbed: &Testbed, log: &Arc<Log>) {
+async fn sweep(router: &Router, log: &Arc<Log>) {
     let mut tasks = JoinSet::new();
     for index in 0..KEYS {
-        let (router, log) = (testbed.router.clone(), Arc::clone(log));
+        let (router, log) = (router.clone(), Arc::clone(log));
         tasks.spawn(async move {
             let key = key(index);
             let acquire = router.acquire(&key).ttl(MAX_TTL).wait(SWEEP).label("sweep");
@@ -211,7 +224,7 @@ async fn sweep(testbed: &Testbed, log: &Arc<Log>) {
             log.write(Action::Swept { key, error });
         });
     }
-    let permits = testbed.router.permits(SEMAPHORE);
+    let permits = router.permits(SEMAPHORE);
     let all = permits.acquire().weight(permits.limit().unwrap_or(PERMITS));
     let all = all.ttl(MAX_TTL).wait(SWEEP).label("sweep").await;
     let error = all.err().map(|error| error.to_string());
@@ -220,7 +233,7 @@ async fn sweep(testbed: &Testbed, log: &Arc<Log>) {
         log.write(Action::Swept { key, error });
     }
     tasks.join_all().await;
-    testbed.router.clone().shutdown().await;
+    router.clone().shutdown().await;
 }
 
 /// The number of records of each kind.

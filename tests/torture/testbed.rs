@@ -9,14 +9,18 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use ringlock::{Init, Router};
+use ringlock::proto::membership::view::View;
+use ringlock::{Error, Init, Router};
 
+use crate::anchors::Anchors;
 use crate::fault_schedule::RECOVERY;
+use crate::layout::Layout;
 use crate::log::Log;
 use crate::observer::{self, Sight};
 use crate::process::{Reported, Role, url};
+use crate::sentinel::Sentinel;
 use crate::server::Server;
-use crate::settings::{MEMBERS, SLEWS, Settings, is_durable, names};
+use crate::settings::{SLEWS, Settings};
 use ringlock_test_support::proxy::{Mode, Proxy, Target};
 use ringlock_test_support::shim::{self, Shim};
 
@@ -29,12 +33,29 @@ pub(crate) struct Place {
     pub(crate) server: Mutex<Server>,
     pub(crate) proxy: Proxy,
     pub(crate) sight: Arc<Sight>,
+    /// The socket of the node's current server.
+    pub(crate) target: Target,
+    /// If the node has a Sentinel, clients use it instead of the proxy.
+    pub(crate) sentinel: Option<Sentinel>,
+}
+
+impl Place {
+    /// Returns the URL by which clients reach the node.
+    fn url(&self) -> String {
+        let sentinel = self.sentinel.as_ref();
+        sentinel.map_or_else(|| self.proxy.url(), Sentinel::url)
+    }
 }
 
 /// All servers.
 pub(crate) struct Testbed {
     pub(crate) places: BTreeMap<String, Place>,
-    pub(crate) router: Router,
+    pub(crate) layout: Layout,
+    pub(crate) anchors: Anchors,
+    /// `None` during an outage without routers.
+    router: Mutex<Option<Router>>,
+    /// The settings of that router.
+    brief: Reported,
     pub(crate) has_shim: bool,
     lookers: Mutex<Vec<JoinHandle<()>>>,
     is_over: Arc<AtomicBool>,
@@ -43,10 +64,11 @@ pub(crate) struct Testbed {
 impl Testbed {
     /// Starts servers, and a cluster of the first of them.
     pub(crate) async fn start(sockets: &Path, settings: &Settings, log: &Arc<Log>) -> Self {
+        let layout = settings.layout();
         let library = shim::compile(sockets);
         let is_over = Arc::new(AtomicBool::new(false));
         let (mut places, mut lookers) = (BTreeMap::new(), Vec::new());
-        for (index, name) in names().into_iter().enumerate() {
+        for (index, name) in layout.names().into_iter().enumerate() {
             let root = sockets.join(format!("{name}.d"));
             let reported = sockets.join(format!("{name}.shim"));
             let shim = library.clone().map(|library| Shim::new(library, reported));
@@ -54,10 +76,19 @@ impl Testbed {
                 shim.correct(SLEWS[index % SLEWS.len()]);
             }
             let target = Target::new(root.clone());
-            let server = Server::start(root, is_durable(&name), shim, target.clone());
+            let mut server = Server::start(root, layout.is_durable(&name), shim, target.clone());
+            let sentinel = layout
+                .has_sentinel(&name)
+                .then(|| Sentinel::start(&sockets.join(format!("{name}.sentinel")), &mut server));
             let proxy = Proxy::on(url(sockets, &name), target.clone(), Mode::Pass);
             let (log, ended) = (Arc::clone(log), Arc::clone(&is_over));
-            let (sight, observer) = observer::start(name.clone(), target, log, ended);
+            let (sight, observer) = observer::start(
+                name.clone(),
+                layout.key_prefix(),
+                target.clone(),
+                log,
+                ended,
+            );
             lookers.push(observer);
             let server = Mutex::new(server);
             places.insert(
@@ -66,28 +97,50 @@ impl Testbed {
                     server,
                     proxy,
                     sight,
+                    target,
+                    sentinel,
                 },
             );
         }
         let urls: Vec<_> = places
             .iter()
-            .map(|(name, place)| (name.clone(), place.proxy.url()))
+            .map(|(name, place)| (name.clone(), place.url()))
             .collect();
         let first = brief(
             settings,
             PathBuf::new(),
             sockets.into(),
-            &urls[..MEMBERS],
+            &urls[..layout.members],
             &urls,
         );
         let router = first.builder().init(Init::Now).connect().await;
         Self {
             places,
-            router: router.expect("a new cluster"),
+            layout,
+            anchors: Anchors::default(),
+            router: Mutex::new(Some(router.expect("a new cluster"))),
+            brief: first,
             has_shim: library.is_some(),
             lookers: Mutex::new(lookers),
             is_over,
         }
+    }
+
+    /// Returns the testbed's own router.
+    pub(crate) fn router(&self) -> Option<Router> {
+        self.router.lock().clone()
+    }
+
+    /// Drops the router, which ends its background tasks. A shutdown alone does not.
+    pub(crate) fn disconnect(&self) {
+        *self.router.lock() = None;
+    }
+
+    /// Connects a new router, which remembers nothing.
+    pub(crate) async fn reconnect(&self) -> Result<(), Error> {
+        let router = self.brief.builder().init(Init::Wait).connect().await?;
+        *self.router.lock() = Some(router);
+        Ok(())
     }
 
     /// All servers' names and URLs.
@@ -95,20 +148,30 @@ impl Testbed {
         let urls = self
             .places
             .iter()
-            .map(|(name, place)| (name.clone(), place.proxy.url()));
+            .map(|(name, place)| (name.clone(), place.url()));
         urls.collect()
+    }
+
+    /// Returns the router's view, if the membership can change.
+    fn view(&self) -> Option<Arc<View>> {
+        let router = self.router().filter(|_| !self.layout.is_deployment)?;
+        Some(router.view())
     }
 
     /// The members' names.
     pub(crate) fn members(&self) -> Vec<String> {
-        let view = self.router.view();
+        let Some(view) = self.view() else {
+            return self.layout.names();
+        };
         view.members().map(|member| member.name.clone()).collect()
     }
 
     /// The nodes of the smaller topology: a joint view needs a majority of both, and
     /// only an operator brings it back once most nodes of one have lost their data.
     pub(crate) fn fewest_voters(&self) -> usize {
-        let view = self.router.view();
+        let Some(view) = self.view() else {
+            return self.layout.members;
+        };
         let (old, new) = (view.topology(), view.next());
         let new = new.map_or(usize::MAX, |new| new.nodes.len());
         old.nodes.len().min(new)
@@ -171,7 +234,7 @@ pub(crate) fn brief(
         role: Role::Worker,
         number: 0,
         seed: settings.seed,
-        replicas: settings.replicas(),
+        layout: settings.layout(),
         directory,
         sockets,
         members: members.to_vec(),

@@ -130,6 +130,7 @@ fn worth(timeline: &Timeline<'_>, verdicts: &mut Verdicts, counts: &Counts) {
     let is_short = timeline.horizon - start < ENOUGH_TO_BE_WELL;
     let needed = Claim::ALL
         .into_iter()
+        .filter(|it| !timeline.rules.is_deployment || it.applies_to_deployments())
         // Most presets have some fault at any time.
         .filter(|&it| it != Claim::Resumption)
         .filter(|&it| it != Claim::Minority && !(is_short && it == Claim::Availability));

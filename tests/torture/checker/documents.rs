@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::checker::eras::RankedFence;
 use crate::checker::timeline::Timeline;
 use crate::checker::verdicts::{Claim, Verdicts};
 use crate::history::{Action, Time};
@@ -10,7 +11,7 @@ use crate::history::{Action, Time};
 #[derive(Clone, Copy, Debug)]
 struct Stay {
     is_reader: bool,
-    fence: u64,
+    fence: RankedFence,
     from: Time,
     until: Time,
 }
@@ -32,7 +33,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) {
         if from < until {
             let stay = Stay {
                 is_reader: *is_reader,
-                fence: *fence,
+                fence: timeline.eras.rank(*fence, *from),
                 from: *from,
                 until: *until,
             };

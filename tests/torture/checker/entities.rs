@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use crate::checker::eras::RankedFence;
 use crate::checker::spans::Spans;
 use crate::history::{Ask, Fault, Refusal, Time};
 
@@ -55,7 +56,7 @@ pub(super) struct Call {
     pub(super) met_a_hold: bool,
     /// When the answer came.
     pub(super) done: Time,
-    pub(super) fence: u64,
+    pub(super) fence: RankedFence,
     /// As granted.
     pub(super) until: Time,
     pub(super) view: u32,

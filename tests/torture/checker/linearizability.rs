@@ -4,6 +4,7 @@
 use todc_utils::{Action, History, Specification, WGLChecker};
 
 use crate::checker::entities::Call;
+use crate::checker::eras::RankedFence;
 use crate::history::Time;
 
 /// Leases that are judged together: the memory that takes grows with their square.
@@ -12,8 +13,8 @@ const WINDOW: usize = 64;
 /// The grant of a lease with this fence, or the end of its holder's belief in it.
 #[derive(Clone, Copy, Debug)]
 enum Operation {
-    Grant(u64),
-    End(u64),
+    Grant(RankedFence),
+    End(RankedFence),
 }
 
 /// A lock that has one holder at most, and a higher fence for each.
@@ -21,11 +22,11 @@ struct Lock;
 
 impl Specification for Lock {
     /// The fence of the holder, and the highest of all.
-    type State = (Option<u64>, u64);
+    type State = (Option<RankedFence>, RankedFence);
     type Operation = Operation;
 
     fn init() -> Self::State {
-        (None, 0)
+        (None, RankedFence::default())
     }
 
     fn apply(operation: &Operation, &(holder, highest): &Self::State) -> (bool, Self::State) {

@@ -119,6 +119,8 @@ impl Counts {
             | Action::Moved { .. }
             | Action::Mended { .. }
             | Action::Limited { .. }
+            | Action::Launched { .. }
+            | Action::Forgotten { .. }
             | Action::Calm
             | Action::Swept { .. } => {}
         }
@@ -160,6 +162,8 @@ fn kind(fault: &Fault) -> String {
 #[derive(Debug)]
 pub(crate) struct Report {
     pub(crate) lasted: Time,
+    /// Whether only the claims that apply to deployments were judged.
+    pub(crate) is_deployment: bool,
     pub(crate) counts: Counts,
     pub(crate) claims: BTreeMap<Claim, Tally>,
     pub(crate) availability: BTreeMap<State, Share>,
@@ -181,13 +185,17 @@ impl Report {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.operations(f)?;
-        self.shares(f)?;
+        if !self.is_deployment {
+            self.delays(f)?;
+            self.shares(f)?;
+        }
         writeln!(
             f,
             "\n{:<14}{:>10}{:>8}  worst",
             "claim", "examined", "broken"
         )?;
-        for claim in Claim::ALL {
+        let is_judged = |claim: &Claim| !self.is_deployment || claim.applies_to_deployments();
+        for claim in Claim::ALL.into_iter().filter(is_judged) {
             let tally = self.claims.get(&claim).cloned().unwrap_or_default();
             let (examined, broken) = (tally.examined, tally.violations);
             let name = format!("{claim:?}");
@@ -256,7 +264,10 @@ impl Report {
             .iter()
             .map(|(kind, count)| format!("{count} {kind}"))
             .collect();
-        writeln!(f, "faults: {}", faults.join("; "))?;
+        writeln!(f, "faults: {}", faults.join("; "))
+    }
+
+    fn delays(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "handed on after a release: {}", self.waits.released)?;
         writeln!(
             f,

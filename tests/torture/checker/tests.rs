@@ -2,6 +2,7 @@
 
 mod clean;
 mod closing;
+mod deployments;
 mod leases;
 mod mutants;
 mod nodes;
@@ -25,6 +26,7 @@ fn rules(replicas: usize) -> Rules {
         max_ttl: 2 * SECOND,
         view_lease: SECOND,
         is_slewed: false,
+        is_deployment: false,
         nodes: NODES.map(str::to_owned).to_vec(),
         retains: |worker| worker == KEEPER,
         // Every key is a permit as well.

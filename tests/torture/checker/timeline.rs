@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use crate::checker::Rules;
 use crate::checker::entities::{Answer, Call, Names, Trouble, Worker};
+use crate::checker::eras::{Eras, RankedFence};
 use crate::checker::spans::Spans;
 use crate::history::{Action, Ask, Fault, Record, Time};
 
@@ -39,6 +40,7 @@ pub(super) struct Timeline<'a> {
     pub(super) stepped: Vec<Spans>,
     /// Asks that have records but never began.
     pub(super) strays: BTreeSet<Ask>,
+    pub(super) eras: Eras,
     pub(super) horizon: Time,
 }
 
@@ -63,6 +65,7 @@ impl<'a> Timeline<'a> {
         let mut timeline = Self {
             rules,
             horizon: order.last().map_or(0, |record| record.at),
+            eras: Eras::new(&order),
             order: Vec::new(),
             calls: Vec::new(),
             places: HashMap::new(),
@@ -113,7 +116,7 @@ impl<'a> Timeline<'a> {
                 view,
                 replicas,
             } => {
-                let (fence, until) = (*fence, *until);
+                let (fence, until) = (self.eras.rank(*fence, at), *until);
                 if let Some(call) = self.answered(*ask, at, Answer::Granted) {
                     (call.fence, call.until, call.last_until) = (fence, until, until);
                     self.went_by(reading, *ask, view, replicas);
@@ -203,7 +206,7 @@ impl<'a> Timeline<'a> {
             answer: Answer::None,
             met_a_hold: false,
             done: Time::MAX,
-            fence: 0,
+            fence: RankedFence::default(),
             until: 0,
             view: 0,
             set: 0,

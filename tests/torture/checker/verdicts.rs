@@ -75,6 +75,23 @@ impl Claim {
         Self::Liveness,
         Self::Worth,
     ];
+
+    /// Whether the claim is judged in a history with CLI jobs and replaced servers.
+    pub(crate) fn applies_to_deployments(self) -> bool {
+        matches!(
+            self,
+            Self::Exclusion
+                | Self::Permits
+                | Self::Documents
+                | Self::Fences
+                | Self::Agreement
+                | Self::ViewsRise
+                | Self::FencedStore
+                | Self::FencedRedis
+                | Self::Liveness
+                | Self::Worth
+        )
+    }
 }
 
 /// A claim that was broken.

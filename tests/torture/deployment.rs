@@ -1,0 +1,83 @@
+//! The faults of real deployments: two live servers for one node, short-lived CLI processes with
+//! different configurations, seals, and outages while no long-lived router runs.
+//!
+//! Three things run side by side, all drawn from the seed: the planned faults, a stream of CLI
+//! jobs, and a sequence of *events*. They stay within the assumptions of the protocol:
+//!
+//! * Events run one at a time, so at most one node has a replaced server that still runs. That is
+//!   fewer than half of the nodes, except behind Sentinel, where the old primary stays reachable.
+//! * A job with a stale file or a URL list never meets only empty servers (`crate::anchors`).
+//! * After a total data loss, the first process to act has the real `max_ttl` (`outage`).
+//!
+//! The modules:
+//!
+//! * `schedule`: draws the events and the jobs' configurations
+//! * `failover`, `outage`: carry out the events
+//! * `cli`, `job`, `jobs`: command lines, one job, and the stream of jobs
+//! * `coverage`: checks that a run exercised its preset
+
+mod cli;
+mod coverage;
+mod failover;
+mod job;
+mod jobs;
+mod outage;
+mod schedule;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::deployment::cli::Cli;
+pub(crate) use crate::deployment::coverage::gaps as coverage_gaps;
+pub(crate) use crate::deployment::job::run_command as run_job_command;
+use crate::deployment::jobs::{Jobs, LANES};
+use crate::deployment::schedule::{Event, Schedule};
+use crate::fault_injector::FaultInjector;
+use crate::fault_schedule::Planned;
+use crate::settings::{CALM, Settings};
+
+/// Runs the planned faults, the jobs and the events; returns the failures. A short run is
+/// extended until each kind of event has been drawn.
+pub(crate) fn run(
+    settings: &Settings,
+    (history, sockets): (&Path, &Path),
+    injector: &Arc<FaultInjector>,
+    plan: Vec<Planned>,
+) -> Vec<String> {
+    let began = Instant::now();
+    let cli = Cli::new(&injector.testbed, sockets);
+    let jobs = Jobs::new(&injector.testbed, &cli, history);
+    std::thread::scope(|scope| {
+        // Also after a panic, because the scope waits for the lanes.
+        let _stop = jobs.stop_on_drop();
+        for lane in 1..=LANES {
+            let (jobs, schedule) = (&jobs, Schedule::new(settings, lane));
+            scope.spawn(move || jobs.run_lane(schedule));
+        }
+        let faults = scope.spawn(|| injector.carry_out(plan, began));
+        let mut schedule = Schedule::new(settings, 0);
+        let mut failures = Vec::new();
+        while !schedule.has_drawn_every_event() || began.elapsed() + CALM < settings.length {
+            std::thread::sleep(schedule.pause());
+            let event = schedule.event();
+            println!("{:>7} ms: {event:?}", began.elapsed().as_millis());
+            let result = match &event {
+                Event::Failover(event) => failover::fail_over(injector, event),
+                Event::Seal(event, then) => failover::seal(injector, &cli, event, *then),
+                Event::Outage(event) => outage::run(injector, &jobs, event),
+            };
+            failures.extend(result.err().map(|error| format!("{event:?}: {error}")));
+        }
+        failures.extend(faults.join().expect("the planned faults"));
+        failures
+    })
+}
+
+/// Waits until every member serves the newest view.
+fn wait_until_healthy(injector: &FaultInjector) -> Result<(), String> {
+    match injector.testbed.heal() {
+        troubled if troubled.is_empty() => Ok(()),
+        troubled => Err(format!("members do not recover: {troubled:?}")),
+    }
+}

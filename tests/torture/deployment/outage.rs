@@ -1,0 +1,104 @@
+//! Several servers restart together, with or without long-lived routers to notice it.
+
+use std::time::{Duration, SystemTime};
+
+use ringlock_test_support::wait_until;
+use tokio::runtime::Handle;
+
+use crate::deployment::jobs::{Jobs, has_state};
+use crate::deployment::schedule::Outage;
+use crate::deployment::wait_until_healthy;
+use crate::fault_injector::FaultInjector;
+use crate::history::{Action, Fault, Restart};
+use crate::testbed::Testbed;
+
+/// How long running routers may take to quarantine the empty servers.
+const QUARANTINE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The start of 2020, in seconds since 1970.
+const CALENDAR_START: u64 = 1_577_836_800;
+
+/// Carries out an outage. Planned faults pause until the cluster has recovered: killing the only
+/// process that remembers the cluster would change what is promised.
+pub(super) fn run(
+    injector: &FaultInjector,
+    jobs: &Jobs<'_>,
+    outage: &Outage,
+) -> Result<(), String> {
+    let testbed = &*injector.testbed;
+    let _suspended = injector.suspend();
+    wait_until_healthy(injector)?;
+    jobs.close();
+    let id = injector.struck(Fault::Outage {
+        nodes: outage.nodes.clone(),
+        restart: outage.restart,
+        has_routers: outage.has_routers,
+    });
+    if outage.restart == Restart::Snapshot {
+        for node in &outage.nodes {
+            testbed.places[node].server.lock().save();
+        }
+        std::thread::sleep(outage.lag);
+    }
+    let result = if outage.has_routers {
+        with_routers(testbed, jobs, outage);
+        Ok(())
+    } else {
+        without_routers(injector, jobs, outage)
+    };
+    injector.log.write(Action::Mended { id });
+    result.and_then(|()| wait_until_healthy(injector))
+}
+
+fn with_routers(testbed: &Testbed, jobs: &Jobs<'_>, outage: &Outage) {
+    restart_servers(testbed, outage);
+    // From then on, a job with a shorter `max_ttl` must not shorten the wait.
+    wait_until(
+        QUARANTINE_TIMEOUT,
+        "routers have quarantined every server",
+        || {
+            testbed
+                .places
+                .values()
+                .all(|place| has_state(place, "nonce"))
+        },
+    );
+    jobs.run_first(&outage.first, false);
+    jobs.open();
+}
+
+fn without_routers(
+    injector: &FaultInjector,
+    jobs: &Jobs<'_>,
+    outage: &Outage,
+) -> Result<(), String> {
+    let (testbed, runtime) = (&*injector.testbed, Handle::current());
+    testbed.disconnect();
+    let record = |fault| {
+        let id = injector.struck(fault);
+        injector.log.write(Action::Mended { id });
+    };
+    injector.processes.suspend_all(record, || {
+        restart_servers(testbed, outage);
+        if outage.restart == Restart::Empty {
+            let now = SystemTime::UNIX_EPOCH.elapsed().expect("a time after 1970");
+            let calendar_epoch = (now.as_secs() - CALENDAR_START) / 3_600;
+            injector.log.write(Action::Forgotten { calendar_epoch });
+        }
+        jobs.run_first(&outage.first, true);
+        jobs.open();
+        std::thread::sleep(outage.jobs_only);
+    });
+    let reconnected = runtime.block_on(testbed.reconnect());
+    reconnected.map_err(|error| format!("a new router cannot connect: {error}"))
+}
+
+/// Kills all servers of the outage before it restarts any.
+fn restart_servers(testbed: &Testbed, outage: &Outage) {
+    let places = || outage.nodes.iter().map(|node| &testbed.places[node]);
+    places().for_each(|place| place.server.lock().kill());
+    for place in places() {
+        place.server.lock().restart(outage.restart);
+        place.sight.forget();
+    }
+}
