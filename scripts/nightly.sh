@@ -46,3 +46,11 @@ done
 for preset in all majority rolling kills; do
   scripts/torture.sh --minutes "$minutes" --preset "$preset" --slewed
 done
+# The seed selects the size of the cluster, and three consecutive seeds cover all sizes.
+first=$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')
+third=$(LC_ALL=C awk -v minutes="$minutes" 'BEGIN { print minutes / 3 }')
+for preset in failover sentinel stale partial blackout; do
+  for seed in "$first" $((first + 1)) $((first + 2)); do
+    scripts/torture.sh --minutes "$third" --preset "$preset" --seed "$seed"
+  done
+done

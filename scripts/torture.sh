@@ -2,17 +2,31 @@
 # Torments routers of several processes and real servers, and judges what they
 # did. Exit code 0: nothing was wrong.
 #
-#   scripts/torture.sh [--seed S] [--minutes M] [--preset P] [--slewed]
+#   scripts/torture.sh [--seed S] [--minutes M] [--preset P] [--slewed] [--dev]
 #   scripts/torture.sh --seed S --preset P --again    judges what it kept
 #
 # With --slewed a time service corrects the servers' clocks all the time: one half runs
 # fast by 80,000 parts per million, the other by 500.
+# --dev builds in the dev profile instead of the release profile.
 #
 # Presets: ci (a little of everything), kills, network, clocks, memory, changes,
 # all, single (one replica), majority (most members away at times), rolling
 # (members restarted empty, one after the other), cluster (nodes are slots of a Redis
 # Cluster whose servers fail over and whose slots migrate; it judges as it goes). The
 # history of the others is kept in target/torture/SEED-PRESET/. Needs redis-server and cc.
+#
+# The deployment presets mix `ringlock exec` jobs and these events with kills, flushes,
+# pauses and network faults. They check exclusion, fence order and recovery at the end.
+#
+#   failover  promotions that leave the old primary running with its connections; seals
+#   sentinel  SENTINEL FAILOVER on a real Sentinel; seals
+#   stale     jobs with an old address, a shorter max_ttl or no key_prefix in their file
+#   partial   jobs that name only some nodes; restarts from snapshots while no router runs
+#   blackout  total data loss, empty or from snapshots, with and without running routers
+#
+# The seed also selects the cluster: three consecutive seeds cover all sizes, and odd seeds
+# give `stale` a key_prefix. A run lasts until each of its events has occurred, even beyond
+# --minutes. TORTURE_CLI names another CLI for the jobs. Runs may share a machine.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -21,15 +35,17 @@ minutes=1
 preset=ci
 again=
 slewed=
+profile=release
 while [ $# -gt 0 ]; do
   if [ "$1" = --again ]; then again=1; shift; continue; fi
   if [ "$1" = --slewed ]; then slewed=1; shift; continue; fi
+  if [ "$1" = --dev ]; then profile=dev; shift; continue; fi
   [ $# -ge 2 ] || { echo "$1 needs a value" >&2; exit 2; }
   case $1 in
     --seed) seed=$2 ;;
     --minutes) minutes=$2 ;;
     --preset) preset=$2 ;;
-    *) echo "$1 is unknown: --seed, --minutes, --preset, --slewed, --again" >&2; exit 2 ;;
+    *) echo "$1 is unknown: --seed, --minutes, --preset, --slewed, --dev, --again" >&2; exit 2 ;;
   esac
   shift 2
 done
@@ -37,11 +53,11 @@ done
 if [ "$preset" = cluster ]; then
   RINGLOCK_VALKEY_SERVER=${RINGLOCK_VALKEY_SERVER:-$(scripts/server.sh valkey)}
   export RINGLOCK_VALKEY_SERVER RINGLOCK_SEED=$seed TORTURE_MINUTES=$minutes
-  exec cargo test --release --all-features --test redis -- --ignored --exact --nocapture \
+  exec cargo test --profile "$profile" --all-features --test redis -- --ignored --exact --nocapture \
     slots::load::locks_under_load_for_minutes
 fi
 
 out=${CARGO_TARGET_DIR:-$PWD/target}/torture/$seed-$preset
 [ -n "$again" ] || rm -rf "$out"
 export TORTURE_SEED=$seed TORTURE_MINUTES=$minutes TORTURE_PRESET=$preset TORTURE_OUT=$out TORTURE_AGAIN=$again TORTURE_SLEWED=$slewed
-exec cargo test --release --test torture -- --exact one_run --nocapture
+exec cargo test --profile "$profile" --all-features --test torture -- --exact one_run --nocapture
