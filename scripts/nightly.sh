@@ -48,7 +48,7 @@ for preset in all majority rolling kills; do
 done
 # The seed selects the size of the cluster, and three consecutive seeds cover all sizes.
 first=$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')
-third=$(LC_ALL=C awk -v minutes="$minutes" 'BEGIN { print minutes / 3 }')
+third=$(LC_ALL=C awk -v minutes="$minutes" 'BEGIN { print (minutes < 3 ? 1 : minutes / 3) }')
 for preset in failover sentinel stale partial blackout; do
   for seed in "$first" $((first + 1)) $((first + 2)); do
     scripts/torture.sh --minutes "$third" --preset "$preset" --seed "$seed"

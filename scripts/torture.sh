@@ -25,8 +25,9 @@
 #   blackout  total data loss, empty or from snapshots, with and without running routers
 #
 # The seed also selects the cluster: three consecutive seeds cover all sizes, and odd seeds
-# give `stale` a key_prefix. A run lasts until each of its events has occurred, even beyond
-# --minutes. TORTURE_CLI names another CLI for the jobs. Runs may share a machine.
+# give `stale` a key_prefix. --minutes is at least 1, and a run is extended until each of
+# its events has occurred. TORTURE_CLI names another CLI for the jobs. Runs may share a
+# machine.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

@@ -67,7 +67,10 @@ pub(crate) fn run(
                 Event::Seal(event, then) => failover::seal(injector, &cli, event, *then),
                 Event::Outage(event) => outage::run(injector, &jobs, event),
             };
-            failures.extend(result.err().map(|error| format!("{event:?}: {error}")));
+            if let Err(error) = result {
+                failures.push(format!("{event:?}: {error}"));
+                break;
+            }
         }
         failures.extend(faults.join().expect("the planned faults"));
         failures

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
@@ -40,6 +41,8 @@ pub(crate) struct FaultInjector {
     reserved: Mutex<Option<String>>,
     /// Each planned fault holds a read lock while it lasts.
     planned: RwLock<()>,
+    /// Whether network faults are injected although the others are suspended.
+    is_network_exempt: AtomicBool,
     next: Mutex<u64>,
     /// How often there was each fault, and how many were left out.
     counts: Mutex<BTreeMap<String, u32>>,
@@ -58,6 +61,7 @@ impl FaultInjector {
             active: Mutex::default(),
             reserved: Mutex::default(),
             planned: RwLock::default(),
+            is_network_exempt: AtomicBool::new(false),
             next: Mutex::new(1),
             counts: Mutex::default(),
         })
@@ -100,6 +104,16 @@ impl FaultInjector {
         self.planned.write()
     }
 
+    /// Lets the planned network faults through a suspension while `during` runs, one at a time.
+    pub(crate) fn with_network_faults(&self, during: impl FnOnce()) {
+        self.is_network_exempt.store(true, Ordering::SeqCst);
+        during();
+        self.is_network_exempt.store(false, Ordering::SeqCst);
+        wait_until(MAX_FAULT_DURATION, "the network has no fault", || {
+            self.active.lock().is_empty()
+        });
+    }
+
     /// Runs a deployment event at `node`, once no planned fault is active there. Planned faults
     /// continue at the other nodes and at the workers.
     pub(crate) fn with_node<T>(&self, node: &str, event: impl FnOnce(&Place) -> T) -> T {
@@ -126,9 +140,28 @@ impl FaultInjector {
         *self.counts.lock().entry("left out".into()).or_default() += 1;
     }
 
+    /// Handles a fault that is due during a suspension.
+    fn while_suspended(&self, planned: &Planned) {
+        let (Fault::Stalled { node }
+        | Fault::Cut { node }
+        | Fault::Deaf { node }
+        | Fault::Slow { node, .. }) = &planned.fault
+        else {
+            return self.skip();
+        };
+        let mut active = self.active.lock();
+        if !self.is_network_exempt.load(Ordering::SeqCst) || !active.is_empty() {
+            return self.skip();
+        }
+        active.insert(node.clone());
+        drop(active);
+        self.strike(&self.testbed.places[node], planned);
+        self.active.lock().remove(node);
+    }
+
     fn one(&self, planned: &Planned) {
         let Some(_active) = self.planned.try_read() else {
-            return self.skip();
+            return self.while_suspended(planned);
         };
         match &planned.fault {
             Fault::Paused { worker } => {

@@ -167,6 +167,10 @@ impl Settings {
             out: reported("TORTURE_OUT").map(Into::into),
             is_again: reported("TORTURE_AGAIN").is_some(),
         };
+        assert!(
+            minutes >= 1.0 || !settings.preset.is_deployment(),
+            "this preset needs at least one minute, to mix planned faults with its events"
+        );
         let slewed = if settings.is_slewed { " --slewed" } else { "" };
         println!(
             "to repeat it: scripts/torture.sh --seed {} --minutes {minutes} --preset {preset}{slewed}",

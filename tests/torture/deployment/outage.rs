@@ -18,8 +18,8 @@ const QUARANTINE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The start of 2020, in seconds since 1970.
 const CALENDAR_START: u64 = 1_577_836_800;
 
-/// Carries out an outage. Planned faults pause until the cluster has recovered: killing the only
-/// process that remembers the cluster would change what is promised.
+/// Carries out an outage. Until the cluster has recovered, only network faults are mixed in:
+/// killing the last process or server that remembers the cluster would change what is promised.
 pub(super) fn run(
     injector: &FaultInjector,
     jobs: &Jobs<'_>,
@@ -41,7 +41,7 @@ pub(super) fn run(
         std::thread::sleep(outage.lag);
     }
     let result = if outage.has_routers {
-        with_routers(testbed, jobs, outage);
+        with_routers(injector, jobs, outage);
         Ok(())
     } else {
         without_routers(injector, jobs, outage)
@@ -50,7 +50,8 @@ pub(super) fn run(
     result.and_then(|()| wait_until_healthy(injector))
 }
 
-fn with_routers(testbed: &Testbed, jobs: &Jobs<'_>, outage: &Outage) {
+fn with_routers(injector: &FaultInjector, jobs: &Jobs<'_>, outage: &Outage) {
+    let testbed = &*injector.testbed;
     restart_servers(testbed, outage);
     // From then on, a job with a shorter `max_ttl` must not shorten the wait.
     wait_until(
@@ -63,7 +64,7 @@ fn with_routers(testbed: &Testbed, jobs: &Jobs<'_>, outage: &Outage) {
                 .all(|place| has_state(place, "nonce"))
         },
     );
-    jobs.run_first(&outage.first, false);
+    injector.with_network_faults(|| jobs.run_first(&outage.first, false));
     jobs.open();
 }
 
@@ -85,9 +86,11 @@ fn without_routers(
             let calendar_epoch = (now.as_secs() - CALENDAR_START) / 3_600;
             injector.log.write(Action::Forgotten { calendar_epoch });
         }
-        jobs.run_first(&outage.first, true);
-        jobs.open();
-        std::thread::sleep(outage.jobs_only);
+        injector.with_network_faults(|| {
+            jobs.run_first(&outage.first, true);
+            jobs.open();
+            std::thread::sleep(outage.jobs_only);
+        });
     });
     let reconnected = runtime.block_on(testbed.reconnect());
     reconnected.map_err(|error| format!("a new router cannot connect: {error}"))
