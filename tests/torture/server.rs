@@ -297,3 +297,14 @@ pub(crate) fn connect(socket: &Path) -> RedisResult<Connection> {
     connection.set_read_timeout(Some(PATIENCE))?;
     Ok(connection)
 }
+
+/// Whether the server at `socket` answers, and has this field of ringlock's state.
+pub(crate) fn has_state(socket: &Path, field: &str) -> bool {
+    let exists = |mut server| {
+        cmd("HEXISTS")
+            .arg("ringlock!m")
+            .arg(field)
+            .query(&mut server)
+    };
+    connect(socket).and_then(exists).unwrap_or(false)
+}

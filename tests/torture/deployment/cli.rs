@@ -13,6 +13,7 @@ use ringlock_test_support::server::url_of;
 
 use crate::history::Setup;
 use crate::layout::Layout;
+use crate::server::has_state;
 use crate::settings::{MAX_TTL, PERMITS, SEMAPHORE, VIEW_LEASE};
 use crate::testbed::Testbed;
 
@@ -23,8 +24,8 @@ pub(super) struct Cli {
     program: PathBuf,
     layout: Layout,
     urls: BTreeMap<String, String>,
-    /// For each node, the server at its former address. It starts empty.
-    former: BTreeMap<String, RedisServer>,
+    /// The server at the address of [`Setup::OldAddress`].
+    former: RedisServer,
     directory: PathBuf,
     files: AtomicU32,
 }
@@ -34,12 +35,11 @@ impl Cli {
     pub(super) fn new(testbed: &Testbed, directory: &Path) -> Self {
         let program = std::env::var("TORTURE_CLI").ok();
         let program = program.as_deref().or(option_env!("CARGO_BIN_EXE_ringlock"));
-        let former = |name: &String| (name.clone(), RedisServer::start());
         Self {
             program: program.expect("this preset needs the feature `cli`").into(),
             layout: testbed.layout,
             urls: testbed.urls().into_iter().collect(),
-            former: testbed.places.keys().map(former).collect(),
+            former: RedisServer::start(),
             directory: directory.into(),
             files: AtomicU32::new(0),
         }
@@ -71,6 +71,17 @@ impl Cli {
         command
     }
 
+    /// Returns the URL of the former server. If a job has admitted that server, it is emptied
+    /// first, because later jobs would merely refuse to mix two clusters.
+    fn old_url(&self) -> String {
+        let socket = self.former.socket();
+        if has_state(&socket, "doc") {
+            let flushed = redis::cmd("FLUSHALL").exec(&mut self.former.client());
+            flushed.expect("a server without faults");
+        }
+        url_of(&socket)
+    }
+
     fn config_file(&self, setup: &Setup) -> String {
         let (nodes, replicas) = match setup {
             Setup::FewerNodes(nodes) => (nodes.clone(), 1),
@@ -91,7 +102,7 @@ impl Cli {
         }
         for node in nodes {
             let url = match setup {
-                Setup::OldAddress(moved) if *moved == node => url_of(&self.former[moved].socket()),
+                Setup::OldAddress(moved) if *moved == node => self.old_url(),
                 _ => self.urls[&node].clone(),
             };
             writeln!(text, "[[node]]\nname = {node:?}\nurl = {url:?}").expect("a string");

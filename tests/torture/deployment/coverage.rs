@@ -35,7 +35,9 @@ pub(crate) fn gaps(settings: &Settings, records: &[Record]) -> Vec<String> {
             gaps.push(format!("no event {kind:?}"));
         }
     }
-    for kind in setup_kinds(settings.preset, &layout) {
+    let mut setups = setup_kinds(settings.preset, &layout);
+    setups.dedup();
+    for kind in setups {
         let count = |kinds: &[SetupKind]| kinds.iter().filter(|&&it| it == kind).count();
         let (granted, refused) = (count(&granted), count(&refused));
         println!("jobs with {kind:?}: {granted} granted, {refused} refused");

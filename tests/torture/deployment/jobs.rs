@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use redis::cmd;
 use ringlock_test_support::wait_until;
 
 use crate::anchors::Anchor;
@@ -15,8 +14,8 @@ use crate::deployment::job::Job;
 use crate::deployment::schedule::{Request, Schedule};
 use crate::history::{Ask, Setup, any_of};
 use crate::log::Log;
-use crate::server::connect;
-use crate::testbed::{Place, Testbed};
+use crate::server::has_state;
+use crate::testbed::Testbed;
 
 /// Concurrent jobs.
 pub(super) const LANES: u64 = 4;
@@ -32,9 +31,12 @@ const LAUNCH_DELAY: Duration = Duration::from_millis(100);
 /// How long the lanes may take to kill their jobs.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long the first jobs after an outage may run alone. A process that has only URLs assumes
-/// the default `max_ttl`, and may wait for over a minute before it creates a cluster.
-const FIRST_JOBS_TIMEOUT: Duration = Duration::from_secs(90);
+/// How long the first jobs after an outage may run alone without a grant.
+const FIRST_JOBS_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The same for jobs that have only URLs. They assume the default `max_ttl`, so they would wait
+/// for up to a minute before they create a cluster.
+const FIRST_URL_JOBS_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Which jobs may start.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -55,8 +57,6 @@ enum Admission {
 struct Gate {
     admission: Admission,
     running: u64,
-    /// Jobs that have ended since the gate was last closed.
-    ended: u64,
     /// Whether a job got its lock since the gate was last closed.
     has_grant: bool,
 }
@@ -99,23 +99,22 @@ impl<'a> Jobs<'a> {
         wait_until(CLOSE_TIMEOUT, "all jobs have ended", || {
             self.gate.lock().running == 0
         });
-        let mut gate = self.gate.lock();
-        (gate.ended, gate.has_grant) = (0, false);
+        self.gate.lock().has_grant = false;
     }
 
-    /// Opens the closed gate to jobs with `setup`, until one has got its lock or they have given
-    /// up.
+    /// Opens the closed gate to jobs with `setup`, and waits a limited time for their first grant.
     pub(super) fn run_first(&self, setup: &Setup, needs_anchor: bool) {
+        let timeout = match setup {
+            Setup::Urls(_) => FIRST_URL_JOBS_TIMEOUT,
+            _ => FIRST_JOBS_TIMEOUT,
+        };
         let setup = setup.clone();
         self.gate.lock().admission = Admission::Only {
             setup,
             needs_anchor,
         };
-        let deadline = Instant::now() + FIRST_JOBS_TIMEOUT;
-        let is_decided = |gate: &Gate| {
-            gate.has_grant || gate.ended >= 2 * LANES || gate.ended > 0 && gate.running == 0
-        };
-        while !is_decided(&self.gate.lock()) && Instant::now() < deadline {
+        let deadline = Instant::now() + timeout;
+        while !self.gate.lock().has_grant && Instant::now() < deadline {
             std::thread::sleep(POLL_INTERVAL);
         }
     }
@@ -143,13 +142,10 @@ impl<'a> Jobs<'a> {
             drop(gate);
             let needs_anchor = needs_anchor && setup != Setup::Current;
             let anchor = needs_anchor.then(|| self.anchor(&setup)).flatten();
-            let may_run = anchor.is_some() || !needs_anchor;
-            if may_run {
+            if anchor.is_some() || !needs_anchor {
                 self.run_job(&setup, &schedule.request(), anchor);
             }
-            let mut gate = self.gate.lock();
-            gate.running -= 1;
-            gate.ended += u64::from(may_run);
+            self.gate.lock().running -= 1;
         }
     }
 
@@ -188,20 +184,7 @@ impl<'a> Jobs<'a> {
         };
         nodes.iter().find_map(|node| {
             let anchor = self.testbed.anchors.hold(node)?;
-            has_state(&self.testbed.places[node], field).then_some(anchor)
+            has_state(&self.testbed.places[node].target.get(), field).then_some(anchor)
         })
     }
-}
-
-/// Whether the node's server answers, and has this field of ringlock's state.
-pub(super) fn has_state(place: &Place, field: &str) -> bool {
-    let exists = |mut server| {
-        cmd("HEXISTS")
-            .arg("ringlock!m")
-            .arg(field)
-            .query(&mut server)
-    };
-    connect(&place.target.get())
-        .and_then(exists)
-        .unwrap_or(false)
 }

@@ -5,11 +5,12 @@ use std::time::{Duration, SystemTime};
 use ringlock_test_support::wait_until;
 use tokio::runtime::Handle;
 
-use crate::deployment::jobs::{Jobs, has_state};
+use crate::deployment::jobs::Jobs;
 use crate::deployment::schedule::Outage;
 use crate::deployment::wait_until_healthy;
 use crate::fault_injector::FaultInjector;
 use crate::history::{Action, Fault, Restart};
+use crate::server::has_state;
 use crate::testbed::Testbed;
 
 /// How long running routers may take to quarantine the empty servers.
@@ -61,7 +62,7 @@ fn with_routers(injector: &FaultInjector, jobs: &Jobs<'_>, outage: &Outage) {
             testbed
                 .places
                 .values()
-                .all(|place| has_state(place, "nonce"))
+                .all(|place| has_state(&place.target.get(), "nonce"))
         },
     );
     injector.with_network_faults(|| jobs.run_first(&outage.first, false));

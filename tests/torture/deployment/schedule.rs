@@ -12,7 +12,7 @@ use ringlock_test_support::name;
 
 use crate::history::{AfterSeal, Restart, Setup};
 use crate::layout::Layout;
-use crate::settings::{KEYS, Preset, Settings, WORKERS, key};
+use crate::settings::{HOT_KEYS, KEYS, Preset, Settings, WORKERS, key};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum EventKind {
@@ -65,7 +65,7 @@ pub(super) fn setup_kinds(preset: Preset, layout: &Layout) -> Vec<SetupKind> {
         Preset::Stale if layout.has_key_prefix => {
             vec![Current, OldAddress, ShortMaxTtl, NoKeyPrefix, Urls]
         }
-        Preset::Stale => vec![Current, OldAddress, ShortMaxTtl],
+        Preset::Stale => vec![Current, OldAddress, OldAddress, ShortMaxTtl],
         Preset::Partial => vec![Current, FewerNodes, Urls],
         Preset::Blackout => vec![Current, ShortMaxTtl, Urls],
         _ => vec![Current],
@@ -117,6 +117,8 @@ pub(super) struct Request {
 pub(super) struct Schedule {
     preset: Preset,
     layout: Layout,
+    /// The node that has changed its address; the same in all streams.
+    moved: String,
     random: StdRng,
     events: Vec<EventKind>,
     events_drawn: usize,
@@ -126,9 +128,11 @@ pub(super) struct Schedule {
 impl Schedule {
     /// Creates stream number `stream` of the run's seed.
     pub(super) fn new(settings: &Settings, stream: u64) -> Self {
+        let layout = settings.layout();
         Self {
             preset: settings.preset,
-            layout: settings.layout(),
+            layout,
+            moved: name(StdRng::seed_from_u64(settings.seed).random_range(0..layout.members)),
             random: StdRng::seed_from_u64(settings.seed ^ ((stream + 1) << 56)),
             events: Vec::new(),
             events_drawn: 0,
@@ -212,9 +216,7 @@ impl Schedule {
         }
         match self.setups.pop().expect("a deck is not empty") {
             SetupKind::Current => Setup::Current,
-            SetupKind::OldAddress => {
-                Setup::OldAddress(name(self.random.random_range(0..self.layout.members)))
-            }
+            SetupKind::OldAddress => Setup::OldAddress(self.moved.clone()),
             SetupKind::ShortMaxTtl => Setup::ShortMaxTtl,
             SetupKind::NoKeyPrefix => Setup::NoKeyPrefix,
             SetupKind::FewerNodes => Setup::FewerNodes(self.some_nodes()),
@@ -223,8 +225,14 @@ impl Schedule {
     }
 
     pub(super) fn request(&mut self) -> Request {
+        // A hot key nearly always has a holder with whom a wrong grant would overlap.
+        let keys = if self.random.random_bool(0.4) {
+            HOT_KEYS
+        } else {
+            KEYS
+        };
         Request {
-            key: key(self.random.random_range(0..KEYS)),
+            key: key(self.random.random_range(0..keys)),
             wait: self.millis(0..8_000),
             hold: self.millis(50..2_000),
         }
