@@ -35,9 +35,7 @@ pub(crate) fn gaps(settings: &Settings, records: &[Record]) -> Vec<String> {
             gaps.push(format!("no event {kind:?}"));
         }
     }
-    let mut setups = setup_kinds(settings.preset, &layout);
-    setups.dedup();
-    for kind in setups {
+    for kind in setup_kinds(settings.preset, &layout) {
         let count = |kinds: &[SetupKind]| kinds.iter().filter(|&&it| it == kind).count();
         let (granted, refused) = (count(&granted), count(&refused));
         println!("jobs with {kind:?}: {granted} granted, {refused} refused");

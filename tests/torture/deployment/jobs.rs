@@ -15,6 +15,7 @@ use crate::deployment::schedule::{Request, Schedule};
 use crate::history::{Ask, Setup, any_of};
 use crate::log::Log;
 use crate::server::has_state;
+use crate::settings::{KEYS, MAX_TTL, VIEW_LEASE};
 use crate::testbed::Testbed;
 
 /// Concurrent jobs.
@@ -67,6 +68,9 @@ pub(super) struct Jobs<'a> {
     log: Arc<Log>,
     launched: AtomicU32,
     gate: Mutex<Gate>,
+    /// Held by the job with an old address. Two such jobs would keep restarting each other's
+    /// quarantine of the former server, and neither would ever admit it.
+    old_address: Mutex<()>,
 }
 
 /// Ends all lanes on drop.
@@ -86,6 +90,7 @@ impl<'a> Jobs<'a> {
             log: Log::create(history, JOBS_PROCESS),
             launched: AtomicU32::new(1),
             gate: Mutex::default(),
+            old_address: Mutex::default(),
         }
     }
 
@@ -143,15 +148,22 @@ impl<'a> Jobs<'a> {
             let needs_anchor = needs_anchor && setup != Setup::Current;
             let anchor = needs_anchor.then(|| self.anchor(&setup)).flatten();
             if anchor.is_some() || !needs_anchor {
-                self.run_job(&setup, &schedule.request(), anchor);
+                self.run_job(&setup, &mut schedule, anchor);
             }
             self.gate.lock().running -= 1;
         }
     }
 
-    fn run_job(&self, setup: &Setup, request: &Request, mut anchor: Option<Anchor<'_>>) {
+    fn run_job(&self, setup: &Setup, schedule: &mut Schedule, mut anchor: Option<Anchor<'_>>) {
+        let (request, _turn) = match setup {
+            Setup::OldAddress(moved) => match self.old_address.try_lock() {
+                Some(turn) => (self.request_at(moved, schedule), Some(turn)),
+                None => return,
+            },
+            _ => (schedule.request(), None),
+        };
         let ask = any_of(JOBS_PROCESS) | Ask::from(self.launched.fetch_add(1, Ordering::Relaxed));
-        let mut job = Job::launch(self.cli, &self.log, ask, setup, request);
+        let mut job = Job::launch(self.cli, &self.log, ask, setup, &request);
         while job.is_running() {
             let mut gate = self.gate.lock();
             if job.is_granted() {
@@ -167,6 +179,26 @@ impl<'a> Jobs<'a> {
             std::thread::sleep(POLL_INTERVAL);
         }
         job.finish(&self.log);
+    }
+
+    /// Draws a request for a key of `node`, with a wait that outlasts a readmission.
+    fn request_at(&self, node: &str, schedule: &mut Schedule) -> Request {
+        let router = self.testbed.router();
+        let is_at_node = |key: &str| {
+            router.as_ref().is_none_or(|router| {
+                let route = router.route(key).expect("a key");
+                route.replicas.iter().any(|replica| **replica == *node)
+            })
+        };
+        let mut request = schedule.request();
+        for _ in 0..KEYS {
+            if is_at_node(&request.key) {
+                break;
+            }
+            request = schedule.request();
+        }
+        request.wait += MAX_TTL + VIEW_LEASE;
+        request
     }
 
     /// Returns an anchor on a server that `setup` names and that reveals the cluster.

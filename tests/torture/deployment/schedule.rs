@@ -65,7 +65,7 @@ pub(super) fn setup_kinds(preset: Preset, layout: &Layout) -> Vec<SetupKind> {
         Preset::Stale if layout.has_key_prefix => {
             vec![Current, OldAddress, ShortMaxTtl, NoKeyPrefix, Urls]
         }
-        Preset::Stale => vec![Current, OldAddress, OldAddress, ShortMaxTtl],
+        Preset::Stale => vec![Current, OldAddress, ShortMaxTtl],
         Preset::Partial => vec![Current, FewerNodes, Urls],
         Preset::Blackout => vec![Current, ShortMaxTtl, Urls],
         _ => vec![Current],
