@@ -203,7 +203,6 @@ pub(crate) const DURABLE_ALONE: Scenario = Scenario {
     sights: &[
         Seen::Restamped,
         Seen::Contended,
-        Seen::Disturbed,
         Seen::Moved,
     ],
     ..STALE_FILE

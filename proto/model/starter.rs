@@ -1,7 +1,7 @@
 //! Starters: processes that drive a [`Bootstrap`].
 //!
-//! Each step is atomic: an observation of all servers, or one request. A starter may pause
-//! between any two steps. Each member may adopt the view that a starter has written at any time.
+//! Each step is atomic: an observation of all servers, or one request with the observation that
+//! it calls for. A starter may pause between any two steps. Each member may adopt the view that a starter has written at any time.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -208,7 +208,7 @@ impl Explored {
         world.starters[who] = Shared::new(starter);
     }
 
-    /// Sends one request or makes one observation.
+    /// Sends a request if one is due, and then observes unless another one is.
     fn advance(&self, world: &mut World, (who, starter): (usize, &Starter), mut run: Run) -> Stage {
         let (tries, nonces) = (starter.tries, run.nonces + 1);
         let fresh = || format!("start-{who}-{tries}-{nonces}").into();
@@ -222,8 +222,11 @@ impl Explored {
                 self.see(Seen::Disturbed);
             }
             (run.bootstrap).on_reply(starter_clock(world.tick), index, &request, &reply);
-            return Stage::Running(Box::new(run));
+            if run.bootstrap.next(fresh).unwrap() != Step::Observe {
+                return Stage::Running(Box::new(run));
+            }
         }
+        let fresh = || format!("cluster-{who}-{tries}").into();
         if self.stop_replaced_server(world) {
             run.bootstrap.restart_wait();
         }
