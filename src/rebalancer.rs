@@ -15,6 +15,7 @@ mod change;
 mod executor;
 mod force;
 mod plan;
+mod raise;
 mod readmit;
 mod seal;
 
@@ -26,6 +27,8 @@ use std::time::Duration;
 pub use change::Change;
 pub use force::ForceOutlook;
 pub use plan::{Detour, Moves, Plan};
+
+pub use crate::proto::membership::raise::{RaiseLimit, RaiseRefusal};
 
 use crate::clock::{self, Allowance};
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
@@ -201,6 +204,21 @@ pub enum RebalanceError {
         needed: usize,
         /// The answers of the others.
         causes: Vec<NodeCause>,
+    },
+    /// [`Rebalancer::raise_fences`]: a guard refuses the fence. Nothing was done.
+    #[error(transparent)]
+    RaiseRefused(#[from] RaiseRefusal),
+    /// [`Rebalancer::raise_fences`]: the epoch is high enough, but some members do not serve
+    /// it. Repeat the call when they are back.
+    #[error(
+        "view {view} is high enough, but nodes that do not serve it may still grant lower fences: {}",
+        obstacles(nodes)
+    )]
+    RaiseIncomplete {
+        /// The newest view.
+        view: ViewId,
+        /// The members that do not serve it, and why.
+        nodes: Vec<(String, Obstacle)>,
     },
     /// The text is not a plan.
     #[error("not a plan: {detail}")]

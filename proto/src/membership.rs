@@ -6,6 +6,7 @@ pub mod new_start;
 mod observation;
 mod obstacle;
 pub mod paxos;
+pub mod raise;
 mod requests;
 pub mod seal;
 pub mod shortfall;

@@ -12,5 +12,6 @@ mod first_start;
 mod idle;
 mod labels;
 mod lifecycle;
+mod raise_fences;
 mod rebalancing;
 mod renewal;

@@ -1,0 +1,129 @@
+//! Raising a cluster's fences above one that a resource has stored.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Progress, RebalanceError, Rebalancer, Report};
+use crate::clock;
+use crate::cluster::driver;
+use crate::cluster::nodes::ViewNodes;
+use crate::cluster::proposer::{self, Vote};
+use crate::error::NodeCause;
+use crate::proto::lease::Fence;
+use crate::proto::membership::raise::{RaiseLimit, target_epoch};
+use crate::proto::membership::transition::Goal;
+use crate::proto::membership::view::View;
+use crate::proto::quorum::majority;
+use crate::rebalancer::executor::Executor;
+
+/// The pause after a vote that did not decide the raised view.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+impl Rebalancer {
+    /// Moves the cluster to an epoch in which every new fence is higher than `above`.
+    ///
+    /// Call it after a total data loss, with the highest fence that any protected resource has
+    /// stored; see [fencing](crate::guide::fencing). **It cannot be undone.** Locks stay
+    /// available, and leases that were granted earlier keep their fences.
+    ///
+    /// Succeeds only when every member serves such an epoch; a member that lost its data is
+    /// readmitted first, and `progress` reports that wait. If the epoch is high enough already,
+    /// there is no vote, so the call can be repeated.
+    ///
+    /// # Errors
+    /// [`RebalanceError::RaiseRefused`] and [`UnderWay`](RebalanceError::UnderWay): this call
+    /// raised nothing. [`RaiseIncomplete`](RebalanceError::RaiseIncomplete): some members do
+    /// not serve the new epoch. [`TooFewVotes`](RebalanceError::TooFewVotes),
+    /// [`Superseded`](RebalanceError::Superseded) and [`Cluster`](RebalanceError::Cluster).
+    ///
+    /// # Cancel safety
+    /// May be dropped at any point. The raise may still take effect; repeat the call to be sure.
+    pub async fn raise_fences(
+        &self,
+        above: Fence,
+        limit: RaiseLimit,
+        progress: impl FnMut(&Progress),
+    ) -> Result<Report, RebalanceError> {
+        let started_at = clock::now();
+        let mut view_nodes = self.refreshed().await?;
+        let from = view_nodes.view.id();
+        while let Some(raised) = raised_view(&view_nodes, above, limit)? {
+            if let Err(error) = self.decide_raise(&view_nodes, &raised).await? {
+                if clock::now() >= started_at + self.patience {
+                    return Err(error);
+                }
+                clock::sleep_until(clock::now() + RETRY_DELAY).await;
+            }
+            view_nodes = self.refreshed().await?;
+        }
+        // A member that serves an older view may still grant lower fences.
+        let members = view_nodes.view.members().map(|node| node.name.clone());
+        let adopted = Executor::new(self, &view_nodes, Goal::Keep, BTreeSet::new(), Vec::new())
+            .awaiting(members.collect())
+            .run(progress)
+            .await;
+        match adopted {
+            Ok(report) => Ok(Report {
+                from,
+                elapsed: clock::now().saturating_since(started_at),
+                ..report
+            }),
+            Err(RebalanceError::Blocked { nodes }) => Err(RebalanceError::RaiseIncomplete {
+                view: self.leases.nodes().view.id(),
+                nodes,
+            }),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Puts `raised` to the vote, and distributes the view that is decided, which may be
+    /// another process's proposal. The inner error is one that another vote may not have.
+    async fn decide_raise(
+        &self,
+        view_nodes: &ViewNodes,
+        raised: &View,
+    ) -> Result<Result<(), RebalanceError>, RebalanceError> {
+        let (view, handles) = (&view_nodes.view, view_nodes.handles());
+        Ok(match proposer::decide(view, handles, raised).await? {
+            Vote::Decided(decided) => {
+                let members = self.leases.membership.registry().members(&decided)?;
+                driver::spread(&decided, &members, &[]);
+                self.leases.membership.move_up(*decided, members);
+                Ok(())
+            }
+            Vote::Overtaken => Err(RebalanceError::Superseded { view: view.id() }),
+            Vote::TooFew { voted, refusals } => {
+                let causes = refusals.into_iter().map(|(node, refusal)| NodeCause {
+                    node: Arc::clone(&handles[node.get()].name),
+                    cause: refusal.into(),
+                });
+                Err(RebalanceError::TooFewVotes {
+                    voted,
+                    needed: majority(view.deciders().len()),
+                    causes: causes.collect(),
+                })
+            }
+        })
+    }
+}
+
+/// Returns the view to propose, or `None` if the current view's fences are higher than `above`.
+fn raised_view(
+    view_nodes: &ViewNodes,
+    above: Fence,
+    limit: RaiseLimit,
+) -> Result<Option<View>, RebalanceError> {
+    let view = &view_nodes.view;
+    // P6 applies to stable views only: after a joint view, this proposal would be an abort.
+    if view.next().is_some() {
+        return Err(RebalanceError::UnderWay { view: view.id() });
+    }
+    // The earliest clock counts, so that one fast clock cannot lift the limit.
+    let handles = view_nodes.handles().iter();
+    let clocks = handles.filter_map(|handle| handle.node.wall_clock());
+    let now = clocks.fold(clock::wall(), Duration::min);
+    let epoch = target_epoch(view.id().epoch, above, limit, now)?;
+    let raised = epoch.map(|epoch| View::stable(epoch, view.topology().clone(), &view.nonces()));
+    Ok(raised.transpose()?)
+}
