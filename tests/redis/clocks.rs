@@ -106,6 +106,41 @@ async fn a_step_forward_gives_no_lock_away() {
     assert!(second.fence() > guard.fence());
 }
 
+/// Returns the result of a lock on a server whose clock was stepped by `step_ms` after the
+/// router had been idle for [`MAX_TTL`].
+async fn lock_after_idle_step(view_lease: Duration, step_ms: i64) -> Result<(), Error> {
+    let mut clockwork = Clockwork::start();
+    let builder = Router::builder().init(Init::Now);
+    let builder = builder.node("a", clockwork.server.url());
+    let builder = builder.configure(|config| {
+        config.router.ttl = MAX_TTL;
+        config.router.max_ttl = MAX_TTL;
+        config.router.view_lease = view_lease;
+    });
+    let router = builder.connect().await.expect("a router");
+    // The idle time is the subject of the test.
+    tokio::time::sleep(MAX_TTL + ms(500)).await;
+    clockwork.shim.step(step_ms);
+    router.try_acquire(KEY).await.map(drop)
+}
+
+/// Without a reading for `MAX_TTL`, the bound is 11 % of it plus 2 ms: 332 ms. Readings at
+/// least every `view_lease` lower it, here to 35 ms.
+#[tokio::test]
+#[cfg_attr(
+    not(target_os = "linux"),
+    ignore = "the library that steps a server's clock is made for Linux"
+)]
+async fn an_idle_router_detects_steps_above_11_percent_of_its_view_lease() {
+    let (rarely, often) = (Duration::from_secs(60), ms(300));
+    let missed = lock_after_idle_step(rarely, 330).await;
+    assert!(missed.is_ok(), "{missed:?}");
+    for (view_lease, step_ms) in [(rarely, 700), (often, 330)] {
+        let refused = lock_after_idle_step(view_lease, step_ms).await.unwrap_err();
+        assert_eq!(stepped(&refused), 1, "{view_lease:?}: {refused}");
+    }
+}
+
 /// chrony corrects clocks by up to 83,333 parts per million unless it is told otherwise.
 #[tokio::test]
 #[cfg_attr(

@@ -11,6 +11,13 @@
 //! still relied upon: not that between two readings, but that over the life of a lock. The
 //! entries of a lease outlast it by what a service that corrects the time may gain in it,
 //! so only steps put a server on hold.
+//!
+//! Two readings cannot tell a step from a correction that gained as much between them. So a
+//! step goes undetected if it is at most 11 % of the time since the last reading (or of the
+//! longest ttl, if that is less) plus 2 ms; the round trips of both readings add to that. The
+//! entries of a lease outlast it by 11 % of its ttl plus 2 ms, which covers such a step if the
+//! ttl is at least the time between the readings. The periodic STATUS of an idle router is
+//! preceded by a reading like any other request, so that time is at most `view_lease`.
 
 use std::time::Duration;
 
@@ -238,6 +245,7 @@ pub(crate) fn time_of_release(replies: &[u8], nonce_echo: u32) -> Option<Duratio
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::proto::time::{kept_for, valid_until};
 
     const TTL: Duration = Duration::from_secs(3);
 
@@ -384,6 +392,34 @@ mod tests {
             let verdict = clock.read(at(hour), at(hour), wall(hour + step), TTL);
             let is_ahead = matches!(verdict, Verdict::Ahead(_));
             assert_eq!(is_ahead, is_noticed, "{step}: {verdict:?}");
+        }
+    }
+
+    /// Whether `step` is detected after `silence`, where round trips take no time.
+    fn is_detected(step: Duration, silence: u64) -> bool {
+        let mut clock = ClockMonitor::default();
+        clock.read(at(0), at(0), wall(0), TTL);
+        let verdict = clock.read(at(silence), at(silence), wall(silence) + step, TTL);
+        matches!(verdict, Verdict::Ahead(_))
+    }
+
+    #[test]
+    fn the_largest_undetected_step_is_11_percent_of_the_silence_plus_2_ms() {
+        // The last silence counts as the longest ttl.
+        for (silence, bound) in [(0, 2), (100, 13), (1_000, 112), (3_000, 332), (9_000, 332)] {
+            let above = ms(bound) + Duration::from_micros(1);
+            assert!(!is_detected(ms(bound), silence), "{silence}");
+            assert!(is_detected(above, silence), "{silence}");
+        }
+    }
+
+    #[test]
+    fn a_step_that_cuts_a_lease_short_is_detected_unless_the_silence_exceeds_its_ttl() {
+        for ttl in [100, 1_000, 2_500] {
+            let relied_on = valid_until(at(0), ms(ttl)).saturating_since(at(0));
+            let harmful = kept_for(ms(ttl)) - relied_on + Duration::from_micros(1);
+            assert!(is_detected(harmful, ttl), "{ttl}");
+            assert!(!is_detected(harmful, ttl + 1), "{ttl}");
         }
     }
 
