@@ -30,6 +30,7 @@ mod lost_clusters;
 mod membership;
 mod permits;
 mod planning;
+mod raise_fences;
 mod redis_cluster;
 mod refusing;
 mod restarts;

@@ -2,6 +2,7 @@
 //! those that only the view in force names.
 
 mod access;
+mod calendar;
 pub(crate) mod monitor;
 mod names;
 mod state;
@@ -19,6 +20,7 @@ use ringlock::proto::node::message::{Incarnation, NodeState, NodeStatus};
 use ringlock::{Config, NodeConfig, NodeError, ViewId};
 use serde::Serialize;
 
+pub(crate) use self::calendar::epoch_ahead_text;
 pub(crate) use self::state::State;
 use crate::output::{Exit, Failure};
 

@@ -13,6 +13,7 @@ pub(crate) mod init;
 pub(crate) mod locks;
 pub(crate) mod man;
 pub(crate) mod plan;
+pub(crate) mod raise_fences;
 pub(crate) mod readmit;
 pub(crate) mod release;
 pub(crate) mod resume;

@@ -23,7 +23,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use commands::{
     abort, apply, bench, completions, doctor, drain, elect, exec, force, init, locks, man, plan,
-    readmit, release, resume, ring, route, seal, serve_status, status, top,
+    raise_fences, readmit, release, resume, ring, route, seal, serve_status, status, top,
 };
 use config_source::{ConfigSource, SourceOptions};
 use console::Term;
@@ -55,6 +55,7 @@ enum Command {
     Drain(drain::Options),
     Force(force::Options),
     Readmit(readmit::Options),
+    RaiseFences(raise_fences::Options),
     Route(route::Options),
     Ring(ring::Options),
     Locks(locks::Options),
@@ -148,6 +149,7 @@ fn run(command: Command, source: &SourceOptions, output: Output) -> Result<ExitC
             Command::Drain(options) => drain::run(&options, config, output).await,
             Command::Force(options) => force::run(&options, config, output).await,
             Command::Readmit(options) => readmit::run(&options, config, output).await,
+            Command::RaiseFences(options) => raise_fences::run(&options, config, output).await,
             Command::Route(options) => route::run(&options, config, output).await,
             Command::Ring(options) => ring::run(&options, &config, output).await,
             Command::Locks(options) => locks::run(&options, &config, output).await,

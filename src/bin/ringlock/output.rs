@@ -41,7 +41,7 @@ pub(crate) const EXITS: [(Exit, &str); 13] = [
     ),
     (
         Exit::Usage,
-        "the command line, the configuration or the key is wrong; force: refused, nothing was done",
+        "the command line, the configuration or the key is wrong; force, raise-fences: refused, nothing was done",
     ),
     (
         Exit::Failed,
@@ -77,7 +77,7 @@ pub(crate) const EXITS: [(Exit, &str); 13] = [
     ),
     (
         Exit::Interrupted,
-        "ended by SIGINT; what init, apply, drain, resume, abort, force or readmit had done stays",
+        "ended by SIGINT; what init, apply, drain, resume, abort, force, readmit or raise-fences had done stays",
     ),
     (Exit::Terminated, "the same, by SIGTERM"),
 ];

@@ -11,7 +11,7 @@ use ringlock::{Config, parse_duration};
 use serde::Serialize;
 
 use self::outage::{Outage, Service};
-use crate::cluster::{Cluster, Seen, State, ViewState, located};
+use crate::cluster::{Cluster, Seen, State, ViewState, epoch_ahead_text, located};
 use crate::output::{Exit, Failure, Output, or_dash};
 use crate::table::{Table, table};
 
@@ -52,6 +52,9 @@ struct Status {
     /// The newest view that is served; `null` if there is none.
     view: Option<String>,
     epoch: Option<u32>,
+    /// Until when a total data loss would lower the fences, in RFC 3339; `null` if the
+    /// calendar has passed the epoch.
+    epoch_ahead_until: Option<String>,
     /// What is known of that view.
     knowledge: ViewState,
     is_degraded: bool,
@@ -180,6 +183,7 @@ pub(crate) async fn run(
         summary: service.summary,
         view: view.map(|view| view.to_string()),
         epoch: view.map(|view| view.epoch),
+        epoch_ahead_until: snapshot.epoch_ahead_until(),
         knowledge,
         is_degraded: nodes.iter().any(|node| node.state != State::Serving)
             || !unconfigured.is_empty()
@@ -301,6 +305,9 @@ fn human(status: &Status, meaning: String) -> String {
     }
     for semaphore in &status.permits {
         text += &format!("\n{}", permits::human(semaphore));
+    }
+    if let Some(until) = &status.epoch_ahead_until {
+        text += &format!("\n{}", epoch_ahead_text(until));
     }
     text + &status.hot.as_ref().map_or_else(String::new, hot::human)
 }

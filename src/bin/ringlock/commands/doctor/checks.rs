@@ -8,7 +8,9 @@ use ringlock::proto::membership::new_start::{VoteOutlook, vote_outlook};
 use ringlock::{Config, Init, NodeErrorKind};
 
 use crate::checklist::Report;
-use crate::cluster::{ClusterSnapshot, Seen, ServerReport, State, ViewState, located};
+use crate::cluster::{
+    ClusterSnapshot, Seen, ServerReport, State, ViewState, epoch_ahead_text, located,
+};
 
 /// The setting with which a Redis Cluster serves nothing unless it serves every slot.
 const FULL_COVERAGE: &str = "cluster-require-full-coverage";
@@ -264,6 +266,12 @@ pub(super) fn together(config: &Config, snapshot: &ClusterSnapshot<'_>, report: 
     families(snapshot, report);
     views(config, snapshot, report);
     let Some(view) = &snapshot.view else { return };
+    // Every young cluster is ahead of the calendar, so this is no warning.
+    let fences = snapshot.epoch_ahead_until().map_or_else(
+        || "the calendar has passed the epoch: fences survive a total data loss".into(),
+        |until| epoch_ahead_text(&until),
+    );
+    report.ok("fences", None, fences);
     let config = snapshot.named(config);
     let topologies = [Some(view.topology()), view.next()];
     let differences = topologies.into_iter().flatten();

@@ -1,0 +1,133 @@
+//! `ringlock raise-fences`: moves the cluster above a fence that a resource has stored.
+
+use std::process::ExitCode;
+
+use clap::Args;
+use ringlock::rebalancer::{Phase, Progress, RaiseLimit, RaiseRefusal, RebalanceError};
+use ringlock::{Config, Fence};
+use serde::Serialize;
+
+use crate::change_run::Patience;
+use crate::connection::connect;
+use crate::interrupts::Interrupts;
+use crate::output::{Exit, Failure, Output};
+use crate::progress::ProgressReporter;
+
+const READ_EXACTLY: &str =
+    "read the fence from the resource as a 64-bit integer or as text, and pass all of its digits";
+
+/// Makes every new fence higher than a given one. This cannot be undone.
+///
+/// Use it when resources reject writes after all servers lost their data: the
+/// new cluster may have started below the old fences. Locks stay available, and
+/// leases that were granted earlier keep their fences. The command succeeds
+/// only when every node serves the new epoch, and it is safe to repeat.
+#[derive(Args, Debug)]
+pub(crate) struct Options {
+    /// The highest fence that any protected resource has stored.
+    #[arg(value_name = "FENCE", allow_negative_numbers = true, value_parser = parse_fence)]
+    above: Fence,
+
+    /// Accept a fence that is more than one year ahead of the calendar.
+    #[arg(long)]
+    allow_far_ahead: bool,
+
+    #[command(flatten)]
+    patience: Patience,
+}
+
+fn parse_fence(text: &str) -> Result<Fence, String> {
+    text.parse().map_err(|error| {
+        if text.contains(['.', 'e', 'E']) && text.parse::<f64>().is_ok() {
+            format!("a floating-point number has lost digits: {READ_EXACTLY}")
+        } else {
+            format!("{error}, in decimal digits without a sign or leading zeros")
+        }
+    })
+}
+
+#[derive(Serialize)]
+struct Raised {
+    /// The given fence, as text: many JSON parsers round numbers of this size.
+    above: String,
+    /// The view before the command.
+    from: String,
+    /// The view that every node serves now.
+    to: String,
+    /// False if the epoch was high enough before the command.
+    is_raised: bool,
+}
+
+pub(crate) async fn run(
+    options: &Options,
+    config: Config,
+    output: Output,
+) -> Result<ExitCode, Failure> {
+    let limit = if options.allow_far_ahead {
+        RaiseLimit::Overridden
+    } else {
+        RaiseLimit::OneYear
+    };
+    let mut interrupts = Interrupts::listen()?;
+    let raise = async {
+        let router = connect(config).await?;
+        let rebalancer = options.patience.of(router.rebalancer());
+        let mut reporter = ProgressReporter::new(output);
+        let watch = |progress: &Progress| {
+            // That phase prepares the nodes of a membership change; a raise has none.
+            if progress.phase != Phase::Beginning {
+                reporter.readmission(progress);
+            }
+        };
+        let raised = rebalancer.raise_fences(options.above, limit, watch).await;
+        raised.map_err(failure)
+    };
+    let report = tokio::select! {
+        report = raise => report?,
+        exit = interrupts.recv() => {
+            let message = "interrupted: the fences may or may not be raised";
+            return Err(Failure::new(exit, message).next("repeat the command"));
+        }
+    };
+    let raised = Raised {
+        above: options.above.to_string(),
+        from: report.from.to_string(),
+        to: report.to.to_string(),
+        is_raised: report.from.epoch <= options.above.epoch(),
+    };
+    output.report(&raised, human)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn failure(error: RebalanceError) -> Failure {
+    match error {
+        RebalanceError::RaiseRefused(refusal) => {
+            let next = match refusal {
+                RaiseRefusal::Rounded { .. } => READ_EXACTLY,
+                RaiseRefusal::FarAhead { .. } => {
+                    "check the fence and the clocks; if they are right, add --allow-far-ahead, which cannot be undone"
+                }
+                _ => "check the fence; if the resource really stores it, reset it there",
+            };
+            Failure::new(Exit::Usage, format!("nothing was done: {refusal}")).next(next)
+        }
+        RebalanceError::RaiseIncomplete { .. } | RebalanceError::TooFewVotes { .. } => {
+            Failure::from(error).next("bring these nodes back, then repeat the command")
+        }
+        RebalanceError::Superseded { .. } => {
+            Failure::new(Exit::Failed, "other proposals kept winning the vote")
+                .next("repeat the command")
+        }
+        error => error.into(),
+    }
+}
+
+fn human(raised: &Raised) -> String {
+    let Raised { above, to, .. } = raised;
+    let outcome = if raised.is_raised {
+        "raised"
+    } else {
+        "nothing to raise"
+    };
+    format!("{outcome}: every node serves view {to}, and new fences are above {above}")
+}
