@@ -28,6 +28,7 @@ mod locks;
 mod look;
 mod lost_clusters;
 mod membership;
+mod nonces;
 mod permits;
 mod planning;
 mod raise_fences;

@@ -5,13 +5,14 @@ use std::time::Duration;
 use console::style;
 use ringlock::NodeErrorKind;
 use ringlock::proto::membership::new_start::{VoteOutlook, vote_outlook};
+use ringlock::proto::membership::seal::is_unbroken;
 use ringlock::proto::membership::view::View;
 use ringlock::proto::node::message::NodeState;
 use ringlock::proto::time::outwait;
 use serde::Serialize;
 
-use super::{ClusterSnapshot, Seen};
-use crate::output::span;
+use super::{ClusterSnapshot, Seen, ServerReport};
+use crate::output::{printable, span};
 
 /// How much longer than `max_ttl` a router may take to readmit a node.
 const READMISSION: Duration = Duration::from_secs(1);
@@ -28,6 +29,8 @@ pub(crate) enum State {
     Refusing,
     /// It serves an older one.
     Behind,
+    /// Its server serves a view, but not under the nonce that the newest view lists for it.
+    Foreign,
     /// It is quarantined, and waits for readmission.
     Quarantined,
     /// It is sealed, and its server has not restarted yet.
@@ -51,6 +54,7 @@ impl State {
             Self::Settling => "settling",
             Self::Refusing => "refusing",
             Self::Behind => "behind",
+            Self::Foreign => "foreign",
             Self::Quarantined => "quarantined",
             Self::Sealed => "sealed",
             Self::Absent => "absent",
@@ -103,9 +107,13 @@ impl ClusterSnapshot<'_> {
                         (State::Unsuitable, Some(reason))
                     }
                     (Ok(seen), None) => {
-                        let is_out = !self.is_member(&server_report.name);
-                        let newest = self.view.as_ref().map(|view| (view, is_out));
-                        let found = state(seen, newest, can_vote);
+                        let mut found =
+                            state(&server_report.name, seen, self.view.as_ref(), can_vote);
+                        if let Some(address) = self.address_in_view(server_report)
+                            && found.0 != State::Unsuitable
+                        {
+                            found.1 = Some(wrong_address(server_report, address));
+                        }
                         match self.settles_in(seen).filter(|_| found.0 == State::Serving) {
                             Some(left) => (State::Settling, Some(settling(left))),
                             None => found,
@@ -122,6 +130,17 @@ impl ClusterSnapshot<'_> {
                 },
             );
         states.collect()
+    }
+
+    /// Returns the view's address for a node, if the node is configured at another address and
+    /// the server there is not that node. Another address alone is no fault: it may be a tunnel.
+    pub(crate) fn address_in_view(&self, report: &ServerReport<'_>) -> Option<&str> {
+        let view = self.view.as_ref()?;
+        let node = view.index_of(&report.name)?;
+        let nonce = report.seen.as_ref().ok()?.status.nonce.as_ref();
+        let is_that_node = nonce.is_some_and(|nonce| is_unbroken(nonce, view.nonce(node)));
+        let address = &*view.member(node).address;
+        (!is_that_node && address != report.node.server.address()).then_some(address)
     }
 
     /// How long it takes at most until the leases that are kept alive count on this node,
@@ -145,18 +164,20 @@ impl ClusterSnapshot<'_> {
     }
 }
 
-/// `newest` is the newest view, and whether the node is not a member of it.
-/// `can_vote` is whether its members can readmit nodes.
+/// The state of the node `name`. `can_vote` is whether the members of the `newest` view can
+/// readmit nodes.
 fn state(
+    name: &str,
     seen: &Seen<'_>,
-    newest: Option<(&View, bool)>,
+    newest: Option<&View>,
     can_vote: bool,
 ) -> (State, Option<String>) {
     if let Err(error) = seen.facts.check() {
         return (State::Unsuitable, Some(error.to_string()));
     }
-    let known = newest.map(|(view, _)| view.id());
-    let is_out = newest.is_some_and(|(_, is_out)| is_out);
+    let known = newest.map(View::id);
+    let listed = newest.and_then(|view| Some(view.nonce(view.index_of(name)?)));
+    let is_out = newest.is_some() && listed.is_none();
     let (state, reason) = match seen.status.standing() {
         NodeState::Serving(view) if is_out && Some(view) == known => (
             State::Retired,
@@ -170,6 +191,10 @@ fn state(
             State::Retired,
             "it is not a member of the cluster: `ringlock plan add` makes it one".into(),
         ),
+        NodeState::Serving(view) if listed.is_some() && listed != seen.status.nonce.as_ref() => (
+            State::Foreign,
+            format!("its server serves view {view}, but not under the nonce that the cluster lists for this node: the server was replaced, or belongs to another node or cluster"),
+        ),
         NodeState::Serving(view) if Some(view) == known => {
             let reason = seen.refusal.as_ref().map(ToString::to_string);
             let state = if reason.is_some() { State::Refusing } else { State::Serving };
@@ -179,8 +204,8 @@ fn state(
             State::Behind,
             format!("it serves view {view}; the next router that connects gives it the newest view"),
         ),
-        NodeState::Quarantined if seen.is_sealed() => (State::Sealed, sealed(newest.map(|(view, _)| view))),
-        NodeState::Quarantined => (State::Quarantined, quarantined(newest.map(|(view, _)| view).filter(|_| can_vote))),
+        NodeState::Quarantined if seen.is_sealed() => (State::Sealed, sealed(newest)),
+        NodeState::Quarantined => (State::Quarantined, quarantined(newest.filter(|_| can_vote))),
         NodeState::Absent if seen.status.nonce.is_none() => {
             (State::Absent, "it has no state: it is new, or lost its data".into())
         }
@@ -198,6 +223,14 @@ fn state(
         None => reason,
     };
     (state, Some(reason))
+}
+
+fn wrong_address(report: &ServerReport<'_>, in_view: &str) -> String {
+    format!(
+        "the cluster has this node at {}, and the server at the configured address {} is not that node: correct the url; if both addresses lead to one server, it lost its data or was replaced",
+        printable(in_view.as_bytes()),
+        report.node.server.address()
+    )
 }
 
 fn settling(left: Duration) -> String {

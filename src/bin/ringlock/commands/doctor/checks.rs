@@ -395,7 +395,14 @@ fn views(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
             State::Serving | State::Settling => report.ok("view", name, view.id().to_string()),
             State::Behind => report.warn("view", name, reason, "connect any router"),
             State::Sealed => report.warn("view", name, "it is sealed", reason),
-            State::Quarantined | State::Absent => report.fail("view", name, reason, remedy),
+            State::Quarantined | State::Absent | State::Foreign => {
+                let remedy = match snapshot.address_in_view(server_report) {
+                    Some(address) => format!("set the node's url to {address}, or to another address of that server"),
+                    None if state == State::Foreign => "make the node's url lead to its current server; if no other cluster uses this server, empty it, and a running router readmits it".into(),
+                    None => remedy.into(),
+                };
+                report.fail("view", name, reason, remedy);
+            }
             State::Retired => report.warn("view", name, reason, "remove it from the configuration"),
             // Another check has reported it.
             State::Refusing | State::Unreachable | State::Denied | State::Unsuitable => {}

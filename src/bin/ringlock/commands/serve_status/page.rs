@@ -241,7 +241,11 @@ fn class(state: State) -> &'static str {
         State::Settling | State::Behind | State::Quarantined | State::Sealed | State::Absent => {
             "waits"
         }
-        State::Refusing | State::Unreachable | State::Denied | State::Unsuitable => "bad",
+        State::Refusing
+        | State::Unreachable
+        | State::Denied
+        | State::Unsuitable
+        | State::Foreign => "bad",
         State::Retired => "retired",
     }
 }

@@ -332,7 +332,11 @@ fn colour(state: State) -> Color {
         State::Settling | State::Behind | State::Quarantined | State::Sealed | State::Absent => {
             Color::Yellow
         }
-        State::Refusing | State::Unreachable | State::Denied | State::Unsuitable => Color::Red,
+        State::Refusing
+        | State::Unreachable
+        | State::Denied
+        | State::Unsuitable
+        | State::Foreign => Color::Red,
         State::Retired => Color::DarkGray,
     }
 }

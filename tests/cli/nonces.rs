@@ -1,0 +1,85 @@
+//! Servers that are not the node which the configuration takes them for.
+
+use ringlock_test_support::RedisServer;
+use serde_json::Value;
+
+use crate::membership::{SHORT, states};
+use crate::testbed::{Job, Testbed};
+
+/// Asserts that `status` and `doctor` report node b as out, in `state`. Returns their texts.
+#[track_caller]
+fn assert_b_is_out(testbed: &Testbed, state: &str) -> [String; 2] {
+    let (text, status) = testbed.both(&["status"], 4);
+    let expected = [("a", "serving"), ("b", state), ("c", "serving")];
+    assert_eq!(states(&status), expected, "{text}");
+    assert!(
+        text.contains("of the keys cannot be locked: 1 of 3"),
+        "{text}"
+    );
+    let (doctor, _) = testbed.both(&["doctor"], 4);
+    assert!(doctor.contains("FAIL view on b"), "{doctor}");
+    [text, doctor]
+}
+
+fn first_overview(testbed: &Testbed) -> Value {
+    let top = Job::of(testbed, testbed.command(&["top", "--json"]));
+    serde_json::from_str(&top.first).unwrap()
+}
+
+/// Node b moves to the fourth server; the configuration keeps its old address.
+fn with_stale_address() -> Testbed {
+    let testbed = Testbed::short(4, 3, 1);
+    let urls = testbed.urls();
+    assert_eq!(testbed.run(&["drain", "b"]).code, 0);
+    let moved = [urls[0].clone(), urls[3].clone(), urls[2].clone()];
+    testbed.configure(&moved, 1, SHORT);
+    let plan = testbed.plan(&["add", "b", "--url", &urls[3]]);
+    let run = testbed.run(&["apply", &plan]);
+    assert_eq!(run.code, 0, "{run:?}");
+    testbed.both(&["status"], 0);
+    testbed.configure(&urls[..3], 1, SHORT);
+    testbed
+}
+
+#[test]
+fn a_stale_address_is_reported_with_the_address_in_the_view() {
+    let testbed = with_stale_address();
+    let expected = format!("the cluster has this node at {}", testbed.urls()[3]);
+    // The old server still serves the view that retired it.
+    for text in assert_b_is_out(&testbed, "foreign") {
+        assert!(text.contains(&expected), "{text}");
+    }
+    let overview = first_overview(&testbed);
+    assert_eq!(overview["nodes"][1]["state"], "foreign", "{overview}");
+    let summary = overview["summary"].as_str().unwrap();
+    assert!(summary.contains("cannot be locked"), "{overview}");
+
+    testbed.servers[1].flush();
+    for text in assert_b_is_out(&testbed, "absent") {
+        assert!(text.contains(&expected), "{text}");
+        assert!(!text.contains("readmit"), "{text}");
+    }
+}
+
+#[test]
+fn a_server_with_the_newest_view_and_another_nonce_does_not_serve() {
+    let testbed = Testbed::short(3, 3, 1);
+    let mut write = redis::cmd("HSET");
+    write.arg(&["ringlock!m", "nonce", "another"]);
+    write.exec(&mut testbed.servers[1].client()).unwrap();
+    for text in assert_b_is_out(&testbed, "foreign") {
+        assert!(text.contains("not under the nonce"), "{text}");
+    }
+}
+
+#[test]
+fn another_address_of_the_same_server_is_no_fault() {
+    let (server, port) = RedisServer::start_on_tcp(&[]);
+    let testbed = Testbed::of(vec![server], 1);
+    testbed.init();
+    let other_address = format!("redis://127.0.0.1:{port}");
+    assert_ne!(testbed.urls()[0], other_address);
+    testbed.configure(&[other_address], 1, "");
+    let (text, _) = testbed.both(&["status"], 0);
+    assert!(text.starts_with("all keys can be locked"), "{text}");
+}
