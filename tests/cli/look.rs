@@ -204,7 +204,7 @@ fn status_reports_when_a_node_is_back() {
     let mut testbed = Testbed::new(3, 3);
     testbed.init();
     testbed.servers[0].restart();
-    // Its router marks the node, and lets it in again after max_ttl.
+    // Its router marks the node, and lets it in again after max_ttl + view_lease.
     let job = Job::start(&testbed, &["k"], "echo ready; cat");
     until("the node is marked", || {
         let json = testbed.run(&["status", "--json"]).json();
@@ -212,7 +212,7 @@ fn status_reports_when_a_node_is_back() {
     });
     let (human, _) = testbed.both(&["status"], 4);
     assert!(
-        human.contains("it is readmitted in 31.") && human.contains("at most"),
+        human.contains("it is readmitted in 42.") && human.contains("at most"),
         "{human}"
     );
     assert_eq!(job.end(true).code, 0);

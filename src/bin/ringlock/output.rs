@@ -170,7 +170,7 @@ impl From<Error> for Failure {
             error if error.is_contention() => failure
                 .next("wait longer with --wait, or see who holds it with `ringlock locks --key`"),
             error if lacks_data(error) => failure.next(
-                "a process that runs for max_ttl readmits such a node; if none does, use `ringlock readmit --wait`",
+                "a running process readmits such a node after max_ttl + view_lease; if none runs that long, use `ringlock readmit --wait`",
             ),
             _ => failure.next("check each node with `ringlock doctor`"),
         }

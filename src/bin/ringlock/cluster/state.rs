@@ -14,8 +14,9 @@ use serde::Serialize;
 use super::{ClusterSnapshot, Seen, ServerReport};
 use crate::output::{printable, span};
 
-/// How much longer than `max_ttl` a router may take to readmit a node.
-const READMISSION: Duration = Duration::from_secs(1);
+/// How much longer than `max_ttl + view_lease` a router may take to readmit a node: up to a
+/// second for the vote that excludes the node, and as much for the vote that readmits it.
+const READMISSION_MARGIN: Duration = Duration::from_secs(2);
 
 /// The state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -147,8 +148,8 @@ impl ClusterSnapshot<'_> {
     /// if it has come back: the loss of another one before that may end them.
     ///
     /// The nodes of a new cluster begin moments apart, and no lease is older. A node that
-    /// lost its data is `max_ttl` behind the others. Half of that tells the two apart, also
-    /// on a slow machine. New nodes have settled when their change ends.
+    /// lost its data is more than `max_ttl` behind the others. Half of that tells the two apart,
+    /// also on a slow machine. New nodes have settled when their change ends.
     pub(crate) fn settles_in(&self, seen: &Seen<'_>) -> Option<Duration> {
         let view = self.view.as_ref().filter(|view| view.next().is_none())?;
         let span = view.longest_ttl();
@@ -256,7 +257,8 @@ fn quarantined(view: Option<&View>) -> String {
     let waits = "it waits to be readmitted and grants nothing";
     match view {
         Some(view) => {
-            let at_most = outwait(view.longest_ttl()) + READMISSION;
+            let at_most =
+                outwait(view.longest_ttl() + view.longest_view_lease()) + READMISSION_MARGIN;
             format!(
                 "{waits}; while a router runs, it is readmitted in {} at most; if none runs that long, use `ringlock readmit --wait`",
                 span(at_most)

@@ -22,8 +22,8 @@ const LOOK_AGAIN: Duration = Duration::from_millis(500);
 ///
 /// A node that restarted empty is kept out until every lock that it may have
 /// held has expired; a running router then readmits it. Processes that end
-/// before max_ttl, such as those of cron, restart the wait each time: this
-/// command stays. It exits with 0 when the nodes serve and the leases that are
+/// before max_ttl + view_lease, such as those of cron, restart the wait each
+/// time: this command stays. It exits with 0 when the nodes serve and the leases that are
 /// kept alive are on them, so that the next server may be restarted; with 4
 /// where some are out.
 #[derive(Args, Debug)]
@@ -172,7 +172,7 @@ async fn wait(
         done = readmit => done,
         exit = interrupts.recv() => {
             let message = "interrupted: nodes that are out stay out, and the next call starts the wait again";
-            Err(Failure::new(exit, message).next("let it run for max_ttl and a second"))
+            Err(Failure::new(exit, message).next("let it run for max_ttl + view_lease and a few seconds"))
         }
     }
 }

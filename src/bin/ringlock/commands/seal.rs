@@ -23,8 +23,8 @@ use crate::progress::ProgressReporter;
 /// A sealed node grants and extends nothing. Its locks stay, if they last until
 /// the server is back, and the first router that sees it lets it serve again.
 /// This needs all data: stop the server with SHUTDOWN SAVE, or let it keep an
-/// append-only file. Without the data the node waits for max_ttl, as after any
-/// other restart. The same holds where no router has run for that long.
+/// append-only file. Without the data the node waits for max_ttl + view_lease,
+/// as after any other restart. The same holds where no router has run for max_ttl.
 ///
 /// Routers take a seal back after max_ttl. For a server that goes for good, use
 /// `ringlock drain`.
@@ -231,7 +231,7 @@ fn refused(error: RebalanceError, names: &str) -> Failure {
             "restart one server after the other, and take those out that are lost; see `ringlock status`",
         ),
         RebalanceError::TooFewVotes { .. } => failure.next(format!(
-            "the others could not let {names} serve again: restart without a seal, and the keys wait for max_ttl; or use three nodes"
+            "the others could not let {names} serve again: restart without a seal, and the keys wait for max_ttl + view_lease (max_ttl with one node); or use three nodes"
         )),
         _ => failure,
     }

@@ -380,7 +380,7 @@ fn views(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
             "leave a router running, or run `ringlock readmit --wait`: either readmits it once most others serve"
         }
         VoteOutlook::StartsAnew => {
-            "most nodes lost their data: leave a router with init = \"wait\" running: it starts the cluster again after max_ttl"
+            "most nodes lost their data: leave a router with init = \"wait\" running: it starts the cluster again after max_ttl + view_lease (max_ttl with one node)"
         }
         VoteOutlook::Awaits(_) => {
             "most nodes lost their data: bring the others back, and a running router starts the cluster again; if they never return, use `ringlock force`"
