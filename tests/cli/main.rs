@@ -22,6 +22,7 @@ mod hand;
 mod hot;
 mod installation;
 mod joining;
+mod key_prefix;
 mod live;
 mod live_page;
 mod locks;

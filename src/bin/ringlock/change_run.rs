@@ -9,6 +9,7 @@ use ringlock::rebalancer::{Progress, RebalanceError, Rebalancer, Report};
 use ringlock::{Config, Error, Router, ViewId, parse_duration};
 use serde::Serialize;
 
+use crate::cluster::key_prefix;
 use crate::connection::connect;
 use crate::interrupts::Interrupts;
 use crate::node_text::NodeText;
@@ -83,6 +84,7 @@ pub(crate) async fn run(
         Ok(report) => {
             let mut report = ChangeReport::from(report);
             let view = router.view();
+            let config = key_prefix::adopted(&config, view.topology());
             report.differences = config.differences(view.topology());
             let is_missing = |node: &&Node| config.nodes.iter().all(|own| own.name != node.name);
             let missing = view.topology().nodes.iter().filter(is_missing);

@@ -3,6 +3,7 @@
 
 mod access;
 mod calendar;
+pub(crate) mod key_prefix;
 pub(crate) mod monitor;
 mod names;
 mod state;
@@ -36,9 +37,12 @@ const MAX_STEPS: usize = 4;
 #[derive(Debug)]
 pub(crate) struct Cluster {
     config: Config,
+    nodes: Vec<NodeConfig>,
     configured: Vec<Node>,
     /// Members that are not configured, as successive views name them.
     others: [OnceCell<Vec<Node>>; MAX_STEPS],
+    /// The same servers with the cluster's key prefix, if `config` adopts another one.
+    with_served_prefix: OnceCell<Box<Cluster>>,
 }
 
 /// A node of the configuration, or of the view.
@@ -74,19 +78,47 @@ impl Cluster {
 
     /// These servers.
     pub(crate) fn of(config: &Config, nodes: &[NodeConfig]) -> Result<Self, Failure> {
-        let nodes = nodes.iter().map(|node| Node::new(config, node));
-        let mut configured = nodes.collect::<Result<Vec<_>, _>>()?;
+        let configured = nodes.iter().map(|node| Node::new(config, node));
+        let mut configured = configured.collect::<Result<Vec<_>, _>>()?;
         configured.sort_by(|a, b| a.name.as_bytes().cmp(b.name.as_bytes()));
         Ok(Self {
             config: config.clone(),
+            nodes: nodes.to_vec(),
             configured,
             others: std::array::from_fn(|_| OnceCell::new()),
+            with_served_prefix: OnceCell::new(),
         })
+    }
+
+    /// Inspects every server, with the cluster's key prefix. Fails if another prefix is
+    /// configured.
+    pub(crate) async fn snapshot(&self) -> Result<ClusterSnapshot<'_>, Failure> {
+        let snapshot = self.snapshot_with_any_prefix().await?;
+        if let Some(view) = &snapshot.view {
+            key_prefix::check(&self.config, view.topology())?;
+        }
+        Ok(snapshot)
+    }
+
+    /// Like [`snapshot`](Self::snapshot), but keeps a configured prefix that differs.
+    pub(crate) async fn snapshot_with_any_prefix(&self) -> Result<ClusterSnapshot<'_>, Failure> {
+        let snapshot = self.inspect_members().await?;
+        let Some(view) = &snapshot.view else {
+            return Ok(snapshot);
+        };
+        let config = key_prefix::adopted(&self.config, view.topology());
+        if config.router.key_prefix == self.config.router.key_prefix {
+            return Ok(snapshot);
+        }
+        // A connection is bound to the prefix that it was opened with.
+        let cluster = Box::new(Self::of(&config, &self.nodes)?);
+        let cluster = self.with_served_prefix.get_or_init(|| cluster);
+        cluster.inspect_members().await
     }
 
     /// Inspects every server, all at once; then those that the newest view
     /// names in addition.
-    pub(crate) async fn snapshot(&self) -> Result<ClusterSnapshot<'_>, Failure> {
+    async fn inspect_members(&self) -> Result<ClusterSnapshot<'_>, Failure> {
         let mut server_reports = inspect_all(&self.configured).await;
         for others in &self.others {
             let view = newest(&server_reports);

@@ -12,7 +12,7 @@ use ringlock::proto::membership::topology::Topology;
 use ringlock::proto::membership::view::View;
 use ringlock::{Config, NodeConfig};
 
-use crate::cluster::{Node, ServerReport, newest};
+use crate::cluster::{Node, ServerReport, key_prefix, newest};
 use crate::connection::impatiently;
 use crate::output::{Exit, Failure};
 
@@ -269,7 +269,7 @@ fn as_served(config: &Config, seeds: &[Node], reports: &[ServerReport<'_>], view
     });
     let nodes: Vec<NodeConfig> = members.collect();
     let others = others.into_iter().map(|(node, _)| node.clone());
-    let mut served = with_settings(config.clone(), topology);
+    let mut served = with_settings(key_prefix::adopted(config, topology), topology);
     served.nodes = nodes.into_iter().chain(others).collect();
     served
 }

@@ -5,7 +5,7 @@ use ringlock::Config;
 use ringlock::proto::membership::shortfall::Shortfall;
 use ringlock::proto::membership::view::View;
 
-use super::{ClusterSnapshot, ServerReport};
+use super::{ClusterSnapshot, ServerReport, key_prefix};
 
 /// Gives each server the name that its cluster has for it, as its nonce shows.
 pub(super) fn take_over(view: &View, server_reports: &mut [ServerReport<'_>]) {
@@ -31,9 +31,13 @@ pub(super) fn take_over(view: &View, server_reports: &mut [ServerReport<'_>]) {
 }
 
 impl ClusterSnapshot<'_> {
-    /// The configuration with the names that the cluster has for its nodes.
+    /// The configuration with the names that the cluster has for its nodes, and with the
+    /// key prefix that it adopts from the cluster.
     pub(crate) fn named(&self, config: &Config) -> Config {
-        let mut config = config.clone();
+        let mut config = match &self.view {
+            Some(view) => key_prefix::adopted(config, view.topology()),
+            None => config.clone(),
+        };
         for node in &mut config.nodes {
             let mut reports = self.server_reports.iter();
             if let Some(report) = reports.find(|report| report.node.name == node.name) {

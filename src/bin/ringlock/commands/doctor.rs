@@ -69,7 +69,8 @@ async fn servers(config: &Config, cluster: &Cluster, report: &mut Report) {
 async fn started(cluster: &Cluster) -> Result<ClusterSnapshot<'_>, Failure> {
     let deadline = Instant::now() + START;
     loop {
-        let snapshot = cluster.snapshot().await?;
+        // The topology check reports a prefix that differs.
+        let snapshot = cluster.snapshot_with_any_prefix().await?;
         let errors = snapshot
             .server_reports
             .iter()

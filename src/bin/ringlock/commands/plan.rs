@@ -15,7 +15,7 @@ use ringlock::{Config, Plan};
 
 use self::changes::{Line, Wanted};
 use crate::checklist::Verdict;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, key_prefix};
 use crate::config_source::SourceOptions;
 use crate::connection::connect;
 use crate::output::{Exit, Failure, FormatOptions, Output};
@@ -114,6 +114,7 @@ pub(crate) async fn run(
     let wanted: Vec<&Wanted> = wanted.collect();
     let router = connect(config.clone()).await?;
     let view = router.view();
+    let config = key_prefix::adopted(&config, view.topology());
     let introduced: Vec<_> = wanted
         .iter()
         .filter_map(|wanted| wanted.introduces(&config))

@@ -1,0 +1,34 @@
+//! Which key prefix a command uses: the same rule as a router's when it connects.
+
+use ringlock::proto::membership::topology::{Topology, encode_key_prefix};
+use ringlock::{Config, RouterConfig};
+
+use crate::output::{Exit, Failure, printable};
+
+/// Returns `config` with the cluster's key prefix, unless `config` has a prefix other than the
+/// default, or the cluster's prefix is unknown.
+pub(crate) fn adopted(config: &Config, served: &Topology) -> Config {
+    let mut config = config.clone();
+    if config.router.key_prefix == RouterConfig::default().key_prefix
+        && let Some(prefix) = served.decoded_key_prefix()
+    {
+        config.router.key_prefix = prefix;
+    }
+    config
+}
+
+/// Refuses a prefix that differs from the cluster's even after [`adopted`]: the command would
+/// report held keys as free.
+pub(super) fn check(config: &Config, served: &Topology) -> Result<(), Failure> {
+    let own = encode_key_prefix(&adopted(config, served).router.key_prefix);
+    let Some(recorded) = served.key_prefix().filter(|&recorded| recorded != own) else {
+        return Ok(());
+    };
+    let recorded = printable(recorded.as_bytes());
+    let message = format!("router.key_prefix is \"{recorded}\" in the cluster, but \"{own}\" here");
+    let next = match served.decoded_key_prefix() {
+        Some(_) => "remove key_prefix from the configuration, or set it to the cluster's",
+        None => "the cluster stores only the start of a long prefix: set key_prefix in a file",
+    };
+    Err(Failure::new(Exit::Failed, message).next(next))
+}

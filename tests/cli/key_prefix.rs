@@ -1,0 +1,82 @@
+//! Commands that read the servers directly use the cluster's key prefix.
+
+use std::io::BufRead;
+
+use crate::membership::SHORT;
+use crate::testbed::{Job, TOKEN, Testbed, until};
+
+/// A cluster of one node with this prefix, on which `job` is locked.
+fn cluster(prefix: &str) -> Testbed {
+    let settings = format!("{SHORT}\nkey_prefix = {prefix:?}");
+    let testbed = Testbed::with_times(1, 1, 1, &settings);
+    let mut set = redis::cmd("SET");
+    set.arg(format!("{prefix}job"))
+        .arg(&[TOKEN, "PX", "600000"]);
+    set.exec(&mut testbed.servers[0].client()).unwrap();
+    testbed
+}
+
+#[test]
+fn the_default_prefix_adopts_the_clusters_by_file_and_by_url() {
+    for (prefix, is_by_url) in [("lock/", false), ("é\"\\/", true), ("", false)] {
+        let testbed = cluster(prefix);
+        testbed.configure(&testbed.urls(), 1, SHORT);
+        let url = testbed.urls().remove(0);
+        let source: &[&str] = if is_by_url { &["--nodes", &url] } else { &[] };
+        let run = |arguments: &[&str]| {
+            let run = testbed.run(&[arguments, source].concat());
+            assert_eq!(run.code, 0, "{prefix}: {run:?}");
+            run
+        };
+        assert_eq!(run(&["locks", "-o", "name"]).stdout, "job\n");
+        for command in ["status", "doctor", "init"] {
+            run(&[command]);
+        }
+        let top = testbed.command(&[&["top", "--json", "--every", "500ms"], source].concat());
+        let mut top = Job::of(&testbed, top);
+        until("top shows the lock", || {
+            let mut line = String::new();
+            top.lines.read_line(&mut line).unwrap();
+            line.contains("\"job\"")
+        });
+        let released = run(&["release", "job", "--force", "--json"]).json();
+        assert_eq!(released["is_released"], true, "{released}");
+        assert_eq!(run(&["locks", "-o", "name"]).stdout, "");
+    }
+}
+
+#[test]
+fn another_configured_prefix_is_refused() {
+    let testbed = cluster("lock/");
+    testbed.configure(
+        &testbed.urls(),
+        1,
+        &format!("{SHORT}\nkey_prefix = \"other/\""),
+    );
+    for arguments in [
+        &["locks"][..],
+        &["release", "job", "--force"],
+        &["status"],
+        &["top", "--json"],
+    ] {
+        let run = testbed.run(arguments);
+        assert_eq!(run.code, 3, "{run:?}");
+        for part in ["router.key_prefix", "lock/", "other/"] {
+            assert!(run.stderr.contains(part), "{run:?}");
+        }
+    }
+    let (doctor, _) = testbed.both(&["doctor"], 4);
+    assert!(
+        doctor.contains("FAIL topology: router.key_prefix"),
+        "{doctor}"
+    );
+}
+
+#[test]
+fn a_prefix_too_long_for_the_view_must_be_configured() {
+    let testbed = cluster(&"p".repeat(300));
+    assert_eq!(testbed.run(&["locks", "-o", "name"]).stdout, "job\n");
+    let run = testbed.run(&["locks", "--nodes", &testbed.urls()[0]]);
+    assert_eq!(run.code, 3, "{run:?}");
+    assert!(run.stderr.contains("set key_prefix in a file"), "{run:?}");
+}
