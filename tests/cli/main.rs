@@ -29,6 +29,7 @@ mod locks;
 mod look;
 mod lost_clusters;
 mod membership;
+mod node_lists;
 mod nonces;
 mod permits;
 mod planning;

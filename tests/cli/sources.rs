@@ -10,7 +10,7 @@ use ringlock_test_support::RedisServer;
 impl Testbed {
     /// Runs the program in the testbed's folder, with no more of an environment
     /// than these variables.
-    fn run_in(&self, variables: &[(&str, &str)], arguments: &[&str]) -> Run {
+    pub(crate) fn run_in(&self, variables: &[(&str, &str)], arguments: &[&str]) -> Run {
         let output = Command::new(env!("CARGO_BIN_EXE_ringlock"))
             .args(arguments)
             .current_dir(self.folder.path())
@@ -97,7 +97,7 @@ fn the_command_line_comes_before_the_environment_and_that_before_files() {
             "the user's configuration",
         ),
     ] {
-        let run = testbed.run_in(variables, &[&["doctor"], flags].concat());
+        let run = testbed.run_in(variables, &[&["doctor", "--no-init"], flags].concat());
         assert_eq!(run.code, 0, "{run:?}");
         assert!(run.stdout.contains(used), "{used}: {run:?}");
     }
@@ -162,7 +162,10 @@ fn urls_are_enough_for_a_first_lock() {
 #[test]
 fn urls_take_names_and_settings_from_the_cluster() {
     let testbed = Testbed::short(3, 3, 3);
-    let one = [("RINGLOCK_NODES", &*testbed.urls()[1])];
+    let one = [
+        ("RINGLOCK_NODES", &*testbed.urls()[1]),
+        ("RINGLOCK_INIT", "never"),
+    ];
     for command in ["status", "doctor", "init", "readmit"] {
         let run = testbed.run_in(&one, &[command]);
         assert_eq!(run.code, 0, "{run:?}");

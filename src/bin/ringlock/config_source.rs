@@ -187,7 +187,7 @@ impl fmt::Display for ConfigSource {
 }
 
 /// The value of a variable, unless it is blank.
-fn variable(name: &str) -> Option<OsString> {
+pub(crate) fn variable(name: &str) -> Option<OsString> {
     let is_set = |value: &OsString| !value.to_string_lossy().trim().is_empty();
     std::env::var_os(name).filter(is_set)
 }

@@ -7,6 +7,7 @@ mod commands;
 mod config_source;
 mod connection;
 mod followed_keys;
+mod init_policy;
 mod interrupts;
 mod key_text;
 mod locks_view;

@@ -1,6 +1,7 @@
 //! `ringlock doctor`: what is wrong, and how to fix it.
 
 pub(crate) mod checks;
+mod node_list;
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -11,6 +12,7 @@ use ringlock::{Config, ConfigError, NodeError, NodeErrorKind};
 use crate::checklist::{Report, Verdict};
 use crate::cluster::{Cluster, ClusterSnapshot};
 use crate::config_source::{ConfigSource, SourceOptions};
+use crate::init_policy;
 use crate::output::{Exit, Failure, Output};
 
 /// How long a server may take to answer that was started right before the command, and how
@@ -27,6 +29,18 @@ pub(crate) struct Options {
     /// Print nothing: the exit code says whether a check failed.
     #[arg(short, long)]
     quiet: bool,
+
+    /// Check the setup of processes that never create a cluster: those with
+    /// --no-init. RINGLOCK_INIT=never has the same effect.
+    #[arg(long)]
+    no_init: bool,
+}
+
+/// The configuration under test.
+struct Setup {
+    config: Config,
+    /// The URLs that were given in place of a file.
+    urls: Option<Vec<String>>,
 }
 
 pub(crate) async fn run(
@@ -35,9 +49,9 @@ pub(crate) async fn run(
     output: Output,
 ) -> Result<ExitCode, Failure> {
     let mut report = Report::default();
-    if let Some(config) = configuration(source, &mut report).await {
-        match Cluster::new(&config) {
-            Ok(cluster) => servers(&config, &cluster, &mut report).await,
+    if let Some(setup) = configuration(options, source, &mut report).await {
+        match Cluster::new(&setup.config) {
+            Ok(cluster) => servers(&setup, &cluster, &mut report).await,
             Err(failure) => report.nodes(failure),
         }
     }
@@ -54,12 +68,15 @@ pub(crate) async fn run(
     })
 }
 
-async fn servers(config: &Config, cluster: &Cluster, report: &mut Report) {
+async fn servers(setup: &Setup, cluster: &Cluster, report: &mut Report) {
     match started(cluster).await {
         Ok(mut snapshot) => {
             checks::processor(report).await;
             checks::servers(&mut snapshot, report).await;
-            checks::together(config, &snapshot, report);
+            checks::together(&setup.config, &snapshot, report);
+            if let (Some(urls), Some(view)) = (&setup.urls, &snapshot.view) {
+                node_list::check(urls, &setup.config, view, report);
+            }
         }
         Err(failure) => report.nodes(failure),
     }
@@ -85,13 +102,21 @@ async fn started(cluster: &Cluster) -> Result<ClusterSnapshot<'_>, Failure> {
 }
 
 /// Checks what needs no server. `None` if there is no readable configuration.
-async fn configuration(source: &SourceOptions, report: &mut Report) -> Option<Config> {
+async fn configuration(
+    options: &Options,
+    source: &SourceOptions,
+    report: &mut Report,
+) -> Option<Setup> {
     let read = async {
         let source = ConfigSource::choose(source)?;
-        let config = source.complete(source.read()?).await?;
-        Ok::<_, Failure>((source, config))
+        let mut config = source.read()?;
+        config.router.init = init_policy::resolve(config.router.init, options.no_init)?;
+        let urls = config.nodes.iter().map(|node| node.url.clone());
+        let urls = matches!(source, ConfigSource::Nodes { .. }).then(|| urls.collect());
+        let config = source.complete(config).await?;
+        Ok::<_, Failure>((source, Setup { config, urls }))
     };
-    let (source, config) = match read.await {
+    let (source, Setup { config, urls }) = match read.await {
         Ok(read) => read,
         Err(failure) => {
             let remedy = failure.next.unwrap_or_default();
@@ -122,5 +147,5 @@ async fn configuration(source: &SourceOptions, report: &mut Report) -> Option<Co
         }
     }
     checks::labels(&config, report);
-    Some(config)
+    Some(Setup { config, urls })
 }

@@ -49,10 +49,15 @@ pub(crate) struct Options {
     #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = duration)]
     grace: Duration,
 
-    /// Start the cluster if no node serves a view, although the configuration has
-    /// init = "never".
+    /// Start the cluster if no node serves a view, although the configuration or
+    /// RINGLOCK_INIT says never.
     #[arg(long)]
     init: bool,
+
+    /// Never create a cluster, like init = "never" or RINGLOCK_INIT=never. Use it
+    /// when the URLs name only some of the nodes.
+    #[arg(long, conflicts_with = "init")]
+    no_init: bool,
 
     /// The command and its arguments.
     #[arg(last = true, required = true, num_args = 1.., value_name = "COMMAND")]
@@ -78,6 +83,7 @@ impl From<Options> for exec::Options {
             signal: options.signal,
             grace: options.grace,
             init: options.init,
+            no_init: options.no_init,
             command: options.command,
             tenure: Tenure::Terms,
         }

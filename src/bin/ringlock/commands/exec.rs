@@ -24,6 +24,7 @@ use signals::{Signals, killed_by};
 
 use crate::cluster::IN_MEMORY;
 use crate::connection::connect_for;
+use crate::init_policy;
 use crate::key_text::KeyText;
 use crate::output::{Exit, Failure, Output, printable};
 
@@ -130,10 +131,15 @@ pub(crate) struct Options {
     #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = duration)]
     pub(crate) grace: Duration,
 
-    /// Start the cluster if no node serves a view, although the configuration has
-    /// init = "never".
+    /// Start the cluster if no node serves a view, although the configuration or
+    /// RINGLOCK_INIT says never.
     #[arg(long)]
     pub(crate) init: bool,
+
+    /// Never create a cluster, like init = "never" or RINGLOCK_INIT=never. Use it
+    /// when the URLs name only some of the nodes.
+    #[arg(long, conflicts_with = "init")]
+    pub(crate) no_init: bool,
 
     /// The command and its arguments.
     #[arg(last = true, required = true, num_args = 1.., value_name = "COMMAND")]
@@ -216,6 +222,7 @@ async fn attempt(
         let message = format!("{IN_MEMORY}, and a lock there excludes no other process");
         return Err(Failure::new(Exit::Failed, message).next("configure Redis or Valkey nodes"));
     }
+    config.router.init = init_policy::resolve(config.router.init, options.no_init)?;
     if options.init && config.router.init == Init::Never {
         config.router.init = Init::Wait;
     }

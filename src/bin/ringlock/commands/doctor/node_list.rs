@@ -1,0 +1,39 @@
+//! The check that a list of URLs names every node.
+//!
+//! An empty server cannot tell that it once belonged to a larger cluster. If all servers in a
+//! partial list lose their data, a process that may create a cluster creates a second one on
+//! them. That cannot be prevented then, so it is reported while the cluster is healthy.
+
+use ringlock::proto::membership::view::View;
+use ringlock::{Config, Init};
+
+use crate::checklist::Report;
+
+const CHECK: &str = "node list";
+
+/// `given` are the URLs that the user gave; `config` also has the members that they led to.
+pub(super) fn check(given: &[String], config: &Config, view: &View, report: &mut Report) {
+    let members = &view.next().unwrap_or(view.topology()).nodes;
+    let is_given = |name: &str| {
+        let mut nodes = config.nodes.iter();
+        nodes.any(|node| node.name == name && given.contains(&node.url))
+    };
+    let missing = members.iter().filter(|member| !is_given(&member.name));
+    let missing: Vec<&str> = missing.map(|member| &*member.address).collect();
+    let (named, all) = (members.len() - missing.len(), members.len());
+    let found = format!("the URLs name {named} of {all} nodes");
+    if missing.is_empty() {
+        report.ok(CHECK, None, found);
+    } else if config.router.init == Init::Never {
+        report.ok(CHECK, None, format!("{found}, and init is never"));
+    } else {
+        let detail = format!(
+            "{found}: if those servers lose their data, a process with this list creates a second cluster on them, and a key can have two holders"
+        );
+        let remedy = format!(
+            "list all nodes (add {}), or set init to never with --no-init or RINGLOCK_INIT=never",
+            missing.join(", ")
+        );
+        report.fail(CHECK, None, detail, remedy);
+    }
+}
