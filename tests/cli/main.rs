@@ -18,6 +18,7 @@ mod exec;
 mod exec_ends;
 mod exec_stays;
 mod exec_terminal;
+mod failover;
 mod hand;
 mod hot;
 mod installation;

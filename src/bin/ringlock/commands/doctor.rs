@@ -1,6 +1,7 @@
 //! `ringlock doctor`: what is wrong, and how to fix it.
 
 pub(crate) mod checks;
+mod failover;
 mod node_list;
 
 use std::process::ExitCode;
@@ -74,6 +75,7 @@ async fn servers(setup: &Setup, cluster: &Cluster, report: &mut Report) {
             checks::processor(report).await;
             checks::servers(&mut snapshot, report).await;
             checks::together(&setup.config, &snapshot, report);
+            failover::check(&mut snapshot, report).await;
             if let (Some(urls), Some(view)) = (&setup.urls, &snapshot.view) {
                 node_list::check(urls, &setup.config, view, report);
             }

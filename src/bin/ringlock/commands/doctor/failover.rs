@@ -1,0 +1,104 @@
+//! The check for failovers that can give a key two holders.
+//!
+//! The other nodes shut a replaced primary out by a majority vote. If half of the nodes or more
+//! have an old primary that still runs and cannot be reached, those servers keep confirming
+//! the old view to the clients on their side of the partition. Only the servers can stop that,
+//! by refusing writes once they have lost a replica.
+
+use crate::checklist::Report;
+use crate::cluster::{ClusterSnapshot, Seen};
+
+const CHECK: &str = "failover";
+
+const MIN_REPLICAS: &str = "min-replicas-to-write";
+const MAX_LAG: &str = "min-replicas-max-lag";
+const NODE_TIMEOUT: &str = "cluster-node-timeout";
+
+const REMEDY: &str = "on each primary and its replicas, set min-replicas-to-write to the number of replicas, and min-replicas-max-lag (seconds, not 0) below the failover delay (Sentinel: down-after-milliseconds; Redis Cluster: cluster-node-timeout); a node then grants nothing while a replica is missing. Or use three or more servers without failover";
+
+pub(super) async fn check(snapshot: &mut ClusterSnapshot<'_>, report: &mut Report) {
+    let (mut members, mut can_fail_over, mut unprotected) = (0, 0, Vec::new());
+    for index in 0..snapshot.server_reports.len() {
+        if !snapshot.is_member(&snapshot.server_reports[index].name) {
+            continue;
+        }
+        members += 1;
+        let server_report = &mut snapshot.server_reports[index];
+        let address = server_report.node.server.address();
+        let has_sentinels = address.contains("+sentinel://");
+        let is_clustered = address.contains("+cluster://");
+        let outcome = match &mut server_report.seen {
+            Ok(seen) if has_sentinels || replicas(seen) > 0 => {
+                check_settings(seen, is_clustered).await
+            }
+            Err(_) if has_sentinels || is_clustered => Err("its settings cannot be read".into()),
+            _ => continue,
+        };
+        can_fail_over += 1;
+        if let Err(problem) = outcome {
+            unprotected.push(format!("{}: {problem}", server_report.name));
+        }
+    }
+    let exposed = unprotected.len();
+    if can_fail_over == 0 {
+        report.ok(CHECK, None, "no node is known to have replicas");
+    } else if exposed == 0 {
+        let detail = format!(
+            "a primary that is cut off stops writing after {MAX_LAG}, which must be below the failover delay"
+        );
+        report.ok(CHECK, None, detail);
+    } else if 2 * exposed < members {
+        let detail = format!(
+            "{can_fail_over} of {members} nodes can fail over, and a majority shuts an old primary out"
+        );
+        report.ok(CHECK, None, detail);
+    } else {
+        let limit = match members {
+            ..=2 => "one failover inside a network partition can give a key two holders".into(),
+            _ => format!(
+                "one node's failover is safe, but a key can get two holders if {} nodes have an old primary that still runs and cannot be reached",
+                members.div_ceil(2)
+            ),
+        };
+        let detail = format!(
+            "{exposed} of {members} nodes can fail over while the old primary keeps granting locks ({}): {limit}",
+            unprotected.join("; ")
+        );
+        report.warn(CHECK, None, detail, REMEDY);
+    }
+}
+
+fn replicas(seen: &Seen<'_>) -> u64 {
+    let connected = seen.facts.info("connected_slaves");
+    connected.and_then(|count| count.parse().ok()).unwrap_or(0)
+}
+
+/// Checks that the primary stops writing when it loses any replica. With a lower
+/// `min-replicas-to-write`, one replica can stay with it while another is promoted.
+async fn check_settings(seen: &mut Seen<'_>, is_clustered: bool) -> Result<(), String> {
+    let needed = replicas(seen).max(1);
+    let min_replicas = numeric_setting(seen, MIN_REPLICAS).await?;
+    if min_replicas < needed {
+        return Err(format!("{MIN_REPLICAS} is {min_replicas}, not {needed}"));
+    }
+    let max_lag = numeric_setting(seen, MAX_LAG).await?;
+    if max_lag == 0 {
+        return Err(format!("{MAX_LAG} is 0, which disables {MIN_REPLICAS}"));
+    }
+    // Other servers do not know their failover delay.
+    if is_clustered {
+        let timeout_ms = numeric_setting(seen, NODE_TIMEOUT).await?;
+        if max_lag.saturating_mul(1000) >= timeout_ms {
+            return Err(format!(
+                "{MAX_LAG} is {max_lag} s, but {NODE_TIMEOUT} is {timeout_ms} ms"
+            ));
+        }
+    }
+    Ok(())
+}
+
+async fn numeric_setting(seen: &mut Seen<'_>, name: &str) -> Result<u64, String> {
+    let value = seen.look.setting(name).await.ok().flatten();
+    let number = value.and_then(|value| value.parse().ok());
+    number.ok_or_else(|| format!("{name} cannot be read"))
+}

@@ -1,0 +1,142 @@
+//! What `doctor` says about nodes that can fail over, and whether its remedy works.
+
+use ringlock_test_support::edition::Edition;
+use ringlock_test_support::{RedisCluster, RedisServer};
+use serde_json::Value;
+
+use crate::membership::SHORT;
+use crate::testbed::{Job, Testbed, until};
+
+/// Starts a primary, and `replicas` replicas that are in sync with it.
+fn replicated(replicas: usize) -> (RedisServer, Vec<RedisServer>) {
+    let (primary, port) = RedisServer::start_on_tcp(&["--repl-diskless-sync-delay", "0"]);
+    let replica_of = ["--replicaof", "127.0.0.1", &port.to_string()];
+    let started = (0..replicas).map(|_| RedisServer::start_on_tcp(&replica_of).0);
+    let started = started.collect();
+    until("the replicas are in sync", || {
+        let mut info = redis::cmd("INFO");
+        let info: String = info
+            .arg("replication")
+            .query(&mut primary.client())
+            .unwrap();
+        info.matches("state=online").count() == replicas
+    });
+    (primary, started)
+}
+
+fn limit_writes(server: &RedisServer, min_replicas: u32, max_lag: u32) {
+    for setting in [
+        ("min-replicas-to-write", min_replicas),
+        ("min-replicas-max-lag", max_lag),
+    ] {
+        let mut config = redis::cmd("CONFIG");
+        config
+            .arg("SET")
+            .arg(setting)
+            .exec(&mut server.client())
+            .unwrap();
+    }
+}
+
+/// Returns the failover check of a `doctor` that exits with 0.
+#[track_caller]
+fn check(testbed: &Testbed) -> Value {
+    let run = testbed.run(&["doctor", "--json"]);
+    assert_eq!(run.code, 0, "{run:?}");
+    let report = run.json();
+    let mut checks = report["checks"].as_array().unwrap().iter();
+    checks
+        .find(|check| check["check"] == "failover")
+        .unwrap()
+        .clone()
+}
+
+#[track_caller]
+fn assert_warns(testbed: &Testbed, expected: &str) {
+    let check = check(testbed);
+    assert_eq!(check["verdict"], "warn", "{check}");
+    assert!(
+        check["detail"].as_str().unwrap().contains(expected),
+        "{check}"
+    );
+    let remedy = check["remedy"].as_str().unwrap();
+    for setting in ["min-replicas-to-write", "min-replicas-max-lag"] {
+        assert!(remedy.contains(setting), "{check}");
+    }
+}
+
+#[test]
+fn doctor_warns_from_half_of_the_nodes_on() {
+    let (first, _first_replicas) = replicated(1);
+    let (second, _second_replicas) = replicated(1);
+    let servers = vec![first, second, RedisServer::start(), RedisServer::start()];
+    let testbed = Testbed::of(servers, 1);
+    let with = |nodes: &[usize]| {
+        let urls: Vec<String> = nodes.iter().map(|&at| testbed.servers[at].url()).collect();
+        testbed.configure(&urls, 1, "");
+        &testbed
+    };
+    assert_eq!(check(with(&[2, 3]))["verdict"], "ok");
+    assert_eq!(check(with(&[0, 2, 3]))["verdict"], "ok");
+    assert_warns(with(&[0]), "1 of 1 nodes");
+    assert_warns(with(&[0, 2]), "one failover inside a network partition");
+    assert_warns(with(&[0, 1, 2]), "if 2 nodes have an old primary");
+    assert_warns(with(&[0, 1, 2, 3]), "2 of 4 nodes");
+    limit_writes(&testbed.servers[0], 1, 10);
+    assert_eq!(check(with(&[0, 1, 2]))["verdict"], "ok");
+}
+
+#[test]
+fn the_settings_that_doctor_accepts_stop_a_primary_that_loses_one_replica() {
+    let (primary, replicas) = replicated(2);
+    let testbed = Testbed::of(vec![primary], 1);
+    testbed.configure(&testbed.urls(), 1, &SHORT.replace("1s", "3s"));
+    let primary = &testbed.servers[0];
+    assert_warns(&testbed, "a: min-replicas-to-write is 0, not 2");
+    limit_writes(primary, 1, 3);
+    assert_warns(&testbed, "a: min-replicas-to-write is 1, not 2");
+    limit_writes(primary, 2, 0);
+    assert_warns(&testbed, "a: min-replicas-max-lag is 0");
+    limit_writes(primary, 2, 3);
+    assert_eq!(check(&testbed)["verdict"], "ok");
+
+    let holder = Job::start(&testbed, &["k", "--ttl", "3s"], "echo held; sleep 60");
+    assert_eq!(holder.first, "held");
+    // As in a partition, the connection stays open and the replica falls silent.
+    replicas[0].freeze();
+    let run = holder.end(false);
+    assert_eq!(run.code, 7, "{run:?}");
+    let run = testbed.run(&["exec", "other", "-n", "--", "true"]);
+    assert_eq!(run.code, 3, "{run:?}");
+    assert!(run.stderr.contains("NOREPLICAS"), "{run:?}");
+    replicas[0].thaw();
+}
+
+#[test]
+fn doctor_does_not_trust_settings_that_it_cannot_read() {
+    let (primary, _replicas) = replicated(1);
+    limit_writes(&primary, 1, 10);
+    primary.set_user("default", &["-config"]);
+    primary.set_user("ringlock", &["-config"]);
+    assert_warns(
+        &Testbed::of(vec![primary], 1),
+        "min-replicas-to-write cannot be read",
+    );
+}
+
+#[test]
+fn the_lag_must_be_below_the_node_timeout_of_a_redis_cluster() {
+    let cluster = RedisCluster::start(Edition::System);
+    let testbed = Testbed::of(Vec::new(), 1);
+    let tag = cluster.tags(0).next().unwrap();
+    testbed.configure(&[cluster.url(&tag)], 1, "");
+    let primary = cluster.server(0);
+    assert_warns(&testbed, "a: min-replicas-to-write is 0, not 1");
+    limit_writes(primary, 1, 10);
+    for (timeout, verdict) in [(10_000, "warn"), (15_000, "ok")] {
+        let mut config = redis::cmd("CONFIG");
+        config.arg(("SET", "cluster-node-timeout", timeout));
+        config.exec(&mut primary.client()).unwrap();
+        assert_eq!(check(&testbed)["verdict"], verdict);
+    }
+}
