@@ -81,3 +81,23 @@ fn bad_init_settings_are_refused() {
     let run = testbed.run(&["exec", "k", "--init", "--no-init", "--", "true"]);
     assert_eq!(run.code, 2, "{run:?}");
 }
+
+#[test]
+fn exec_and_elect_warn_of_a_partial_list_until_a_remedy_is_applied() {
+    let testbed = Testbed::short(3, 3, 3);
+    let urls = testbed.urls();
+    let all = urls.join(",");
+    for command in ["exec", "elect"] {
+        let stderr = |flags: &[&str]| {
+            let run = testbed.run_in(&[], &[&[command, "k"], flags, &["--", "true"]].concat());
+            assert_eq!(run.code, 0, "{run:?}");
+            run.stderr
+        };
+        let warning = stderr(&["--nodes", &urls[0]]);
+        for remedy in ["list all nodes", "RINGLOCK_INIT=never"] {
+            assert!(warning.contains(remedy), "{command}: {warning:?}");
+        }
+        assert_eq!(stderr(&["--nodes", &all]), "");
+        assert_eq!(stderr(&["--nodes", &urls[0], "--no-init"]), "");
+    }
+}
