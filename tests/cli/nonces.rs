@@ -73,6 +73,29 @@ fn a_server_with_the_newest_view_and_another_nonce_does_not_serve() {
 }
 
 #[test]
+fn a_replaced_server_that_serves_the_earlier_view_is_not_merely_behind() {
+    let testbed = Testbed::short(3, 3, 1);
+    // The other nodes move on while b's server keeps its view, as an old primary does.
+    let mut client = testbed.servers[1].client();
+    let mut saved = Vec::new();
+    for key in ["ringlock!id", "ringlock!m"] {
+        let dump: Vec<u8> = redis::cmd("DUMP").arg(key).query(&mut client).unwrap();
+        saved.push((key, dump));
+    }
+    testbed.servers[1].flush();
+    let run = testbed.run(&["readmit", "--wait"]);
+    assert_eq!(run.code, 0, "{run:?}");
+    for (key, dump) in saved {
+        let mut restore = redis::cmd("RESTORE");
+        restore.arg((key, 0, dump, "REPLACE"));
+        restore.exec(&mut client).unwrap();
+    }
+    for text in assert_b_is_out(&testbed, "foreign") {
+        assert!(text.contains("the server was replaced"), "{text}");
+    }
+}
+
+#[test]
 fn another_address_of_the_same_server_is_no_fault() {
     let (server, port) = RedisServer::start_on_tcp(&[]);
     let testbed = Testbed::of(vec![server], 1);

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use console::style;
 use ringlock::NodeErrorKind;
+use ringlock::proto::membership::identity::identifies;
 use ringlock::proto::membership::new_start::{VoteOutlook, vote_outlook};
-use ringlock::proto::membership::seal::is_unbroken;
 use ringlock::proto::membership::view::View;
 use ringlock::proto::node::message::NodeState;
 use ringlock::proto::time::outwait;
@@ -138,8 +138,7 @@ impl ClusterSnapshot<'_> {
     pub(crate) fn address_in_view(&self, report: &ServerReport<'_>) -> Option<&str> {
         let view = self.view.as_ref()?;
         let node = view.index_of(&report.name)?;
-        let nonce = report.seen.as_ref().ok()?.status.nonce.as_ref();
-        let is_that_node = nonce.is_some_and(|nonce| is_unbroken(nonce, view.nonce(node)));
+        let is_that_node = identifies(view, node, &report.seen.as_ref().ok()?.status);
         let address = &*view.member(node).address;
         (!is_that_node && address != report.node.server.address()).then_some(address)
     }
