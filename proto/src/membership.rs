@@ -10,6 +10,7 @@ mod obstacle;
 pub mod paxos;
 pub mod placeholder;
 pub mod quarantine_record;
+pub mod raise;
 mod requests;
 pub mod seal;
 pub mod shortfall;

@@ -41,7 +41,7 @@ pub(crate) const EXITS: [(Exit, &str); 13] = [
     ),
     (
         Exit::Usage,
-        "the command line, the configuration or the key is wrong; force: refused, nothing was done",
+        "the command line, the configuration or the key is wrong; force, raise-fences: refused, nothing was done",
     ),
     (
         Exit::Failed,
@@ -77,7 +77,7 @@ pub(crate) const EXITS: [(Exit, &str); 13] = [
     ),
     (
         Exit::Interrupted,
-        "ended by SIGINT; what init, apply, drain, resume, abort, force or readmit had done stays",
+        "ended by SIGINT; what init, apply, drain, resume, abort, force, readmit or raise-fences had done stays",
     ),
     (Exit::Terminated, "the same, by SIGTERM"),
 ];
@@ -170,7 +170,7 @@ impl From<Error> for Failure {
             error if error.is_contention() => failure
                 .next("wait longer with --wait, or see who holds it with `ringlock locks --key`"),
             error if lacks_data(error) => failure.next(
-                "a process that runs for max_ttl readmits such a node; if none does, use `ringlock readmit --wait`",
+                "a running process readmits such a node after max_ttl + view_lease; if none runs that long, use `ringlock readmit --wait`",
             ),
             _ => failure.next("check each node with `ringlock doctor`"),
         }

@@ -8,7 +8,9 @@ use ringlock::proto::membership::new_start::{VoteOutlook, vote_outlook};
 use ringlock::{Config, Init, NodeErrorKind};
 
 use crate::checklist::Report;
-use crate::cluster::{ClusterSnapshot, Seen, ServerReport, State, ViewState, located};
+use crate::cluster::{
+    ClusterSnapshot, Seen, ServerReport, State, ViewState, epoch_ahead_text, located,
+};
 
 /// The setting with which a Redis Cluster serves nothing unless it serves every slot.
 const FULL_COVERAGE: &str = "cluster-require-full-coverage";
@@ -264,6 +266,12 @@ pub(super) fn together(config: &Config, snapshot: &ClusterSnapshot<'_>, report: 
     families(snapshot, report);
     views(config, snapshot, report);
     let Some(view) = &snapshot.view else { return };
+    // Every young cluster is ahead of the calendar, so this is no warning.
+    let fences = snapshot.epoch_ahead_until().map_or_else(
+        || "the calendar has passed the epoch: fences survive a total data loss".into(),
+        |until| epoch_ahead_text(&until),
+    );
+    report.ok("fences", None, fences);
     let config = snapshot.named(config);
     let topologies = [Some(view.topology()), view.next()];
     let differences = topologies.into_iter().flatten();
@@ -372,7 +380,7 @@ fn views(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
             "leave a router running, or run `ringlock readmit --wait`: either readmits it once most others serve"
         }
         VoteOutlook::StartsAnew => {
-            "most nodes lost their data: leave a router with init = \"wait\" running: it starts the cluster again after max_ttl"
+            "most nodes lost their data: leave a router with init = \"wait\" running: it starts the cluster again after max_ttl + view_lease (max_ttl with one node)"
         }
         VoteOutlook::Awaits(_) => {
             "most nodes lost their data: bring the others back, and a running router starts the cluster again; if they never return, use `ringlock force`"
@@ -387,7 +395,14 @@ fn views(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
             State::Serving | State::Settling => report.ok("view", name, view.id().to_string()),
             State::Behind => report.warn("view", name, reason, "connect any router"),
             State::Sealed => report.warn("view", name, "it is sealed", reason),
-            State::Quarantined | State::Absent => report.fail("view", name, reason, remedy),
+            State::Quarantined | State::Absent | State::Foreign => {
+                let remedy = match snapshot.address_in_view(server_report) {
+                    Some(address) => format!("set the node's url to {address}, or to another address of that server"),
+                    None if state == State::Foreign => "make the node's url lead to its current server; if no other cluster uses this server, empty it, and a running router readmits it".into(),
+                    None => remedy.into(),
+                };
+                report.fail("view", name, reason, remedy);
+            }
             State::Retired => report.warn("view", name, reason, "remove it from the configuration"),
             // Another check has reported it.
             State::Refusing | State::Unreachable | State::Denied | State::Unsuitable => {}
