@@ -97,6 +97,16 @@ impl Faults {
         }
     }
 
+    /// Returns the faults that were added after `earlier`, a copy of this count.
+    pub(crate) fn since(&self, earlier: &Self) -> Self {
+        Self {
+            overlaps: self.overlaps - earlier.overlaps,
+            reversals: self.reversals - earlier.reversals,
+            late_releases: self.late_releases - earlier.late_releases,
+            first: self.first.clone().filter(|_| earlier.first.is_none()),
+        }
+    }
+
     pub(crate) fn overlap(&mut self, what: impl FnOnce() -> String) {
         self.overlaps += 1;
         self.first.get_or_insert_with(what);

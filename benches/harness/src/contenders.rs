@@ -2,6 +2,7 @@
 
 pub mod bare;
 pub(crate) mod ceiling;
+pub(crate) mod fleet;
 pub(crate) mod foreign;
 pub(crate) mod in_process;
 pub(crate) mod one_thread;

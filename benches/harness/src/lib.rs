@@ -4,8 +4,8 @@
 //! other benches use its servers, proxies and figures.
 //!
 //! Contenders take turns in short `rounds` under loads ([`load`]), and their
-//! results are checked (`checker`). `scenes` defines what is compared, `report`
-//! the forms of the output.
+//! results are checked (`checker`); `control` runs show that the check can fail.
+//! `scenes` defines what is compared, `report` the forms of the output.
 
 #![allow(
     clippy::print_stdout,
@@ -17,6 +17,7 @@ pub mod arguments;
 mod checker;
 pub mod cluster;
 pub mod contenders;
+mod control;
 pub mod cost;
 mod crowd;
 pub mod keys;
@@ -117,9 +118,11 @@ fn bench(
     let faults = &report.faults;
     let outcome = Outcome::of(faults);
     match outcome {
-        Outcome::Clean if is_json => {}
         Outcome::Clean => {
-            println!("no two holders overlapped, no fence went back, every release was in time");
+            control::check(&report.controls)?;
+            if !is_json {
+                println!("{}", control::verdict(&report.controls));
+            }
         }
         Outcome::Faulty => eprintln!(
             "error: {} overlaps, {} fences that went back, {} releases not in time; first: {}",
@@ -143,6 +146,7 @@ async fn play(options: &Options, effort: Effort, peers: &'static [Peer]) -> Resu
         rates: options.rates(effort),
         hold: options.hold,
         hot_hold: options.hot_hold,
+        max_ttl: options.max_ttl,
         is_full: effort == Effort::Full,
         report: Report::new(machine(options, &stage)?, plan),
         stage,

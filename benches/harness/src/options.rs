@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum as _};
 use ringlock::parse_duration;
 
+use super::contenders::TTL_MS;
 use super::rounds::Plan;
 use super::scenes::Scene;
 
@@ -53,6 +54,11 @@ pub(crate) struct Options {
     /// How long the hot key is held.
     #[arg(long, default_value = "1ms", value_parser = parse_duration)]
     pub(crate) hot_hold: Duration,
+
+    /// ringlock's max_ttl in the scenes restarts and limits: at least the 10 s TTL of the
+    /// locks. The default is the library's.
+    #[arg(long, value_parser = at_least_the_ttl)]
+    pub(crate) max_ttl: Option<Duration>,
 
     /// A delay to add in front of every node, in each direction.
     #[arg(long, default_value = "0s", value_parser = parse_duration)]
@@ -147,6 +153,15 @@ fn at_least_one(text: &str) -> Result<usize, String> {
         0 => Err("at least 1".into()),
         number => Ok(number),
     }
+}
+
+fn at_least_the_ttl(text: &str) -> Result<Duration, String> {
+    let max_ttl = parse_duration(text).map_err(|error| error.to_string())?;
+    let ttl = Duration::from_millis(TTL_MS);
+    if max_ttl < ttl {
+        return Err(format!("at least {ttl:?}, the TTL of the locks"));
+    }
+    Ok(max_ttl)
 }
 
 fn positive(text: &str) -> Result<f64, String> {

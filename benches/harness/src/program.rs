@@ -15,7 +15,8 @@ const EXIT_CODES: &str = "Exit codes:
   0  all is well
   1  holders overlapped, a fence went back, a release was late
   2  the command line is wrong
-  3  it could not be done: a node cannot be reached, a file cannot be written";
+  3  it could not be done: a node cannot be reached, a file cannot be written,
+     a control run found no overlap, a test of mutual exclusion had no grants";
 
 /// Compares sharded and quorum mode with each other and with peers, on servers
 /// that it starts or on yours.

@@ -12,6 +12,7 @@ use std::path::Path;
 use serde::Serialize;
 
 use super::checker::Faults;
+use super::control::Control;
 use super::rounds::{Measurement, Plan};
 use crate::Fault;
 use comparison::Comparison;
@@ -26,6 +27,7 @@ pub(crate) struct Report {
     pub(crate) plan: Plan,
     pub(crate) comparisons: Vec<Comparison>,
     pub(crate) faults: Faults,
+    pub(crate) controls: Vec<Control>,
     /// What a reader must know to interpret the figures.
     pub(crate) notes: Vec<String>,
     pub(crate) measurements: Vec<Measurement>,
@@ -99,6 +101,8 @@ pub(crate) struct Restart {
     pub(crate) pairs: u64,
     /// Grants while others held the key, against the rules of this kind of lock.
     pub(crate) overlaps: u64,
+    /// Overlaps in the control run, which only ringlock has.
+    pub(crate) control_overlaps: Option<u64>,
     /// Fences that were not higher than an earlier one of their key.
     pub(crate) reversals: u64,
     /// The longest time without a release.
@@ -122,6 +126,7 @@ impl Report {
             plan,
             comparisons: Vec::new(),
             faults: Faults::default(),
+            controls: Vec::new(),
             notes: Vec::new(),
             measurements: Vec::new(),
             hand_offs: Vec::new(),

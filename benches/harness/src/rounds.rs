@@ -153,6 +153,11 @@ impl Entry {
         Ok(())
     }
 
+    /// Whether any acquire succeeded after a warm-up.
+    pub(crate) fn has_grants(&self) -> bool {
+        !self.acquire.is_empty()
+    }
+
     pub(crate) fn series(&self, of: impl Fn(&Round) -> f64) -> Vec<f64> {
         self.rounds.iter().map(of).collect()
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use indicatif::ProgressBar;
 
 use crate::Fault;
+use crate::control::Control;
 use crate::load::{Contender, Load, Pace};
 use crate::peers::Peer;
 use crate::report::Report;
@@ -23,6 +24,8 @@ pub(crate) struct Run {
     pub(crate) hold: Duration,
     /// How long the hot key is held.
     pub(crate) hot_hold: Duration,
+    /// Overrides `max_ttl` in the scenes that restart servers.
+    pub(crate) max_ttl: Option<Duration>,
     /// Whether every size of cluster is measured.
     pub(crate) is_full: bool,
     pub(crate) stage: Stage,
@@ -75,6 +78,30 @@ impl Run {
         self.report.faults.add(&faults);
         let measurements = entries.iter().map(Entry::measurement);
         self.report.measurements.extend(measurements);
+        Ok(())
+    }
+
+    /// Runs the control for `measured`, which has had its turns. `control` makes the same entry
+    /// with isolated routers. Does nothing in memory, where routers cannot share nodes.
+    pub(crate) async fn control(
+        &mut self,
+        measured: &Entry,
+        control: impl AsyncFnOnce(&Self) -> Result<Entry, Fault>,
+    ) -> Result<(), Fault> {
+        if self.stage.is_in_memory() {
+            return Ok(());
+        }
+        let name = format!("{}, {}", measured.about.scene, measured.about.contender);
+        if !measured.has_grants() {
+            return Err(format!("{name}: no lock was granted").into());
+        }
+        self.progress.set_message(format!("{name}: control"));
+        let before = measured.contender.faults();
+        let control = Control::compare(measured, control(self).await?).await?;
+        self.report
+            .faults
+            .add(&measured.contender.faults().since(&before));
+        self.report.controls.push(control);
         Ok(())
     }
 

@@ -7,7 +7,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::contenders::bare::{Bare, Owners};
+use super::contenders::fleet::ROUTERS;
 use super::contenders::routed::Routed;
+use super::control::Wiring;
 use super::keys::KeySpace;
 use super::load::{Checked, Contender};
 use super::probe::Probe;
@@ -148,6 +150,16 @@ impl Stage {
     pub(crate) fn own_namespace(&self, of: &str) -> String {
         let before = self.namespaces.lock().len();
         self.namespace(&format!("{of}-{before}"))
+    }
+
+    /// Returns one namespace per router of a fleet. Routers cannot share nodes in memory, so a
+    /// fleet there has one router.
+    pub(crate) fn fleet_namespaces(&self, of: &str, wiring: Wiring) -> Vec<String> {
+        let routers = if self.is_in_memory() { 1 } else { ROUTERS };
+        match wiring {
+            Wiring::Shared => vec![self.own_namespace(of); routers],
+            Wiring::Isolated => (0..routers).map(|_| self.own_namespace(of)).collect(),
+        }
     }
 
     /// ringlock on the first `nodes` nodes.

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use super::table::Table;
 use super::{Report, modes, plots, table};
-use crate::Fault;
+use crate::{Fault, control};
 
 const STYLE: &str = "
   :root { color-scheme: light dark; --line: light-dark(#e2e2e2, #3a3a3a); --shade: light-dark(#f6f6f6a0, #262626a0); --ground: light-dark(#fff, #181818);
@@ -89,11 +89,9 @@ fn verdict(report: &Report, page: &mut String) -> std::fmt::Result {
     }
     let faults = &report.faults;
     if faults.is_clean() {
-        return writeln!(
-            page,
-            "<p class=\"clean\">No two holders overlapped, no fence went back, every release was \
-             in time.</p>"
-        );
+        let class = control::check(&report.controls).map_or("fault", |()| "clean");
+        let verdict = escaped(&control::verdict(&report.controls));
+        return writeln!(page, "<p class=\"{class}\">Result: {verdict}.</p>");
     }
     writeln!(
         page,

@@ -5,6 +5,7 @@ use comfy_table::presets::UTF8_BORDERS_ONLY;
 
 use super::comparison::Comparison;
 use super::{HandOff, Report, Timeline, short, span};
+use crate::control::Control;
 use crate::rounds::Measurement;
 
 /// A table, whatever form it gets.
@@ -72,7 +73,12 @@ pub(super) fn details(report: &Report) -> Vec<Table> {
         }
     }
     let measured = scenes.into_iter().map(|scene| measurements(report, scene));
-    let others = [hand_offs(report), timelines(report), restarts(report)];
+    let others = [
+        hand_offs(report),
+        timelines(report),
+        restarts(report),
+        controls(report),
+    ];
     let others = others.into_iter().filter(|table| !table.rows.is_empty());
     measured.chain(others).collect()
 }
@@ -158,6 +164,7 @@ fn restarts(report: &Report) -> Table {
             it.restarted.to_string(),
             it.pairs.to_string(),
             it.overlaps.to_string(),
+            maybe(it.control_overlaps.map(|count| count as f64), short),
             it.reversals.to_string(),
             span(it.longest_gap_s * 1e6),
             it.failures.to_string(),
@@ -166,9 +173,26 @@ fn restarts(report: &Report) -> Table {
     };
     Table {
         title: "Servers restart without their data while locks are held".into(),
-        header: "contender, lock, nodes, restarted, pairs, overlaps, fences back, longest gap, failed",
+        header: "contender, lock, nodes, restarted, pairs, overlaps, in control, fences back, longest gap, failed",
         left: 2,
         rows: report.restarts.iter().map(row).collect(),
+    }
+}
+
+fn controls(report: &Report) -> Table {
+    let row = |control: &Control| {
+        Row::new([
+            control.scene.to_owned(),
+            control.contender.clone(),
+            control.pairs.to_string(),
+            control.overlaps.to_string(),
+        ])
+    };
+    Table {
+        title: "Control runs: exclusion is broken on purpose, and each must find overlaps".into(),
+        header: "scene, contender, pairs, overlaps",
+        left: 2,
+        rows: report.controls.iter().map(row).collect(),
     }
 }
 

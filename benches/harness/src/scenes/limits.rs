@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use ringlock::{Guard, PermitGuard, PermitLimit};
 
-use super::restarts::{TASKS, Trial, play, start};
+use super::restarts::{TASKS, Trial, configure, play, start};
 use crate::Fault;
+use crate::contenders::fleet::{Fleet, ROUTERS};
 use crate::contenders::foreign::{Foreign, SEMAPHORE};
 use crate::contenders::patient::Patient;
 use crate::contenders::routed::{Routed, outcome};
@@ -58,8 +59,8 @@ pub(crate) async fn limits(run: &mut Run) -> Result<(), Fault> {
     }
     let mut trials = Vec::new();
     for cluster in CLUSTERS {
-        trials.push(own(SEMAPHORES, cluster, Permitted).await?);
-        trials.push(own(READ_WRITE, cluster, ReadWrite).await?);
+        trials.push(own(run, SEMAPHORES, cluster, Permitted).await?);
+        trials.push(own(run, READ_WRITE, cluster, ReadWrite).await?);
     }
     if !SEMAPHORE.is_installed() {
         let name = SEMAPHORE.name;
@@ -84,31 +85,43 @@ pub(crate) async fn limits(run: &mut Run) -> Result<(), Fault> {
     }
     // Each kind by itself: ringlock's first.
     trials.sort_by_key(|trial| trial.lock);
-    play(run, trials).await
+    play(run, "limits", trials).await
 }
 
 /// ringlock, by way of a locker for this kind of lock.
 async fn own<L: Locker>(
+    run: &Run,
     kind: Kind,
     (nodes, replicas, restarted): (usize, usize, usize),
-    locker: impl FnOnce(Routed) -> L,
+    locker: impl FnMut(Routed) -> L,
 ) -> Result<Trial, Fault> {
     let (servers, urls) = start(nodes)?;
     let keys = Arc::new(KeySpace::new("lock:", LOCKS, 0.0));
-    let routed = Routed::configured(&urls, "limits", &keys, |config| {
-        config.router.replicas = replicas;
+    let fleet = Fleet::connect(&urls, &["limits"; ROUTERS], &keys, |config| {
+        configure(run, replicas, config);
         config.router.shared_leases = true;
         config.permits.push(PermitLimit {
             prefix: keys.prefix().to_owned(),
             permits: PERMITS,
         });
     });
-    let routed = routed.await?;
+    let fleet = fleet.await?.with_assignment(router_for);
     // Where the keys are spread, one of them must lose its node.
-    let first = routed.owner(0)?;
-    let contender = Arc::new(several(locker(routed), kind));
+    let first = fleet.owner(0)?;
+    let contender = Arc::new(several(fleet.map(locker), kind));
     let trial = Trial::of(kind.name, mode_name(replicas), contender, servers);
-    Ok(trial.restarting(first, restarted).own())
+    Ok(trial.restarting(first, restarted).own(replicas))
+}
+
+/// Gives each writer of a lock its own router, and spreads the readers over the other routers.
+/// A writer would wait for the readers of its own router without asking any server.
+fn router_for(task: usize) -> usize {
+    let seat = task / LOCKS;
+    if writes(task) {
+        seat
+    } else {
+        WRITERS + seat % (ROUTERS - WRITERS)
+    }
 }
 
 /// Whether the task with this number takes its lock alone.

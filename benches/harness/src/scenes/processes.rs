@@ -10,6 +10,7 @@ use super::hot;
 use crate::Fault;
 use crate::checker::Tenure;
 use crate::contenders::routed::Routed;
+use crate::control::{Control, Wiring};
 use crate::crowd::{Census, Commands};
 use crate::keys::KeySpace;
 use crate::load::{Locker, ReleaseOutcome};
@@ -38,8 +39,8 @@ pub(crate) async fn processes(run: &mut Run) -> Result<(), Fault> {
     let keys = Arc::new(KeySpace::new("hot:", 1, 0.0));
     let namespace = run.stage.namespace("hot");
     let parent = Routed::connect(&run.stage.urls(1), 1, &namespace, &keys).await?;
-    let mut own = start(run, Protocol::Ringlock)?;
-    let mut list = start(run, Protocol::SignalList)?;
+    let mut own = start(run, Protocol::Ringlock, Wiring::Shared)?;
+    let mut list = start(run, Protocol::SignalList, Wiring::Shared)?;
     let (mut owns, mut lists) = (Vec::new(), Vec::new());
     for _ in 0..run.plan.rounds {
         owns.push(turn(run, &mut own)?);
@@ -59,17 +60,43 @@ pub(crate) async fn processes(run: &mut Run) -> Result<(), Fault> {
     ));
     fairness(run, &owns, &lists);
     polls(run, &parent, &mut own).await?;
+    control(run).await?;
     run.progress.inc(1);
     Ok(())
 }
 
-fn start(run: &Run, protocol: Protocol) -> Result<Vec<Worker>, Fault> {
+/// Runs the same crowd with each process in a cluster of its own.
+async fn control(run: &mut Run) -> Result<(), Fault> {
+    if run.hot_hold.is_zero() {
+        run.note("holds of no duration cannot overlap: set --hot-hold to test mutual exclusion");
+        return Ok(());
+    }
+    let mut workers = start(run, Protocol::Ringlock, Wiring::Isolated)?;
+    let turn = async || {
+        let begin = now() + nanos(LEAD);
+        let end = begin + nanos(run.plan.warm_up + run.plan.span * 2);
+        for worker in &mut workers {
+            worker.order(begin, end)?;
+        }
+        let mut history = histories(&mut workers)?;
+        let census = Census::take(&mut history, begin, end);
+        Ok((history.len() as u64, census.faults.overlaps))
+    };
+    let control = Control::run("processes", "ringlock".into(), turn).await?;
+    run.report.controls.push(control);
+    Ok(())
+}
+
+fn start(run: &Run, protocol: Protocol, wiring: Wiring) -> Result<Vec<Worker>, Fault> {
     let mut workers = Vec::new();
     for process in 0..PROCESSES {
         workers.push(Worker::start(&Task {
             protocol,
             url: run.stage.nodes[0].url.clone(),
-            namespace: run.stage.namespace("hot"),
+            namespace: match wiring {
+                Wiring::Shared => run.stage.namespace("hot"),
+                Wiring::Isolated => run.stage.own_namespace("hot"),
+            },
             first: process * WAITERS,
             waiters: WAITERS,
             hold_us: nanos(run.hot_hold) / 1000,

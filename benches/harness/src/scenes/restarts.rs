@@ -1,14 +1,22 @@
 //! Servers come back without their data while locks are held, as after a crash without
 //! persistence or a fail-over to an empty replica: which libraries then let two callers
 //! have one key, and how long each grants nothing.
+//!
+//! ringlock's tasks are spread over several routers. Its control run comes first, on the same
+//! routers and servers: in place of the restart, only the lock entries are deleted. ringlock
+//! cannot notice that, so the control must find overlaps.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringlock::Config;
+use tokio::task::JoinHandle;
+
 use crate::Fault;
 use crate::checker::Faults;
+use crate::contenders::fleet::{Fleet, ROUTERS};
 use crate::contenders::foreign::{Foreign, PROGRAMS};
-use crate::contenders::routed::Routed;
+use crate::control::Control;
 use crate::keys::KeySpace;
 use crate::load::{Checked, Contender, Load, Pace, Turn};
 use crate::peers::{Kind, Site};
@@ -16,7 +24,7 @@ use crate::report::Restart;
 use crate::run::{Run, mode_name};
 use crate::servers::Server;
 
-/// Two tasks for each key: one holds it, and one waits.
+/// Tasks draw their keys at random. With twice as many tasks as keys, at least half wait.
 pub(super) const TASKS: usize = 16;
 const KEYS: usize = TASKS / 2;
 
@@ -29,9 +37,11 @@ const HOLD: Duration = Duration::from_secs(2);
 /// Programs of other languages take a moment to start.
 const AT: Duration = Duration::from_secs(3);
 
-/// How long grants are recorded after that: a library may wait until the locks that a server
-/// has forgotten have expired. By default, ringlock's last for 30 s at most.
-const REST: Duration = Duration::from_secs(40);
+/// How long grants are still recorded after ringlock's pause should have ended.
+const RECOVERY_MARGIN: Duration = Duration::from_secs(10);
+
+/// The shortest time after which a pair is given up: longer than any wait for a turn.
+const MIN_PAIR_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The time between the starts of two trials: servers that restart together take longer.
 const STAGGER: Duration = Duration::from_millis(100);
@@ -45,10 +55,12 @@ pub(crate) async fn restarts(run: &mut Run) -> Result<(), Fault> {
     for nodes in [1, 5] {
         let (servers, urls) = start(nodes)?;
         let keys_of_own = keys();
-        let routed = Routed::connect(&urls, nodes, "restarts", &keys_of_own).await?;
-        let contender = Arc::new(Checked::new(routed, keys_of_own));
+        let fleet = Fleet::connect(&urls, &["restarts"; ROUTERS], &keys_of_own, |config| {
+            configure(run, nodes, config);
+        });
+        let contender = Arc::new(Checked::new(fleet.await?, keys_of_own));
         let trial = Trial::of(LOCK, mode_name(nodes), contender, servers);
-        trials.push(trial.own());
+        trials.push(trial.own(nodes));
         for peer in run.peers.iter().filter(|peer| peer.kind == Kind::Library) {
             let (servers, urls) = start(nodes)?;
             let contender = (peer.make)(Site::together(urls, keys())).await?;
@@ -60,7 +72,20 @@ pub(crate) async fn restarts(run: &mut Run) -> Result<(), Fault> {
         let contender = Arc::new(Foreign::new(program, &urls, keys()));
         trials.push(Trial::of(LOCK, program.name.into(), contender, servers));
     }
-    play(run, trials).await
+    play(run, "restarts", trials).await
+}
+
+/// Applies the settings that all of ringlock's trials share.
+pub(super) fn configure(run: &Run, replicas: usize, config: &mut Config) {
+    config.router.replicas = replicas;
+    config.router.max_ttl = run.max_ttl.unwrap_or(config.router.max_ttl);
+}
+
+/// Returns how long ringlock pauses the keys of a node that lost its data.
+fn pause(run: &Run) -> Duration {
+    let mut config = Config::default();
+    configure(run, 1, &mut config);
+    config.router.max_ttl + config.router.view_lease
 }
 
 /// Servers, and their URLs.
@@ -80,8 +105,8 @@ pub(super) struct Trial {
     /// The first server that restarts. Those that follow it restart next.
     first: usize,
     restarted: usize,
-    /// Whether its faults are those of the run.
-    is_own: bool,
+    /// Replicas per key if the contender is ringlock, whose faults are those of the run.
+    own_replicas: Option<usize>,
 }
 
 impl Trial {
@@ -99,7 +124,7 @@ impl Trial {
             first: 0,
             restarted: servers.len() / 2 + 1,
             servers,
-            is_own: false,
+            own_replicas: None,
         }
     }
 
@@ -112,87 +137,174 @@ impl Trial {
         }
     }
 
-    /// The same for ringlock.
-    pub(super) fn own(self) -> Self {
+    /// Marks the contender as ringlock with this many replicas per key.
+    pub(super) fn own(self, replicas: usize) -> Self {
         Self {
-            is_own: true,
+            own_replicas: Some(replicas),
             ..self
         }
     }
 
-    /// Lets the contender lock while the servers restart, one after another.
-    async fn play(self) -> Result<(Restart, Faults), Fault> {
-        let Self {
-            lock,
-            name,
-            contender,
-            mut servers,
-            first,
-            restarted,
-            is_own,
-        } = self;
-        let nodes = servers.len();
+    fn label(&self) -> String {
+        let (name, lock, nodes) = (&self.name, self.lock, self.servers.len());
+        format!("{name}, {lock}, {} of {nodes} nodes", self.restarted)
+    }
+
+    /// Lets the contender lock for `rest` after [`AT`]. At that time `fault` hits `count`
+    /// servers, one after another.
+    async fn turn(
+        &mut self,
+        rest: Duration,
+        count: usize,
+        fault: fn(&mut Server) -> Result<(), Fault>,
+    ) -> Result<(Turn, Load), Fault> {
         let load = Load {
             tasks: TASKS,
             hold: HOLD,
             warm_up: Duration::ZERO,
-            span: AT + REST,
+            span: AT + rest,
             pace: Pace::Closed,
-            limit: Some(REST),
+            limit: Some(rest.max(MIN_PAIR_TIMEOUT)),
         };
-        let restart = async {
+        let (mut servers, first) = (std::mem::take(&mut self.servers), self.first);
+        let inject = async {
             tokio::time::sleep(AT).await;
-            // A start blocks its thread for some milliseconds.
-            let restart = tokio::task::spawn_blocking(move || {
-                for index in first..first + restarted {
-                    let server = &mut servers[index % nodes];
-                    server.restart().map_err(|fault| fault.to_string())?;
+            // A restart blocks its thread for some milliseconds.
+            let inject = tokio::task::spawn_blocking(move || {
+                let nodes = servers.len();
+                for index in first..first + count {
+                    fault(&mut servers[index % nodes])?;
                 }
-                Ok::<_, String>(servers)
+                Ok::<_, Fault>(servers)
             });
-            restart.await?.map_err(Fault::from)
+            inject.await?
         };
-        // The servers run until the turn is over.
-        let (turn, _servers) = tokio::try_join!(contender.turn(&load), restart)?;
-        let faults = contender.faults();
+        let (turn, servers) = tokio::try_join!(self.contender.turn(&load), inject)?;
+        self.servers = servers;
+        Ok((turn, load))
+    }
+
+    /// Runs the control if the contender is ringlock.
+    async fn control(&mut self, scene: &'static str) -> Result<Option<Control>, Fault> {
+        let Some(replicas) = self.own_replicas else {
+            return Ok(None);
+        };
+        // A quorum survives the loss of a minority of its entries, so all must go then.
+        let is_majority = 2 * self.restarted > replicas;
+        let count = if is_majority {
+            self.restarted
+        } else {
+            self.servers.len()
+        };
+        let (turn, _) = self.turn(Duration::ZERO, count, delete_locks).await?;
+        Ok(Some(Control {
+            scene,
+            contender: self.label(),
+            pairs: turn.pairs(),
+            overlaps: self.contender.faults().overlaps,
+        }))
+    }
+
+    /// Restarts the servers under load. Returns the result, and the faults that count against
+    /// the run.
+    async fn measure(mut self, pause: Duration) -> Result<(Restart, Faults), Fault> {
+        let in_control = self.contender.faults();
+        let rest = pause + RECOVERY_MARGIN;
+        let (turn, load) = self.turn(rest, self.restarted, Server::restart).await?;
+        let faults = Faults {
+            // A lock that its servers forgot cannot be released in time: that is no fault.
+            late_releases: 0,
+            first: Some(self.label()),
+            ..self.contender.faults().since(&in_control)
+        };
+        let is_own = self.own_replicas.is_some();
+        // A cluster that never grants again would have no overlaps either.
+        if is_own && !turn.samples.iter().any(|sample| sample.done > AT + pause) {
+            let label = self.label();
+            return Err(
+                format!("{label}: no lock was granted after the pause of {pause:?}").into(),
+            );
+        }
         let restart = Restart {
-            contender: name,
-            lock,
-            nodes,
-            restarted,
+            contender: self.name,
+            lock: self.lock,
+            nodes: self.servers.len(),
+            restarted: self.restarted,
             pairs: turn.pairs(),
             overlaps: faults.overlaps,
+            control_overlaps: is_own.then_some(in_control.overlaps),
             reversals: faults.reversals,
             longest_gap_s: longest_gap(&turn, &load).as_secs_f64(),
             failures: turn.failures,
             first_failure: turn.first_failure,
         };
-        Ok((restart, if is_own { faults } else { Faults::default() }))
+        let counts = is_own && !faults.is_clean();
+        Ok((restart, if counts { faults } else { Faults::default() }))
     }
 }
 
-/// Plays all of them at the same time: their tasks mostly wait.
-pub(super) async fn play(run: &mut Run, trials: Vec<Trial>) -> Result<(), Fault> {
+/// Deletes the entries of the scene's locks, and leaves ringlock's own state in place.
+fn delete_locks(server: &mut Server) -> Result<(), Fault> {
+    let mut client = server.client()?;
+    let entries: Vec<Vec<u8>> = redis::cmd("KEYS").arg("*lock:*").query(&mut client)?;
+    if !entries.is_empty() {
+        redis::cmd("DEL").arg(entries).exec(&mut client)?;
+    }
+    Ok(())
+}
+
+/// Runs all controls at the same time, then all trials: their tasks mostly wait.
+pub(super) async fn play(
+    run: &mut Run,
+    scene: &'static str,
+    trials: Vec<Trial>,
+) -> Result<(), Fault> {
     run.progress.inc_length(trials.len() as u64);
-    let length = (AT + REST).as_secs();
-    let message = format!("restarts, all at once, for {length} s");
-    run.progress.set_message(message);
-    let starts = (0..).map(|index| STAGGER * index);
-    let trials = trials.into_iter().zip(starts).map(|(trial, start)| {
-        tokio::spawn(async move {
-            tokio::time::sleep(start).await;
-            trial.play().await
-        })
+    run.progress.set_message(format!("{scene}: controls"));
+    let controls = spawn_staggered(trials, |mut trial| async move {
+        let control = trial.control(scene).await?;
+        Ok((trial, control))
     });
-    for trial in trials.collect::<Vec<_>>() {
+    let mut trials = Vec::new();
+    for control in controls {
+        let (trial, control) = control.await??;
+        run.report.controls.extend(control);
+        trials.push(trial);
+    }
+
+    let pause = pause(run);
+    let length = (AT + pause + RECOVERY_MARGIN).as_secs();
+    run.progress
+        .set_message(format!("{scene}, all at once, for {length} s"));
+    for trial in spawn_staggered(trials, |trial| trial.measure(pause)) {
         let (restart, faults) = trial.await??;
         run.progress.inc(1);
         run.report.restarts.push(restart);
-        // A lock that its servers forgot cannot be released in time: that is no fault.
-        run.report.faults.overlaps += faults.overlaps;
-        run.report.faults.reversals += faults.reversals;
+        run.report.faults.add(&faults);
     }
+    run.note(format!(
+        "{scene}: ringlock has {ROUTERS} routers, and max_ttl + view_lease is {pause:?}"
+    ));
     Ok(())
+}
+
+/// Spawns `work` for each trial, [`STAGGER`] apart.
+fn spawn_staggered<T, F>(
+    trials: Vec<Trial>,
+    work: impl Fn(Trial) -> F,
+) -> Vec<JoinHandle<F::Output>>
+where
+    T: Send + 'static,
+    F: Future<Output = Result<T, Fault>> + Send + 'static,
+{
+    let spawn = |(index, trial)| {
+        let work = work(trial);
+        tokio::spawn(async move {
+            tokio::time::sleep(STAGGER * index).await;
+            work.await
+        })
+    };
+    (0..).zip(trials).map(spawn).collect()
 }
 
 /// The longest time in which no lock was released, and so none granted to a waiter.

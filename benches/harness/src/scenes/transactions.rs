@@ -1,6 +1,6 @@
 //! The locks of the transactions of TATP and TPC-C (`workloads`): each transaction locks all
 //! of its rows at once, works for a moment, and releases them. Rows that it only reads are
-//! shared; the same runs with exclusive locks only.
+//! shared; the same runs with exclusive locks only. The workers are spread over several routers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,9 @@ use ringlock::GuardSet;
 
 use super::skew::of_each;
 use crate::Fault;
+use crate::contenders::fleet::Fleet;
 use crate::contenders::routed::{Routed, outcome};
+use crate::control::Wiring;
 use crate::keys::KeySpace;
 use crate::load::{Checked, Contender, Load, Locker, ReleaseOutcome};
 use crate::monitor::Monitor;
@@ -72,18 +74,21 @@ pub(crate) async fn transactions(run: &mut Run) -> Result<(), Fault> {
         span: run.plan.span.max(TURN),
         ..run.plan
     };
+    let mut modes = if run.is_full { &MODES[..] } else { &MODES[..2] }.to_vec();
+    modes.retain(|mode| mode.replicas <= run.stage.nodes.len());
     for workload in ALL {
         let mut entries = Vec::new();
-        let modes = if run.is_full { &MODES[..] } else { &MODES[..2] };
-        for &mode in modes {
-            if mode.replicas <= run.stage.nodes.len() {
-                let namespace = run.stage.own_namespace(workload.name);
-                entries.push(entry(run, &plan, workload, mode, &namespace).await?);
-            }
+        for &mode in &modes {
+            entries.push(entry(run, &plan, workload, mode, Wiring::Shared).await?);
         }
         // First, so that the faults of its turns are among those of the run.
         requests(run, workload, &entries).await?;
         run.compete(plan, &mut entries).await?;
+        for (&mode, measured) in modes.iter().zip(&entries) {
+            let control =
+                async |run: &Run| entry(run, &plan, workload, mode, Wiring::Isolated).await;
+            run.control(measured, control).await?;
+        }
         compare(run, workload, &entries);
     }
     Ok(())
@@ -94,7 +99,7 @@ async fn entry(
     plan: &Plan,
     workload: Workload,
     mode: Mode,
-    namespace: &str,
+    wiring: Wiring,
 ) -> Result<Entry, Fault> {
     let nodes = run.stage.nodes.len();
     let mut name = mode_name(mode.replicas);
@@ -107,18 +112,19 @@ async fn entry(
     // The usual checker sees a key of its own for each worker.
     let workers = Arc::new(KeySpace::new("worker:", WORKERS, 0.0));
     let urls = run.stage.urls(nodes);
-    let routed = Routed::configured(&urls, namespace, &workers, |config| {
+    let namespaces = run.stage.fleet_namespaces(workload.name, wiring);
+    let fleet = Fleet::connect(&urls, &namespaces, &workers, |config| {
         config.router.replicas = mode.replicas;
         config.router.retain = mode.retain;
         config.router.shared_leases = true;
     });
     let occupancy = Arc::new(Occupancy::new(workload.rows as usize, WORKERS as u32));
-    let locker = Transactions {
-        routed: routed.await?,
+    let locker = fleet.await?.map(|routed| Transactions {
+        routed,
         workload,
         is_shared: mode.is_shared,
         occupancy: Arc::clone(&occupancy),
-    };
+    });
     let contender: Arc<dyn Contender> = Arc::new(Counted {
         contender: Checked::new(locker, workers),
         occupancy,

@@ -1,15 +1,16 @@
 //! Workers that read an entity, change it and write it back under its lock: the shape
 //! of a public report, in which an upsert that took 11 ms alone took 449 ms on average,
 //! and 1.78 s at the 95th percentile, among 64 workers. Two holders at once would lose
-//! an update, and are a fault of the run.
+//! an update, and are a fault of the run. ringlock's workers are spread over several routers.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::skew::of_each;
 use crate::Fault;
+use crate::contenders::fleet::Fleet;
 use crate::contenders::foreign::{Foreign, PROGRAMS};
-use crate::contenders::routed::Routed;
+use crate::control::Wiring;
 use crate::keys::KeySpace;
 use crate::load::{Checked, Contender, Load};
 use crate::peers::{Kind, Site};
@@ -38,32 +39,21 @@ pub(crate) async fn upserts(run: &mut Run) -> Result<(), Fault> {
         span: run.plan.span.max(TURN),
         ..run.plan
     };
+    let mut modes = vec![(1, Duration::ZERO), (5, Duration::ZERO), (1, RETAIN)];
+    modes.retain(|&(replicas, _)| replicas <= most);
     let mut entries = Vec::new();
-    for (replicas, retain) in [(1, Duration::ZERO), (5, Duration::ZERO), (1, RETAIN)] {
-        if replicas > most {
-            continue;
-        }
-        let name = mode_name(replicas);
-        let name = match retain.is_zero() {
-            true => name,
-            false => format!("{name}, retained"),
-        };
-        let keys = Arc::new(KeySpace::new("entity:", ENTITIES, 0.0).skewed(EXPONENT));
-        let namespace = run.stage.own_namespace("upserts");
-        let urls = run.stage.urls(most);
-        let router = Routed::configured(&urls, &namespace, &keys, |config| {
-            config.router.replicas = replicas;
-            config.router.retain = retain;
-        });
-        let contender = Arc::new(Checked::new(router.await?, keys));
-        entries.push(entry(run, &plan, name, (most, replicas), contender)?);
+    for &mode in &modes {
+        entries.push(ringlock_entry(run, &plan, mode, Wiring::Shared).await?);
     }
-    let own = entries.len();
     if !run.stage.is_in_memory() {
         others(run, &plan, &mut entries).await?;
     }
     run.compete(plan, &mut entries).await?;
-    let ([first, ..], _) = entries.split_at(own) else {
+    for (&mode, measured) in modes.iter().zip(&entries) {
+        let control = async |run: &Run| ringlock_entry(run, &plan, mode, Wiring::Isolated).await;
+        run.control(measured, control).await?;
+    }
+    let Some(first) = entries.first() else {
         return Ok(());
     };
     let figures: [(&str, Figure); 4] = [
@@ -85,6 +75,28 @@ pub(crate) async fn upserts(run: &mut Run) -> Result<(), Fault> {
         ));
     }
     Ok(())
+}
+
+async fn ringlock_entry(
+    run: &Run,
+    plan: &Plan,
+    (replicas, retain): (usize, Duration),
+    wiring: Wiring,
+) -> Result<Entry, Fault> {
+    let nodes = run.stage.nodes.len();
+    let mut name = mode_name(replicas);
+    if !retain.is_zero() {
+        name += ", retained";
+    }
+    let keys = Arc::new(KeySpace::new("entity:", ENTITIES, 0.0).skewed(EXPONENT));
+    let namespaces = run.stage.fleet_namespaces(UPSERTS, wiring);
+    let urls = run.stage.urls(nodes);
+    let fleet = Fleet::connect(&urls, &namespaces, &keys, |config| {
+        config.router.replicas = replicas;
+        config.router.retain = retain;
+    });
+    let contender = Arc::new(Checked::new(fleet.await?, keys));
+    entry(run, plan, name, (nodes, replicas), contender)
 }
 
 /// Libraries, on the first node alone, as their users have them.
