@@ -83,7 +83,8 @@ async fn scene(nodes: usize, routers: usize, [max_ttl, view_lease]: [Duration; 2
     let usual = count(&of("all is well"), &servers, max_ttl).await;
     servers[0].restart().expect("a restart");
     let emptied = count(&of("one came back empty"), &servers, max_ttl).await;
-    tokio::time::sleep(max_ttl / 4 + Duration::from_secs(2)).await;
+    // The node is readmitted after max_ttl + view_lease, of which max_ttl has passed.
+    tokio::time::sleep(view_lease + max_ttl / 4 + Duration::from_secs(2)).await;
     let after = count(&of("it is back"), &servers, max_ttl).await;
     let mut most = emptied.max(after);
     if nodes > 1 {

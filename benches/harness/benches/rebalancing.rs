@@ -6,11 +6,14 @@
 //! cargo bench --bench rebalancing -- --max-ttl 30 --view-lease 10 --leases 600 --tasks 64
 //! ```
 //!
-//! Two processes hold leases that are kept alive, and acquire and release
-//! others, while a third adds, reweights, replaces and removes nodes, and kills
-//! one that comes back empty. All processes read one clock of the machine.
-//! Fails if two leases of a key overlap, a fence goes back, or a lease is lost
-//! other than with its only node.
+//! Two processes hold leases that are kept alive, try to take each other's, and
+//! acquire and release other keys, while a third adds, reweights, replaces and
+//! removes nodes, and kills one that comes back empty. All processes read one
+//! clock of the machine. Fails if two leases of a key overlap, a fence goes back,
+//! or a lease is lost other than with its only node.
+//!
+//! A control comes first: the same two processes, each in a cluster of its own.
+//! The benchmark fails unless the control finds an overlap.
 
 #![allow(missing_docs, reason = "a program")]
 #![allow(clippy::print_stdout, reason = "it reports")]
@@ -24,10 +27,10 @@
 use std::fmt;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rand::RngExt;
-use ringlock::{Change, Guard, NodeConfig, Router};
+use ringlock::{Change, Guard, NodeConfig, Router, RouterBuilder};
 use ringlock_bench::cluster::name;
 use ringlock_bench::probe::Probe;
 use ringlock_bench::process::Process;
@@ -56,6 +59,15 @@ const WAIT: Duration = Duration::from_secs(120);
 /// A node that came back empty must be a member again by then.
 const RETURN: Duration = Duration::from_secs(120);
 
+/// The pause between two tries to take a key that the other process keeps alive.
+const CHALLENGE_INTERVAL: Duration = Duration::from_millis(5);
+
+/// How long the control runs. Every challenge in it is an overlap.
+const CONTROL_SPAN: Duration = Duration::from_secs(2);
+
+/// Keys with this prefix have one replica, so a grant shows that their owner serves.
+const PROBE_PREFIX: &str = "probe-";
+
 #[derive(Clone, Debug)]
 struct Plan {
     replicas: usize,
@@ -83,14 +95,18 @@ impl Plan {
         }
     }
 
-    async fn connect(&self, urls: impl IntoIterator<Item = String>) -> Router {
+    fn builder(&self, urls: impl IntoIterator<Item = String>) -> RouterBuilder {
         let builder = cluster::builder(urls).replicas(self.replicas);
-        let builder = builder.configure(|config| {
+        let builder = builder.override_replicas(PROBE_PREFIX, 1);
+        builder.configure(|config| {
             config.router.ttl = self.max_ttl;
             config.router.max_ttl = self.max_ttl;
             config.router.view_lease = self.view_lease;
-        });
-        builder.connect().await.unwrap()
+        })
+    }
+
+    async fn connect(&self, urls: impl IntoIterator<Item = String>) -> Router {
+        self.builder(urls).connect().await.unwrap()
     }
 }
 
@@ -108,6 +124,7 @@ fn main() -> ExitCode {
             replicas,
             ..plan.clone()
         };
+        is_clean &= control_finds_overlaps(&plan);
         is_clean &= runtime.block_on(measure(&plan));
     }
     if is_clean {
@@ -193,14 +210,17 @@ async fn work(reported: &str) {
         idle: Duration::ZERO,
         calm: Duration::ZERO,
     };
-    let router = plan
-        .connect(words[6..].iter().map(ToString::to_string))
-        .await;
+    let (index, is_control) = (number(0), number(6) == 1);
+    let mut builder = plan.builder(words[7..].iter().map(ToString::to_string));
+    if is_control {
+        builder = cluster::isolate(builder, index);
+    }
+    let router = builder.connect().await.unwrap();
     let (rest, resting) = watch::channel(false);
     let ready = Arc::new(tokio::sync::Semaphore::new(0));
     let mut tasks = JoinSet::new();
     for lease in 0..plan.leases {
-        let key = format!("kept-{}-{lease}", number(0));
+        let key = kept_key(index, lease);
         tasks.spawn(keep(
             router.clone(),
             key,
@@ -212,6 +232,8 @@ async fn work(reported: &str) {
     for _ in 0..plan.tasks {
         tasks.spawn(bustle(router.clone(), resting.clone()));
     }
+    let rivals = (0..plan.leases).map(|lease| kept_key((index + 1) % WORKERS, lease));
+    tasks.spawn(challenge(router.clone(), rivals.collect(), resting.clone()));
     println!("> ready");
     order("rest").await;
     rest.send_replace(true);
@@ -270,6 +292,25 @@ async fn keep(
     (tenures, failures)
 }
 
+fn kept_key(worker: usize, lease: usize) -> String {
+    format!("kept-{worker}-{lease}")
+}
+
+/// Tries each of `keys` in turn, which another process keeps alive. A refusal is the expected
+/// answer. A grant is an overlap unless that process had lost or released its lease.
+async fn challenge(router: Router, keys: Vec<String>, resting: watch::Receiver<bool>) -> Tally {
+    let mut tenures = Vec::new();
+    for key in keys.iter().cycle().take_while(|_| !*resting.borrow()) {
+        let asked = now();
+        if let Ok(guard) = router.try_acquire(key).await {
+            tenures.push(Tenure::of(&guard, asked, now()));
+            let _ = guard.release().await;
+        }
+        tokio::time::sleep(CHALLENGE_INTERVAL).await;
+    }
+    (tenures, 0)
+}
+
 /// Acquires and releases random keys.
 async fn bustle(router: Router, resting: watch::Receiver<bool>) -> Tally {
     let mut tenures = Vec::new();
@@ -302,7 +343,7 @@ async fn bustle(router: Router, resting: watch::Receiver<bool>) -> Tally {
 struct Worker(Process);
 
 impl Worker {
-    fn start(plan: &Plan, index: usize, urls: &[String]) -> Self {
+    fn start(plan: &Plan, index: usize, urls: &[String], is_control: bool) -> Self {
         let reported = [
             index,
             plan.replicas,
@@ -310,6 +351,7 @@ impl Worker {
             plan.view_lease.as_millis() as usize,
             plan.leases / WORKERS,
             plan.tasks / WORKERS,
+            usize::from(is_control),
         ];
         let reported = reported
             .iter()
@@ -374,15 +416,42 @@ impl Servers {
     }
 }
 
-async fn measure(plan: &Plan) -> bool {
-    let mut servers = Servers(Server::start_all(MEMBERS + 2).unwrap());
-    let urls = servers.urls();
+/// Starts the workers, and waits until each holds its leases.
+fn start_workers(plan: &Plan, urls: &[String], is_control: bool) -> Vec<Worker> {
     let mut workers: Vec<Worker> = (0..WORKERS)
-        .map(|index| Worker::start(plan, index, &urls))
+        .map(|index| Worker::start(plan, index, urls, is_control))
         .collect();
     for worker in &mut workers {
         assert_eq!(worker.line(), "> ready");
     }
+    workers
+}
+
+/// Returns true if leases overlap when the workers do not exclude each other.
+fn control_finds_overlaps(plan: &Plan) -> bool {
+    let servers = Servers(Server::start_all(MEMBERS).unwrap());
+    let workers = start_workers(plan, &servers.urls(), true);
+    std::thread::sleep(CONTROL_SPAN);
+    let mut history = Vec::new();
+    for mut worker in workers {
+        worker.order("rest");
+        worker.history(&mut history);
+        worker.order("end");
+        worker.0.end().unwrap();
+    }
+    let overlaps = successions(&mut history).filter(is_overlap).count();
+    println!(
+        "\nreplicas = {}, control without exclusion: {overlaps} overlaps in {} leases",
+        plan.replicas,
+        history.len()
+    );
+    overlaps > 0
+}
+
+async fn measure(plan: &Plan) -> bool {
+    let mut servers = Servers(Server::start_all(MEMBERS + 2).unwrap());
+    let urls = servers.urls();
+    let mut workers = start_workers(plan, &urls, false);
     let mut steps = Vec::new();
     for (name, change) in changes(&servers) {
         tokio::time::sleep(plan.calm).await;
@@ -453,18 +522,22 @@ async fn make(plan: &Plan, urls: &[String], name: &'static str, change: Change) 
     }
 }
 
-/// Kills a server, restarts it empty, and waits until it is a member.
+/// Kills a server, restarts it empty, and waits until it grants a lock again. A new epoch does
+/// not show that: the first view after the loss only shuts out the old server.
 async fn lose(plan: &Plan, urls: &[String], servers: &mut Servers, index: usize) -> Step {
     let router = plan.connect(urls.to_vec()).await;
-    let epoch = || router.route("k").unwrap().view.epoch;
-    let before = epoch();
+    let mut keys = (0..KEYS).map(|number| format!("{PROBE_PREFIX}{number}"));
+    let key = keys.find(|key| *router.route(key).unwrap().owner == *name(index));
+    let key = key.expect("the node owns a key");
     let begun = now();
     servers.0[index].restart().unwrap();
-    let deadline = Instant::now() + RETURN;
-    while epoch() <= before {
-        assert!(Instant::now() < deadline, "the node is still out");
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    drop(
+        router
+            .acquire(key)
+            .wait(RETURN)
+            .await
+            .expect("the node is readmitted"),
+    );
     Step {
         name: "kill -9",
         begun,
@@ -474,12 +547,21 @@ async fn lose(plan: &Plan, urls: &[String], servers: &mut Servers, index: usize)
     }
 }
 
+/// Sorts `history`, and returns each pair of consecutive leases of one key.
+fn successions(history: &mut [Tenure]) -> impl Iterator<Item = &[Tenure]> {
+    history.sort_by(|a, b| a.key.cmp(&b.key).then(a.from.cmp(&b.from)));
+    history.windows(2).filter(|pair| pair[0].key == pair[1].key)
+}
+
+fn is_overlap(pair: &&[Tenure]) -> bool {
+    pair[1].from < pair[0].to
+}
+
 /// Pairs of leases that overlap, and pairs whose fences are in the wrong order.
 fn faults(history: &mut [Tenure]) -> (Vec<u64>, Vec<u64>) {
-    history.sort_by(|a, b| a.key.cmp(&b.key).then(a.from.cmp(&b.from)));
     let (mut overlaps, mut reversals) = (Vec::new(), Vec::new());
-    for pair in history.windows(2).filter(|pair| pair[0].key == pair[1].key) {
-        if pair[1].from < pair[0].to {
+    for pair in successions(history) {
+        if is_overlap(&pair) {
             println!("OVERLAP: {} then {}", pair[0], pair[1]);
             overlaps.push(pair[1].from);
         }

@@ -6,12 +6,16 @@
 //! cargo bench --bench soak -- --minutes 120
 //! ```
 //!
-//! One router on five real servers, three replicas per key: tasks that acquire
+//! Four routers on five real servers, three replicas per key: tasks that acquire
 //! and release ever new keys and a few contended ones, leases that are kept
 //! alive, waiters that give up, futures that are dropped. From time to time
 //! connections are killed, and a server comes back empty. Fails if two tasks
-//! hold a key at once, a fence goes back, a kept lease is lost, or the process
-//! grows after its first third.
+//! hold a key at once, a fence goes back, a kept lease is lost, a router gets no
+//! contended key for a twelfth of the run, or the process grows after its first
+//! third.
+//!
+//! A control comes first: the same tasks on routers that do not exclude each
+//! other. The benchmark fails unless the control finds an overlap.
 
 #![allow(missing_docs, reason = "a program")]
 #![allow(clippy::print_stdout, reason = "it reports")]
@@ -37,6 +41,10 @@ use ringlock_bench::{arguments, cluster};
 use tokio::task::JoinSet;
 
 const NODES: usize = 5;
+
+/// A router queues its own tasks in front of each key, so only tasks of different routers can
+/// overlap.
+const ROUTERS: usize = 4;
 const TASKS: usize = 48;
 const KEPT: usize = 1_000;
 
@@ -55,6 +63,15 @@ const LOSSES: Duration = Duration::from_secs(120);
 /// memory that they no longer need.
 const GROWTH: f64 = 0.10;
 
+/// How long the control may take to find an overlap.
+const CONTROL_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The run is reported, and checked for progress, in this many intervals.
+const INTERVALS: u32 = 12;
+
+/// The shortest time without a grant that counts as a stall. Short runs have shorter intervals.
+const MIN_STALL: Duration = Duration::from_secs(2);
+
 /// What is known of one hot key.
 #[derive(Debug, Default)]
 struct Hot {
@@ -65,6 +82,8 @@ struct Hot {
 #[derive(Debug, Default)]
 struct Record {
     granted: AtomicU64,
+    /// Grants of hot keys, by router.
+    hot_grants: [AtomicU64; ROUTERS],
     refused: AtomicU64,
     dropped: AtomicU64,
     overlaps: AtomicU64,
@@ -88,7 +107,7 @@ impl Record {
         drop(guard);
     }
 
-    async fn work(&self, router: Router, mut random: StdRng) {
+    async fn work(&self, index: usize, router: Router, mut random: StdRng) {
         while !self.is_over.load(Ordering::Relaxed) {
             tokio::time::sleep(PAUSE.mul_f64(2.0 * random.random::<f64>())).await;
             let key = random.random_range(0..HOT);
@@ -118,6 +137,7 @@ impl Record {
             };
             self.granted.fetch_add(1, Ordering::Relaxed);
             if is_hot {
+                self.hot_grants[index].fetch_add(1, Ordering::Relaxed);
                 self.hold(key, guard, patience / 10).await;
             } else if random.random_bool(0.5) {
                 let _ = guard.release().await;
@@ -152,6 +172,90 @@ fn trouble(servers: &Mutex<Vec<Server>>, record: &Record, span: Duration) -> (u3
     (kills, losses)
 }
 
+async fn connect(servers: &[Server], is_control: bool) -> Vec<Router> {
+    let mut routers = Vec::new();
+    for index in 0..ROUTERS {
+        let mut builder = cluster::builder(servers.iter().map(Server::socket_url)).replicas(3);
+        if is_control {
+            builder = cluster::isolate(builder, index);
+        }
+        routers.push(builder.connect().await.expect("a router"));
+    }
+    routers
+}
+
+/// Spreads the tasks over `routers`.
+fn spawn_tasks(routers: &[Router], random: &mut StdRng) -> (Arc<Record>, JoinSet<()>) {
+    let record = Arc::new(Record::default());
+    let mut tasks = JoinSet::new();
+    for index in (0..ROUTERS).cycle().take(TASKS) {
+        let (record, router) = (Arc::clone(&record), routers[index].clone());
+        let random = StdRng::seed_from_u64(random.random());
+        tasks.spawn(async move { record.work(index, router, random).await });
+    }
+    (record, tasks)
+}
+
+/// Returns true if the tasks overlap on routers that do not exclude each other.
+async fn control_finds_overlaps(servers: &[Server], random: &mut StdRng) -> bool {
+    let routers = connect(servers, true).await;
+    let (record, tasks) = spawn_tasks(&routers, random);
+    let deadline = Instant::now() + CONTROL_TIMEOUT;
+    while record.overlaps.load(Ordering::SeqCst) == 0 && Instant::now() < deadline {
+        tokio::time::sleep(10 * PAUSE).await;
+    }
+    record.is_over.store(true, Ordering::Relaxed);
+    tasks.join_all().await;
+    for router in routers {
+        router.shutdown().await;
+    }
+    let overlaps = record.overlaps.load(Ordering::SeqCst);
+    let granted = record.granted.load(Ordering::Relaxed);
+    println!("control without exclusion: {overlaps} overlaps in {granted} grants");
+    overlaps > 0
+}
+
+/// Prints a row per interval. Returns the megabytes in use at each row, and whether a router
+/// went without a hot key for too long.
+async fn observe(record: &Record, span: Duration) -> (Vec<f64>, bool) {
+    println!(
+        "{:>9} {:>10} {:>9} {:>9} {:>6}",
+        "minutes", "granted", "refused", "dropped", "MB"
+    );
+    let interval = span / INTERVALS;
+    let (mut megabytes, mut has_stalled) = (Vec::new(), false);
+    // Per router: its hot grants, and the time of the row at which they last grew.
+    let mut progress = [(0, Duration::ZERO); ROUTERS];
+    for row in 0..=INTERVALS {
+        if row > 0 {
+            tokio::time::sleep(interval).await;
+        }
+        let elapsed = interval * row;
+        let in_use = memory() as f64 / f64::from(1 << 20);
+        megabytes.push(in_use);
+        println!(
+            "{:>9.1} {:>10} {:>9} {:>9} {in_use:>6.1}",
+            elapsed.as_secs_f64() / 60.0,
+            record.granted.load(Ordering::Relaxed),
+            record.refused.load(Ordering::Relaxed),
+            record.dropped.load(Ordering::Relaxed),
+        );
+        for (index, (known, since)) in progress.iter_mut().enumerate() {
+            let grants = record.hot_grants[index].load(Ordering::Relaxed);
+            if grants > *known {
+                (*known, *since) = (grants, elapsed);
+            } else if elapsed - *since >= MIN_STALL || row == INTERVALS && grants == 0 {
+                println!(
+                    "router {index} got no contended key for {:?}",
+                    elapsed - *since
+                );
+                has_stalled = true;
+            }
+        }
+    }
+    (megabytes, has_stalled)
+}
+
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> ExitCode {
     let is_bench = arguments::is_measurement();
@@ -159,44 +263,24 @@ async fn main() -> ExitCode {
     let span = Duration::from_secs_f64(60.0 * minutes);
 
     let servers = Server::start_all(NODES).expect("servers");
-    let builder = cluster::builder(servers.iter().map(Server::socket_url)).replicas(3);
-    let router = builder.connect().await.expect("a router");
+    let mut random = StdRng::seed_from_u64(arguments::seed());
+    if !control_finds_overlaps(&servers, &mut random).await {
+        return arguments::verdict(false);
+    }
+    let routers = connect(&servers, false).await;
     let mut kept = Vec::new();
-    for lease in 0..KEPT {
+    for (lease, router) in (0..KEPT).zip(routers.iter().cycle()) {
         let acquire = router.acquire(format!("kept-{lease}")).keep_alive();
         kept.push(acquire.await.expect("a lease"));
     }
-    let (record, servers) = (Arc::new(Record::default()), Arc::new(Mutex::new(servers)));
-    let mut random = StdRng::seed_from_u64(arguments::seed());
-    let mut tasks = JoinSet::new();
-    for _ in 0..TASKS {
-        let (record, router) = (Arc::clone(&record), router.clone());
-        let random = StdRng::seed_from_u64(random.random());
-        tasks.spawn(async move { record.work(router, random).await });
-    }
+    let servers = Arc::new(Mutex::new(servers));
+    let (record, tasks) = spawn_tasks(&routers, &mut random);
     let troubling = std::thread::spawn({
         let (record, servers) = (Arc::clone(&record), Arc::clone(&servers));
         move || trouble(&servers, &record, span)
     });
 
-    println!(
-        "{:>9} {:>10} {:>9} {:>9} {:>6}",
-        "minutes", "granted", "refused", "dropped", "MB"
-    );
-    let mut megabytes = Vec::new();
-    for tenth in 0..=12 {
-        let due = span * tenth / 12;
-        tokio::time::sleep(due.saturating_sub(span * tenth.saturating_sub(1) / 12)).await;
-        megabytes.push(memory() as f64 / f64::from(1 << 20));
-        println!(
-            "{:>9.1} {:>10} {:>9} {:>9} {:>6.1}",
-            due.as_secs_f64() / 60.0,
-            record.granted.load(Ordering::Relaxed),
-            record.refused.load(Ordering::Relaxed),
-            record.dropped.load(Ordering::Relaxed),
-            megabytes[megabytes.len() - 1],
-        );
-    }
+    let (megabytes, has_stalled) = observe(&record, span).await;
     record.is_over.store(true, Ordering::Relaxed);
     tasks.join_all().await;
     let (kills, losses) = troubling.join().expect("whoever makes trouble");
@@ -212,5 +296,5 @@ async fn main() -> ExitCode {
         megabytes[0], megabytes[6]
     );
     let has_grown = is_bench && end > third * (1.0 + GROWTH);
-    arguments::verdict(!has_grown && overlaps + reversals == 0 && lost == 0)
+    arguments::verdict(!has_grown && !has_stalled && overlaps + reversals == 0 && lost == 0)
 }

@@ -7,6 +7,15 @@ pub fn name(index: usize) -> String {
     char::from(b'a' + index as u8).to_string()
 }
 
+/// Moves a router into a cluster of its own on the same servers, so that it excludes no other
+/// router. Control runs use this to show that they can detect an overlap.
+pub fn isolate(builder: RouterBuilder, index: usize) -> RouterBuilder {
+    builder.configure(|config| {
+        config.router.namespace = format!("control-{index}");
+        config.router.key_prefix = format!("control-{index}:");
+    })
+}
+
 /// A builder with the nodes `a`, `b`, … at these URLs, which initialises them
 /// at once.
 pub fn builder(urls: impl IntoIterator<Item = String>) -> RouterBuilder {
