@@ -8,7 +8,8 @@
     reason = "a test panics where it fails, and tells what it measured"
 )]
 
-use std::sync::{Arc, Barrier};
+use std::sync::Barrier;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use ringlock::{Fence, Router, RouterBuilder};
@@ -23,21 +24,41 @@ const MAX_LOCAL_HANDOFFS: usize = 16;
 
 const HOLD: Duration = Duration::from_micros(300);
 
-/// One contender, until `end`: acquire, hold, drop, again.
-fn contend(builder: RouterBuilder, replicas: usize, start: &Barrier, span: Duration) -> Vec<Fence> {
+/// A scene lasts for at least this many grants, or about 30 runs of each contender. The few runs
+/// that a busy machine completes in a fixed time are too random to tell bad luck from starvation.
+const MIN_GRANTS: usize = 30 * PROCESSES * MAX_LOCAL_HANDOFFS;
+
+/// Bounds a scene that does not reach [`MIN_GRANTS`].
+const SCENE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// What the contenders of a scene share.
+struct Scene {
+    start: Barrier,
+    min_span: Duration,
+    grants: AtomicUsize,
+}
+
+/// One contender, until the scene is over: acquire, hold, drop, again.
+fn contend(builder: RouterBuilder, scene: &Scene) -> Vec<Fence> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .unwrap();
     runtime.block_on(async {
-        let router = builder.replicas(replicas).connect().await.unwrap();
-        start.wait();
-        let end = Instant::now() + span;
+        let router = builder.connect().await.unwrap();
+        scene.start.wait();
+        let began = Instant::now();
         let mut fences = Vec::new();
-        while Instant::now() < end {
+        while began.elapsed() < scene.min_span || scene.grants.load(Ordering::Relaxed) < MIN_GRANTS
+        {
+            assert!(
+                began.elapsed() < scene.min_span + SCENE_TIMEOUT,
+                "too few grants"
+            );
             let guard = router.acquire(KEY).wait(Duration::from_secs(60)).await;
             let guard = guard.unwrap();
             fences.push(guard.fence());
+            scene.grants.fetch_add(1, Ordering::Relaxed);
             tokio::time::sleep(HOLD).await;
             drop(guard);
         }
@@ -46,16 +67,43 @@ fn contend(builder: RouterBuilder, replicas: usize, start: &Barrier, span: Durat
     })
 }
 
-/// The fences of each contender's grants.
-fn scene(cluster: &Cluster, replicas: usize, contenders: usize, span: Duration) -> Vec<Vec<Fence>> {
-    let start = Arc::new(Barrier::new(contenders));
-    let threads: Vec<_> = (0..contenders)
-        .map(|_| {
-            let (builder, start) = (cluster.builder(), Arc::clone(&start));
-            std::thread::spawn(move || contend(builder, replicas, &start, span))
-        })
-        .collect();
-    threads.into_iter().map(|one| one.join().unwrap()).collect()
+/// Returns the fences of each contender's grants.
+fn run_scene(cluster: &Cluster, replicas: usize, min_span: Duration) -> Vec<Vec<Fence>> {
+    let scene = &Scene {
+        start: Barrier::new(PROCESSES),
+        min_span,
+        grants: AtomicUsize::new(0),
+    };
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..PROCESSES)
+            .map(|_| {
+                let builder = cluster.builder().replicas(replicas);
+                scope.spawn(move || contend(builder, scene))
+            })
+            .collect();
+        threads.into_iter().map(|one| one.join().unwrap()).collect()
+    })
+}
+
+/// Whether every contender has at least a third of an equal share of the grants, and none
+/// dominates the others.
+fn is_fair(rounds: &[usize]) -> bool {
+    let total: usize = rounds.iter().sum();
+    let has_share = |&grants: &usize| 3 * grants * rounds.len() >= total;
+    rounds.iter().all(has_share) && jain(rounds) > 0.7
+}
+
+#[test]
+fn starvation_is_not_taken_for_fairness() {
+    assert!(is_fair(&[400, 600, 300, 700]));
+    for rounds in [
+        [2000, 0, 0, 0],
+        [1000, 1000, 1, 1],
+        [650, 650, 650, 50],
+        [1400, 200, 200, 200],
+    ] {
+        assert!(!is_fair(&rounds), "{rounds:?}");
+    }
 }
 
 /// Jain's index of fairness: 1 where all have the same number, 1/n where one
@@ -83,7 +131,7 @@ fn all_get_their_turns(arm: Arm, replicas: usize) {
     let seconds = std::env::var("RINGLOCK_SCENE_SECONDS");
     let seconds = seconds.map_or(5, |text| text.parse().unwrap());
     let cluster = Cluster::start(arm, replicas);
-    let fences = scene(&cluster, replicas, PROCESSES, Duration::from_secs(seconds));
+    let fences = run_scene(&cluster, replicas, Duration::from_secs(seconds));
     let rounds: Vec<usize> = fences.iter().map(Vec::len).collect();
     let runs = runs(&fences);
     let (jain, longest) = (jain(&rounds), runs.iter().max().unwrap());
@@ -92,9 +140,8 @@ fn all_get_their_turns(arm: Arm, replicas: usize) {
         "{arm:?} n={replicas}: {rounds:?} rounds, Jain {jain:.3}, longest run {longest}, {over} of {} runs above {MAX_LOCAL_HANDOFFS}",
         runs.len()
     );
+    assert!(is_fair(&rounds), "{arm:?} n={replicas}: {rounds:?} rounds");
     // On a shared machine a waiter may miss its chance, or start late.
-    // If one contender gets everything, the index is 0.25, in one run.
-    assert!(jain > 0.45, "{arm:?} n={replicas}: {rounds:?} rounds");
     assert!(
         *longest <= 32 * MAX_LOCAL_HANDOFFS,
         "{arm:?} n={replicas}: {longest}"
