@@ -1,5 +1,6 @@
 //! Waiting without polling: a waiter is notified, and sends nothing until then.
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -9,10 +10,13 @@ use ringlock_test_support::{
     ARMS, Arm, Cluster, KEY, MARGIN, PROMPTLY, RedisServer, TestNode, eventually, ms,
 };
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::timeout;
+use tokio::time::{timeout, timeout_at};
 
 /// Longer than any pause between two polls.
 const POLLS_WOULD_SHOW: Duration = Duration::from_millis(600);
+
+/// A waiter that watches a key and hears nothing tries again after 3.75 to 5 s.
+const MIN_UNPROMPTED_RETRY_DELAY: Duration = Duration::from_millis(3_750);
 
 /// A number from the server's INFO.
 fn info(server: &RedisServer, section: &str, name: &str) -> u64 {
@@ -173,6 +177,7 @@ async fn a_leftover_on_a_minority_delays_no_wake_up() {
 #[tokio::test]
 async fn needless_wake_ups_do_not_cause_each_other() {
     const WAITERS: usize = 200;
+    const RELEASED: usize = 20;
     const SPAN: Duration = Duration::from_secs(2);
     let cluster = Cluster::start(Arm::Redis, 1);
     let TestNode::Redis(server) = &cluster.nodes[0] else {
@@ -185,14 +190,19 @@ async fn needless_wake_ups_do_not_cause_each_other() {
     set.unwrap();
     let holder = cluster.router(1).await;
     let router = cluster.router(1).await;
-    let mut guards = Vec::new();
-    let mut waiters = Vec::new();
-    for number in 0..WAITERS {
-        let key = format!("{KEY}/{number}");
-        guards.push(holder.acquire(&key).ttl(30 * ms(1000)).await.unwrap());
-        let acquire = router.acquire(&key).wait(12 * PROMPTLY);
-        waiters.push(tokio::spawn(acquire.into_future()));
-    }
+    let hold_and_wait = async |numbers: Range<usize>| {
+        let (mut guards, mut waiters) = (Vec::new(), Vec::new());
+        for number in numbers.clone() {
+            let acquire = holder.acquire(format!("{KEY}/{number}"));
+            guards.push(acquire.ttl(30 * ms(1000)).await.unwrap());
+        }
+        for number in numbers {
+            let acquire = router.acquire(format!("{KEY}/{number}"));
+            waiters.push(tokio::spawn(acquire.wait(12 * PROMPTLY).into_future()));
+        }
+        (guards, waiters)
+    };
+    let (_guards, crowd) = hold_and_wait(0..WAITERS).await;
     eventually(PROMPTLY, "all have tried", || {
         router.stats().attempts >= WAITERS as u64
     })
@@ -203,20 +213,27 @@ async fn needless_wake_ups_do_not_cause_each_other() {
     tokio::time::sleep(SPAN).await;
     let commands = info(server, "stats", "total_commands_processed") - before;
     let rate = commands as f64 / began.elapsed().as_secs_f64();
+    assert!(rate < 3_000.0, "{rate:.0} commands/s");
+
+    // A waiter that misses its wake-up tries again by itself, which would hide the loss. So the
+    // keys that are released have new waiters, and each must be served before that retry is due.
+    let (guards, waiters) = hold_and_wait(WAITERS..WAITERS + RELEASED).await;
+    // On this runtime of one thread, none of them has run yet.
+    let first_retry = tokio::time::Instant::now() + MIN_UNPROMPTED_RETRY_DELAY;
+    // The server forgets their keys several times meanwhile.
+    tokio::time::sleep(POLLS_WOULD_SHOW).await;
+    let released = Instant::now();
+    drop(guards);
+    let mut waiters: JoinSet<_> = waiters.into_iter().collect();
     let mut took = Vec::new();
-    for _ in 0..10 {
-        let (guard, waiter) = (guards.pop().unwrap(), waiters.pop().unwrap());
-        let released = Instant::now();
-        guard.release().await.unwrap();
-        drop(finish(waiter).await);
+    while let Ok(Some(woken)) = timeout_at(first_retry - ms(100), waiters.join_next()).await {
+        drop(woken.unwrap().unwrap().unwrap());
         took.push(released.elapsed());
     }
     println!("{rate:.0} commands/s of {WAITERS} waiters; from release to grant {took:?}");
-    waiters.iter().for_each(JoinHandle::abort);
-    assert!(rate < 3_000.0, "{rate:.0} commands/s");
-    // A waiter that is not woken would wait for the 30 s of the lease.
-    took.sort_unstable();
-    assert!(took[5] < MARGIN && took[9] < PROMPTLY, "{took:?}");
+    assert_eq!(took.len(), RELEASED, "wake-ups were lost");
+    assert!(took[RELEASED / 2] < MARGIN, "{took:?}");
+    crowd.iter().for_each(JoinHandle::abort);
 }
 
 /// No client releases an entry that another client left to expire.
