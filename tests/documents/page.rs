@@ -26,8 +26,8 @@ pub(crate) enum Step {
 
 /// A `sh` block.
 pub(crate) struct Block {
-    /// Where it begins in the page.
-    pub(crate) line: usize,
+    /// Where it begins, as `page:line`.
+    pub(crate) location: String,
     pub(crate) commands: Vec<Line>,
     /// The output that the page shows directly behind it.
     pub(crate) shown: Option<String>,
@@ -75,7 +75,7 @@ impl Page {
             match (language, steps.last_mut()) {
                 ("sh", _) => {
                     steps.push(Step::Commands(Block {
-                        line,
+                        location: format!("{name}:{line}"),
                         commands: commands(&content).map_err(at_line)?,
                         shown: None,
                         needs: need(attribute).map_err(at_line)?,
@@ -96,6 +96,13 @@ impl Page {
             name: name.to_owned(),
             steps,
         })
+    }
+
+    /// Appends `next`, which the reader follows in the same shell.
+    pub(crate) fn followed_by(mut self, next: Self) -> Self {
+        self.name = format!("{}, then {}", self.name, next.name);
+        self.steps.extend(next.steps);
+        self
     }
 
     pub(crate) fn blocks(&self) -> impl Iterator<Item = &Block> {

@@ -1,4 +1,4 @@
-//! The README, by a reader who has cloned this checkout and knows cargo.
+//! The README and then the tutorial, by a reader who has cloned this checkout and knows cargo.
 
 use std::collections::hash_map::DefaultHasher;
 use std::fs::File;
@@ -64,7 +64,7 @@ cp ringlock/Cargo.lock other
 cd other";
 
 #[test]
-fn the_readme_is_followed_word_by_word() {
+fn the_readme_and_then_the_tutorial_are_followed_word_by_word() {
     let session = reader("readme").unwrap();
     follow(&session, &std::fs::read_to_string("README.md").unwrap());
 }
@@ -126,14 +126,14 @@ fn url(session: &Session) -> String {
 
 /// The README, with the library and the program from elsewhere.
 fn readme_with(source: &str) -> String {
-    let mut readme = std::fs::read_to_string("README.md").unwrap();
-    for folder in ["--path ringlock", "--path ../ringlock"] {
-        assert!(readme.contains(folder), "the README has no {folder}");
-        readme = readme.replace(folder, source);
-    }
-    readme
+    const CLONE: &str = "--path ../ringlock";
+    let readme = std::fs::read_to_string("README.md").unwrap();
+    let uses = readme.matches(CLONE).count();
+    assert_eq!(uses, 2, "`cargo add` and `cargo install` have {CLONE}");
+    readme.replace(CLONE, source)
 }
 
+/// Follows `readme` and then the tutorial in one shell, with whatever the README leaves behind.
 fn follow(session: &Session, readme: &str) {
     let page = Page::parse("README.md", readme).unwrap();
     let is_program =
@@ -141,6 +141,8 @@ fn follow(session: &Session, readme: &str) {
     let programs = page.steps.iter().filter(is_program).count();
     let blocks = readme.matches("```rust").count();
     assert_eq!(programs, blocks, "a program names no file to put it into");
+    let tutorial = Page::read(Path::new("docs/guide/five_minutes.md")).unwrap();
+    let page = page.followed_by(tutorial);
     let result = session.follow(&page);
     println!("{}:\n{}", page.name, crate::commands(&page));
     assert!(result.is_ok(), "{}", result.unwrap_err());

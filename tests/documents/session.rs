@@ -169,7 +169,7 @@ impl Session {
                 Step::Commands(block) if block.needs.is_some() => continue,
                 Step::Commands(block) => block,
             };
-            let at = format!("{}:{}", page.name, block.line);
+            let at = &block.location;
             let mut printed = String::new();
             for command in &block.commands {
                 number += 1;
@@ -188,7 +188,7 @@ impl Session {
                 }
                 printed += &output;
             }
-            problems += &differences(block, &printed, &at);
+            problems += &differences(block, &printed, at);
         }
         match problems.is_empty() {
             true => Ok(()),
