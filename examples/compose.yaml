@@ -1,4 +1,4 @@
-# Five servers for a first try: see the chapter "five minutes" of the guide.
+# Five servers for a first try, with ringlock.toml in this directory.
 #
 #   docker compose -f examples/compose.yaml up -d --wait
 #

@@ -2,11 +2,12 @@
 //! all the same: Redis refuses that, because the other one has written since.
 //!
 //! ```sh
-//! redis-server --port 7001 --save '' --daemonize yes
+//! redis-server --port 7009 --save '' --daemonize yes
 //! cargo run --example fenced_redis
 //! ```
 //!
-//! Another server is named behind `--`. Your own project needs, beside ringlock:
+//! To use another server, pass its URL after `--`. The example makes that server a cluster of one
+//! node, so it must not be a node of a larger cluster. Your own project needs, beside ringlock:
 //!
 //! ```sh
 //! cargo add redis --features tokio-comp
@@ -23,7 +24,7 @@ use ringlock::{Init, Router};
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let url = std::env::args().nth(1);
-    let client = redis::Client::open(url.unwrap_or("redis://127.0.0.1:7001".into()))?;
+    let client = redis::Client::open(url.unwrap_or("redis://127.0.0.1:7009".into()))?;
     let data = client.get_multiplexed_async_connection().await?;
 
     // The lock is on the same server. `Now`: nothing is locked there yet.

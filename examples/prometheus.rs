@@ -7,6 +7,8 @@
 //! curl http://127.0.0.1:9100/metrics
 //! ```
 //!
+//! `--nodes` must list all nodes of the cluster.
+//!
 //! Your own project needs ringlock's feature `metrics`, and beside ringlock:
 //!
 //! ```sh

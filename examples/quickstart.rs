@@ -5,7 +5,8 @@
 //! cargo run --example quickstart -- --nodes redis://127.0.0.1:7001,redis://127.0.0.1:7002,…
 //! ```
 //!
-//! It makes five nodes in memory, or uses the three or more servers that `--nodes` names.
+//! It makes five nodes in memory, or uses the three or more servers that `--nodes` names: list
+//! all nodes of the cluster.
 //! Your own project needs `cargo add tokio --features full` beside ringlock.
 
 use std::error::Error;
