@@ -9,9 +9,12 @@ use serde::Serialize;
 use crate::Fault;
 use crate::rounds::Entry;
 
-/// How long a control repeats its turn before it gives up. Conflicts are rare in some
-/// workloads, and a busy machine completes few pairs per turn.
-const CONTROL_TIMEOUT: Duration = Duration::from_secs(20);
+/// A control gives up after this many pairs without an overlap. TATP has the rarest conflicts:
+/// about one in a thousand pairs.
+const MAX_PAIRS: u64 = 30_000;
+
+/// Bounds a control that completes too few pairs to reach [`MAX_PAIRS`].
+const CONTROL_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The longest hold of a repeated control turn.
 const MAX_HOLD: Duration = Duration::from_millis(64);
@@ -36,7 +39,7 @@ pub(crate) struct Control {
 
 impl Control {
     /// Repeats `turn`, which returns its numbers of pairs and overlaps, until it finds an
-    /// overlap or [`CONTROL_TIMEOUT`] has passed.
+    /// overlap or reaches [`MAX_PAIRS`] or [`CONTROL_TIMEOUT`].
     pub(crate) async fn run(
         scene: &'static str,
         contender: String,
@@ -49,7 +52,7 @@ impl Control {
             pairs: 0,
             overlaps: 0,
         };
-        while control.overlaps == 0 && Instant::now() < deadline {
+        while control.overlaps == 0 && control.pairs < MAX_PAIRS && Instant::now() < deadline {
             let (pairs, overlaps) = turn().await?;
             control.pairs += pairs;
             control.overlaps += overlaps;

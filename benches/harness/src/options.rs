@@ -156,7 +156,7 @@ fn at_least_one(text: &str) -> Result<usize, String> {
 }
 
 fn at_least_the_ttl(text: &str) -> Result<Duration, String> {
-    let max_ttl = parse_duration(text).map_err(|error| error.to_string())?;
+    let max_ttl = parse_duration(text)?;
     let ttl = Duration::from_millis(TTL_MS);
     if max_ttl < ttl {
         return Err(format!("at least {ttl:?}, the TTL of the locks"));
