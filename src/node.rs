@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_core::future::BoxFuture;
 use parking_lot::Mutex;
 
 use crate::clock::{self, Allowance};
@@ -117,7 +118,7 @@ pub trait Node: fmt::Debug + Send + Sync {
     /// Returns other servers that may have been this node before a failover and are still
     /// primaries. A bootstrap stops them before it counts its wait.
     #[doc(hidden)]
-    fn other_primaries(&self) -> Pin<Box<dyn Future<Output = Vec<Arc<dyn Node>>> + Send + '_>> {
+    fn other_primaries(&self) -> BoxFuture<'_, Vec<Arc<dyn Node>>> {
         Box::pin(std::future::ready(Vec::new()))
     }
 

@@ -37,6 +37,7 @@ use crate::config::ConfigError;
 use crate::error::{Causes, Error, NodeCause};
 use crate::lease::leases::Leases;
 use crate::node;
+use crate::proto::membership::placeholder::is_exclusion;
 use crate::proto::membership::topology::TopologyError;
 use crate::proto::membership::transition::{Goal, Obstacle};
 use crate::proto::membership::view::View;
@@ -404,7 +405,11 @@ impl Rebalancer {
         let view_nodes = self.refreshed().await?;
         let view = &view_nodes.view;
         let is_begun = *view.topology() == plan.from && view.next() == Some(&plan.to);
-        if view.id() != plan.parent && !is_begun {
+        // A plan that replaces a lost node is often made just before a router excludes the node.
+        let is_only_exclusion = view.id().epoch == plan.parent.epoch + 1
+            && is_exclusion(view)
+            && *view.topology() == plan.from;
+        if view.id() != plan.parent && !is_begun && !is_only_exclusion {
             return Err(RebalanceError::Outdated {
                 planned: plan.parent,
                 current: view.id(),

@@ -77,7 +77,8 @@ impl Router {
     /// its first start waits for up to `max_ttl`, until locks have expired that its
     /// servers may have forgotten. Servers that have run for longer, and were never
     /// flushed nor a replica, have forgotten none. A cluster in which most nodes lost
-    /// their data waits for all of `max_ttl`, once all nodes answer.
+    /// their data waits for `max_ttl + view_lease` (`max_ttl` with one node), once all nodes
+    /// answer.
     /// [`RouterBuilder::on_progress`] reports what the call waits for. Without it, and
     /// without a subscriber for `tracing`, a line on the standard error does.
     ///

@@ -624,6 +624,22 @@ fn what_holds_a_rule_exists() {
     assert_eq!(missing(&protocol), [""; 0]);
 }
 
+#[test]
+fn the_guide_lists_every_assumption_of_the_protocol() {
+    let protocol = read("docs/PROTOCOL.md").unwrap();
+    let guide = read("docs/guide/assumptions.md").unwrap();
+    let assumptions: Vec<&str> = rules(&protocol)
+        .map(|(id, _)| id)
+        .filter(|id| id.starts_with('D'))
+        .collect();
+    assert!(assumptions.len() > 10, "{assumptions:?}");
+    for id in assumptions {
+        let is_listed =
+            guide.contains(&format!("- **{id}** ")) || guide.contains(&format!("| {id} |"));
+        assert!(is_listed, "{id}");
+    }
+}
+
 /// What a document names.
 #[derive(Debug, PartialEq)]
 enum Named<'t> {

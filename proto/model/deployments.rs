@@ -200,11 +200,7 @@ pub(crate) const DURABLE_ALONE: Scenario = Scenario {
     starters: &[1],
     sources: &[Source::File(ONE_NODE)],
     claims: Claim::CHANGE,
-    sights: &[
-        Seen::Restamped,
-        Seen::Contended,
-        Seen::Moved,
-    ],
+    sights: &[Seen::Restamped, Seen::Contended, Seen::Moved],
     ..STALE_FILE
 };
 

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use futures_core::future::BoxFuture;
 use parking_lot::Mutex;
 use ringlock_ring::NodeIndex;
 
@@ -163,7 +164,7 @@ impl Node for AliasedNode {
         self.current().remembers(incarnation)
     }
 
-    fn other_primaries(&self) -> Pin<Box<dyn Future<Output = Vec<Arc<dyn Node>>> + Send + '_>> {
+    fn other_primaries(&self) -> BoxFuture<'_, Vec<Arc<dyn Node>>> {
         self.current().other_primaries()
     }
 

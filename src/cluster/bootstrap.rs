@@ -229,7 +229,7 @@ fn stopped(reason: StopReason, servers: &[NodeHandle]) -> Result<Outcome, Error>
         StopReason::Superseded => return Ok(Outcome::Interrupted),
         StopReason::ChangeAccepted => return Ok(Outcome::ChangeAccepted),
         StopReason::LargerCluster(index) => format!(
-            "node {} has lost its data, and waits to be readmitted to a cluster that has more nodes than this process names: list all nodes of that cluster; if that cluster is gone for good, empty this server",
+            "node {} has lost its data, and waits to be readmitted to a cluster that has more nodes than this process names: connect to another node of that cluster as well, or better to all of them; if that cluster is gone for good, empty this server",
             servers[index].name
         ),
         StopReason::ClocksDisagree(indexes) => {

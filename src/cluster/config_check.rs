@@ -1,7 +1,7 @@
 //! Comparing a router's configuration with the view of its cluster.
 
-use crate::cluster::connect::ConnectOptions;
 use crate::cluster::nodes::NodeHandle;
+use crate::cluster::options::ConnectOptions;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::config::{Init, OnMismatch, RouterConfig};

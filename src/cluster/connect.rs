@@ -3,7 +3,6 @@
 //!
 //! Any number of routers may do this at the same time, and any of them may exit at any point.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock::{self, Allowance};
@@ -11,15 +10,15 @@ use crate::cluster::bootstrap::{self, Audience, Outcome, RETRY_DELAY};
 use crate::cluster::config_check;
 use crate::cluster::driver;
 use crate::cluster::nodes::NodeHandle;
+use crate::cluster::options::ConnectOptions;
 use crate::cluster::progress::{ConnectProgress, Listener};
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
-use crate::config::{ConfigError, Init, OnMismatch};
+use crate::config::{ConfigError, Init};
 use crate::error::{Cause, Error, NodeCause};
 use crate::proto::membership::bootstrap::Goal;
 use crate::proto::membership::new_start::{VoteOutlook, vote_outlook};
 use crate::proto::membership::quarantine_record::QuarantineRecord;
-use crate::proto::membership::topology::Topology;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{NodeErrorKind, NodeStatus};
 use crate::proto::time::Instant;
@@ -30,37 +29,11 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a connect waits for nodes before it logs a warning.
 const WARNING_DELAY: Duration = Duration::from_secs(2);
 
-/// What a router's configuration says about its cluster.
-#[derive(Clone, Debug)]
-pub(crate) struct ConnectOptions {
-    pub(crate) topology: Topology,
-    pub(crate) init: Init,
-    /// `None`: the nodes are only addresses to ask, and any topology is accepted.
-    pub(crate) on_mismatch: Option<OnMismatch>,
-    /// How long to wait for nodes that do not answer.
-    pub(crate) tolerance: Duration,
-    /// Receives what the connect waits for.
-    pub(crate) listener: Listener,
-    /// Whether to connect with a view that the servers have only stored, and none serves.
-    pub(crate) accepts_stored_view: bool,
-}
-
-impl ConnectOptions {
-    /// Renames nodes: `names` are pairs of the configured name and the cluster's.
-    fn rename(&mut self, names: &[(Arc<str>, String)]) {
-        for node in &mut self.topology.nodes {
-            if let Some((_, served)) = names.iter().find(|(own, _)| **own == *node.name) {
-                node.name.clone_from(served);
-            }
-        }
-        self.topology = self.topology.clone().canonical();
-    }
-
-    fn audience(&self) -> Audience<'_> {
-        Audience {
-            listener: &self.listener,
-            is_waiting: true,
-        }
+/// The audience of a bootstrap during a connect.
+fn audience(options: &ConnectOptions) -> Audience<'_> {
+    Audience {
+        listener: &options.listener,
+        is_waiting: true,
     }
 }
 
@@ -198,7 +171,7 @@ async fn first_start(
         options.on_mismatch.is_some(),
         is_unused,
     );
-    let outcome = bootstrap::run(goal, seeds, statuses, options.audience(), drop).await?;
+    let outcome = bootstrap::run(goal, seeds, statuses, audience(options), drop).await?;
     Ok(match outcome {
         Outcome::Started(view) => Round::Connected(view, seeds.to_vec()),
         Outcome::Refused(cause) => Round::Refused(cause),
@@ -236,11 +209,11 @@ async fn join(
             known = served;
             continue;
         }
+        snapshot.check_form(Some(known.id()))?;
+        snapshot.recognise(&known)?;
         if registry.verify_aliases(&known, snapshot).await? {
             continue;
         }
-        snapshot.check_form(Some(known.id()))?;
-        snapshot.recognise(&known)?;
         let is_served = seeds.newest().or(snapshot.newest()).is_some();
         let outlook = vote_outlook(&known, |name| snapshot.status(name));
         let must_restart = outlook == VoteOutlook::StartsAnew;
@@ -260,7 +233,7 @@ async fn join(
         }
         if must_restart && options.init != Init::Never {
             let max_ttl = options.topology.max_ttl();
-            match restart(&known, &handles, max_ttl, options.audience()).await? {
+            match restart(&known, &handles, max_ttl, audience(options)).await? {
                 Outcome::Started(view) => {
                     let members = handles[..view.len()].to_vec();
                     return Ok(Round::Connected(view, members));

@@ -13,6 +13,7 @@ use crate::cluster::nodes::NodeHandle;
 use crate::cluster::proposer::fresh_nonce;
 use crate::cluster::snapshot::{ClusterSnapshot, STEP_TIMEOUT, send_all};
 use crate::node::ReplyTo;
+use crate::proto::membership::placeholder::is_exclusion;
 use crate::proto::membership::seal::is_unbroken;
 use crate::proto::membership::topology::TopologyError;
 use crate::proto::membership::transition::{Move, Transition, adopt, adopt_under};
@@ -104,6 +105,17 @@ pub(crate) fn log(view: &View, next: &Move) {
             Request::Quarantine { .. } => events::quarantined(name),
             _ => events::behind(name, view.id()),
         }
+    }
+}
+
+/// Logs a vote that has kept the topology of `before`.
+pub(crate) fn log_decided(before: &View, view: &View) {
+    if view.nonces() == before.nonces() {
+        events::epoch_renewed(view.id());
+    } else if is_exclusion(view) {
+        events::excluded(view.id());
+    } else {
+        events::readmitted(view.id());
     }
 }
 

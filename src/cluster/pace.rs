@@ -6,6 +6,7 @@ use ringlock_ring::NodeIndex;
 
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
+use crate::proto::membership::placeholder::is_exclusion;
 use crate::proto::membership::seal::is_unbroken;
 use crate::proto::membership::transition::Transition;
 use crate::proto::membership::view::View;
@@ -61,7 +62,7 @@ pub(crate) fn stand_by(view: &View, next: &View) -> Duration {
         let (before, after) = (view.nonce(node), after.map(|after| next.nonce(after)));
         after.is_some_and(|after| after != before && is_unbroken(after, before))
     };
-    if next.is_exclusion() || (0..view.len()).any(is_sealed) {
+    if is_exclusion(next) || (0..view.len()).any(is_sealed) {
         BRIEF_STAND_BY
     } else {
         STAND_BY

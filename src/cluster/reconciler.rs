@@ -12,21 +12,22 @@ use tokio::task::{JoinError, JoinSet};
 
 use crate::clock;
 use crate::cluster::bootstrap::{Audience, Outcome};
-use crate::cluster::connect::{self, ConnectOptions};
+use crate::cluster::connect;
 use crate::cluster::driver;
 use crate::cluster::locked_out;
 use crate::cluster::membership::Membership;
 use crate::cluster::nodes::{NodeHandle, Outlook, ViewNodes};
+use crate::cluster::options::ConnectOptions;
 use crate::cluster::pace::{PACE, SLOWEST, STAND_BY, Turn, idle_until, stand_by};
 use crate::cluster::progress::{ConnectProgress, Listener};
 use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
+use crate::cluster::recheck::{Found, check_members};
 use crate::cluster::refresh::RefreshSignal;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::config::Init;
 use crate::error::{Cause, Error, KeptOut};
-use crate::proto::membership::identity::is_listed;
 use crate::proto::membership::new_start::{RestartObstacle, START_LEAP, VoteOutlook, vote_outlook};
 use crate::proto::membership::transition::{Goal, Move, Transition};
 use crate::proto::membership::view::View;
@@ -66,22 +67,6 @@ pub(crate) fn start(membership: &Arc<Membership>, options: ConnectOptions) {
     let reconciler = Reconciler::new(membership, options);
     let refresh = Arc::clone(&reconciler.refresh);
     membership.own(task::spawn(reconciler.run(), move || refresh.close()));
-}
-
-/// Reconnects to each member whose server is not the one that the view lists. After a failover,
-/// an open connection stays with the old primary, and this router would compete with the
-/// others to admit that server. Returns true if any connection was replaced.
-fn reconnect_unlisted(view_nodes: &ViewNodes, snapshot: &ClusterSnapshot<'_>) -> bool {
-    let view = &view_nodes.view;
-    // A name lookup may go on returning the old address for a while.
-    let time = view_nodes.created_at.max(clock::now() - view.view_lease());
-    let unlisted = snapshot.answers().filter(|(handle, status)| {
-        let node = view.index_of(&handle.name);
-        status.standing() != NodeState::Absent
-            && node.is_some_and(|node| !is_listed(view, node, status))
-    });
-    let replaced = unlisted.filter(|(handle, _)| handle.node.reconnect_if_older(time));
-    replaced.count() > 0
 }
 
 /// What to do after a check.
@@ -230,18 +215,9 @@ impl Reconciler {
         transition: &mut Transition,
     ) -> Result<NextStep, Error> {
         let known = view_nodes.view.id();
-        let mut may_reconnect = true;
-        let snapshot = loop {
-            let view = &view_nodes.view;
-            let snapshot = ClusterSnapshot::since(view_nodes.handles(), view).await;
-            if let Some(newer) = snapshot.successor(view).await {
-                return self.follow(newer);
-            }
-            let has_reconnected =
-                std::mem::take(&mut may_reconnect) && reconnect_unlisted(view_nodes, &snapshot);
-            if !has_reconnected && !self.registry.verify_aliases(view, &snapshot).await? {
-                break snapshot;
-            }
+        let snapshot = match check_members(view_nodes, &self.registry).await? {
+            Found::Later(view) => return self.follow(*view),
+            Found::Current(snapshot) => snapshot,
         };
         if self.start.is_empty()
             && let Some(stored) = snapshot.later_view(&view_nodes.view).await?
@@ -461,16 +437,9 @@ impl Reconciler {
     /// to a higher epoch.
     async fn propose(&self, view_nodes: &ViewNodes, view: View) -> Result<NextStep, Error> {
         let before = &view_nodes.view;
-        let is_renewal = view.nonces() == before.nonces();
         match proposer::decide(before, view_nodes.handles(), &view).await? {
             Vote::Decided(view) => {
-                if is_renewal {
-                    events::epoch_renewed(view.id());
-                } else if view.is_exclusion() {
-                    events::excluded(view.id());
-                } else {
-                    events::readmitted(view.id());
-                }
+                driver::log_decided(before, &view);
                 self.hand_out(view_nodes, *view)
             }
             Vote::Overtaken => Ok(NextStep {
@@ -483,7 +452,7 @@ impl Reconciler {
                         view_nodes.refuses(node, error);
                     }
                 }
-                if !is_renewal {
+                if view.nonces() != before.nonces() {
                     events::not_readmitted(voted, majority(before.deciders().len()));
                 }
                 Ok(NextStep::default())

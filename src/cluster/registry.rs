@@ -13,7 +13,7 @@ use crate::cluster::nodes::NodeHandle;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::config::{Config, ConfigError, NodeConfig, substitute};
 use crate::node::{MemoryNode, Node};
-use crate::proto::membership::topology::encode_key_prefix;
+use crate::proto::membership::cluster_name::encode_key_prefix;
 use crate::proto::membership::view::View;
 use crate::telemetry::metrics::NodeMeter;
 

@@ -8,9 +8,10 @@ const QUOTES: [char; 6] = ['"', '\'', '“', '”', '‘', '’'];
 /// What [`Router::connect`](crate::Router::connect) takes: a [`Config`], or the addresses of
 /// nodes, as one text or as several.
 ///
-/// Addresses only say where the cluster is: its nodes keep their names and settings, and one
-/// that answers leads to all. Servers that nobody has used for 30 s become a new cluster, with
-/// the defaults and with their addresses as names.
+/// Addresses only say where the cluster is: its nodes keep their names and settings. Empty
+/// servers become a new cluster, with the defaults and with their addresses as names. So list
+/// **all** nodes, or set [`Init::Never`](crate::Init::Never) on the resulting [`Config`]: a
+/// server that restarted empty cannot show that it belongs to a larger cluster.
 pub trait IntoConfig {
     /// The configuration.
     ///

@@ -14,6 +14,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_core::future::BoxFuture;
 use tokio::task::JoinHandle;
 
 use self::codec::request::PendingRequest;
@@ -171,7 +172,7 @@ impl Node for RedisNode {
         Box::pin(memory::remembered(&self.address, incarnation))
     }
 
-    fn other_primaries(&self) -> Pin<Box<dyn Future<Output = Vec<Arc<dyn Node>>> + Send + '_>> {
+    fn other_primaries(&self) -> BoxFuture<'_, Vec<Arc<dyn Node>>> {
         Box::pin(async {
             let start = |address: Address| {
                 let (name, options) = (address.to_string(), self.options.clone());

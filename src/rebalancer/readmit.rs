@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::{Phase, Progress, RebalanceError, Rebalancer, Report};
 use crate::clock;
+use crate::proto::membership::placeholder::excluded_at;
 use crate::proto::membership::transition::Goal;
 use crate::proto::membership::view::View;
 use crate::rebalancer::executor::{Executor, LOOK_AGAIN};
@@ -12,8 +13,8 @@ use crate::rebalancer::executor::{Executor, LOOK_AGAIN};
 impl Rebalancer {
     /// Waits until the members that lost their data are readmitted, and readmits
     /// them. Every router does that while it lives. This call is for deployments in
-    /// which every process lives for less than `max_ttl`, so that each process
-    /// would start the wait again.
+    /// which every process lives for less than `max_ttl + view_lease`, so that each
+    /// process would start the wait again.
     ///
     /// Every one of `nodes` must serve the view in the end; `progress` reports the
     /// remaining time. Without names, every member that answers must serve it.
@@ -88,6 +89,7 @@ fn are_back(before: &View, view: &View) -> bool {
         .filter(|&(name, nonce)| old.get(name) == Some(nonce));
     let back = new
         .iter()
+        .filter(|&(_, nonce)| excluded_at(nonce).is_none())
         .filter(|&(name, nonce)| old.get(name).is_some_and(|old| old != nonce));
     view.has_quorums() && stayed.count() > 0 && back.count() > 0
 }

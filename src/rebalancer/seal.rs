@@ -23,7 +23,8 @@ impl Rebalancer {
     /// A sealed node grants, extends and hands over nothing more. Once its server is back with
     /// all that it had, or a replica has taken its place, the first router that sees it
     /// readmits it. The leases of its keys live on, if they last until then. If the server
-    /// comes back without its data, the node waits for `max_ttl`, as after any other restart.
+    /// comes back without its data, the node waits for `max_ttl + view_lease`, as after any
+    /// other restart.
     ///
     /// Routers take a seal back after `max_ttl`.
     ///

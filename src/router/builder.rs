@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::acquire::clean_label;
-use crate::cluster::connect::{self, ConnectOptions};
+use crate::cluster::connect;
 use crate::cluster::membership::Membership;
 use crate::cluster::nodes::ViewNodes;
+use crate::cluster::options::ConnectOptions;
 use crate::cluster::progress::{ConnectProgress, Listener};
 use crate::cluster::reconciler;
 use crate::cluster::refresh::RefreshSignal;

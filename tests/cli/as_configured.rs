@@ -127,6 +127,8 @@ fn other_differences_are_told_on_the_standard_error() {
     assert!(run.stderr.contains(told), "{run:?}");
     // Addresses only say where the cluster is.
     let nodes = testbed.urls().remove(0);
-    let run = testbed.shell(&format!("ringlock --nodes {nodes} exec k -- true"));
+    let run = testbed.shell(&format!(
+        "ringlock --nodes {nodes} exec --no-init k -- true"
+    ));
     assert_eq!((run.code, &*run.stderr), (0, ""));
 }

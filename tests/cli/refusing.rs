@@ -90,6 +90,7 @@ async fn the_reason_is_named_to_callers_and_operators() {
             let mut cluster = Cluster::start(Arm::Redis, nodes);
             let router = cluster.builder().ttl(ms(200)).configure(|config| {
                 config.router.max_ttl = ms(300);
+                config.router.view_lease = ms(1_000);
             });
             let router = router.connect().await.unwrap();
             let key = (0..).map(|number| format!("key-{number}"));

@@ -8,6 +8,7 @@
     reason = "a test panics where it fails, and prints what it measured"
 )]
 
+mod deployments;
 mod first_start;
 mod idle;
 mod labels;

@@ -81,7 +81,7 @@ fn epoch(router: &Router) -> u32 {
 }
 
 /// A key that `owner` owns.
-fn key_of(router: &Router, owner: &str) -> String {
+pub(crate) fn key_of(router: &Router, owner: &str) -> String {
     let mut keys = (0..).map(|key| format!("of-{owner}-{key}"));
     let is_its = |key: &String| &*router.route(key).unwrap().owner == owner;
     keys.find(is_its).unwrap()

@@ -444,3 +444,35 @@ fn the_guides_settings_are_a_configuration() {
         assert_eq!(found[name], value);
     }
 }
+
+/// The old primary runs on for some seconds, and no other node can exclude it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failover_on_request_of_the_only_node_stops_the_old_primary() {
+    let watched = Watched::start(1);
+    let connect = || builder().node("a", watched.url()).connect();
+    let holder = connect().await.unwrap();
+    let first = holder.acquire("job").keep_alive().await.unwrap();
+    wait_until(PROMPTLY, "the replica has the state", || {
+        let mut exists = redis::cmd("EXISTS");
+        exists
+            .arg("ringlock!id")
+            .query(&mut admin(&watched.replica))
+            .unwrap()
+    });
+    let promoted = fact(&watched.replica, "tcp_port").unwrap();
+    let mut sentinel = watched.sentinels[0].client();
+    redis::cmd("SENTINEL")
+        .arg(&["FAILOVER", SERVICE])
+        .exec(&mut sentinel)
+        .unwrap();
+    wait_until(FAILOVER, "the sentinel names the replica", || {
+        let mut question = redis::cmd("SENTINEL");
+        question.arg(&["GET-MASTER-ADDR-BY-NAME", SERVICE]);
+        let (_, port): (String, String) = question.query(&mut sentinel).unwrap();
+        port == promoted
+    });
+    let rival = connect().await.unwrap();
+    let second = granted(&rival, "job").await;
+    assert_eq!(first.remaining(), Duration::ZERO, "two hold it");
+    assert!(second.fence() > first.fence());
+}

@@ -5,13 +5,15 @@
 //! configuration is outdated and leads to an unrelated one.
 
 use ringlock_ring::NodeIndex;
+use serde::Deserialize;
+use xxhash_rust::xxh3::xxh3_128;
 
 use crate::membership::placeholder::replaces;
 use crate::membership::quarantine_record::QuarantineRecord;
 use crate::membership::seal::is_unbroken;
 use crate::membership::topology::TopologyError;
 use crate::membership::view::View;
-use crate::node::message::{NodeState, NodeStatus, Nonce};
+use crate::node::message::{NodeState, NodeStatus, Nonce, ViewId};
 
 /// Returns true if the server is the one that `view` lists as `node`, with its data intact.
 pub fn is_listed(view: &View, node: NodeIndex, status: &NodeStatus) -> bool {
@@ -33,7 +35,14 @@ pub fn identifies(view: &View, node: NodeIndex, status: &NodeStatus) -> bool {
 /// # Errors
 /// [`TopologyError`]: the document cannot be read.
 pub fn stored_view(status: &NodeStatus, document: &str) -> Result<Option<View>, TopologyError> {
-    let view = View::read_stored(document)?;
+    #[derive(Deserialize)]
+    struct Epoch {
+        epoch: u32,
+    }
+    // A quarantine deletes the view's id, so the id is derived from the document.
+    let epoch = serde_json::from_str(document).map_or(0, |Epoch { epoch }| epoch);
+    let digest = xxh3_128(document.as_bytes());
+    let view = View::read(ViewId { epoch, digest }, document)?;
     // A retired server only has the document to refer clients to the cluster. A quarantine
     // drops such a document (B9).
     let is_own = |nonce: &Nonce| Some(nonce) == status.nonce.as_ref();

@@ -7,6 +7,7 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::membership::view::View;
 use crate::node::message::Nonce;
 
 const PREFIX: &str = "vacant~";
@@ -21,6 +22,12 @@ pub fn placeholder(nonce: &str, epoch: u32) -> Nonce {
 pub fn excluded_at(listed: &str) -> Option<u32> {
     let (epoch, _) = listed.strip_prefix(PREFIX)?.split_once('~')?;
     epoch.parse().ok()
+}
+
+/// Returns true if `view` is the first view that excludes some node.
+pub fn is_exclusion(view: &View) -> bool {
+    let is_new = |nonce: &Nonce| excluded_at(nonce) == Some(view.id().epoch);
+    view.nonces().values().any(is_new)
 }
 
 /// Returns true if `listed` is the placeholder that took the place of `nonce`.

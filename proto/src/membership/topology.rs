@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use ringlock_ring::{Format, Member, NodeIndex, ReplicaSets, Ring, RingError, Segment};
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64;
 
 use crate::lease::{Key, MAX_KEY_BYTES, MAX_PERMITS};
 use crate::look::trimmed;
@@ -90,12 +89,6 @@ pub struct Topology {
     /// milliseconds.
     pub view_lease_ms: u64,
 }
-
-/// Separator between a cluster's name and the prefix of its keys.
-const PREFIX_MARK: char = '/';
-
-/// Maximum recorded length of an escaped prefix; far below [`MAX_TEXT`].
-const LONGEST_PREFIX: usize = 256;
 
 /// The longest text of a topology that is displayed to people, in bytes.
 pub const MAX_TEXT: usize = 512;
@@ -225,59 +218,6 @@ impl Topology {
         self
     }
 
-    /// The prefix of the keys' names on the servers, as the cluster's first router
-    /// had it; two routers with different prefixes do not exclude each other. It is
-    /// escaped, and a long one ends in its digest. `None`: an earlier version of
-    /// ringlock did not record it.
-    pub fn key_prefix(&self) -> Option<&str> {
-        self.cluster
-            .split_once(PREFIX_MARK)
-            .map(|(_, prefix)| prefix)
-    }
-
-    /// Returns the recorded key prefix as it was configured. `None` if no prefix was recorded,
-    /// or only the beginning of a long one.
-    pub fn decoded_key_prefix(&self) -> Option<String> {
-        let recorded = self.key_prefix()?;
-        let prefix = unescape(recorded)?;
-        // A truncated prefix ends in a digest, and does not survive the round trip.
-        (encode_key_prefix(&prefix) == recorded).then_some(prefix)
-    }
-
-    /// Records the prefix of the cluster's keys after its name.
-    #[must_use]
-    pub fn with_key_prefix(mut self, prefix: &str) -> Self {
-        let text = encode_key_prefix(prefix);
-        let name = self.cluster.split(PREFIX_MARK).next().unwrap_or_default();
-        self.cluster = format!("{name}{PREFIX_MARK}{text}");
-        self
-    }
-
-    /// Sets the name of a cluster that has none.
-    #[must_use]
-    pub fn named(mut self, name: &str) -> Self {
-        if self.cluster.is_empty() || self.cluster.starts_with(PREFIX_MARK) {
-            self.cluster.insert_str(0, name);
-        }
-        self
-    }
-
-    /// Removes the cluster's name, and keeps its key prefix.
-    #[must_use]
-    pub fn unnamed(mut self) -> Self {
-        let name = self.cluster.find(PREFIX_MARK).unwrap_or(self.cluster.len());
-        self.cluster.drain(..name);
-        self
-    }
-
-    /// Whether both use the same key names on the servers, as far as recorded.
-    fn shares_key_prefix(&self, other: &Self) -> bool {
-        match (self.key_prefix(), other.key_prefix()) {
-            (Some(own), Some(others)) => own == others,
-            _ => true,
-        }
-    }
-
     /// Whether both place and name every key in the same way and have the same waits.
     /// Addresses are ignored, because a node may be reachable at different ones, and so are
     /// spaces around labels.
@@ -363,40 +303,6 @@ impl Topology {
             .members(members)
             .build()?)
     }
-}
-
-/// Returns `prefix` as a topology records it: see [`Topology::key_prefix`].
-pub fn encode_key_prefix(prefix: &str) -> String {
-    let mut text: String = prefix.escape_default().collect();
-    if text.len() > LONGEST_PREFIX {
-        // The escaped text is ASCII only.
-        text.truncate(LONGEST_PREFIX);
-        text += &format!("#{:016x}", xxh3_64(prefix.as_bytes()));
-    }
-    text
-}
-
-/// Reverses [`str::escape_default`].
-fn unescape(text: &str) -> Option<String> {
-    let mut plain = String::new();
-    let mut rest = text;
-    while let Some((before, escape)) = rest.split_once('\\') {
-        plain += before;
-        let (code, tail) = escape.split_at_checked(1)?;
-        rest = tail;
-        plain.push(match code {
-            "t" => '\t',
-            "r" => '\r',
-            "n" => '\n',
-            "u" => {
-                let (digits, tail) = tail.strip_prefix('{')?.split_once('}')?;
-                rest = tail;
-                char::from_u32(u32::from_str_radix(digits, 16).ok()?)?
-            }
-            quoted => quoted.chars().next()?,
-        });
-    }
-    Some(plain + rest)
 }
 
 /// A topology with its routing tables.
@@ -593,21 +499,6 @@ impl Topology {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_recorded_key_prefix_is_decoded_unless_it_was_truncated() {
-        let recorded = |prefix: &str| Topology::sample(&["a"], 1).with_key_prefix(prefix);
-        for prefix in [
-            "",
-            "lock/",
-            "a\\u{41}\\",
-            "\t\r\n'\"\0 schl\u{fc}ssel \u{1f512}",
-        ] {
-            assert_eq!(recorded(prefix).decoded_key_prefix().unwrap(), prefix);
-        }
-        assert!(recorded(&"x".repeat(256)).decoded_key_prefix().is_some());
-        assert_eq!(recorded(&"x".repeat(257)).decoded_key_prefix(), None);
-        assert_eq!(Topology::sample(&["a"], 1).decoded_key_prefix(), None);
-    }
     use crate::membership::view::View;
 
     #[test]

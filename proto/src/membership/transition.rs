@@ -474,6 +474,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::membership::placeholder::placeholder;
+    use crate::membership::quarantine_record::{QuarantineRecord, Requirements};
     use crate::membership::seal::sealed;
     use crate::node::message::Incarnation;
 
@@ -646,6 +648,24 @@ mod tests {
             assert!(matches!(self.next(), Move::Superseded), "{:?}", self.next());
         }
 
+        /// The next proposal excludes the node and changes nothing else. `serving` adopt it.
+        #[track_caller]
+        fn excludes(&mut self, name: &str, serving: &[&str]) {
+            let (before, next) = (Arc::clone(self.coordinator.view()), self.proposes());
+            let mut nonces = before.nonces();
+            nonces.insert(
+                name.into(),
+                placeholder(&nonces[name], before.id().epoch + 1),
+            );
+            assert_eq!(next.nonces(), nonces);
+            assert_eq!(
+                (next.topology(), next.next()),
+                (before.topology(), before.next())
+            );
+            self.moves_to(next);
+            self.serve(serving);
+        }
+
         /// Nothing may be done before `span` has passed since `since`; then it has.
         #[track_caller]
         fn waits(&mut self, since: Instant, span: Duration, expected: Waiting) {
@@ -686,6 +706,17 @@ mod tests {
         }
     }
 
+    /// The nonce with which a coordinator in the script's view quarantines a member.
+    fn with_record(script: &Script, name: &str, fresh: &str) -> Nonce {
+        let requirements = Requirements {
+            epoch: script.coordinator.view().id().epoch,
+            wait: TTL + LEASE,
+            members: 3,
+            is_forced: false,
+        };
+        QuarantineRecord::new(name, requirements).to_nonce(fresh)
+    }
+
     /// The requests that give the view to these members.
     fn adoptions(view: &View, names: &[&str]) -> Vec<(String, Request)> {
         let request = |&name: &&str| {
@@ -720,11 +751,15 @@ mod tests {
                 ..status
             },
         );
+        let (b, c) = (
+            with_record(&script, "b", "fresh 1"),
+            with_record(&script, "c", "fresh 2"),
+        );
         let expected = [
-            ("b".into(), quarantine_of(None, None, "fresh 1")),
+            ("b".into(), quarantine_of(None, None, &b)),
             (
                 "c".into(),
-                quarantine_of(Some("nonce of c"), Some(view_id(4)), "fresh 2"),
+                quarantine_of(Some("nonce of c"), Some(view_id(4)), &c),
             ),
         ];
         assert_eq!(script.reports(), expected);
@@ -751,13 +786,19 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_readmitted_under_its_new_nonce_after_max_ttl() {
+    fn a_member_is_excluded_and_then_readmitted_under_its_new_nonce() {
         let mut script = Script::of(Goal::Keep, stable(4, &OLD));
         script.serve(&["a", "c"]);
         script.sees("b", quarantined("x"));
-        script.waits(script.now, TTL, Waiting::Quarantine);
+        script.misses("c");
+        script.excludes("b", &["a"]);
+        // The wait begins once a majority serves the exclusion.
+        script.now = script.now + 10 * TTL;
+        script.is_blocked_by(&[("b", Obstacle::Behind), ("c", Obstacle::Silent)]);
+        script.serve(&["c"]);
+        script.waits(script.now, TTL + LEASE, Waiting::Quarantine);
         let nonces = nonces_but(&OLD, &[("b", "x")]);
-        let next = View::stable(5, topology(&OLD), &nonces).unwrap();
+        let next = View::stable(6, topology(&OLD), &nonces).unwrap();
         assert_same(&script.proposes(), &next);
         script.moves_to(next.clone());
         assert_eq!(script.reports(), adoptions(&next, &OLD));
@@ -765,23 +806,46 @@ mod tests {
         script.is_done();
     }
 
+    #[test]
+    fn the_excluded_server_and_a_first_start_on_a_member_are_quarantined() {
+        let mut script = Script::of(Goal::Keep, stable(4, &OLD));
+        script.sees("b", quarantined("x"));
+        script.excludes("b", &["a", "c"]);
+        let fresh = with_record(&script, "b", "fresh 1");
+        script.sees("b", serving("nonce of b", view_id(4)));
+        let request = quarantine_of(Some("nonce of b"), Some(view_id(4)), &fresh);
+        assert_eq!(script.reports(), [("b".into(), request)]);
+        script.sees("b", quarantined("y-new"));
+        let request = quarantine_of(Some("y-new"), None, &fresh);
+        assert_eq!(script.reports(), [("b".into(), request)]);
+        script.sees("b", serving("another cluster's", view_id(4)));
+        script.is_done();
+    }
+
     /// It may do so for as long as nobody repairs it.
     #[test]
     fn a_node_that_refuses_its_request_holds_up_no_other() {
-        let mut script = Script::of(Goal::Keep, stable(4, &OLD));
-        script.serve(&["a"]);
+        let all = ["a", "b", "c", "d", "e"];
+        let mut script = Script::of(Goal::Keep, stable(4, &all));
+        script.serve(&["a", "d", "e"]);
         script.sees("b", quarantined("x"));
         script.serves("c", 3);
-        let expected = adoptions(script.coordinator.view(), &["c"]);
-        assert_eq!(script.reports(), expected);
+        assert_eq!(
+            script.reports(),
+            adoptions(script.coordinator.view(), &["c"])
+        );
         script.coordinator.refused("c");
-        script.waits(script.now, TTL, Waiting::Quarantine);
-        let nonces = nonces_but(&OLD, &[("b", "x")]);
-        let next = View::stable(5, topology(&OLD), &nonces).unwrap();
+        script.excludes("b", &["a", "d", "e"]);
+        script.waits(script.now, TTL + LEASE, Waiting::Quarantine);
+        let nonces = nonces_but(&all, &[("b", "x")]);
+        let next = View::stable(6, topology(&all), &nonces).unwrap();
         assert_same(&script.proposes(), &next);
         // It is asked again whenever it has answered.
         script.serves("c", 3);
-        assert_eq!(script.reports(), expected);
+        assert_eq!(
+            script.reports(),
+            adoptions(script.coordinator.view(), &["c"])
+        );
     }
 
     #[test]
@@ -802,21 +866,24 @@ mod tests {
 
     #[test]
     fn each_member_is_waited_for_by_itself() {
-        let mut script = Script::of(Goal::Keep, stable(4, &OLD));
+        let (all, others) = (["a", "b", "c", "d", "e"], ["a", "d", "e"]);
+        let mut script = Script::of(Goal::Keep, stable(4, &all));
         let first = script.now;
         script.sees("b", quarantined("x"));
+        script.excludes("b", &others);
         script.now = first + Duration::from_secs(5);
         let second = script.now;
         script.sees("c", quarantined("y"));
-        script.waits(first, TTL, Waiting::Quarantine);
-        let nonces = nonces_but(&OLD, &[("b", "x")]);
-        let next = View::stable(5, topology(&OLD), &nonces).unwrap();
+        script.excludes("c", &others);
+        script.waits(first, TTL + LEASE, Waiting::Quarantine);
+        let nonces = nonces_but(&all, &[("b", "x"), ("c", &placeholder("nonce of c", 6))]);
+        let next = View::stable(7, topology(&all), &nonces).unwrap();
         assert_same(&script.proposes(), &next);
         script.moves_to(next);
-        script.serve(&["b"]);
-        script.waits(second, TTL, Waiting::Quarantine);
-        let nonces = nonces_but(&OLD, &[("b", "x"), ("c", "y")]);
-        let last = View::stable(6, topology(&OLD), &nonces).unwrap();
+        script.serve(&["a", "b", "d", "e"]);
+        script.waits(second, TTL + LEASE, Waiting::Quarantine);
+        let nonces = nonces_but(&all, &[("b", "x"), ("c", "y")]);
+        let last = View::stable(8, topology(&all), &nonces).unwrap();
         assert_same(&script.proposes(), &last);
     }
 
@@ -826,16 +893,20 @@ mod tests {
         for (is_seen, nonce) in [(true, "y"), (false, "y"), (true, "x")] {
             let mut script = Script::of(Goal::Keep, stable(4, &OLD));
             script.sees("b", quarantined("x"));
+            script.excludes("b", &["a", "c"]);
             script.now = script.now + TTL;
             if is_seen {
                 script.sees("b", absent());
-                let request = ("b".into(), quarantine_of(None, None, "fresh 1"));
-                assert_eq!(script.reports(), [request]);
+                let fresh = with_record(&script, "b", "fresh 1");
+                assert_eq!(
+                    script.reports(),
+                    [("b".into(), quarantine_of(None, None, &fresh))]
+                );
             }
             script.sees("b", quarantined(nonce));
             script.waits(script.now, TTL, Waiting::Quarantine);
             let nonces = nonces_but(&OLD, &[("b", nonce)]);
-            let next = View::stable(5, topology(&OLD), &nonces).unwrap();
+            let next = View::stable(6, topology(&OLD), &nonces).unwrap();
             assert_same(&script.proposes(), &next);
         }
     }
@@ -845,11 +916,12 @@ mod tests {
         let mut script = Script::of(Goal::Keep, stable(4, &OLD));
         let since = script.now;
         script.sees("b", quarantined("x"));
+        script.excludes("b", &["a", "c"]);
         script.misses("b");
         script.is_done();
-        script.now = since + outwait(TTL) - NANO;
+        script.now = since + outwait(TTL + LEASE) - NANO;
         script.sees("b", quarantined("x"));
-        script.waits(since, TTL, Waiting::Quarantine);
+        script.waits(since, TTL + LEASE, Waiting::Quarantine);
         script.misses("b");
         script.is_done();
         script.sees("b", quarantined("x"));
@@ -861,9 +933,10 @@ mod tests {
         let mut script = Script::of(Goal::Keep, joint(5, &OLD, &NEW, 4));
         script.serve(&["a", "c", "d"]);
         script.sees("b", quarantined("x"));
-        script.waits(script.now, TTL, Waiting::Quarantine);
+        script.excludes("b", &["a", "c", "d"]);
+        script.waits(script.now, TTL + LEASE, Waiting::Quarantine);
         let nonces = nonces_but(&["a", "b", "c", "d"], &[("b", "x")]);
-        let next = View::joint(6, topology(&OLD), topology(&NEW), 4, &nonces).unwrap();
+        let next = View::joint(7, topology(&OLD), topology(&NEW), 4, &nonces).unwrap();
         assert_same(&script.proposes(), &next);
         // It is no goal of this coordinator to end the joint view.
         script.moves_to(next);
@@ -937,15 +1010,19 @@ mod tests {
         let mut script = Script::of(reach(&OLD, &NEW), stable(4, &OLD));
         let since = script.now;
         script.sees("b", quarantined("x"));
+        script.excludes("b", &["a", "c"]);
         script.now = since + Duration::from_secs(5);
         script.sees("d", quarantined("nonce of d"));
-        assert_same(&script.proposes(), &joint(5, &OLD, &NEW, 5));
-        script.moves_to(joint(5, &OLD, &NEW, 5));
+        let with_b = |epoch, nonce: &str| {
+            let nonces = nonces_but(&["a", "b", "c", "d"], &[("b", nonce)]);
+            View::joint(epoch, topology(&OLD), topology(&NEW), 6, &nonces).unwrap()
+        };
+        let begun = with_b(6, &placeholder("nonce of b", 5));
+        assert_same(&script.proposes(), &begun);
+        script.moves_to(begun);
         script.serve(&["a", "c", "d"]);
-        script.waits(since, TTL, Waiting::Leases);
-        let nonces = nonces_but(&["a", "b", "c", "d"], &[("b", "x")]);
-        let next = View::joint(6, topology(&OLD), topology(&NEW), 5, &nonces).unwrap();
-        assert_same(&script.proposes(), &next);
+        script.waits(since, TTL + LEASE, Waiting::Leases);
+        assert_same(&script.proposes(), &with_b(7, "x"));
     }
 
     #[test]
@@ -967,7 +1044,8 @@ mod tests {
             let mut script = Script::of(Goal::Keep, view.clone());
             script.serve(&["a", "c", "d"]);
             script.sees("b", quarantined("x"));
-            script.waits(script.now, longer, Waiting::Quarantine);
+            script.excludes("b", &["a", "c", "d"]);
+            script.waits(script.now, longer + LEASE, Waiting::Quarantine);
             let _ = script.proposes();
             let mut script = Script::of(goal, view);
             script.serve(&["a", "b", "d"]);
@@ -1114,19 +1192,23 @@ mod tests {
         script.serve(&["a", "b", "c", "d"]);
         script.now = script.now + Duration::from_secs(1);
         script.sees("d", absent());
-        let request = ("d".into(), quarantine_of(None, None, "fresh 1"));
-        assert_eq!(script.reports(), [request]);
+        let fresh = with_record(&script, "d", "fresh 1");
+        assert_eq!(
+            script.reports(),
+            [("d".into(), quarantine_of(None, None, &fresh))]
+        );
         script.sees("d", quarantined("x"));
-        script.waits(script.now, TTL, Waiting::Quarantine);
+        script.excludes("d", &OLD);
+        script.waits(script.now, TTL + LEASE, Waiting::Quarantine);
         let nonces = nonces_but(&["a", "b", "c", "d"], &[("d", "x")]);
-        let next = View::joint(6, topology(&OLD), topology(&NEW), 5, &nonces).unwrap();
+        let next = View::joint(7, topology(&OLD), topology(&NEW), 5, &nonces).unwrap();
         assert_same(&script.proposes(), &next);
         script.moves_to(next.clone());
         assert_eq!(script.reports(), adoptions(&next, &["a", "b", "c", "d"]));
         script.serve(&["a", "b", "c", "d"]);
         // It is the same transition: the time waited in between counts.
         let nonces = nonces_but(&NEW, &[("d", "x")]);
-        let last = View::stable(7, topology(&NEW), &nonces).unwrap();
+        let last = View::stable(8, topology(&NEW), &nonces).unwrap();
         assert_same(&script.proposes(), &last);
     }
 
@@ -1273,7 +1355,8 @@ mod tests {
         script.sees("d", serving("another nonce", view_id(9)));
         script.is_blocked_by(&[("d", Obstacle::Foreign(view_id(9)))]);
         script.sees("d", quarantined("x"));
-        script.waits(script.now, TTL, Waiting::Quarantine);
+        script.excludes("d", &["b", "c"]);
+        script.waits(script.now, TTL + LEASE, Waiting::Quarantine);
         let _ = script.proposes();
     }
 
@@ -1360,7 +1443,8 @@ mod tests {
         restarted.serve(&["b", "c"]);
         restarted.sees("a", quarantined("nonce of a>late"));
         restarted.coordinator.watched("a", Some(secs(0)));
-        restarted.waits(since, TTL, Waiting::Quarantine);
+        restarted.excludes("a", &["b", "c"]);
+        restarted.waits(since, TTL + LEASE, Waiting::Quarantine);
         // The seal is taken back if it does not restart.
         script.waits(since, TTL, Waiting::Quarantine);
         assert!(!script.coordinator.awaits_sealed(script.now));

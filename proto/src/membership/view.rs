@@ -13,7 +13,6 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use crate::escape::shown;
 use crate::lease::{EPOCH_LIMIT, Key};
-use crate::membership::placeholder::excluded_at;
 use crate::membership::topology::{Layout, Node, RingPosition, Topology, TopologyError};
 use crate::node::message::{FenceCounterId, Nonce, ViewId};
 use crate::quorum::{Placement, blocking, majority};
@@ -184,21 +183,6 @@ impl View {
         Self::assemble(id, text.into(), sheet)
     }
 
-    /// Reads a document that a server has kept from an earlier membership, without its id.
-    /// Returns the error of [`read`](Self::read) for the id that the text implies.
-    ///
-    /// # Errors
-    /// [`TopologyError`]: the document is damaged, or has an unknown format version.
-    pub fn read_stored(text: &str) -> Result<Self, TopologyError> {
-        #[derive(Deserialize)]
-        struct Epoch {
-            epoch: u32,
-        }
-        let epoch = serde_json::from_str(text).map_or(0, |Epoch { epoch }| epoch);
-        let digest = xxh3_128(text.as_bytes());
-        Self::read(ViewId { epoch, digest }, text)
-    }
-
     fn assemble(
         id: ViewId,
         document: Arc<str>,
@@ -302,12 +286,6 @@ impl View {
     pub fn nonces(&self) -> Nonces {
         let pair = |member: &Member| (member.node.name.clone(), Arc::clone(&member.nonce));
         self.members.iter().map(pair).collect()
-    }
-
-    /// Returns true if this is the first view that excludes some node (PROTOCOL M2).
-    pub fn is_exclusion(&self) -> bool {
-        let mut members = self.members.iter();
-        members.any(|member| excluded_at(&member.nonce) == Some(self.id.epoch))
     }
 
     /// The number of members.

@@ -498,7 +498,7 @@ pub enum NodeErrorKind {
     Unsuitable,
     /// The server may have lost entries since it was admitted, on a connection
     /// that stayed open: it was a replica for a time, or evicted keys. It is
-    /// admitted again after `max_ttl`; no action is needed.
+    /// admitted again after `max_ttl + view_lease`; no action is needed.
     LostData,
     /// The server's wall clock was stepped forward, so that locks may have ended
     /// early: for a while it is not asked for any.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringlock_proto::lease::{Key, Token, Ttl};
+use ringlock_proto::membership::placeholder::excluded_at;
 use ringlock_proto::membership::topology::{Node, Topology};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
@@ -80,9 +81,12 @@ pub(crate) fn lease_of(token: &Token) -> u64 {
     u64::from_str_radix(&token.to_string()[16..32], 16).unwrap()
 }
 
-/// The number that a nonce consists of.
+/// The number that a nonce begins with. A placeholder gets one that no server has.
 pub(crate) fn number(nonce: &str) -> u64 {
-    nonce.parse().unwrap()
+    if let Some(epoch) = excluded_at(nonce) {
+        return u64::MAX - u64::from(epoch);
+    }
+    nonce.split('~').next().unwrap().parse().unwrap()
 }
 
 /// The node of this name.

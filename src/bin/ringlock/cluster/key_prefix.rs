@@ -1,6 +1,7 @@
 //! Which key prefix a command uses: the same rule as a router's when it connects.
 
-use ringlock::proto::membership::topology::{Topology, encode_key_prefix};
+use ringlock::proto::membership::cluster_name::encode_key_prefix;
+use ringlock::proto::membership::topology::Topology;
 use ringlock::{Config, RouterConfig};
 
 use crate::output::{Exit, Failure, printable};

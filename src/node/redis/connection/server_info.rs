@@ -301,7 +301,9 @@ fn unsuitable(advice: String) -> Result<(), NodeError> {
 pub(crate) fn lost_data(what_happened: &str) -> NodeError {
     NodeError::new(
         NodeErrorKind::LostData,
-        format!("{what_happened}: it grants nothing until it is readmitted, after max_ttl"),
+        format!(
+            "{what_happened}: it grants nothing until it is readmitted, after max_ttl + view_lease"
+        ),
     )
 }
 

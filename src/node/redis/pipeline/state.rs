@@ -67,7 +67,7 @@ enum ConnectionState {
     Connecting,
     /// It is sent.
     Up(Box<Writer>),
-    /// It waits for the next connection: the node's task is about to close this one.
+    /// It waits for the next connection: the node's task closes this one once it is answered.
     Replaced(Box<Writer>),
     /// It fails at once: the server could not be reached a moment ago.
     Down(NodeError),
@@ -84,7 +84,7 @@ pub(crate) struct TaskInput {
     pub(crate) backlog: Option<Vec<u8>>,
     /// The pipeline is closed, and all that was queued has been sent.
     pub(crate) is_over: bool,
-    /// The connection must be replaced.
+    /// The connection must be replaced, and owes no more replies.
     pub(crate) is_replaced: bool,
 }
 
@@ -98,6 +98,14 @@ impl State {
             _ => return None,
         };
         Some(error.unsent())
+    }
+
+    /// The writer of the present connection, also if nothing more is sent on it.
+    fn open_writer(&mut self) -> Option<&mut Writer> {
+        match &mut self.connection {
+            ConnectionState::Up(writer) | ConnectionState::Replaced(writer) => Some(writer),
+            _ => None,
+        }
     }
 
     fn writer(&mut self) -> Option<&mut Writer> {
@@ -338,7 +346,8 @@ impl Pipeline {
         due: Option<Instant>,
     ) -> TaskInput {
         let mut state = self.state.lock();
-        let backlog = state.writer().and_then(|writer| {
+        let is_replaced = matches!(state.connection, ConnectionState::Replaced(_));
+        let backlog = state.open_writer().and_then(|writer| {
             take_over(&mut writer.sent, in_flight);
             writer.take_backlog()
         });
@@ -352,7 +361,7 @@ impl Pipeline {
         TaskInput {
             timer: state.timer,
             beat: state.writer().and_then(|writer| writer.beat),
-            is_replaced: matches!(state.connection, ConnectionState::Replaced(_)),
+            is_replaced: is_replaced && in_flight.is_empty(),
             is_over: state.is_closed && is_idle && backlog.is_none(),
             backlog,
         }
@@ -401,7 +410,7 @@ impl Pipeline {
 
     /// The node's task takes over what has been sent.
     pub(crate) fn collect_sent(&self, in_flight: &mut VecDeque<CommandGroup>) {
-        if let Some(writer) = self.state.lock().writer() {
+        if let Some(writer) = self.state.lock().open_writer() {
             take_over(&mut writer.sent, in_flight);
         }
     }

@@ -1,0 +1,35 @@
+//! What a router's configuration says about its cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::cluster::progress::Listener;
+use crate::config::{Init, OnMismatch};
+use crate::proto::membership::topology::Topology;
+
+/// The settings with which a router connects.
+#[derive(Clone, Debug)]
+pub(crate) struct ConnectOptions {
+    pub(crate) topology: Topology,
+    pub(crate) init: Init,
+    /// `None`: the nodes are only addresses to ask, and any topology is accepted.
+    pub(crate) on_mismatch: Option<OnMismatch>,
+    /// How long to wait for nodes that do not answer.
+    pub(crate) tolerance: Duration,
+    /// Receives what the connect waits for.
+    pub(crate) listener: Listener,
+    /// Whether to connect with a view that the servers have only stored, and none serves.
+    pub(crate) accepts_stored_view: bool,
+}
+
+impl ConnectOptions {
+    /// Renames nodes: `names` are pairs of the configured name and the cluster's.
+    pub(crate) fn rename(&mut self, names: &[(Arc<str>, String)]) {
+        for node in &mut self.topology.nodes {
+            if let Some((_, served)) = names.iter().find(|(own, _)| **own == *node.name) {
+                node.name.clone_from(served);
+            }
+        }
+        self.topology = self.topology.clone().canonical();
+    }
+}

@@ -1,0 +1,55 @@
+//! Reading the state of a view's members, over connections that lead to the right servers.
+
+use crate::clock;
+use crate::cluster::nodes::ViewNodes;
+use crate::cluster::registry::NodeRegistry;
+use crate::cluster::snapshot::ClusterSnapshot;
+use crate::error::Error;
+use crate::proto::membership::identity::is_listed;
+use crate::proto::membership::view::View;
+use crate::proto::node::message::NodeState;
+
+/// What the members of a view report.
+pub(crate) enum Found<'a> {
+    /// A member serves this later view.
+    Later(Box<View>),
+    /// The view is the newest one that is served.
+    Current(Box<ClusterSnapshot<'a>>),
+}
+
+/// Asks the members. Where a server is not the listed one, asks again over a new connection or
+/// at the view's address (C11).
+pub(crate) async fn check_members<'a>(
+    view_nodes: &'a ViewNodes,
+    registry: &NodeRegistry,
+) -> Result<Found<'a>, Error> {
+    let view = &view_nodes.view;
+    let mut may_reconnect = true;
+    loop {
+        let snapshot = ClusterSnapshot::since(view_nodes.handles(), view).await;
+        if let Some(later) = snapshot.successor(view).await {
+            return Ok(Found::Later(Box::new(later)));
+        }
+        let has_reconnected =
+            std::mem::take(&mut may_reconnect) && reconnect_unlisted(view_nodes, &snapshot);
+        if !has_reconnected && !registry.verify_aliases(view, &snapshot).await? {
+            return Ok(Found::Current(Box::new(snapshot)));
+        }
+    }
+}
+
+/// Reconnects to each member whose server is not the one that the view lists. After a failover,
+/// an open connection stays with the old primary, and this router would compete with the
+/// others to admit that server. Returns true if any connection was replaced.
+fn reconnect_unlisted(view_nodes: &ViewNodes, snapshot: &ClusterSnapshot<'_>) -> bool {
+    let view = &view_nodes.view;
+    // A name lookup may go on returning the old address for a while, so this is repeated.
+    let time = view_nodes.created_at.max(clock::now() - view.view_lease());
+    let unlisted = snapshot.answers().filter(|(handle, status)| {
+        let node = view.index_of(&handle.name);
+        status.standing() != NodeState::Absent
+            && node.is_some_and(|node| !is_listed(view, node, status))
+    });
+    let replaced = unlisted.filter(|(handle, _)| handle.node.reconnect_if_older(time));
+    replaced.count() > 0
+}

@@ -1,0 +1,311 @@
+//! Failovers, outdated configurations and partial node lists, on real servers.
+
+use std::time::{Duration, Instant};
+
+use ringlock::proto::membership::placeholder::excluded_at;
+use ringlock::proto::time::outwait;
+use ringlock::{Error, Guard, Init, IntoConfig, Router, RouterBuilder};
+use ringlock_test_support::proxy::{Mode, Proxy, Target};
+use ringlock_test_support::shim::{self, Shim};
+use ringlock_test_support::{KEY, RENEWED_TTL, RedisServer, eventually, ms, name, wait_until};
+
+use crate::rebalancing::key_of;
+
+const MAX_TTL: Duration = RENEWED_TTL;
+const VIEW_LEASE: Duration = Duration::from_secs(2);
+
+/// Longer than a readmission takes on a busy machine.
+const RETURN: Duration = Duration::from_secs(30);
+
+const WITH_SNAPSHOTS: &[&str] = &["--save", "900 1"];
+
+fn builder(urls: &[String]) -> RouterBuilder {
+    let nodes = urls.iter().enumerate();
+    let builder = nodes.fold(Router::builder(), |builder, (index, url)| {
+        builder.node(name(index), url)
+    });
+    builder.init(Init::Now).ttl(MAX_TTL).configure(|config| {
+        config.router.max_ttl = MAX_TTL;
+        config.router.view_lease = VIEW_LEASE;
+    })
+}
+
+/// Connects by URLs, with short default times.
+fn by_urls(urls: &[String]) -> RouterBuilder {
+    let builder = RouterBuilder::from(urls.into_config().unwrap()).ttl(ms(200));
+    builder.configure(|config| config.router.max_ttl = ms(200))
+}
+
+fn servers(count: usize, arguments: &[&str]) -> (Vec<RedisServer>, Vec<String>) {
+    let servers: Vec<_> = (0..count)
+        .map(|_| RedisServer::start_with(arguments))
+        .collect();
+    let urls = servers.iter().map(RedisServer::url).collect();
+    (servers, urls)
+}
+
+fn nonce(server: &RedisServer) -> Option<String> {
+    let mut field = redis::cmd("HGET");
+    field
+        .arg(&["ringlock!m", "nonce"])
+        .query(&mut server.client())
+        .unwrap()
+}
+
+/// Waits for `key`, and asserts that `first` had ended by then.
+async fn succeed(router: &Router, key: &str, first: &Guard) -> Guard {
+    let second = router.acquire(key).wait(RETURN).await.unwrap();
+    assert_eq!(first.remaining(), Duration::ZERO, "two holders");
+    assert!(second.fence() > first.fence());
+    second
+}
+
+/// The holder keeps its connection to the old primary, and never hears of a newer view.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_is_cut_off_with_the_old_primary_loses_its_lease_first() {
+    let (servers, _) = servers(4, &[]);
+    let directory = tempfile::tempdir().unwrap();
+    let target = Target::new(servers[0].socket());
+    let address = Proxy::on(directory.path().join("a"), target.clone(), Mode::Pass);
+    let urls = [address.url(), servers[1].url(), servers[2].url()];
+    drop(builder(&urls).connect().await.unwrap());
+    let links = [1, 2].map(|node| Proxy::in_mode(servers[node].socket(), Mode::Pass));
+    let holder = builder(&[address.url(), links[0].url(), links[1].url()]);
+    let holder = holder.connect().await.unwrap();
+    let key = key_of(&holder, "a");
+    let first = holder.acquire(&key).keep_alive().await.unwrap();
+
+    links.iter().for_each(|link| link.set(Mode::Stall));
+    target.set(servers[3].socket());
+    let failed_over = Instant::now();
+    let rival = builder(&urls).connect().await.unwrap();
+    let second = succeed(&rival, &key, &first).await;
+    assert!(failed_over.elapsed() >= outwait(MAX_TTL + VIEW_LEASE));
+    assert_eq!(second.fence().epoch(), first.fence().epoch() + 2);
+
+    // Back in the network, the holder's router leaves the old primary and excludes no node.
+    let view = rival.view();
+    second.release().await.unwrap();
+    links.iter().for_each(|link| link.set(Mode::Pass));
+    let third = holder.acquire(&key).wait(RETURN).await.unwrap();
+    assert_eq!(third.fence().epoch(), view.id().epoch);
+    assert!(rival.try_acquire(&key).await.unwrap_err().is_contention());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_address_that_leads_back_to_the_excluded_server_recovers() {
+    let (servers, _) = servers(4, &[]);
+    let directory = tempfile::tempdir().unwrap();
+    let target = Target::new(servers[0].socket());
+    let address = Proxy::on(directory.path().join("a"), target.clone(), Mode::Pass);
+    let urls = [address.url(), servers[1].url(), servers[2].url()];
+    let router = builder(&urls).connect().await.unwrap();
+    let key = key_of(&router, "a");
+    let first = router.acquire(&key).await.unwrap();
+    target.set(servers[3].socket());
+    address.hang_up();
+    let is_excluded = || excluded_at(&router.view().nonces()["a"]).is_some();
+    eventually(RETURN, "the node is excluded", is_excluded).await;
+    target.set(servers[0].socket());
+    address.hang_up();
+    succeed(&router, &key, &first).await;
+    assert_eq!(nonce(&servers[0]).unwrap(), *router.view().nonces()["a"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_server_at_an_outdated_address_is_left_untouched() {
+    let (mut servers, urls) = servers(4, &[]);
+    let current = builder(&urls[..3]).connect().await.unwrap();
+    let key = key_of(&current, "b");
+    let held = current.acquire(&key).keep_alive().await.unwrap();
+    let outdated = [0, 3, 2].map(|server| urls[server].clone());
+    let stale = builder(&outdated).connect().await.unwrap();
+    assert!(stale.try_acquire(&key).await.unwrap_err().is_contention());
+
+    // The same while the node is down.
+    drop((stale, current));
+    servers[1].kill();
+    let stale = builder(&outdated).connect().await.unwrap();
+    assert!(!stale.try_acquire(&key).await.unwrap_err().is_contention());
+    servers[1].spawn();
+    succeed(&stale, &key, &held).await;
+    assert_eq!(nonce(&servers[3]), None);
+}
+
+/// The view's addresses cannot be reached from where the router runs.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_router_behind_nat_readmits_an_empty_server() {
+    let (mut servers, urls) = servers(3, &[]);
+    let proxy = |server: &RedisServer| Proxy::in_mode(server.socket(), Mode::Pass);
+    let proxies: Vec<Proxy> = servers.iter().map(proxy).collect();
+    let inside: Vec<String> = proxies.iter().map(Proxy::url).collect();
+    let creator = builder(&inside).connect().await.unwrap();
+    let key = key_of(&creator, "b");
+    let first = creator.acquire(&key).await.unwrap();
+    proxies.iter().for_each(|proxy| proxy.set(Mode::Cut));
+    servers[1].restart();
+    let router = builder(&urls).connect().await.unwrap();
+    succeed(&router, &key, &first).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shorter_max_ttl_does_not_shorten_the_wait() {
+    for arguments in [&[], WITH_SNAPSHOTS] {
+        let (mut servers, urls) = servers(1, arguments);
+        let long = builder(&urls).configure(|config| config.router.max_ttl = 4 * MAX_TTL);
+        let long = long.ttl(4 * MAX_TTL).connect().await.unwrap();
+        let first = long.acquire(KEY).await.unwrap();
+        let valid_until = first.valid_until();
+        servers[0].shut_down();
+        if arguments.is_empty() {
+            servers[0].spawn();
+            eventually(RETURN, "it is quarantined", || nonce(&servers[0]).is_some()).await;
+            long.shutdown().await;
+        } else {
+            long.shutdown().await;
+            servers[0].spawn();
+        }
+        let stale = by_urls(&urls).connect().await.unwrap();
+        assert!(
+            ringlock_test_support::node::now() >= valid_until,
+            "{arguments:?}"
+        );
+        assert!(stale.acquire(KEY).await.unwrap().fence() > first.fence());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_url_of_a_server_with_a_snapshot_leads_to_its_cluster() {
+    let (mut servers, urls) = servers(3, WITH_SNAPSHOTS);
+    let first = builder(&urls).replicas(3).connect().await.unwrap().view();
+    wait_until(RETURN, "all have a view", || {
+        let has_view = |server: &RedisServer| {
+            redis::cmd("EXISTS")
+                .arg("ringlock!id")
+                .query(&mut server.client())
+        };
+        servers.iter().all(|server| has_view(server).unwrap())
+    });
+    servers[0].shut_down();
+    servers[0].spawn();
+    let router = by_urls(&urls[..1]).connect().await.unwrap();
+    assert_eq!(router.view().topology(), first.topology());
+    drop(router);
+
+    // Without the others it creates nothing, and with them it restarts all three.
+    servers.iter_mut().for_each(RedisServer::shut_down);
+    servers[0].spawn();
+    let impatient = by_urls(&urls[..1]).configure(|config| config.router.connect_timeout = ms(500));
+    let error = impatient.connect().await.unwrap_err();
+    assert!(matches!(error, Error::Unreachable { .. }), "{error}");
+    servers[1..].iter_mut().for_each(RedisServer::spawn);
+    let view = by_urls(&urls[..1]).connect().await.unwrap().view();
+    assert_eq!(view.topology().nodes, first.topology().nodes);
+    assert!(view.id().epoch > first.id().epoch);
+}
+
+#[tokio::test]
+async fn every_router_uses_the_clusters_key_prefix() {
+    let (servers, urls) = servers(1, &[]);
+    let with = |prefix: &'static str| {
+        builder(&urls).configure(move |config| config.router.key_prefix = prefix.into())
+    };
+    let own = with("lock\u{e9}/").connect().await.unwrap();
+    // The prefix outlives a bootstrap.
+    servers[0].flush();
+    let _held = own.acquire(KEY).wait(RETURN).keep_alive().await.unwrap();
+    for router in [by_urls(&urls), builder(&urls)] {
+        let router = router.connect().await.unwrap();
+        assert!(router.try_acquire(KEY).await.unwrap_err().is_contention());
+    }
+    let error = with("other/").connect().await.unwrap_err();
+    assert!(matches!(error, Error::TopologyMismatch { .. }), "{error}");
+}
+
+#[tokio::test]
+async fn a_router_does_not_follow_a_cluster_that_was_recreated_with_another_prefix() {
+    let (servers, urls) = servers(1, &[]);
+    let own = builder(&urls).configure(|config| config.router.key_prefix = "lock/".into());
+    let link = Proxy::in_mode(servers[0].socket(), Mode::Pass);
+    drop(own.connect().await.unwrap());
+    let own = builder(&[link.url()]).connect().await.unwrap();
+    link.set(Mode::Cut);
+    servers[0].flush();
+    let other = builder(&urls).connect().await.unwrap();
+    let _held = other.acquire(KEY).keep_alive().await.unwrap();
+    link.set(Mode::Pass);
+    let begun = Instant::now();
+    loop {
+        let error = own.try_acquire(KEY).await.unwrap_err();
+        if format!("{error:#}").contains("router.key_prefix") {
+            break;
+        }
+        assert!(begun.elapsed() < RETURN, "{error:#}");
+        tokio::time::sleep(ms(20)).await;
+    }
+}
+
+#[tokio::test]
+async fn a_first_start_names_the_server_whose_clock_is_wrong() {
+    let directory = tempfile::tempdir().unwrap();
+    let Some(library) = shim::compile(directory.path()) else {
+        return;
+    };
+    let mut shim = Shim::new(library, directory.path().join("settings"));
+    let slow = RedisServer::start_in(shim.environment());
+    shim.step(-365 * 24 * 3_600_000);
+    let alone = builder(&[slow.url()]).init(Init::Wait).connect().await;
+    let error = alone.unwrap_err().to_string();
+    assert!(error.contains("node a is 8760.0 hours behind"), "{error}");
+
+    // Among three it is outvoted.
+    let (_servers, mut urls) = servers(3, &[]);
+    let today = builder(&urls[2..])
+        .connect()
+        .await
+        .unwrap()
+        .view()
+        .id()
+        .epoch;
+    urls[2] = slow.url();
+    let router = builder(&urls).init(Init::Wait).connect().await.unwrap();
+    assert!(router.view().id().epoch >= today);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sealed_server_that_evicts_after_its_restart_waits() {
+    let (mut servers, urls) = servers(3, WITH_SNAPSHOTS);
+    let router = builder(&urls).connect().await.unwrap();
+    let link = Proxy::in_mode(servers[0].socket(), Mode::Pass);
+    let watcher = builder(&[link.url(), urls[1].clone(), urls[2].clone()]);
+    let watcher = watcher.connect().await.unwrap();
+    let before = router.view().id().epoch;
+    router
+        .rebalancer()
+        .seal(["a".into()], |_| {})
+        .await
+        .unwrap();
+    drop(router);
+    link.set(Mode::Cut);
+    servers[0].shut_down();
+    servers[0].spawn();
+    let mut client = servers[0].client();
+    for command in [
+        "SET cached value EX 3600",
+        "CONFIG SET maxmemory-policy volatile-ttl",
+        "CONFIG SET maxmemory 1",
+        "PING",
+        "CONFIG SET maxmemory 0",
+        "CONFIG SET maxmemory-policy noeviction",
+    ] {
+        let words: Vec<&str> = command.split(' ').collect();
+        redis::cmd(words[0])
+            .arg(&words[1..])
+            .exec(&mut client)
+            .unwrap();
+    }
+    link.set(Mode::Pass);
+    let key = key_of(&watcher, "a");
+    let guard = watcher.acquire(key).wait(RETURN).await.unwrap();
+    assert_eq!(guard.fence().epoch(), before + 2, "it was excluded first");
+}
