@@ -22,6 +22,8 @@ RINGLOCK_TEST_USER=least cargo test --all-features --test api -- lock:: leases::
 RINGLOCK_TEST_USER=least cargo test --all-features --test cluster -- lifecycle::
 scripts/tla.sh
 cargo test --workspace --all-features --benches
+# Fails on an overlap, and if a control run finds none.
+cargo bench --bench modes -- --only restarts --only limits --max-ttl 10s
 scripts/instructions.sh
 # Each feature alone, as a user's project has it.
 sed -n '/^\[features\]/,/^\[dep/s/^\([a-z0-9-]*\) = .*/\1/p' Cargo.toml | while read -r feature; do

@@ -162,7 +162,7 @@ pub struct RouterConfig {
     pub connect_timeout: Duration,
     /// The prefix of a key's name on the server; `""` shares keys with other
     /// Redlock clients. A cluster keeps the prefix that it was created with. A router with the
-    /// default adopts the cluster's prefix, and a router with any other one must match it.
+    /// default adopts the cluster's prefix, and a router with any other one keeps its own.
     pub key_prefix: String,
     /// The prefix of the names under which ringlock keeps its own state on the
     /// server; a `!` follows it. Clusters that share servers need different

@@ -281,17 +281,23 @@ impl Explored {
 }
 
 each_holds! {
+    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_failover_breaks_no_claim: FAILOVER,
+    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_failover_within_the_view_lease_breaks_no_claim: FAILOVER_CONFIRMED,
+    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_failover_with_a_lost_majority_breaks_no_claim: FAILOVER_AND_LOSS,
+    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_failover_of_the_only_node_breaks_no_claim: FAILOVER_OF_ONE,
     a_shorter_max_ttl_breaks_no_claim: STALE_FILE,
     a_shorter_max_ttl_at_a_snapshot_breaks_no_claim: STALE_FILE_ALONE,
     one_url_breaks_no_claim: ONE_URL,
     one_url_at_a_snapshot_breaks_no_claim: ONE_URL_ALONE,
+    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_forced_start_breaks_no_claim: FORCED_START,
     one_slow_clock_breaks_no_claim: SLOW_CLOCK,
     slow_clocks_break_no_claim: SLOW_CLOCKS,
+    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_durable_restart_breaks_no_claim: DURABLE,
     a_durable_restart_during_a_bootstrap_breaks_no_claim: DURABLE_ALONE,
 }

@@ -12,31 +12,40 @@ use crate::proto::membership::topology_diff::differences;
 use crate::proto::membership::view::View;
 use crate::telemetry::events;
 
+/// Returns the cluster's key prefix and the router's, if the view records one and they differ.
+fn differing_prefixes<'a>(
+    options: &'a ConnectOptions,
+    view: &'a View,
+) -> Option<(&'a str, &'a str)> {
+    let prefixes = view
+        .topology()
+        .key_prefix()
+        .zip(options.topology.key_prefix());
+    prefixes.filter(|(served, own)| served != own)
+}
+
 /// Makes a router with the default key prefix use the cluster's (C12). Returns true if the
 /// router's nodes were replaced for that.
 ///
 /// # Errors
-/// [`Error::TopologyMismatch`]: the router has a prefix of its own, and the cluster another one.
+/// [`Error::TopologyMismatch`]: the cluster's prefix is too long to be stored whole.
 pub(crate) fn adopt_key_prefix(
     options: &mut ConnectOptions,
     view: &View,
     registry: &NodeRegistry,
 ) -> Result<bool, Error> {
-    let prefixes = view
-        .topology()
-        .key_prefix()
-        .zip(options.topology.key_prefix());
-    let Some((served, own)) = prefixes.filter(|(served, own)| served != own) else {
+    let Some((served, own)) = differing_prefixes(options, view) else {
         return Ok(false);
     };
     let is_default = registry.key_prefix() == RouterConfig::default().key_prefix;
-    let may_adopt = is_default && options.on_mismatch != Some(OnMismatch::Refuse);
-    let Some(prefix) = view.topology().decoded_key_prefix().filter(|_| may_adopt) else {
-        events::other_key_prefix(view.id(), served, own);
+    if !is_default || options.on_mismatch == Some(OnMismatch::Refuse) {
+        return Ok(false);
+    }
+    let Some(prefix) = view.topology().decoded_key_prefix() else {
         return Err(Error::TopologyMismatch {
             serving: view.id(),
             differences: format!(
-                "router.key_prefix is \"{served}\" as served and \"{own}\" as configured, and routers with different prefixes do not exclude each other (a separate cluster needs its own namespace)"
+                "router.key_prefix is \"{served}\" as served and \"{own}\" as configured; the cluster stores only the start of a long prefix, so it must be configured"
             ),
         });
     };
@@ -92,6 +101,10 @@ pub(crate) async fn compare(
 pub(crate) fn report(options: &ConnectOptions, view: &View, seeds: &[NodeHandle]) {
     if let Some(differences) = mismatch(options, view) {
         events::mismatch(view.id(), &differences);
+    }
+    // D17. Applications may share a cluster under different prefixes on purpose.
+    if let Some((served, own)) = differing_prefixes(options, view) {
+        events::other_key_prefix(view.id(), served, own);
     }
     // D12: if the listed servers restart empty while no router runs, this process would create
     // a second cluster on them.

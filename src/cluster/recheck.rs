@@ -11,17 +11,19 @@ use crate::proto::node::message::NodeState;
 
 /// What the members of a view report.
 pub(crate) enum Found<'a> {
-    /// A member serves this later view.
+    /// A member serves or has stored this later view.
     Later(Box<View>),
     /// The view is the newest one that is served.
     Current(Box<ClusterSnapshot<'a>>),
 }
 
 /// Asks the members. Where a server is not the listed one, asks again over a new connection or
-/// at the view's address (C11).
+/// at the view's address (C11). `is_starting` says that a bootstrap runs, which has read the stored
+/// views already.
 pub(crate) async fn check_members<'a>(
     view_nodes: &'a ViewNodes,
     registry: &NodeRegistry,
+    is_starting: bool,
 ) -> Result<Found<'a>, Error> {
     let view = &view_nodes.view;
     let mut may_reconnect = true;
@@ -32,9 +34,13 @@ pub(crate) async fn check_members<'a>(
         }
         let has_reconnected =
             std::mem::take(&mut may_reconnect) && reconnect_unlisted(view_nodes, &snapshot);
-        if !has_reconnected && !registry.verify_aliases(view, &snapshot).await? {
-            return Ok(Found::Current(Box::new(snapshot)));
+        if has_reconnected || registry.verify_aliases(view, &snapshot).await? {
+            continue;
         }
+        if !is_starting && let Some(stored) = snapshot.later_view(view).await? {
+            return Ok(Found::Later(Box::new(stored)));
+        }
+        return Ok(Found::Current(Box::new(snapshot)));
     }
 }
 

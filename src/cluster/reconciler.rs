@@ -215,15 +215,11 @@ impl Reconciler {
         transition: &mut Transition,
     ) -> Result<NextStep, Error> {
         let known = view_nodes.view.id();
-        let snapshot = match check_members(view_nodes, &self.registry).await? {
+        let is_starting = !self.start.is_empty();
+        let snapshot = match check_members(view_nodes, &self.registry, is_starting).await? {
             Found::Later(view) => return self.follow(*view),
             Found::Current(snapshot) => snapshot,
         };
-        if self.start.is_empty()
-            && let Some(stored) = snapshot.later_view(&view_nodes.view).await?
-        {
-            return self.follow(stored);
-        }
         snapshot.check_form(Some(known))?;
         if let Some(other) = snapshot.started_apart(&view_nodes.view).await {
             return self.raise(other, known).await;

@@ -23,6 +23,28 @@ pub(crate) struct NodeRegistry(Mutex<Contents>);
 struct Contents {
     config: Config,
     known: BTreeMap<String, KnownNode>,
+    /// The key prefix that the router's first view recorded.
+    cluster_prefix: Option<String>,
+}
+
+impl Contents {
+    /// Refuses a cluster that a process which did not remember it has recreated with another
+    /// key prefix: that process and this router would not exclude each other (C12).
+    fn check_key_prefix(&mut self, view: &View) -> Result<(), ConfigError> {
+        let Some(served) = view.topology().key_prefix() else {
+            return Ok(());
+        };
+        let own = &self.config.router.key_prefix;
+        let first = self.cluster_prefix.get_or_insert_with(|| served.into());
+        if served == first || served == encode_key_prefix(own) {
+            return Ok(());
+        }
+        Err(ConfigError::Setting {
+            setting: "router.key_prefix",
+            value: format!("{own:?}"),
+            remedy: "the cluster was recreated with another prefix after it lost its data: connect again without a key_prefix, which adopts the cluster's",
+        })
+    }
 }
 
 struct KnownNode {
@@ -66,6 +88,7 @@ impl NodeRegistry {
         Ok(Self(Mutex::new(Contents {
             config: config.clone(),
             known: nodes,
+            cluster_prefix: None,
         })))
     }
 
@@ -73,7 +96,7 @@ impl NodeRegistry {
     /// configured and the served name.
     pub(crate) fn rename(&self, names: &[(Arc<str>, String)]) -> Result<(), ConfigError> {
         let mut contents = self.0.lock();
-        let Contents { config, known } = &mut *contents;
+        let Contents { config, known, .. } = &mut *contents;
         for (own, served) in names {
             let Some(mut node) = known.remove(&**own) else {
                 continue;
@@ -101,7 +124,7 @@ impl NodeRegistry {
     /// Replaces the configured nodes with nodes that use `prefix`.
     pub(crate) fn set_key_prefix(&self, prefix: &str) -> Result<(), ConfigError> {
         let mut contents = self.0.lock();
-        let Contents { config, known } = &mut *contents;
+        let Contents { config, known, .. } = &mut *contents;
         config.router.key_prefix = prefix.into();
         config.check()?;
         known.retain(|name, known| known.is_given || config.named(name).is_some());
@@ -144,7 +167,7 @@ impl NodeRegistry {
     /// The nodes that the configuration names.
     pub(crate) fn seeds(&self) -> Vec<NodeHandle> {
         let contents = self.0.lock();
-        let Contents { config, known } = &*contents;
+        let Contents { config, known, .. } = &*contents;
         let is_seed = |name: &String| config.named(name).is_some();
         let seeds = known.iter().filter(|(name, _)| is_seed(name));
         seeds.map(|(name, known)| known.handle(name)).collect()
@@ -156,15 +179,7 @@ impl NodeRegistry {
     /// Any other member is reached at the address in the view, as the user of the
     /// first configured node.
     pub(crate) fn members(&self, view: &View) -> Result<Vec<NodeHandle>, ConfigError> {
-        // C12: a process that did not remember the cluster has recreated it with another prefix.
-        let own = self.key_prefix();
-        if (view.topology().key_prefix()).is_some_and(|served| served != encode_key_prefix(&own)) {
-            return Err(ConfigError::Setting {
-                setting: "router.key_prefix",
-                value: format!("{own:?}"),
-                remedy: "the cluster was recreated with another prefix after it lost its data: connect again with that prefix, or with the default",
-            });
-        }
+        self.0.lock().check_key_prefix(view)?;
         view.members()
             .map(|node| self.member(&node.name, &node.address))
             .collect()
@@ -177,6 +192,7 @@ impl NodeRegistry {
         let Contents {
             config,
             known: nodes,
+            ..
         } = &mut *contents;
         if let Some(known) = nodes.get_mut(name) {
             let has_moved = known.address.as_ref().is_some_and(|old| old != address);
@@ -208,6 +224,7 @@ impl NodeRegistry {
         let Contents {
             config,
             known: nodes,
+            ..
         } = &mut *contents;
         if let Some(known) = nodes.get(&node.name).filter(|known| known.is_given) {
             return Ok(known.handle(&node.name));
@@ -239,6 +256,7 @@ impl NodeRegistry {
         let Contents {
             config,
             known: nodes,
+            ..
         } = &mut *contents;
         let is_wanted = |name: &str| view.index_of(name).is_some() || config.named(name).is_some();
         nodes.retain(|name, known| {

@@ -268,9 +268,12 @@ pub(crate) fn partial_node_list(view: ViewId, unlisted: &str) {
     )));
 }
 
-/// The cluster has another key prefix than this router, which therefore does not connect.
+/// The cluster has another key prefix than the one that this router was given.
 pub(crate) fn other_key_prefix(view: ViewId, served: &str, own: &str) {
-    error!(target: VIEW, event = "other_key_prefix", %view, served = %Plain(served), own = %Plain(own), "routers of this cluster use another key_prefix: they and this router would not exclude each other");
+    error!(target: VIEW, event = "other_key_prefix", %view, served = %Plain(served), own = %Plain(own), "routers of this cluster use another key_prefix: they and this router do not exclude each other");
+    notice::unless_heard(&Plain(format_args!(
+        "warning: the cluster's key_prefix is \"{served}\" and this process uses \"{own}\": processes with different prefixes do not exclude each other"
+    )));
 }
 
 /// A node belongs to another cluster.

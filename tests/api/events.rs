@@ -392,7 +392,7 @@ fn a_node_that_lost_its_data_is_reported_until_it_is_back() {
         let first = router.view().id();
         nodes[1].wipe();
         let back = async {
-            while router.view().id() == first {
+            while router.view().id().epoch < first.epoch + 2 {
                 tokio::time::sleep(ms(5)).await;
             }
         };
@@ -406,7 +406,11 @@ fn a_node_that_lost_its_data_is_reported_until_it_is_back() {
         "b"
     );
     assert_eq!(listener.of("ringlock::node", "readmitted").len(), 1);
-    let moved = listener.one("ringlock::view", "moved");
-    assert_ne!(moved.fields["to"], moved.fields["from"]);
-    assert_eq!(moved.fields["joint"], "false");
+    assert_eq!(listener.of("ringlock::node", "excluded").len(), 1);
+    let moves = listener.of("ringlock::view", "moved");
+    assert_eq!(moves.len(), 2);
+    for moved in moves {
+        assert_ne!(moved.fields["to"], moved.fields["from"]);
+        assert_eq!(moved.fields["joint"], "false");
+    }
 }

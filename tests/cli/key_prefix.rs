@@ -46,24 +46,18 @@ fn the_default_prefix_adopts_the_clusters_by_file_and_by_url() {
 }
 
 #[test]
-fn another_configured_prefix_is_refused() {
+fn another_configured_prefix_is_kept_with_a_warning() {
     let testbed = cluster("lock/");
     testbed.configure(
         &testbed.urls(),
         1,
         &format!("{SHORT}\nkey_prefix = \"other/\""),
     );
-    for arguments in [
-        &["locks"][..],
-        &["release", "job", "--force"],
-        &["status"],
-        &["top", "--json"],
-    ] {
-        let run = testbed.run(arguments);
-        assert_eq!(run.code, 3, "{run:?}");
-        for part in ["router.key_prefix", "lock/", "other/"] {
-            assert!(run.stderr.contains(part), "{run:?}");
-        }
+    assert_eq!(testbed.run(&["locks", "-o", "name"]).stdout, "");
+    let run = testbed.run(&["exec", "job", "--", "true"]);
+    assert_eq!(run.code, 0, "{run:?}");
+    for part in ["do not exclude each other", "lock/", "other/"] {
+        assert!(run.stderr.contains(part), "{run:?}");
     }
     let (doctor, _) = testbed.both(&["doctor"], 4);
     assert!(

@@ -205,12 +205,10 @@ async fn one_url_of_a_server_with_a_snapshot_leads_to_its_cluster() {
 }
 
 #[tokio::test]
-async fn every_router_uses_the_clusters_key_prefix() {
+async fn a_router_with_the_default_key_prefix_adopts_the_clusters() {
     let (servers, urls) = servers(1, &[]);
-    let with = |prefix: &'static str| {
-        builder(&urls).configure(move |config| config.router.key_prefix = prefix.into())
-    };
-    let own = with("lock\u{e9}/").connect().await.unwrap();
+    let own = builder(&urls).configure(|config| config.router.key_prefix = "lock\u{e9}/".into());
+    let own = own.connect().await.unwrap();
     // The prefix outlives a bootstrap.
     servers[0].flush();
     let _held = own.acquire(KEY).wait(RETURN).keep_alive().await.unwrap();
@@ -218,8 +216,6 @@ async fn every_router_uses_the_clusters_key_prefix() {
         let router = router.connect().await.unwrap();
         assert!(router.try_acquire(KEY).await.unwrap_err().is_contention());
     }
-    let error = with("other/").connect().await.unwrap_err();
-    assert!(matches!(error, Error::TopologyMismatch { .. }), "{error}");
 }
 
 #[tokio::test]

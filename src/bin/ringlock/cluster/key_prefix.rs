@@ -18,18 +18,18 @@ pub(crate) fn adopted(config: &Config, served: &Topology) -> Config {
     config
 }
 
-/// Refuses a prefix that differs from the cluster's even after [`adopted`]: the command would
-/// report held keys as free.
+/// Refuses the default prefix where the cluster has one that cannot be [`adopted`]: the command
+/// would report held keys as free.
 pub(super) fn check(config: &Config, served: &Topology) -> Result<(), Failure> {
+    if config.router.key_prefix != RouterConfig::default().key_prefix {
+        return Ok(());
+    }
     let own = encode_key_prefix(&adopted(config, served).router.key_prefix);
     let Some(recorded) = served.key_prefix().filter(|&recorded| recorded != own) else {
         return Ok(());
     };
     let recorded = printable(recorded.as_bytes());
     let message = format!("router.key_prefix is \"{recorded}\" in the cluster, but \"{own}\" here");
-    let next = match served.decoded_key_prefix() {
-        Some(_) => "remove key_prefix from the configuration, or set it to the cluster's",
-        None => "the cluster stores only the start of a long prefix: set key_prefix in a file",
-    };
+    let next = "the cluster stores only the start of a long prefix: set key_prefix in a file";
     Err(Failure::new(Exit::Failed, message).next(next))
 }
