@@ -308,7 +308,7 @@ pub(crate) const ABORT: Scenario = Scenario {
 pub(crate) const HEIR_WIPED: Scenario = Scenario {
     name: "new owner wiped in the joint phase",
     attempts: [1, 1],
-    ballots: &[3],
+    ballots: &[4],
     loss: Some(Loss::Wipe),
     losses: 1,
     losable: &[1],

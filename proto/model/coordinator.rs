@@ -15,7 +15,6 @@ use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{
     Answer, Ballot, NodeError, NodeErrorKind, NodeState, NodeStatus, Reply, Request,
 };
-use ringlock_proto::time::Instant;
 
 use crate::cluster::{home, home_of, member, name};
 use crate::cow::Shared;
@@ -195,10 +194,7 @@ impl Explored {
         let scenario = &self.scenario;
         let mut coordinator = (*world.coordinators[who]).clone();
         coordinator.has_looked = false;
-        let now = match sealed::is_taken_for_whole(scenario, &world.nodes) {
-            true => Instant::MAX,
-            false => mutations::clock(scenario, coordinator.transition.view(), world.tick),
-        };
+        let now = mutations::clock(scenario, coordinator.transition.view(), world.tick);
         let mut nonces = coordinator.nonces;
         let next = coordinator.transition.next(now, || {
             nonces += 1;

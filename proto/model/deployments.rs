@@ -2,6 +2,7 @@
 //! outdated files or partial URL lists, wrong wall clocks, and durable restarts.
 
 use ringlock_proto::membership::placeholder::excluded_at;
+use ringlock_proto::membership::seal::{has_lineage, is_sealed};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{NodeState, NodeStatus, Request};
@@ -252,19 +253,25 @@ impl Explored {
     }
 
     /// The view that a mutant proposes instead of an exclusion: it admits the new server
-    /// directly, after the whole wait. `None` until then.
+    /// directly, after the whole wait or because of any seal. `None` until then.
     pub(crate) fn without_exclusion(&self, world: &World, view: View) -> Option<View> {
-        if !self.scenario.is(Mutant::NoExclusion) {
-            return Some(view);
-        }
-        let (_, since) = world.replaced.as_ref()?;
+        let is_due = match self.scenario.mutant {
+            Some(Mutant::NoExclusion) => {
+                let (_, since) = world.replaced.as_ref()?;
+                world.tick >= since + self.scenario.max_ttl + self.scenario.view_lease
+            }
+            Some(Mutant::AnySealCounts) => world.nodes.iter().any(|table| {
+                let nonce = faults::status(table).nonce.unwrap_or_default();
+                has_lineage(&nonce) && !is_sealed(&nonce)
+            }),
+            _ => return Some(view),
+        };
         let mut nonces = view.nonces();
         for (name, nonce) in &mut nonces {
             if excluded_at(nonce).is_some() {
                 *nonce = faults::status(&world.nodes[home_of(name)]).nonce?;
             }
         }
-        let is_due = world.tick >= since + self.scenario.max_ttl + self.scenario.view_lease;
         is_due.then(|| View::stable(view.id().epoch, view.topology().clone(), &nonces).unwrap())
     }
 

@@ -83,7 +83,6 @@ pub(crate) const OWNER_LAST: Scenario = Scenario {
 pub(crate) const REPLICAS_LOST: Scenario = Scenario {
     name: "majority of the replicas lost",
     replicas: 3,
-    horizon: 1,
     losable: &[0, 1],
     ..OWNER_LOST
 };
@@ -91,8 +90,6 @@ pub(crate) const REPLICAS_LOST: Scenario = Scenario {
 /// Two processes start the cluster at the same time.
 pub(crate) const RIVAL_STARTS: Scenario = Scenario {
     name: "majority lost, two starters",
-    attempts: [1, 1],
-    horizon: 1,
     starters: &[1, 1],
     sights: &[
         Seen::Granted,
@@ -108,7 +105,6 @@ pub(crate) const RIVAL_STARTS: Scenario = Scenario {
 pub(crate) const RIVAL_VIEWS: Scenario = Scenario {
     name: "two starters, one view",
     attempts: [0, 0],
-    horizon: 2,
     starters: &[2, 1],
     claims: Claim::VOTES,
     sights: &[Seen::Disturbed, Seen::TakenOver],

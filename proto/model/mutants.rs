@@ -221,7 +221,7 @@ each_is_caught! { Mutant;
     with_a_stored_member_count_ignored: RecordIgnored in ONE_URL,
     with_a_stored_max_ttl_ignored: StoredViewIgnored in STALE_FILE_ALONE,
     with_stored_members_ignored: StoredViewIgnored in ONE_URL_ALONE,
-    with_a_forced_start_one_tick_early: ShortNewStartWait in FORCED_START,
+    without_the_view_lease_in_a_forced_start: NoViewLeaseInRestart in FORCED_START,
     with_the_epoch_of_one_slow_clock: SlowestClock in SLOW_CLOCK,
     with_the_epoch_of_slow_clocks: SlowestClock in SLOW_CLOCKS,
     with_a_restamp_after_lost_writes: RestampAfterLoss in DURABLE,

@@ -143,7 +143,7 @@ pub(crate) fn clock(scenario: &Scenario, view: &View, tick: u8) -> Instant {
         }
         Some(Mutant::NoViewLeaseAfterExclusion) => view.longest_view_lease() + tick / 10,
         Some(Mutant::NoQuarantineWait) => span(100),
-        Some(Mutant::ShortQuarantineWait) => tick,
+        Some(Mutant::ShortQuarantineWait) => view.longest_view_lease() + tick + tick / 10,
         _ => Duration::ZERO,
     };
     now + ahead

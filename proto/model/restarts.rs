@@ -18,7 +18,7 @@ pub(crate) const RESTARTS: Scenario = Scenario {
     ttl: 2,
     attempts: [1, 0],
     extends: [3, 0],
-    horizon: 2,
+    horizon: 3,
     losses: 2,
     losable: &[0, 1],
     prompt: &[0, 1, 2],

@@ -340,7 +340,7 @@ pub(crate) enum Mutant {
     UnseenAbortIgnored,
     /// An attempt in a joint view asks the new group first.
     NewGroupFirst,
-    /// A cluster is started again one tick early.
+    /// A cluster is started again one tick before `max_ttl` has passed.
     ShortNewStartWait,
     /// The longest time in quarantine counts for all members.
     LongestQuarantineCounts,

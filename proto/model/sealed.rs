@@ -8,8 +8,7 @@ use std::sync::Arc;
 use ringlock_proto::membership::seal::{is_sealed, unsealed};
 use ringlock_proto::membership::transition;
 use ringlock_proto::membership::view::View;
-use ringlock_proto::node::lock_table::LockTable;
-use ringlock_proto::node::message::{NodeState, Nonce, Reply};
+use ringlock_proto::node::message::{Nonce, Reply};
 use ringlock_proto::time::Instant;
 
 use crate::cluster::{Plan, key, member};
@@ -189,16 +188,6 @@ pub(crate) fn nonce(
         Some(Mutant::SameNonceAgain) => Arc::clone(listed),
         _ => nonce,
     }
-}
-
-/// Whether a mutant takes a node of `world` for one that has forgotten nothing.
-pub(crate) fn is_taken_for_whole(scenario: &Scenario, tables: &[Shared<LockTable>]) -> bool {
-    let mut statuses = tables.iter().map(|table| status(table));
-    scenario.is(Mutant::AnySealCounts)
-        && statuses.any(|status| {
-            let nonce = status.nonce.as_deref().unwrap_or_default();
-            status.standing() == NodeState::Quarantined && nonce.contains('>') && !is_sealed(nonce)
-        })
 }
 
 each_holds! {

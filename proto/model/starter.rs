@@ -124,14 +124,22 @@ impl Explored {
                 return self.restart_goal(world, world.decided.last()?, span(0));
             }
             Source::Force(plan) => {
-                let goal = Goal::force(world.decided.last()?, plan.topology());
+                let view = world.decided.last()?;
+                let goal = self.mutated(Goal::force(view, plan.topology()), view);
                 return Some((goal, plan.homes()));
             }
             Source::File(plan) => (plan, true),
             Source::Urls(plan) => (plan, false),
         };
-        if let Some(view) = newest(plan.homes()).or_else(|| self.stored(world, plan)) {
+        if let Some(view) = newest(plan.homes()) {
             return self.restart_goal(world, &view, span(plan.max_ttl));
+        }
+        if let Some(view) = self.stored(world, plan) {
+            let as_stored = self.restart_goal(world, &view, span(plan.max_ttl))?;
+            let as_configured = Goal::configured(&view, plan.topology())
+                .filter(|_| names_all_nodes)
+                .map(|goal| (goal, plan.homes()));
+            return as_configured.or(Some(as_stored));
         }
         // D12: an outdated configuration meets a server that has some state.
         let real = self.scenario.plan();
@@ -156,7 +164,7 @@ impl Explored {
             let Reply::Document(document) = ask(table, at(0), &Request::Document) else {
                 return None;
             };
-            stored_view(&faults::status(table), &document?).unwrap()
+            Some(stored_view(&document?).unwrap())
         });
         stored.max_by_key(View::id).map(Arc::new)
     }
@@ -171,12 +179,19 @@ impl Explored {
         if vote_outlook(view, |name| Some(&statuses[home_of(name)])) != VoteOutlook::StartsAnew {
             return None;
         }
-        let mut goal = Goal::restart(view, max_ttl);
-        if self.scenario.is(Mutant::NoViewLeaseInRestart) {
-            goal.requirements.wait = view.longest_ttl();
-        }
+        let goal = self.mutated(Goal::restart(view, max_ttl), view);
         let first = home(view, view.deciders().next()?);
         Some((goal, first..first + view.deciders().len()))
+    }
+
+    /// Shortens the wait of `goal`, which follows `view`, if the scenario's mutant does.
+    fn mutated(&self, mut goal: Goal, view: &View) -> Goal {
+        if self.scenario.is(Mutant::NoViewLeaseInRestart)
+            || self.scenario.is(Mutant::ShortNewStartWait)
+        {
+            goal.requirements.wait = view.longest_ttl();
+        }
+        goal
     }
 
     /// The starter's next step.

@@ -116,6 +116,11 @@ pub(crate) fn report(options: &ConnectOptions, view: &View, seeds: &[NodeHandle]
     let unlisted: Vec<&str> = (nodes.iter().filter(|node| !is_listed(node)))
         .map(|node| node.name.as_str())
         .collect();
+    // A file's `max_ttl` is reported as a mismatch.
+    let (own, served) = (options.topology.max_ttl(), view.topology().max_ttl());
+    if options.init != Init::Never && options.on_mismatch.is_none() && own < served {
+        events::short_max_ttl(view.id(), served, own);
+    }
     // A URL that does not answer may lead to any of the nodes.
     if options.init != Init::Never && !unlisted.is_empty() && seeds.len() < nodes.len() {
         events::partial_node_list(view.id(), &unlisted.join(", "));

@@ -134,8 +134,15 @@ async fn round(options: &mut ConnectOptions, registry: &NodeRegistry) -> Result<
         registry.rename(&names)?;
         return Box::pin(round(options, registry)).await;
     }
-    config_check::compare(options, &known, &seeds).await?;
-    join(options, known, &snapshot, registry).await
+    if is_served {
+        config_check::compare(options, &known, &seeds).await?;
+    }
+    let round = join(options, known, &snapshot, registry).await?;
+    // A stored view is compared once it is served: only then can a plan change it.
+    if let (false, Round::Connected(view, _)) = (is_served, &round) {
+        config_check::compare(options, view, &seeds).await?;
+    }
+    Ok(round)
 }
 
 /// Returns true if an interrupted `force` has left exactly the configured nodes waiting. The
@@ -171,6 +178,31 @@ async fn first_start(
         options.on_mismatch.is_some(),
         is_unused,
     );
+    start(options, goal, seeds, statuses).await
+}
+
+/// Returns the goal of restarting the cluster of the `stored` view as the file describes it.
+fn configured_goal(options: &ConnectOptions, stored: &View, seeds: &[NodeHandle]) -> Option<Goal> {
+    options.on_mismatch?;
+    let mut topology = options.topology.clone();
+    for node in &mut topology.nodes {
+        // C11: an outdated address does not get into the view.
+        let seed = seeds.iter().find(|seed| *seed.name == node.name)?;
+        let member = stored.members().find(|member| member.name == node.name);
+        if let Some(member) = member.filter(|member| member.address == seed.node.address()) {
+            node.address.clone_from(&member.address);
+        }
+    }
+    Goal::configured(stored, topology)
+}
+
+/// Bootstraps the cluster of `goal` on the configured nodes.
+async fn start(
+    options: &ConnectOptions,
+    goal: Goal,
+    seeds: &[NodeHandle],
+    statuses: Vec<NodeStatus>,
+) -> Result<Round, Error> {
     let outcome = bootstrap::run(goal, seeds, statuses, audience(options), drop).await?;
     Ok(match outcome {
         Outcome::Started(view) => Round::Connected(view, seeds.to_vec()),
@@ -229,6 +261,16 @@ async fn join(
                 return Err(Error::Uninitialised {
                     detail: "every node has lost its data and init = \"never\": connect once with init = \"wait\"".into(),
                 });
+            }
+            let seeds = registry.seeds();
+            if let Some(goal) = configured_goal(options, &known, &seeds).filter(|_| must_restart) {
+                let snapshot = ClusterSnapshot::of(&seeds).await;
+                let is_unchanged = snapshot.check()?.newest().is_none()
+                    && snapshot.later_view(&known).await?.is_none();
+                return match snapshot.complete().filter(|_| is_unchanged) {
+                    Some(statuses) => start(options, goal, &seeds, statuses).await,
+                    None => Ok(Round::Changed),
+                };
             }
         }
         if must_restart && options.init != Init::Never {

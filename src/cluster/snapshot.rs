@@ -320,10 +320,10 @@ impl<'p> ClusterSnapshot<'p> {
             .map(|(handle, _)| ((*handle).clone(), Request::Document));
         let answers = send_all(requests.collect::<Vec<_>>()).await;
         let mut views = Vec::new();
-        for ((handle, status), answer) in stopped.into_iter().zip(answers) {
+        for ((handle, _), answer) in stopped.into_iter().zip(answers) {
             match answer {
-                Ok(Reply::Document(Some(document))) => match stored_view(status, &document) {
-                    Ok(view) => views.extend(view),
+                Ok(Reply::Document(Some(document))) => match stored_view(&document) {
+                    Ok(view) => views.push(view),
                     Err(error @ TopologyError::Form { .. }) => return Err(error.into()),
                     Err(error) => events::unreadable(&handle.name, &error),
                 },

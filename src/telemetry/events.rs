@@ -268,6 +268,24 @@ pub(crate) fn partial_node_list(view: ViewId, unlisted: &str) {
     )));
 }
 
+/// A process that connects by URLs, and may create a cluster, would wait too briefly for that.
+pub(crate) fn short_max_ttl(view: ViewId, served: Duration, own: Duration) {
+    const RISK: &str = "if the servers restart empty, this process waits too briefly and a key can have two holders: use the cluster's configuration file, or set init = \"never\" (RINGLOCK_INIT=never for the CLI)";
+    warn!(target: VIEW, event = "short_max_ttl", %view, ?served, ?own, "the cluster has a longer max_ttl than this process; {RISK}");
+    notice::unless_heard(&format_args!(
+        "warning: the cluster's max_ttl is {served:?} and this process's is {own:?}; {RISK}"
+    ));
+}
+
+/// A sentinel does not list the servers of its service.
+pub(crate) fn sentinel_refused(service: &str, reply: &str) {
+    const RISK: &str = "an old primary that still runs is not stopped, so a key can have two holders: allow SENTINEL MASTER and SENTINEL REPLICAS";
+    warn!(target: VIEW, event = "sentinel_refused", service = %Plain(service), reply = %Plain(reply), "a sentinel does not list the servers of its service; {RISK}");
+    notice::unless_heard(&Plain(format_args!(
+        "warning: a sentinel does not list the servers of {service} ({reply}); {RISK}"
+    )));
+}
+
 /// The cluster has another key prefix than the one that this router was given.
 pub(crate) fn other_key_prefix(view: ViewId, served: &str, own: &str) {
     error!(target: VIEW, event = "other_key_prefix", %view, served = %Plain(served), own = %Plain(own), "routers of this cluster use another key_prefix: they and this router do not exclude each other");

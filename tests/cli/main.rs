@@ -42,6 +42,7 @@ mod retained;
 mod rights;
 mod sealed;
 mod shown;
+mod snapshots;
 mod sources;
 mod testbed;
 mod widths;

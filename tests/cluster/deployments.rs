@@ -108,7 +108,7 @@ async fn an_address_that_leads_back_to_the_excluded_server_recovers() {
     eventually(RETURN, "the node is excluded", is_excluded).await;
     target.set(servers[0].socket());
     address.hang_up();
-    succeed(&router, &key, &first).await;
+    drop(succeed(&router, &key, &first).await);
     assert_eq!(nonce(&servers[0]).unwrap(), *router.view().nonces()["a"]);
 }
 
@@ -128,7 +128,7 @@ async fn an_empty_server_at_an_outdated_address_is_left_untouched() {
     let stale = builder(&outdated).connect().await.unwrap();
     assert!(!stale.try_acquire(&key).await.unwrap_err().is_contention());
     servers[1].spawn();
-    succeed(&stale, &key, &held).await;
+    drop(succeed(&stale, &key, &held).await);
     assert_eq!(nonce(&servers[3]), None);
 }
 
@@ -145,7 +145,7 @@ async fn a_router_behind_nat_readmits_an_empty_server() {
     proxies.iter().for_each(|proxy| proxy.set(Mode::Cut));
     servers[1].restart();
     let router = builder(&urls).connect().await.unwrap();
-    succeed(&router, &key, &first).await;
+    drop(succeed(&router, &key, &first).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -29,10 +29,15 @@ use crate::lease::EPOCH_LEAP;
 use crate::membership::new_start::START_LEAP;
 use crate::membership::quarantine_record::{QuarantineRecord, Requirements};
 use crate::membership::requests::quarantine;
-use crate::membership::topology::{Topology, TopologyError};
+use crate::membership::shortfall::Shortfall;
+use crate::membership::topology::{LONGEST_SPAN, Topology, TopologyError};
 use crate::membership::view::{Nonces, View};
 use crate::node::message::{Ballot, NodeStatus, Nonce, Reply, Request};
 use crate::time::{Instant, outwait};
+
+/// How many times longer a process waits before it takes over, if another process knows a later
+/// view. Processes that know that view then go first, and the cluster keeps its topology (T7).
+const OUTDATED_DELAY_FACTOR: u32 = 3;
 
 /// What a process wants to start, and what it knows about earlier locks.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -78,11 +83,39 @@ impl Goal {
         }
     }
 
+    /// A restart with the `configured` topology, where servers have only stored `view`. A
+    /// stored view may come from a snapshot that is older than the configuration (T5).
+    ///
+    /// Returns `None` if the configuration may be the outdated one and could do harm: it leaves
+    /// out a member, has fewer replicas, or locks other keys.
+    pub fn configured(view: &View, configured: Topology) -> Option<Self> {
+        let is_named = |name: &str| configured.nodes.iter().any(|node| node.name == name);
+        let stored = view.next().unwrap_or(view.topology());
+        let prefixes = stored.key_prefix().zip(configured.key_prefix());
+        let is_harmless = view.members().all(|member| is_named(&member.name))
+            && Shortfall::of(&configured, stored).is_none()
+            && prefixes.is_none_or(|(stored, own)| stored == own)
+            && configured.check_new().is_ok();
+        let mut requirements = Requirements::from_view(view);
+        requirements.members = configured.nodes.len();
+        requirements.wait = view.longest_ttl().max(configured.max_ttl());
+        if requirements.members > 1 {
+            requirements.wait += view.longest_view_lease().max(configured.view_lease());
+        }
+        is_harmless.then_some(Self {
+            topology: configured,
+            requirements,
+            names_all_nodes: true,
+            is_unused: false,
+        })
+    }
+
     /// An operator's decision to continue the cluster of `view` with `topology`.
     pub fn force(view: &View, topology: Topology) -> Self {
         let requirements = Requirements {
             epoch: view.id().epoch,
             wait: view.longest_ttl().max(topology.max_ttl()) + view.longest_view_lease(),
+            max_ttl: topology.max_ttl(),
             members: topology.nodes.len(),
             is_forced: true,
         };
@@ -148,7 +181,7 @@ impl Bootstrap {
     /// Begins a bootstrap of `servers`: node names with the statuses that led to `goal`. The
     /// servers must include every node of the goal's topology.
     ///
-    /// `takeover_delay` should differ between processes, and `proposer` must be unique.
+    /// `takeover_delay` should differ between processes, by a factor of up to two, and `proposer` must be unique.
     pub fn new(
         goal: Goal,
         servers: impl IntoIterator<Item = (String, NodeStatus)>,
@@ -306,7 +339,8 @@ impl Bootstrap {
         let records = self.servers.iter().filter_map(Server::record);
         let mut required = records.fold(own, |all, record| all.merge(record.requirements));
         if own.is_forced {
-            (required.members, required.is_forced) = (own.members, true);
+            let Requirements { epoch, wait, .. } = required;
+            required = Requirements { epoch, wait, ..own };
         }
         let served = self.servers.iter().map(|server| server.served_epoch).max();
         let served = served.unwrap_or_default();
@@ -374,8 +408,12 @@ impl Bootstrap {
         if self.needs_history() {
             return Some(Step::Observe);
         }
+        let mut delay = self.takeover_delay;
+        if self.goal.requirements.epoch < self.requirements().epoch {
+            delay *= OUTDATED_DELAY_FACTOR;
+        }
         let due = self.due().unwrap_or_default();
-        let overdue = due.max(self.servers[0].unchanged_since) + self.takeover_delay;
+        let overdue = due.max(self.servers[0].unchanged_since) + delay;
         (self.observed_at < overdue).then_some(Step::Wait(overdue))
     }
 
@@ -401,7 +439,9 @@ impl Bootstrap {
             _ => START_LEAP,
         };
         let epoch = required.epoch.saturating_add(margin).max(self.calendar.0);
-        let topology = self.goal.topology.clone().named(name);
+        let mut topology = self.goal.topology.clone().named(name);
+        let max_ttl = required.max_ttl.min(LONGEST_SPAN).as_millis() as u64;
+        topology.max_ttl_ms = topology.max_ttl_ms.max(max_ttl);
         let is_member = |server: &&Server| topology.nodes.iter().any(|n| n.name == server.name);
         let nonces: Nonces = (self.servers.iter().filter(is_member))
             .filter_map(|server| Some((server.name.clone(), server.status.nonce.clone()?)))

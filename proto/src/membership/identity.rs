@@ -13,7 +13,7 @@ use crate::membership::quarantine_record::QuarantineRecord;
 use crate::membership::seal::is_unbroken;
 use crate::membership::topology::TopologyError;
 use crate::membership::view::View;
-use crate::node::message::{NodeState, NodeStatus, Nonce, ViewId};
+use crate::node::message::{NodeState, NodeStatus, ViewId};
 
 /// Returns true if the server is the one that `view` lists as `node`, with its data intact.
 pub fn is_listed(view: &View, node: NodeIndex, status: &NodeStatus) -> bool {
@@ -29,12 +29,12 @@ pub fn identifies(view: &View, node: NodeIndex, status: &NodeStatus) -> bool {
         || QuarantineRecord::from_status(status).is_some_and(|record| record.is_for(name))
 }
 
-/// Returns the view in which a server that serves none was last a member. `document` is the
-/// server's answer to DOCUMENT.
+/// Returns the last view of a server that serves none. `document` is the server's answer to
+/// DOCUMENT. A retired server is no member of that view, and only refers to its cluster.
 ///
 /// # Errors
 /// [`TopologyError`]: the document cannot be read.
-pub fn stored_view(status: &NodeStatus, document: &str) -> Result<Option<View>, TopologyError> {
+pub fn stored_view(document: &str) -> Result<View, TopologyError> {
     #[derive(Deserialize)]
     struct Epoch {
         epoch: u32,
@@ -42,12 +42,7 @@ pub fn stored_view(status: &NodeStatus, document: &str) -> Result<Option<View>, 
     // A quarantine deletes the view's id, so the id is derived from the document.
     let epoch = serde_json::from_str(document).map_or(0, |Epoch { epoch }| epoch);
     let digest = xxh3_128(document.as_bytes());
-    let view = View::read(ViewId { epoch, digest }, document)?;
-    // A retired server only has the document to refer clients to the cluster. A quarantine
-    // drops such a document (B9).
-    let is_own = |nonce: &Nonce| Some(nonce) == status.nonce.as_ref();
-    let is_retired = status.serving.is_some() && !view.nonces().values().any(is_own);
-    Ok((!is_retired).then_some(view))
+    View::read(ViewId { epoch, digest }, document)
 }
 
 /// Returns true if `node` must be reached at the view's address instead of its alias.

@@ -6,7 +6,7 @@
 //! nonce, one compare-and-set writes both, and routers of earlier versions ignore it:
 //!
 //! ```text
-//! RANDOM~EPOCH~WAIT_MS~MEMBERS~NODE~SKIPPED_MS[~force][-new]
+//! RANDOM~EPOCH~WAIT_MS~MAX_TTL_MS~MEMBERS~NODE~SKIPPED_MS[~force][-new]
 //! ```
 
 use std::time::Duration;
@@ -28,6 +28,8 @@ pub struct Requirements {
     pub epoch: u32,
     /// How long every member must grant nothing.
     pub wait: Duration,
+    /// The `max_ttl` of the cluster. Running processes may request leases of that length.
+    pub max_ttl: Duration,
     /// The number of nodes in the cluster.
     pub members: usize,
     /// Whether an operator has abandoned the other nodes of the cluster.
@@ -47,12 +49,13 @@ impl Requirements {
         Self {
             epoch: view.id().epoch,
             wait: view.longest_ttl() + view_lease,
+            max_ttl: view.topology().max_ttl(),
             members: view.deciders().len(),
             is_forced: false,
         }
     }
 
-    /// Combines two sets of requirements: the longer wait, and the membership of the later one.
+    /// Combines two sets of requirements: the longer wait, and the other values of the later one.
     #[must_use]
     pub fn merge(self, other: Self) -> Self {
         let age = |requirements: &Self| {
@@ -107,6 +110,7 @@ impl QuarantineRecord {
         let millis = |field: &str| field.parse().ok().map(Duration::from_millis);
         let epoch = fields.next()?.parse().ok()?;
         let wait = millis(fields.next()?)?;
+        let max_ttl = millis(fields.next()?)?;
         let members = fields.next()?.parse().ok()?;
         let node = u32::from_str_radix(fields.next()?, 16).ok()?;
         let skipped = millis(fields.next()?)?;
@@ -119,6 +123,7 @@ impl QuarantineRecord {
         let requirements = Requirements {
             epoch,
             wait,
+            max_ttl,
             members,
             is_forced,
         };
@@ -139,11 +144,13 @@ impl QuarantineRecord {
         let Requirements {
             epoch,
             wait,
+            max_ttl,
             members,
             is_forced,
         } = self.requirements;
-        let (wait, skipped) = (wait.as_millis(), self.skipped.as_millis());
-        let mut nonce = format!("{fresh}~{epoch}~{wait}~{members}~{:x}~{skipped}", self.node);
+        let [wait, max_ttl, skipped] = [wait, max_ttl, self.skipped].map(|span| span.as_millis());
+        let node = self.node;
+        let mut nonce = format!("{fresh}~{epoch}~{wait}~{max_ttl}~{members}~{node:x}~{skipped}");
         if is_forced {
             nonce.extend(["~", FORCED]);
         }
@@ -181,6 +188,7 @@ mod tests {
         Requirements {
             epoch,
             wait: Duration::from_secs(secs),
+            max_ttl: Duration::from_secs(2),
             members,
             is_forced,
         }
@@ -190,9 +198,9 @@ mod tests {
     fn a_record_is_read_back_until_its_server_is_admitted() {
         let node = format!("{:x}", name_hash("a"));
         for (requirements, text) in [
-            (requirements(0, 30, 1, false), "0~30000~1~NODE~7-new"),
-            (requirements(9, 40, 3, false), "9~40000~3~NODE~7"),
-            (requirements(9, 40, 2, true), "9~40000~2~NODE~7~force"),
+            (requirements(0, 30, 1, false), "0~30000~2000~1~NODE~7-new"),
+            (requirements(9, 40, 3, false), "9~40000~2000~3~NODE~7"),
+            (requirements(9, 40, 2, true), "9~40000~2000~2~NODE~7~force"),
         ] {
             let mut record = QuarantineRecord::new("a", requirements);
             record.skipped = Duration::from_millis(7);
@@ -216,7 +224,7 @@ mod tests {
             let sealed = status(sealed(&nonce, "g"));
             assert_eq!(QuarantineRecord::from_status(&sealed), None);
         }
-        for nonce in ["f", "f-new", "f~1~2", "f~x~1~1~1~1"] {
+        for nonce in ["f", "f-new", "f~1~2", "f~x~1~1~1~1~1"] {
             assert_eq!(QuarantineRecord::from_status(&status(nonce.into())), None);
         }
     }

@@ -711,6 +711,7 @@ mod tests {
         let requirements = Requirements {
             epoch: script.coordinator.view().id().epoch,
             wait: TTL + LEASE,
+            max_ttl: TTL,
             members: 3,
             is_forced: false,
         };

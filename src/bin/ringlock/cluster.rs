@@ -15,7 +15,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ringlock::node::redis::inspect::{Facts, Inspector, Server};
+use ringlock::proto::membership::identity::stored_view;
 use ringlock::proto::membership::seal::is_sealed;
+use ringlock::proto::membership::topology::Node as Member;
 use ringlock::proto::membership::view::View;
 use ringlock::proto::node::message::{Incarnation, NodeState, NodeStatus};
 use ringlock::{Config, NodeConfig, NodeError, ViewId};
@@ -303,7 +305,8 @@ impl ClusterSnapshot<'_> {
         earlier.find(|other| other.incarnation().as_ref() == Some(&own))
     }
 
-    /// A node of another name that is the same server as `server_report`.
+    /// A node of another name that is the same server as `server_report`. A node whose
+    /// configured address leads to the wrong server does not count.
     pub(crate) fn same_server(
         &self,
         server_report: &ServerReport<'_>,
@@ -311,8 +314,27 @@ impl ClusterSnapshot<'_> {
         let own = server_report.incarnation()?;
         let mut others = self.server_reports.iter();
         others.find(|other| {
-            other.name != server_report.name && other.incarnation().as_ref() == Some(&own)
+            other.name != server_report.name
+                && other.incarnation().as_ref() == Some(&own)
+                && self.address_in_view(other).is_none()
         })
+    }
+
+    /// Returns the members of the newest stored view that were not inspected.
+    pub(crate) fn unlisted_stored_members(&self) -> Vec<String> {
+        let reports = self.server_reports.iter();
+        let documents = reports.filter_map(|report| report.seen.as_ref().ok()?.document.as_ref());
+        let views = documents.filter_map(|document| stored_view(document).ok());
+        let is_inspected = |member: &&Member| {
+            let mut reports = self.server_reports.iter();
+            reports.any(|it| it.name == member.name || it.node.server.address() == member.address)
+        };
+        let view = views.max_by_key(View::id);
+        let members = view.iter().flat_map(View::members);
+        let unlisted = members.filter(|member| !is_inspected(member));
+        unlisted
+            .map(|member| format!("{} ({})", member.name, member.address))
+            .collect()
     }
 
     /// Whether the node is a member of the view; true for any node if there is

@@ -171,15 +171,30 @@ fn a_restart_adds_view_lease_only_if_there_are_other_members() {
 }
 
 #[test]
-fn a_process_that_knows_less_keeps_the_stored_wait_and_epoch() {
+fn a_process_that_knows_less_keeps_the_stored_wait_epoch_and_max_ttl() {
     let mut servers = Servers::new(1);
     let lost = servers.lose(first(1, 60));
     servers.interrupt(Goal::restart(&lost, secs(60)));
     servers.now = servers.now + secs(20);
     let (view, waited) = servers.complete(Goal::first(topology(1, 2), false, true));
     let left = outwait(secs(60)) - certainly_passed(secs(20));
-    assert_eq!(waited, left + TAKEOVER_DELAY);
+    assert_eq!(waited, left + TAKEOVER_DELAY * OUTDATED_DELAY_FACTOR);
     assert_eq!(view.id().epoch, lost.id().epoch + START_LEAP);
+    assert_eq!(view.topology().max_ttl(), secs(60));
+}
+
+#[test]
+fn a_process_that_knows_the_view_takes_over_before_one_that_does_not() {
+    let mut servers = Servers::new(3);
+    let lost = servers.lose(first(3, 30));
+    servers.interrupt(Goal::restart(&lost, secs(30)));
+    let mut takeover = |goal| match servers.interrupt(goal) {
+        Step::Wait(at) => at,
+        other => panic!("{other:?}"),
+    };
+    let with_view = takeover(Goal::restart(&lost, secs(30)));
+    // The delays of two processes differ by up to `TAKEOVER_DELAY`.
+    assert!(with_view + TAKEOVER_DELAY < takeover(first(3, 30)));
 }
 
 #[test]

@@ -138,15 +138,25 @@ impl Transition {
         let listed = self.view.index_of(name).map(|node| self.view.nonce(node));
         match (status.standing(), listed.zip(status.nonce.as_ref())) {
             (NodeState::Absent, _) => true,
-            // T5: a process that knows only this server is about to make a cluster of it.
             (NodeState::Quarantined, Some((listed, nonce))) => {
-                nonce != listed && is_for_new_cluster(status)
+                nonce != listed && (is_for_new_cluster(status) || self.is_outdated(status))
             }
             (NodeState::Quarantined, None) => false,
             // The node's address leads back to the server that was excluded.
             (NodeState::Serving(_), Some((listed, nonce))) => replaces(listed, nonce),
             (NodeState::Serving(view), None) => self.retired.get(name) == Some(&view),
         }
+    }
+
+    /// Returns true if the server was quarantined by a process that knows only an earlier view,
+    /// with fewer members or a shorter wait. It is about to restart that view's cluster (T5).
+    fn is_outdated(&self, status: &NodeStatus) -> bool {
+        let own = Requirements::from_view(&self.view);
+        QuarantineRecord::from_status(status).is_some_and(|record| {
+            let theirs = record.requirements;
+            let is_weaker = theirs.members < own.members || theirs.wait < own.wait;
+            theirs.epoch < own.epoch && !theirs.is_forced && is_weaker
+        })
     }
 
     /// Returns the nonce for that quarantine. A server that was sealed as the listed member
@@ -159,7 +169,12 @@ impl Transition {
             Some(own) if status.serving.is_none() && is_whole(own, self.view.nonce(node)) => {
                 unsealed(own, &fresh)
             }
-            _ => QuarantineRecord::new(name, Requirements::from_view(&self.view)).to_nonce(&fresh),
+            _ => {
+                let own = Requirements::from_view(&self.view);
+                let recorded = QuarantineRecord::from_status(status);
+                let required = recorded.map_or(own, |record| record.requirements.merge(own));
+                QuarantineRecord::new(name, required).to_nonce(&fresh)
+            }
         }
     }
 }

@@ -24,6 +24,6 @@ impl ClusterSnapshot<'_> {
 /// Explains a result of [`ClusterSnapshot::epoch_ahead_until`].
 pub(crate) fn epoch_ahead_text(until: &str) -> String {
     format!(
-        "the epoch is ahead of the calendar until {until}: after a total data loss before then, use `ringlock raise-fences`"
+        "the epoch is ahead of the calendar until {until}: after a total data loss or a restore of older snapshots before then, use `ringlock raise-fences`"
     )
 }

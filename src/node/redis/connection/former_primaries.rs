@@ -14,6 +14,7 @@ use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::parser::{Replies, Value};
+use crate::telemetry::events;
 
 /// How long the sentinels may take to answer, and then the servers that they name.
 const STEP_TIMEOUT: Duration = Duration::from_millis(800);
@@ -64,6 +65,13 @@ impl Service {
             }
         };
         let answers = opened.ok()?.ask(write, 2).await.ok()?;
+        let mut values = Replies::of(&answers);
+        while let Some(value) = values.next() {
+            if let Value::Error(reply) = value {
+                events::sentinel_refused(&self.name, &String::from_utf8_lossy(reply));
+                break;
+            }
+        }
         Some(endpoints(&answers))
     }
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use ringlock::node::redis::inspect::{Inspector, Server};
 use ringlock::proto::membership::new_start::{VoteOutlook, vote_outlook};
+use ringlock::proto::membership::view::View;
 use ringlock::{Config, Init, NodeErrorKind};
 
 use crate::checklist::Report;
@@ -337,6 +338,20 @@ fn families(snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
     }
 }
 
+/// Warns of a node that was reached at another address than the view's.
+fn address(view: &View, server_report: &ServerReport<'_>, report: &mut Report) {
+    let (name, configured) = (&*server_report.name, server_report.node.server.address());
+    let member = view.members().find(|member| member.name == name);
+    if let Some(member) = member.filter(|member| member.address != configured) {
+        let detail = format!(
+            "the cluster has this node at {}, not at {configured}: after a data loss it is readmitted only through the cluster's address",
+            member.address
+        );
+        let remedy = "if the node has moved, run `ringlock plan move` and `ringlock apply`; behind a tunnel or NAT, keep a router running that uses the cluster's address";
+        report.warn("address", Some(name), detail, remedy);
+    }
+}
+
 /// Checks whether all servers serve one view.
 fn views(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
     let Some(view) = &snapshot.view else {
@@ -353,8 +368,15 @@ fn views(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
             }
             _ => {}
         }
+        let unlisted = snapshot.unlisted_stored_members().join(", ");
         match config.router.init {
             _ if !is_any_reached => {}
+            _ if !unlisted.is_empty() => report.fail(
+                "view",
+                None,
+                format!("none is served here, and the stored view has other members: {unlisted}"),
+                "list those nodes and start them; if they are gone for good, see `ringlock force --help`",
+            ),
             Init::Never => report.fail(
                 "view",
                 None,
@@ -392,12 +414,15 @@ fn views(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
     for (server_report, (state, reason)) in snapshot.server_reports.iter().zip(snapshot.states()) {
         let (name, reason) = (Some(&*server_report.name), reason.unwrap_or_default());
         match state {
-            State::Serving | State::Settling => report.ok("view", name, view.id().to_string()),
+            State::Serving | State::Settling => {
+                report.ok("view", name, view.id().to_string());
+                address(view, server_report, report);
+            }
             State::Behind => report.warn("view", name, reason, "connect any router"),
             State::Sealed => report.warn("view", name, "it is sealed", reason),
             State::Quarantined | State::Absent | State::Foreign => {
                 let remedy = match snapshot.address_in_view(server_report) {
-                    Some(address) => format!("set the node's url to {address}, or to another address of that server"),
+                    Some(address) => format!("set the node's url to {address}, or to another address of that server; if that server is gone, replace the node under a new name with `ringlock plan replace`"),
                     None if state == State::Foreign => "make the node's url lead to its current server; if no other cluster uses this server, empty it, and a running router readmits it".into(),
                     None => remedy.into(),
                 };

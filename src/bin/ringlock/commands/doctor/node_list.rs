@@ -1,4 +1,4 @@
-//! The check that a list of URLs names every node.
+//! The checks that a process with only a list of URLs knows enough to create its cluster again.
 //!
 //! An empty server cannot tell that it once belonged to a larger cluster. If all servers in a
 //! partial list lose their data, a process that may create a cluster creates a second one on
@@ -13,6 +13,7 @@ const CHECK: &str = "node list";
 
 /// `given` are the URLs that the user gave; `config` also has the members that they led to.
 pub(super) fn check(given: &[String], config: &Config, view: &View, report: &mut Report) {
+    check_max_ttl(config, view, report);
     let members = &view.next().unwrap_or(view.topology()).nodes;
     let is_given = |name: &str| {
         let mut nodes = config.nodes.iter();
@@ -35,5 +36,16 @@ pub(super) fn check(given: &[String], config: &Config, view: &View, report: &mut
             missing.join(", ")
         );
         report.fail(CHECK, None, detail, remedy);
+    }
+}
+
+fn check_max_ttl(config: &Config, view: &View, report: &mut Report) {
+    let (own, served) = (config.router.max_ttl, view.topology().max_ttl());
+    if own < served && config.router.init != Init::Never {
+        let detail = format!(
+            "the cluster's max_ttl is {served:?}, but if the servers lose their data, a process with these URLs waits only {own:?}, and a key can have two holders"
+        );
+        let remedy = "use the cluster's configuration file, or set init to never with --no-init or RINGLOCK_INIT=never";
+        report.fail("init wait", None, detail, remedy);
     }
 }

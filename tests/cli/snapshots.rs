@@ -1,0 +1,141 @@
+//! Servers that come back with an outdated state, and files with outdated addresses.
+
+use ringlock_test_support::RedisServer;
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::membership::SHORT;
+use crate::testbed::{Job, Run, Testbed, WAIT, until};
+
+#[track_caller]
+fn succeed(testbed: &Testbed, line: &str) {
+    let run = testbed.shell(line);
+    assert_eq!(run.code, 0, "{line}: {run:?}");
+}
+
+#[track_caller]
+fn change(testbed: &Testbed, change: &str) {
+    succeed(testbed, &format!("ringlock plan {change} --out plan.json"));
+    succeed(testbed, "ringlock apply plan.json");
+}
+
+fn save(server: &RedisServer) {
+    redis::cmd("SAVE").exec(&mut server.client()).unwrap();
+}
+
+/// Saves the only node, and then adds two nodes. The file still names one.
+fn grown(times: &str, more: &str) -> Testbed {
+    let testbed = Testbed::with_times(3, 1, 1, times);
+    save(&testbed.servers[0]);
+    let [_, b, c] = &testbed.urls()[..] else {
+        unreachable!("three servers were started");
+    };
+    change(&testbed, &format!("add b --url {b} add c --url {c} {more}"));
+    testbed
+}
+
+fn states(status: &Value) -> Vec<&str> {
+    let nodes = status["nodes"].as_array().unwrap().iter();
+    nodes.map(|node| node["state"].as_str().unwrap()).collect()
+}
+
+#[test]
+fn a_retired_server_leads_to_its_cluster_after_a_restart() {
+    let mut testbed = Testbed::short(2, 1, 1);
+    change(
+        &testbed,
+        &format!("replace a --by b --url {}", testbed.urls()[1]),
+    );
+    save(&testbed.servers[0]);
+    testbed.servers[0].restart();
+    let mut holder = testbed.command(&["exec", "--nodes", &testbed.urls()[1], "k", "--ttl", "1s"]);
+    holder.args(["--", "sh", "-c", &format!("echo held; {WAIT}")]);
+    let _holder = Job::of(&testbed, holder);
+    let run = testbed.run(&["exec", "k", "--", "true"]);
+    assert_eq!(run.code, 1, "{run:?}");
+}
+
+#[test]
+fn a_running_router_keeps_an_old_snapshot_from_becoming_a_smaller_cluster() {
+    // The router notices the restart long before the outdated process has waited.
+    let times = "max_ttl = \"5s\"\nview_lease = \"500ms\"";
+    let mut testbed = grown(times, "replicas 3");
+    let holder = Job::start(&testbed, &["k"], &format!("echo held; {WAIT}"));
+    holder.signal(Signal::STOP);
+    testbed.servers[0].restart();
+    let outdated = testbed
+        .command(&["exec", "other", "--wait", "30s", "--", "true"])
+        .spawn();
+    let outdated = outdated.unwrap();
+    until("the outdated process has begun", || {
+        let mut client = testbed.servers[0].client();
+        redis::cmd("EXISTS").arg("ringlock!id").query(&mut client) == Ok(false)
+    });
+    holder.signal(Signal::CONT);
+    let run = Run::of(outdated.wait_with_output().unwrap());
+    assert_eq!(run.code, 3, "{run:?}");
+    assert!(run.stderr.contains("has more nodes"), "{run:?}");
+}
+
+#[test]
+fn a_file_that_has_outgrown_a_snapshot_restores_the_cluster() {
+    let mut testbed = grown(SHORT, "replicas 3");
+    testbed.configure(&testbed.urls(), 3, SHORT);
+    testbed.servers.iter_mut().for_each(RedisServer::restart);
+    succeed(&testbed, "ringlock init");
+    let (_, status) = testbed.both(&["status"], 0);
+    assert_eq!(states(&status), ["serving"; 3]);
+}
+
+#[test]
+fn a_stored_member_that_is_gone_is_named_with_the_way_out() {
+    let mut testbed = Testbed::short(3, 3, 1);
+    save(&testbed.servers[0]);
+    succeed(&testbed, "ringlock drain c");
+    testbed.configure(&testbed.urls()[..2], 1, SHORT);
+    testbed.servers[2].kill();
+    testbed.servers[..2]
+        .iter_mut()
+        .for_each(RedisServer::restart);
+    let run = testbed.run(&["exec", "k", "--", "true"]);
+    assert_eq!(run.code, 3, "{run:?}");
+    assert!(run.stderr.contains("ringlock force"), "{run:?}");
+    let run = testbed.run(&["doctor"]);
+    assert_eq!(run.code, 4, "{run:?}");
+    assert!(run.stdout.contains("other members: c ("), "{run:?}");
+    succeed(
+        &testbed,
+        "ringlock force --abandon c --i-promise-they-never-return",
+    );
+    succeed(&testbed, "ringlock exec k -- true");
+}
+
+#[test]
+fn a_node_is_replaced_by_the_server_that_the_file_names_for_it() {
+    let mut testbed = Testbed::short(4, 3, 1);
+    testbed.servers[2].kill();
+    let mut urls = testbed.urls();
+    urls.remove(2);
+    testbed.configure(&urls, 1, SHORT);
+    let run = testbed.run(&["doctor"]);
+    assert!(run.stdout.contains("ringlock plan replace"), "{run:?}");
+    change(&testbed, &format!("replace c --by d --url {}", urls[2]));
+    let (_, status) = testbed.both(&["status", "--nodes", &urls.join(",")], 0);
+    assert_eq!(states(&status), ["serving"; 3]);
+}
+
+#[test]
+fn urls_with_a_shorter_max_ttl_than_the_cluster_are_reported() {
+    let testbed = Testbed::with_times(1, 1, 1, "max_ttl = \"100s\"");
+    let url = &*testbed.urls()[0];
+    let run = testbed.run(&["exec", "--nodes", url, "k", "--", "true"]);
+    assert_eq!(run.code, 0, "{run:?}");
+    assert!(run.stderr.contains("max_ttl is 100s"), "{run:?}");
+    let run = testbed.run(&["doctor", "--nodes", url]);
+    assert_eq!(run.code, 4, "{run:?}");
+    assert!(run.stdout.contains("waits only 30s"), "{run:?}");
+    assert_eq!(
+        testbed.run(&["doctor", "--nodes", url, "--no-init"]).code,
+        0
+    );
+}
