@@ -214,6 +214,7 @@ each_is_caught! { Mutant;
     with_a_clock_that_is_stepped_during_a_restart: StepIgnored in STEPPED,
     without_an_exclusion: NoExclusion in FAILOVER,
     with_an_exclusion_that_few_serve: ExclusionUnserved in FAILOVER,
+    #[ignore = "minutes: scripts/model.sh"]
     without_the_view_lease_after_an_exclusion: NoViewLeaseAfterExclusion in FAILOVER_CONFIRMED,
     without_the_view_lease_in_a_restart: NoViewLeaseInRestart in FAILOVER_AND_LOSS,
     with_a_replaced_server_left_running: ReplacedIgnored in FAILOVER_OF_ONE,

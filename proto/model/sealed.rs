@@ -196,6 +196,7 @@ each_holds! {
     a_sealed_owner_that_is_late_breaks_no_claim: SEALED_LATE,
     #[ignore = "long: scripts/model.sh"]
     a_sealed_replica_breaks_no_claim: SEALED_OF_THREE,
+    #[ignore = "minutes: scripts/model.sh"]
     a_sealed_owner_that_two_readmit_breaks_no_claim: SEALED_RIVALS,
     an_owner_that_is_sealed_in_a_change_breaks_no_claim: SEALED_IN_CHANGE,
     #[ignore = "long: scripts/model.sh"]

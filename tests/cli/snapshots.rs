@@ -23,14 +23,16 @@ fn save(server: &RedisServer) {
     redis::cmd("SAVE").exec(&mut server.client()).unwrap();
 }
 
-/// Saves the only node, and then adds two nodes. The file still names one.
-fn grown(times: &str, more: &str) -> Testbed {
+/// Saves the only node, and then grows the cluster to three replicas. The file still names one.
+fn grown(times: &str) -> Testbed {
     let testbed = Testbed::with_times(3, 1, 1, times);
     save(&testbed.servers[0]);
     let [_, b, c] = &testbed.urls()[..] else {
         unreachable!("three servers were started");
     };
-    change(&testbed, &format!("add b --url {b} add c --url {c} {more}"));
+    change(&testbed, &format!("add b --url {b}"));
+    change(&testbed, &format!("add c --url {c}"));
+    change(&testbed, "replicas 3");
     testbed
 }
 
@@ -51,15 +53,15 @@ fn a_retired_server_leads_to_its_cluster_after_a_restart() {
     let mut holder = testbed.command(&["exec", "--nodes", &testbed.urls()[1], "k", "--ttl", "1s"]);
     holder.args(["--", "sh", "-c", &format!("echo held; {WAIT}")]);
     let _holder = Job::of(&testbed, holder);
-    let run = testbed.run(&["exec", "k", "--", "true"]);
-    assert_eq!(run.code, 1, "{run:?}");
+    let run = testbed.run(&["exec", "k", "--wait", "2s", "--", "true"]);
+    assert!(run.stderr.contains("k is held by"), "{run:?}");
 }
 
 #[test]
 fn a_running_router_keeps_an_old_snapshot_from_becoming_a_smaller_cluster() {
     // The router notices the restart long before the outdated process has waited.
     let times = "max_ttl = \"5s\"\nview_lease = \"500ms\"";
-    let mut testbed = grown(times, "replicas 3");
+    let mut testbed = grown(times);
     let holder = Job::start(&testbed, &["k"], &format!("echo held; {WAIT}"));
     holder.signal(Signal::STOP);
     testbed.servers[0].restart();
@@ -79,7 +81,7 @@ fn a_running_router_keeps_an_old_snapshot_from_becoming_a_smaller_cluster() {
 
 #[test]
 fn a_file_that_has_outgrown_a_snapshot_restores_the_cluster() {
-    let mut testbed = grown(SHORT, "replicas 3");
+    let mut testbed = grown(SHORT);
     testbed.configure(&testbed.urls(), 3, SHORT);
     testbed.servers.iter_mut().for_each(RedisServer::restart);
     succeed(&testbed, "ringlock init");

@@ -264,7 +264,8 @@ fn force_discards_earlier_time_in_quarantine_for_every_process() {
     let step = servers.interrupt(Goal::force(&lost, topology(1, 30)));
     assert_eq!(step, Step::Wait(servers.now + outwait(secs(40))));
     let (view, waited) = servers.complete(first(1, 30));
-    assert_eq!(waited, outwait(secs(40)) + TAKEOVER_DELAY);
+    let delay = TAKEOVER_DELAY * OUTDATED_DELAY_FACTOR;
+    assert_eq!(waited, outwait(secs(40)) + delay);
     assert_eq!(view.id().epoch, lost.id().epoch + EPOCH_LEAP);
 }
 
@@ -312,4 +313,19 @@ fn most_clocks_must_agree_with_this_process_at_a_first_start() {
     // On the operator's word there are no earlier fences to stay above.
     assert_eq!(epoch(&[slow], true), Ok(calendar_epoch(slow)));
     assert_eq!(epoch(&[fast], true), Ok(today));
+}
+
+#[test]
+fn a_file_replaces_a_stored_view_only_if_it_has_no_less() {
+    let stored = Servers::new(2).complete(first(2, 60)).0;
+    assert_eq!(Goal::configured(&stored, topology(1, 60)), None);
+    let goal = Goal::configured(&stored, topology(3, 2)).unwrap();
+    let (view, waited) = Servers::new(3).complete(goal);
+    assert_eq!((view.len(), waited), (3, outwait(secs(70))));
+    assert_eq!(view.topology().max_ttl(), secs(60));
+
+    let mut quorum = first(3, 30);
+    quorum.topology.replicas = 3;
+    let stored = Servers::new(3).complete(quorum).0;
+    assert_eq!(Goal::configured(&stored, topology(3, 30)), None);
 }

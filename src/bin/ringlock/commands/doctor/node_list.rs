@@ -5,7 +5,7 @@
 //! them. That cannot be prevented then, so it is reported while the cluster is healthy.
 
 use ringlock::proto::membership::view::View;
-use ringlock::{Config, Init};
+use ringlock::{Config, Init, RouterConfig};
 
 use crate::checklist::Report;
 
@@ -40,7 +40,8 @@ pub(super) fn check(given: &[String], config: &Config, view: &View, report: &mut
 }
 
 fn check_max_ttl(config: &Config, view: &View, report: &mut Report) {
-    let (own, served) = (config.router.max_ttl, view.topology().max_ttl());
+    // `config` has the cluster's value by now, which empty servers cannot supply.
+    let (own, served) = (RouterConfig::default().max_ttl, view.topology().max_ttl());
     if own < served && config.router.init != Init::Never {
         let detail = format!(
             "the cluster's max_ttl is {served:?}, but if the servers lose their data, a process with these URLs waits only {own:?}, and a key can have two holders"
