@@ -96,7 +96,14 @@ pub(crate) async fn run(
                 bootstrap.restart_wait();
                 continue;
             }
-            Step::Adopt(view) => return hand_out(*view, servers).await,
+            Step::Adopt(view) => {
+                if let Some(name) = bootstrap.adopts_first()
+                    && !adopts(&view, name, servers).await
+                {
+                    return Ok(Outcome::Interrupted);
+                }
+                return hand_out(*view, servers).await;
+            }
             Step::Stop(reason) => return stopped(reason, servers),
         };
         if let Some(until) = wait_until {
@@ -197,6 +204,16 @@ async fn stop_former_primaries(servers: &[NodeHandle]) -> bool {
     has_served
 }
 
+/// Sends the new view to the node `name`. Returns true if that has adopted it.
+async fn adopts(view: &View, name: &str, servers: &[NodeHandle]) -> bool {
+    let server = servers.iter().find(|server| *server.name == *name);
+    let Some((server, node)) = server.zip(view.index_of(name)) else {
+        return false;
+    };
+    let deadline = clock::now() + STEP_TIMEOUT;
+    node::call(&*server.node, adopt(view, node), deadline).await == Ok(Reply::Done)
+}
+
 /// Sends the new view to its members.
 async fn hand_out(view: View, servers: &[NodeHandle]) -> Result<Outcome, Error> {
     let members = servers.iter().filter_map(|server| {
@@ -229,7 +246,7 @@ fn stopped(reason: StopReason, servers: &[NodeHandle]) -> Result<Outcome, Error>
         StopReason::Superseded => return Ok(Outcome::Interrupted),
         StopReason::ChangeAccepted => return Ok(Outcome::ChangeAccepted),
         StopReason::LargerCluster(index) => format!(
-            "node {} has lost its data, and waits to be readmitted to a cluster that has more nodes than this process names: connect to another node of that cluster as well, or better to all of them; if that cluster is gone for good, empty this server",
+            "node {} has lost its data, and waits to be readmitted to a cluster that has more nodes than this process names, or other ones: connect to another node of that cluster as well, or better to all of them; if that cluster is gone for good, empty this server",
             servers[index].name
         ),
         StopReason::ClocksDisagree(indexes) => {

@@ -122,7 +122,13 @@ async fn round(options: &mut ConnectOptions, registry: &NodeRegistry) -> Result<
     {
         return Box::pin(round(options, registry)).await;
     }
-    let Some(known) = known.filter(|_| !continues_force(options, &snapshot)) else {
+    let is_forced = continues_force(options, &snapshot);
+    if let Some(known) = known.as_ref().filter(|_| is_forced) {
+        // Running routers follow a minority of their nodes only under the cluster's name.
+        let name = &known.topology().cluster;
+        options.topology.cluster.clone_from(name);
+    }
+    let Some(known) = known.filter(|_| !is_forced) else {
         return match snapshot.complete().filter(|_| !is_served) {
             Some(statuses) => first_start(options, &seeds, statuses).await,
             None => Ok(Round::silent(&snapshot)),

@@ -18,19 +18,20 @@
 //! compare-and-set that fails on a server that has adopted a view.
 
 mod calendar;
+mod goal;
 mod server;
 
 use std::time::Duration;
 
 use self::calendar::agreed_epoch;
+pub use self::goal::Goal;
 use self::server::Server;
 pub use self::server::{History, Report};
 use crate::lease::EPOCH_LEAP;
 use crate::membership::new_start::START_LEAP;
 use crate::membership::quarantine_record::{QuarantineRecord, Requirements};
 use crate::membership::requests::quarantine;
-use crate::membership::shortfall::Shortfall;
-use crate::membership::topology::{LONGEST_SPAN, Topology, TopologyError};
+use crate::membership::topology::{LONGEST_SPAN, TopologyError};
 use crate::membership::view::{Nonces, View};
 use crate::node::message::{Ballot, NodeStatus, Nonce, Reply, Request};
 use crate::time::{Instant, outwait};
@@ -38,95 +39,6 @@ use crate::time::{Instant, outwait};
 /// How many times longer a process waits before it takes over, if another process knows a later
 /// view. Processes that know that view then go first, and the cluster keeps its topology (T7).
 const OUTDATED_DELAY_FACTOR: u32 = 3;
-
-/// What a process wants to start, and what it knows about earlier locks.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Goal {
-    /// The topology of the new view.
-    pub topology: Topology,
-    /// What the process knows without asking the servers.
-    pub requirements: Requirements,
-    /// Whether the topology is known to name all nodes of the cluster. A list of URLs may name
-    /// only some.
-    pub names_all_nodes: bool,
-    /// Whether the operator promises that nothing was locked on servers that have never served.
-    pub is_unused: bool,
-}
-
-impl Goal {
-    /// A first start by a process that knows no view.
-    pub fn first(topology: Topology, names_all_nodes: bool, is_unused: bool) -> Self {
-        let requirements = Requirements {
-            wait: topology.max_ttl(),
-            members: topology.nodes.len(),
-            ..Requirements::default()
-        };
-        Self {
-            topology,
-            requirements,
-            names_all_nodes,
-            is_unused,
-        }
-    }
-
-    /// A restart of the cluster of `view`, most of whose members lost their data. `max_ttl` is
-    /// the configured one, which may be newer than the view.
-    pub fn restart(view: &View, max_ttl: Duration) -> Self {
-        let mut requirements = Requirements::from_view(view);
-        requirements.wait += max_ttl.saturating_sub(view.longest_ttl());
-        Self {
-            // If the cluster still runs elsewhere, a new name keeps its clients apart.
-            topology: view.topology().clone().unnamed(),
-            requirements,
-            names_all_nodes: true,
-            is_unused: false,
-        }
-    }
-
-    /// A restart with the `configured` topology, where servers have only stored `view`. A
-    /// stored view may come from a snapshot that is older than the configuration (T5).
-    ///
-    /// Returns `None` if the configuration may be the outdated one and could do harm: it leaves
-    /// out a member, has fewer replicas, or locks other keys.
-    pub fn configured(view: &View, configured: Topology) -> Option<Self> {
-        let is_named = |name: &str| configured.nodes.iter().any(|node| node.name == name);
-        let stored = view.next().unwrap_or(view.topology());
-        let prefixes = stored.key_prefix().zip(configured.key_prefix());
-        let is_harmless = view.members().all(|member| is_named(&member.name))
-            && Shortfall::of(&configured, stored).is_none()
-            && prefixes.is_none_or(|(stored, own)| stored == own)
-            && configured.check_new().is_ok();
-        let mut requirements = Requirements::from_view(view);
-        requirements.members = configured.nodes.len();
-        requirements.wait = view.longest_ttl().max(configured.max_ttl());
-        if requirements.members > 1 {
-            requirements.wait += view.longest_view_lease().max(configured.view_lease());
-        }
-        is_harmless.then_some(Self {
-            topology: configured,
-            requirements,
-            names_all_nodes: true,
-            is_unused: false,
-        })
-    }
-
-    /// An operator's decision to continue the cluster of `view` with `topology`.
-    pub fn force(view: &View, topology: Topology) -> Self {
-        let requirements = Requirements {
-            epoch: view.id().epoch,
-            wait: view.longest_ttl().max(topology.max_ttl()) + view.longest_view_lease(),
-            max_ttl: topology.max_ttl(),
-            members: topology.nodes.len(),
-            is_forced: true,
-        };
-        Self {
-            topology,
-            requirements,
-            names_all_nodes: true,
-            is_unused: false,
-        }
-    }
-}
 
 /// The next thing for the driver to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -315,6 +227,11 @@ impl Bootstrap {
         self.requirements().epoch == 0 && self.unknown_cluster().is_none()
     }
 
+    /// Returns the node that must adopt the view before any other is sent it.
+    pub fn adopts_first(&self) -> Option<&str> {
+        self.goal.adopts_first.as_deref()
+    }
+
     /// Returns true if the first server has this process's nonce.
     pub fn is_leader(&self) -> bool {
         self.servers[0].is_own()
@@ -341,6 +258,10 @@ impl Bootstrap {
         if own.is_forced {
             let Requirements { epoch, wait, .. } = required;
             required = Requirements { epoch, wait, ..own };
+        } else if own.epoch > 0 && own.epoch == required.epoch && !required.is_forced {
+            // This process has the view of that epoch. More members can only come from a file,
+            // whose process is stopped by `Goal::adopts_first`.
+            (required.members, required.names) = (own.members, own.names);
         }
         let served = self.servers.iter().map(|server| server.served_epoch).max();
         let served = served.unwrap_or_default();
@@ -371,7 +292,12 @@ impl Bootstrap {
         let is_waived = required.epoch == 0 && self.goal.is_unused;
         // A file may describe a smaller cluster than an abandoned first start did.
         let may_shrink = is_waived || required.epoch == 0 && self.goal.names_all_nodes;
-        if required.members > self.goal.topology.nodes.len() && !may_shrink {
+        let own = self.goal.requirements;
+        let has_other_names = required.epoch > own.epoch
+            && own.names != required.names
+            && own.names != 0
+            && required.names != 0;
+        if (required.members > own.members || has_other_names) && !may_shrink {
             // Another process may be about to finish the first start of the larger cluster.
             let wait = self.wait_for_leader().filter(|_| required.epoch == 0);
             let has_record = |server: &Server| server.record().is_some();

@@ -6,13 +6,14 @@
 //! nonce, one compare-and-set writes both, and routers of earlier versions ignore it:
 //!
 //! ```text
-//! RANDOM~EPOCH~WAIT_MS~MAX_TTL_MS~MEMBERS~NODE~SKIPPED_MS[~force][-new]
+//! RANDOM~EPOCH~WAIT_MS~MAX_TTL_MS~MEMBERS~NAMES~NODE~SKIPPED_MS[~force][-new]
 //! ```
 
 use std::time::Duration;
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::membership::topology::Topology;
 use crate::membership::view::View;
 use crate::node::message::{NodeStatus, Nonce};
 
@@ -32,6 +33,8 @@ pub struct Requirements {
     pub max_ttl: Duration,
     /// The number of nodes in the cluster.
     pub members: usize,
+    /// The [hash](names_hash) of their names; 0 if the names are unknown.
+    pub names: u32,
     /// Whether an operator has abandoned the other nodes of the cluster.
     pub is_forced: bool,
 }
@@ -51,6 +54,7 @@ impl Requirements {
             wait: view.longest_ttl() + view_lease,
             max_ttl: view.topology().max_ttl(),
             members: view.deciders().len(),
+            names: names_hash(view.topology()),
             is_forced: false,
         }
     }
@@ -112,6 +116,7 @@ impl QuarantineRecord {
         let wait = millis(fields.next()?)?;
         let max_ttl = millis(fields.next()?)?;
         let members = fields.next()?.parse().ok()?;
+        let names = u32::from_str_radix(fields.next()?, 16).ok()?;
         let node = u32::from_str_radix(fields.next()?, 16).ok()?;
         let skipped = millis(fields.next()?)?;
         // A seal appends to the last field, so the nonce of a sealed server has no record.
@@ -125,6 +130,7 @@ impl QuarantineRecord {
             wait,
             max_ttl,
             members,
+            names,
             is_forced,
         };
         Some(Self {
@@ -146,11 +152,13 @@ impl QuarantineRecord {
             wait,
             max_ttl,
             members,
+            names,
             is_forced,
         } = self.requirements;
         let [wait, max_ttl, skipped] = [wait, max_ttl, self.skipped].map(|span| span.as_millis());
         let node = self.node;
-        let mut nonce = format!("{fresh}~{epoch}~{wait}~{max_ttl}~{members}~{node:x}~{skipped}");
+        let mut nonce =
+            format!("{fresh}~{epoch}~{wait}~{max_ttl}~{members}~{names:x}~{node:x}~{skipped}");
         if is_forced {
             nonce.extend(["~", FORCED]);
         }
@@ -165,6 +173,12 @@ impl QuarantineRecord {
 pub fn is_for_new_cluster(status: &NodeStatus) -> bool {
     let nonce = status.nonce.as_deref();
     status.serving.is_none() && nonce.is_some_and(|nonce| nonce.ends_with(NEW_CLUSTER))
+}
+
+/// Returns a hash of the names of the nodes, in whatever order they are listed.
+pub fn names_hash(topology: &Topology) -> u32 {
+    let hashes = topology.nodes.iter().map(|node| name_hash(&node.name));
+    hashes.fold(0, u32::wrapping_add)
 }
 
 fn name_hash(name: &str) -> u32 {
@@ -190,6 +204,7 @@ mod tests {
             wait: Duration::from_secs(secs),
             max_ttl: Duration::from_secs(2),
             members,
+            names: 0xab,
             is_forced,
         }
     }
@@ -198,9 +213,15 @@ mod tests {
     fn a_record_is_read_back_until_its_server_is_admitted() {
         let node = format!("{:x}", name_hash("a"));
         for (requirements, text) in [
-            (requirements(0, 30, 1, false), "0~30000~2000~1~NODE~7-new"),
-            (requirements(9, 40, 3, false), "9~40000~2000~3~NODE~7"),
-            (requirements(9, 40, 2, true), "9~40000~2000~2~NODE~7~force"),
+            (
+                requirements(0, 30, 1, false),
+                "0~30000~2000~1~ab~NODE~7-new",
+            ),
+            (requirements(9, 40, 3, false), "9~40000~2000~3~ab~NODE~7"),
+            (
+                requirements(9, 40, 2, true),
+                "9~40000~2000~2~ab~NODE~7~force",
+            ),
         ] {
             let mut record = QuarantineRecord::new("a", requirements);
             record.skipped = Duration::from_millis(7);
@@ -224,7 +245,7 @@ mod tests {
             let sealed = status(sealed(&nonce, "g"));
             assert_eq!(QuarantineRecord::from_status(&sealed), None);
         }
-        for nonce in ["f", "f-new", "f~1~2", "f~x~1~1~1~1~1"] {
+        for nonce in ["f", "f-new", "f~1~2", "f~x~1~1~1~1~1~1"] {
             assert_eq!(QuarantineRecord::from_status(&status(nonce.into())), None);
         }
     }

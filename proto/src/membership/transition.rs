@@ -708,11 +708,13 @@ mod tests {
 
     /// The nonce with which a coordinator in the script's view quarantines a member.
     fn with_record(script: &Script, name: &str, fresh: &str) -> Nonce {
+        let view = script.coordinator.view();
         let requirements = Requirements {
-            epoch: script.coordinator.view().id().epoch,
+            epoch: view.id().epoch,
             wait: TTL + LEASE,
             max_ttl: TTL,
             members: 3,
+            names: crate::membership::quarantine_record::names_hash(view.topology()),
             is_forced: false,
         };
         QuarantineRecord::new(name, requirements).to_nonce(fresh)

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::membership::new_start::calendar_epoch;
+use crate::membership::topology::{PermitLimit, Topology};
 use crate::membership::transition::adopt;
 use crate::node::lock_table::LockTable;
 use crate::time::certainly_passed;
@@ -328,4 +329,42 @@ fn a_file_replaces_a_stored_view_only_if_it_has_no_less() {
     quorum.topology.replicas = 3;
     let stored = Servers::new(3).complete(quorum).0;
     assert_eq!(Goal::configured(&stored, topology(3, 30)), None);
+}
+
+#[test]
+fn a_file_with_more_permits_does_not_replace_a_stored_view() {
+    let with_permits = |permits| {
+        let mut topology = topology(1, 30);
+        let prefix = "jobs/".into();
+        topology.permits = vec![PermitLimit { prefix, permits }];
+        topology
+    };
+    let goal = Goal::first(with_permits(2), true, true);
+    let stored = Servers::new(1).complete(goal).0;
+    let is_used = |file| Goal::configured(&stored, file).is_some();
+    assert!(is_used(with_permits(1)) && is_used(with_permits(2)));
+    assert!(!is_used(with_permits(3)) && !is_used(topology(1, 30)));
+}
+
+#[test]
+fn an_interrupted_start_from_a_larger_file_does_not_block_the_cluster() {
+    let mut servers = Servers::new(3);
+    let lost = servers.lose(first(1, 30));
+    let larger = Goal::configured(&lost, topology(3, 30)).unwrap();
+    assert_eq!(larger.adopts_first.as_deref(), Some("a"));
+    servers.interrupt(larger);
+    assert_eq!(servers.complete(Goal::restart(&lost, secs(30))).0.len(), 1);
+}
+
+#[test]
+fn a_file_with_other_nodes_than_the_record_creates_no_cluster() {
+    let mut servers = Servers::new(3);
+    let lost = servers.lose(first(3, 30));
+    servers.interrupt(Goal::restart(&lost, secs(30)));
+    let mut other = topology(3, 30);
+    other.nodes[2].name = "d".into();
+    assert_eq!(
+        servers.interrupt(Goal::first(other, true, false)),
+        Step::Stop(StopReason::LargerCluster(0))
+    );
 }

@@ -139,7 +139,7 @@ impl Transition {
         match (status.standing(), listed.zip(status.nonce.as_ref())) {
             (NodeState::Absent, _) => true,
             (NodeState::Quarantined, Some((listed, nonce))) => {
-                nonce != listed && (is_for_new_cluster(status) || self.is_outdated(status))
+                nonce != listed && (is_for_new_cluster(status) || self.is_outdated(listed, status))
             }
             (NodeState::Quarantined, None) => false,
             // The node's address leads back to the server that was excluded.
@@ -148,15 +148,13 @@ impl Transition {
         }
     }
 
-    /// Returns true if the server was quarantined by a process that knows only an earlier view,
-    /// with fewer members or a shorter wait. It is about to restart that view's cluster (T5).
-    fn is_outdated(&self, status: &NodeStatus) -> bool {
-        let own = Requirements::from_view(&self.view);
-        QuarantineRecord::from_status(status).is_some_and(|record| {
-            let theirs = record.requirements;
-            let is_weaker = theirs.members < own.members || theirs.wait < own.wait;
-            theirs.epoch < own.epoch && !theirs.is_forced && is_weaker
-        })
+    /// Returns true if the server was quarantined by a process that knows only an earlier view.
+    /// That process may be about to restart the cluster as it was then (T5).
+    fn is_outdated(&self, listed: &str, status: &NodeStatus) -> bool {
+        // The quarantine that led to an exclusion took place in the view before.
+        let current = excluded_at(listed).map_or(self.view.id().epoch, |at| at.saturating_sub(1));
+        let recorded = QuarantineRecord::from_status(status).map(|record| record.requirements);
+        recorded.is_some_and(|recorded| recorded.epoch < current && !recorded.is_forced)
     }
 
     /// Returns the nonce for that quarantine. A server that was sealed as the listed member
