@@ -65,18 +65,15 @@ pub(crate) const ROLLING: Scenario = Scenario {
     ..OWNER_LOST
 };
 
-/// One of two members is quarantined while the owner, the other one, continues to
-/// serve until it is lost as well: the owner's wait is shorter than the other's.
-/// The view lease is long enough for a grant in between, to a client that saw both
-/// members before.
+/// One of three members is quarantined while the owner continues to serve until it is lost as
+/// well: the owner's wait is shorter than the other's.
 pub(crate) const OWNER_LAST: Scenario = Scenario {
     name: "rolling loss, the owner last",
-    nodes: 2,
-    view_lease: 3,
-    attempts: [2, 1],
-    losses: 2,
-    losable: &[0, 1],
-    ..ROLLING
+    coordinators: &[&[Aim::Keep]],
+    ballots: &[0],
+    prompt: &[0, 1, 2],
+    sights: &[Seen::Granted, Seen::Again, Seen::Moved],
+    ..OWNER_LOST
 };
 
 /// Two of three replicas are lost.

@@ -141,6 +141,7 @@ async fn round(options: &mut ConnectOptions, registry: &NodeRegistry) -> Result<
         return Box::pin(round(options, registry)).await;
     }
     if is_served {
+        snapshot.check_one_cluster(&known).await?;
         config_check::compare(options, &known, &seeds).await?;
     }
     let round = join(options, known, &snapshot, registry).await?;

@@ -338,6 +338,32 @@ impl<'p> ClusterSnapshot<'p> {
         Ok(views.into_iter().max_by_key(View::id))
     }
 
+    /// Refuses servers of which some serve `served`, while others have stored the view of a
+    /// cluster that shares no server with it.
+    pub(crate) async fn check_one_cluster(&self, served: &View) -> Result<(), Error> {
+        let Ok(Some(stored)) = self.stored_view().await else {
+            return Ok(());
+        };
+        let shares_server = (stored.members())
+            .any(|own| served.members().any(|other| own.address == other.address));
+        let member_of = |view: &View| {
+            let is_member = |status: &NodeStatus| {
+                let mut nodes = (0..view.len()).map(|node| NodeIndex::new(node as u16));
+                nodes.any(|node| identifies(view, node, status))
+            };
+            let member = self.answers().find(|(_, status)| is_member(status));
+            member.map(|(handle, _)| Arc::clone(&handle.name))
+        };
+        match member_of(&stored).zip(member_of(served)) {
+            Some((first, second))
+                if stored.cluster() != served.cluster() && !shares_server && first != second =>
+            {
+                Err(Error::TwoClusters { first, second })
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the [successor](Self::successor) of `known`. If `known` would be restarted without
     /// a vote, a later view that a server has only stored counts too: that view may have more
     /// members or a longer `max_ttl`.

@@ -49,7 +49,7 @@ impl fmt::Display for Reached {
         f.write_str(match self.0 {
             0 => "no node of the cluster can be reached",
             _ => {
-                "no node that answers serves a view, and some cannot be reached; a first start needs all of them, and so does a restart (if some are gone for good, see `ringlock force --help`)"
+                "no node that answers serves a view, and some cannot be reached; a first start needs all of them, and so does a restart (for a node that is gone for good, start an empty server at its address, or see `ringlock force --help`)"
             }
         })
     }

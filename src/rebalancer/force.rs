@@ -209,10 +209,6 @@ impl Rebalancer {
         let before = Arc::clone(&view_nodes.view);
         let abandoned: BTreeSet<String> = abandoned.into_iter().collect();
         let topology = remainder(&before, &abandoned, changes)?;
-        // Finds contradictions before anything is changed.
-        let names = topology.nodes.iter().map(|node| node.name.clone());
-        let nonces: Nonces = names.map(|name| (name, fresh_nonce())).collect();
-        View::stable(1, topology.clone(), &nonces)?;
         let snapshot = ClusterSnapshot::of(view_nodes.handles()).await;
         let answering = snapshot.answers().map(|(handle, _)| handle);
         let answering: Vec<NodeHandle> = answering
@@ -263,7 +259,8 @@ async fn stop_abandoned(answering: &[NodeHandle]) {
     let _ = send_all(snapshot.answers().map(stop)).await;
 }
 
-/// The topology without the nodes that are given up.
+/// Returns the topology without the nodes that are given up. A change in progress is completed,
+/// unless that leaves no valid cluster and only joining nodes are given up.
 fn remainder(
     before: &View,
     abandoned: &BTreeSet<String>,
@@ -275,13 +272,26 @@ fn remainder(
     {
         return Err(RebalanceError::UnknownNode { name: name.clone() });
     }
-    let mut topology = before.next().unwrap_or(before.topology()).clone();
-    let nodes = &mut topology.nodes;
-    nodes.retain(|node| !abandoned.contains(&node.name));
-    for change in changes {
-        change.apply(&mut topology, |_| String::new())?;
+    let changes: Vec<Change> = changes.into_iter().collect();
+    let reduce = |topology: &Topology| -> Result<Topology, RebalanceError> {
+        let mut topology = topology.clone();
+        let nodes = &mut topology.nodes;
+        nodes.retain(|node| !abandoned.contains(&node.name));
+        for change in changes.clone() {
+            change.apply(&mut topology, |_| String::new())?;
+        }
+        // Finds contradictions before anything is changed.
+        let names = topology.nodes.iter().map(|node| node.name.clone());
+        let nonces: Nonces = names.map(|name| (name, fresh_nonce())).collect();
+        View::stable(1, topology.clone(), &nonces)?;
+        Ok(topology)
+    };
+    let old = before.topology();
+    let is_old_intact = old.nodes.iter().all(|node| !abandoned.contains(&node.name));
+    match reduce(before.next().unwrap_or(old)) {
+        Err(error) if is_old_intact => reduce(old).or(Err(error)),
+        reduced => reduced,
     }
-    Ok(topology)
 }
 
 /// Refuses to continue while these nodes, which are not abandoned, do not answer.

@@ -141,3 +141,30 @@ fn urls_with_a_shorter_max_ttl_than_the_cluster_are_reported() {
         0
     );
 }
+
+#[test]
+fn a_file_does_not_lead_into_the_cluster_of_a_reused_server() {
+    let mut testbed = Testbed::short(2, 2, 1);
+    succeed(&testbed, "ringlock drain b");
+    testbed.servers[1].flush();
+    succeed(
+        &testbed,
+        &format!("ringlock init --now --nodes {}", testbed.urls()[1]),
+    );
+    save(&testbed.servers[0]);
+    testbed.servers[0].restart();
+    let run = testbed.run(&["exec", "k", "--", "true"]);
+    assert_eq!(run.code, 3, "{run:?}");
+    assert!(run.stderr.contains("different clusters"), "{run:?}");
+}
+
+#[test]
+fn readmit_restarts_a_cluster_that_has_lost_its_majority() {
+    let mut testbed = Testbed::short(3, 3, 1);
+    testbed.servers[..2]
+        .iter_mut()
+        .for_each(RedisServer::restart);
+    succeed(&testbed, "ringlock readmit --wait");
+    let (_, status) = testbed.both(&["status"], 0);
+    assert_eq!(states(&status), ["serving"; 3]);
+}

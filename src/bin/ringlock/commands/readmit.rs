@@ -4,8 +4,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use ringlock::proto::membership::new_start::{VoteOutlook, vote_outlook};
 use ringlock::rebalancer::{Progress, RebalanceError};
-use ringlock::{Config, Router};
+use ringlock::{Config, Init, Router};
 use serde::Serialize;
 
 use crate::change_run::{Patience, stuck};
@@ -52,6 +53,9 @@ struct Readmitted {
     /// When the last of them has settled, if all serve.
     #[serde(skip)]
     settled_in: Option<Duration>,
+    /// Whether most nodes lost their data, so that only a bootstrap brings them back.
+    #[serde(skip)]
+    needs_bootstrap: bool,
 }
 
 #[derive(Clone, Serialize)]
@@ -123,6 +127,8 @@ async fn look(options: &Options, config: &Config) -> Result<Readmitted, Failure>
         view: view.id().to_string(),
         readmitted: Vec::new(),
         settled_in: settled_in.filter(|_| out.iter().all(|out| out.state == State::Settling)),
+        needs_bootstrap: vote_outlook(view, |name| snapshot.status(name))
+            == VoteOutlook::StartsAnew,
         out,
     })
 }
@@ -152,6 +158,10 @@ async fn wait(
     let mut interrupts = Interrupts::listen()?;
     let mut reporter = ProgressReporter::new(output);
     let readmit = async {
+        if reported.needs_bootstrap && config.router.init != Init::Never {
+            // Connecting performs the bootstrap.
+            Router::connect(config.clone().as_served()).await?;
+        }
         if reported.settled_in.is_none() {
             let router = connect(config.clone()).await?;
             let rebalancer = options.patience.of(router.rebalancer());

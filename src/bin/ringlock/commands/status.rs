@@ -324,7 +324,7 @@ pub(crate) fn without_view(knowledge: &ViewState) -> String {
             silent.join(", ")
         ),
         ViewState::Served | ViewState::None => {
-            "no key can be locked yet, because no view is served: `ringlock init` or the first router that connects puts one in force"
+            "no key can be locked yet, because no view is served: `ringlock init` or the first router that connects puts one in force, unless `ringlock doctor` names an obstacle"
                 .into()
         }
     }

@@ -375,7 +375,7 @@ fn views(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
                 "view",
                 None,
                 format!("none is served here, and the stored view has other members: {unlisted}"),
-                "list those nodes and start them; if they are gone for good, see `ringlock force --help`",
+                "list those nodes and start them; for one that is gone for good, start an empty server at its address, or see `ringlock force --help`",
             ),
             Init::Never => report.fail(
                 "view",
