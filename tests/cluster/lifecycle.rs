@@ -91,13 +91,15 @@ async fn granted(router: &Router, key: &str) -> Guard {
 
 /// Waits until an acquire fails because `node` lost its data.
 async fn refused_by(router: &Router, key: &str, node: &str) -> Error {
+    // The cause has the remaining time once the router has quarantined the node.
+    let is_lost = |cause: &Cause| matches!(cause, Cause::NoView | Cause::Quarantined { .. });
     acquire_until(router, key, "refused", |outcome| match outcome {
         Ok(guard) => Err(format!("{guard:?}")),
         Err(error) => match &error {
             Error::NoQuorum { causes, .. }
                 if causes
                     .iter()
-                    .any(|cause| &*cause.node == node && cause.cause == Cause::NoView) =>
+                    .any(|cause| &*cause.node == node && is_lost(&cause.cause)) =>
             {
                 Ok(error)
             }
