@@ -208,6 +208,7 @@ each_is_caught! { Mutant;
     with_the_next_restart_too_early: SettledEarly in RESTARTS,
     with_a_sealed_node_that_serves: SealedServes in SEALED,
     with_a_seal_that_counts_for_any_nonce: AnySealCounts in SEALED,
+    #[ignore = "minutes: scripts/model.sh"]
     with_a_seal_that_counts_for_any_nonce_of_two: AnySealCounts in SEALED_RIVALS,
     with_a_seal_without_a_nonce: SealWithoutNonce in SEALED,
     with_a_sealed_node_back_under_its_nonce: SameNonceAgain in SEALED,

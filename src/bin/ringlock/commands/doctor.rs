@@ -3,6 +3,7 @@
 pub(crate) mod checks;
 mod failover;
 mod node_list;
+mod views;
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};

@@ -19,17 +19,9 @@ pub(crate) struct Address {
     /// Where the user and the password may be written by now.
     later_login: Option<LaterLogin>,
     pub(crate) database: u64,
-    #[cfg_attr(
-        not(feature = "tls"),
-        expect(dead_code, reason = "only connections over TLS read it")
-    )]
     pub(crate) tls: TlsConfig,
     /// The hosts in the URL, where these report the place of the server: they report an
     /// address, and certificates are for names.
-    #[cfg_attr(
-        not(feature = "tls"),
-        expect(dead_code, reason = "only connections over TLS read it")
-    )]
     pub(crate) names: Vec<String>,
     /// The URL without logins.
     shown: String,

@@ -4,14 +4,10 @@
 use std::time::{Duration, Instant};
 
 use ringlock::node::redis::inspect::{Inspector, Server};
-use ringlock::proto::membership::new_start::{VoteOutlook, vote_outlook};
-use ringlock::proto::membership::view::View;
-use ringlock::{Config, Init, NodeErrorKind};
+use ringlock::{Config, NodeErrorKind};
 
 use crate::checklist::Report;
-use crate::cluster::{
-    ClusterSnapshot, Seen, ServerReport, State, ViewState, epoch_ahead_text, located,
-};
+use crate::cluster::{ClusterSnapshot, Seen, ServerReport, epoch_ahead_text, located};
 
 /// The setting with which a Redis Cluster serves nothing unless it serves every slot.
 const FULL_COVERAGE: &str = "cluster-require-full-coverage";
@@ -265,7 +261,7 @@ pub(super) fn together(config: &Config, snapshot: &ClusterSnapshot<'_>, report: 
     }
     slots(config, snapshot, report);
     families(snapshot, report);
-    views(config, snapshot, report);
+    super::views::check(config, snapshot, report);
     let Some(view) = &snapshot.view else { return };
     // Every young cluster is ahead of the calendar, so this is no warning.
     let fences = snapshot.epoch_ahead_until().map_or_else(
@@ -335,102 +331,5 @@ fn families(snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
             detail,
             "run the same version on all servers: the oldest one limits which features are used",
         ),
-    }
-}
-
-/// Warns of a node that was reached at another address than the view's.
-fn address(view: &View, server_report: &ServerReport<'_>, report: &mut Report) {
-    let (name, configured) = (&*server_report.name, server_report.node.server.address());
-    let member = view.members().find(|member| member.name == name);
-    if let Some(member) = member.filter(|member| member.address != configured) {
-        let detail = format!(
-            "the cluster has this node at {}, not at {configured}: after a data loss it is readmitted only through the cluster's address",
-            member.address
-        );
-        let remedy = "if the node has moved, run `ringlock plan move` and `ringlock apply`; behind a tunnel or NAT, keep a router running that uses the cluster's address";
-        report.warn("address", Some(name), detail, remedy);
-    }
-}
-
-/// Checks whether all servers serve one view.
-fn views(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
-    let Some(view) = &snapshot.view else {
-        let is_any_reached = snapshot.server_reports.iter().any(|s| s.seen.is_ok());
-        match snapshot.knowledge() {
-            ViewState::Unreadable { views } => {
-                let detail = format!("view {} is served, but cannot be used", views.join(", "));
-                let remedy = "upgrade this program, or repair the servers that serve it";
-                return report.fail("view", None, detail, remedy);
-            }
-            ViewState::Unknown { silent } if is_any_reached => {
-                let detail = format!("none is known: {} could not be asked", silent.join(", "));
-                return report.warn("view", None, detail, "make every node reachable");
-            }
-            _ => {}
-        }
-        let unlisted = snapshot.unlisted_stored_members().join(", ");
-        match config.router.init {
-            _ if !is_any_reached => {}
-            _ if !unlisted.is_empty() => report.fail(
-                "view",
-                None,
-                format!("none is served here, and the stored view has other members: {unlisted}"),
-                "list those nodes and start them; for one that is gone for good, start an empty server at its address, or see `ringlock force --help`",
-            ),
-            Init::Never => report.fail(
-                "view",
-                None,
-                "none is served, and init = \"never\"",
-                "`ringlock init`, with --now if nothing was locked",
-            ),
-            Init::Wait | Init::Now => report.warn(
-                "view",
-                None,
-                "none is served yet",
-                "`ringlock init` or the first router that connects puts one in force",
-            ),
-        }
-        return;
-    };
-    if view.next().is_some() {
-        let detail = format!("a change is under way since epoch {}", view.since());
-        let remedy = "finish it with `ringlock resume`, or take it back with `ringlock abort`";
-        report.warn("view", None, detail, remedy);
-    }
-    let remedy = match vote_outlook(view, |name| snapshot.status(name)) {
-        VoteOutlook::Votes => {
-            "leave a router running, or run `ringlock readmit --wait`: either readmits it once most others serve"
-        }
-        VoteOutlook::StartsAnew => {
-            "most nodes lost their data: leave a router with init = \"wait\" running: it starts the cluster again after max_ttl + view_lease (max_ttl with one node)"
-        }
-        VoteOutlook::Awaits(_) => {
-            "most nodes lost their data: bring the others back, and a running router starts the cluster again; if they never return, use `ringlock force`"
-        }
-        VoteOutlook::NeedsForce(_) => {
-            "most nodes lost their data, and the cluster may still run elsewhere: if it does not, use `ringlock force`"
-        }
-    };
-    for (server_report, (state, reason)) in snapshot.server_reports.iter().zip(snapshot.states()) {
-        let (name, reason) = (Some(&*server_report.name), reason.unwrap_or_default());
-        match state {
-            State::Serving | State::Settling => {
-                report.ok("view", name, view.id().to_string());
-                address(view, server_report, report);
-            }
-            State::Behind => report.warn("view", name, reason, "connect any router"),
-            State::Sealed => report.warn("view", name, "it is sealed", reason),
-            State::Quarantined | State::Absent | State::Foreign => {
-                let remedy = match snapshot.address_in_view(server_report) {
-                    Some(address) => format!("set the node's url to {address}, or to another address of that server; if that server is gone, replace the node under a new name with `ringlock plan replace`"),
-                    None if state == State::Foreign => "make the node's url lead to its current server; if no other cluster uses this server, empty it, and a running router readmits it".into(),
-                    None => remedy.into(),
-                };
-                report.fail("view", name, reason, remedy);
-            }
-            State::Retired => report.warn("view", name, reason, "remove it from the configuration"),
-            // Another check has reported it.
-            State::Refusing | State::Unreachable | State::Denied | State::Unsuitable => {}
-        }
     }
 }
