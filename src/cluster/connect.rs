@@ -253,9 +253,17 @@ async fn join(
         if registry.verify_aliases(&known, snapshot).await? {
             continue;
         }
-        let is_served = seeds.newest().or(snapshot.newest()).is_some();
         let outlook = vote_outlook(&known, |name| snapshot.status(name));
         let must_restart = outlook == VoteOutlook::StartsAnew;
+        if must_restart
+            && let Some(stored) = seeds.stored_view().await?
+            && stored.id().epoch > known.id().epoch
+        {
+            known = stored;
+            continue;
+        }
+        // A retired node serves the view that it left in, which may be long outdated.
+        let is_served = snapshot.newest().is_some() || seeds.newest().is_some() && !must_restart;
         if !is_served && !options.accepts_stored_view {
             // A configured node that does not answer may serve a later view.
             if let Some(silent) = [snapshot, seeds]
@@ -269,8 +277,10 @@ async fn join(
                     detail: "every node has lost its data and init = \"never\": connect once with init = \"wait\"".into(),
                 });
             }
+            // A file that names a retired node is older than the view.
+            let may_be_newer = must_restart && seeds.newest().is_none();
             let seeds = registry.seeds();
-            if let Some(goal) = configured_goal(options, &known, &seeds).filter(|_| must_restart) {
+            if let Some(goal) = configured_goal(options, &known, &seeds).filter(|_| may_be_newer) {
                 let snapshot = ClusterSnapshot::of(&seeds).await;
                 let is_unchanged = snapshot.check()?.newest().is_none()
                     && snapshot.later_view(&known).await?.is_none();
@@ -281,7 +291,7 @@ async fn join(
             }
         }
         if must_restart && options.init != Init::Never {
-            let max_ttl = options.topology.max_ttl();
+            let max_ttl = options.configured_max_ttl();
             match restart(&known, &handles, max_ttl, audience(options)).await? {
                 Outcome::Started(view) => {
                     let members = handles[..view.len()].to_vec();

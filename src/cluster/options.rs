@@ -23,6 +23,12 @@ pub(crate) struct ConnectOptions {
 }
 
 impl ConnectOptions {
+    /// Returns the `max_ttl` of the file. A list of URLs says nothing about the cluster's.
+    pub(crate) fn configured_max_ttl(&self) -> Duration {
+        self.on_mismatch
+            .map_or(Duration::ZERO, |_| self.topology.max_ttl())
+    }
+
     /// Renames nodes: `names` are pairs of the configured name and the cluster's.
     pub(crate) fn rename(&mut self, names: &[(Arc<str>, String)]) {
         for node in &mut self.topology.nodes {

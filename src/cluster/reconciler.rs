@@ -318,7 +318,7 @@ impl Reconciler {
                 *due.lock() = Some(clock::now() + *remaining);
             }
         });
-        let max_ttl = self.options.topology.max_ttl();
+        let max_ttl = self.options.configured_max_ttl();
         let (view, handles) = (Arc::clone(&view_nodes.view), view_nodes.handles().to_vec());
         self.start.spawn(async move {
             let audience = Audience {

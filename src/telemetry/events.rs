@@ -278,6 +278,7 @@ pub(crate) fn short_max_ttl(view: ViewId, served: Duration, own: Duration) {
 }
 
 /// A sentinel does not list the servers of its service.
+#[cfg(feature = "redis")]
 pub(crate) fn sentinel_refused(service: &str, reply: &str) {
     const RISK: &str = "an old primary that still runs is not stopped, so a key can have two holders: allow SENTINEL MASTER and SENTINEL REPLICAS";
     warn!(target: VIEW, event = "sentinel_refused", service = %Plain(service), reply = %Plain(reply), "a sentinel does not list the servers of its service; {RISK}");

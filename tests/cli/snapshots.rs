@@ -168,3 +168,23 @@ fn readmit_restarts_a_cluster_that_has_lost_its_majority() {
     let (_, status) = testbed.both(&["status"], 0);
     assert_eq!(states(&status), ["serving"; 3]);
 }
+
+#[test]
+fn a_retired_node_does_not_restart_the_view_that_it_left_in() {
+    let mut testbed = Testbed::short(4, 2, 1);
+    let urls = testbed.urls();
+    succeed(&testbed, "ringlock drain b");
+    change(&testbed, &format!("add c --url {}", urls[2]));
+    change(&testbed, &format!("add d --url {}", urls[3]));
+    testbed.configure(&urls, 1, SHORT);
+    testbed.servers[2..].iter().for_each(save);
+    for node in [0, 2, 3] {
+        testbed.servers[node].restart();
+    }
+    succeed(&testbed, "ringlock exec k -- true");
+    let status = testbed.run(&["status", "--json"]).json();
+    assert_eq!(
+        states(&status),
+        ["serving", "retired", "serving", "serving"]
+    );
+}

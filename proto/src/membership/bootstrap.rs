@@ -29,7 +29,7 @@ use self::server::Server;
 pub use self::server::{History, Report};
 use crate::lease::EPOCH_LEAP;
 use crate::membership::new_start::START_LEAP;
-use crate::membership::quarantine_record::{QuarantineRecord, Requirements};
+use crate::membership::quarantine_record::{QuarantineRecord, Requirements, recorded_nodes};
 use crate::membership::requests::quarantine;
 use crate::membership::topology::{LONGEST_SPAN, TopologyError};
 use crate::membership::view::{Nonces, View};
@@ -66,6 +66,8 @@ pub enum StopReason {
     ChangeAccepted,
     /// The server at this index belongs to a cluster with nodes that the goal does not name.
     LargerCluster(usize),
+    /// The servers belong to a cluster with another key prefix than the goal's.
+    OtherKeyPrefix,
     /// The clocks of the servers at these indexes are hours away from this process's clock.
     ClocksDisagree(Vec<usize>),
 }
@@ -227,9 +229,16 @@ impl Bootstrap {
         self.requirements().epoch == 0 && self.unknown_cluster().is_none()
     }
 
-    /// Returns the node that must adopt the view before any other is sent it.
+    /// Returns the node that must adopt the view before any other is sent it, if the view has
+    /// more nodes than the remembered one. A process that restarts the remembered view needs
+    /// this node too, so at most one of the two succeeds (T5).
     pub fn adopts_first(&self) -> Option<&str> {
-        self.goal.adopts_first.as_deref()
+        let (required, topology) = (self.requirements(), &self.goal.topology);
+        if required.members >= topology.nodes.len() {
+            return None;
+        }
+        let recorded = recorded_nodes(topology, required).and_then(|names| names.first().copied());
+        recorded.or(self.goal.stored_member.as_deref())
     }
 
     /// Returns true if the first server has this process's nonce.
@@ -252,23 +261,25 @@ impl Bootstrap {
 
     /// Combines what this process knows with what the servers have stored.
     fn requirements(&self) -> Requirements {
-        let own = self.goal.requirements;
+        let mut own = self.goal.requirements;
         let records = self.servers.iter().filter_map(Server::record);
+        // A process with only URLs has a default `max_ttl`, not the cluster's.
+        let has_max_ttl = |record: QuarantineRecord| !record.requirements.max_ttl.is_zero();
+        let defers = !self.goal.names_all_nodes && records.clone().any(has_max_ttl);
+        if defers {
+            own.wait = Duration::ZERO;
+        }
         let mut required = records.fold(own, |all, record| all.merge(record.requirements));
         if own.is_forced {
             let Requirements { epoch, wait, .. } = required;
             required = Requirements { epoch, wait, ..own };
-        } else if own.epoch > 0 && own.epoch == required.epoch && !required.is_forced {
-            // This process has the view of that epoch. More members can only come from a file,
-            // whose process is stopped by `Goal::adopts_first`.
-            (required.members, required.names) = (own.members, own.names);
         }
         let served = self.servers.iter().map(|server| server.served_epoch).max();
         let served = served.unwrap_or_default();
         // T3: without the view of that epoch, its other members are unknown.
         let has_peers = served > required.epoch || required.members > 1;
         required.epoch = required.epoch.max(served);
-        if own.epoch == 0 && required.epoch > 0 && has_peers {
+        if own.epoch == 0 && required.epoch > 0 && has_peers && !defers {
             let wait = own.wait + self.goal.topology.view_lease();
             required.wait = required.wait.max(wait);
         }
@@ -292,17 +303,23 @@ impl Bootstrap {
         let is_waived = required.epoch == 0 && self.goal.is_unused;
         // A file may describe a smaller cluster than an abandoned first start did.
         let may_shrink = is_waived || required.epoch == 0 && self.goal.names_all_nodes;
-        let own = self.goal.requirements;
-        let has_other_names = required.epoch > own.epoch
-            && own.names != required.names
-            && own.names != 0
-            && required.names != 0;
-        if (required.members > own.members || has_other_names) && !may_shrink {
+        let (own, topology) = (self.goal.requirements, &self.goal.topology);
+        let knows_less = required.epoch > own.epoch;
+        let has_other_names = knows_less
+            && self.goal.names_all_nodes
+            && required.names != 0
+            && recorded_nodes(topology, required).is_none();
+        if (required.members > topology.nodes.len() || has_other_names) && !may_shrink {
             // Another process may be about to finish the first start of the larger cluster.
             let wait = self.wait_for_leader().filter(|_| required.epoch == 0);
             let has_record = |server: &Server| server.record().is_some();
             let server = self.servers.iter().position(has_record).unwrap_or(0);
             return wait.or(Some(Step::Stop(StopReason::LargerCluster(server))));
+        }
+        // C12: the cluster's routers would not exclude those that adopt this process's prefix.
+        if knows_less && required.prefix != 0 && required.prefix != own.prefix {
+            let stop = Step::Stop(StopReason::OtherKeyPrefix);
+            return self.wait_for_leader().or(Some(stop));
         }
         // T4: only the calendar keeps the fences above those of a forgotten cluster.
         let (_, wrong_clocks) = &self.calendar;

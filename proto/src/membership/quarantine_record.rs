@@ -6,7 +6,7 @@
 //! nonce, one compare-and-set writes both, and routers of earlier versions ignore it:
 //!
 //! ```text
-//! RANDOM~EPOCH~WAIT_MS~MAX_TTL_MS~MEMBERS~NAMES~NODE~SKIPPED_MS[~force][-new]
+//! RANDOM~EPOCH~WAIT_MS~MAX_TTL_MS~MEMBERS~NAMES~PREFIX~NODE~SKIPPED_MS[~force][-new]
 //! ```
 
 use std::time::Duration;
@@ -22,6 +22,9 @@ const NEW_CLUSTER: &str = "-new";
 
 const FORCED: &str = "force";
 
+/// How many nodes a file may name in addition to the recorded ones. Every choice is tried.
+pub const MAX_EXTRA_NODES: usize = 3;
+
 /// What a bootstrap must respect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Requirements {
@@ -35,6 +38,8 @@ pub struct Requirements {
     pub members: usize,
     /// The [hash](names_hash) of their names; 0 if the names are unknown.
     pub names: u32,
+    /// The [hash](prefix_hash) of the cluster's key prefix; 0 if that is unknown.
+    pub prefix: u32,
     /// Whether an operator has abandoned the other nodes of the cluster.
     pub is_forced: bool,
 }
@@ -55,6 +60,7 @@ impl Requirements {
             max_ttl: view.topology().max_ttl(),
             members: view.deciders().len(),
             names: names_hash(view.topology()),
+            prefix: prefix_hash(view.topology()),
             is_forced: false,
         }
     }
@@ -117,6 +123,7 @@ impl QuarantineRecord {
         let max_ttl = millis(fields.next()?)?;
         let members = fields.next()?.parse().ok()?;
         let names = u32::from_str_radix(fields.next()?, 16).ok()?;
+        let prefix = u32::from_str_radix(fields.next()?, 16).ok()?;
         let node = u32::from_str_radix(fields.next()?, 16).ok()?;
         let skipped = millis(fields.next()?)?;
         // A seal appends to the last field, so the nonce of a sealed server has no record.
@@ -131,6 +138,7 @@ impl QuarantineRecord {
             max_ttl,
             members,
             names,
+            prefix,
             is_forced,
         };
         Some(Self {
@@ -153,12 +161,12 @@ impl QuarantineRecord {
             max_ttl,
             members,
             names,
+            prefix,
             is_forced,
         } = self.requirements;
         let [wait, max_ttl, skipped] = [wait, max_ttl, self.skipped].map(|span| span.as_millis());
-        let node = self.node;
-        let mut nonce =
-            format!("{fresh}~{epoch}~{wait}~{max_ttl}~{members}~{names:x}~{node:x}~{skipped}");
+        let hashes = format!("{names:x}~{prefix:x}~{:x}", self.node);
+        let mut nonce = format!("{fresh}~{epoch}~{wait}~{max_ttl}~{members}~{hashes}~{skipped}");
         if is_forced {
             nonce.extend(["~", FORCED]);
         }
@@ -179,6 +187,38 @@ pub fn is_for_new_cluster(status: &NodeStatus) -> bool {
 pub fn names_hash(topology: &Topology) -> u32 {
     let hashes = topology.nodes.iter().map(|node| name_hash(&node.name));
     hashes.fold(0, u32::wrapping_add)
+}
+
+/// Returns a hash of the topology's key prefix; 0 if it records none.
+pub fn prefix_hash(topology: &Topology) -> u32 {
+    topology.key_prefix().map_or(0, name_hash)
+}
+
+/// Returns the nodes of `topology` that `requirements` were recorded for. `None` if it lacks
+/// any of them, or has more than [`MAX_EXTRA_NODES`] others.
+pub fn recorded_nodes(topology: &Topology, requirements: Requirements) -> Option<Vec<&str>> {
+    /// Removes `count` names at or after `from` whose hashes add up to `sum`.
+    fn remove(names: &mut Vec<(&str, u32)>, from: usize, count: usize, sum: u32) -> bool {
+        if count == 0 {
+            return sum == 0;
+        }
+        for index in from..names.len() {
+            let rest = sum.wrapping_sub(names[index].1);
+            if remove(names, index + 1, count - 1, rest) {
+                names.remove(index);
+                return true;
+            }
+        }
+        false
+    }
+    let nodes = topology.nodes.iter();
+    let mut names: Vec<_> = nodes
+        .map(|node| (&*node.name, name_hash(&node.name)))
+        .collect();
+    let extra = names.len().checked_sub(requirements.members)?;
+    let sum = names_hash(topology).wrapping_sub(requirements.names);
+    let is_found = extra <= MAX_EXTRA_NODES && remove(&mut names, 0, extra, sum);
+    is_found.then(|| names.into_iter().map(|(name, _)| name).collect())
 }
 
 fn name_hash(name: &str) -> u32 {
@@ -205,6 +245,7 @@ mod tests {
             max_ttl: Duration::from_secs(2),
             members,
             names: 0xab,
+            prefix: 0xcd,
             is_forced,
         }
     }
@@ -215,12 +256,12 @@ mod tests {
         for (requirements, text) in [
             (
                 requirements(0, 30, 1, false),
-                "0~30000~2000~1~ab~NODE~7-new",
+                "0~30000~2000~1~ab~cd~NODE~7-new",
             ),
-            (requirements(9, 40, 3, false), "9~40000~2000~3~ab~NODE~7"),
+            (requirements(9, 40, 3, false), "9~40000~2000~3~ab~cd~NODE~7"),
             (
                 requirements(9, 40, 2, true),
-                "9~40000~2000~2~ab~NODE~7~force",
+                "9~40000~2000~2~ab~cd~NODE~7~force",
             ),
         ] {
             let mut record = QuarantineRecord::new("a", requirements);
@@ -245,7 +286,7 @@ mod tests {
             let sealed = status(sealed(&nonce, "g"));
             assert_eq!(QuarantineRecord::from_status(&sealed), None);
         }
-        for nonce in ["f", "f-new", "f~1~2", "f~x~1~1~1~1~1~1"] {
+        for nonce in ["f", "f-new", "f~1~2", "f~x~1~1~1~1~1~1~1"] {
             assert_eq!(QuarantineRecord::from_status(&status(nonce.into())), None);
         }
     }

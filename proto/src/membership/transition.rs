@@ -714,8 +714,7 @@ mod tests {
             wait: TTL + LEASE,
             max_ttl: TTL,
             members: 3,
-            names: crate::membership::quarantine_record::names_hash(view.topology()),
-            is_forced: false,
+            ..Requirements::from_view(view)
         };
         QuarantineRecord::new(name, requirements).to_nonce(fresh)
     }

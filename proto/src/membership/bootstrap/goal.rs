@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::membership::quarantine_record::{Requirements, names_hash};
+use crate::membership::quarantine_record::{Requirements, names_hash, prefix_hash};
 use crate::membership::shortfall::Shortfall;
 use crate::membership::topology::Topology;
 use crate::membership::view::View;
@@ -19,9 +19,8 @@ pub struct Goal {
     pub names_all_nodes: bool,
     /// Whether the operator promises that nothing was locked on servers that have never served.
     pub is_unused: bool,
-    /// A node that must have adopted the view before the others are sent it. A process that
-    /// restarts a subset of the nodes needs this node too, so at most one of the two succeeds.
-    pub adopts_first: Option<String>,
+    /// A member of the stored view, if the topology is a file's instead of that view's.
+    pub stored_member: Option<String>,
 }
 
 impl Goal {
@@ -36,6 +35,7 @@ impl Goal {
             } else {
                 0
             },
+            prefix: prefix_hash(&topology),
             ..Requirements::default()
         };
         Self {
@@ -43,7 +43,7 @@ impl Goal {
             requirements,
             names_all_nodes,
             is_unused,
-            adopts_first: None,
+            stored_member: None,
         }
     }
 
@@ -58,7 +58,7 @@ impl Goal {
             requirements,
             names_all_nodes: true,
             is_unused: false,
-            adopts_first: None,
+            stored_member: None,
         }
     }
 
@@ -77,12 +77,8 @@ impl Goal {
             && prefixes.is_none_or(|(stored, own)| stored == own)
             && configured.check_new().is_ok();
         let mut requirements = Requirements::from_view(view);
-        let has_more_nodes = configured.nodes.len() > requirements.members;
-        let first_member = view.members().next().map(|member| member.name.clone());
-        requirements.members = configured.nodes.len();
-        requirements.names = names_hash(&configured);
         requirements.wait = view.longest_ttl().max(configured.max_ttl());
-        if requirements.members > 1 {
+        if configured.nodes.len() > 1 {
             requirements.wait += view.longest_view_lease().max(configured.view_lease());
         }
         is_harmless.then_some(Self {
@@ -90,7 +86,7 @@ impl Goal {
             requirements,
             names_all_nodes: true,
             is_unused: false,
-            adopts_first: first_member.filter(|_| has_more_nodes),
+            stored_member: view.members().next().map(|member| member.name.clone()),
         })
     }
 
@@ -102,6 +98,7 @@ impl Goal {
             max_ttl: topology.max_ttl(),
             members: topology.nodes.len(),
             names: names_hash(&topology),
+            prefix: prefix_hash(&topology),
             is_forced: true,
         };
         Self {
@@ -109,7 +106,7 @@ impl Goal {
             requirements,
             names_all_nodes: true,
             is_unused: false,
-            adopts_first: None,
+            stored_member: None,
         }
     }
 }

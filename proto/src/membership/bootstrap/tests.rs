@@ -351,8 +351,9 @@ fn an_interrupted_start_from_a_larger_file_does_not_block_the_cluster() {
     let mut servers = Servers::new(3);
     let lost = servers.lose(first(1, 30));
     let larger = Goal::configured(&lost, topology(3, 30)).unwrap();
-    assert_eq!(larger.adopts_first.as_deref(), Some("a"));
-    servers.interrupt(larger);
+    let mut larger = servers.begin(larger);
+    servers.run(&mut larger);
+    assert_eq!(larger.adopts_first(), Some("a"));
     assert_eq!(servers.complete(Goal::restart(&lost, secs(30))).0.len(), 1);
 }
 
@@ -367,4 +368,46 @@ fn a_file_with_other_nodes_than_the_record_creates_no_cluster() {
         servers.interrupt(Goal::first(other, true, false)),
         Step::Stop(StopReason::LargerCluster(0))
     );
+}
+
+#[test]
+fn a_file_with_the_recorded_nodes_and_another_finishes_a_restart() {
+    let mut servers = Servers::new(3);
+    let lost = servers.lose(first(2, 30));
+    servers.interrupt(Goal::restart(&lost, secs(30)));
+    let mut larger = servers.begin(first(3, 30));
+    let (view, _) = servers.finish(&mut larger);
+    assert_eq!(larger.adopts_first(), Some("a"));
+    assert_eq!(
+        (view.len(), view.id().epoch),
+        (3, lost.id().epoch + START_LEAP)
+    );
+}
+
+#[test]
+fn a_process_with_another_key_prefix_than_the_record_creates_no_cluster() {
+    let goal = |prefix| Goal::first(topology(1, 30).with_key_prefix(prefix), true, false);
+    let mut servers = Servers::new(1);
+    let lost = servers.lose(goal("app:"));
+    servers.interrupt(Goal::restart(&lost, secs(30)));
+    let mut other = servers.begin(goal("ringlock:"));
+    while let Step::Wait(until) = servers.run(&mut other) {
+        servers.now = until;
+    }
+    assert_eq!(
+        servers.run(&mut other),
+        Step::Stop(StopReason::OtherKeyPrefix)
+    );
+    let (view, _) = servers.complete(goal("app:"));
+    assert_eq!(view.topology().key_prefix(), Some("app:"));
+}
+
+#[test]
+fn the_default_max_ttl_of_a_url_does_not_lengthen_a_recorded_wait() {
+    let mut servers = Servers::new(3);
+    let lost = servers.lose(first(3, 2));
+    servers.interrupt(Goal::restart(&lost, secs(2)));
+    let (_, waited) = servers.complete(Goal::first(topology(3, 30), false, false));
+    let delay = TAKEOVER_DELAY * OUTDATED_DELAY_FACTOR;
+    assert_eq!(waited, outwait(secs(12)) + delay);
 }
