@@ -250,7 +250,9 @@ impl Explored {
             Step::Adopt(view) => Stage::Over(self.write(*view)),
             Step::Stop(reason) => {
                 self.see(match reason {
-                    StopReason::LargerCluster(_) | StopReason::ClocksDisagree(_) => Seen::Refused,
+                    StopReason::LargerCluster(_)
+                    | StopReason::OtherKeyPrefix
+                    | StopReason::ClocksDisagree(_) => Seen::Refused,
                     StopReason::Superseded | StopReason::ChangeAccepted => Seen::Disturbed,
                 });
                 Stage::Idle
