@@ -137,7 +137,12 @@ impl Process {
 
     /// Whether it still runs; it never ends by itself.
     pub(crate) fn is_alive(&mut self) -> bool {
-        self.child.try_wait().is_ok_and(|status| status.is_none())
+        let status = self.child.try_wait();
+        if let Ok(Some(status)) = status {
+            // A process that a signal has ended leaves no output.
+            println!("process {} has ended: {status}", self.number);
+        }
+        status.is_ok_and(|status| status.is_none())
     }
 
     /// Asks it to stop.
