@@ -69,7 +69,10 @@ pub(crate) async fn run(
     let names = servers.iter().map(|server| server.name.to_string());
     let takeover_delay = TAKEOVER_DELAY + TAKEOVER_DELAY.mul_f64(rand::random());
     let (now, proposer) = (clock::now(), random::unique_id());
+    let first_reports = reports(servers, statuses.clone(), vec![None; servers.len()]);
     let mut bootstrap = Bootstrap::new(goal, names.zip(statuses), now, takeover_delay, proposer);
+    // The caller has just asked. No view is sent before a later observation with histories.
+    bootstrap.observe(now, now, clock::wall(), first_reports);
     if stop_former_primaries(servers).await {
         bootstrap.restart_wait();
     }
@@ -166,15 +169,23 @@ async fn observe(bootstrap: &mut Bootstrap, servers: &[NodeHandle]) -> Result<()
         }
     }
     let statuses = ClusterSnapshot::of(servers).await.complete();
-    let reports = statuses.ok_or(Outcome::Interrupted)?.into_iter();
-    let reports = reports.zip(histories).zip(servers);
-    let reports = reports.map(|((status, history), server)| Report {
+    let reports = reports(servers, statuses.ok_or(Outcome::Interrupted)?, histories);
+    bootstrap.observe(asked_at, clock::now(), clock::wall(), reports);
+    Ok(())
+}
+
+fn reports(
+    servers: &[NodeHandle],
+    statuses: Vec<NodeStatus>,
+    histories: Vec<Option<History>>,
+) -> Vec<Report> {
+    let answers = statuses.into_iter().zip(histories).zip(servers);
+    let reports = answers.map(|((status, history), server)| Report {
         history,
         status,
         wall_clock: server.node.wall_clock(),
     });
-    bootstrap.observe(asked_at, clock::now(), clock::wall(), reports.collect());
-    Ok(())
+    reports.collect()
 }
 
 /// Quarantines each server that was one of these nodes before a failover and still serves a

@@ -29,6 +29,9 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a connect waits for nodes before it logs a warning.
 const WARNING_DELAY: Duration = Duration::from_secs(2);
 
+const MAY_NOT_RESTART: &str =
+    "every node has lost its data and init = \"never\": connect once with init = \"wait\"";
+
 /// The audience of a bootstrap during a connect.
 fn audience(options: &ConnectOptions) -> Audience<'_> {
     Audience {
@@ -188,6 +191,26 @@ async fn first_start(
     start(options, goal, seeds, statuses).await
 }
 
+/// Restarts the cluster of the `stored` view with the file's topology. `None` if the stored
+/// topology must be kept.
+async fn restart_as_configured(
+    options: &ConnectOptions,
+    stored: &View,
+    registry: &NodeRegistry,
+) -> Result<Option<Round>, Error> {
+    let seeds = registry.seeds();
+    let Some(goal) = configured_goal(options, stored, &seeds) else {
+        return Ok(None);
+    };
+    let snapshot = ClusterSnapshot::of(&seeds).await;
+    let is_unchanged =
+        snapshot.check()?.newest().is_none() && snapshot.later_view(stored).await?.is_none();
+    Ok(Some(match snapshot.complete().filter(|_| is_unchanged) {
+        Some(statuses) => start(options, goal, &seeds, statuses).await?,
+        None => Round::Changed,
+    }))
+}
+
 /// Returns the goal of restarting the cluster of the `stored` view as the file describes it.
 fn configured_goal(options: &ConnectOptions, stored: &View, seeds: &[NodeHandle]) -> Option<Goal> {
     options.on_mismatch?;
@@ -266,28 +289,20 @@ async fn join(
         let is_served = snapshot.newest().is_some() || seeds.newest().is_some() && !must_restart;
         if !is_served && !options.accepts_stored_view {
             // A configured node that does not answer may serve a later view.
-            if let Some(silent) = [snapshot, seeds]
-                .into_iter()
-                .find(|it| it.complete().is_none())
-            {
+            let is_incomplete = |it: &&ClusterSnapshot<'_>| it.complete().is_none();
+            if let Some(silent) = [snapshot, seeds].into_iter().find(is_incomplete) {
                 return Ok(Round::silent(silent));
             }
             if options.init == Init::Never {
-                return Err(Error::Uninitialised {
-                    detail: "every node has lost its data and init = \"never\": connect once with init = \"wait\"".into(),
-                });
+                let detail = MAY_NOT_RESTART.into();
+                return Err(Error::Uninitialised { detail });
             }
             // A file that names a retired node is older than the view.
-            let may_be_newer = must_restart && seeds.newest().is_none();
-            let seeds = registry.seeds();
-            if let Some(goal) = configured_goal(options, &known, &seeds).filter(|_| may_be_newer) {
-                let snapshot = ClusterSnapshot::of(&seeds).await;
-                let is_unchanged = snapshot.check()?.newest().is_none()
-                    && snapshot.later_view(&known).await?.is_none();
-                return match snapshot.complete().filter(|_| is_unchanged) {
-                    Some(statuses) => start(options, goal, &seeds, statuses).await,
-                    None => Ok(Round::Changed),
-                };
+            if must_restart
+                && seeds.newest().is_none()
+                && let Some(round) = restart_as_configured(options, &known, registry).await?
+            {
+                return Ok(round);
             }
         }
         if must_restart && options.init != Init::Never {
