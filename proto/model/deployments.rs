@@ -290,7 +290,7 @@ impl Explored {
 each_holds! {
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_failover_breaks_no_claim: FAILOVER,
-    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
+    #[ignore = "minutes: scripts/model.sh"]
     a_failover_within_the_view_lease_breaks_no_claim: FAILOVER_CONFIRMED,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_failover_with_a_lost_majority_breaks_no_claim: FAILOVER_AND_LOSS,

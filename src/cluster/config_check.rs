@@ -106,6 +106,11 @@ pub(crate) fn report(options: &ConnectOptions, view: &View, seeds: &[NodeHandle]
     if let Some((served, own)) = differing_prefixes(options, view) {
         events::other_key_prefix(view.id(), served, own);
     }
+    // A file's `max_ttl` is reported as a mismatch.
+    let (own, served) = (options.topology.max_ttl(), view.topology().max_ttl());
+    if options.init != Init::Never && options.on_mismatch.is_none() && own < served {
+        events::short_max_ttl(view.id(), served, own);
+    }
     // D12: if the listed servers restart empty while no router runs, this process would create
     // a second cluster on them.
     let is_listed = |node: &&Node| {
@@ -116,11 +121,6 @@ pub(crate) fn report(options: &ConnectOptions, view: &View, seeds: &[NodeHandle]
     let unlisted: Vec<&str> = (nodes.iter().filter(|node| !is_listed(node)))
         .map(|node| node.name.as_str())
         .collect();
-    // A file's `max_ttl` is reported as a mismatch.
-    let (own, served) = (options.topology.max_ttl(), view.topology().max_ttl());
-    if options.init != Init::Never && options.on_mismatch.is_none() && own < served {
-        events::short_max_ttl(view.id(), served, own);
-    }
     // A URL that does not answer may lead to any of the nodes.
     if options.init != Init::Never && !unlisted.is_empty() && seeds.len() < nodes.len() {
         events::partial_node_list(view.id(), &unlisted.join(", "));

@@ -37,7 +37,7 @@ pub(crate) async fn check_members<'a>(
         if has_reconnected || registry.verify_aliases(view, &snapshot).await? {
             continue;
         }
-        if !is_starting && let Some(stored) = snapshot.later_view(view).await? {
+        if !is_starting && let Some(stored) = snapshot.later_stored_view(view).await? {
             return Ok(Found::Later(Box::new(stored)));
         }
         return Ok(Found::Current(Box::new(snapshot)));

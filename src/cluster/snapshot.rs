@@ -13,12 +13,12 @@ use crate::clock::{self, Allowance};
 use crate::cluster::nodes::NodeHandle;
 use crate::error::{Cause, Error, NodeCause};
 use crate::node;
-use crate::proto::membership::identity::{identifies, stored_view};
+use crate::proto::membership::identity::{identify, is_listed, stored_view};
 use crate::proto::membership::new_start::{VoteOutlook, vote_outlook};
 use crate::proto::membership::topology::TopologyError;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{
-    Answer, NodeError, NodeErrorKind, NodeState, NodeStatus, Reply, Request, ViewId,
+    Answer, NodeError, NodeErrorKind, NodeStatus, Reply, Request, ViewId,
 };
 use crate::proto::quorum::majority;
 use crate::proto::time::Instant;
@@ -223,10 +223,7 @@ impl<'p> ClusterSnapshot<'p> {
             .answers()
             .filter(|(handle, _)| view.index_of(&handle.name).is_none());
         let names = strangers.filter_map(|(handle, status)| {
-            let mut members = (0..view.len()).map(|node| NodeIndex::new(node as u16));
-            let name = &view
-                .member(members.find(|&node| identifies(view, node, status))?)
-                .name;
+            let name = &view.member(identify(view, status)?).name;
             let is_taken = self.handles.iter().any(|other| *other.name == *name);
             (!is_taken).then(|| (Arc::clone(&handle.name), name.clone()))
         });
@@ -258,10 +255,7 @@ impl<'p> ClusterSnapshot<'p> {
     pub(crate) fn voters(&self, view: &View) -> usize {
         let can_vote = |&node: &NodeIndex| {
             let status = self.status(&view.member(node).name);
-            status.is_some_and(|status| {
-                status.standing() != NodeState::Absent
-                    && status.nonce.as_ref() == Some(view.nonce(node))
-            })
+            status.is_some_and(|status| is_listed(view, node, status))
         };
         view.deciders().filter(can_vote).count()
     }
@@ -347,10 +341,7 @@ impl<'p> ClusterSnapshot<'p> {
         let shares_server = (stored.members())
             .any(|own| served.members().any(|other| own.address == other.address));
         let member_of = |view: &View| {
-            let is_member = |status: &NodeStatus| {
-                let mut nodes = (0..view.len()).map(|node| NodeIndex::new(node as u16));
-                nodes.any(|node| identifies(view, node, status))
-            };
+            let is_member = |status: &NodeStatus| identify(view, status).is_some();
             let member = self.answers().find(|(_, status)| is_member(status));
             member.map(|(handle, _)| Arc::clone(&handle.name))
         };
@@ -364,13 +355,18 @@ impl<'p> ClusterSnapshot<'p> {
         }
     }
 
-    /// Returns the [successor](Self::successor) of `known`. If `known` would be restarted without
-    /// a vote, a later view that a server has only stored counts too: that view may have more
-    /// members or a longer `max_ttl`.
+    /// Returns the [successor](Self::successor) of `known`, or else a
+    /// [later stored view](Self::later_stored_view).
     pub(crate) async fn later_view(&self, known: &View) -> Result<Option<View>, Error> {
         if let Some(served) = self.successor(known).await {
             return Ok(Some(served));
         }
+        self.later_stored_view(known).await
+    }
+
+    /// Returns a later view that a server has only stored, if `known` would be restarted without
+    /// a vote: that view may have more members or a longer `max_ttl`.
+    pub(crate) async fn later_stored_view(&self, known: &View) -> Result<Option<View>, Error> {
         if vote_outlook(known, |name| self.status(name)) != VoteOutlook::StartsAnew {
             return Ok(None);
         }
@@ -400,8 +396,8 @@ impl<'p> ClusterSnapshot<'p> {
     /// to.
     fn is_mostly_of(&self, view: &View) -> bool {
         let belongs = |(handle, status): &(&NodeHandle, &NodeStatus)| {
-            let listed = view.index_of(&handle.name).map(|node| view.nonce(node));
-            status.standing() != NodeState::Absent && status.nonce.as_ref() == listed
+            let node = view.index_of(&handle.name);
+            node.is_some_and(|node| is_listed(view, node, status))
         };
         self.answers().filter(belongs).count() >= majority(self.handles.len())
     }

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringlock_ring::NodeIndex;
+
 use crate::clock;
 use crate::cluster::driver::{self, Former};
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
@@ -15,6 +17,7 @@ use crate::error::NodeCause;
 use crate::proto::membership::transition::{Goal, Move, Obstacle, Transition, Waiting};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{Nonce, Reply, ViewId};
+use crate::proto::operation::machine::Refusal;
 use crate::proto::quorum::majority;
 use crate::proto::time::Instant;
 use crate::rebalancer::{Phase, Progress, RebalanceError, Rebalancer, Report, abort_note};
@@ -202,15 +205,7 @@ impl<'a> Executor<'a> {
             }
             Vote::Overtaken => Ok(LOOK_SOON),
             Vote::TooFew { voted, refusals } => {
-                let causes = refusals.into_iter().map(|(node, refusal)| NodeCause {
-                    node: Arc::clone(&handles[node.get()].name),
-                    cause: refusal.into(),
-                });
-                self.persist(RebalanceError::TooFewVotes {
-                    voted,
-                    needed: majority(view.deciders().len()),
-                    causes: causes.collect(),
-                })
+                self.persist(too_few_votes(&view, handles, voted, refusals))
             }
         }
     }
@@ -280,5 +275,23 @@ fn progress_at((from, begun): (ViewId, Instant), view: &View, step: &Move) -> Pr
         view: view.id(),
         elapsed: now.saturating_since(begun),
         remaining,
+    }
+}
+
+/// Returns the error for a vote on the successor of `view` in which too few nodes took part.
+pub(super) fn too_few_votes(
+    view: &View,
+    handles: &[NodeHandle],
+    voted: usize,
+    refusals: Vec<(NodeIndex, Refusal)>,
+) -> RebalanceError {
+    let causes = refusals.into_iter().map(|(node, refusal)| NodeCause {
+        node: Arc::clone(&handles[node.get()].name),
+        cause: refusal.into(),
+    });
+    RebalanceError::TooFewVotes {
+        voted,
+        needed: majority(view.deciders().len()),
+        causes: causes.collect(),
     }
 }

@@ -147,10 +147,7 @@ impl Rebalancer {
             abandoned,
         } = self.assessment(abandoned, changes).await?;
         let snapshot = ClusterSnapshot::of(&left).await;
-        let silent = left
-            .iter()
-            .filter(|node| snapshot.status(&node.name).is_none());
-        check_heard(silent)?;
+        check_heard(&left, &snapshot)?;
         if let Some(view) = snapshot
             .newest()
             .filter(|view| view.epoch > before.id().epoch)
@@ -179,11 +176,7 @@ impl Rebalancer {
                 return Err(RebalanceError::Blocked { nodes });
             }
             Outcome::Interrupted | Outcome::ChangeAccepted => {
-                let snapshot = ClusterSnapshot::of(&left).await;
-                check_heard(
-                    left.iter()
-                        .filter(|node| snapshot.status(&node.name).is_none()),
-                )?;
+                check_heard(&left, &ClusterSnapshot::of(&left).await)?;
                 return Err(RebalanceError::Superseded { view: before.id() });
             }
         };
@@ -234,11 +227,7 @@ impl Rebalancer {
             .collect();
         // Every process quarantines the servers in the same order.
         left.sort_by(|a, b| a.name.cmp(&b.name));
-        let has_answered = |handle: &NodeHandle| {
-            let mut answers = snapshot.answers();
-            answers.any(|(answering, _)| answering.name == handle.name)
-        };
-        check_heard(left.iter().filter(|handle| !has_answered(handle)))?;
+        check_heard(&left, &snapshot)?;
         Ok(Assessment {
             goal: Goal::force(&before, topology),
             before,
@@ -294,9 +283,11 @@ fn remainder(
     }
 }
 
-/// Refuses to continue while these nodes, which are not abandoned, do not answer.
-fn check_heard<'a>(silent: impl Iterator<Item = &'a NodeHandle>) -> Result<(), RebalanceError> {
-    let nodes: Vec<_> = silent
+/// Refuses to continue unless all of `left`, the nodes that are not abandoned, have answered.
+fn check_heard(left: &[NodeHandle], snapshot: &ClusterSnapshot<'_>) -> Result<(), RebalanceError> {
+    let nodes: Vec<_> = left
+        .iter()
+        .filter(|handle| snapshot.status(&handle.name).is_none())
         .map(|handle| (handle.name.to_string(), Obstacle::Silent))
         .collect();
     match nodes.is_empty() {

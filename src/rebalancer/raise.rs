@@ -1,7 +1,6 @@
 //! Raising a cluster's fences above one that a resource has stored.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Progress, RebalanceError, Rebalancer, Report};
@@ -9,13 +8,11 @@ use crate::clock;
 use crate::cluster::driver;
 use crate::cluster::nodes::ViewNodes;
 use crate::cluster::proposer::{self, Vote};
-use crate::error::NodeCause;
 use crate::proto::lease::Fence;
 use crate::proto::membership::raise::{RaiseLimit, target_epoch};
 use crate::proto::membership::transition::Goal;
 use crate::proto::membership::view::View;
-use crate::proto::quorum::majority;
-use crate::rebalancer::executor::Executor;
+use crate::rebalancer::executor::{Executor, too_few_votes};
 
 /// The pause after a vote that did not decide the raised view.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -93,17 +90,7 @@ impl Rebalancer {
                 Ok(())
             }
             Vote::Overtaken => Err(RebalanceError::Superseded { view: view.id() }),
-            Vote::TooFew { voted, refusals } => {
-                let causes = refusals.into_iter().map(|(node, refusal)| NodeCause {
-                    node: Arc::clone(&handles[node.get()].name),
-                    cause: refusal.into(),
-                });
-                Err(RebalanceError::TooFewVotes {
-                    voted,
-                    needed: majority(view.deciders().len()),
-                    causes: causes.collect(),
-                })
-            }
+            Vote::TooFew { voted, refusals } => Err(too_few_votes(view, handles, voted, refusals)),
         })
     }
 }

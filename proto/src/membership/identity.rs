@@ -29,6 +29,12 @@ pub fn identifies(view: &View, node: NodeIndex, status: &NodeStatus) -> bool {
         || QuarantineRecord::from_status(status).is_some_and(|record| record.is_for(name))
 }
 
+/// Returns the first member of `view` that the server [`identifies`] itself as.
+pub fn identify(view: &View, status: &NodeStatus) -> Option<NodeIndex> {
+    let mut members = (0..view.len()).map(|node| NodeIndex::new(node as u16));
+    members.find(|&node| identifies(view, node, status))
+}
+
 /// Returns the last view of a server that serves none. `document` is the server's answer to
 /// DOCUMENT. A retired server is no member of that view, and only refers to its cluster.
 ///

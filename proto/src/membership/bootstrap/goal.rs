@@ -70,11 +70,10 @@ impl Goal {
     pub fn configured(view: &View, configured: Topology) -> Option<Self> {
         let is_named = |name: &str| configured.nodes.iter().any(|node| node.name == name);
         let stored = view.next().unwrap_or(view.topology());
-        let prefixes = stored.key_prefix().zip(configured.key_prefix());
         let is_harmless = view.members().all(|member| is_named(&member.name))
             && Shortfall::of(&configured, stored).is_none()
             && keeps_permit_limits(stored, &configured)
-            && prefixes.is_none_or(|(stored, own)| stored == own)
+            && stored.shares_key_prefix(&configured)
             && configured.check_new().is_ok();
         let mut requirements = Requirements::from_view(view);
         requirements.wait = view.longest_ttl().max(configured.max_ttl());
