@@ -111,6 +111,13 @@ impl Client {
         }
     }
 
+    /// Records that every member has answered under the client's view at tick 0.
+    pub(crate) fn confirm_view(&mut self) {
+        for node in self.view.deciders() {
+            self.confirmations.saw(node, at(0));
+        }
+    }
+
     pub(crate) fn acquire(&mut self, context: &mut Context<'_>) {
         self.attempt(context, None);
     }

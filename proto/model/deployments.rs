@@ -39,7 +39,7 @@ pub(crate) const FAILOVER: Scenario = Scenario {
 pub(crate) const FAILOVER_CONFIRMED: Scenario = Scenario {
     name: "failover within the view lease",
     view_lease: 2,
-    attempts: [2, 1],
+    is_confirmed: true,
     horizon: 3,
     prompt: &[0, 1, 2],
     ..FAILOVER
@@ -131,6 +131,51 @@ pub(crate) const ONE_URL_ALONE: Scenario = Scenario {
     ballots: &[],
     sights: &[Seen::Granted, Seen::Again],
     ..ONE_URL
+};
+
+/// A process names only a retired server. That server or the member restarts with a snapshot.
+pub(crate) const RETIRED_URL: Scenario = Scenario {
+    name: "the URL of a retired server",
+    nodes: 1,
+    replicas: 1,
+    spares: 1,
+    has_retired: true,
+    losable: &[0, 1],
+    sources: &[Source::Urls(Plan {
+        nodes: (1, 2),
+        ..ONE_NODE
+    })],
+    sights: &[Seen::Granted, Seen::Again, Seen::Moved],
+    ..ONE_URL_ALONE
+};
+
+/// The only server restarts empty. One process remembers the cluster, and another has a file with
+/// two more nodes, which are a majority of that file.
+pub(crate) const LARGER_FILE: Scenario = Scenario {
+    name: "a file with more nodes",
+    spares: 2,
+    max_ttl: 1,
+    ttl: 1,
+    attempts: [0, 0],
+    horizon: 2,
+    losable: &[0],
+    sources: &[
+        Source::Memory,
+        Source::File(Plan {
+            nodes: (0, 3),
+            replicas: 3,
+            ..ONE_NODE
+        }),
+    ],
+    sights: &[Seen::TakenOver, Seen::Disturbed],
+    ..STALE_FILE
+};
+
+/// The same where the server loads a snapshot from before the cluster grew.
+pub(crate) const OLD_SNAPSHOT: Scenario = Scenario {
+    name: "a snapshot with fewer nodes",
+    loss: Some(Loss::Restart),
+    ..LARGER_FILE
 };
 
 /// An operator abandons the key's owner, which its clients still reach.
@@ -302,6 +347,9 @@ each_holds! {
     one_url_at_a_snapshot_breaks_no_claim: ONE_URL_ALONE,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_forced_start_breaks_no_claim: FORCED_START,
+    the_url_of_a_retired_server_breaks_no_claim: RETIRED_URL,
+    a_file_with_more_nodes_breaks_no_claim: LARGER_FILE,
+    a_snapshot_with_fewer_nodes_breaks_no_claim: OLD_SNAPSHOT,
     one_slow_clock_breaks_no_claim: SLOW_CLOCK,
     slow_clocks_break_no_claim: SLOW_CLOCKS,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]

@@ -105,6 +105,15 @@ pub(crate) fn first(scenario: &Scenario, views: &[&View], home: usize, count: u6
     table
 }
 
+/// A server that was a member before `view`, and serves it without being listed.
+pub(crate) fn retired(view: &View) -> LockTable {
+    let mut table = LockTable::new("run-1");
+    quarantine(&mut table, at(0), FIRST_NONCE);
+    let request = transition::adopt_under(view, &FIRST_NONCE.into());
+    assert_eq!(table.apply(at(0), &request), Reply::Done);
+    table
+}
+
 /// Delivers a request to its node, altered by the scenario's mutant.
 pub(crate) fn carry_out(
     scenario: &Scenario,

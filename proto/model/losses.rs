@@ -71,6 +71,7 @@ pub(crate) const OWNER_LAST: Scenario = Scenario {
     name: "rolling loss, the owner last",
     coordinators: &[&[Aim::Keep]],
     ballots: &[0],
+    horizon: 3,
     prompt: &[0, 1, 2],
     sights: &[Seen::Granted, Seen::Again, Seen::Moved],
     ..OWNER_LOST

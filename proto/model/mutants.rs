@@ -20,7 +20,8 @@ use crate::changes::{
 };
 use crate::deployments::{
     DURABLE, FAILOVER, FAILOVER_AND_LOSS, FAILOVER_CONFIRMED, FAILOVER_OF_ONE, FORCED_START,
-    ONE_URL, ONE_URL_ALONE, SLOW_CLOCK, SLOW_CLOCKS, STALE_FILE, STALE_FILE_ALONE,
+    LARGER_FILE, OLD_SNAPSHOT, ONE_URL, ONE_URL_ALONE, RETIRED_URL, SLOW_CLOCK, SLOW_CLOCKS,
+    STALE_FILE, STALE_FILE_ALONE,
 };
 use crate::forgotten::{APART, CONFIGURED, FLUSHED, PROMOTED, RIVAL_NEWCOMERS};
 use crate::graced::{GRACE, GRACE_OF_THREE};
@@ -223,6 +224,9 @@ each_is_caught! { Mutant;
     with_a_stored_member_count_ignored: RecordIgnored in ONE_URL,
     with_a_stored_max_ttl_ignored: StoredViewIgnored in STALE_FILE_ALONE,
     with_stored_members_ignored: StoredViewIgnored in ONE_URL_ALONE,
+    with_the_view_of_a_retired_server_ignored: StoredViewIgnored in RETIRED_URL,
+    with_added_nodes_that_adopt_first: AddedNodesAdoptFirst in LARGER_FILE,
+    with_nodes_missing_from_a_snapshot_that_adopt_first: AddedNodesAdoptFirst in OLD_SNAPSHOT,
     without_the_view_lease_in_a_forced_start: NoViewLeaseInRestart in FORCED_START,
     with_the_epoch_of_one_slow_clock: SlowestClock in SLOW_CLOCK,
     with_the_epoch_of_slow_clocks: SlowestClock in SLOW_CLOCKS,

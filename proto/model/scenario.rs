@@ -182,7 +182,11 @@ pub(crate) struct Scenario {
     pub(crate) sources: &'static [Source],
     /// Whether servers show them for how long they have lost no data.
     pub(crate) has_data_ages: bool,
-    /// Whether they can find and reach a replaced server.
+    /// Whether the spares were retired by the first view, and still have its document.
+    pub(crate) has_retired: bool,
+    /// Whether client 0 has confirmed the first view at tick 0, as an earlier attempt would.
+    pub(crate) is_confirmed: bool,
+    /// Whether starters can find and reach a replaced server.
     pub(crate) finds_replaced: bool,
     /// Nodes whose wall clocks are years behind.
     pub(crate) slow_clocks: &'static [usize],
@@ -440,6 +444,8 @@ pub(crate) enum Mutant {
     RecordIgnored,
     /// A bootstrap ignores the view that a server has kept.
     StoredViewIgnored,
+    /// The nodes that a file adds may adopt its view before a remembered member has.
+    AddedNodesAdoptFirst,
     /// The slowest clock sets the first epoch.
     SlowestClock,
     /// A server is re-stamped although it lost writes.

@@ -48,6 +48,8 @@ pub(crate) const BASE: Scenario = Scenario {
     starters: &[],
     sources: &[],
     has_data_ages: false,
+    has_retired: false,
+    is_confirmed: false,
     finds_replaced: false,
     slow_clocks: &[],
     raises: false,

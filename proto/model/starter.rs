@@ -1,7 +1,8 @@
 //! Starters: processes that drive a [`Bootstrap`].
 //!
 //! Each step is atomic: an observation of all servers, or one request with the observation that
-//! it calls for. A starter may pause between any two steps. Each member may adopt the view that a starter has written at any time.
+//! it calls for. A starter may pause between any two steps. Each member may adopt the view that a
+//! starter has written at any time.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -38,7 +39,11 @@ pub(crate) struct Starter {
 enum Stage {
     Idle,
     Running(Box<Run>),
-    Over(Arc<View>),
+    /// It has written `view`. Until the node `first` has adopted it, no other node is sent it.
+    Over {
+        view: Arc<View>,
+        first: Option<usize>,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -61,7 +66,7 @@ impl Starter {
     /// The view that it has written.
     pub(crate) fn written(&self) -> Option<&Arc<View>> {
         match &self.stage {
-            Stage::Over(view) => Some(view),
+            Stage::Over { view, .. } => Some(view),
             _ => None,
         }
     }
@@ -100,7 +105,7 @@ impl Explored {
                 Step::Wait(until) => self.observation_time(world) >= until,
                 _ => true,
             },
-            Stage::Over(_) => false,
+            Stage::Over { .. } => false,
         }
     }
 
@@ -143,7 +148,8 @@ impl Explored {
         }
         // D12: an outdated configuration meets a server that has some state.
         let real = self.scenario.plan();
-        let is_outdated = plan.max_ttl < real.max_ttl || plan.homes().len() < real.homes().len();
+        let omits_member = real.homes().any(|home| !plan.homes().contains(&home));
+        let is_outdated = plan.max_ttl < real.max_ttl || omits_member;
         let mut statuses = world.nodes[plan.homes()]
             .iter()
             .map(|it| faults::status(it));
@@ -215,7 +221,7 @@ impl Explored {
                 self.advance(world, (who, &starter), run)
             }
             Stage::Running(run) => self.advance(world, (who, &starter), *run),
-            over @ Stage::Over(_) => over,
+            over @ Stage::Over { .. } => over,
         };
         if !matches!(starter.stage, Stage::Running(_)) {
             starter.early_data_ages.clear();
@@ -247,7 +253,11 @@ impl Explored {
         }
         self.observe(world, (who, starter), &mut run);
         match run.bootstrap.next(fresh).unwrap() {
-            Step::Adopt(view) => Stage::Over(self.write(*view)),
+            Step::Adopt(view) => Stage::Over {
+                view: self.write(*view),
+                first: (run.bootstrap.adopts_first().map(home_of))
+                    .filter(|_| !self.scenario.is(Mutant::AddedNodesAdoptFirst)),
+            },
             Step::Stop(reason) => {
                 self.see(match reason {
                     StopReason::LargerCluster(_)
@@ -371,10 +381,12 @@ impl Explored {
 
     /// Whether `to` would adopt what the starter has written.
     pub(crate) fn would_follow(&self, world: &World, who: usize, to: usize) -> bool {
-        let written = world.starters[who].written();
-        written.is_some_and(|view| {
-            faults::would_adopt(&self.scenario, &faults::status(&world.nodes[to]), view, to)
-        })
+        let Stage::Over { view, first } = &world.starters[who].stage else {
+            return false;
+        };
+        let has_adopted = |home: usize| faults::served(&world.nodes[home]) == Some(view.id());
+        first.is_none_or(|first| first == to || has_adopted(first))
+            && faults::would_adopt(&self.scenario, &faults::status(&world.nodes[to]), view, to)
     }
 
     /// A member adopts the view that the starter has written. Two views of one epoch

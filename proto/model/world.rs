@@ -167,6 +167,8 @@ impl Model for Explored {
                 let views = if is_member { &views[..] } else { &[] };
                 let count = scenario.counts.get(home).copied().unwrap_or(0);
                 faults::first(scenario, views, home, count)
+            } else if scenario.has_retired {
+                faults::retired(&self.first)
             } else {
                 LockTable::new("run-1")
             }
@@ -211,6 +213,9 @@ impl Model for Explored {
             quarantined_at: None,
             broken: None,
         };
+        if scenario.is_confirmed {
+            world.clients[0].update(Client::confirm_view);
+        }
         let coordinators = 0..scenario.coordinators.len();
         let coordinators = coordinators.map(|who| Shared::new(Coordinator::new(self, who, &world)));
         world.coordinators = coordinators.collect();

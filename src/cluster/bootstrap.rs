@@ -11,7 +11,6 @@ use futures_util::future::join_all;
 use crate::clock::{self, Allowance};
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::progress::Listener;
-use crate::cluster::proposer::fresh_nonce;
 use crate::cluster::snapshot::{ClusterSnapshot, STEP_TIMEOUT, ask_all, send_all};
 use crate::error::{Cause, Error, NodeCause};
 use crate::node;
@@ -21,6 +20,7 @@ use crate::proto::membership::view::View;
 use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, NodeStatus, Reply, Request};
 use crate::proto::time::Instant;
 use crate::runtime::random;
+use crate::runtime::random::fresh_nonce;
 use crate::telemetry::events;
 
 /// How often the servers are checked, and the remaining time is reported, during the wait.

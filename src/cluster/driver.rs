@@ -10,7 +10,6 @@ use ringlock_ring::NodeIndex;
 
 use crate::clock;
 use crate::cluster::nodes::NodeHandle;
-use crate::cluster::proposer::fresh_nonce;
 use crate::cluster::snapshot::{ClusterSnapshot, STEP_TIMEOUT, send_all};
 use crate::node::ReplyTo;
 use crate::proto::membership::placeholder::is_exclusion;
@@ -20,6 +19,7 @@ use crate::proto::membership::transition::{Move, Transition, adopt, adopt_under}
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{NodeError, Nonce, Reply, Request};
 use crate::proto::time::Instant;
+use crate::runtime::random::fresh_nonce;
 use crate::telemetry::events;
 
 /// What a step has done, and what it leaves to its caller.

@@ -15,7 +15,7 @@ use crate::node;
 use crate::proto::backoff::Backoff;
 use crate::proto::membership::paxos::{BallotOutcome, BallotRun, Proposal};
 use crate::proto::membership::view::View;
-use crate::proto::node::message::{Ballot, Nonce};
+use crate::proto::node::message::Ballot;
 use crate::proto::operation::machine::Refusal;
 use crate::runtime::random;
 
@@ -40,11 +40,6 @@ pub(crate) enum Vote {
         voted: usize,
         refusals: Vec<(NodeIndex, Refusal)>,
     },
-}
-
-/// A nonce that was never used.
-pub(crate) fn fresh_nonce() -> Nonce {
-    format!("{:032x}", random::unique()).into()
 }
 
 /// Lets the nodes of `view` decide on `proposal` as the next view.

@@ -142,7 +142,12 @@ impl Reconciler {
             let looked_at = clock::now();
             let (next_step, error) = match self.look(&view_nodes, &mut transition).await {
                 Ok(next_step) => (next_step, None),
-                Err(error) => (NextStep::default(), Some(error)),
+                Err(error) => {
+                    // Callers do not ask for a refresh while they expect a node back, so they
+                    // would never see this error.
+                    view_nodes.expect_back(Vec::new());
+                    (NextStep::default(), Some(error))
+                }
             };
             let is_fruitful = next_step.has_helped || next_step.newer.is_some();
             fruitless = match is_wanted && !is_fruitful {

@@ -10,7 +10,6 @@ use crate::clock;
 use crate::cluster::bootstrap::{self, Audience, Outcome};
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::progress::Listener;
-use crate::cluster::proposer::fresh_nonce;
 use crate::cluster::snapshot::{ClusterSnapshot, send_all};
 use crate::proto::membership::bootstrap::Goal;
 use crate::proto::membership::topology::Topology;
@@ -19,6 +18,7 @@ use crate::proto::membership::view::{Nonces, View};
 use crate::proto::node::message::{NodeStatus, ViewId};
 use crate::proto::quorum::majority;
 use crate::proto::time::outwait;
+use crate::runtime::random::fresh_nonce;
 use crate::telemetry::events;
 
 /// The risks that the caller accepts, in addition to the promise of

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use super::{Progress, RebalanceError, Rebalancer, Report};
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
-use crate::cluster::proposer::fresh_nonce;
 use crate::cluster::snapshot::STEP_TIMEOUT;
 use crate::error::{Cause, Error, NodeCause};
 use crate::node;
@@ -15,6 +14,7 @@ use crate::proto::membership::transition::{Goal, Obstacle, quarantine, seal};
 use crate::proto::node::message::{NodeState, Reply, Request};
 use crate::proto::quorum::majority;
 use crate::rebalancer::executor::Executor;
+use crate::runtime::random::fresh_nonce;
 
 impl Rebalancer {
     /// Seals nodes, so that their servers can restart or fail over without a wait and without

@@ -20,6 +20,7 @@ use rand::rngs::SysRng;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::clock;
+use crate::proto::node::message::Nonce;
 use crate::proto::time::Instant;
 use crate::runtime::stripes::Striped;
 
@@ -27,6 +28,11 @@ use crate::runtime::stripes::Striped;
 pub(crate) fn unique() -> u128 {
     let [number] = draw();
     number
+}
+
+/// Returns a nonce that was never used.
+pub(crate) fn fresh_nonce() -> Nonce {
+    format!("{:032x}", unique()).into()
 }
 
 fn draw<const N: usize>() -> [u128; N] {

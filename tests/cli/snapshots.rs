@@ -1,10 +1,11 @@
 //! Servers that come back with an outdated state, and files with outdated addresses.
 
 use ringlock_test_support::RedisServer;
+use ringlock_test_support::proxy::{Mode, Proxy};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::membership::SHORT;
+use crate::membership::{self, SHORT};
 use crate::testbed::{Job, Run, Testbed, WAIT, until};
 
 #[track_caller]
@@ -37,8 +38,8 @@ fn grown(times: &str) -> Testbed {
 }
 
 fn states(status: &Value) -> Vec<&str> {
-    let nodes = status["nodes"].as_array().unwrap().iter();
-    nodes.map(|node| node["state"].as_str().unwrap()).collect()
+    let nodes = membership::states(status).into_iter();
+    nodes.map(|(_, state)| state).collect()
 }
 
 #[test]
@@ -124,6 +125,17 @@ fn a_node_is_replaced_by_the_server_that_the_file_names_for_it() {
     change(&testbed, &format!("replace c --by d --url {}", urls[2]));
     let (_, status) = testbed.both(&["status", "--nodes", &urls.join(",")], 0);
     assert_eq!(states(&status), ["serving"; 3]);
+}
+
+#[test]
+fn doctor_warns_of_a_node_that_is_reached_at_another_address() {
+    let testbed = Testbed::short(1, 1, 1);
+    assert!(!testbed.run(&["doctor"]).stdout.contains("not at"));
+    let tunnel = Proxy::in_mode(testbed.servers[0].socket(), Mode::Pass);
+    testbed.configure(&[tunnel.url()], 1, SHORT);
+    let run = testbed.run(&["doctor"]);
+    let warning = format!("not at {}", tunnel.url());
+    assert!(run.stdout.contains(&warning), "{run:?}");
 }
 
 #[test]

@@ -36,6 +36,23 @@ fn by_urls(urls: &[String]) -> RouterBuilder {
     builder.configure(|config| config.router.max_ttl = ms(200))
 }
 
+fn with_prefix(urls: &[String]) -> RouterBuilder {
+    builder(urls).configure(|config| config.router.key_prefix = "lock/".into())
+}
+
+/// Tries to lock a key until the error has `text` in it. No attempt may succeed.
+async fn until_refused(router: &Router, text: &str) {
+    let begun = Instant::now();
+    loop {
+        let error = router.try_acquire(KEY).await.unwrap_err();
+        if format!("{error:#}").contains(text) {
+            return;
+        }
+        assert!(begun.elapsed() < RETURN, "{error:#}");
+        tokio::time::sleep(ms(20)).await;
+    }
+}
+
 fn servers(count: usize, arguments: &[&str]) -> (Vec<RedisServer>, Vec<String>) {
     let servers: Vec<_> = (0..count)
         .map(|_| RedisServer::start_with(arguments))
@@ -220,25 +237,37 @@ async fn a_router_with_the_default_key_prefix_adopts_the_clusters() {
 
 #[tokio::test]
 async fn a_router_does_not_follow_a_cluster_that_was_recreated_with_another_prefix() {
-    let (servers, urls) = servers(1, &[]);
-    let own = builder(&urls).configure(|config| config.router.key_prefix = "lock/".into());
-    let link = Proxy::in_mode(servers[0].socket(), Mode::Pass);
-    drop(own.connect().await.unwrap());
-    let own = builder(&[link.url()]).connect().await.unwrap();
-    link.set(Mode::Cut);
-    servers[0].flush();
-    let other = builder(&urls).connect().await.unwrap();
-    let _held = other.acquire(KEY).keep_alive().await.unwrap();
-    link.set(Mode::Pass);
-    let begun = Instant::now();
-    loop {
-        let error = own.try_acquire(KEY).await.unwrap_err();
-        if format!("{error:#}").contains("router.key_prefix") {
-            break;
+    for init in [Init::Wait, Init::Never] {
+        let (servers, urls) = servers(1, &[]);
+        let link = Proxy::in_mode(servers[0].socket(), Mode::Pass);
+        drop(with_prefix(&urls).connect().await.unwrap());
+        let own = builder(&[link.url()]).init(init).connect().await.unwrap();
+        if init == Init::Never {
+            // The router sees the loss, and waits for an operator.
+            servers[0].flush();
+            until_refused(&own, "ringlock force").await;
         }
-        assert!(begun.elapsed() < RETURN, "{error:#}");
-        tokio::time::sleep(ms(20)).await;
+        link.set(Mode::Cut);
+        servers[0].flush();
+        let other = builder(&urls).connect().await.unwrap();
+        let _held = other.acquire(KEY).keep_alive().await.unwrap();
+        link.set(Mode::Pass);
+        until_refused(&own, "router.key_prefix").await;
     }
+}
+
+/// The only router that remembers the cluster exits while it waits to restart it.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_restart_keeps_out_a_process_with_another_prefix() {
+    let (mut servers, urls) = servers(1, &[]);
+    let own = with_prefix(&urls).connect().await.unwrap();
+    servers[0].restart();
+    eventually(RETURN, "it is quarantined", || nonce(&servers[0]).is_some()).await;
+    own.shutdown().await;
+    let error = builder(&urls).connect().await.unwrap_err();
+    assert!(error.to_string().contains("another key_prefix"), "{error}");
+    let again = with_prefix(&urls).connect().await.unwrap();
+    assert_eq!(again.view().topology().key_prefix(), Some("lock/"));
 }
 
 #[tokio::test]

@@ -93,7 +93,7 @@ pub(crate) async fn connect(
         status.incarnation = String::from_utf8_lossy(stamp::text(&dialect.incarnation)).into();
     }
     if has_broken_seal(&status, &identity) {
-        let nonce = format!("{:032x}", random::unique()).into();
+        let nonce = random::fresh_nonce();
         exchange
             .call(&dialect, &quarantine(&status, nonce), MARK)
             .await?;
