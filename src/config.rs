@@ -243,8 +243,8 @@ impl RouterConfig {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Init {
-    /// Initialise it, and wait for up to `max_ttl` before the first grant, until locks
-    /// have expired that its servers may have forgotten.
+    /// Initialise it, and wait before the first grant until locks have expired that its servers
+    /// may have forgotten: for up to `max_ttl`, plus `view_lease` with several nodes.
     #[default]
     Wait,
     /// Initialise it at once: the operator guarantees that nothing was locked.

@@ -204,7 +204,10 @@ impl Explored {
             Move::Send(requests) => {
                 let view = coordinator.transition.view();
                 let orders = requests.into_iter().filter_map(|(name, request)| {
-                    let is_quarantine = matches!(request, Request::Quarantine { .. });
+                    let is_quarantine = matches!(
+                        request,
+                        Request::Quarantine { .. } | Request::QuarantineWithView { .. }
+                    );
                     let to = home_of(&name);
                     is_quarantine.then(|| (to, mutations::quarantine(scenario, view, to, request)))
                 });

@@ -57,6 +57,17 @@ pub(crate) const FAILOVER_AND_LOSS: Scenario = Scenario {
     ..FAILOVER_CONFIRMED
 };
 
+/// The owner is replaced by an empty server, the others restart empty, and the only process that
+/// reaches them knows no view.
+pub(crate) const REPLACED_AND_FORGOTTEN: Scenario = Scenario {
+    name: "replaced owner, then a first start",
+    loss: Some(Loss::Replacement),
+    losses: 3,
+    losable: &[0, 1, 2],
+    sources: &[Source::File(FAILOVER_CONFIRMED.plan())],
+    ..FAILOVER_AND_LOSS
+};
+
 /// The only node fails over, and its sentinels name the old primary.
 pub(crate) const FAILOVER_OF_ONE: Scenario = Scenario {
     name: "failover of the only node",
@@ -341,6 +352,8 @@ each_holds! {
     a_failover_with_a_lost_majority_breaks_no_claim: FAILOVER_AND_LOSS,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_failover_of_the_only_node_breaks_no_claim: FAILOVER_OF_ONE,
+    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
+    a_first_start_after_a_replacement_breaks_no_claim: REPLACED_AND_FORGOTTEN,
     a_shorter_max_ttl_breaks_no_claim: STALE_FILE,
     a_shorter_max_ttl_at_a_snapshot_breaks_no_claim: STALE_FILE_ALONE,
     one_url_breaks_no_claim: ONE_URL,

@@ -20,8 +20,8 @@ use crate::changes::{
 };
 use crate::deployments::{
     DURABLE, FAILOVER, FAILOVER_AND_LOSS, FAILOVER_CONFIRMED, FAILOVER_OF_ONE, FORCED_START,
-    LARGER_FILE, OLD_SNAPSHOT, ONE_URL, ONE_URL_ALONE, RETIRED_URL, SLOW_CLOCK, SLOW_CLOCKS,
-    STALE_FILE, STALE_FILE_ALONE,
+    LARGER_FILE, OLD_SNAPSHOT, ONE_URL, ONE_URL_ALONE, REPLACED_AND_FORGOTTEN, RETIRED_URL,
+    SLOW_CLOCK, SLOW_CLOCKS, STALE_FILE, STALE_FILE_ALONE,
 };
 use crate::forgotten::{APART, CONFIGURED, FLUSHED, PROMOTED, RIVAL_NEWCOMERS};
 use crate::graced::{GRACE, GRACE_OF_THREE};
@@ -216,9 +216,9 @@ each_is_caught! { Mutant;
     with_a_clock_that_is_stepped_during_a_restart: StepIgnored in STEPPED,
     without_an_exclusion: NoExclusion in FAILOVER,
     with_an_exclusion_that_few_serve: ExclusionUnserved in FAILOVER,
-    #[ignore = "minutes: scripts/model.sh"]
     without_the_view_lease_after_an_exclusion: NoViewLeaseAfterExclusion in FAILOVER_CONFIRMED,
     without_the_view_lease_in_a_restart: NoViewLeaseInRestart in FAILOVER_AND_LOSS,
+    without_the_view_lease_in_a_first_start: NoViewLeaseInFirstStart in REPLACED_AND_FORGOTTEN,
     with_a_replaced_server_left_running: ReplacedIgnored in FAILOVER_OF_ONE,
     with_a_stored_wait_ignored: RecordIgnored in STALE_FILE,
     with_a_stored_member_count_ignored: RecordIgnored in ONE_URL,

@@ -172,13 +172,19 @@ pub(crate) fn quarantine(
     to: usize,
     mut request: Request,
 ) -> Request {
-    if let Request::Quarantine { nonce, .. } = &mut request
+    if let Request::Quarantine { nonce, .. } | Request::QuarantineWithView { nonce, .. } =
+        &mut request
         && scenario.is(Mutant::NoQuarantine)
         && let Some(node) = member(view, to)
     {
         *nonce = Arc::clone(view.nonce(node));
     }
     if let Request::Quarantine {
+        expected_nonce,
+        nonce,
+        ..
+    }
+    | Request::QuarantineWithView {
         expected_nonce,
         nonce,
         ..

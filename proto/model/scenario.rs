@@ -40,6 +40,8 @@ pub(crate) enum Loss {
     /// A replica without the entries takes the owner's place. The owner's server runs on, and
     /// client 0 stays connected to it.
     Failover,
+    /// The same with an empty server in the owner's place.
+    Replacement,
     /// Another incarnation with every write, which a process may re-stamp.
     Durable,
     /// The node is sealed, and restarts with its data or an earlier copy of them.
@@ -438,9 +440,11 @@ pub(crate) enum Mutant {
     NoViewLeaseAfterExclusion,
     /// The wait of a cluster that restarts leaves out `view_lease`.
     NoViewLeaseInRestart,
+    /// So does the wait of a first start.
+    NoViewLeaseInFirstStart,
     /// A bootstrap does not stop a replaced server that it can reach.
     ReplacedIgnored,
-    /// A bootstrap ignores the requirements that other processes have stored.
+    /// A bootstrap ignores the requirements and the view that other processes have stored.
     RecordIgnored,
     /// A bootstrap ignores the view that a server has kept.
     StoredViewIgnored,

@@ -156,14 +156,19 @@ impl Explored {
         if is_outdated && statuses.all(|status| status.nonce.is_none()) {
             return None;
         }
-        let goal = Goal::first(plan.topology(), names_all_nodes, false);
+        let mut goal = Goal::first(plan.topology(), names_all_nodes, false);
+        if self.scenario.is(Mutant::NoViewLeaseInFirstStart) {
+            goal.requirements.wait = span(plan.max_ttl);
+        }
         Some((goal, plan.homes()))
     }
 
     fn stored(&self, world: &World, plan: Plan) -> Option<Arc<View>> {
         // The operator of these scenarios runs an earlier version, which keeps no document.
         let is_erased = matches!(self.scenario.change, Change::Force { .. });
-        if is_erased || self.scenario.is(Mutant::StoredViewIgnored) {
+        let is_ignored =
+            self.scenario.is(Mutant::StoredViewIgnored) || self.scenario.is(Mutant::RecordIgnored);
+        if is_erased || is_ignored {
             return None;
         }
         let stored = world.nodes[plan.homes()].iter().filter_map(|table| {
@@ -260,9 +265,7 @@ impl Explored {
             },
             Step::Stop(reason) => {
                 self.see(match reason {
-                    StopReason::LargerCluster(_)
-                    | StopReason::OtherKeyPrefix
-                    | StopReason::ClocksDisagree(_) => Seen::Refused,
+                    StopReason::LargerCluster(_) | StopReason::ClocksDisagree(_) => Seen::Refused,
                     StopReason::Superseded | StopReason::ChangeAccepted => Seen::Disturbed,
                 });
                 Stage::Idle
@@ -363,7 +366,8 @@ impl Explored {
         (who, to): (usize, usize),
         request: &mut Request,
     ) {
-        if let Request::Quarantine { expected_nonce, .. } = request
+        if let Request::Quarantine { expected_nonce, .. }
+        | Request::QuarantineWithView { expected_nonce, .. } = request
             && *expected_nonce == self.status_for(world, who, to).nonce
         {
             *expected_nonce = faults::status(&world.nodes[to]).nonce;

@@ -270,6 +270,10 @@ impl Explored {
                 world.nodes[to] = Shared::new(LockTable::new("run-1"));
             }
             Some(Loss::Failover) => world.fail_over(to),
+            Some(Loss::Replacement) => {
+                world.fail_over(to);
+                world.nodes[to] = Shared::new(LockTable::new("run-2"));
+            }
             Some(Loss::Durable) => world.nodes[to].update(|table| {
                 table.restart("run-2");
                 if self.scenario.is(Mutant::RestampAfterLoss) {

@@ -403,7 +403,7 @@ impl Explored {
                 {
                     acts.push(Act::Lose(to, Entries::Gone));
                 }
-                Some(Loss::Failover | Loss::Durable)
+                Some(Loss::Failover | Loss::Replacement | Loss::Durable)
                     if world.losses < scenario.losses && is_losable && faults::serves(table, 1) =>
                 {
                     acts.push(Act::Lose(to, Entries::Gone));

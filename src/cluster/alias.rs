@@ -31,10 +31,18 @@ pub(crate) struct AliasedNode {
     /// The node at the view's address, once the alias was rejected.
     direct: OnceLock<Arc<dyn Node>>,
     is_direct: AtomicBool,
-    /// The listed server has answered at the alias, so the alias is not outdated.
+    /// The listed server has answered at the alias, so the alias once led to the node.
     is_verified: AtomicBool,
-    /// The view and the alias's answer on which the present choice is based.
-    basis: Mutex<Option<(ViewId, Option<NodeStatus>)>>,
+    basis: Mutex<Option<Basis>>,
+}
+
+/// What the present choice of an address is based on.
+#[derive(Debug, PartialEq)]
+struct Basis {
+    view: ViewId,
+    at_alias: Option<NodeStatus>,
+    /// The answer at the address that was in use.
+    in_use: Option<NodeStatus>,
 }
 
 impl AliasedNode {
@@ -82,15 +90,17 @@ impl AliasedNode {
             self.is_verified.fetch_or(!was_direct, Ordering::Relaxed);
             return Ok(false);
         }
-        if self.is_verified.load(Ordering::Relaxed) {
-            return Ok(false);
-        }
+        // A verified alias is checked too: it may lead to a primary that has been replaced since.
         let at_alias = if was_direct {
             ask_status(&*self.alias).await
         } else {
             status.cloned()
         };
-        let basis = Some((view.id(), at_alias.clone()));
+        let basis = Some(Basis {
+            view: view.id(),
+            at_alias: at_alias.clone(),
+            in_use: status.cloned(),
+        });
         if *self.basis.lock() == basis {
             return Ok(false);
         }

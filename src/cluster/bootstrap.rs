@@ -257,10 +257,9 @@ fn stopped(reason: StopReason, servers: &[NodeHandle]) -> Result<Outcome, Error>
         StopReason::Superseded => return Ok(Outcome::Interrupted),
         StopReason::ChangeAccepted => return Ok(Outcome::ChangeAccepted),
         StopReason::LargerCluster(index) => format!(
-            "node {} has lost its data, and waits to be readmitted to a cluster that has more nodes than this process names, or other ones: connect to another node of that cluster as well, or better to all of them; if that cluster is gone for good, empty this server",
+            "node {} has lost its data, and waits to be readmitted to a cluster that has more nodes than this process names: connect to another node of that cluster as well, or better to all of them; if that cluster is gone for good, empty this server",
             servers[index].name
         ),
-        StopReason::OtherKeyPrefix => "the nodes have lost their data, and belong to a cluster with another key_prefix than this process has: run `ringlock init` with the cluster's key_prefix; if that cluster is gone for good, empty the servers".into(),
         StopReason::ClocksDisagree(indexes) => {
             let offsets = indexes.iter().map(|&index| clock_offset(&servers[index]));
             format!(

@@ -51,6 +51,7 @@ pub(crate) fn adopt_key_prefix(
     };
     registry.set_key_prefix(&prefix)?;
     options.topology = options.topology.clone().with_key_prefix(&prefix);
+    options.has_adopted_prefix = true;
     Ok(true)
 }
 
@@ -105,6 +106,10 @@ pub(crate) fn report(options: &ConnectOptions, view: &View, seeds: &[NodeHandle]
     // D17. Applications may share a cluster under different prefixes on purpose.
     if let Some((served, own)) = differing_prefixes(options, view) {
         events::other_key_prefix(view.id(), served, own);
+    }
+    // D12: empty servers cannot supply the prefix.
+    if options.init != Init::Never && options.has_adopted_prefix {
+        events::adopted_key_prefix(view.id(), view.topology().key_prefix().unwrap_or_default());
     }
     // A file's `max_ttl` is reported as a mismatch.
     let (own, served) = (options.topology.max_ttl(), view.topology().max_ttl());

@@ -125,17 +125,14 @@ async fn round(options: &mut ConnectOptions, registry: &NodeRegistry) -> Result<
     {
         return Box::pin(round(options, registry)).await;
     }
-    let is_forced = continues_force(options, &snapshot);
-    if let Some(known) = known.as_ref().filter(|_| is_forced) {
-        // Running routers follow a minority of their nodes only under the cluster's name.
-        let name = &known.topology().cluster;
-        options.topology.cluster.clone_from(name);
-    }
-    let Some(known) = known.filter(|_| !is_forced) else {
-        return match snapshot.complete().filter(|_| !is_served) {
-            Some(statuses) => first_start(options, &seeds, statuses).await,
-            None => Ok(Round::silent(&snapshot)),
-        };
+    let known = match known {
+        Some(known) if !continues_force(options, &snapshot) => known,
+        forced => {
+            return match snapshot.complete().filter(|_| !is_served) {
+                Some(statuses) => first_start(options, forced.as_ref(), &seeds, statuses).await,
+                None => Ok(Round::silent(&snapshot)),
+            };
+        }
     };
     let names = snapshot.names_in(&known);
     if !names.is_empty() {
@@ -168,26 +165,28 @@ fn continues_force(options: &ConnectOptions, snapshot: &ClusterSnapshot<'_>) -> 
     is_file && snapshot.statuses.iter().all(is_forced)
 }
 
-/// Bootstraps a cluster that no configured server remembers.
+/// Bootstraps the configured nodes as a new cluster, or as what an interrupted `force` has left
+/// of the cluster of `forced`.
 async fn first_start(
     options: &ConnectOptions,
+    forced: Option<&View>,
     seeds: &[NodeHandle],
     statuses: Vec<NodeStatus>,
 ) -> Result<Round, Error> {
     if options.init == Init::Never {
         return Err(Error::Uninitialised {
-            detail: "no node has any state and init = \"never\": connect once with init = \"wait\" (or \"now\" if nothing was locked)".into(),
+            detail: "the configured nodes have no state, and init = \"never\": if they are all the nodes of the cluster, connect once with init = \"wait\" (or \"now\" if nothing was locked); if not, list the other nodes too".into(),
         });
     }
     options.topology.check_new().map_err(ConfigError::from)?;
     // Nothing was locked before on in-memory nodes.
     let is_embedded = seeds.iter().all(|seed| seed.node.is_embedded());
     let is_unused = options.init == Init::Now || is_embedded;
-    let goal = Goal::first(
-        options.topology.clone(),
-        options.on_mismatch.is_some(),
-        is_unused,
-    );
+    let topology = options.topology.clone();
+    let goal = match forced {
+        Some(view) => Goal::finish_force(view, topology),
+        None => Goal::first(topology, options.on_mismatch.is_some(), is_unused),
+    };
     start(options, goal, seeds, statuses).await
 }
 

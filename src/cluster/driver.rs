@@ -102,7 +102,9 @@ pub(crate) fn log(view: &View, next: &Move) {
         };
         match request {
             Request::Quarantine { nonce, .. } if is_whole(nonce) => events::whole(name),
-            Request::Quarantine { .. } => events::quarantined(name),
+            Request::Quarantine { .. } | Request::QuarantineWithView { .. } => {
+                events::quarantined(name)
+            }
             _ => events::behind(name, view.id()),
         }
     }

@@ -18,6 +18,8 @@ pub(crate) struct ConnectOptions {
     pub(crate) tolerance: Duration,
     /// Receives what the connect waits for.
     pub(crate) listener: Listener,
+    /// Whether the key prefix is the cluster's instead of the configured one.
+    pub(crate) has_adopted_prefix: bool,
     /// Whether to connect with a view that the servers have only stored, and none serves.
     pub(crate) accepts_stored_view: bool,
 }

@@ -286,18 +286,12 @@ impl Reconciler {
             VoteOutlook::Awaits(nodes) => Some(KeptOut::Awaits {
                 nodes: nodes.clone(),
             }),
-            VoteOutlook::NeedsForce(doubt) => Some(KeptOut::NeedsForce {
-                reason: doubt.to_string(),
-            }),
+            VoteOutlook::NeedsForce(doubt) => Some(KeptOut::needs_force(doubt)),
             VoteOutlook::StartsAnew if self.options.init == Init::Never => {
-                Some(KeptOut::NeedsForce {
-                    reason: "init = \"never\" (a router with init = \"wait\" starts the cluster again unattended)".into(),
-                })
+                Some(KeptOut::needs_init())
             }
             VoteOutlook::StartsAnew if self.doubtful == Some(view_nodes.view.id()) => {
-                Some(KeptOut::NeedsForce {
-                    reason: RestartObstacle::Passage.to_string(),
-                })
+                Some(KeptOut::needs_force(&RestartObstacle::Passage))
             }
             VoteOutlook::StartsAnew => {
                 self.start_again(view_nodes);

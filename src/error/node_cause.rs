@@ -137,9 +137,24 @@ pub enum KeptOut {
     },
     /// Most nodes lost their data, and only an operator can decide what to do.
     NeedsForce {
-        /// The reason.
+        /// The reason, and the command that continues.
         reason: String,
     },
+}
+
+impl KeptOut {
+    pub(crate) fn needs_force(obstacle: &impl fmt::Display) -> Self {
+        let reason = format!("{obstacle}: only an operator can continue, with `ringlock force`");
+        Self::NeedsForce { reason }
+    }
+
+    pub(crate) fn needs_init() -> Self {
+        let reason =
+            "init = \"never\": run `ringlock init`, or connect a router with init = \"wait\"";
+        Self::NeedsForce {
+            reason: reason.into(),
+        }
+    }
 }
 
 impl fmt::Display for KeptOut {
@@ -167,10 +182,7 @@ impl fmt::Display for KeptOut {
                 f,
                 "cannot serve, because the server of node {node} refuses ringlock's writes: {error}"
             ),
-            Self::NeedsForce { reason } => write!(
-                f,
-                "most nodes lost their data and {reason}: only an operator can continue, with `ringlock force`"
-            ),
+            Self::NeedsForce { reason } => write!(f, "most nodes lost their data and {reason}"),
         }
     }
 }

@@ -203,6 +203,7 @@ impl RouterBuilder {
             on_mismatch: (!config.only_seeds).then_some(config.router.on_mismatch),
             tolerance: config.router.connect_timeout,
             listener,
+            has_adopted_prefix: false,
             accepts_stored_view: config.accepts_stored_view,
         };
         establish(&config, options, Arc::new(registry)).await

@@ -277,6 +277,15 @@ pub(crate) fn short_max_ttl(view: ViewId, served: Duration, own: Duration) {
     ));
 }
 
+/// A process that may create a cluster would create it with another key prefix.
+pub(crate) fn adopted_key_prefix(view: ViewId, served: &str) {
+    const RISK: &str = "if the servers restart empty, this process recreates the cluster with the default prefix and a key can have two holders: configure key_prefix, or set init = \"never\" (RINGLOCK_INIT=never for the CLI)";
+    warn!(target: VIEW, event = "adopted_key_prefix", %view, served = %Plain(served), "this process uses the cluster's key_prefix without having it configured; {RISK}");
+    notice::unless_heard(&Plain(format_args!(
+        "warning: the cluster's key_prefix \"{served}\" is not configured here; {RISK}"
+    )));
+}
+
 /// A sentinel does not list the servers of its service.
 #[cfg(feature = "redis")]
 pub(crate) fn sentinel_refused(service: &str, reply: &str) {

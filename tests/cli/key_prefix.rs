@@ -29,9 +29,14 @@ fn the_default_prefix_adopts_the_clusters_by_file_and_by_url() {
             run
         };
         assert_eq!(run(&["locks", "-o", "name"]).stdout, "job\n");
-        for command in ["status", "doctor", "init"] {
-            run(&[command]);
+        for command in [&["status"][..], &["doctor", "--no-init"], &["init"]] {
+            run(command);
         }
+        // A process that may create the cluster would create it with the default prefix.
+        let doctor = testbed.run(&[&["doctor"], source].concat());
+        assert!(doctor.stdout.contains("FAIL key prefix"), "{doctor:?}");
+        let exec = testbed.run(&[&["exec", "other"], source, &["--", "true"]].concat());
+        assert!(exec.stderr.contains("not configured here"), "{exec:?}");
         let top = testbed.command(&[&["top", "--json", "--every", "500ms"], source].concat());
         let mut top = Job::of(&testbed, top);
         until("top shows the lock", || {

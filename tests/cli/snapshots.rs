@@ -76,8 +76,13 @@ fn a_running_router_keeps_an_old_snapshot_from_becoming_a_smaller_cluster() {
     });
     holder.signal(Signal::CONT);
     let run = Run::of(outdated.wait_with_output().unwrap());
-    assert_eq!(run.code, 3, "{run:?}");
-    assert!(run.stderr.contains("has more nodes"), "{run:?}");
+    assert_eq!(run.code, 0, "{run:?}");
+    // It took the lock from the two other replicas: its own server is still kept out.
+    let status = testbed.run(&["status", "--json", "--nodes", &testbed.urls().join(",")]);
+    assert_eq!(
+        states(&status.json()),
+        ["quarantined", "serving", "serving"]
+    );
 }
 
 #[test]
@@ -171,14 +176,32 @@ fn a_file_does_not_lead_into_the_cluster_of_a_reused_server() {
 }
 
 #[test]
-fn readmit_restarts_a_cluster_that_has_lost_its_majority() {
+fn readmit_restarts_a_cluster_that_has_lost_most_or_all_nodes() {
     let mut testbed = Testbed::short(3, 3, 1);
+    for lost in [2, 3] {
+        testbed.servers[..lost]
+            .iter_mut()
+            .for_each(RedisServer::restart);
+        succeed(&testbed, "ringlock readmit --wait");
+        let (_, status) = testbed.both(&["status"], 0);
+        assert_eq!(states(&status), ["serving"; 3]);
+    }
+}
+
+#[test]
+fn init_is_advised_and_works_where_no_process_may_restart_a_lost_majority() {
+    let mut testbed = Testbed::short(3, 3, 3);
+    let file = std::fs::read_to_string(testbed.file()).unwrap();
+    std::fs::write(testbed.file(), file.replace("\"now\"", "\"never\"")).unwrap();
     testbed.servers[..2]
         .iter_mut()
         .for_each(RedisServer::restart);
-    succeed(&testbed, "ringlock readmit --wait");
-    let (_, status) = testbed.both(&["status"], 0);
-    assert_eq!(states(&status), ["serving"; 3]);
+    for line in ["ringlock exec k -w 1 -- true", "ringlock readmit --wait"] {
+        let run = testbed.shell(line);
+        assert!(run.stderr.contains("run `ringlock init`"), "{run:?}");
+    }
+    succeed(&testbed, "ringlock init");
+    succeed(&testbed, "ringlock exec k -n -- true");
 }
 
 #[test]

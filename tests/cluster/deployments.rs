@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use ringlock::proto::membership::placeholder::excluded_at;
 use ringlock::proto::time::outwait;
-use ringlock::{Error, Guard, Init, IntoConfig, Router, RouterBuilder};
+use ringlock::{Config, Error, Guard, Init, IntoConfig, PermitLimit, Router, RouterBuilder};
 use ringlock_test_support::proxy::{Mode, Proxy, Target};
 use ringlock_test_support::shim::{self, Shim};
 use ringlock_test_support::{KEY, RENEWED_TTL, RedisServer, eventually, ms, name, wait_until};
@@ -245,7 +245,7 @@ async fn a_router_does_not_follow_a_cluster_that_was_recreated_with_another_pref
         if init == Init::Never {
             // The router sees the loss, and waits for an operator.
             servers[0].flush();
-            until_refused(&own, "ringlock force").await;
+            until_refused(&own, "ringlock init").await;
         }
         link.set(Mode::Cut);
         servers[0].flush();
@@ -258,16 +258,46 @@ async fn a_router_does_not_follow_a_cluster_that_was_recreated_with_another_pref
 
 /// The only router that remembers the cluster exits while it waits to restart it.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_interrupted_restart_keeps_out_a_process_with_another_prefix() {
+async fn an_interrupted_restart_is_finished_with_the_settings_of_the_cluster() {
     let (mut servers, urls) = servers(1, &[]);
-    let own = with_prefix(&urls).connect().await.unwrap();
+    let permits = |permits| {
+        let prefix = "api".into();
+        move |config: &mut Config| config.permits = vec![PermitLimit { prefix, permits }]
+    };
+    let own = with_prefix(&urls).configure(permits(1));
+    let own = own.connect().await.unwrap();
+    let topology = own.view().topology().clone();
     servers[0].restart();
     eventually(RETURN, "it is quarantined", || nonce(&servers[0]).is_some()).await;
     own.shutdown().await;
-    let error = builder(&urls).connect().await.unwrap_err();
-    assert!(error.to_string().contains("another key_prefix"), "{error}");
-    let again = with_prefix(&urls).connect().await.unwrap();
-    assert_eq!(again.view().topology().key_prefix(), Some("lock/"));
+    let outdated = builder(&urls).configure(permits(3));
+    let view = outdated.connect().await.unwrap().view();
+    assert_eq!(view.topology().key_prefix(), Some("lock/"));
+    assert_eq!(view.topology().permits, topology.permits);
+}
+
+/// The address of the only node fails over, and the old server loses its state and keeps running.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_router_that_names_the_old_primary_follows_the_address_in_the_view() {
+    let (mut servers, urls) = servers(2, &[]);
+    let directory = tempfile::tempdir().unwrap();
+    let target = Target::new(servers[0].socket());
+    let address = Proxy::on(directory.path().join("a"), target.clone(), Mode::Pass);
+    let current = builder(&[address.url()]).connect().await.unwrap();
+    let direct = builder(&urls[..1]).connect().await.unwrap();
+    // A check of the cluster verifies the direct address.
+    direct.rebalancer().readmit([], |_| {}).await.unwrap();
+    target.set(servers[1].socket());
+    address.hang_up();
+    let held = current
+        .acquire(KEY)
+        .keep_alive()
+        .wait(RETURN)
+        .await
+        .unwrap();
+    servers[0].restart();
+    until_refused(&direct, "is held by").await;
+    assert_eq!(direct.view().id().epoch, held.fence().epoch());
 }
 
 #[tokio::test]

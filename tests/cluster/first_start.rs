@@ -32,7 +32,8 @@ fn builder(servers: &[&RedisServer], max_ttl: Duration) -> RouterBuilder {
         builder.node(name(index), server.url())
     });
     builder.ttl(ms(200)).configure(move |config| {
-        config.router.max_ttl = max_ttl;
+        // Several nodes also wait for the view lease.
+        (config.router.max_ttl, config.router.view_lease) = (max_ttl, ms(100));
     })
 }
 

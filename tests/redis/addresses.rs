@@ -39,14 +39,9 @@ async fn a_server_that_lost_its_data_is_no_new_cluster() {
     let (mut servers, urls, first) = named().await;
     servers[0].0.kill();
     servers[0].0.spawn();
-    let error = Router::connect(&*urls[0]).await.unwrap_err();
-    assert!(matches!(error, Error::Uninitialised { .. }), "{error}");
-    assert!(
-        error.to_string().contains("connect to another node"),
-        "{error}"
-    );
-    let second = Router::connect(&urls[..2]).await.unwrap();
-    assert_eq!(second.view().id().epoch, first.view().id().epoch);
+    // The running router stores its view on the server, which leads to the other nodes.
+    let second = Router::connect(&*urls[0]).await.unwrap();
+    assert_eq!(second.view().topology(), first.view().topology());
 }
 
 /// It has waited for a moment when another process marks the server. That one waits for as

@@ -7,9 +7,9 @@
 //! 2. Wait until every server has granted nothing for as long as any earlier lease can last.
 //! 3. Send a view that lists the nonces of step 1.
 //!
-//! All progress is stored on the servers: each knows since when it is quarantined, and its
-//! nonce carries the [`Requirements`]. Any process can therefore continue after another one
-//! has exited, and the strictest requirements apply whichever process finishes.
+//! All progress is stored on the servers: each knows since when it is quarantined, its
+//! nonce carries the [`Requirements`], and it stores the latest known view. Any process can
+//! therefore continue after another one has exited, and the strictest requirements apply whichever process finishes.
 //!
 //! The process whose nonce is on the first server is the *leader*; the others follow, and take
 //! over when the leader is late or knows less. Leadership only avoids wasted work. At most one
@@ -29,9 +29,9 @@ use self::server::Server;
 pub use self::server::{History, Report};
 use crate::lease::EPOCH_LEAP;
 use crate::membership::new_start::START_LEAP;
-use crate::membership::quarantine_record::{QuarantineRecord, Requirements, recorded_nodes};
-use crate::membership::requests::quarantine;
-use crate::membership::topology::{LONGEST_SPAN, TopologyError};
+use crate::membership::quarantine_record::{QuarantineRecord, Requirements};
+use crate::membership::requests::{quarantine, quarantine_with_view};
+use crate::membership::topology::TopologyError;
 use crate::membership::view::{Nonces, View};
 use crate::node::message::{Ballot, NodeStatus, Nonce, Reply, Request};
 use crate::time::{Instant, outwait};
@@ -59,15 +59,14 @@ pub enum Step {
 /// Why a bootstrap cannot continue.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum StopReason {
-    /// A server has adopted a view since the bootstrap began.
+    /// Since the bootstrap began, a server has adopted a view, or may have stored a later one
+    /// than this process knows.
     Superseded,
     /// A surviving member has accepted a membership change. The lost members may have decided
     /// that change, so the cluster may be running on other nodes.
     ChangeAccepted,
     /// The server at this index belongs to a cluster with nodes that the goal does not name.
     LargerCluster(usize),
-    /// The servers belong to a cluster with another key prefix than the goal's.
-    OtherKeyPrefix,
     /// The clocks of the servers at these indexes are hours away from this process's clock.
     ClocksDisagree(Vec<usize>),
 }
@@ -156,8 +155,11 @@ impl Bootstrap {
         debug_assert_eq!(reports.len(), self.servers.len());
         let clocks: Vec<_> = reports.iter().map(|report| report.wall_clock).collect();
         self.calendar = agreed_epoch(wall_clock, &clocks);
+        let own = self.goal.requirements;
         for (server, report) in self.servers.iter_mut().zip(reports) {
-            if server.has_adopted(&report.status) {
+            // T5: the driver has read the views that were stored before the bootstrap began.
+            let is_outdated = server.has_later_record(&report.status, own.epoch) && !own.is_forced;
+            if is_outdated || server.has_adopted(&report.status) {
                 self.stopped = Some(StopReason::Superseded);
             }
             server.observe(now, report);
@@ -168,7 +170,10 @@ impl Bootstrap {
     /// Records the reply to a [`Step::Send`].
     pub fn on_reply(&mut self, now: Instant, server: usize, request: &Request, reply: &Reply) {
         match (request, reply) {
-            (Request::Quarantine { nonce, .. }, Reply::Done) => {
+            (
+                Request::Quarantine { nonce, .. } | Request::QuarantineWithView { nonce, .. },
+                Reply::Done,
+            ) => {
                 self.servers[server].on_quarantined(now, nonce);
             }
             (Request::Prepare { .. }, Reply::Promised(accepted)) => {
@@ -211,7 +216,11 @@ impl Bootstrap {
             };
             let mut record = QuarantineRecord::new(&server.name, required);
             record.skipped = skipped;
-            let request = quarantine(&server.status, record.to_nonce(&fresh()));
+            let nonce = record.to_nonce(&fresh());
+            let request = match &self.goal.known_view {
+                Some(view) => quarantine_with_view(&server.status, nonce, view),
+                None => quarantine(&server.status, nonce),
+            };
             return Ok(Step::Send(index, request));
         }
         // The history is read after the last quarantine, and confirms all of them (T1).
@@ -233,12 +242,9 @@ impl Bootstrap {
     /// more nodes than the remembered one. A process that restarts the remembered view needs
     /// this node too, so at most one of the two succeeds (T5).
     pub fn adopts_first(&self) -> Option<&str> {
-        let (required, topology) = (self.requirements(), &self.goal.topology);
-        if required.members >= topology.nodes.len() {
-            return None;
-        }
-        let recorded = recorded_nodes(topology, required).and_then(|names| names.first().copied());
-        recorded.or(self.goal.stored_member.as_deref())
+        let has_grown = self.requirements().members < self.goal.topology.nodes.len();
+        let known = self.goal.known_view.as_ref().filter(|_| has_grown)?;
+        known.members().next().map(|member| member.name.as_str())
     }
 
     /// Returns true if the first server has this process's nonce.
@@ -261,14 +267,8 @@ impl Bootstrap {
 
     /// Combines what this process knows with what the servers have stored.
     fn requirements(&self) -> Requirements {
-        let mut own = self.goal.requirements;
+        let own = self.goal.requirements;
         let records = self.servers.iter().filter_map(Server::record);
-        // A process with only URLs has a default `max_ttl`, not the cluster's.
-        let has_max_ttl = |record: QuarantineRecord| !record.requirements.max_ttl.is_zero();
-        let defers = !self.goal.names_all_nodes && records.clone().any(has_max_ttl);
-        if defers {
-            own.wait = Duration::ZERO;
-        }
         let mut required = records.fold(own, |all, record| all.merge(record.requirements));
         if own.is_forced {
             let Requirements { epoch, wait, .. } = required;
@@ -279,9 +279,9 @@ impl Bootstrap {
         // T3: without the view of that epoch, its other members are unknown.
         let has_peers = served > required.epoch || required.members > 1;
         required.epoch = required.epoch.max(served);
-        if own.epoch == 0 && required.epoch > 0 && has_peers && !defers {
-            let wait = own.wait + self.goal.topology.view_lease();
-            required.wait = required.wait.max(wait);
+        if own.epoch == 0 && required.epoch > 0 && has_peers {
+            let topology = &self.goal.topology;
+            required.wait = (required.wait).max(topology.max_ttl() + topology.view_lease());
         }
         required
     }
@@ -303,23 +303,12 @@ impl Bootstrap {
         let is_waived = required.epoch == 0 && self.goal.is_unused;
         // A file may describe a smaller cluster than an abandoned first start did.
         let may_shrink = is_waived || required.epoch == 0 && self.goal.names_all_nodes;
-        let (own, topology) = (self.goal.requirements, &self.goal.topology);
-        let knows_less = required.epoch > own.epoch;
-        let has_other_names = knows_less
-            && self.goal.names_all_nodes
-            && required.names != 0
-            && recorded_nodes(topology, required).is_none();
-        if (required.members > topology.nodes.len() || has_other_names) && !may_shrink {
+        if required.members > self.goal.topology.nodes.len() && !may_shrink {
             // Another process may be about to finish the first start of the larger cluster.
             let wait = self.wait_for_leader().filter(|_| required.epoch == 0);
             let has_record = |server: &Server| server.record().is_some();
             let server = self.servers.iter().position(has_record).unwrap_or(0);
             return wait.or(Some(Step::Stop(StopReason::LargerCluster(server))));
-        }
-        // C12: the cluster's routers would not exclude those that adopt this process's prefix.
-        if knows_less && required.prefix != 0 && required.prefix != own.prefix {
-            let stop = Step::Stop(StopReason::OtherKeyPrefix);
-            return self.wait_for_leader().or(Some(stop));
         }
         // T4: only the calendar keeps the fences above those of a forgotten cluster.
         let (_, wrong_clocks) = &self.calendar;
@@ -382,9 +371,7 @@ impl Bootstrap {
             _ => START_LEAP,
         };
         let epoch = required.epoch.saturating_add(margin).max(self.calendar.0);
-        let mut topology = self.goal.topology.clone().named(name);
-        let max_ttl = required.max_ttl.min(LONGEST_SPAN).as_millis() as u64;
-        topology.max_ttl_ms = topology.max_ttl_ms.max(max_ttl);
+        let topology = self.goal.topology.clone().named(name);
         let is_member = |server: &&Server| topology.nodes.iter().any(|n| n.name == server.name);
         let nonces: Nonces = (self.servers.iter().filter(is_member))
             .filter_map(|server| Some((server.name.clone(), server.status.nonce.clone()?)))

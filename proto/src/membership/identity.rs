@@ -67,7 +67,19 @@ pub fn rejects_alias(
     if at_alias.is_some_and(|status| is_listed(view, node, status)) {
         return false;
     }
-    at_view_address.is_some_and(is_node) || !(is_translated || at_alias.is_some_and(is_node))
+    at_view_address.is_some_and(|status| is_node(status) || is_successor(view, node, status))
+        || !(is_translated || at_alias.is_some_and(is_node))
+}
+
+/// Returns true if the server has taken the place of `node` in `view` or a later view.
+fn is_successor(view: &View, node: NodeIndex, status: &NodeStatus) -> bool {
+    let record = status
+        .nonce
+        .as_deref()
+        .and_then(QuarantineRecord::from_nonce);
+    record.is_some_and(|record| {
+        record.is_for(&view.member(node).name) && record.requirements.epoch >= view.id().epoch
+    })
 }
 
 #[cfg(test)]

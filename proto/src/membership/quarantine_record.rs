@@ -1,19 +1,19 @@
 //! What a process knows about a cluster, stored in the nonce of a quarantine.
 //!
 //! A server that lost its data knows nothing about its cluster, and the process that
-//! quarantines the server may exit. The record lets any other process continue without a
-//! shorter wait, a lower epoch or fewer nodes (PROTOCOL T2). Because the record is part of the
+//! quarantines the server may exit. That process stores its view on the server, if it knows one.
+//! The record has what no view says: the progress of the wait, and whether the bootstrap is a
+//! first start or a `force` (PROTOCOL T2). Because the record is part of the
 //! nonce, one compare-and-set writes both, and routers of earlier versions ignore it:
 //!
 //! ```text
-//! RANDOM~EPOCH~WAIT_MS~MAX_TTL_MS~MEMBERS~NAMES~PREFIX~NODE~SKIPPED_MS[~force][-new]
+//! RANDOM~EPOCH~WAIT_MS~MEMBERS~NODE~SKIPPED_MS[~force][-new]
 //! ```
 
 use std::time::Duration;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::membership::topology::Topology;
 use crate::membership::view::View;
 use crate::node::message::{NodeStatus, Nonce};
 
@@ -22,9 +22,6 @@ const NEW_CLUSTER: &str = "-new";
 
 const FORCED: &str = "force";
 
-/// How many nodes a file may name in addition to the recorded ones. Every choice is tried.
-pub const MAX_EXTRA_NODES: usize = 3;
-
 /// What a bootstrap must respect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Requirements {
@@ -32,14 +29,8 @@ pub struct Requirements {
     pub epoch: u32,
     /// How long every member must grant nothing.
     pub wait: Duration,
-    /// The `max_ttl` of the cluster. Running processes may request leases of that length.
-    pub max_ttl: Duration,
     /// The number of nodes in the cluster.
     pub members: usize,
-    /// The [hash](names_hash) of their names; 0 if the names are unknown.
-    pub names: u32,
-    /// The [hash](prefix_hash) of the cluster's key prefix; 0 if that is unknown.
-    pub prefix: u32,
     /// Whether an operator has abandoned the other nodes of the cluster.
     pub is_forced: bool,
 }
@@ -57,10 +48,7 @@ impl Requirements {
         Self {
             epoch: view.id().epoch,
             wait: view.longest_ttl() + view_lease,
-            max_ttl: view.topology().max_ttl(),
             members: view.deciders().len(),
-            names: names_hash(view.topology()),
-            prefix: prefix_hash(view.topology()),
             is_forced: false,
         }
     }
@@ -114,16 +102,17 @@ impl QuarantineRecord {
     /// Reads the record of a server that has served no view since its quarantine. The nonce of
     /// a server that was admitted keeps its record, but that record is outdated.
     pub fn from_status(status: &NodeStatus) -> Option<Self> {
-        let nonce = status.nonce.as_ref().filter(|_| status.serving.is_none())?;
+        Self::from_nonce(status.nonce.as_ref().filter(|_| status.serving.is_none())?)
+    }
+
+    /// Reads the record of the quarantine that gave a server this nonce.
+    pub fn from_nonce(nonce: &str) -> Option<Self> {
         let text = nonce.strip_suffix(NEW_CLUSTER).unwrap_or(nonce);
         let mut fields = text.split('~').skip(1);
         let millis = |field: &str| field.parse().ok().map(Duration::from_millis);
         let epoch = fields.next()?.parse().ok()?;
         let wait = millis(fields.next()?)?;
-        let max_ttl = millis(fields.next()?)?;
         let members = fields.next()?.parse().ok()?;
-        let names = u32::from_str_radix(fields.next()?, 16).ok()?;
-        let prefix = u32::from_str_radix(fields.next()?, 16).ok()?;
         let node = u32::from_str_radix(fields.next()?, 16).ok()?;
         let skipped = millis(fields.next()?)?;
         // A seal appends to the last field, so the nonce of a sealed server has no record.
@@ -135,10 +124,7 @@ impl QuarantineRecord {
         let requirements = Requirements {
             epoch,
             wait,
-            max_ttl,
             members,
-            names,
-            prefix,
             is_forced,
         };
         Some(Self {
@@ -158,15 +144,11 @@ impl QuarantineRecord {
         let Requirements {
             epoch,
             wait,
-            max_ttl,
             members,
-            names,
-            prefix,
             is_forced,
         } = self.requirements;
-        let [wait, max_ttl, skipped] = [wait, max_ttl, self.skipped].map(|span| span.as_millis());
-        let hashes = format!("{names:x}~{prefix:x}~{:x}", self.node);
-        let mut nonce = format!("{fresh}~{epoch}~{wait}~{max_ttl}~{members}~{hashes}~{skipped}");
+        let (wait, node, skipped) = (wait.as_millis(), self.node, self.skipped.as_millis());
+        let mut nonce = format!("{fresh}~{epoch}~{wait}~{members}~{node:x}~{skipped}");
         if is_forced {
             nonce.extend(["~", FORCED]);
         }
@@ -181,44 +163,6 @@ impl QuarantineRecord {
 pub fn is_for_new_cluster(status: &NodeStatus) -> bool {
     let nonce = status.nonce.as_deref();
     status.serving.is_none() && nonce.is_some_and(|nonce| nonce.ends_with(NEW_CLUSTER))
-}
-
-/// Returns a hash of the names of the nodes, in whatever order they are listed.
-pub fn names_hash(topology: &Topology) -> u32 {
-    let hashes = topology.nodes.iter().map(|node| name_hash(&node.name));
-    hashes.fold(0, u32::wrapping_add)
-}
-
-/// Returns a hash of the topology's key prefix; 0 if it records none.
-pub fn prefix_hash(topology: &Topology) -> u32 {
-    topology.key_prefix().map_or(0, name_hash)
-}
-
-/// Returns the nodes of `topology` that `requirements` were recorded for. `None` if it lacks
-/// any of them, or has more than [`MAX_EXTRA_NODES`] others.
-pub fn recorded_nodes(topology: &Topology, requirements: Requirements) -> Option<Vec<&str>> {
-    /// Removes `count` names at or after `from` whose hashes add up to `sum`.
-    fn remove(names: &mut Vec<(&str, u32)>, from: usize, count: usize, sum: u32) -> bool {
-        if count == 0 {
-            return sum == 0;
-        }
-        for index in from..names.len() {
-            let rest = sum.wrapping_sub(names[index].1);
-            if remove(names, index + 1, count - 1, rest) {
-                names.remove(index);
-                return true;
-            }
-        }
-        false
-    }
-    let nodes = topology.nodes.iter();
-    let mut names: Vec<_> = nodes
-        .map(|node| (&*node.name, name_hash(&node.name)))
-        .collect();
-    let extra = names.len().checked_sub(requirements.members)?;
-    let sum = names_hash(topology).wrapping_sub(requirements.names);
-    let is_found = extra <= MAX_EXTRA_NODES && remove(&mut names, 0, extra, sum);
-    is_found.then(|| names.into_iter().map(|(name, _)| name).collect())
 }
 
 fn name_hash(name: &str) -> u32 {
@@ -242,10 +186,7 @@ mod tests {
         Requirements {
             epoch,
             wait: Duration::from_secs(secs),
-            max_ttl: Duration::from_secs(2),
             members,
-            names: 0xab,
-            prefix: 0xcd,
             is_forced,
         }
     }
@@ -254,15 +195,9 @@ mod tests {
     fn a_record_is_read_back_until_its_server_is_admitted() {
         let node = format!("{:x}", name_hash("a"));
         for (requirements, text) in [
-            (
-                requirements(0, 30, 1, false),
-                "0~30000~2000~1~ab~cd~NODE~7-new",
-            ),
-            (requirements(9, 40, 3, false), "9~40000~2000~3~ab~cd~NODE~7"),
-            (
-                requirements(9, 40, 2, true),
-                "9~40000~2000~2~ab~cd~NODE~7~force",
-            ),
+            (requirements(0, 30, 1, false), "0~30000~1~NODE~7-new"),
+            (requirements(9, 40, 3, false), "9~40000~3~NODE~7"),
+            (requirements(9, 40, 2, true), "9~40000~2~NODE~7~force"),
         ] {
             let mut record = QuarantineRecord::new("a", requirements);
             record.skipped = Duration::from_millis(7);
@@ -286,7 +221,7 @@ mod tests {
             let sealed = status(sealed(&nonce, "g"));
             assert_eq!(QuarantineRecord::from_status(&sealed), None);
         }
-        for nonce in ["f", "f-new", "f~1~2", "f~x~1~1~1~1~1~1~1"] {
+        for nonce in ["f", "f-new", "f~1~2", "f~x~1~1~1~1"] {
             assert_eq!(QuarantineRecord::from_status(&status(nonce.into())), None);
         }
     }

@@ -17,6 +17,17 @@ pub fn quarantine(status: &NodeStatus, nonce: Nonce) -> Request {
     }
 }
 
+/// Like [`quarantine`], and stores `view`, the latest one that the sender knows (B9).
+pub(super) fn quarantine_with_view(status: &NodeStatus, nonce: Nonce, view: &View) -> Request {
+    Request::QuarantineWithView {
+        expected_nonce: status.nonce.clone(),
+        expected_view: status.serving,
+        nonce,
+        epoch: view.id().epoch,
+        document: Arc::clone(view.document()),
+    }
+}
+
 /// Seals a node that is in the state `status`; `None`: it serves nothing. `fresh` was never
 /// used.
 pub fn seal(status: &NodeStatus, fresh: &str) -> Option<Request> {

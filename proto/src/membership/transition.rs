@@ -324,7 +324,7 @@ impl Transition {
                 member.is_some_and(|node| Some(self.view.nonce(node)) == status.nonce.as_ref());
             let request = match status.standing() {
                 _ if self.needs_quarantine(&name, status) => {
-                    Some(quarantine(status, self.next_nonce(&name, status, fresh())))
+                    Some(self.quarantine(&name, status, fresh()))
                 }
                 _ if !is_listed => None,
                 NodeState::Serving(view) if view.epoch >= self.view.id().epoch => None,
@@ -706,15 +706,31 @@ mod tests {
         }
     }
 
-    /// The nonce with which a coordinator in the script's view quarantines a member.
+    /// The quarantine of a member by a coordinator in the script's view.
+    fn member_quarantine(
+        script: &Script,
+        nonce: Option<&str>,
+        view: Option<ViewId>,
+        fresh: &str,
+    ) -> Request {
+        let known = script.coordinator.view();
+        Request::QuarantineWithView {
+            expected_nonce: nonce.map(Into::into),
+            expected_view: view,
+            nonce: fresh.into(),
+            epoch: known.id().epoch,
+            document: Arc::clone(known.document()),
+        }
+    }
+
+    /// The nonce of that quarantine.
     fn with_record(script: &Script, name: &str, fresh: &str) -> Nonce {
         let view = script.coordinator.view();
         let requirements = Requirements {
             epoch: view.id().epoch,
             wait: TTL + LEASE,
-            max_ttl: TTL,
             members: 3,
-            ..Requirements::from_view(view)
+            is_forced: false,
         };
         QuarantineRecord::new(name, requirements).to_nonce(fresh)
     }
@@ -758,10 +774,10 @@ mod tests {
             with_record(&script, "c", "fresh 2"),
         );
         let expected = [
-            ("b".into(), quarantine_of(None, None, &b)),
+            ("b".into(), member_quarantine(&script, None, None, &b)),
             (
                 "c".into(),
-                quarantine_of(Some("nonce of c"), Some(view_id(4)), &c),
+                member_quarantine(&script, Some("nonce of c"), Some(view_id(4)), &c),
             ),
         ];
         assert_eq!(script.reports(), expected);
@@ -815,10 +831,10 @@ mod tests {
         script.excludes("b", &["a", "c"]);
         let fresh = with_record(&script, "b", "fresh 1");
         script.sees("b", serving("nonce of b", view_id(4)));
-        let request = quarantine_of(Some("nonce of b"), Some(view_id(4)), &fresh);
+        let request = member_quarantine(&script, Some("nonce of b"), Some(view_id(4)), &fresh);
         assert_eq!(script.reports(), [("b".into(), request)]);
         script.sees("b", quarantined("y-new"));
-        let request = quarantine_of(Some("y-new"), None, &fresh);
+        let request = member_quarantine(&script, Some("y-new"), None, &fresh);
         assert_eq!(script.reports(), [("b".into(), request)]);
         script.sees("b", serving("another cluster's", view_id(4)));
         script.is_done();
@@ -902,7 +918,7 @@ mod tests {
                 let fresh = with_record(&script, "b", "fresh 1");
                 assert_eq!(
                     script.reports(),
-                    [("b".into(), quarantine_of(None, None, &fresh))]
+                    [("b".into(), member_quarantine(&script, None, None, &fresh))]
                 );
             }
             script.sees("b", quarantined(nonce));
@@ -1197,7 +1213,7 @@ mod tests {
         let fresh = with_record(&script, "d", "fresh 1");
         assert_eq!(
             script.reports(),
-            [("d".into(), quarantine_of(None, None, &fresh))]
+            [("d".into(), member_quarantine(&script, None, None, &fresh))]
         );
         script.sees("d", quarantined("x"));
         script.excludes("d", &OLD);

@@ -4,12 +4,14 @@
 //! the Redis node is tested against it, reply by reply and state by state.
 
 mod entry;
+mod member;
 mod permits;
 mod swap;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use self::member::Member;
 use crate::lease::{Key, Permit, Token, Ttl};
 use crate::node::lock_table::entry::{Entry, Hold, Own};
 use crate::node::message::{
@@ -31,25 +33,6 @@ pub struct LockTable {
     counters: BTreeMap<FenceCounterId, u64>,
     entries: BTreeMap<Key, Entry>,
     sweep_at: usize,
-}
-
-/// A node's membership state.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Member {
-    nonce: Nonce,
-    stamped: Incarnation,
-    /// Start of the current quarantine, across all its nonces.
-    since: Option<Instant>,
-    /// The highest epoch served before the quarantine. A new start uses a higher
-    /// one. ADOPT does not check it, so that a server from another cluster can join
-    /// one with lower epochs.
-    past: u32,
-    view: Option<(ViewId, Arc<str>)>,
-    /// The document of the last view in which the node was a member before the quarantine.
-    past_document: Option<Arc<str>>,
-    /// For the view that follows, no lower ballot is accepted.
-    promised: Option<Ballot>,
-    accepted: Option<Accepted>,
 }
 
 impl LockTable {
@@ -189,6 +172,19 @@ impl LockTable {
                 expected_view,
                 nonce,
             } => self.quarantine(now, expected_nonce.as_ref(), *expected_view, nonce),
+            Request::QuarantineWithView {
+                expected_nonce,
+                expected_view,
+                nonce,
+                epoch,
+                document,
+            } => {
+                let reply = self.quarantine(now, expected_nonce.as_ref(), *expected_view, nonce);
+                if let (Reply::Done, Some(member)) = (&reply, &mut self.member) {
+                    member.store(*epoch, document);
+                }
+                reply
+            }
             Request::Seal {
                 view,
                 expected,
@@ -307,7 +303,8 @@ impl LockTable {
     fn document(&self) -> Option<Arc<str>> {
         let member = self.member.as_ref()?;
         let adopted = member.view.as_ref().map(|(_, document)| document);
-        adopted.or(member.past_document.as_ref()).cloned()
+        let stored = member.past_document.as_ref().map(|(_, document)| document);
+        adopted.or(stored).cloned()
     }
 
     fn past(&self, now: Instant) -> PriorState {
@@ -437,26 +434,6 @@ impl LockTable {
         }
         let entry = Entry::new(token, now + ttl.get());
         self.entries.insert(key.clone(), entry);
-    }
-}
-
-impl Member {
-    /// Returns the last document that lists the node. The document of a retired node only
-    /// refers clients to the cluster.
-    fn last_membership(&self) -> Option<Arc<str>> {
-        match &self.view {
-            Some((_, document)) => {
-                let is_listed = document.contains(&format!("\"{}\"", self.nonce));
-                is_listed.then(|| Arc::clone(document))
-            }
-            None => self.past_document.clone(),
-        }
-    }
-
-    /// The highest epoch that the node has served.
-    fn epoch(&self) -> u32 {
-        let served = self.view.as_ref().map_or(0, |(view, _)| view.epoch);
-        served.max(self.past)
     }
 }
 

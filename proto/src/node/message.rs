@@ -245,8 +245,7 @@ pub enum Request {
     },
     /// Report the node's status and the view that it serves.
     Status,
-    /// Return the document of the view that the node serves, or in which the node was last
-    /// a member.
+    /// Return the document of the view that the node serves, or has stored in quarantine.
     Document,
     /// Return what the node remembers from before it was quarantined.
     PriorState,
@@ -258,6 +257,20 @@ pub enum Request {
         expected_view: Option<ViewId>,
         /// The nonce to take.
         nonce: Nonce,
+    },
+    /// [`Quarantine`](Self::Quarantine), and store this view's document unless the node has
+    /// that of a later view. The node then leads other processes to its cluster.
+    QuarantineWithView {
+        /// The nonce that must be there now; `None`: no state at all.
+        expected_nonce: Option<Nonce>,
+        /// The view that must be served now; `None`: none.
+        expected_view: Option<ViewId>,
+        /// The nonce to take.
+        nonce: Nonce,
+        /// The epoch of the view to store.
+        epoch: u32,
+        /// Its document.
+        document: Arc<str>,
     },
     /// Stop serving before a planned restart, and take a nonce that names the one before,
     /// if the node serves `view` under `expected` as its present incarnation.

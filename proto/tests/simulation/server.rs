@@ -112,6 +112,7 @@ impl Core {
                 key, token, ttl, ..
             } => self.note_entry(node, (key, token), now + ttl.get(), (now, &reply)),
             Request::Quarantine { .. }
+            | Request::QuarantineWithView { .. }
             | Request::Seal { .. }
             | Request::Adopt { .. }
             | Request::Restamp { .. } => {

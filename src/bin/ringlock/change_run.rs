@@ -187,8 +187,8 @@ pub(crate) fn stuck(error: RebalanceError, router: &Router) -> Failure {
             None => "bring these nodes back and repeat the command, or make a plan without them",
         }),
         E::TooFewVotes { .. } => failure.next(format!(
-            "bring nodes back, then {}; if most are lost for good, see `ringlock force --help`",
-            go_on(router)
+            "bring nodes back, then {}; if most are back without their data, run `ringlock init` first; if most are lost for good, see `ringlock force --help`",
+            router.view().next().map_or("repeat the command", |_| go_on(router))
         )),
         _ => failure,
     }

@@ -16,6 +16,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use ringlock::node::redis::inspect::{Facts, Inspector, Server};
 use ringlock::proto::membership::identity::stored_view;
+use ringlock::proto::membership::new_start::{VoteOutlook, vote_outlook};
 use ringlock::proto::membership::seal::is_sealed;
 use ringlock::proto::membership::topology::Node as Member;
 use ringlock::proto::membership::view::View;
@@ -296,6 +297,13 @@ impl ClusterSnapshot<'_> {
         let mut server_reports = self.server_reports.iter();
         let server_report = server_reports.find(|server_report| server_report.name == name)?;
         server_report.seen.as_ref().ok().map(|seen| &seen.status)
+    }
+
+    /// Returns true if most members of the view have lost their data and all answer, so that a
+    /// bootstrap brings the cluster back.
+    pub(crate) fn has_lost_majority(&self) -> bool {
+        let outlook = |view| vote_outlook(view, |name| self.status(name));
+        self.view.as_ref().map(outlook) == Some(VoteOutlook::StartsAnew)
     }
 
     /// An earlier node that is the same server.

@@ -14,6 +14,10 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
 /// How much longer a connect may need to say which nodes do not answer.
 const VERDICT: Duration = Duration::from_secs(2);
 
+/// What to do where no node serves a view. An empty server cannot tell that its cluster has other
+/// nodes, so the operator must check that (D12).
+pub(crate) const INIT_ADVICE: &str = "if the cluster has other nodes, list them too, because initializing only some creates a second cluster; with all nodes listed, check them with `ringlock doctor` and run `ringlock init`";
+
 /// A router that starts no cluster, follows the view that is served, and
 /// reports an outage soon.
 pub(crate) async fn connect(mut config: Config) -> Result<Router, Failure> {
@@ -22,9 +26,9 @@ pub(crate) async fn connect(mut config: Config) -> Result<Router, Failure> {
     config = config.as_served();
     impatiently(&mut config);
     Router::connect(config).await.map_err(|error| match error {
-        Error::Uninitialised { .. } => Failure::new(Exit::Failed, format!("{error:#}")).next(
-            "check each node with `ringlock doctor`; a new cluster gets its first view with `ringlock init`",
-        ),
+        Error::Uninitialised { .. } => {
+            Failure::new(Exit::Failed, format!("{error:#}")).next(INIT_ADVICE)
+        }
         error => error.into(),
     })
 }
@@ -36,9 +40,8 @@ pub(crate) async fn connect_for(wait: Duration, config: Config) -> Result<Router
     match tokio::time::timeout(limit, Router::connect(config)).await {
         Ok(Ok(router)) => Ok(router),
         Ok(Err(error @ Error::Uninitialised { .. })) => {
-            Err(Failure::new(Exit::Failed, error.to_string()).next(
-                "a new cluster gets its first view with `ringlock init`, or here with --init; check each node with `ringlock doctor`",
-            ))
+            Err(Failure::new(Exit::Failed, error.to_string())
+                .next(format!("{INIT_ADVICE}; --init does the same here")))
         }
         Ok(Err(error)) => Err(error.into()),
         Err(_) => {

@@ -72,6 +72,7 @@ impl Node for Spy {
         let is_step = matches!(
             request,
             Request::Quarantine { .. }
+                | Request::QuarantineWithView { .. }
                 | Request::Prepare { .. }
                 | Request::Accept { .. }
                 | Request::Adopt { .. }

@@ -219,15 +219,12 @@ impl Dice {
                 let nonces = [None, Some(self.nonce())];
                 let views = [None, Some(self.view())];
                 let (nonce, view) = (self.pick(&nonces), self.pick(&views));
-                Request::Quarantine {
-                    expected_nonce: if as_it_is {
-                        status.nonce.clone()
-                    } else {
-                        nonce
-                    },
-                    expected_view: if as_it_is { status.serving } else { view },
-                    nonce: self.nonce(),
-                }
+                let (expected_nonce, expected_view) = if as_it_is {
+                    (status.nonce.clone(), status.serving)
+                } else {
+                    (nonce, view)
+                };
+                self.quarantine(expected_nonce, expected_view)
             }
             85..94 => self.vote(view),
             94..99 => {
@@ -247,6 +244,28 @@ impl Dice {
                     expected: self.pick(&others),
                 }
             }
+        }
+    }
+
+    fn quarantine(
+        &mut self,
+        expected_nonce: Option<Arc<str>>,
+        expected_view: Option<ViewId>,
+    ) -> Request {
+        let (nonce, stored) = (self.nonce(), self.view());
+        if self.rng.random_bool(0.5) {
+            return Request::Quarantine {
+                expected_nonce,
+                expected_view,
+                nonce,
+            };
+        }
+        Request::QuarantineWithView {
+            expected_nonce,
+            expected_view,
+            nonce,
+            epoch: stored.epoch,
+            document: document(stored),
         }
     }
 

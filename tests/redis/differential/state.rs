@@ -122,6 +122,8 @@ impl Image {
         let mut member: BTreeMap<String, String> = get(client, "HGETALL", b"ringlock!m");
         // A reading of the server's clock.
         member.entry("since".into()).and_modify(String::clear);
+        // The comparison of the documents shows whether it was right.
+        member.remove("doc_epoch");
         // For operators: no request reads it.
         let is_admitted = member.remove("admitted").is_some();
         assert_eq!(is_admitted, member.contains_key("epoch"));

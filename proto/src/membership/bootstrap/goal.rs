@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::membership::quarantine_record::{Requirements, names_hash, prefix_hash};
+use crate::membership::quarantine_record::Requirements;
 use crate::membership::shortfall::Shortfall;
 use crate::membership::topology::Topology;
 use crate::membership::view::View;
@@ -19,23 +19,16 @@ pub struct Goal {
     pub names_all_nodes: bool,
     /// Whether the operator promises that nothing was locked on servers that have never served.
     pub is_unused: bool,
-    /// A member of the stored view, if the topology is a file's instead of that view's.
-    pub stored_member: Option<String>,
+    /// The latest view that the process knows. Each quarantined server stores it.
+    pub known_view: Option<View>,
 }
 
 impl Goal {
     /// A first start by a process that knows no view.
     pub fn first(topology: Topology, names_all_nodes: bool, is_unused: bool) -> Self {
         let requirements = Requirements {
-            wait: topology.max_ttl(),
+            wait: topology.max_ttl() + view_lease_among(&topology, topology.view_lease()),
             members: topology.nodes.len(),
-            // URLs do not tell the names of the nodes.
-            names: if names_all_nodes {
-                names_hash(&topology)
-            } else {
-                0
-            },
-            prefix: prefix_hash(&topology),
             ..Requirements::default()
         };
         Self {
@@ -43,7 +36,7 @@ impl Goal {
             requirements,
             names_all_nodes,
             is_unused,
-            stored_member: None,
+            known_view: None,
         }
     }
 
@@ -52,14 +45,8 @@ impl Goal {
     pub fn restart(view: &View, max_ttl: Duration) -> Self {
         let mut requirements = Requirements::from_view(view);
         requirements.wait += max_ttl.saturating_sub(view.longest_ttl());
-        Self {
-            // If the cluster still runs elsewhere, a new name keeps its clients apart.
-            topology: view.topology().clone().unnamed(),
-            requirements,
-            names_all_nodes: true,
-            is_unused: false,
-            stored_member: None,
-        }
+        // If the cluster still runs elsewhere, a new name keeps its clients apart.
+        Self::after(view, view.topology().clone().unnamed(), requirements)
     }
 
     /// A restart with the `configured` topology, where servers have only stored `view`. A
@@ -67,7 +54,7 @@ impl Goal {
     ///
     /// Returns `None` if the configuration may be the outdated one and could do harm: it leaves
     /// out a member, has fewer replicas or more permits, or locks other keys.
-    pub fn configured(view: &View, configured: Topology) -> Option<Self> {
+    pub fn configured(view: &View, mut configured: Topology) -> Option<Self> {
         let is_named = |name: &str| configured.nodes.iter().any(|node| node.name == name);
         let stored = view.next().unwrap_or(view.topology());
         let is_harmless = view.members().all(|member| is_named(&member.name))
@@ -75,18 +62,15 @@ impl Goal {
             && keeps_permit_limits(stored, &configured)
             && stored.shares_key_prefix(&configured)
             && configured.check_new().is_ok();
-        let mut requirements = Requirements::from_view(view);
-        requirements.wait = view.longest_ttl().max(configured.max_ttl());
-        if configured.nodes.len() > 1 {
-            requirements.wait += view.longest_view_lease().max(configured.view_lease());
-        }
-        is_harmless.then_some(Self {
-            topology: configured,
-            requirements,
-            names_all_nodes: true,
-            is_unused: false,
-            stored_member: view.members().next().map(|member| member.name.clone()),
-        })
+        // Running processes may request leases of the stored length.
+        configured.max_ttl_ms = configured.max_ttl_ms.max(view.topology().max_ttl_ms);
+        let view_lease = view.longest_view_lease().max(configured.view_lease());
+        let requirements = Requirements {
+            wait: view.longest_ttl().max(configured.max_ttl())
+                + view_lease_among(&configured, view_lease),
+            ..Requirements::from_view(view)
+        };
+        is_harmless.then(|| Self::after(view, configured, requirements))
     }
 
     /// An operator's decision to continue the cluster of `view` with `topology`.
@@ -94,19 +78,49 @@ impl Goal {
         let requirements = Requirements {
             epoch: view.id().epoch,
             wait: view.longest_ttl().max(topology.max_ttl()) + view.longest_view_lease(),
-            max_ttl: topology.max_ttl(),
             members: topology.nodes.len(),
-            names: names_hash(&topology),
-            prefix: prefix_hash(&topology),
             is_forced: true,
         };
+        Self::after(view, topology, requirements)
+    }
+
+    /// The rest of an interrupted `force` of the cluster of `view`, by a process whose
+    /// `configured` nodes are the remaining ones. The servers' records have the wait.
+    pub fn finish_force(view: &View, configured: Topology) -> Self {
+        let stored = view.topology();
+        let topology = Topology {
+            // Running routers follow a minority of their nodes only under the cluster's name.
+            cluster: stored.cluster.clone(),
+            permits: stored.permits.clone(),
+            max_ttl_ms: configured.max_ttl_ms.max(stored.max_ttl_ms),
+            ..configured
+        };
+        let requirements = Requirements {
+            epoch: view.id().epoch,
+            members: topology.nodes.len(),
+            ..Requirements::default()
+        };
+        Self::after(view, topology, requirements)
+    }
+
+    fn after(view: &View, topology: Topology, requirements: Requirements) -> Self {
         Self {
             topology,
             requirements,
             names_all_nodes: true,
             is_unused: false,
-            stored_member: None,
+            known_view: Some(view.clone()),
         }
+    }
+}
+
+/// Returns the part of the wait that covers a replaced server (T3). Its clients rely on the
+/// other members' confirmations for `view_lease`, and a single node has no other members.
+fn view_lease_among(topology: &Topology, view_lease: Duration) -> Duration {
+    if topology.nodes.len() > 1 {
+        view_lease
+    } else {
+        Duration::ZERO
     }
 }
 

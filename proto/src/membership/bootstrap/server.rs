@@ -117,6 +117,14 @@ impl Server {
         is_new(status.serving, self.status.serving) || is_new(status.served(), self.status.served())
     }
 
+    /// Returns true if `status` shows that a process which knows of an epoch above `epoch` has
+    /// quarantined the server since the last observation.
+    pub(super) fn has_later_record(&self, status: &NodeStatus, epoch: u32) -> bool {
+        let record = QuarantineRecord::from_status(status);
+        status.nonce != self.status.nonce
+            && record.is_some_and(|record| record.requirements.epoch > epoch)
+    }
+
     pub(super) fn observe(&mut self, now: Instant, report: Report) {
         if report.status != self.status {
             // The server may have served in between, and the history may describe either side

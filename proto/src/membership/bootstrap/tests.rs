@@ -24,6 +24,13 @@ fn topology(nodes: usize, max_ttl: u64) -> Topology {
     topology
 }
 
+fn with_permits(permits: u16) -> Topology {
+    let mut topology = topology(1, 30);
+    let prefix = "jobs/".into();
+    topology.permits = vec![PermitLimit { prefix, permits }];
+    topology
+}
+
 fn first(nodes: usize, max_ttl: u64) -> Goal {
     Goal::first(topology(nodes, max_ttl), true, false)
 }
@@ -137,10 +144,11 @@ impl Servers {
 }
 
 #[test]
-fn a_first_start_waits_for_max_ttl_unless_the_operator_waives_it() {
+fn a_first_start_waits_like_a_restart_unless_the_operator_waives_it() {
+    assert_eq!(Servers::new(1).complete(first(1, 30)).1, outwait(secs(30)));
     let (view, waited) = Servers::new(3).complete(first(3, 30));
     assert_eq!(view.id().epoch, calendar_epoch(TODAY));
-    assert_eq!(waited, outwait(secs(30)));
+    assert_eq!(waited, outwait(secs(40)));
     let (_, waited) = Servers::new(3).complete(Goal::first(topology(3, 30), true, true));
     assert_eq!(waited, Duration::ZERO);
 }
@@ -153,8 +161,8 @@ fn the_youngest_data_sets_the_wait_of_a_first_start() {
         servers.complete(first(2, 30)).1
     };
     assert_eq!(waited([Some(900), Some(900)]), Duration::ZERO);
-    assert_eq!(waited([Some(900), None]), outwait(secs(30)));
-    let expected = outwait(secs(30)) - certainly_passed(secs(12));
+    assert_eq!(waited([Some(900), None]), outwait(secs(40)));
+    let expected = outwait(secs(40)) - certainly_passed(secs(12));
     assert_eq!(waited([Some(900), Some(12)]), expected);
 }
 
@@ -172,7 +180,7 @@ fn a_restart_adds_view_lease_only_if_there_are_other_members() {
 }
 
 #[test]
-fn a_process_that_knows_less_keeps_the_stored_wait_epoch_and_max_ttl() {
+fn a_process_that_knows_less_keeps_the_recorded_wait_and_epoch() {
     let mut servers = Servers::new(1);
     let lost = servers.lose(first(1, 60));
     servers.interrupt(Goal::restart(&lost, secs(60)));
@@ -181,7 +189,6 @@ fn a_process_that_knows_less_keeps_the_stored_wait_epoch_and_max_ttl() {
     let left = outwait(secs(60)) - certainly_passed(secs(20));
     assert_eq!(waited, left + TAKEOVER_DELAY * OUTDATED_DELAY_FACTOR);
     assert_eq!(view.id().epoch, lost.id().epoch + START_LEAP);
-    assert_eq!(view.topology().max_ttl(), secs(60));
 }
 
 #[test]
@@ -206,13 +213,11 @@ fn a_process_that_knows_more_takes_over_at_once() {
     servers.run(&mut newcomer);
     let mut veteran = servers.begin(Goal::restart(&lost, secs(30)));
     servers.run(&mut veteran);
-    servers.run(&mut newcomer);
-    assert!(veteran.is_leader() && !newcomer.is_leader());
+    assert!(veteran.is_leader());
+    // The newcomer's driver must read the view that the veteran has stored.
+    let stop = Step::Stop(StopReason::Superseded);
+    assert_eq!(servers.run(&mut newcomer), stop);
     assert_eq!(servers.finish(&mut veteran).1, outwait(secs(40)));
-    assert_eq!(
-        servers.run(&mut newcomer),
-        Step::Stop(StopReason::Superseded)
-    );
 }
 
 #[test]
@@ -222,7 +227,7 @@ fn a_server_that_is_flushed_during_the_wait_starts_it_again() {
     servers.run(&mut bootstrap);
     servers.now = servers.now + secs(31);
     servers.tables[1] = LockTable::new("run-1");
-    assert_eq!(servers.finish(&mut bootstrap).1, outwait(secs(30)));
+    assert_eq!(servers.finish(&mut bootstrap).1, outwait(secs(40)));
 }
 
 #[test]
@@ -264,9 +269,8 @@ fn force_discards_earlier_time_in_quarantine_for_every_process() {
     servers.now = servers.now + secs(3600);
     let step = servers.interrupt(Goal::force(&lost, topology(1, 30)));
     assert_eq!(step, Step::Wait(servers.now + outwait(secs(40))));
-    let (view, waited) = servers.complete(first(1, 30));
-    let delay = TAKEOVER_DELAY * OUTDATED_DELAY_FACTOR;
-    assert_eq!(waited, outwait(secs(40)) + delay);
+    let (view, waited) = servers.complete(Goal::finish_force(&lost, topology(1, 30)));
+    assert_eq!(waited, outwait(secs(40)) + TAKEOVER_DELAY);
     assert_eq!(view.id().epoch, lost.id().epoch + EPOCH_LEAP);
 }
 
@@ -333,12 +337,6 @@ fn a_file_replaces_a_stored_view_only_if_it_has_no_less() {
 
 #[test]
 fn a_file_with_more_permits_does_not_replace_a_stored_view() {
-    let with_permits = |permits| {
-        let mut topology = topology(1, 30);
-        let prefix = "jobs/".into();
-        topology.permits = vec![PermitLimit { prefix, permits }];
-        topology
-    };
     let goal = Goal::first(with_permits(2), true, true);
     let stored = Servers::new(1).complete(goal).0;
     let is_used = |file| Goal::configured(&stored, file).is_some();
@@ -358,56 +356,30 @@ fn an_interrupted_start_from_a_larger_file_does_not_block_the_cluster() {
 }
 
 #[test]
-fn a_file_with_other_nodes_than_the_record_creates_no_cluster() {
-    let mut servers = Servers::new(3);
-    let lost = servers.lose(first(3, 30));
-    servers.interrupt(Goal::restart(&lost, secs(30)));
-    let mut other = topology(3, 30);
-    other.nodes[2].name = "d".into();
-    assert_eq!(
-        servers.interrupt(Goal::first(other, true, false)),
-        Step::Stop(StopReason::LargerCluster(0))
-    );
-}
-
-#[test]
-fn a_file_with_the_recorded_nodes_and_another_finishes_a_restart() {
-    let mut servers = Servers::new(3);
-    let lost = servers.lose(first(2, 30));
-    servers.interrupt(Goal::restart(&lost, secs(30)));
-    let mut larger = servers.begin(first(3, 30));
-    let (view, _) = servers.finish(&mut larger);
-    assert_eq!(larger.adopts_first(), Some("a"));
-    assert_eq!(
-        (view.len(), view.id().epoch),
-        (3, lost.id().epoch + START_LEAP)
-    );
-}
-
-#[test]
-fn a_process_with_another_key_prefix_than_the_record_creates_no_cluster() {
-    let goal = |prefix| Goal::first(topology(1, 30).with_key_prefix(prefix), true, false);
+fn an_interrupted_restart_leaves_its_view_unless_a_later_one_is_stored() {
     let mut servers = Servers::new(1);
-    let lost = servers.lose(goal("app:"));
-    servers.interrupt(Goal::restart(&lost, secs(30)));
-    let mut other = servers.begin(goal("ringlock:"));
-    while let Step::Wait(until) = servers.run(&mut other) {
-        servers.now = until;
+    let earlier = servers.lose(first(1, 30));
+    let later = servers.lose(Goal::restart(&earlier, secs(30)));
+    for (known, stored) in [(&earlier, &earlier), (&later, &later), (&earlier, &later)] {
+        let mut bootstrap = servers.begin(Goal::restart(known, secs(30)));
+        while let (Step::Wait(until), false) = (servers.run(&mut bootstrap), bootstrap.is_leader())
+        {
+            servers.now = until;
+        }
+        let document = servers.tables[0].apply(servers.now, &Request::Document);
+        assert_eq!(document, Reply::Document(Some(stored.document().clone())));
     }
-    assert_eq!(
-        servers.run(&mut other),
-        Step::Stop(StopReason::OtherKeyPrefix)
-    );
-    let (view, _) = servers.complete(goal("app:"));
-    assert_eq!(view.topology().key_prefix(), Some("app:"));
 }
 
 #[test]
-fn the_default_max_ttl_of_a_url_does_not_lengthen_a_recorded_wait() {
+fn a_file_that_finishes_a_force_keeps_the_permits_and_max_ttl() {
     let mut servers = Servers::new(3);
-    let lost = servers.lose(first(3, 2));
-    servers.interrupt(Goal::restart(&lost, secs(2)));
-    let (_, waited) = servers.complete(Goal::first(topology(3, 30), false, false));
-    let delay = TAKEOVER_DELAY * OUTDATED_DELAY_FACTOR;
-    assert_eq!(waited, outwait(secs(12)) + delay);
+    let mut goal = first(3, 60);
+    goal.topology.permits = with_permits(1).permits;
+    let lost = servers.lose(goal);
+    servers.interrupt(Goal::force(&lost, topology(1, 60)));
+    let (view, _) = servers.complete(Goal::finish_force(&lost, with_permits(3)));
+    assert_eq!(view.topology().permits, lost.topology().permits);
+    assert_eq!(view.topology().max_ttl(), secs(60));
+    assert_eq!((view.cluster(), view.len()), (lost.cluster(), 1));
 }

@@ -13,8 +13,10 @@ use ringlock_ring::NodeIndex;
 
 use crate::membership::placeholder::{excluded_at, placeholder, replaces};
 use crate::membership::quarantine_record::{QuarantineRecord, Requirements, is_for_new_cluster};
+use crate::membership::requests::{quarantine, quarantine_with_view};
 use crate::membership::seal::{is_sealed, is_whole, unsealed};
 use crate::membership::transition::Transition;
+use crate::node::message::Request;
 use crate::node::message::{NodeState, NodeStatus, Nonce};
 use crate::time::{Instant, outwait};
 
@@ -157,21 +159,22 @@ impl Transition {
         recorded.is_some_and(|recorded| recorded.epoch < current && !recorded.is_forced)
     }
 
-    /// Returns the nonce for that quarantine. A server that was sealed as the listed member
-    /// keeps the proof; any other member records what a bootstrap would have to respect.
-    pub(super) fn next_nonce(&self, name: &str, status: &NodeStatus, fresh: Nonce) -> Nonce {
+    /// Returns the request for that quarantine. A server that was sealed as the listed member
+    /// keeps the proof; any other member stores what a bootstrap would have to respect.
+    pub(super) fn quarantine(&self, name: &str, status: &NodeStatus, fresh: Nonce) -> Request {
         let Some(node) = self.view.index_of(name) else {
-            return fresh;
+            return quarantine(status, fresh);
         };
         match &status.nonce {
             Some(own) if status.serving.is_none() && is_whole(own, self.view.nonce(node)) => {
-                unsealed(own, &fresh)
+                quarantine(status, unsealed(own, &fresh))
             }
             _ => {
                 let own = Requirements::from_view(&self.view);
                 let recorded = QuarantineRecord::from_status(status);
                 let required = recorded.map_or(own, |record| record.requirements.merge(own));
-                QuarantineRecord::new(name, required).to_nonce(&fresh)
+                let nonce = QuarantineRecord::new(name, required).to_nonce(&fresh);
+                quarantine_with_view(status, nonce, &self.view)
             }
         }
     }

@@ -43,6 +43,8 @@ struct Setup {
     config: Config,
     /// The URLs that were given in place of a file.
     urls: Option<Vec<String>>,
+    /// The configured key prefix; `config` may have the cluster's.
+    key_prefix: String,
 }
 
 pub(crate) async fn run(
@@ -77,7 +79,9 @@ async fn servers(setup: &Setup, cluster: &Cluster, report: &mut Report) {
             checks::servers(&mut snapshot, report).await;
             checks::together(&setup.config, &snapshot, report);
             failover::check(&mut snapshot, report).await;
-            if let (Some(urls), Some(view)) = (&setup.urls, &snapshot.view) {
+            let Some(view) = &snapshot.view else { return };
+            node_list::check_key_prefix(&setup.key_prefix, &setup.config, view, report);
+            if let Some(urls) = &setup.urls {
                 node_list::check(urls, &setup.config, view, report);
             }
         }
@@ -116,10 +120,18 @@ async fn configuration(
         config.router.init = init_policy::resolve(config.router.init, options.no_init)?;
         let urls = config.nodes.iter().map(|node| node.url.clone());
         let urls = matches!(source, ConfigSource::Nodes { .. }).then(|| urls.collect());
+        let key_prefix = config.router.key_prefix.clone();
         let config = source.complete(config).await?;
-        Ok::<_, Failure>((source, Setup { config, urls }))
+        Ok::<_, Failure>((
+            source,
+            Setup {
+                config,
+                urls,
+                key_prefix,
+            },
+        ))
     };
-    let (source, Setup { config, urls }) = match read.await {
+    let (source, setup) = match read.await {
         Ok(read) => read,
         Err(failure) => {
             let remedy = failure.next.unwrap_or_default();
@@ -127,6 +139,7 @@ async fn configuration(
             return None;
         }
     };
+    let config = &setup.config;
     let remedy = "correct it in the configuration of every router";
     match config.check() {
         Err(error @ ConfigError::Ttl(_)) => report.fail("ttl", None, format!("{error:#}"), remedy),
@@ -149,6 +162,6 @@ async fn configuration(
             }
         }
     }
-    checks::labels(&config, report);
-    Some(Setup { config, urls })
+    checks::labels(config, report);
+    Some(setup)
 }

@@ -7,7 +7,7 @@ use std::sync::Mutex;
 
 use clap::Args;
 use ringlock::proto::membership::view::View;
-use ringlock::{Config, ConnectProgress, Init, RouterBuilder};
+use ringlock::{Config, ConnectProgress, Init, Router, RouterBuilder};
 use serde::Serialize;
 
 use crate::cluster::Cluster;
@@ -17,9 +17,10 @@ use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output};
 use crate::progress::ProgressReporter;
 
-/// Gives a new cluster its first view, as configured.
+/// Initializes a new cluster as configured, or restarts one whose nodes lost their data.
 ///
-/// It waits until every earlier lock on the nodes has expired.
+/// It waits until every earlier lock on the nodes has expired. Name all nodes: empty servers
+/// cannot tell that they were part of a larger cluster, and would become a second one.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     /// Do not wait for max_ttl: you promise that nothing is locked.
@@ -94,24 +95,8 @@ pub(crate) async fn run(
 }
 
 /// Starts the cluster, and reports its view.
-pub(crate) async fn start(mut config: Config, output: Output) -> Result<ExitCode, Failure> {
-    let mut interrupts = Interrupts::listen()?;
-    impatiently(&mut config);
-    let reporter = Mutex::new(ProgressReporter::new(output));
-    let builder = RouterBuilder::from(config).on_progress(move |progress| {
-        if let Ok(mut reporter) = reporter.lock() {
-            report(&mut reporter, progress);
-        }
-    });
-    let router = tokio::select! {
-        router = builder.connect() => router?,
-        exit = interrupts.recv() => {
-            let message = "interrupted: the cluster has no view yet";
-            return Err(Failure::new(exit, message)
-                .next("run the command again: the time that the nodes have waited counts"));
-        }
-    };
-    let begun = Begun::of(&router.view());
+pub(crate) async fn start(config: Config, output: Output) -> Result<ExitCode, Failure> {
+    let begun = Begun::of(&connect(config, output).await?.view());
     output.report(&begun, |begun| {
         format!(
             "view {} is in force on {}",
@@ -122,13 +107,33 @@ pub(crate) async fn start(mut config: Config, output: Output) -> Result<ExitCode
     Ok(ExitCode::SUCCESS)
 }
 
+/// Connects, and shows the progress of the bootstrap that this may need.
+pub(crate) async fn connect(mut config: Config, output: Output) -> Result<Router, Failure> {
+    let mut interrupts = Interrupts::listen()?;
+    impatiently(&mut config);
+    let reporter = Mutex::new(ProgressReporter::new(output));
+    let builder = RouterBuilder::from(config).on_progress(move |progress| {
+        if let Ok(mut reporter) = reporter.lock() {
+            report(&mut reporter, progress);
+        }
+    });
+    tokio::select! {
+        router = builder.connect() => Ok(router?),
+        exit = interrupts.recv() => {
+            let message = "interrupted: the cluster has no view yet";
+            Err(Failure::new(exit, message)
+                .next("run the command again: the time that the nodes have waited counts"))
+        }
+    }
+}
+
 /// A cluster that has a view keeps it. If the view is as configured, nothing is
 /// done; any other view is an error.
 async fn served(config: &Config) -> Result<Option<Begun>, Failure> {
     let cluster = Cluster::new(config)?;
     let snapshot = cluster.snapshot().await?;
     snapshot.check_allowed()?;
-    let Some(view) = &snapshot.view else {
+    let Some(view) = (snapshot.view.as_ref()).filter(|_| !snapshot.has_lost_majority()) else {
         return Ok(None);
     };
     let differences = snapshot

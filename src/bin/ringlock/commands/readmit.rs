@@ -4,14 +4,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use ringlock::proto::membership::new_start::{VoteOutlook, vote_outlook};
 use ringlock::rebalancer::{Progress, RebalanceError};
 use ringlock::{Config, Init, Router};
 use serde::Serialize;
 
 use crate::change_run::{Patience, stuck};
-use crate::cluster::{Cluster, State};
-use crate::connection::{connect, refuse_memory};
+use crate::cluster::{Cluster, State, ViewState};
+use crate::commands::init;
+use crate::connection::{INIT_ADVICE, connect, refuse_memory};
 use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output};
 use crate::progress::{ProgressReporter, RENEWING};
@@ -53,9 +53,6 @@ struct Readmitted {
     /// When the last of them has settled, if all serve.
     #[serde(skip)]
     settled_in: Option<Duration>,
-    /// Whether most nodes lost their data, so that only a bootstrap brings them back.
-    #[serde(skip)]
-    needs_bootstrap: bool,
 }
 
 #[derive(Clone, Serialize)]
@@ -71,6 +68,9 @@ pub(crate) async fn run(
     output: Output,
 ) -> Result<ExitCode, Failure> {
     refuse_memory(&config)?;
+    if options.wait {
+        bootstrap_if_lost(&config, output).await?;
+    }
     let mut reported = look(options, &config).await?;
     if options.wait && !reported.out.is_empty() {
         let before = reported.out.clone();
@@ -88,6 +88,20 @@ pub(crate) async fn run(
         true => ExitCode::SUCCESS,
         false => Exit::Degraded.into(),
     })
+}
+
+/// Restarts the cluster if too few nodes have kept their data for a vote.
+async fn bootstrap_if_lost(config: &Config, output: Output) -> Result<(), Failure> {
+    let cluster = Cluster::new(config)?;
+    let snapshot = cluster.snapshot().await?;
+    if snapshot.knowledge() != ViewState::None && !snapshot.has_lost_majority() {
+        return Ok(());
+    }
+    if config.router.init == Init::Never {
+        let message = "most of the configured nodes lost their data, and init = \"never\"";
+        return Err(Failure::new(Exit::Failed, message).next(INIT_ADVICE));
+    }
+    init::connect(config.clone(), output).await.map(drop)
 }
 
 /// Lists which of the nodes do not serve, or settle.
@@ -127,8 +141,6 @@ async fn look(options: &Options, config: &Config) -> Result<Readmitted, Failure>
         view: view.id().to_string(),
         readmitted: Vec::new(),
         settled_in: settled_in.filter(|_| out.iter().all(|out| out.state == State::Settling)),
-        needs_bootstrap: vote_outlook(view, |name| snapshot.status(name))
-            == VoteOutlook::StartsAnew,
         out,
     })
 }
@@ -158,10 +170,6 @@ async fn wait(
     let mut interrupts = Interrupts::listen()?;
     let mut reporter = ProgressReporter::new(output);
     let readmit = async {
-        if reported.needs_bootstrap && config.router.init != Init::Never {
-            // Connecting performs the bootstrap.
-            Router::connect(config.clone().as_served()).await?;
-        }
         if reported.settled_in.is_none() {
             let router = connect(config.clone()).await?;
             let rebalancer = options.patience.of(router.rebalancer());

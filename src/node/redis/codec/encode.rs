@@ -230,7 +230,9 @@ impl Dialect {
             Request::Status => call(Script::Status, &[id, member], &[]),
             Request::Document => command(out, &[b"HGET", member, b"doc"]),
             Request::PriorState => call(Script::PriorState, &[id, member], &[incarnation]),
-            Request::Quarantine { .. } | Request::Seal { .. } => {
+            Request::Quarantine { .. }
+            | Request::QuarantineWithView { .. }
+            | Request::Seal { .. } => {
                 self.quarantine(request, nonce_echo, out);
             }
             Request::Prepare { view, ballot } => {

@@ -12,6 +12,12 @@ impl Dialect {
                 expected_nonce,
                 expected_view,
                 nonce,
+            }
+            | Request::QuarantineWithView {
+                expected_nonce,
+                expected_view,
+                nonce,
+                ..
             } => (expected_nonce.as_ref(), *expected_view, nonce, false),
             Request::Seal {
                 view,
@@ -30,6 +36,14 @@ impl Dialect {
         ];
         // The state must have the stamp of the present incarnation.
         arguments.extend(is_seal.then_some(&b"stamped"[..]));
+        let stored_epoch;
+        if let Request::QuarantineWithView {
+            epoch, document, ..
+        } = request
+        {
+            stored_epoch = epoch.to_string();
+            arguments.extend([stored_epoch.as_bytes(), document.as_bytes()]);
+        }
         let keys: [&[u8]; 3] = [&self.id, &self.member, &self.counters];
         self.call(Script::Quarantine, &keys, &arguments, nonce_echo, out);
     }

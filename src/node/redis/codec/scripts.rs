@@ -56,7 +56,9 @@ impl Script {
             Request::Release { .. } => Self::Release,
             Request::Status => Self::Status,
             Request::PriorState => Self::PriorState,
-            Request::Quarantine { .. } | Request::Seal { .. } => Self::Quarantine,
+            Request::Quarantine { .. }
+            | Request::QuarantineWithView { .. }
+            | Request::Seal { .. } => Self::Quarantine,
             Request::Prepare { .. } => Self::Prepare,
             Request::Accept { .. } => Self::Accept,
             Request::Adopt { .. } => Self::Adopt,

@@ -255,6 +255,7 @@ fn changes_view(request: &Request) -> bool {
     matches!(
         request,
         Request::Quarantine { .. }
+            | Request::QuarantineWithView { .. }
             | Request::Seal { .. }
             | Request::Adopt { .. }
             | Request::Restamp { .. }

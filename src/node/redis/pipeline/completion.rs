@@ -163,6 +163,7 @@ fn control(
         let stamps = matches!(
             pending.request,
             Request::Quarantine { .. }
+                | Request::QuarantineWithView { .. }
                 | Request::Seal { .. }
                 | Request::Adopt { .. }
                 | Request::Restamp { .. }

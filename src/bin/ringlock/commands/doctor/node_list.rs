@@ -1,4 +1,4 @@
-//! The checks that a process with only a list of URLs knows enough to create its cluster again.
+//! The checks that a process knows enough to create its cluster again.
 //!
 //! An empty server cannot tell that it once belonged to a larger cluster. If all servers in a
 //! partial list lose their data, a process that may create a cluster creates a second one on
@@ -36,6 +36,18 @@ pub(super) fn check(given: &[String], config: &Config, view: &View, report: &mut
             missing.join(", ")
         );
         report.fail(CHECK, None, detail, remedy);
+    }
+}
+
+/// Fails a process that has the cluster's key prefix only by adopting it. `own` is the configured
+/// prefix.
+pub(super) fn check_key_prefix(own: &str, config: &Config, view: &View, report: &mut Report) {
+    let is_default = own == RouterConfig::default().key_prefix;
+    let adopted = view.topology().decoded_key_prefix();
+    if is_default && adopted.is_some_and(|it| it != own) && config.router.init != Init::Never {
+        let detail = "the cluster's key_prefix is not configured here: if the servers lose their data, this process recreates the cluster with the default prefix, and a key can have two holders";
+        let remedy = "set key_prefix in a configuration file, or set init to never with --no-init or RINGLOCK_INIT=never";
+        report.fail("key prefix", None, detail, remedy);
     }
 }
 

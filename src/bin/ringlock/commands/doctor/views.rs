@@ -22,7 +22,7 @@ pub(super) fn check(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mu
             "leave a router running, or run `ringlock readmit --wait`: either readmits it once most others serve"
         }
         VoteOutlook::StartsAnew => {
-            "most nodes lost their data: leave a router with init = \"wait\" running: it starts the cluster again after max_ttl + view_lease (max_ttl with one node)"
+            "most nodes lost their data: run `ringlock init`, or leave a router with init = \"wait\" running: it starts the cluster again after max_ttl + view_lease (max_ttl with one node)"
         }
         VoteOutlook::Awaits(_) => {
             "most nodes lost their data: bring the others back, and a running router starts the cluster again; if they never return, use `ringlock force`"
@@ -83,7 +83,7 @@ fn without_view(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Re
                 "view",
                 None,
                 "none is served, and init = \"never\"",
-                "`ringlock init`, with --now if nothing was locked",
+                "if the cluster has other nodes, list them too, because initializing only some creates a second cluster; then run `ringlock init`, with --now if nothing was locked",
             ),
             Init::Wait | Init::Now => report.warn(
                 "view",
@@ -100,7 +100,7 @@ fn address(view: &View, server_report: &ServerReport<'_>, report: &mut Report) {
     let member = view.members().find(|member| member.name == name);
     if let Some(member) = member.filter(|member| member.address != configured) {
         let detail = format!(
-            "the cluster has this node at {}, not at {configured}: after a data loss it is readmitted only through the cluster's address",
+            "the cluster has this node at {}, not at {configured}: after a failover or a data loss, a process with this address needs to reach the cluster's",
             member.address
         );
         let remedy = "if the node has moved, run `ringlock plan move` and `ringlock apply`; behind a tunnel or NAT, keep a router running that uses the cluster's address";

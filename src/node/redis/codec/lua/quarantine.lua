@@ -1,13 +1,14 @@
 -- QUARANTINE: compare-and-set of the nonce; the node then serves nothing. It
--- remembers the highest epoch that it has served, the document of the last view in
--- which it was a member, and since when it has been quarantined, under whatever nonces.
+-- remembers the highest epoch that it has served, the document of the latest view (its
+-- own, or the one given), and since when it has been quarantined, under whatever nonces.
 -- KEYS: id, member, counters. ARGV: expected nonce ('' for none), expected
--- view ('' for none), new nonce, incarnation, keys evicted before ('' for none); anything,
--- if the state must have the stamp of that incarnation, as for SEAL; mark.
+-- view ('' for none), new nonce, incarnation, keys evicted before ('' for none);
+-- then nothing, or anything if the state must have the stamp of that incarnation, as for
+-- SEAL, or the epoch and document of a view to store; mark.
 -- Replies {mark, answer}: 1; or, where it is not as expected, as STATUS does.
-local member = redis.call('HMGET', KEYS[2], 'nonce', 'inc', 'epoch', 'past', 'since', 'doc')
+local member = redis.call('HMGET', KEYS[2], 'nonce', 'inc', 'epoch', 'past', 'since', 'doc', 'doc_epoch')
 local nonce, serving = member[1] or '', redis.call('GET', KEYS[1]) or ''
-if nonce ~= ARGV[1] or serving ~= ARGV[2] or #ARGV > 6 and member[2] ~= ARGV[4] then
+if nonce ~= ARGV[1] or serving ~= ARGV[2] or #ARGV == 7 and member[2] ~= ARGV[4] then
   return { ARGV[#ARGV], { serving, nonce, member[2] or '' } }
 end
 local since = member[5]
@@ -17,12 +18,15 @@ if not since or serving ~= '' or member[3] or member[2] ~= ARGV[4] then
   since = string.format('%.0f', time[1] * 1000 + math.floor(time[2] / 1000))
 end
 local past = math.max(tonumber(member[3] or 0) or 0, tonumber(member[4] or 0) or 0)
-local doc = member[6]
+local doc, doc_epoch = member[6], member[3] or member[7] or '0'
 -- The document of a retired node does not list its nonce.
 if doc and member[3] and not string.find(doc, '"' .. nonce .. '"', 1, true) then doc = false end
+if #ARGV == 8 and (not doc or tonumber(ARGV[6]) > (tonumber(doc_epoch) or 0)) then
+  doc, doc_epoch = ARGV[7], ARGV[6]
+end
 redis.call('DEL', KEYS[1], KEYS[2], KEYS[3])
 redis.call('HSET', KEYS[2], 'nonce', ARGV[3], 'inc', ARGV[4], 'since', since)
 if ARGV[5] ~= '' then redis.call('HSET', KEYS[2], 'evicted', ARGV[5]) end
-if doc then redis.call('HSET', KEYS[2], 'doc', doc) end
+if doc then redis.call('HSET', KEYS[2], 'doc', doc, 'doc_epoch', doc_epoch) end
 if past > 0 then redis.call('HSET', KEYS[2], 'past', string.format('%.0f', past)) end
 return { ARGV[#ARGV], 1 }

@@ -1,0 +1,53 @@
+//! What a node stores about its place in a cluster.
+
+use std::sync::Arc;
+
+use crate::node::message::{Accepted, Ballot, Incarnation, Nonce, ViewId};
+use crate::time::Instant;
+
+/// A node's membership state.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Member {
+    pub(super) nonce: Nonce,
+    pub(super) stamped: Incarnation,
+    /// Start of the current quarantine, across all its nonces.
+    pub(super) since: Option<Instant>,
+    /// The highest epoch served before the quarantine. A new start uses a higher
+    /// one. ADOPT does not check it, so that a server from another cluster can join
+    /// one with lower epochs.
+    pub(super) past: u32,
+    pub(super) view: Option<(ViewId, Arc<str>)>,
+    /// The epoch and document of the latest view that is stored during a quarantine.
+    pub(super) past_document: Option<(u32, Arc<str>)>,
+    /// For the view that follows, no lower ballot is accepted.
+    pub(super) promised: Option<Ballot>,
+    pub(super) accepted: Option<Accepted>,
+}
+
+impl Member {
+    /// Returns the last document that lists the node. The document of a retired node only
+    /// refers clients to the cluster.
+    pub(super) fn last_membership(&self) -> Option<(u32, Arc<str>)> {
+        match &self.view {
+            Some((view, document)) => {
+                let is_listed = document.contains(&format!("\"{}\"", self.nonce));
+                is_listed.then(|| (view.epoch, Arc::clone(document)))
+            }
+            None => self.past_document.clone(),
+        }
+    }
+
+    /// Keeps the document of a view, unless that of a later one is stored.
+    pub(super) fn store(&mut self, epoch: u32, document: &Arc<str>) {
+        let stored = self.past_document.as_ref();
+        if stored.is_none_or(|(stored, _)| *stored < epoch) {
+            self.past_document = Some((epoch, Arc::clone(document)));
+        }
+    }
+
+    /// The highest epoch that the node has served.
+    pub(super) fn epoch(&self) -> u32 {
+        let served = self.view.as_ref().map_or(0, |(view, _)| view.epoch);
+        served.max(self.past)
+    }
+}
