@@ -129,7 +129,7 @@ pub(crate) const ONE_URL: Scenario = Scenario {
     ballots: &[0],
     starters: &[1],
     sources: &[Source::Urls(ONE_NODE)],
-    sights: &[Seen::Granted, Seen::Refused],
+    sights: &[Seen::Granted, Seen::Again],
     ..STALE_FILE
 };
 
@@ -168,7 +168,7 @@ pub(crate) const LARGER_FILE: Scenario = Scenario {
     max_ttl: 1,
     ttl: 1,
     attempts: [0, 0],
-    horizon: 2,
+    horizon: 3,
     losable: &[0],
     sources: &[
         Source::Memory,
@@ -213,7 +213,7 @@ pub(crate) const SLOW_CLOCK: Scenario = Scenario {
     nodes: 2,
     max_ttl: 1,
     ttl: 1,
-    horizon: 1,
+    horizon: 2,
     losses: 2,
     starters: &[1],
     sources: &[Source::File(Plan {

@@ -1,8 +1,8 @@
 //! A member whose configured address differs from the view's (PROTOCOL C11).
 //!
 //! The configured address may be a tunnel to the same server, or it may be outdated. It is used
-//! until [`rejects_alias`] says otherwise, so a process never quarantines or admits a server at
-//! an outdated address.
+//! until [`rejects_alias`] says otherwise, so that a process does not quarantine or admit a
+//! server at an outdated address (D18).
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +18,7 @@ use crate::cluster::snapshot::STEP_TIMEOUT;
 use crate::config::ConfigError;
 use crate::node::{self, Interest, Node, RecallSink, ReplyTo, Watch};
 use crate::proto::lease::{Key, RecallId};
-use crate::proto::membership::identity::{identifies, is_listed, rejects_alias};
+use crate::proto::membership::identity::{AliasEvidence, identifies, is_listed, rejects_alias};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{NodeStatus, Reply, Request, ViewId};
 use crate::proto::time::Instant;
@@ -107,7 +107,14 @@ impl AliasedNode {
         let direct = self.direct.get().cloned().map_or_else(connect, Ok)?;
         let at_view_address = ask_status(&*direct).await;
         let (at_alias, at_view_address) = (at_alias.as_ref(), at_view_address.as_ref());
-        let is_direct = rejects_alias(view, node, at_alias, at_view_address, is_translated);
+        let evidence = if self.is_verified.load(Ordering::Relaxed) {
+            AliasEvidence::Verified
+        } else if is_translated {
+            AliasEvidence::OfOtherNode
+        } else {
+            AliasEvidence::None
+        };
+        let is_direct = rejects_alias(view, node, at_alias, at_view_address, evidence);
         if is_direct {
             direct.set_longest_ttl(view.longest_ttl());
             self.direct.get_or_init(|| direct);

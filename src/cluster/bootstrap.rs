@@ -76,9 +76,11 @@ pub(crate) async fn run(
     if stop_former_primaries(servers).await {
         bootstrap.restart_wait();
     }
-    let mut has_waited = false;
+    let mut is_failover_checked = false;
     loop {
-        let wait_until = match bootstrap.next(fresh_nonce)? {
+        let step = bootstrap.next(fresh_nonce)?;
+        is_failover_checked &= matches!(step, Step::Observe | Step::Adopt(_));
+        let wait_until = match step {
             Step::Observe => None,
             Step::Wait(until) => Some(until),
             Step::Send(index, request) => {
@@ -94,10 +96,10 @@ pub(crate) async fn run(
                 }
                 continue;
             }
-            // A former primary that was unreachable before the wait may be reachable now.
-            Step::Adopt(_) if has_waited && stop_former_primaries(servers).await => {
-                bootstrap.restart_wait();
-                continue;
+            Step::Adopt(_) if !is_failover_checked => {
+                is_failover_checked = true;
+                check_for_failover(&mut bootstrap, servers).await;
+                None
             }
             Step::Adopt(view) => {
                 if let Some(name) = bootstrap.adopts_first()
@@ -110,7 +112,6 @@ pub(crate) async fn run(
             Step::Stop(reason) => return stopped(reason, servers),
         };
         if let Some(until) = wait_until {
-            has_waited = true;
             let now = clock::now();
             let remaining = bootstrap.due().map(|due| due.saturating_since(now));
             if let Some(remaining) = remaining.filter(|remaining| !remaining.is_zero()) {
@@ -188,8 +189,21 @@ fn reports(
     reports.collect()
 }
 
-/// Quarantines each server that was one of these nodes before a failover and still serves a
-/// view. Returns true if there was any (T9).
+/// The last step before the view is sent (T9). A failover during the wait may have made one of
+/// this process's own servers a former primary, so each address is looked up again. The next
+/// observation shows where it leads now.
+async fn check_for_failover(bootstrap: &mut Bootstrap, servers: &[NodeHandle]) {
+    let now = clock::now();
+    for server in servers {
+        server.node.reconnect_if_older(now);
+    }
+    if stop_former_primaries(servers).await {
+        bootstrap.restart_wait();
+    }
+}
+
+/// Quarantines each server that was one of these nodes before a failover (T9). The new nonce also
+/// voids a view that another bootstrap is about to send it. Returns true if any was serving.
 async fn stop_former_primaries(servers: &[NodeHandle]) -> bool {
     let lookups = servers.iter().map(async |server| {
         let found = Allowance::of(LOOKUP_TIMEOUT)
@@ -203,16 +217,13 @@ async fn stop_former_primaries(servers: &[NodeHandle]) -> bool {
     });
     let former: Vec<NodeHandle> = join_all(lookups).await.into_iter().flatten().collect();
     let snapshot = ClusterSnapshot::of(&former).await;
-    let serving = snapshot
-        .answers()
-        .filter(|(_, status)| status.served().is_some());
-    let requests: Vec<_> = serving
+    let with_state = (snapshot.answers()).filter(|(_, status)| status.nonce.is_some());
+    let requests: Vec<_> = with_state
         .map(|(server, status)| (server.clone(), quarantine(status, fresh_nonce())))
         .collect();
-    let has_served = !requests.is_empty();
-    // A server that refuses is found again before the view is sent.
-    let _ = send_all(requests).await;
-    has_served
+    // A server that refuses has changed, and may have adopted a view just now.
+    let has_changed = |answer: &Answer| matches!(answer, Ok(Reply::Refused(_)));
+    send_all(requests).await.iter().any(has_changed) || snapshot.newest().is_some()
 }
 
 /// Sends the new view to the node `name`. Returns true if that has adopted it.

@@ -44,6 +44,26 @@ pub(crate) async fn check_members<'a>(
     }
 }
 
+/// Returns a later view that a configured node outside `view` knows. Such nodes are asked if too
+/// few `members` answer or have their data: all may have been retired since (D12).
+pub(crate) async fn ask_other_nodes(
+    view: &View,
+    members: &ClusterSnapshot<'_>,
+    registry: &NodeRegistry,
+) -> Option<View> {
+    if members.can_vote(view) {
+        return None;
+    }
+    let mut others = registry.seeds();
+    others.retain(|other| view.index_of(&other.name).is_none());
+    let snapshot = ClusterSnapshot::since(&others, view).await;
+    let later = match snapshot.successor(view).await {
+        Some(served) => served,
+        None => snapshot.stored_view().await.ok()??,
+    };
+    (later.id().epoch > view.id().epoch && later.cluster() == view.cluster()).then_some(later)
+}
+
 /// Reconnects to each member whose server is not the one that the view lists. After a failover,
 /// an open connection stays with the old primary, and this router would compete with the
 /// others to admit that server. Returns true if any connection was replaced.

@@ -22,7 +22,7 @@ use crate::cluster::pace::{PACE, SLOWEST, STAND_BY, Turn, idle_until, stand_by};
 use crate::cluster::progress::{ConnectProgress, Listener};
 use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
-use crate::cluster::recheck::{Found, check_members};
+use crate::cluster::recheck::{Found, ask_other_nodes, check_members};
 use crate::cluster::refresh::RefreshSignal;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
@@ -229,9 +229,7 @@ impl Reconciler {
         if let Some(other) = snapshot.started_apart(&view_nodes.view).await {
             return self.raise(other, known).await;
         }
-        if snapshot.answers().count() < view_nodes.view.majority()
-            && let Some(newer) = self.ask_seeds(view_nodes).await
-        {
+        if let Some(newer) = ask_other_nodes(&view_nodes.view, &snapshot, &self.registry).await {
             return self.follow(newer);
         }
         self.note(view_nodes, transition, &snapshot);
@@ -264,16 +262,6 @@ impl Reconciler {
             driver::spread(view, handles, &former);
         }
         Ok(next_step)
-    }
-
-    /// Handles the case that too few members answer: all may have been replaced
-    /// since, and the configured nodes know the newer view.
-    async fn ask_seeds(&self, view_nodes: &ViewNodes) -> Option<View> {
-        let mut seeds = self.registry.seeds();
-        seeds.retain(|seed| view_nodes.view.index_of(&seed.name).is_none());
-        let snapshot = ClusterSnapshot::since(&seeds, &view_nodes.view).await;
-        let newer = snapshot.successor(&view_nodes.view).await;
-        newer.filter(|view| view.cluster() == view_nodes.view.cluster())
     }
 
     /// Determines what happens to a cluster that cannot vote, and starts it again

@@ -4,7 +4,10 @@ use std::time::{Duration, Instant};
 
 use ringlock::proto::membership::placeholder::excluded_at;
 use ringlock::proto::time::outwait;
-use ringlock::{Config, Error, Guard, Init, IntoConfig, PermitLimit, Router, RouterBuilder};
+use ringlock::rebalancer::Change;
+use ringlock::{
+    Config, Error, Guard, Init, IntoConfig, NodeConfig, PermitLimit, Router, RouterBuilder,
+};
 use ringlock_test_support::proxy::{Mode, Proxy, Target};
 use ringlock_test_support::shim::{self, Shim};
 use ringlock_test_support::{KEY, RENEWED_TTL, RedisServer, eventually, ms, name, wait_until};
@@ -147,6 +150,40 @@ async fn an_empty_server_at_an_outdated_address_is_left_untouched() {
     servers[1].spawn();
     drop(succeed(&stale, &key, &held).await);
     assert_eq!(nonce(&servers[3]), None);
+}
+
+/// A tunnel to one node says nothing about the addresses of the others.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_valid_alias_does_not_make_outdated_addresses_trusted() {
+    let (mut servers, urls) = servers(5, &[]);
+    drop(builder(&urls[..3]).connect().await.unwrap());
+    let tunnel = Proxy::in_mode(servers[0].socket(), Mode::Pass);
+    servers[1..3].iter_mut().for_each(RedisServer::restart);
+    let outdated = builder(&[tunnel.url(), urls[3].clone(), urls[4].clone()]);
+    let outdated = outdated.connect().await.unwrap();
+    assert_eq!(nonce(&servers[1]).unwrap(), *outdated.view().nonces()["b"]);
+    assert_eq!([nonce(&servers[3]), nonce(&servers[4])], [None, None]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_router_that_missed_a_change_asks_its_other_nodes_before_it_bootstraps() {
+    let (servers, urls) = servers(2, &[]);
+    let current = builder(&urls[..1]).connect().await.unwrap();
+    let link = Proxy::in_mode(servers[0].socket(), Mode::Pass);
+    let late = builder(&[link.url(), urls[1].clone()]);
+    let late = late.connect().await.unwrap();
+    link.set(Mode::Stall);
+    let change = Change::Replace {
+        node: "a".into(),
+        by: NodeConfig::new("b", &*urls[1]),
+    };
+    let rebalancer = current.rebalancer();
+    let plan = rebalancer.plan([change]).await.unwrap();
+    rebalancer.apply(&plan, |_| {}).await.unwrap();
+    let _held = current.acquire(KEY).keep_alive().await.unwrap();
+    servers[0].flush();
+    link.set(Mode::Pass);
+    until_refused(&late, "is held by").await;
 }
 
 /// The view's addresses cannot be reached from where the router runs.

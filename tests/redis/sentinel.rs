@@ -445,6 +445,22 @@ fn the_guides_settings_are_a_configuration() {
     }
 }
 
+/// Returns when the sentinel names the replica.
+fn fail_over_on_request(watched: &Watched) {
+    let promoted = fact(&watched.replica, "tcp_port").unwrap();
+    let mut sentinel = watched.sentinels[0].client();
+    redis::cmd("SENTINEL")
+        .arg(&["FAILOVER", SERVICE])
+        .exec(&mut sentinel)
+        .unwrap();
+    wait_until(FAILOVER, "the sentinel names the replica", || {
+        let mut question = redis::cmd("SENTINEL");
+        question.arg(&["GET-MASTER-ADDR-BY-NAME", SERVICE]);
+        let (_, port): (String, String) = question.query(&mut sentinel).unwrap();
+        port == promoted
+    });
+}
+
 /// The old primary runs on for some seconds, and no other node can exclude it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failover_on_request_of_the_only_node_stops_the_old_primary() {
@@ -459,20 +475,30 @@ async fn a_failover_on_request_of_the_only_node_stops_the_old_primary() {
             .query(&mut admin(&watched.replica))
             .unwrap()
     });
-    let promoted = fact(&watched.replica, "tcp_port").unwrap();
-    let mut sentinel = watched.sentinels[0].client();
-    redis::cmd("SENTINEL")
-        .arg(&["FAILOVER", SERVICE])
-        .exec(&mut sentinel)
-        .unwrap();
-    wait_until(FAILOVER, "the sentinel names the replica", || {
-        let mut question = redis::cmd("SENTINEL");
-        question.arg(&["GET-MASTER-ADDR-BY-NAME", SERVICE]);
-        let (_, port): (String, String) = question.query(&mut sentinel).unwrap();
-        port == promoted
-    });
+    fail_over_on_request(&watched);
     let rival = connect().await.unwrap();
     let second = granted(&rival, "job").await;
     assert_eq!(first.remaining(), Duration::ZERO, "two hold it");
     assert!(second.fence() > first.fence());
+}
+
+/// The connection of the bootstrapping router stays with the old primary.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bootstrap_that_a_failover_overtakes_ends_on_the_new_primary() {
+    let watched = Watched::start(1);
+    let builder = builder().node("a", watched.url()).init(Init::Wait);
+    let max_ttl = Duration::from_secs(4);
+    let builder = builder.configure(|config| config.router.max_ttl = max_ttl);
+    let connect = tokio::spawn(builder.connect());
+    let exists = |server: &RedisServer, key: &str| -> bool {
+        let exists = redis::cmd("EXISTS").arg(key).query(&mut admin(server));
+        exists.unwrap()
+    };
+    wait_until(PROMPTLY, "it has begun", || {
+        exists(&watched.replica, "ringlock!m")
+    });
+    fail_over_on_request(&watched);
+    assert!(!connect.is_finished());
+    let _router = connect.await.unwrap().unwrap();
+    assert!(exists(&watched.replica, "ringlock!id"));
 }

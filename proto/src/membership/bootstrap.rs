@@ -75,6 +75,9 @@ pub enum StopReason {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Bootstrap {
     goal: Goal,
+    /// The goal's requirements merged with every record seen so far. A server that loses its
+    /// record does not lower them.
+    merged: Requirements,
     /// In the same order in every process.
     servers: Vec<Server>,
     /// How late a leader may be before this process takes over.
@@ -107,6 +110,7 @@ impl Bootstrap {
             servers: servers
                 .map(|(name, status)| Server::new(name, status, now))
                 .collect(),
+            merged: goal.requirements,
             goal,
             takeover_delay,
             observed_at: now,
@@ -115,6 +119,7 @@ impl Bootstrap {
             ballot: Ballot { round: 1, proposer },
             stopped: None,
         };
+        bootstrap.merge_records();
         if bootstrap.goal.requirements.is_forced {
             // F1: the abandoned nodes may have granted locks until now.
             bootstrap.restart_wait();
@@ -165,6 +170,12 @@ impl Bootstrap {
             server.observe(now, report);
         }
         (self.observed_at, self.is_outdated) = (asked_at, false);
+        self.merge_records();
+    }
+
+    fn merge_records(&mut self) {
+        let records = self.servers.iter().filter_map(Server::record);
+        self.merged = records.fold(self.merged, |all, record| all.merge(record.requirements));
     }
 
     /// Records the reply to a [`Step::Send`].
@@ -267,9 +278,7 @@ impl Bootstrap {
 
     /// Combines what this process knows with what the servers have stored.
     fn requirements(&self) -> Requirements {
-        let own = self.goal.requirements;
-        let records = self.servers.iter().filter_map(Server::record);
-        let mut required = records.fold(own, |all, record| all.merge(record.requirements));
+        let (own, mut required) = (self.goal.requirements, self.merged);
         if own.is_forced {
             let Requirements { epoch, wait, .. } = required;
             required = Requirements { epoch, wait, ..own };

@@ -51,24 +51,41 @@ pub fn stored_view(document: &str) -> Result<View, TopologyError> {
     View::read(ViewId { epoch, digest }, document)
 }
 
+/// What a process has seen that speaks for the alias of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AliasEvidence {
+    /// Nothing.
+    None,
+    /// Another node has identified itself at an alias, so this process may be behind NAT.
+    OfOtherNode,
+    /// The listed server has answered at this alias.
+    Verified,
+}
+
 /// Returns true if `node` must be reached at the view's address instead of its alias.
 ///
-/// `at_alias` and `at_view_address` are the answers of the two servers. `is_translated` says
-/// that another node has identified itself at an alias, so this process is known to reach the
-/// cluster through other addresses than the view's.
+/// `at_alias` and `at_view_address` are the answers of the two servers.
 pub fn rejects_alias(
     view: &View,
     node: NodeIndex,
     at_alias: Option<&NodeStatus>,
     at_view_address: Option<&NodeStatus>,
-    is_translated: bool,
+    evidence: AliasEvidence,
 ) -> bool {
     let is_node = |status: &NodeStatus| identifies(view, node, status);
     if at_alias.is_some_and(|status| is_listed(view, node, status)) {
         return false;
     }
-    at_view_address.is_some_and(|status| is_node(status) || is_successor(view, node, status))
-        || !(is_translated || at_alias.is_some_and(is_node))
+    if at_view_address.is_some_and(|status| is_node(status) || is_successor(view, node, status)) {
+        return true;
+    }
+    match evidence {
+        _ if at_alias.is_some_and(is_node) => false,
+        AliasEvidence::Verified => false,
+        // D18: where neither server has any state, the view's address is authoritative.
+        AliasEvidence::OfOtherNode => at_view_address.is_some(),
+        AliasEvidence::None => true,
+    }
 }
 
 /// Returns true if the server has taken the place of `node` in `view` or a later view.
@@ -84,6 +101,7 @@ fn is_successor(view: &View, node: NodeIndex, status: &NodeStatus) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use super::AliasEvidence::{OfOtherNode, Verified};
     use super::*;
     use crate::membership::quarantine_record::Requirements;
     use crate::membership::topology::Topology;
@@ -102,24 +120,36 @@ mod tests {
         let promoted = server(Some("listed"), "another run");
         let record = QuarantineRecord::new("a", Requirements::from_view(&view));
         let quarantined = server(Some(&record.to_nonce("f")), "run");
-        for (alias, direct, is_translated, is_rejected) in [
-            (Some(&listed), Some(&promoted), false, false),
+        let successor = NodeStatus {
+            serving: Some(ViewId {
+                epoch: 23,
+                digest: 0,
+            }),
+            ..quarantined.clone()
+        };
+        for (alias, direct, evidence, is_rejected) in [
+            (Some(&listed), Some(&promoted), AliasEvidence::None, false),
             // An outdated address.
-            (Some(&empty), Some(&listed), true, true),
-            (None, Some(&listed), true, true),
-            (Some(&empty), None, false, true),
-            (Some(&empty), Some(&empty), false, true),
+            (Some(&empty), Some(&listed), OfOtherNode, true),
+            (None, Some(&listed), OfOtherNode, true),
+            (Some(&empty), None, AliasEvidence::None, true),
+            (Some(&empty), Some(&empty), AliasEvidence::None, true),
             // A replica was promoted, and the configuration names it.
-            (Some(&promoted), Some(&listed), false, true),
-            (Some(&promoted), None, false, false),
-            (Some(&quarantined), None, false, false),
+            (Some(&promoted), Some(&listed), AliasEvidence::None, true),
+            (Some(&promoted), None, AliasEvidence::None, false),
+            (Some(&quarantined), None, AliasEvidence::None, false),
             // The view's address means nothing in this process's network.
-            (Some(&empty), None, true, false),
-            (Some(&empty), Some(&empty), true, false),
+            (Some(&empty), None, OfOtherNode, false),
+            (Some(&empty), Some(&empty), Verified, false),
+            // Another node's alias does not count against a server at the view's address.
+            (Some(&empty), Some(&empty), OfOtherNode, true),
+            // The alias leads to a primary that has been replaced.
+            (Some(&empty), Some(&promoted), Verified, true),
+            (Some(&empty), Some(&successor), Verified, true),
         ] {
             let node = NodeIndex::new(0);
-            let found = rejects_alias(&view, node, alias, direct, is_translated);
-            assert_eq!(found, is_rejected, "{alias:?} {direct:?} {is_translated}");
+            let found = rejects_alias(&view, node, alias, direct, evidence);
+            assert_eq!(found, is_rejected, "{alias:?} {direct:?} {evidence:?}");
         }
     }
 }

@@ -372,6 +372,19 @@ fn an_interrupted_restart_leaves_its_view_unless_a_later_one_is_stored() {
 }
 
 #[test]
+fn a_record_that_was_read_still_applies_when_its_server_loses_it() {
+    let mut servers = Servers::new(3);
+    let lost = servers.lose(first(3, 30));
+    servers.interrupt(Goal::force(&lost, topology(1, 30)));
+    let mut bootstrap = servers.begin(Goal::finish_force(&lost, topology(1, 30)));
+    servers.run(&mut bootstrap);
+    servers.tables[0] = LockTable::new("run-3");
+    let (view, waited) = servers.finish(&mut bootstrap);
+    assert_eq!(waited, outwait(secs(40)));
+    assert_eq!(view.id().epoch, lost.id().epoch + EPOCH_LEAP);
+}
+
+#[test]
 fn a_file_that_finishes_a_force_keeps_the_permits_and_max_ttl() {
     let mut servers = Servers::new(3);
     let mut goal = first(3, 60);
