@@ -65,14 +65,13 @@ pub(crate) const ROLLING: Scenario = Scenario {
     ..OWNER_LOST
 };
 
-/// One of three members is quarantined while the owner continues to serve until it is lost as
-/// well: the owner's wait is shorter than the other's.
+/// One of two members is quarantined while the owner, the other one, continues to serve until it
+/// is lost as well: the owner's wait is shorter than the other's.
 pub(crate) const OWNER_LAST: Scenario = Scenario {
     name: "rolling loss, the owner last",
-    coordinators: &[&[Aim::Keep]],
-    ballots: &[0],
+    nodes: 2,
     horizon: 3,
-    prompt: &[0, 1, 2],
+    prompt: &[0, 1],
     sights: &[Seen::Granted, Seen::Again, Seen::Moved],
     ..OWNER_LOST
 };

@@ -259,6 +259,10 @@ async fn join(
                 &members
             }
         };
+        // C11: an outdated address may lead to a server that must not be used, such as a replica.
+        if snapshot.check().is_err() && registry.verify_aliases(&known, snapshot).await? {
+            continue;
+        }
         if let Some(newer) = snapshot.check()?.later_view(&known).await? {
             known = newer;
             continue;

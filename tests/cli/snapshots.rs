@@ -189,6 +189,34 @@ fn readmit_restarts_a_cluster_that_has_lost_most_or_all_nodes() {
 }
 
 #[test]
+fn readmit_creates_no_cluster_from_a_url_or_against_the_environment() {
+    let mut testbed = Testbed::short(3, 3, 1);
+    testbed.servers.iter_mut().for_each(RedisServer::restart);
+    let by_url = format!("ringlock readmit --wait --nodes {}", testbed.urls()[0]);
+    for line in [&by_url, "RINGLOCK_INIT=never ringlock readmit --wait"] {
+        let run = testbed.shell(line);
+        assert_eq!(run.code, 3, "{run:?}");
+        assert!(run.stderr.contains("list them too"), "{run:?}");
+    }
+    let status = testbed.run(&["status", "--json"]).json();
+    assert_eq!(states(&status), ["absent"; 3]);
+}
+
+#[test]
+fn an_outdated_address_of_a_replica_is_replaced_by_the_clusters() {
+    let testbed = Testbed::short(4, 3, 1);
+    let mut demote = redis::cmd("REPLICAOF");
+    demote.arg(&["127.0.0.1", "1"]);
+    demote.exec(&mut testbed.servers[3].client()).unwrap();
+    let mut urls = testbed.urls();
+    urls.swap_remove(0);
+    testbed.configure(&urls, 1, SHORT);
+    for key in ["a", "b", "c", "d", "e", "f"] {
+        succeed(&testbed, &format!("ringlock exec {key} -n -- true"));
+    }
+}
+
+#[test]
 fn init_is_advised_and_works_where_no_process_may_restart_a_lost_majority() {
     let mut testbed = Testbed::short(3, 3, 3);
     let file = std::fs::read_to_string(testbed.file()).unwrap();
@@ -196,7 +224,11 @@ fn init_is_advised_and_works_where_no_process_may_restart_a_lost_majority() {
     testbed.servers[..2]
         .iter_mut()
         .for_each(RedisServer::restart);
-    for line in ["ringlock exec k -w 1 -- true", "ringlock readmit --wait"] {
+    for line in [
+        "ringlock exec k -w 1 -- true",
+        "ringlock readmit --wait",
+        "ringlock raise-fences 1",
+    ] {
         let run = testbed.shell(line);
         assert!(run.stderr.contains("run `ringlock init`"), "{run:?}");
     }

@@ -149,7 +149,7 @@ fn run(command: Command, source: &SourceOptions, output: Output) -> Result<ExitC
             Command::Seal(options) => seal::run(&options, config, output).await,
             Command::Drain(options) => drain::run(&options, config, output).await,
             Command::Force(options) => force::run(&options, config, output).await,
-            Command::Readmit(options) => readmit::run(&options, config, output).await,
+            Command::Readmit(options) => readmit::run(&options, config, is_file, output).await,
             Command::RaiseFences(options) => raise_fences::run(&options, config, output).await,
             Command::Route(options) => route::run(&options, config, output).await,
             Command::Ring(options) => ring::run(&options, &config, output).await,

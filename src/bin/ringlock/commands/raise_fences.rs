@@ -8,6 +8,7 @@ use ringlock::{Config, Fence};
 use serde::Serialize;
 
 use crate::change_run::Patience;
+use crate::cluster::Cluster;
 use crate::connection::connect;
 use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output};
@@ -70,6 +71,11 @@ pub(crate) async fn run(
     };
     let mut interrupts = Interrupts::listen()?;
     let raise = async {
+        if Cluster::new(&config)?.snapshot().await?.has_lost_majority() {
+            let message = "most nodes lost their data, so they cannot vote on a raise";
+            let next = "run `ringlock init`, then repeat the command";
+            return Err(Failure::new(Exit::Failed, message).next(next));
+        }
         let router = connect(config).await?;
         let rebalancer = options.patience.of(router.rebalancer());
         let mut reporter = ProgressReporter::new(output);

@@ -9,9 +9,10 @@ use ringlock::{Config, Init, Router};
 use serde::Serialize;
 
 use crate::change_run::{Patience, stuck};
-use crate::cluster::{Cluster, State, ViewState};
+use crate::cluster::{Cluster, Seen, State, ViewState};
 use crate::commands::init;
 use crate::connection::{INIT_ADVICE, connect, refuse_memory};
+use crate::init_policy;
 use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output};
 use crate::progress::{ProgressReporter, RENEWING};
@@ -27,6 +28,9 @@ const LOOK_AGAIN: Duration = Duration::from_millis(500);
 /// time: this command stays. It exits with 0 when the nodes serve and the leases that are
 /// kept alive are on them, so that the next server may be restarted; with 4
 /// where some are out.
+///
+/// With --wait it also restarts a cluster that has lost most of its nodes' data, unless init or
+/// RINGLOCK_INIT is never. If no server remembers the cluster, that needs a configuration file.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     /// The nodes; every member if none is named.
@@ -64,12 +68,14 @@ struct Out {
 
 pub(crate) async fn run(
     options: &Options,
-    config: Config,
+    mut config: Config,
+    is_file: bool,
     output: Output,
 ) -> Result<ExitCode, Failure> {
     refuse_memory(&config)?;
     if options.wait {
-        bootstrap_if_lost(&config, output).await?;
+        config.router.init = init_policy::resolve(config.router.init, false)?;
+        bootstrap_if_lost(&config, is_file, output).await?;
     }
     let mut reported = look(options, &config).await?;
     if options.wait && !reported.out.is_empty() {
@@ -91,7 +97,7 @@ pub(crate) async fn run(
 }
 
 /// Restarts the cluster if too few nodes have kept their data for a vote.
-async fn bootstrap_if_lost(config: &Config, output: Output) -> Result<(), Failure> {
+async fn bootstrap_if_lost(config: &Config, is_file: bool, output: Output) -> Result<(), Failure> {
     let cluster = Cluster::new(config)?;
     let snapshot = cluster.snapshot().await?;
     if snapshot.knowledge() != ViewState::None && !snapshot.has_lost_majority() {
@@ -99,6 +105,12 @@ async fn bootstrap_if_lost(config: &Config, output: Output) -> Result<(), Failur
     }
     if config.router.init == Init::Never {
         let message = "most of the configured nodes lost their data, and init = \"never\"";
+        return Err(Failure::new(Exit::Failed, message).next(INIT_ADVICE));
+    }
+    let mut seen = (snapshot.server_reports.iter()).filter_map(|it| it.seen.as_ref().ok());
+    if !is_file && !seen.any(Seen::has_document) {
+        // D12: the URLs may name only some of the nodes.
+        let message = "no view is known, so no node can be readmitted";
         return Err(Failure::new(Exit::Failed, message).next(INIT_ADVICE));
     }
     init::connect(config.clone(), output).await.map(drop)
