@@ -5,6 +5,7 @@ pub(crate) mod bootstrap;
 mod config_check;
 pub(crate) mod connect;
 pub(crate) mod driver;
+mod failover;
 mod locked_out;
 pub(crate) mod membership;
 pub(crate) mod nodes;

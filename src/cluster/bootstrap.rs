@@ -9,13 +9,14 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use crate::clock::{self, Allowance};
+use crate::cluster::failover::stop_former_primaries;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::progress::Listener;
 use crate::cluster::snapshot::{ClusterSnapshot, STEP_TIMEOUT, ask_all, send_all};
 use crate::error::{Cause, Error, NodeCause};
 use crate::node;
 use crate::proto::membership::bootstrap::{Bootstrap, Goal, History, Report, Step, StopReason};
-use crate::proto::membership::transition::{adopt, quarantine};
+use crate::proto::membership::transition::adopt;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, NodeStatus, Reply, Request};
 use crate::proto::time::Instant;
@@ -33,7 +34,7 @@ pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// delay of up to the same length.
 const TAKEOVER_DELAY: Duration = Duration::from_millis(500);
 
-/// How long a server may take to report the age of its data, or its former primaries.
+/// How long a server may take to report the age of its data.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How a bootstrap ended.
@@ -73,9 +74,7 @@ pub(crate) async fn run(
     let mut bootstrap = Bootstrap::new(goal, names.zip(statuses), now, takeover_delay, proposer);
     // The caller has just asked. No view is sent before a later observation with histories.
     bootstrap.observe(now, now, clock::wall(), first_reports);
-    if stop_former_primaries(servers).await {
-        bootstrap.restart_wait();
-    }
+    check_for_failover(&mut bootstrap, servers).await;
     let mut is_failover_checked = false;
     loop {
         let step = bootstrap.next(fresh_nonce)?;
@@ -96,8 +95,14 @@ pub(crate) async fn run(
                 }
                 continue;
             }
-            Step::Adopt(_) if !is_failover_checked => {
+            Step::Adopt(_) if !is_failover_checked && !bootstrap.is_waived() => {
                 is_failover_checked = true;
+                // T9: a failover during the wait may have made one of these servers a former
+                // primary. The next observation shows where each address leads now.
+                let now = clock::now();
+                for server in servers {
+                    server.node.reconnect_if_older(now);
+                }
                 check_for_failover(&mut bootstrap, servers).await;
                 None
             }
@@ -189,41 +194,14 @@ fn reports(
     reports.collect()
 }
 
-/// The last step before the view is sent (T9). A failover during the wait may have made one of
-/// this process's own servers a former primary, so each address is looked up again. The next
-/// observation shows where it leads now.
 async fn check_for_failover(bootstrap: &mut Bootstrap, servers: &[NodeHandle]) {
-    let now = clock::now();
-    for server in servers {
-        server.node.reconnect_if_older(now);
-    }
-    if stop_former_primaries(servers).await {
+    let stopped = stop_former_primaries(servers).await;
+    if stopped.was_serving {
         bootstrap.restart_wait();
     }
-}
-
-/// Quarantines each server that was one of these nodes before a failover (T9). The new nonce also
-/// voids a view that another bootstrap is about to send it. Returns true if any was serving.
-async fn stop_former_primaries(servers: &[NodeHandle]) -> bool {
-    let lookups = servers.iter().map(async |server| {
-        let found = Allowance::of(LOOKUP_TIMEOUT)
-            .limit(server.node.other_primaries())
-            .await;
-        let found = found.unwrap_or_default().into_iter();
-        found.map(|node| NodeHandle {
-            node,
-            ..server.clone()
-        })
-    });
-    let former: Vec<NodeHandle> = join_all(lookups).await.into_iter().flatten().collect();
-    let snapshot = ClusterSnapshot::of(&former).await;
-    let with_state = (snapshot.answers()).filter(|(_, status)| status.nonce.is_some());
-    let requests: Vec<_> = with_state
-        .map(|(server, status)| (server.clone(), quarantine(status, fresh_nonce())))
-        .collect();
-    // A server that refuses has changed, and may have adopted a view just now.
-    let has_changed = |answer: &Answer| matches!(answer, Ok(Reply::Refused(_)));
-    send_all(requests).await.iter().any(has_changed) || snapshot.newest().is_some()
+    if let Some(view) = stopped.view {
+        bootstrap.learn(view);
+    }
 }
 
 /// Sends the new view to the node `name`. Returns true if that has adopted it.

@@ -1,6 +1,7 @@
 //! Reading the state of a view's members, over connections that lead to the right servers.
 
 use crate::clock;
+use crate::cluster::failover::stop_former_primaries;
 use crate::cluster::nodes::ViewNodes;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
@@ -62,6 +63,22 @@ pub(crate) async fn ask_other_nodes(
         None => snapshot.stored_view().await.ok()??,
     };
     (later.id().epoch > view.id().epoch && later.cluster() == view.cluster()).then_some(later)
+}
+
+/// Stops the former primaries before a router that does not bootstrap quarantines a member: a
+/// later bootstrap counts the time in quarantine, and may no longer find them (T9). Returns a
+/// later view that one of them knew.
+pub(crate) async fn before_quarantine(
+    view_nodes: &ViewNodes,
+    members: &ClusterSnapshot<'_>,
+) -> Option<View> {
+    let mut answers = members.answers();
+    let is_due = answers.any(|(_, status)| status.standing() == NodeState::Absent);
+    if !is_due || members.can_vote(&view_nodes.view) {
+        return None;
+    }
+    let stored = stop_former_primaries(view_nodes.handles()).await.view;
+    stored.filter(|stored| stored.id().epoch > view_nodes.view.id().epoch)
 }
 
 /// Reconnects to each member whose server is not the one that the view lists. After a failover,

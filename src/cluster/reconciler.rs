@@ -22,7 +22,7 @@ use crate::cluster::pace::{PACE, SLOWEST, STAND_BY, Turn, idle_until, stand_by};
 use crate::cluster::progress::{ConnectProgress, Listener};
 use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
-use crate::cluster::recheck::{Found, ask_other_nodes, check_members};
+use crate::cluster::recheck::{Found, ask_other_nodes, before_quarantine, check_members};
 use crate::cluster::refresh::RefreshSignal;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
@@ -240,6 +240,9 @@ impl Reconciler {
             // The process that starts the cluster again needs every node to itself.
             VoteOutlook::StartsAnew if self.options.init != Init::Never => Ok(NextStep::default()),
             _ => {
+                if let Some(later) = before_quarantine(view_nodes, &snapshot).await {
+                    return self.follow(later);
+                }
                 self.tell_kept_out(transition);
                 self.attend(view_nodes, transition).await
             }

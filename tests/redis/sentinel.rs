@@ -4,8 +4,9 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+use ringlock::rebalancer::RaiseLimit;
 use ringlock::{
-    Cause, Error, Guard, Init, MemoryNode, NodeErrorKind, Released, Router, RouterBuilder,
+    Cause, Error, Fence, Guard, Init, MemoryNode, NodeErrorKind, Released, Router, RouterBuilder,
 };
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::process::{ServerProcess, free_port};
@@ -480,6 +481,26 @@ async fn a_failover_on_request_of_the_only_node_stops_the_old_primary() {
     let second = granted(&rival, "job").await;
     assert_eq!(first.remaining(), Duration::ZERO, "two hold it");
     assert!(second.fence() > first.fence());
+}
+
+/// The replica has missed a raise, and the next process knows only what the servers know.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_epoch_of_the_old_primary_survives_the_promotion_of_a_lagging_replica() {
+    let watched = Watched::start(1);
+    let connect = || builder().node("a", watched.url()).connect();
+    let router = connect().await.unwrap();
+    let first = router.acquire("job").await.unwrap().fence();
+    let above = Fence::new(first.epoch() + 100, 1).unwrap();
+    let rebalancer = router.rebalancer();
+    let raised = rebalancer.raise_fences(above, RaiseLimit::OneYear, |_| {});
+    raised.await.unwrap();
+    router.shutdown().await;
+    fail_over_on_request(&watched);
+    redis::cmd("FLUSHALL")
+        .exec(&mut admin(&watched.replica))
+        .unwrap();
+    let next = connect().await.unwrap();
+    assert!(granted(&next, "job").await.fence() > above);
 }
 
 /// The connection of the bootstrapping router stays with the old primary.

@@ -86,6 +86,8 @@ pub struct Bootstrap {
     observed_at: Instant,
     /// A request has failed, so the latest observation is outdated.
     is_outdated: bool,
+    /// Whether the goal's view has been replaced by [a later one](Self::learn).
+    has_later_view: bool,
     /// The epoch by the calendar, or the servers whose clocks disagree about it.
     calendar: (u32, Vec<usize>),
     /// The ballot with which surviving members are asked what they have accepted.
@@ -115,6 +117,7 @@ impl Bootstrap {
             takeover_delay,
             observed_at: now,
             is_outdated: true,
+            has_later_view: false,
             calendar: (0, Vec::new()),
             ballot: Ballot { round: 1, proposer },
             stopped: None,
@@ -132,6 +135,20 @@ impl Bootstrap {
     pub fn restart_wait(&mut self) {
         self.servers.iter_mut().for_each(Server::restart_wait);
         self.is_outdated = true;
+    }
+
+    /// Takes into account a view that a former primary knows (T9). If it is later than the
+    /// goal's, this bootstrap only stores it on the servers, for the next one.
+    pub fn learn(&mut self, view: View) {
+        let own = self.goal.requirements;
+        if view.id().epoch <= own.epoch {
+            return;
+        }
+        self.merged = self.merged.merge(Requirements::from_view(&view));
+        if !own.is_forced {
+            (self.goal.known_view, self.has_later_view) = (Some(view), true);
+            self.restart_wait();
+        }
     }
 
     /// Returns true if the next observation must include each server's [`History`].
@@ -234,6 +251,9 @@ impl Bootstrap {
             };
             return Ok(Step::Send(index, request));
         }
+        if self.has_later_view {
+            return Ok(Step::Stop(StopReason::Superseded));
+        }
         // The history is read after the last quarantine, and confirms all of them (T1).
         let Some(due) = self.due() else {
             return Ok(Step::Observe);
@@ -272,8 +292,16 @@ impl Bootstrap {
             // T2: the server that stopped last decides. Clocks that run ahead shorten nothing.
             due = due.max(server.idle_until(wait, is_first)?);
         }
-        let is_waived = is_first && self.goal.is_unused;
-        Some(if is_waived { Instant::default() } else { due })
+        Some(if self.is_waived() {
+            Instant::default()
+        } else {
+            due
+        })
+    }
+
+    /// Returns true if nothing was locked before, on the operator's word.
+    pub fn is_waived(&self) -> bool {
+        self.is_first() && self.goal.is_unused
     }
 
     /// Combines what this process knows with what the servers have stored.
@@ -303,6 +331,9 @@ impl Bootstrap {
 
     /// Returns the step of a process that must not create this cluster.
     fn refusal(&self, required: Requirements) -> Option<Step> {
+        if self.has_later_view {
+            return None;
+        }
         // T5: the nodes that the goal leaves out may be serving the same keys.
         if let Some(server) = self.unknown_cluster()
             && !self.goal.names_all_nodes
@@ -331,7 +362,11 @@ impl Bootstrap {
     }
 
     /// Returns the step of a follower. `None` if this process leads or takes over (T7).
-    fn follow(&self, required: Requirements) -> Option<Step> {
+    fn follow(&self, mut required: Requirements) -> Option<Step> {
+        if !self.goal.names_all_nodes {
+            // The default wait of a list of URLs is no reason to replace a file's topology.
+            required.wait = Duration::ZERO;
+        }
         let first = &self.servers[0];
         let leader_knows_enough = match first.record() {
             Some(record) => record.requirements.covers(required),

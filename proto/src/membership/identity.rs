@@ -8,7 +8,7 @@ use ringlock_ring::NodeIndex;
 use serde::Deserialize;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::membership::placeholder::replaces;
+use crate::membership::placeholder::{min_record_epoch, replaces};
 use crate::membership::quarantine_record::QuarantineRecord;
 use crate::membership::seal::is_unbroken;
 use crate::membership::topology::TopologyError;
@@ -23,10 +23,16 @@ pub fn is_listed(view: &View, node: NodeIndex, status: &NodeStatus) -> bool {
 /// Returns true if the server's state shows that it is or was `node`, or is a copy of `node`.
 pub fn identifies(view: &View, node: NodeIndex, status: &NodeStatus) -> bool {
     let listed = view.nonce(node);
-    let name = &view.member(node).name;
     let nonce = status.nonce.as_deref();
     nonce.is_some_and(|nonce| is_unbroken(nonce, listed) || replaces(listed, nonce))
-        || QuarantineRecord::from_status(status).is_some_and(|record| record.is_for(name))
+        || QuarantineRecord::from_status(status).is_some_and(|it| is_current(view, node, it))
+}
+
+/// Returns true if `record` was written for `node` as `view` or a later view has it. An earlier
+/// node of that name may have been removed since.
+fn is_current(view: &View, node: NodeIndex, record: QuarantineRecord) -> bool {
+    record.is_for(&view.member(node).name)
+        && record.requirements.epoch >= min_record_epoch(view, view.nonce(node))
 }
 
 /// Returns the first member of `view` that the server [`identifies`] itself as.
@@ -94,9 +100,7 @@ fn is_successor(view: &View, node: NodeIndex, status: &NodeStatus) -> bool {
         .nonce
         .as_deref()
         .and_then(QuarantineRecord::from_nonce);
-    record.is_some_and(|record| {
-        record.is_for(&view.member(node).name) && record.requirements.epoch >= view.id().epoch
-    })
+    record.is_some_and(|record| is_current(view, node, record))
 }
 
 #[cfg(test)]
@@ -120,6 +124,14 @@ mod tests {
         let promoted = server(Some("listed"), "another run");
         let record = QuarantineRecord::new("a", Requirements::from_view(&view));
         let quarantined = server(Some(&record.to_nonce("f")), "run");
+        let earlier = Requirements {
+            epoch: 6,
+            ..record.requirements
+        };
+        let removed = server(
+            Some(&QuarantineRecord::new("a", earlier).to_nonce("f")),
+            "run",
+        );
         let successor = NodeStatus {
             serving: Some(ViewId {
                 epoch: 23,
@@ -134,6 +146,7 @@ mod tests {
             (None, Some(&listed), OfOtherNode, true),
             (Some(&empty), None, AliasEvidence::None, true),
             (Some(&empty), Some(&empty), AliasEvidence::None, true),
+            (Some(&removed), None, AliasEvidence::None, true),
             // A replica was promoted, and the configuration names it.
             (Some(&promoted), Some(&listed), AliasEvidence::None, true),
             (Some(&promoted), None, AliasEvidence::None, false),

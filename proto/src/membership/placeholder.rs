@@ -24,6 +24,12 @@ pub fn excluded_at(listed: &str) -> Option<u32> {
     epoch.parse().ok()
 }
 
+/// Returns the lowest epoch of a current quarantine record for the member of `view` that is
+/// listed as `listed`. The quarantine that led to an exclusion took place in the view before.
+pub fn min_record_epoch(view: &View, listed: &str) -> u32 {
+    excluded_at(listed).map_or(view.id().epoch, |at| at.saturating_sub(1))
+}
+
 /// Returns true if `view` is the first view that excludes some node.
 pub fn is_exclusion(view: &View) -> bool {
     let is_new = |nonce: &Nonce| excluded_at(nonce) == Some(view.id().epoch);

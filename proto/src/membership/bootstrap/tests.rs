@@ -372,6 +372,38 @@ fn an_interrupted_restart_leaves_its_view_unless_a_later_one_is_stored() {
 }
 
 #[test]
+fn urls_do_not_take_over_a_first_start_with_a_shorter_wait() {
+    let mut servers = Servers::new(3);
+    let mut by_file = servers.begin(first(3, 2));
+    servers.run(&mut by_file);
+    let mut by_urls = servers.begin(Goal::first(topology(3, 30), false, false));
+    servers.run(&mut by_urls);
+    assert_eq!(servers.finish(&mut by_file).1, outwait(secs(12)));
+}
+
+#[test]
+fn a_later_view_of_a_former_primary_is_stored_for_the_next_bootstrap() {
+    let mut servers = Servers::new(1);
+    let known = servers.lose(first(1, 2));
+    let later = Servers::new(3)
+        .complete(Goal::force(&known, topology(3, 60)))
+        .0;
+    servers.interrupt(Goal::restart(&known, secs(2)));
+    servers.now = servers.now + secs(3600);
+    let mut bootstrap = servers.begin(Goal::restart(&known, secs(2)));
+    bootstrap.learn(later.clone());
+    assert_eq!(
+        servers.run(&mut bootstrap),
+        Step::Stop(StopReason::Superseded)
+    );
+    let document = servers.tables[0].apply(servers.now, &Request::Document);
+    assert_eq!(document, Reply::Document(Some(later.document().clone())));
+    let record = QuarantineRecord::from_status(&servers.status(0)).unwrap();
+    assert_eq!(record.requirements, Requirements::from_view(&later));
+    assert_eq!(record.skipped, secs(3600));
+}
+
+#[test]
 fn a_record_that_was_read_still_applies_when_its_server_loses_it() {
     let mut servers = Servers::new(3);
     let lost = servers.lose(first(3, 30));

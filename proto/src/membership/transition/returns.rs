@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use ringlock_ring::NodeIndex;
 
-use crate::membership::placeholder::{excluded_at, placeholder, replaces};
+use crate::membership::placeholder::{excluded_at, min_record_epoch, placeholder, replaces};
 use crate::membership::quarantine_record::{QuarantineRecord, Requirements, is_for_new_cluster};
 use crate::membership::requests::{quarantine, quarantine_with_view};
 use crate::membership::seal::{is_sealed, is_whole, unsealed};
@@ -153,8 +153,7 @@ impl Transition {
     /// Returns true if the server was quarantined by a process that knows only an earlier view.
     /// That process may be about to restart the cluster as it was then (T5).
     fn is_outdated(&self, listed: &str, status: &NodeStatus) -> bool {
-        // The quarantine that led to an exclusion took place in the view before.
-        let current = excluded_at(listed).map_or(self.view.id().epoch, |at| at.saturating_sub(1));
+        let current = min_record_epoch(&self.view, listed);
         let recorded = QuarantineRecord::from_status(status).map(|record| record.requirements);
         recorded.is_some_and(|recorded| recorded.epoch < current && !recorded.is_forced)
     }

@@ -1,0 +1,52 @@
+//! Stopping the servers that were members before a failover, and still run as primaries
+//! (PROTOCOL T9).
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use crate::clock::Allowance;
+use crate::cluster::nodes::NodeHandle;
+use crate::cluster::snapshot::{ClusterSnapshot, send_all};
+use crate::proto::membership::transition::quarantine;
+use crate::proto::membership::view::View;
+use crate::proto::node::message::{Answer, Reply};
+use crate::runtime::random::fresh_nonce;
+
+/// How long a node may take to find its former primaries.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What the former primaries knew when they were stopped.
+pub(crate) struct Stopped {
+    /// Whether any may have granted locks until now.
+    pub(crate) was_serving: bool,
+    /// The latest view among them. A replica that lagged has been promoted without it.
+    pub(crate) view: Option<View>,
+}
+
+/// Quarantines each former primary of `members`. The new nonce also voids a view that a bootstrap
+/// is about to send to such a server.
+pub(crate) async fn stop_former_primaries(members: &[NodeHandle]) -> Stopped {
+    let lookups = members.iter().map(async |member| {
+        let lookup = member.node.other_primaries();
+        let found = Allowance::of(LOOKUP_TIMEOUT).limit(lookup).await;
+        found.into_iter().flatten().map(|node| NodeHandle {
+            node,
+            ..member.clone()
+        })
+    });
+    let former: Vec<NodeHandle> = join_all(lookups).await.into_iter().flatten().collect();
+    let before = ClusterSnapshot::of(&former).await;
+    let with_state = (before.answers()).filter(|(_, status)| status.nonce.is_some());
+    let requests: Vec<_> = with_state
+        .map(|(server, status)| (server.clone(), quarantine(status, fresh_nonce())))
+        .collect();
+    // A server that refuses has changed, and may have adopted a view just now.
+    let has_changed = |answer: &Answer| matches!(answer, Ok(Reply::Refused(_)));
+    let was_serving = send_all(requests).await.iter().any(has_changed) || before.newest().is_some();
+    let stored = ClusterSnapshot::of(&former).await.stored_view().await;
+    Stopped {
+        was_serving,
+        view: stored.ok().flatten(),
+    }
+}
