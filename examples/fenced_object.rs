@@ -1,6 +1,6 @@
 //! A report in S3, Google Cloud Storage or Azure that several writers share, safe even from one
-//! that resumes after its lease was over. The object carries the highest fence that has written
-//! it, and a writer replaces only the version whose fence it has compared with its own.
+//! that resumes after its lease was over. The object's first line is the highest fence that has
+//! used it, and a writer replaces only the version whose fence it has compared with its own.
 //!
 //! ```sh
 //! cargo run --example fenced_object --features object_store
@@ -14,77 +14,111 @@
 //! cargo add tokio --features full
 //! ```
 
-use std::borrow::Cow;
-use std::error::Error;
 use std::time::Duration;
 
 use object_store::memory::InMemory;
 use object_store::path::Path;
-use object_store::{Attribute, Attributes, Error as StoreError, GetOptions, ObjectStore};
-use object_store::{ObjectStoreExt, PutMode, PutOptions, UpdateVersion};
+use object_store::{Error as StoreError, ObjectStore, ObjectStoreExt, PutMode, UpdateVersion};
 use ringlock::{Fence, Router};
 
-const FENCE: Attribute = Attribute::Metadata(Cow::Borrowed("fence"));
+type Error = Box<dyn std::error::Error + Send + Sync>;
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
+async fn main() -> Result<(), Error> {
     let router = Router::in_memory(5).await?;
-    let (store, report) = (InMemory::new(), Path::from("reports/march"));
+    let (store, path) = (InMemory::new(), Path::from("reports/march"));
+    let report = |fence| FencedObject {
+        store: &store,
+        path: &path,
+        fence,
+    };
 
-    // This writer is paused for longer than its lease lasts.
+    // This writer is paused after its read, for longer than its lease lasts.
     let lock = router.acquire("reports/march");
     let slow = lock.ttl(Duration::from_millis(50)).await?;
-    write(&store, &report, slow.fence(), "first draft").await?;
+    let seen = report(slow.fence()).read().await?;
     slow.lost().await;
 
     // Meanwhile another one has the lock, and writes.
     router
         .run("reports/march", async |lease| {
-            write(&store, &report, lease.fence(), "approved").await
+            let report = report(lease.fence());
+            let text = report.read().await?;
+            report.write(&format!("{text}approved")).await
         })
         .await?;
 
     // The first one resumes.
-    if let Err(late) = write(&store, &report, slow.fence(), "second draft").await {
+    if let Err(late) = report(slow.fence()).write(&format!("{seen}draft")).await {
         println!("refused: {late}");
     }
-    let text = store.get(&report).await?.bytes().await?;
-    println!("the report is {text:?}");
+    let stored = store.get(&path).await?.bytes().await?;
+    println!("the report is {:?}", split(&stored)?.1);
     Ok(())
 }
 
-/// Replaces the object, unless a later holder of the lock has written it.
-async fn write(
-    store: &impl ObjectStore,
-    path: &Path,
-    fence: Fence,
-    text: &'static str,
-) -> Result<(), Box<dyn Error + Send + Sync>> {
-    loop {
-        let head = GetOptions::new().with_head(true);
-        let mode = match store.get_opts(path, head).await {
-            Ok(found) => {
-                let newest: Fence = found.attributes.get(&FENCE).ok_or("no fence")?.parse()?;
-                if fence < newest {
-                    return Err(format!("fence {fence} is older than {newest}").into());
-                }
-                PutMode::Update(UpdateVersion {
-                    e_tag: found.meta.e_tag,
-                    version: found.meta.version,
-                })
+/// An object, as the holder of `fence` uses it.
+pub(crate) struct FencedObject<'a> {
+    pub(crate) store: &'a dyn ObjectStore,
+    pub(crate) path: &'a Path,
+    pub(crate) fence: Fence,
+}
+
+impl FencedObject<'_> {
+    /// Returns the text, and raises the fence so that no earlier holder can change it any more.
+    pub(crate) async fn read(&self) -> Result<String, Error> {
+        loop {
+            let (text, version) = self.load().await?;
+            if self.replace(version, &text).await? {
+                return Ok(text);
             }
-            Err(StoreError::NotFound { .. }) => PutMode::Create,
-            Err(error) => return Err(error.into()),
-        };
-        let options = PutOptions {
-            attributes: Attributes::from_iter([(FENCE, fence.to_string())]),
-            ..mode.into()
-        };
-        match store.put_opts(path, text.into(), options).await {
-            Ok(_) => return Ok(()),
-            // Somebody has written in between: compare again.
-            Err(StoreError::Precondition { .. } | StoreError::AlreadyExists { .. }) => {}
-            Err(error) => return Err(error.into()),
         }
     }
+
+    /// Replaces the text, unless a later holder has used the object.
+    pub(crate) async fn write(&self, text: &str) -> Result<(), Error> {
+        while !self.replace(self.load().await?.1, text).await? {}
+        Ok(())
+    }
+
+    /// Returns the text, and the condition that it is unchanged. Fails if the fence is stale.
+    pub(crate) async fn load(&self) -> Result<(String, PutMode), Error> {
+        let found = match self.store.get(self.path).await {
+            Err(StoreError::NotFound { .. }) => return Ok((String::new(), PutMode::Create)),
+            found => found?,
+        };
+        let version = UpdateVersion {
+            e_tag: found.meta.e_tag.clone(),
+            version: found.meta.version.clone(),
+        };
+        let content = found.bytes().await?;
+        let (highest, text) = split(&content)?;
+        if self.fence < highest {
+            return Err(format!("fence {} is older than {highest}", self.fence).into());
+        }
+        Ok((text.into(), PutMode::Update(version)))
+    }
+
+    /// Returns false if somebody has written since `version` was loaded.
+    pub(crate) async fn replace(&self, version: PutMode, text: &str) -> Result<bool, Error> {
+        // In the content and not in the metadata: an ETag is a hash of the content only.
+        let content = format!("{}\n{text}", self.fence);
+        match self
+            .store
+            .put_opts(self.path, content.into(), version.into())
+            .await
+        {
+            Ok(_) => Ok(true),
+            Err(StoreError::Precondition { .. } | StoreError::AlreadyExists { .. }) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+/// Returns the fence and the text of an object.
+fn split(content: &[u8]) -> Result<(Fence, &str), Error> {
+    let (fence, text) = str::from_utf8(content)?
+        .split_once('\n')
+        .ok_or("no fence")?;
+    Ok((fence.parse()?, text))
 }

@@ -1,5 +1,5 @@
-//! An order in Redis that two writers share. One of them sleeps past its lease and writes
-//! all the same: Redis refuses that, because the other one has written since.
+//! Two writers read, change and write an order in Redis. One of them sleeps past its lease between
+//! its read and its write. Redis refuses that write, because the other one has read since.
 //!
 //! ```sh
 //! redis-server --port 7009 --save '' --daemonize yes
@@ -47,15 +47,19 @@ async fn write(
     let lock = router.acquire("orders/42").ttl(Duration::from_millis(200));
     let lease = lock.await?;
     println!("{name}: locked, with fence {}", lease.fence());
+    // The read is fenced too. Otherwise an earlier holder could write between it and our write.
+    let read = redis::Cmd::hget("order:42", "version");
+    let read = read.fenced("order:42", &lease).query_async(&mut data);
+    let version = read.await.map(Option::<u64>::unwrap_or_default)? + 1;
+
     // A process that is suspended, or waits for a disk, does not notice it.
     tokio::time::sleep(pause).await;
 
     let mut order = redis::pipe();
-    order.hset("order:42", "writer", name).ignore();
-    order.hincr("order:42", "version", 1);
-    let written = order.fenced("order:42", &lease);
-    match written.query_async::<(u64,)>(&mut data).await {
-        Ok((version,)) => println!("{name}: wrote version {version}"),
+    order.hset("order:42", "writer", name);
+    order.hset("order:42", "version", version);
+    match order.fenced("order:42", &lease).exec_async(&mut data).await {
+        Ok(()) => println!("{name}: wrote version {version}"),
         Err(error) if is_late(&error) => println!("{name}: refused, {error}"),
         Err(error) => return Err(error.into()),
     }

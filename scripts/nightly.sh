@@ -20,6 +20,8 @@ RINGLOCK_EXTENT=whole cargo test --all-features --lib --test api --test cli --te
 cargo test --all-features --test api -- --ignored
 RINGLOCK_TEST_USER=least cargo test --all-features --test api -- lock:: leases:: wakeups::
 RINGLOCK_TEST_USER=least cargo test --all-features --test cluster -- lifecycle::
+# The guide's recipe for object stores. Its S3 client takes minutes to build.
+RINGLOCK_MINIO=$(scripts/server.sh minio) CARGO_TARGET_DIR=target/s3 cargo test --manifest-path tests/s3/Cargo.toml
 scripts/tla.sh
 cargo test --workspace --all-features --benches
 # Fails on an overlap, and if a control run finds none.

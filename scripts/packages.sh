@@ -61,6 +61,7 @@ install_test_programs() {
   if ! command -v initdb >/dev/null && ! ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1; then
     install_package postgresql "postgresql-server postgresql" "postgresql postgresql-client" postgresql
   fi
+  command -v node >/dev/null || install_package nodejs nodejs nodejs node
   if [ -z "${RINGLOCK_VALKEY_SERVER:-}" ] || [ -z "${RINGLOCK_REDIS_62_SERVER:-}" ]; then
     python3 -m pip --version >/dev/null 2>&1 ||
       install_package python3-pip python3-pip py3-pip python

@@ -1,82 +1,86 @@
-//! Data in Redis that only the holder of a lock can write, by the crate [`redis`] 1.x.
+//! Fenced access to data in Redis, through the [`redis`] crate 1.x.
 //!
-//! [`fenced`](Fenced::fenced) makes one step of a pipeline or a command: all of it is carried
-//! out, or nothing, because a later holder has written. It runs on every connection of the
-//! crate, and its answers are those that the commands give without it.
+//! [`fenced`](Fenced::fenced) binds a command, a pipeline or a transaction to the fencing token of
+//! a lease. If a later holder has used the resource, nothing is applied. Otherwise the effects and
+//! replies are the same as without it.
+//!
+//! **Fence the read too.** A fenced read stores the token, so an earlier holder can no longer
+//! change the value between this holder's read and its write.
 //!
 //! ```no_run
 //! # async fn example(router: ringlock::Router) -> Result<(), Box<dyn std::error::Error>> {
+//! use redis::Cmd;
 //! use ringlock::redis::{Fenced, is_late};
 //!
 //! let client = redis::Client::open("redis://127.0.0.1:6379")?;
 //! let mut data = client.get_multiplexed_async_connection().await?;
-//! let lease = router.acquire("orders/42").keep_alive().await?;
-//! let written = redis::pipe()
-//!     .cmd("SET").arg("order:42").arg("paid")
-//!     .cmd("INCR").arg("orders:paid")
-//!     .fenced("order:42", &lease)
-//!     .query_async::<(String, u64)>(&mut data)
+//! let lease = router.acquire("accounts/42").keep_alive().await?;
+//! let balance: Option<i64> = Cmd::get("account:42")
+//!     .fenced("account:42", &lease)
+//!     .query_async(&mut data)
+//!     .await?;
+//! let written = Cmd::set("account:42", balance.unwrap_or(0) + 10)
+//!     .fenced("account:42", &lease)
+//!     .exec_async(&mut data)
 //!     .await;
 //! match written {
-//!     Ok((_, paid)) => println!("{paid} orders are paid"),
-//!     Err(error) if is_late(&error) => println!("another holder has written since"),
+//!     Ok(()) => println!("credited"),
+//!     Err(error) if is_late(&error) => println!("a later holder has the account"),
 //!     Err(error) => return Err(error.into()),
 //! }
 //! # Ok(()) }
 //! ```
 //!
-//! # What the server keeps
-//!
-//! The highest fence that has written `order:42` is the value of `{order:42}!f`. A name with a
-//! hash tag keeps it: beside `{42}:order` is `{42}:order:!f`. Every write renews the expiry of
-//! [`KEPT`], which no holder may sleep through. A server that evicts keys may forget a fence
-//! earlier, and then accepts one late write: keep such data where `maxmemory-policy` is
-//! `noeviction`.
-//!
-//! A user needs the commands `+eval +get +set` beside those of the write, and access to the
-//! fence: `~order:* ~{order:*`.
-//!
-//! # What differs from a pipeline
-//!
-//! - A command that fails changes nothing, and the others are carried out all the same, as in a
-//!   transaction. The error names each that failed;
-//!   [`ignore_errors`](redis::Pipeline::ignore_errors) returns them beside the answers.
-//! - A script cannot wait, subscribe, or change the connection or the server. A write with such a
-//!   command is refused before anything is sent.
-//! - In a Redis Cluster, all keys must have the hash slot of the guarded one: write
-//!   `{order:42}:lines` beside `order:42`. Otherwise nothing is carried out.
-//! - Answers have their form of RESP2, on connections of RESP3 too: a map is a list of its keys
-//!   and values, and becomes a map by its type in the program.
+//! The commands run in one Lua script. The highest token of `account:42` is stored in the *fence
+//! key* `{account:42}!f`, for [`KEPT`] unless [`fence_ttl`](FencedWrite::fence_ttl) or
+//! [`persistent_fence`](FencedWrite::persistent_fence) says otherwise. The guide's chapter on
+//! fencing has the ACL rights, the rules for Redis Cluster, and every remaining difference from
+//! unfenced commands.
 
 mod commands;
+mod effects;
+mod fence_key;
 mod node;
+mod reply;
+mod resp3;
 mod script;
 
-use redis::aio::ConnectionLike as AsyncConnectionLike;
-use redis::{
-    Cmd, ConnectionLike, ErrorKind, FromRedisValue, Pipeline, RedisError, RedisResult,
-    ServerErrorKind, Value,
-};
+use std::time::Duration;
 
-pub use self::script::KEPT;
+use redis::aio::ConnectionLike as AsyncConnectionLike;
+use redis::{Cmd, ConnectionLike, FromRedisValue, Pipeline, RedisError, RedisResult, Value};
+
+use self::commands::refused;
+use self::reply::{Replay, checked, from_transaction};
+use self::script::{CallForm, ScriptCall};
 use crate::proto::lease::Fence;
 
-/// Commands that can be bound to a fence.
+/// The default TTL of a fence key: 30 days after its last use. A holder that is paused for longer
+/// can make a stale write.
+pub const KEPT: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// The shortest TTL of a fence key. Processes and virtual machines are paused for minutes.
+const MIN_FENCE_TTL: Duration = Duration::from_secs(3600);
+
+/// The longest TTL of a fence key: 100 years.
+const MAX_FENCE_TTL: Duration = Duration::from_secs(36_525 * 24 * 3600);
+
+/// Commands that can be bound to a fencing token.
 pub trait Fenced {
-    /// The same commands for the holder of a lease: they are carried out unless `key` was
-    /// written with a higher fence. Equal fences may write again.
+    /// Returns the same commands, to be run unless the resource `key` has been used with a higher
+    /// token. An equal token is accepted.
     ///
-    /// `fence` is a [`Fence`], or a reference to what has one: a guard, a term, a permit. Of
-    /// several permits it is that of the lowest. The commands need not touch `key`: it names what
-    /// the lock guards.
+    /// `fence` is a [`Fence`], or a reference to a guard, a term or a permit. Of several permits
+    /// the lowest one's counts. The commands need not touch `key`: it names what the lock guards.
     fn fenced(&self, key: impl AsRef<[u8]>, fence: impl Into<Fence>) -> FencedWrite<'_>;
 }
 
 impl Fenced for Pipeline {
     fn fenced(&self, key: impl AsRef<[u8]>, fence: impl Into<Fence>) -> FencedWrite<'_> {
+        let (commands, is_transaction) = (self.cmd_iter(), self.is_transaction());
         FencedWrite {
-            commands: Commands::Pipeline(self),
-            script: script::of(key.as_ref(), fence.into(), self.cmd_iter()),
+            source: Source::Pipeline(self),
+            call: ScriptCall::new(key.as_ref(), fence.into(), commands, is_transaction),
         }
     }
 }
@@ -84,47 +88,91 @@ impl Fenced for Pipeline {
 impl Fenced for Cmd {
     fn fenced(&self, key: impl AsRef<[u8]>, fence: impl Into<Fence>) -> FencedWrite<'_> {
         FencedWrite {
-            commands: Commands::One(self),
-            script: script::of(key.as_ref(), fence.into(), [self].into_iter()),
+            source: Source::Command(self),
+            call: ScriptCall::new(key.as_ref(), fence.into(), [self].into_iter(), false),
         }
     }
 }
 
-/// Whether a write was refused because a later holder has written. Stop then, and do not
-/// repeat it under the same lease.
+/// Returns true if commands were refused because a later holder has used the resource. Stop then,
+/// and do not retry under the same lease.
+///
+/// This proves that the *last delivery* of the commands applied nothing. The crate's cluster
+/// connections send a request again when its reply is lost, so there an earlier delivery may have
+/// been applied, before the later holder first used the resource.
 pub fn is_late(error: &RedisError) -> bool {
     let errors = error.clone().into_server_errors();
     errors.is_some_and(|errors| errors.iter().any(|(_, error)| error.code() == "STALEFENCE"))
 }
 
-/// Commands that are carried out unless a later holder has written. Nothing is sent before
-/// [`query`](Self::query) or one of its siblings.
+/// Commands that run unless a later holder has used their resource. Nothing is sent before
+/// [`query`](Self::query) or one of its siblings is called.
 #[derive(Clone, Debug)]
 #[must_use = "a write is sent by `query`, `exec`, `query_async` or `exec_async`"]
 pub struct FencedWrite<'a> {
-    commands: Commands<'a>,
-    /// Or why there is none.
-    script: RedisResult<Cmd>,
+    source: Source<'a>,
+    /// An error if the commands cannot be fenced.
+    call: RedisResult<ScriptCall<'a>>,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Commands<'a> {
-    One(&'a Cmd),
+enum Source<'a> {
+    Command(&'a Cmd),
     Pipeline(&'a Pipeline),
 }
 
 impl FencedWrite<'_> {
-    /// Sends the commands and returns their answers, as the pipeline or command does without
-    /// a fence.
+    /// Keeps the fence key for `ttl` from now, instead of [`KEPT`]. A holder that is paused for
+    /// longer can make a stale write. A key that already lives longer is not shortened, so pass the
+    /// same `ttl` with every use of a resource, including reads.
     ///
-    /// # Errors
-    /// One for which [`is_late`] is true if a later holder has written. Otherwise those of
-    /// [`Pipeline::query`] and [`Cmd::query`].
-    pub fn query<T: FromRedisValue>(self, connection: &mut dyn ConnectionLike) -> RedisResult<T> {
-        self.answer(connection.req_command(self.script()?))
+    /// `ttl` must be between one hour and 100 years; otherwise sending the commands fails.
+    pub fn fence_ttl(self, ttl: Duration) -> Self {
+        if (MIN_FENCE_TTL..=MAX_FENCE_TTL).contains(&ttl) {
+            return self.with_ttl_secs(ttl.as_millis().div_ceil(1000) as u64);
+        }
+        let call = Err(refused(format!(
+            "a fence TTL of {ttl:?}: it must be between 1 hour and 100 years; for no expiry use `persistent_fence`"
+        )));
+        Self { call, ..self }
     }
 
-    /// [`query`](Self::query) without answers.
+    /// Keeps the fence key until it is deleted. A `volatile-*` eviction policy never evicts it.
+    pub fn persistent_fence(self) -> Self {
+        self.with_ttl_secs(0)
+    }
+
+    fn with_ttl_secs(mut self, ttl_secs: u64) -> Self {
+        if let Ok(call) = &mut self.call {
+            call.ttl_secs = ttl_secs;
+        }
+        self
+    }
+
+    /// Sends the commands and returns their replies, as the pipeline or command does without a
+    /// fence. A transaction takes two round trips, and anything else one.
+    ///
+    /// # Errors
+    /// One for which [`is_late`] is true if a later holder has used the resource. Otherwise those
+    /// of [`Pipeline::query`] and [`Cmd::query`].
+    pub fn query<T: FromRedisValue>(self, connection: &mut dyn ConnectionLike) -> RedisResult<T> {
+        let (call, mut form) = (self.call?, CallForm::default());
+        // The blocking cluster connection has no transactions, so nobody can rely on WATCH there.
+        let uses_multi = call.is_transaction && connection.supports_pipelining();
+        let mut reply = loop {
+            let reply = checked(connection.req_command(&call.first_request(form, uses_multi)));
+            if !form.adapt(&reply) {
+                break reply;
+            }
+        };
+        if uses_multi && has_answered(&reply) {
+            let transaction = call.transaction(form).get_packed_pipeline();
+            reply = from_transaction(connection.req_packed_commands(&transaction, 0, 3));
+        }
+        self.source.read(Replay::new(&call.commands, reply)?)
+    }
+
+    /// Like [`query`](Self::query), and discards the replies.
     ///
     /// # Errors
     /// Like [`query`](Self::query).
@@ -132,21 +180,33 @@ impl FencedWrite<'_> {
         self.query(connection)
     }
 
-    /// [`query`](Self::query) on an async connection.
+    /// Like [`query`](Self::query), on an async connection.
     ///
     /// # Errors
     /// Like [`query`](Self::query).
     ///
     /// # Cancel safety
-    /// The write of a dropped call may still be carried out, as a whole.
+    /// The commands of a dropped call may still be applied, all together.
     pub async fn query_async<T: FromRedisValue>(
         self,
         connection: &mut impl AsyncConnectionLike,
     ) -> RedisResult<T> {
-        self.answer(connection.req_packed_command(self.script()?).await)
+        let (call, mut form) = (self.call?, CallForm::default());
+        let mut reply = loop {
+            let request = call.first_request(form, call.is_transaction);
+            let reply = checked(connection.req_packed_command(&request).await);
+            if !form.adapt(&reply) {
+                break reply;
+            }
+        };
+        if call.is_transaction && has_answered(&reply) {
+            let transaction = call.transaction(form);
+            reply = from_transaction(connection.req_packed_commands(&transaction, 0, 3).await);
+        }
+        self.source.read(Replay::new(&call.commands, reply)?)
     }
 
-    /// [`query_async`](Self::query_async) without answers.
+    /// Like [`query_async`](Self::query_async), and discards the replies.
     ///
     /// # Errors
     /// Like [`query`](Self::query).
@@ -156,75 +216,23 @@ impl FencedWrite<'_> {
     pub async fn exec_async(self, connection: &mut impl AsyncConnectionLike) -> RedisResult<()> {
         self.query_async(connection).await
     }
-
-    fn script(&self) -> RedisResult<&Cmd> {
-        self.script.as_ref().map_err(Clone::clone)
-    }
-
-    /// What the commands make of the script's answer: they know which answers to ignore, and
-    /// how to report their errors.
-    fn answer<T: FromRedisValue>(&self, answer: RedisResult<Value>) -> RedisResult<T> {
-        let answers = match answer.map_err(explained)? {
-            Value::Array(answers) => answers,
-            Value::ServerError(error) => return Err(explained(error.into())),
-            _ => return Err((ErrorKind::UnexpectedReturnType, "not a list of answers").into()),
-        };
-        let mut answered = Answered(answers);
-        match self.commands {
-            Commands::One(command) => command.query(&mut answered),
-            Commands::Pipeline(pipeline) => pipeline.query(&mut answered),
-        }
-    }
 }
 
-/// Says what to change where the server refuses the script as a whole.
-fn explained(error: RedisError) -> RedisError {
-    let ErrorKind::Server(kind) = error.kind() else {
-        return error;
-    };
-    let advice = match kind {
-        ServerErrorKind::CrossSlot => {
-            "a fenced write has one hash slot in a cluster: give all of its keys the hash tag of the guarded one"
-        }
-        ServerErrorKind::NoPerm => {
-            "a fenced write is a script: its user needs +eval +get +set, and access to all of its keys and to that of the fence"
-        }
-        _ => return error,
-    };
-    (
-        error.kind(),
-        advice,
-        error.detail().unwrap_or_default().to_owned(),
-    )
-        .into()
+/// Returns true if the connection works. A transaction is sent even after an error reply to the
+/// first request, because only its `EXEC` ends the caller's `WATCH`. It is not sent after an I/O
+/// error, because a new connection would not have that `WATCH`.
+fn has_answered(reply: &RedisResult<Value>) -> bool {
+    reply
+        .as_ref()
+        .err()
+        .is_none_or(|error| error.code().is_some())
 }
 
-/// The connection on which the commands find the answers that the script has brought.
-struct Answered(Vec<Value>);
-
-impl ConnectionLike for Answered {
-    fn req_packed_command(&mut self, _: &[u8]) -> RedisResult<Value> {
-        Ok(self.0.pop().unwrap_or_default())
-    }
-
-    /// A transaction skips the answers to MULTI and to what it queues, and expects one list.
-    fn req_packed_commands(&mut self, _: &[u8], skip: usize, _: usize) -> RedisResult<Vec<Value>> {
-        let answers = std::mem::take(&mut self.0);
-        Ok(match skip {
-            0 => answers,
-            _ => vec![Value::Array(answers)],
-        })
-    }
-
-    fn get_db(&self) -> i64 {
-        0
-    }
-
-    fn check_connection(&mut self) -> bool {
-        true
-    }
-
-    fn is_open(&self) -> bool {
-        true
+impl Source<'_> {
+    fn read<T: FromRedisValue>(self, mut replay: Replay) -> RedisResult<T> {
+        match self {
+            Self::Command(command) => command.query(&mut replay),
+            Self::Pipeline(pipeline) => pipeline.query(&mut replay),
+        }
     }
 }

@@ -97,7 +97,8 @@ impl Router {
     }
 
     /// A router over `nodes` embedded in-memory nodes, named `node-1` and up, for
-    /// experiments and tests. Only this router sees its locks.
+    /// experiments and tests. Only this router sees its locks. Fences are not above those of an
+    /// earlier run, so a test must also reset the resources that have stored one.
     ///
     /// # Errors
     /// [`Error::Config`]: no nodes, or more than a ring takes.

@@ -251,7 +251,7 @@ fn the_tours_go_to_their_ends() {
 
     let mut writers = Example::start("fenced_object", &[]);
     writers.says("refused: fence ");
-    assert_eq!(writers.says("the report is "), "b\"approved\"");
+    assert_eq!(writers.says("the report is "), "\"approved\"");
     writers.succeeds();
 }
 

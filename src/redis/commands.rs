@@ -1,83 +1,149 @@
-//! What a script must know of commands: their keys, and whether it can run them.
+//! What a script must know of a command: its keys, and whether it can run it.
 
-/// Why a script cannot run this command; `None`: it can.
-pub(super) fn refusal(command: &[&[u8]]) -> Option<&'static str> {
-    let has_block = || {
-        command
-            .iter()
-            .any(|part| part.eq_ignore_ascii_case(b"BLOCK"))
-    };
-    Some(match &*name(command) {
-        "BLPOP" | "BRPOP" | "BLMOVE" | "BRPOPLPUSH" | "BLMPOP" | "BZPOPMIN" | "BZPOPMAX"
-        | "BZMPOP" | "WAIT" | "WAITAOF" => {
-            "a script cannot wait: send it on its own, or take the command that does not wait"
-        }
-        "XREAD" | "XREADGROUP" if has_block() => "a script cannot wait: leave out BLOCK",
-        "MULTI" | "EXEC" | "DISCARD" | "WATCH" | "UNWATCH" => {
-            "a fenced write is one step already: leave it out"
-        }
-        "EVAL" | "EVAL_RO" | "EVALSHA" | "EVALSHA_RO" | "FCALL" | "FCALL_RO" | "FUNCTION"
-        | "SCRIPT" => "a script cannot run another one: write its commands one by one",
-        "ASKING" | "AUTH" | "CLIENT" | "HELLO" | "QUIT" | "READONLY" | "READWRITE" | "RESET"
-        | "SELECT" | "SUBSCRIBE" | "PSUBSCRIBE" | "SSUBSCRIBE" | "UNSUBSCRIBE" | "PUNSUBSCRIBE"
-        | "SUNSUBSCRIBE" => "it changes the connection: send it on its own",
-        "ACL" | "BGREWRITEAOF" | "BGSAVE" | "CLUSTER" | "CONFIG" | "DEBUG" | "FAILOVER"
-        | "HOTKEYS" | "LATENCY" | "MIGRATE" | "MODULE" | "MONITOR" | "PSYNC" | "REPLCONF"
-        | "REPLICAOF" | "ROLE" | "SAVE" | "SHUTDOWN" | "SLAVEOF" | "SYNC" | "TRIMSLOTS" => {
-            "it manages the server: send it on its own"
-        }
-        _ => return None,
-    })
+use redis::{Arg, Cmd, ErrorKind, RedisError, RedisResult};
+
+/// The most parts of a command. Lua passes at most 7,997 values to a function.
+const MAX_PARTS: usize = 7_900;
+
+/// A command that a script can run.
+#[derive(Clone, Debug)]
+pub(super) struct Command<'a> {
+    /// In upper case.
+    pub(super) name: String,
+    /// The name as it was given, and the arguments.
+    pub(super) parts: Vec<&'a [u8]>,
 }
 
-/// The keys of this command. One that is not known, such as that of a module, has its first
-/// argument as its key.
-pub(super) fn keys<'a>(command: &[&'a [u8]]) -> Vec<&'a [u8]> {
-    let arguments = command.get(1..).unwrap_or_default();
-    let from = |first: usize| arguments.iter().skip(first).copied();
-    match &*name(command) {
-        "CLUSTERSCAN" | "COMMAND" | "COMMANDLOG" | "DBSIZE" | "ECHO" | "FLUSHALL" | "FLUSHDB"
-        | "INFO" | "KEYS" | "LASTSAVE" | "LOLWUT" | "PING" | "PUBLISH" | "PUBSUB" | "RANDOMKEY"
-        | "SCAN" | "SLOWLOG" | "SPUBLISH" | "SWAPDB" | "TIME" => Vec::new(),
-        "DEL" | "EXISTS" | "MGET" | "PFCOUNT" | "PFMERGE" | "SDIFF" | "SDIFFSTORE" | "SINTER"
-        | "SINTERSTORE" | "SUNION" | "SUNIONSTORE" | "TOUCH" | "UNLINK" => from(0).collect(),
-        "MSET" | "MSETNX" => from(0).step_by(2).collect(),
-        "MSETEX" => from(1).step_by(2).take(count(arguments, 0)).collect(),
-        "COPY" | "GEOSEARCHSTORE" | "LCS" | "LMOVE" | "RENAME" | "RENAMENX" | "RPOPLPUSH"
-        | "SMOVE" | "ZRANGESTORE" => from(0).take(2).collect(),
-        "BITOP" => from(1).collect(),
-        "MEMORY" | "OBJECT" | "PFDEBUG" | "XGROUP" | "XINFO" => from(1).take(1).collect(),
-        "LMPOP" | "SINTERCARD" | "ZDIFF" | "ZINTER" | "ZINTERCARD" | "ZMPOP" | "ZUNION" => {
-            from(1).take(count(arguments, 0)).collect()
+/// Returns the error of a fenced write that is not sent.
+pub(super) fn refused(reason: String) -> RedisError {
+    (ErrorKind::Client, "not in a fenced write", reason).into()
+}
+
+impl<'a> Command<'a> {
+    /// Refuses a command that a script cannot run.
+    pub(super) fn new(command: &'a Cmd) -> RedisResult<Self> {
+        let parts = command.args_iter().map(|part| match part {
+            Arg::Simple(bytes) => Ok(bytes),
+            _ => Err(refused("a cursor: make the iteration on its own".into())),
+        });
+        let command = Self::from_parts(parts.collect::<RedisResult<_>>()?);
+        let Some(name) = command.parts.first().map(|name| name.escape_ascii()) else {
+            return Err(refused("a command without a name".into()));
+        };
+        if let Some(reason) = command.refusal() {
+            return Err(refused(format!("{name}: {reason}")));
         }
-        "ZDIFFSTORE" | "ZINTERSTORE" | "ZUNIONSTORE" => {
-            let sources = from(2).take(count(arguments, 1));
-            from(0).take(1).chain(sources).collect()
+        match command.parts.len() {
+            0..=MAX_PARTS => Ok(command),
+            len => Err(refused(format!(
+                "{name} has {len} parts, and a script passes on {MAX_PARTS}: make several commands of it"
+            ))),
         }
-        "GEORADIUS" | "GEORADIUSBYMEMBER" | "SORT" => {
-            let stored = |name: &&[u8]| is_one_of(name, &["STORE", "STOREDIST"]);
-            let target = from(1)
-                .position(|part| stored(&part))
-                .map(|at| from(at + 2).take(1));
-            from(0)
-                .take(1)
-                .chain(target.into_iter().flatten())
-                .collect()
-        }
-        "XREAD" | "XREADGROUP" => {
-            let streams = arguments
-                .iter()
-                .position(|part| is_one_of(part, &["STREAMS"]));
-            let first = streams.map_or(arguments.len(), |at| at + 1);
-            from(first).take((arguments.len() - first) / 2).collect()
-        }
-        _ => from(0).take(1).collect(),
     }
-}
 
-fn name(command: &[&[u8]]) -> String {
-    let name = command.first().copied().unwrap_or_default();
-    String::from_utf8_lossy(name).to_ascii_uppercase()
+    fn from_parts(parts: Vec<&'a [u8]>) -> Self {
+        let name = parts.first().copied().unwrap_or_default();
+        let name = String::from_utf8_lossy(name).to_ascii_uppercase();
+        Self { name, parts }
+    }
+
+    /// Returns true if one of `words` is among the parts from index `first` on.
+    pub(super) fn has_option(&self, first: usize, words: &[&str]) -> bool {
+        let mut options = self.parts.iter().skip(first);
+        options.any(|part| is_one_of(part, words))
+    }
+
+    pub(super) fn has_subcommand(&self, word: &str) -> bool {
+        self.parts.get(1).is_some_and(|it| is_one_of(it, &[word]))
+    }
+
+    /// Returns why a script cannot run this command; `None` if it can.
+    fn refusal(&self) -> Option<&'static str> {
+        Some(match &*self.name {
+            "BLPOP" | "BRPOP" | "BLMOVE" | "BRPOPLPUSH" | "BLMPOP" | "BZPOPMIN" | "BZPOPMAX"
+            | "BZMPOP" | "WAIT" | "WAITAOF" => {
+                "a script cannot wait: send it on its own, or take the command that does not wait"
+            }
+            "XREAD" | "XREADGROUP" if self.stream_options().0 => {
+                "a script cannot wait: leave out BLOCK"
+            }
+            "MULTI" | "EXEC" | "DISCARD" | "WATCH" | "UNWATCH" => {
+                "a fenced write is one step already: for a transaction use `atomic()`, and send WATCH on its own before it"
+            }
+            "EVAL" | "EVAL_RO" | "EVALSHA" | "EVALSHA_RO" | "FCALL" | "FCALL_RO" | "FUNCTION"
+            | "SCRIPT" => "a script cannot run another one: write its commands one by one",
+            "ASKING" | "AUTH" | "CLIENT" | "HELLO" | "QUIT" | "READONLY" | "READWRITE"
+            | "RESET" | "SELECT" | "SUBSCRIBE" | "PSUBSCRIBE" | "SSUBSCRIBE" | "UNSUBSCRIBE"
+            | "PUNSUBSCRIBE" | "SUNSUBSCRIBE" => "it changes the connection: send it on its own",
+            "ACL" | "BGREWRITEAOF" | "BGSAVE" | "CLUSTER" | "CONFIG" | "DEBUG" | "FAILOVER"
+            | "HOTKEYS" | "LATENCY" | "MIGRATE" | "MODULE" | "MONITOR" | "PSYNC" | "REPLCONF"
+            | "REPLICAOF" | "ROLE" | "SAVE" | "SHUTDOWN" | "SLAVEOF" | "SYNC" | "TRIMSLOTS" => {
+                "it manages the server: send it on its own"
+            }
+            _ => return None,
+        })
+    }
+
+    /// Returns the keys. An unknown command, such as that of a module, has its first argument as
+    /// its key.
+    pub(super) fn keys(&self) -> Vec<&'a [u8]> {
+        let arguments = self.parts.get(1..).unwrap_or_default();
+        let from = |first: usize| arguments.iter().skip(first).copied();
+        match &*self.name {
+            "CLUSTERSCAN" | "COMMAND" | "COMMANDLOG" | "DBSIZE" | "ECHO" | "FLUSHALL"
+            | "FLUSHDB" | "INFO" | "KEYS" | "LASTSAVE" | "LOLWUT" | "PING" | "PUBLISH"
+            | "PUBSUB" | "RANDOMKEY" | "SCAN" | "SLOWLOG" | "SPUBLISH" | "SWAPDB" | "TIME" => {
+                Vec::new()
+            }
+            "DEL" | "EXISTS" | "MGET" | "PFCOUNT" | "PFMERGE" | "SDIFF" | "SDIFFSTORE"
+            | "SINTER" | "SINTERSTORE" | "SUNION" | "SUNIONSTORE" | "TOUCH" | "UNLINK" => {
+                from(0).collect()
+            }
+            "MSET" | "MSETNX" => from(0).step_by(2).collect(),
+            "MSETEX" => from(1).step_by(2).take(count(arguments, 0)).collect(),
+            "COPY" | "GEOSEARCHSTORE" | "LCS" | "LMOVE" | "RENAME" | "RENAMENX" | "RPOPLPUSH"
+            | "SMOVE" | "ZRANGESTORE" => from(0).take(2).collect(),
+            "BITOP" => from(1).collect(),
+            "MEMORY" | "OBJECT" | "PFDEBUG" | "XGROUP" | "XINFO" => from(1).take(1).collect(),
+            "LMPOP" | "SINTERCARD" | "ZDIFF" | "ZINTER" | "ZINTERCARD" | "ZMPOP" | "ZUNION" => {
+                from(1).take(count(arguments, 0)).collect()
+            }
+            "ZDIFFSTORE" | "ZINTERSTORE" | "ZUNIONSTORE" => {
+                let sources = from(2).take(count(arguments, 1));
+                from(0).take(1).chain(sources).collect()
+            }
+            "GEORADIUS" | "GEORADIUSBYMEMBER" | "SORT" => {
+                let stored = |name: &&[u8]| is_one_of(name, &["STORE", "STOREDIST"]);
+                let target = from(1)
+                    .position(|part| stored(&part))
+                    .map(|at| from(at + 2).take(1));
+                from(0)
+                    .take(1)
+                    .chain(target.into_iter().flatten())
+                    .collect()
+            }
+            "XREAD" | "XREADGROUP" => {
+                let (_, streams) = self.stream_options();
+                streams[..streams.len() / 2].into()
+            }
+            _ => from(0).take(1).collect(),
+        }
+    }
+
+    /// Returns whether an `XREAD` or `XREADGROUP` has the option `BLOCK`, and what follows
+    /// `STREAMS`. A group, a consumer or a stream may have the name of an option.
+    fn stream_options(&self) -> (bool, &[&'a [u8]]) {
+        let (mut blocks, mut rest) = (false, &self.parts[1..]);
+        while let [option, following @ ..] = rest {
+            if is_one_of(option, &["STREAMS"]) {
+                return (blocks, following);
+            }
+            blocks |= is_one_of(option, &["BLOCK"]);
+            let values = if is_one_of(option, &["GROUP"]) { 2 } else { 0 };
+            rest = following.get(values..).unwrap_or_default();
+        }
+        (blocks, &[])
+    }
 }
 
 fn is_one_of(part: &[u8], words: &[&str]) -> bool {
@@ -97,7 +163,7 @@ fn count(arguments: &[&[u8]], at: usize) -> usize {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::collections::BTreeSet;
 
     use redis::{Value, cmd};
@@ -109,7 +175,7 @@ mod tests {
     /// What a server reports of a command.
     type Report = (String, i64, BTreeSet<String>);
 
-    fn commands(server: &RedisServer) -> Vec<Report> {
+    pub(in crate::redis) fn commands(server: &RedisServer) -> Vec<Report> {
         let entries: Vec<Vec<Value>> = cmd("COMMAND").query(&mut server.client()).unwrap();
         let report = |entry: Vec<Value>| {
             let mut entry = entry.into_iter();
@@ -121,6 +187,10 @@ mod tests {
             )
         };
         entries.into_iter().map(report).collect()
+    }
+
+    fn refusal(parts: &[&[u8]]) -> Option<&'static str> {
+        Command::from_parts(parts.into()).refusal()
     }
 
     #[test]
@@ -163,7 +233,11 @@ mod tests {
                     // Not a command of this form.
                     Err(_) => return false,
                 };
-                let own: BTreeSet<_> = keys(&bytes).into_iter().map(<[u8]>::to_vec).collect();
+                let own: BTreeSet<_> = Command::from_parts(bytes)
+                    .keys()
+                    .into_iter()
+                    .map(<[u8]>::to_vec)
+                    .collect();
                 assert_eq!(own, found, "{edition:?}: {command:?}");
                 compared += 1;
                 true
@@ -183,6 +257,7 @@ mod tests {
             for command in [
                 "XREAD COUNT 1 STREAMS a b 0 0",
                 "XREADGROUP GROUP g c STREAMS a b > >",
+                "XREADGROUP GROUP streams block STREAMS block >",
                 "SORT a LIMIT 0 1 STORE b",
                 "GEORADIUS a 1 1 1 km STORE b",
                 "OBJECT ENCODING a",

@@ -1,116 +1,173 @@
-//! The script that compares fences and runs the commands.
+//! The requests that run `fenced.lua`.
 
-use std::time::Duration;
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
 
-use redis::{Arg, Cmd, ErrorKind, RedisError, RedisResult, cmd};
+use redis::{Cmd, ErrorKind, Pipeline, RedisResult, Script, ServerErrorKind, Value, cmd};
 
-use super::commands::{keys, refusal};
+use super::commands::{Command, refused};
+use super::effects::{Effect, effect};
+use super::fence_key::{FenceKeys, hash_slot};
 use crate::proto::lease::Fence;
 
-/// How long a fence is kept after the last write with one: 30 days. A holder that sleeps
-/// longer can write late.
-pub const KEPT: Duration = Duration::from_secs(30 * 24 * 3600);
+const SOURCE: &str = include_str!("fenced.lua");
 
-/// The most parts of a command. Lua passes at most 7,997 values to a function.
-const MAX_PARTS: usize = 7_900;
+static SHA: LazyLock<String> = LazyLock::new(|| Script::new(SOURCE).get_hash().into());
 
-/// The arguments before those of the first command.
-const FIRST: usize = 2;
+const MIGRATING: &str = "TRYAGAIN the hash slot of this fenced write is migrating";
+const OTHER_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
-/// The command that runs `commands` unless `guarded` was written with a higher fence.
-pub(super) fn of<'a>(
-    guarded: &[u8],
+/// How the script is called. A server that refuses the call has run nothing, so the call can be
+/// repeated in another form.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct CallForm {
+    /// `EVAL` instead of `EVALSHA`: the server lacks the script, or the user the right.
+    sends_source: bool,
+    /// Only the fence key is declared. A user needs read and write access to every declared key,
+    /// but to any other only what the command needs.
+    hides_keys: bool,
+}
+
+impl CallForm {
+    /// Changes the form if `reply` refuses the present one. Returns true if it has changed.
+    pub(super) fn adapt(&mut self, reply: &RedisResult<Value>) -> bool {
+        let Err(error) = reply else {
+            return false;
+        };
+        let is_evalsha = error.detail().is_some_and(|it| it.contains("'evalsha'"));
+        let flag = match error.kind() {
+            ErrorKind::Server(ServerErrorKind::NoScript) => &mut self.sends_source,
+            ErrorKind::Server(ServerErrorKind::NoPerm) if is_evalsha => &mut self.sends_source,
+            ErrorKind::Server(ServerErrorKind::NoPerm) => &mut self.hides_keys,
+            _ => return false,
+        };
+        !std::mem::replace(flag, true)
+    }
+}
+
+/// Commands with the fence that guards them.
+#[derive(Clone, Debug)]
+pub(super) struct ScriptCall<'a> {
+    pub(super) commands: Vec<Command<'a>>,
+    pub(super) is_transaction: bool,
+    /// The fence key's TTL in seconds; 0 for no expiry.
+    pub(super) ttl_secs: u64,
     fence: Fence,
-    commands: impl Iterator<Item = &'a Cmd>,
-) -> RedisResult<Cmd> {
-    let commands = commands.map(parts).collect::<RedisResult<Vec<_>>>()?;
-    if commands.is_empty() {
-        return Err(refused("no command at all".into()));
-    }
-    let mut touched = vec![guarded];
-    for command in &commands {
-        check(command)?;
-        touched.extend(keys(command));
-    }
-    touched.sort_unstable();
-    touched.dedup();
-    let mut script = cmd("EVAL");
-    script.arg(include_str!("fenced.lua"));
-    script
-        .arg(1 + touched.len())
-        .arg(fence_name(guarded))
-        .arg(touched);
-    script.arg(fence.get()).arg(KEPT.as_secs());
-    let mut last = FIRST;
-    for command in commands {
-        last += 1 + command.len();
-        script.arg(last).arg(command);
-    }
-    Ok(script)
+    fence_keys: FenceKeys,
+    /// The keys of all commands.
+    keys: BTreeSet<&'a [u8]>,
+    /// Whether a command uses a key that an earlier one may have deleted. While the slot
+    /// migrates, the server would refuse that command halfway through the script.
+    reuses_deleted_key: bool,
 }
 
-/// Name and arguments.
-fn parts(command: &Cmd) -> RedisResult<Vec<&[u8]>> {
-    let parts = command.args_iter().map(|part| match part {
-        Arg::Simple(bytes) => Ok(bytes),
-        _ => Err(refused("a cursor: make the iteration on its own".into())),
-    });
-    parts.collect()
-}
-
-fn refused(why: String) -> RedisError {
-    (ErrorKind::Client, "not in a fenced write", why).into()
-}
-
-fn check(command: &[&[u8]]) -> RedisResult<()> {
-    let Some(name) = command.first() else {
-        return Err(refused("a command without a name".into()));
-    };
-    let name = name.escape_ascii();
-    if let Some(why) = refusal(command) {
-        return Err(refused(format!("{name}: {why}")));
-    }
-    match command.len() {
-        0..=MAX_PARTS => Ok(()),
-        len => Err(refused(format!(
-            "{name} has {len} parts, and a script passes on {MAX_PARTS}: make several commands of it"
-        ))),
-    }
-}
-
-/// The key of the highest fence, in the hash slot of `guarded`.
-fn fence_name(guarded: &[u8]) -> Vec<u8> {
-    match has_tag(guarded) {
-        // Without the colon, `{a}` and `a` would share one.
-        true => [guarded, b":!f"].concat(),
-        false => [b"{", guarded, b"}!f"].concat(),
-    }
-}
-
-/// Whether a part of the name decides on its hash slot.
-fn has_tag(name: &[u8]) -> bool {
-    let mut parts = name.splitn(2, |&byte| byte == b'{').skip(1);
-    let tag = parts
-        .next()
-        .and_then(|rest| rest.iter().position(|&byte| byte == b'}'));
-    tag.is_some_and(|len| len > 0)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_fence_has_a_name_beside_what_it_guards() {
-        for (guarded, name) in [
-            ("order:42", "{order:42}!f"),
-            ("{order:42}", "{order:42}:!f"),
-            ("cart:{42}:lines", "cart:{42}:lines:!f"),
-            ("cart:{}:{42}", "{cart:{}:{42}}!f"),
-            ("a{b", "{a{b}!f"),
-        ] {
-            let found = fence_name(guarded.as_bytes());
-            assert_eq!(String::from_utf8(found).unwrap(), name);
+impl<'a> ScriptCall<'a> {
+    pub(super) fn new(
+        resource: &[u8],
+        fence: Fence,
+        commands: impl Iterator<Item = &'a Cmd>,
+        is_transaction: bool,
+    ) -> RedisResult<Self> {
+        let commands = commands
+            .map(Command::new)
+            .collect::<RedisResult<Vec<_>>>()?;
+        if commands.is_empty() && !is_transaction {
+            return Err(refused("no command at all".into()));
         }
+        let (mut keys, mut deleted) = (BTreeSet::new(), BTreeSet::new());
+        let mut reuses_deleted_key = false;
+        for command in &commands {
+            let own = command.keys();
+            reuses_deleted_key |= own.iter().any(|key| deleted.contains(key));
+            if !matches!(effect(command), Some(Effect::Read | Effect::Add)) {
+                deleted.extend(own.iter().copied());
+            }
+            keys.extend(own);
+        }
+        Ok(Self {
+            commands,
+            is_transaction,
+            ttl_secs: super::KEPT.as_secs(),
+            fence,
+            fence_keys: FenceKeys::new(resource),
+            keys,
+            reuses_deleted_key,
+        })
+    }
+
+    /// Returns the request that is sent first, and again while [`CallForm::adapt`] says so.
+    ///
+    /// If a [`transaction`](Self::transaction) follows, it runs no command. `EXEC` ends the
+    /// caller's `WATCH` even if the script is missing or refused, so a transaction cannot be
+    /// repeated in another form.
+    pub(super) fn first_request(&self, form: CallForm, uses_multi: bool) -> Cmd {
+        if uses_multi {
+            self.without_arguments(form)
+        } else {
+            self.with_arguments(form)
+        }
+    }
+
+    /// Returns `MULTI`, the call, and `EXEC`. This is not an atomic [`Pipeline`], whose replies
+    /// would hide that the script has run for a user who may not send `MULTI`.
+    pub(super) fn transaction(&self, form: CallForm) -> Pipeline {
+        let mut pipeline = Pipeline::with_capacity(3);
+        let call = self.with_arguments(form);
+        pipeline.cmd("MULTI").add_command(call).cmd("EXEC");
+        pipeline
+    }
+
+    fn without_arguments(&self, form: CallForm) -> Cmd {
+        let (name, script) = if form.sends_source {
+            ("EVAL", SOURCE)
+        } else {
+            ("EVALSHA", SHA.as_str())
+        };
+        let declared = if form.hides_keys { 0 } else { self.keys.len() };
+        let mut call = cmd(name);
+        call.arg(script).arg(1 + declared);
+        call.arg(&self.fence_keys.primary);
+        for key in self.keys.iter().take(declared) {
+            call.arg(key);
+        }
+        call
+    }
+
+    fn with_arguments(&self, form: CallForm) -> Cmd {
+        let FenceKeys {
+            primary,
+            secondary,
+            scratch,
+        } = &self.fence_keys;
+        let mut checks: Vec<(&[u8], &str)> = Vec::new();
+        if form.hides_keys {
+            let slot = hash_slot(primary);
+            let error = |key| {
+                if hash_slot(key) == slot {
+                    MIGRATING
+                } else {
+                    OTHER_SLOT
+                }
+            };
+            checks.extend(self.keys.iter().map(|&key| (key, error(key))));
+        }
+        if self.reuses_deleted_key {
+            checks.push((scratch, MIGRATING));
+        }
+        let mut call = self.without_arguments(form);
+        call.arg(self.fence.get()).arg(self.ttl_secs);
+        call.arg(if self.is_transaction { "multi" } else { "" });
+        call.arg(secondary.as_deref().unwrap_or_default());
+        call.arg(scratch).arg(checks.len()).arg(checks);
+        for command in &self.commands {
+            call.arg(match effect(command) {
+                Some(Effect::Read) => "r",
+                Some(Effect::Add | Effect::Store) => "m",
+                Some(Effect::Remove) => "w",
+                None => "?",
+            });
+            call.arg(command.parts.len()).arg(&command.parts);
+        }
+        call
     }
 }

@@ -1,5 +1,5 @@
-//! The statements of the guide's chapter on fencing, run on the databases that they
-//! are for, as they stand there.
+//! The code in the guide's chapter on fencing, run by the databases and interpreters that it is
+//! for.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use ringlock::Router;
+use ringlock_test_support::RedisServer;
 use tempfile::TempDir;
 
 /// The user `nobody`: PostgreSQL refuses to run as root.
@@ -16,11 +17,17 @@ const NOBODY: u32 = 65_534;
 
 /// The SQL of a section of the chapter, in order.
 fn statements(section: &str) -> Vec<String> {
+    blocks(section, "sql")
+}
+
+/// The code in `language` of a section of the chapter, in order.
+fn blocks(section: &str, language: &str) -> Vec<String> {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/guide/fencing.md");
     let text = fs::read_to_string(file).unwrap();
     let (_, section) = text.split_once(&format!("\n## {section}\n")).unwrap();
     let section = section.split("\n## ").next().unwrap();
-    let blocks = section.split("```sql\n").skip(1);
+    let opening = format!("```{language}\n");
+    let blocks = section.split(&opening).skip(1);
     let blocks = blocks.map(|block| block.split("\n```").next().unwrap().to_owned());
     blocks.collect()
 }
@@ -138,7 +145,8 @@ impl Database {
             Self::Sqlite(directory) => {
                 let script = "import sqlite3, sys\n\
                      with sqlite3.connect(sys.argv[1]) as connection:\n    \
-                     print(connection.execute(sys.argv[2], sys.argv[3:]).rowcount)";
+                     connection.execute(sys.argv[2], sys.argv[3:]).fetchall()\n    \
+                     print(connection.total_changes)";
                 let file = directory.path().join("data");
                 let mut python = Command::new("python3");
                 python.args(["-c", script]).arg(file).arg(statement);
@@ -170,7 +178,7 @@ async fn fences() -> [String; 2] {
 #[tokio::test]
 async fn a_database_refuses_late_writes() {
     let [early, late] = fences().await;
-    let [column, update, upsert, table, fence] = statements("PostgreSQL").try_into().unwrap();
+    let [column, read, write, table, fence] = statements("PostgreSQL").try_into().unwrap();
     let sqlite = tempfile::tempdir().unwrap();
     for database in [
         Database::Postgres(Postgres::start()),
@@ -188,13 +196,16 @@ async fn a_database_refuses_late_writes() {
         run(&column, &[]);
         run(&table, &[]);
 
-        assert_eq!(run(&update, &["10", &early, "7"]), 0, "there is no row");
-        assert_eq!(run(&upsert, &["10", &early, "7"]), 1);
-        for write in [&update, &upsert] {
-            assert_eq!(run(write, &["20", &late, "7"]), 1, "{write}");
-            assert_eq!(run(write, &["10", &early, "7"]), 0, "{write}");
-            assert_eq!(run(write, &["30", &late, "7"]), 1, "{write}");
-        }
+        assert_eq!(run(&read, &["7", &early]), 1, "it creates the row");
+        assert_eq!(run(&write, &["7", &early, "10"]), 1);
+        // The later holder has only read, and the earlier one is refused already.
+        assert_eq!(run(&read, &["7", &late]), 1);
+        assert_eq!(run(&write, &["7", &early, "20"]), 0);
+        let unchanged = "UPDATE account SET balance = balance WHERE balance = 10";
+        assert_eq!(run(unchanged, &[]), 1, "a read keeps the balance");
+        assert_eq!(run(&write, &["7", &late, "30"]), 1);
+        assert_eq!(run(&read, &["7", &early]), 0);
+        assert_eq!(run(&write, &["7", &early, "20"]), 0);
         let balance = "UPDATE account SET balance = balance WHERE balance = 30";
         assert_eq!(run(balance, &[]), 1, "the late write changed nothing");
 
@@ -234,4 +245,39 @@ async fn the_next_holder_waits_for_the_transaction_before_it() {
     assert!(earlier.wait().unwrap().success());
     let changed = output(server.client().args(["--command", &next]));
     assert!(changed.ends_with("INSERT 0 1\n"), "{changed}");
+}
+
+/// Neighbors that are equal as floating-point numbers, and a pair of different lengths.
+const STALE_AND_HIGHEST: [(&str, &str); 2] = [
+    ("1075762176616038401", "1075762176616038402"),
+    ("999999999999999999", "1000000000000000000"),
+];
+
+#[test]
+fn the_comparisons_are_exact() {
+    let [lua, js, shell] = ["lua", "js", "bash"].map(|it| blocks("Comparing fences", it).remove(0));
+    let server = RedisServer::start();
+    for (stale, highest) in STALE_AND_HIGHEST {
+        for (pair, is_stale) in [
+            ([stale, highest], true),
+            ([highest, stale], false),
+            ([stale, stale], false),
+        ] {
+            let mut eval = redis::cmd("EVAL");
+            eval.arg(format!(
+                "{lua}\nreturn tostring(is_stale(ARGV[1], ARGV[2]))"
+            ));
+            let in_lua: String = eval.arg(0).arg(&pair).query(&mut server.client()).unwrap();
+            let js = format!("{js}\nconsole.log(`${{isStale(...process.argv.slice(1))}}`)");
+            let in_js = output(Command::new("node").args(["-e", &js]).args(pair));
+            let shell = format!("{shell}\nis_stale $0 $1 && echo true || echo false");
+            let in_shell = output(Command::new("sh").args(["-c", &shell]).args(pair));
+            let expected = is_stale.to_string();
+            assert_eq!(
+                [&*in_lua, in_js.trim(), in_shell.trim()],
+                [&*expected; 3],
+                "{pair:?}"
+            );
+        }
+    }
 }

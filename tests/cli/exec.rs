@@ -54,6 +54,7 @@ fn exec_ends_as_its_command_does() {
     ]);
     let fence: u64 = next.stdout.trim().parse().unwrap();
     assert!(fence > json["fence"].as_u64().unwrap(), "{fence} {json}");
+    assert_eq!(json["fence_text"], json["fence"].to_string());
 }
 
 #[test]

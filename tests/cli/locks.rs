@@ -145,6 +145,7 @@ fn the_highest_fence_of_a_key_is_its_own_nodes() {
     let job = Job::start(&testbed, &["k"], "echo $RINGLOCK_FENCE; cat");
     let (_, json) = testbed.both(&["locks"], 0);
     let reported = json["locks"][0]["fence_at_most"].to_string();
+    assert_eq!(json["locks"][0]["fence_at_most_text"], reported);
     assert_eq!(reported, job.first, "the other node has counted further");
     assert_eq!(job.end(true).code, 0);
 }

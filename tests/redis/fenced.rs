@@ -1,8 +1,16 @@
 //! Writes that only the holder can make, by the connections of the crate `redis`.
 
+mod contract;
+mod differential;
+mod generator;
+mod migration;
+
 use std::collections::BTreeSet;
 
-use redis::{Client, ErrorKind, Pipeline, RedisResult, ServerErrorKind, Value, cmd, pipe};
+use redis::{
+    Client, Cmd, Connection, ErrorKind, FromRedisValue, Pipeline, RedisResult, ServerErrorKind,
+    Value, cmd, pipe,
+};
 use ringlock::redis::{Fenced, KEPT, is_late};
 use ringlock::{Fence, Key, Router, blocking};
 use ringlock_test_support::edition::Edition;
@@ -13,6 +21,19 @@ const LAST: u64 = i64::MAX as u64;
 
 fn fence(number: u64) -> Fence {
     number.try_into().unwrap()
+}
+
+/// Sends a command whose parts are separated by spaces.
+#[track_caller]
+fn query<T: FromRedisValue>(connection: &mut Connection, line: &str) -> T {
+    let mut command = Cmd::new();
+    command.arg(Vec::from_iter(line.split(' ')));
+    command.query(connection).unwrap()
+}
+
+#[track_caller]
+fn run(connection: &mut Connection, line: &str) {
+    query(connection, line)
 }
 
 /// Commands with every form of answer.

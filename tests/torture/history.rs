@@ -121,6 +121,14 @@ pub(crate) enum Action {
     },
     /// The fences of the writes that Redis has accepted, in their order; read in the end.
     Stored { key: String, fences: Vec<u64> },
+    /// A counter in Redis that holders have read, incremented and written back `updates` times;
+    /// read in the end. The control's reads are not fenced.
+    Counted {
+        key: String,
+        is_control: bool,
+        updates: u64,
+        value: u64,
+    },
 
     // The observer, which reads the servers past every proxy.
     /// The state of node `node`, read in one step, between `from` and the

@@ -15,6 +15,7 @@ use crate::history::{Action, Ask, Refusal, Release, any_of};
 use crate::log::Log;
 use crate::observer;
 use crate::process::Reported;
+use crate::redis_store::Increment;
 use crate::settings::{MAX_TTL, RATE, SEMAPHORE, retains};
 use crate::{fenced_store, redis_store};
 
@@ -171,6 +172,10 @@ impl Recorder {
     pub(crate) async fn hold(&self, ask: Ask, guard: &Guard, manner: &Manner) {
         let mut eye = Eye::new(self, ask, guard);
         eye.during(self.offer(ask, guard)).await;
+        let mut increment = None;
+        if manner.writes_late {
+            increment = Some(eye.during(Increment::read(self.data.clone(), guard)).await);
+        }
         let share = manner.hold / (manner.extends + 1);
         for extends in (0..=manner.extends).rev() {
             eye.during(tokio::time::sleep(share)).await;
@@ -180,8 +185,9 @@ impl Recorder {
                 self.log.write(Action::Extended { ask, until });
             }
         }
-        if manner.writes_late {
+        if let Some(increment) = increment {
             eye.during(self.offer(ask, guard)).await;
+            eye.during(increment.write(self.data.clone(), guard)).await;
         }
     }
 

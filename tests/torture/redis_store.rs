@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use redis::aio::MultiplexedConnection;
-use redis::{Client, cmd, pipe};
+use redis::{Client, Cmd, RedisResult, cmd, pipe};
 use ringlock::Guard;
 use ringlock::redis::{Fenced, is_late};
 use ringlock_test_support::RedisServer;
@@ -38,20 +38,71 @@ pub(crate) async fn write(mut data: MultiplexedConnection, guard: &Guard) -> Opt
     let key = guard.key().to_string();
     let mut append = pipe();
     append.rpush(&key, guard.fence());
-    match append.fenced(&key, guard).exec_async(&mut data).await {
-        Ok(()) => Some(true),
-        Err(error) if is_late(&error) => Some(false),
+    is_accepted(&append.fenced(&key, guard).exec_async(&mut data).await)
+}
+
+fn is_accepted<T>(reply: &RedisResult<T>) -> Option<bool> {
+    match reply {
+        Ok(_) => Some(true),
+        Err(error) if is_late(error) => Some(false),
         Err(error) if error.is_io_error() => None,
-        Err(error) => panic!("a write to Redis: {error}"),
+        Err(error) => panic!("a request to Redis: {error}"),
     }
 }
 
-/// Records the accepted writes of every key, in the order in which the server has them.
+fn counter(key: &str, is_control: bool) -> String {
+    format!("{}:{key}", if is_control { "control" } else { "counter" })
+}
+
+/// A read-modify-write of the two counters of a key, between its read and its write.
+pub(crate) struct Increment(Vec<(String, u64)>);
+
+impl Increment {
+    pub(crate) async fn read(mut data: MultiplexedConnection, guard: &Guard) -> Self {
+        let mut values = Vec::new();
+        for is_control in [false, true] {
+            let name = counter(&guard.key().to_string(), is_control);
+            let get = Cmd::hget(&name, "value");
+            let value: RedisResult<Option<u64>> = if is_control {
+                get.query_async(&mut data).await
+            } else {
+                get.fenced(&name, guard).query_async(&mut data).await
+            };
+            if let (Some(true), Ok(value)) = (is_accepted(&value), value) {
+                values.push((name, value.unwrap_or(0)));
+            }
+        }
+        Self(values)
+    }
+
+    /// The server counts the writes that it applies, including those whose reply is lost.
+    pub(crate) async fn write(self, mut data: MultiplexedConnection, guard: &Guard) {
+        for (name, value) in self.0 {
+            let mut update = pipe();
+            update.atomic().hset(&name, "value", value + 1);
+            update.hincr(&name, "updates", 1);
+            is_accepted(&update.fenced(&name, guard).exec_async(&mut data).await);
+        }
+    }
+}
+
+/// Records the accepted writes of every key, in the order in which the server has them, and its
+/// counters.
 pub(crate) fn record(server: &RedisServer, log: &Log) {
     let mut client = server.client();
     for key in (0..KEYS).map(key) {
         let fences = cmd("LRANGE").arg(&key).arg(0).arg(-1).query(&mut client);
         let fences = fences.expect("a list");
+        for is_control in [false, true] {
+            let get = Cmd::hmget(counter(&key, is_control), &["updates", "value"]);
+            let [updates, value]: [Option<u64>; 2] = get.query(&mut client).expect("a hash");
+            log.write(Action::Counted {
+                key: key.clone(),
+                is_control,
+                updates: updates.unwrap_or(0),
+                value: value.unwrap_or(0),
+            });
+        }
         log.write(Action::Stored { key, fences });
     }
 }

@@ -1,11 +1,11 @@
-//! What a fence costs a write to Redis: the same two commands as a plain pipeline, as a
-//! transaction, and fenced.
+//! What a fence costs a write to Redis: the same two commands as a pipeline and as a
+//! transaction, each with and without a fence.
 //!
 //! ```sh
 //! cargo bench --bench fenced
 //! ```
 //!
-//! The three take turns on one connection, and each has its own keys. Fails if a write is
+//! The four take turns on one connection, and each has its own keys. Fails if a write is
 //! missing on the server, or if it accepts a late one.
 
 #![allow(missing_docs, reason = "a program")]
@@ -26,7 +26,8 @@ use tokio::task::JoinSet;
 enum Way {
     Pipeline,
     Transaction,
-    Fenced(Fence),
+    FencedPipeline(Fence),
+    FencedTransaction(Fence),
 }
 
 impl Way {
@@ -35,14 +36,18 @@ impl Way {
         let (key, count) = match self {
             Self::Pipeline => ("{plain}", "{plain}:count"),
             Self::Transaction => ("{atomic}", "{atomic}:count"),
-            Self::Fenced(_) => ("{fenced}", "{fenced}:count"),
+            Self::FencedPipeline(_) => ("{fenced}", "{fenced}:count"),
+            Self::FencedTransaction(_) => ("{both}", "{both}:count"),
         };
         let mut write = pipe();
         write.set(key, "paid").ignore().incr(count, 1);
         let (count,) = match self {
             Self::Pipeline => write.query_async(data).await?,
             Self::Transaction => write.atomic().query_async(data).await?,
-            Self::Fenced(fence) => write.fenced(key, fence).query_async(data).await?,
+            Self::FencedPipeline(fence) => write.fenced(key, fence).query_async(data).await?,
+            Self::FencedTransaction(fence) => {
+                write.atomic().fenced(key, fence).query_async(data).await?
+            }
         };
         Ok(count)
     }
@@ -86,11 +91,18 @@ async fn main() -> Result<ExitCode, Fault> {
     let client = Client::open(server.url())?;
     let mut data = client.get_multiplexed_async_connection().await?;
     let (first, second) = (Fence::try_from(1_u64)?, Fence::try_from(2_u64)?);
-    let ways = [Way::Pipeline, Way::Transaction, Way::Fenced(second)];
-    println!("median of {rounds} rounds, microseconds a write\n");
+    let ways = [
+        Way::Pipeline,
+        Way::Transaction,
+        Way::FencedPipeline(second),
+        Way::FencedTransaction(second),
+    ];
     println!(
-        "{:>6}{:>12}{:>12}{:>12}{:>8}",
-        "tasks", "pipeline", "MULTI", "fenced", "ratio"
+        "median of {rounds} rounds, microseconds per write, and the ratio to a plain transaction\n"
+    );
+    println!(
+        "{:>6}{:>12}{:>13}{:>20}{:>20}",
+        "tasks", "pipeline", "transaction", "fenced pipeline", "fenced transaction"
     );
     for tasks in [1, 16, 256] {
         let mut took = ways.map(|_| Vec::new());
@@ -101,14 +113,19 @@ async fn main() -> Result<ExitCode, Fault> {
                 took.push(round(&data, way, tasks, writes).await?);
             }
         }
-        let [plain, atomic, fenced] = took.map(|mut took| {
+        let [plain, atomic, fenced, both] = took.map(|mut took| {
             took.sort_by(f64::total_cmp);
             took[took.len() / 2]
         });
-        let ratio = fenced / plain;
-        println!("{tasks:>6}{plain:>12.1}{atomic:>12.1}{fenced:>12.1}{ratio:>8.2}");
+        let [fenced, both] = [fenced, both].map(|took| format!("{took:.1} ({:.2})", took / atomic));
+        println!("{tasks:>6}{plain:>12.1}{atomic:>13.1}{fenced:>20}{both:>20}");
     }
-    let late = Way::Fenced(first).write(&mut data).await;
-    let is_refused = late.is_err_and(|error| is_late(&error));
+    let mut is_refused = true;
+    for way in [Way::FencedPipeline(first), Way::FencedTransaction(first)] {
+        is_refused &= way
+            .write(&mut data)
+            .await
+            .is_err_and(|error| is_late(&error));
+    }
     Ok(arguments::verdict(is_refused))
 }

@@ -194,20 +194,36 @@ pub fn signal(child: &Child, name: &str) -> bool {
 /// On Linux it stays reserved until this process ends: a server may listen on it, also after a
 /// restart, but no other test is given it.
 pub fn free_port(host: &str) -> u16 {
+    reserve(host, 0).expect("a free port")
+}
+
+/// A free port for a cluster node, and the one 10,000 above it: Redis 6.2 has its bus there.
+pub(crate) fn free_cluster_ports(host: &str) -> (u16, u16) {
+    loop {
+        let port = free_port(host);
+        if let Some(bus) = port.checked_add(10_000).and_then(|bus| reserve(host, bus)) {
+            return (port, bus);
+        }
+    }
+}
+
+/// Reserves this port, or any if it is 0. `None` if it is taken.
+fn reserve(host: &str, port: u16) -> Option<u16> {
     let host: IpAddr = host.parse().expect("an address");
     let socket = match host {
         IpAddr::V4(_) => TcpSocket::new_v4(),
         IpAddr::V6(_) => TcpSocket::new_v6(),
     };
     let socket = socket.expect("a socket");
+    // Only after the bind: a port that is reserved already must not be shared a second time.
+    socket.bind(SocketAddr::new(host, port)).ok()?;
     socket.set_reuseaddr(true).expect("a port to share");
-    socket.bind(SocketAddr::new(host, 0)).expect("a free port");
     let port = socket.local_addr().expect("its address").port();
     // Other systems would keep the server out as well.
     if cfg!(target_os = "linux") {
         std::mem::forget(socket);
     }
-    port
+    Some(port)
 }
 
 #[cfg(all(test, target_os = "linux"))]

@@ -8,7 +8,7 @@ use redis::{Connection, FromRedisValue, RedisResult, Value, cmd};
 use tempfile::TempDir;
 
 use crate::edition::Edition;
-use crate::process::{ServerProcess, free_port};
+use crate::process::{ServerProcess, free_cluster_ports, free_port};
 use crate::users::{DEFAULT_PASSWORD, LEAST_PASSWORD, is_least, least_user, retention_rights};
 
 /// A start takes no longer on a busy machine.
@@ -78,26 +78,30 @@ impl RedisServer {
 
     /// Starts a server in cluster mode that knows no other; returns its port and that of its bus.
     pub fn start_in_cluster_mode(edition: Edition, arguments: &[&str]) -> (Self, u16, u16) {
-        let bus = free_port("127.0.0.1");
-        let own = [
-            "--cluster-enabled",
-            "yes",
-            "--cluster-port",
-            &bus.to_string(),
-        ];
-        let (server, port) = Self::start_edition_on_tcp(edition, &[&own, arguments].concat());
+        let (port, bus) = free_cluster_ports("127.0.0.1");
+        let arguments = [&["--cluster-enabled", "yes"], arguments].concat();
+        let server = Self::start_at(edition, ("127.0.0.1", port), "--port", &arguments);
         (server, port, bus)
     }
 
     fn start_on(edition: Edition, host: &str, kind: &str, arguments: &[&str]) -> (Self, u16) {
         let port = free_port(host);
+        (Self::start_at(edition, (host, port), kind, arguments), port)
+    }
+
+    fn start_at(
+        edition: Edition,
+        (host, port): (&str, u16),
+        kind: &str,
+        arguments: &[&str],
+    ) -> Self {
         // A caller that asks for a port writes the url itself, including the user.
         let mut server = Self::unstarted(edition);
         let number = port.to_string();
         let own = [kind, &number, "--bind", host, "--save", ""];
         server.process.add(own.iter().chain(arguments));
         server.spawn();
-        (server, port)
+        server
     }
 
     fn unstarted(edition: Edition) -> Self {

@@ -1,4 +1,4 @@
-//! Redis accepts no late write, refuses no other, and has all that it accepted.
+//! Redis accepts no late write, refuses no other, has all that it accepted, and loses no update.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +10,17 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) {
     let mut stored: BTreeMap<&str, &[u64]> = BTreeMap::new();
     let mut read = None;
     for record in &timeline.order {
+        if let Action::Counted {
+            key,
+            is_control: false,
+            updates,
+            value,
+        } = &record.action
+            && updates != value
+        {
+            let text = format!("the counter of {key:?} is {value} after {updates} updates");
+            verdicts.broken(Claim::FencedRedis, record.at, &[], text);
+        }
         if let Action::Stored { key, fences } = &record.action {
             stored.insert(key, fences);
             read = Some(record.at);

@@ -81,6 +81,8 @@ pub(crate) struct Counts {
     /// Writes that Redis answered, and those of them that it refused.
     pub(crate) redis_writes: u64,
     pub(crate) redis_refused: u64,
+    /// Updates of the counters and how many were lost: with a fenced read, and without.
+    pub(crate) counter_updates: [(u64, u64); 2],
     pub(crate) faults: BTreeMap<String, u64>,
 }
 
@@ -110,6 +112,15 @@ impl Counts {
             Action::Wrote { is_taken, .. } => {
                 self.redis_writes += 1;
                 self.redis_refused += u64::from(!is_taken);
+            }
+            Action::Counted {
+                is_control,
+                updates,
+                value,
+                ..
+            } => {
+                let (all, lost) = &mut self.counter_updates[usize::from(*is_control)];
+                (*all, *lost) = (*all + updates, *lost + updates.saturating_sub(*value));
             }
             Action::Struck { fault, .. } => *self.faults.entry(kind(fault)).or_default() += 1,
             Action::Ended { .. }
@@ -252,6 +263,11 @@ impl Report {
             f,
             "{} fenced writes to Redis, {} of them refused as late",
             counts.redis_writes, counts.redis_refused,
+        )?;
+        let [(updates, lost), (control, lost_by_control)] = counts.counter_updates;
+        writeln!(
+            f,
+            "{lost} of {updates} counter updates lost; with an unfenced read, {lost_by_control} of {control}"
         )?;
         let (done, failed) = (counts.changes, counts.changes_failed);
         writeln!(

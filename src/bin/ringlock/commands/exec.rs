@@ -184,6 +184,8 @@ struct Ended {
     #[serde(flatten)]
     key: KeyText,
     fence: u64,
+    /// The same as a string: many JSON parsers round such large numbers.
+    fence_text: String,
     /// The number of the permit; `null` for a lock.
     slot: Option<u16>,
     /// The exit code of the command; `null` if a signal killed it.
@@ -317,6 +319,7 @@ fn report(
     let ended = Ended {
         key: KeyText::new(options.key().as_bytes()),
         fence,
+        fence_text: fence.to_string(),
         slot,
         code,
         signal,

@@ -101,6 +101,8 @@ pub(crate) struct Lock {
     pub(crate) is_quorum: Option<bool>,
     /// No fence above this one was granted for the key so far.
     pub(crate) fence_at_most: Option<u64>,
+    /// The same as a string: many JSON parsers round such large numbers.
+    fence_at_most_text: Option<String>,
 }
 
 pub(crate) async fn run(
@@ -283,6 +285,8 @@ fn lock(snapshot: &ClusterSnapshot<'_>, holding: &LockView, fence: Option<u64>) 
         .as_ref()
         .map(|place| place.voters(|index| holding.on.contains(&index)));
     let remaining = holding.entry.remaining();
+    // Other programs count no fences.
+    let fence = fence.filter(|_| !holder.is_foreign());
     Lock {
         key: KeyText::new(holding.key.as_bytes()),
         holder: holder.label().map(Into::into),
@@ -304,8 +308,8 @@ fn lock(snapshot: &ClusterSnapshot<'_>, holding: &LockView, fence: Option<u64>) 
         is_quorum: voters
             .zip(place.as_ref())
             .map(|(voters, place)| place.placement.has_quorum(voters)),
-        // Other programs count no fences.
-        fence_at_most: fence.filter(|_| !holder.is_foreign()),
+        fence_at_most: fence,
+        fence_at_most_text: fence.map(|fence| fence.to_string()),
     }
 }
 

@@ -52,6 +52,23 @@ fn a_stale_write_that_is_taken_is_seen() {
 }
 
 #[test]
+fn only_the_control_may_lose_an_update() {
+    let counted = |is_control, value| {
+        let action = Action::Counted {
+            key: "k".into(),
+            is_control,
+            updates: 5,
+            value,
+        };
+        by(9, 0, action)
+    };
+    let report = report(&[counted(false, 5), counted(true, 3)], 3);
+    assert_eq!(claims(&report), []);
+    assert_eq!(report.counts.counter_updates, [(5, 0), (5, 2)]);
+    assert_eq!(broken(&[counted(false, 4)]), [Claim::FencedRedis]);
+}
+
+#[test]
 fn redis_must_refuse_late_writes_and_no_others() {
     let wrote = |at, fence, is_taken| {
         let (ask, key) = (ask(1, fence), "k".to_owned());

@@ -1,0 +1,149 @@
+//! Turning the script's reply into what the commands would have received without a fence.
+
+use redis::{
+    ConnectionLike, ErrorKind, RedisError, RedisResult, ServerErrorKind, Value, from_redis_value,
+    parse_redis_value,
+};
+
+use super::commands::Command;
+use super::resp3;
+
+/// Returns an error reply as an error. Errors inside a list stay where they are.
+pub(super) fn checked(reply: RedisResult<Value>) -> RedisResult<Value> {
+    match reply? {
+        Value::ServerError(error) => Err(error.into()),
+        value => Ok(value),
+    }
+}
+
+/// Returns the script's reply, from those to `MULTI`, the call and `EXEC`. It is nil if a watched
+/// key has changed.
+pub(super) fn from_transaction(replies: RedisResult<Vec<Value>>) -> RedisResult<Value> {
+    let reply = match <[Value; 3]>::try_from(replies?).map_err(|_| unexpected())? {
+        // The user may not send MULTI, so the script has run by itself.
+        [Value::ServerError(_), reply, _] => reply,
+        [_, Value::ServerError(error), _] => return Err(not_queued(error.into())),
+        [_, _, Value::Array(mut replies)] => replies.pop().ok_or_else(unexpected)?,
+        [_, _, reply] => reply,
+    };
+    checked(Ok(reply))
+}
+
+/// Returns the error of a transaction whose call the server has refused to queue.
+fn not_queued(error: RedisError) -> RedisError {
+    if error.is_cluster_error() || error.kind() == ErrorKind::Server(ServerErrorKind::CrossSlot) {
+        return error;
+    }
+    aborted(with_advice(error).to_string())
+}
+
+fn aborted(reason: String) -> RedisError {
+    let kind = ErrorKind::Server(ServerErrorKind::ExecAbort);
+    (kind, "Transaction aborted", reason).into()
+}
+
+fn unexpected() -> RedisError {
+    let kind = ErrorKind::UnexpectedReturnType;
+    (kind, "not the reply to a fenced write").into()
+}
+
+/// Says what to change where the script as a whole is refused.
+fn with_advice(error: RedisError) -> RedisError {
+    let detail = error.detail().unwrap_or_default().to_owned();
+    let advice = match error.kind() {
+        ErrorKind::Server(ServerErrorKind::ExecAbort) => return aborted(detail),
+        ErrorKind::Server(ServerErrorKind::CrossSlot) => {
+            "a fenced write has one hash slot in a cluster: give all of its keys the hash tag of the resource"
+        }
+        ErrorKind::Server(ServerErrorKind::NoPerm) => {
+            "a fenced write is a script: its user needs +eval +get +set +evalsha +ttl +exists +persist +command, and access to all of its keys and to that of the fence"
+        }
+        ErrorKind::Server(ServerErrorKind::NoScript) => {
+            "the server dropped its scripts during this fenced transaction: nothing was applied, so watch and send it again"
+        }
+        _ => return error,
+    };
+    (error.kind(), advice, detail).into()
+}
+
+/// A connection that has the commands' replies already. The `redis` crate reads them from it, and
+/// so applies its own rules for ignored replies and errors.
+pub(super) struct Replay {
+    /// `None` if a watched key has changed.
+    replies: Option<Vec<Value>>,
+}
+
+impl Replay {
+    pub(super) fn new(commands: &[Command<'_>], reply: RedisResult<Value>) -> RedisResult<Self> {
+        let mut replies = match reply.map_err(with_advice)? {
+            Value::Nil => return Ok(Self { replies: None }),
+            Value::Array(replies) if replies.len() == commands.len() + 2 => replies,
+            _ => return Err(unexpected()),
+        };
+        let is_resp3 = matches!(replies.pop(), Some(Value::Map(_)));
+        let failed: Vec<usize> = from_redis_value(replies.pop().unwrap_or_default())?;
+        for number in failed {
+            let reply = number.checked_sub(1).and_then(|at| replies.get_mut(at));
+            restore_error(reply.ok_or_else(unexpected)?)?;
+        }
+        for (command, reply) in commands.iter().zip(&mut replies) {
+            restore_integer(command, reply);
+            if is_resp3 {
+                *reply = resp3::convert(command, std::mem::take(reply));
+            }
+        }
+        let replies = Some(replies);
+        Ok(Self { replies })
+    }
+}
+
+/// The script returns the error of a command as text.
+fn restore_error(reply: &mut Value) -> RedisResult<()> {
+    let Value::BulkString(text) = reply else {
+        return Err(unexpected());
+    };
+    // An unknown command's name is part of its error, and may contain anything.
+    let line = String::from_utf8_lossy(text).replace(['\r', '\n'], " ");
+    *reply = parse_redis_value(format!("-{line}\r\n").as_bytes())?;
+    Ok(())
+}
+
+/// The script returns the result of an increment as text if Lua would round it.
+fn restore_integer(command: &Command<'_>, reply: &mut Value) {
+    if let Value::BulkString(digits) = reply
+        && matches!(
+            &*command.name,
+            "INCR" | "DECR" | "INCRBY" | "DECRBY" | "HINCRBY"
+        )
+        && let Some(number) = str::from_utf8(digits).ok().and_then(|it| it.parse().ok())
+    {
+        *reply = Value::Int(number);
+    }
+}
+
+impl ConnectionLike for Replay {
+    fn req_packed_command(&mut self, _: &[u8]) -> RedisResult<Value> {
+        let reply = self.replies.as_mut().and_then(Vec::pop);
+        reply.ok_or_else(unexpected)
+    }
+
+    /// A transaction skips the replies to `MULTI` and to what it queues, and expects that to `EXEC`.
+    fn req_packed_commands(&mut self, _: &[u8], skip: usize, _: usize) -> RedisResult<Vec<Value>> {
+        match (skip, self.replies.take()) {
+            (0, replies) => replies.ok_or_else(unexpected),
+            (_, replies) => Ok(vec![replies.map_or(Value::Nil, Value::Array)]),
+        }
+    }
+
+    fn get_db(&self) -> i64 {
+        0
+    }
+
+    fn check_connection(&mut self) -> bool {
+        true
+    }
+
+    fn is_open(&self) -> bool {
+        true
+    }
+}

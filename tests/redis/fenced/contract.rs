@@ -1,0 +1,197 @@
+//! Transactions, rights and fence keys: what the differential test does not draw.
+
+use std::time::Duration;
+
+use redis::{Client, Cmd, Commands, Connection, ErrorKind, cmd, pipe};
+use ringlock::redis::{Fenced, KEPT, is_late};
+use ringlock_test_support::RedisServer;
+use ringlock_test_support::edition::Edition;
+
+use super::{fence, query, run};
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+#[test]
+fn a_watched_transaction_is_repeated_even_if_the_script_was_missing() {
+    let server = RedisServer::start();
+    let (mut data, mut other) = (server.client(), server.client());
+    run(&mut data, "SET stock 10");
+    let mut tries = 0;
+    let result: (i64,) = redis::transaction(&mut data, &["stock"], |data, pipeline| {
+        let stock: i64 = data.get("stock")?;
+        tries += 1;
+        if tries == 1 {
+            run(&mut other, "INCRBY stock 100");
+        }
+        run(&mut other, "SCRIPT FLUSH");
+        pipeline.set("stock", stock - 1).ignore().get("stock");
+        pipeline.fenced("stock", fence(1)).query(data)
+    })
+    .unwrap();
+    assert_eq!((result, tries), ((109,), 2));
+}
+
+#[test]
+fn the_script_is_sent_once() {
+    let server = RedisServer::start();
+    let mut data = server.client();
+    for _ in 0..10 {
+        Cmd::incr("a", 1)
+            .fenced("a", fence(1))
+            .exec(&mut data)
+            .unwrap();
+        let mut transaction = pipe();
+        transaction.atomic().incr("a", 1);
+        transaction.fenced("a", fence(1)).exec(&mut data).unwrap();
+    }
+    let counts: String = query(&mut data, "INFO commandstats");
+    assert!(counts.contains("cmdstat_eval:calls=1,"), "{counts}");
+    assert_eq!(query::<u32>(&mut data, "GET a"), 20);
+}
+
+#[test]
+fn a_fenced_read_refuses_the_write_of_an_earlier_holder() {
+    let server = RedisServer::start();
+    let mut data = server.client();
+    for number in [1, 2] {
+        Cmd::get("a")
+            .fenced("a", fence(number))
+            .exec(&mut data)
+            .unwrap();
+    }
+    let late = Cmd::set("a", 1).fenced("a", fence(1)).exec(&mut data);
+    assert!(is_late(&late.unwrap_err()));
+}
+
+#[test]
+fn a_full_server_can_be_emptied_and_still_raises_the_fence() {
+    for edition in Edition::here() {
+        let server = RedisServer::start_edition(edition, &[]);
+        let mut data = server.client();
+        run(&mut data, "MSET a 1 b 2");
+        run(&mut data, "CONFIG SET maxmemory 1");
+        assert_eq!(Cmd::del("a").fenced("a", fence(5)).query(&mut data), Ok(1));
+        let late = Cmd::del("b").fenced("a", fence(4)).exec(&mut data);
+        assert!(is_late(&late.unwrap_err()), "{edition:?}");
+        assert!(query::<i64>(&mut data, "TTL {a}!f") > 0);
+    }
+}
+
+#[test]
+fn a_float_increment_does_not_crash_redis_62() {
+    let server = RedisServer::start_edition(Edition::Redis62, &[]);
+    let mut data = server.client();
+    let mut write = pipe();
+    write
+        .rpush("list", Vec::from_iter(0..20))
+        .incr("number", 0.5);
+    write.rpush("list", Vec::from_iter(0..20));
+    for _ in 0..100 {
+        let fenced = write.fenced("a", fence(1)).persistent_fence();
+        fenced.exec(&mut data).unwrap();
+    }
+    assert_eq!(query::<u32>(&mut data, "GET number"), 50);
+    assert_eq!(query::<i64>(&mut data, "TTL {a}!f"), -1);
+}
+
+#[test]
+fn the_ttl_of_a_fence_key_is_chosen_and_never_shortened() {
+    let server = RedisServer::start();
+    let (mut data, mut admin) = (server.client(), server.client());
+    let mut hours = || (query::<f64>(&mut admin, "TTL {a}!f") / 3600.0).round() as u64;
+    let read = Cmd::get("a");
+    let fenced = || read.fenced("a", fence(1));
+    for ttl in [Duration::ZERO, HOUR / 2, Duration::MAX] {
+        let error = fenced().fence_ttl(ttl).exec(&mut data).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Client);
+    }
+    fenced().fence_ttl(HOUR).exec(&mut data).unwrap();
+    assert_eq!(hours(), 1);
+    fenced().exec(&mut data).unwrap();
+    fenced().fence_ttl(HOUR).exec(&mut data).unwrap();
+    assert_eq!(hours(), KEPT.as_secs() / 3600);
+    fenced().persistent_fence().exec(&mut data).unwrap();
+    fenced().exec(&mut data).unwrap();
+    assert_eq!(query::<i64>(&mut data, "TTL {a}!f"), -1);
+}
+
+/// A write as 12706fe sends it.
+fn released_write(data: &mut Connection, fence_key: &str, number: u64) -> redis::RedisResult<()> {
+    let mut write = cmd("EVAL");
+    write.arg(include_str!("../../released/files/fenced-12706fe.lua"));
+    write.arg(1).arg(fence_key).arg(number).arg(KEPT.as_secs());
+    write.arg(4).arg("PING").exec(data)
+}
+
+#[test]
+fn this_version_and_the_released_one_refuse_each_others_stale_writes() {
+    let server = RedisServer::start();
+    let mut data = server.client();
+    let ping = cmd("PING");
+    for (name, fence_key) in [
+        ("a", "{a}!f"),
+        ("{a}", "{a}:!f"),
+        ("a}b", "{a}b}!f"),
+        ("", "{}!f"),
+    ] {
+        released_write(&mut data, fence_key, 5).unwrap();
+        let late = ping.fenced(name, fence(4)).exec(&mut data);
+        assert!(is_late(&late.unwrap_err()), "{name}");
+        let write = ping.fenced(name, fence(7)).persistent_fence();
+        write.exec(&mut data).unwrap();
+        let late = released_write(&mut data, fence_key, 6);
+        assert!(is_late(&late.unwrap_err()), "{name}");
+    }
+}
+
+fn connect_as(server: &RedisServer, port: u16, rules: &str) -> Connection {
+    server.set_user("app", &["reset", "on", ">secret"]);
+    server.set_user("app", &Vec::from_iter(rules.split_whitespace()));
+    let client = Client::open(format!("redis://app:secret@127.0.0.1:{port}"));
+    client.unwrap().get_connection().unwrap()
+}
+
+#[test]
+fn the_rights_that_12706fe_named_still_work() {
+    for edition in Edition::here() {
+        let (server, port) = RedisServer::start_edition_on_tcp(edition, &[]);
+        let rules = "+eval +get +set +del +rpush ~order:* ~{order:*";
+        let mut data = connect_as(&server, port, rules);
+        let mut write = pipe();
+        write.del("order:1").ignore().rpush("order:1", &[1, 2]);
+        for write in [write.clone(), write.atomic().clone()] {
+            let length = write.fenced("order:1", fence(2)).query(&mut data);
+            assert_eq!(length, Ok((2,)), "{edition:?}");
+            let late = write.fenced("order:1", fence(1)).exec(&mut data);
+            assert!(is_late(&late.unwrap_err()), "{edition:?}");
+        }
+    }
+}
+
+#[test]
+fn the_rights_in_the_guide_allow_its_example() {
+    let guide = include_str!("../../../docs/guide/fencing.md");
+    let (_, rules) = guide.split_once("ACL SETUSER app").unwrap();
+    let (rules, _) = rules.split_once("```").unwrap();
+    for edition in Edition::here() {
+        let (server, port) = RedisServer::start_edition_on_tcp(edition, &[]);
+        let mut data = connect_as(&server, port, rules);
+        let mut write = pipe();
+        write
+            .atomic()
+            .set("account:42", 10)
+            .rpush("{account:42}:log", "+10");
+        for _ in 0..2 {
+            let read = Cmd::get("account:42");
+            read.fenced("account:42", fence(1)).exec(&mut data).unwrap();
+            write
+                .fenced("account:42", fence(1))
+                .exec(&mut data)
+                .unwrap();
+        }
+        // The crate itself sends CLIENT SETINFO when it connects.
+        let mut denied = server.denied();
+        denied.retain(|name| !name.starts_with("client"));
+        assert_eq!(denied, [""; 0], "{edition:?}");
+    }
+}

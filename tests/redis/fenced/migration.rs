@@ -1,0 +1,143 @@
+//! Fenced writes in a Redis Cluster whose slot migrates, or whose keys cannot be hash tags.
+
+use redis::cluster::ClusterClient;
+use redis::{Client, Cmd, Connection, ErrorKind, ServerErrorKind, cmd, pipe};
+use ringlock::redis::{Fenced, is_late};
+use ringlock_test_support::edition::Edition;
+use ringlock_test_support::{PROMPTLY, RedisServer, wait_until};
+
+use super::{fence, query, run};
+
+/// A cluster of two primaries. The first one has every slot.
+pub(super) struct Pair {
+    pub(super) servers: [RedisServer; 2],
+    ports: [u16; 2],
+    ids: [String; 2],
+}
+
+impl Pair {
+    pub(super) fn start(edition: Edition) -> Self {
+        let [(source, first, _), (target, second, bus)] =
+            [(); 2].map(|()| RedisServer::start_in_cluster_mode(edition, &[]));
+        let mut slots = cmd("CLUSTER");
+        slots.arg("ADDSLOTS").arg(Vec::from_iter(0..16_384));
+        slots.exec(&mut source.client()).unwrap();
+        run(
+            &mut source.client(),
+            &format!("CLUSTER MEET 127.0.0.1 {second} {bus}"),
+        );
+        let servers = [source, target];
+        let ask = |server: &RedisServer, line| query::<String>(&mut server.client(), line);
+        let ids = servers.each_ref().map(|it| ask(it, "CLUSTER MYID"));
+        wait_until(4 * PROMPTLY, "the cluster is up", || {
+            servers.iter().all(|server| {
+                let nodes = ask(server, "CLUSTER NODES");
+                ask(server, "CLUSTER INFO").contains("cluster_state:ok")
+                    && ids.iter().all(|id| nodes.contains(id))
+            })
+        });
+        let ports = [first, second];
+        Self {
+            servers,
+            ports,
+            ids,
+        }
+    }
+
+    pub(super) fn url(&self) -> String {
+        format!("redis://127.0.0.1:{}", self.ports[0])
+    }
+
+    pub(super) fn connect_to_source(&self, is_resp3: bool) -> Connection {
+        let url = format!("{}/?protocol=resp{}", self.url(), 2 + u8::from(is_resp3));
+        Client::open(url).unwrap().get_connection().unwrap()
+    }
+
+    fn slot(&self, tag: &str) -> u16 {
+        query(
+            &mut self.servers[0].client(),
+            &format!("CLUSTER KEYSLOT {tag}"),
+        )
+    }
+
+    /// Begins to migrate the tag's slot to the second primary, and moves the chosen keys.
+    pub(super) fn begin_migration(&self, tag: &str, mut is_moved: impl FnMut(&str) -> bool) {
+        let ([mut source, mut target], slot) = (
+            self.servers.each_ref().map(RedisServer::client),
+            self.slot(tag),
+        );
+        let [from, to] = &self.ids;
+        run(
+            &mut target,
+            &format!("CLUSTER SETSLOT {slot} IMPORTING {from}"),
+        );
+        run(
+            &mut source,
+            &format!("CLUSTER SETSLOT {slot} MIGRATING {to}"),
+        );
+        let mut keys: Vec<String> = query(&mut source, "KEYS *");
+        keys.sort();
+        for key in keys.iter().filter(|key| is_moved(key)) {
+            run(
+                &mut source,
+                &format!("MIGRATE 127.0.0.1 {} {key} 0 5000", self.ports[1]),
+            );
+        }
+    }
+
+    /// Deletes all data, and cancels the migration.
+    pub(super) fn reset_slot(&self, tag: &str) {
+        let slot = self.slot(tag);
+        for server in &self.servers {
+            server.flush();
+            run(
+                &mut server.client(),
+                &format!("CLUSTER SETSLOT {slot} STABLE"),
+            );
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_cluster_applies_all_or_nothing_for_any_name() {
+    let pair = Pair::start(Edition::System);
+    let client = ClusterClient::builder([pair.url()]).retries(1);
+    let client = client.min_retry_wait(0).max_retry_wait(1).build().unwrap();
+    let mut data = client.get_async_connection().await.unwrap();
+    let mut blocking = client.get_connection().unwrap();
+    for name in ["a}b", "}", "", "cart:{}:{42}"] {
+        let mut write = pipe();
+        write.atomic().incr(name, 1);
+        assert_eq!(
+            write.fenced(name, fence(5)).query_async(&mut data).await,
+            Ok((1,)),
+            "{name}"
+        );
+        assert_eq!(
+            write.fenced(name, fence(5)).query(&mut blocking),
+            Ok((2,)),
+            "{name}"
+        );
+        let late = write.fenced(name, fence(4)).exec(&mut blocking);
+        assert!(is_late(&late.unwrap_err()), "{name}");
+    }
+
+    let mut replace = pipe();
+    replace.atomic().del("cart").rpush("cart", &["a", "b"]);
+    let total = Cmd::set("{cart}:total", 1);
+    replace
+        .fenced("cart", fence(5))
+        .exec(&mut blocking)
+        .unwrap();
+    total.fenced("cart", fence(5)).exec(&mut blocking).unwrap();
+    pair.begin_migration("cart", |_| false);
+    let refused = replace.fenced("cart", fence(5)).exec_async(&mut data).await;
+    assert_eq!(
+        refused.unwrap_err().kind(),
+        ErrorKind::Server(ServerErrorKind::TryAgain)
+    );
+    assert_eq!(query::<u32>(&mut pair.servers[0].client(), "LLEN cart"), 2);
+    // The name of the resource need not be a key.
+    run(&mut pair.servers[0].client(), "DEL cart");
+    total.fenced("cart", fence(5)).exec(&mut blocking).unwrap();
+}
