@@ -140,6 +140,13 @@ fn transition(
     transition
 }
 
+fn is_quarantine(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::Quarantine { .. } | Request::QuarantineWithView { .. }
+    )
+}
+
 impl Explored {
     fn status(&self, world: &World, home: usize) -> Option<NodeStatus> {
         let is_hidden = self.scenario.hidden.contains(&home);
@@ -204,12 +211,9 @@ impl Explored {
             Move::Send(requests) => {
                 let view = coordinator.transition.view();
                 let orders = requests.into_iter().filter_map(|(name, request)| {
-                    let is_quarantine = matches!(
-                        request,
-                        Request::Quarantine { .. } | Request::QuarantineWithView { .. }
-                    );
                     let to = home_of(&name);
-                    is_quarantine.then(|| (to, mutations::quarantine(scenario, view, to, request)))
+                    is_quarantine(&request)
+                        .then(|| (to, mutations::quarantine(scenario, view, to, request)))
                 });
                 let orders: Vec<_> = orders.collect();
                 let is_on_its_way = |to: usize| {

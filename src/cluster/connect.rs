@@ -309,23 +309,31 @@ async fn join(
             }
         }
         if must_restart && options.init != Init::Never {
-            let max_ttl = options.configured_max_ttl();
-            match restart(&known, &handles, max_ttl, audience(options)).await? {
-                Outcome::Started(view) => {
-                    let members = handles[..view.len()].to_vec();
-                    return Ok(Round::Connected(view, members));
-                }
-                Outcome::Refused(cause) => return Ok(Round::Refused(cause)),
-                Outcome::Interrupted => return Ok(Round::Changed),
-                // An acquire returns the reason.
-                Outcome::ChangeAccepted => {}
-            }
-        } else {
-            // Nodes that are behind receive the view here.
-            driver::spread(&known, &handles, &[]);
+            return join_by_restart(options, known, handles).await;
         }
+        // Nodes that are behind receive the view here.
+        driver::spread(&known, &handles, &[]);
         return Ok(Round::Connected(Box::new(known), handles));
     }
+}
+
+async fn join_by_restart(
+    options: &ConnectOptions,
+    known: View,
+    mut handles: Vec<NodeHandle>,
+) -> Result<Round, Error> {
+    let max_ttl = options.configured_max_ttl();
+    let outcome = restart(&known, &handles, max_ttl, audience(options)).await?;
+    Ok(match outcome {
+        Outcome::Started(view) => {
+            handles.truncate(view.len());
+            Round::Connected(view, handles)
+        }
+        Outcome::Refused(cause) => Round::Refused(cause),
+        Outcome::Interrupted => Round::Changed,
+        // An acquire returns the reason.
+        Outcome::ChangeAccepted => Round::Connected(Box::new(known), handles),
+    })
 }
 
 /// Bootstraps the cluster of `view` if most of its members, `handles`, have lost their data and

@@ -140,15 +140,11 @@ impl Reconciler {
             transition.renew(self.refresh.worn_epoch());
             self.refresh.begin();
             let looked_at = clock::now();
-            let (next_step, error) = match self.look(&view_nodes, &mut transition).await {
-                Ok(next_step) => (next_step, None),
-                Err(error) => {
-                    // Callers do not ask for a refresh while they expect a node back, so they
-                    // would never see this error.
-                    view_nodes.expect_back(Vec::new());
-                    (NextStep::default(), Some(error))
-                }
-            };
+            let checked = self.look(&view_nodes, &mut transition).await;
+            // Callers that expect a node back ask for no refresh, and would never see the error.
+            let checked = checked.inspect_err(|_| view_nodes.expect_back(Vec::new()));
+            let error = checked.as_ref().err().cloned();
+            let next_step = checked.unwrap_or_default();
             let is_fruitful = next_step.has_helped || next_step.newer.is_some();
             fruitless = match is_wanted && !is_fruitful {
                 true => SLOWEST.min(fruitless + 1),

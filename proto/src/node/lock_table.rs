@@ -180,10 +180,7 @@ impl LockTable {
                 document,
             } => {
                 let reply = self.quarantine(now, expected_nonce.as_ref(), *expected_view, nonce);
-                if let (Reply::Done, Some(member)) = (&reply, &mut self.member) {
-                    member.store(*epoch, document);
-                }
-                reply
+                self.store_view(reply, *epoch, document)
             }
             Request::Seal {
                 view,
@@ -348,6 +345,14 @@ impl LockTable {
             accepted: None,
         });
         Reply::Done
+    }
+
+    /// Stores the view of a quarantine, if `reply` says that the quarantine took place.
+    fn store_view(&mut self, reply: Reply, epoch: u32, document: &Arc<str>) -> Reply {
+        if let (Reply::Done, Some(member)) = (&reply, &mut self.member) {
+            member.store(epoch, document);
+        }
+        reply
     }
 
     fn prepare(&mut self, view: ViewId, ballot: Ballot) -> Reply {
