@@ -5,7 +5,8 @@
 //! replies are the same as without it.
 //!
 //! **Fence the read too.** A fenced read stores the token, so an earlier holder can no longer
-//! change the value between this holder's read and its write.
+//! change the value between this holder's read and its write. (Holders of shared leases only read,
+//! and do not fence: they would reject each other.)
 //!
 //! ```no_run
 //! # async fn example(router: ringlock::Router) -> Result<(), Box<dyn std::error::Error>> {
@@ -48,7 +49,7 @@ mod script;
 use std::time::Duration;
 
 use redis::aio::ConnectionLike as AsyncConnectionLike;
-use redis::{Cmd, ConnectionLike, FromRedisValue, Pipeline, RedisError, RedisResult, Value};
+use redis::{Cmd, ConnectionLike, FromRedisValue, Pipeline, RedisError, RedisResult};
 
 use self::commands::refused;
 use self::reply::{Replay, checked, from_transaction};
@@ -157,17 +158,15 @@ impl FencedWrite<'_> {
     /// of [`Pipeline::query`] and [`Cmd::query`].
     pub fn query<T: FromRedisValue>(self, connection: &mut dyn ConnectionLike) -> RedisResult<T> {
         let (call, mut form) = (self.call?, CallForm::default());
-        // The blocking cluster connection has no transactions, so nobody can rely on WATCH there.
-        let uses_multi = call.is_transaction && connection.supports_pipelining();
         let mut reply = loop {
-            let reply = checked(connection.req_command(&call.first_request(form, uses_multi)));
+            let reply = checked(connection.req_command(&call.first_request(form)));
             if !form.adapt(&reply) {
                 break reply;
             }
         };
-        if uses_multi && has_answered(&reply) {
-            let transaction = call.transaction(form).get_packed_pipeline();
-            reply = from_transaction(connection.req_packed_commands(&transaction, 0, 3));
+        if let Some(requests) = call.transaction(form, &reply) {
+            let packed = requests.get_packed_pipeline();
+            reply = from_transaction(connection.req_packed_commands(&packed, 0, requests.len()));
         }
         self.source.read(Replay::new(&call.commands, reply)?)
     }
@@ -193,15 +192,15 @@ impl FencedWrite<'_> {
     ) -> RedisResult<T> {
         let (call, mut form) = (self.call?, CallForm::default());
         let mut reply = loop {
-            let request = call.first_request(form, call.is_transaction);
+            let request = call.first_request(form);
             let reply = checked(connection.req_packed_command(&request).await);
             if !form.adapt(&reply) {
                 break reply;
             }
         };
-        if call.is_transaction && has_answered(&reply) {
-            let transaction = call.transaction(form);
-            reply = from_transaction(connection.req_packed_commands(&transaction, 0, 3).await);
+        if let Some(requests) = call.transaction(form, &reply) {
+            let replies = connection.req_packed_commands(&requests, 0, requests.len());
+            reply = from_transaction(replies.await);
         }
         self.source.read(Replay::new(&call.commands, reply)?)
     }
@@ -216,16 +215,6 @@ impl FencedWrite<'_> {
     pub async fn exec_async(self, connection: &mut impl AsyncConnectionLike) -> RedisResult<()> {
         self.query_async(connection).await
     }
-}
-
-/// Returns true if the connection works. A transaction is sent even after an error reply to the
-/// first request, because only its `EXEC` ends the caller's `WATCH`. It is not sent after an I/O
-/// error, because a new connection would not have that `WATCH`.
-fn has_answered(reply: &RedisResult<Value>) -> bool {
-    reply
-        .as_ref()
-        .err()
-        .is_none_or(|error| error.code().is_some())
 }
 
 impl Source<'_> {

@@ -112,22 +112,29 @@ impl<'a> Command<'a> {
                 let sources = from(2).take(count(arguments, 1));
                 from(0).take(1).chain(sources).collect()
             }
-            "GEORADIUS" | "GEORADIUSBYMEMBER" | "SORT" => {
-                let stored = |name: &&[u8]| is_one_of(name, &["STORE", "STOREDIST"]);
-                let target = from(1)
-                    .position(|part| stored(&part))
-                    .map(|at| from(at + 2).take(1));
-                from(0)
-                    .take(1)
-                    .chain(target.into_iter().flatten())
-                    .collect()
-            }
+            "GEORADIUS" => from(0).take(1).chain(self.destination(6)).collect(),
+            "GEORADIUSBYMEMBER" => from(0).take(1).chain(self.destination(5)).collect(),
+            "SORT" => from(0).take(1).chain(self.destination(2)).collect(),
             "XREAD" | "XREADGROUP" => {
                 let (_, streams) = self.stream_options();
                 streams[..streams.len() / 2].into()
             }
             _ => from(0).take(1).collect(),
         }
+    }
+
+    /// Returns the key of the last `STORE` or `STOREDIST` among the options, which begin at index
+    /// `first`. A pattern of `SORT` may have the name of an option.
+    fn destination(&self, first: usize) -> Option<&'a [u8]> {
+        let (mut options, mut destination) = (self.parts.iter().skip(first), None);
+        while let Some(option) = options.next() {
+            if is_one_of(option, &["STORE", "STOREDIST"]) {
+                destination = options.next().copied();
+            } else if is_one_of(option, &["BY", "GET"]) {
+                options.next();
+            }
+        }
+        destination
     }
 
     /// Returns whether an `XREAD` or `XREADGROUP` has the option `BLOCK`, and what follows
@@ -260,6 +267,8 @@ pub(super) mod tests {
                 "XREADGROUP GROUP streams block STREAMS block >",
                 "SORT a LIMIT 0 1 STORE b",
                 "GEORADIUS a 1 1 1 km STORE b",
+                "GEORADIUSBYMEMBER a store 1 km",
+                "SORT a BY store LIMIT 0 1",
                 "OBJECT ENCODING a",
                 "XGROUP CREATE a g $",
                 "MEMORY USAGE a",

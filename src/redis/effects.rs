@@ -30,6 +30,24 @@ pub(super) fn effect(command: &Command<'_>) -> Option<Effect> {
     parts.contains(&command.parts.len()).then_some(effect)
 }
 
+/// Returns true for an `EXPIRE` with an option such as `NX`, which only Redis 6.2 refuses.
+pub(super) fn is_conditional_expire(command: &Command<'_>) -> bool {
+    matches!(
+        &*command.name,
+        "EXPIRE" | "EXPIREAT" | "PEXPIRE" | "PEXPIREAT"
+    ) && command.parts.len() > 3
+}
+
+/// Returns true if a key of the command may be gone after it.
+pub(super) fn may_delete(command: &Command<'_>) -> bool {
+    match effect(command) {
+        // Reading a hash removes its expired fields, and with the last one the key.
+        Some(Effect::Read) => command.name.starts_with('H'),
+        Some(Effect::Add) => false,
+        Some(Effect::Store | Effect::Remove) | None => true,
+    }
+}
+
 /// Returns the effect of a command, and how many parts it may have with its name.
 fn signature(name: &str) -> Option<(Effect, RangeInclusive<usize>)> {
     use Effect::{Add, Read, Remove, Store};

@@ -5,16 +5,22 @@
 --       4 a second fence key, or ""; 5 a key in the same hash slot that does not exist;
 --       6 the number of keys to check, each as the key and the error if the cluster refuses it;
 --       then for each command its class, the number of its parts, and the parts.
--- A class is "r" (read), "w" (write), "m" (write that needs memory), or "?" (ask the server).
+-- A class is "r" (read), "w" (write), "m" (write that needs memory), "7" (write that is valid from
+-- Redis 7.0 on), or "?" (ask the server).
 -- Replies with the commands' replies, then the numbers of those that are errors, then an empty map,
 -- which shows the client's protocol. The errors are sent as text: some clients would take a nested
 -- error for a refusal of the script, and send it again.
 
--- A call without arguments only loads the script and checks the user's rights.
-if not ARGV[1] then return 0 end
+local is_redis_6 = not redis.acl_check_cmd
+
+-- A call without arguments only loads the script and checks the user's rights. It replies 0 if the
+-- user is known to lack the right for MULTI.
+if not ARGV[1] then return (is_redis_6 or redis.acl_check_cmd('MULTI')) and 1 or 0 end
+
+-- Otherwise Redis 6.2 may be configured to refuse a write after TTL.
+if is_redis_6 then redis.replicate_commands() end
 
 local fence, is_transaction, scratch_key = ARGV[1], ARGV[3] == 'multi', ARGV[5]
-local is_redis_6 = not redis.acl_check_cmd
 
 local function error_of(reply)
   return type(reply) == 'table' and reply.err
@@ -78,7 +84,7 @@ for at = 7, checks_end, 2 do
     -- GET cannot tell that a key has yet to be imported, so undeclared keys need EXISTS.
     local reply = call('EXISTS', KEYS[1])
     if error_of(reply) then return reply end
-    reply = is_transaction and call('EXISTS', key)
+    reply = is_redis_6 and is_transaction and call('EXISTS', key)
     if has_code(reply, 'NOPERM') then return { err = 'EXECABORT ' .. reply.err } end
   end
   if cluster_refuses(key) then return { err = ARGV[at + 1] } end
@@ -101,7 +107,9 @@ if refusal and not out_of_memory then return refusal end
 local function look_up(first, last)
   local name = ARGV[first]
   local reply = call('COMMAND', 'INFO', name)
-  if error_of(reply) then return reply end
+  if error_of(reply) then
+    return { err = reply.err .. ' (a fenced call needs +command to check ' .. name .. ')' }
+  end
   local info = reply[1]
   if info and info[10] and info[10][1] and last > first then
     name = name .. '|' .. ARGV[first + 1]
@@ -135,6 +143,7 @@ end
 -- Returns the error with which the server would refuse a command before running it.
 local function rejection(class, first, last)
   local name, known_class = ARGV[first], class
+  if class == '7' and is_redis_6 then return wrong_arity(name) end
   if class == '?' then class = look_up(first, last) end
   if error_of(class) then return class end
   if not is_redis_6 then

@@ -16,15 +16,16 @@ pub(super) fn checked(reply: RedisResult<Value>) -> RedisResult<Value> {
     }
 }
 
-/// Returns the script's reply, from those to `MULTI`, the call and `EXEC`. It is nil if a watched
+/// Returns the script's reply, from those to the requests of a transaction. It is nil if a watched
 /// key has changed.
 pub(super) fn from_transaction(replies: RedisResult<Vec<Value>>) -> RedisResult<Value> {
-    let reply = match <[Value; 3]>::try_from(replies?).map_err(|_| unexpected())? {
+    let reply = match &mut replies?[..] {
         // The user may not send MULTI, so the script has run by itself.
-        [Value::ServerError(_), reply, _] => reply,
-        [_, Value::ServerError(error), _] => return Err(not_queued(error.into())),
-        [_, _, Value::Array(mut replies)] => replies.pop().ok_or_else(unexpected)?,
-        [_, _, reply] => reply,
+        [reply] | [Value::ServerError(_), reply, _] => std::mem::take(reply),
+        [_, Value::ServerError(error), _] => return Err(not_queued(error.clone().into())),
+        [_, _, Value::Array(replies)] => replies.pop().ok_or_else(unexpected)?,
+        [_, _, reply] => std::mem::take(reply),
+        _ => return Err(unexpected()),
     };
     checked(Ok(reply))
 }

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use redis::{Cmd, ErrorKind, Pipeline, RedisResult, Script, ServerErrorKind, Value, cmd};
 
 use super::commands::{Command, refused};
-use super::effects::{Effect, effect};
+use super::effects::{Effect, effect, is_conditional_expire, may_delete};
 use super::fence_key::{FenceKeys, hash_slot};
 use crate::proto::lease::Fence;
 
@@ -49,7 +49,7 @@ impl CallForm {
 #[derive(Clone, Debug)]
 pub(super) struct ScriptCall<'a> {
     pub(super) commands: Vec<Command<'a>>,
-    pub(super) is_transaction: bool,
+    is_transaction: bool,
     /// The fence key's TTL in seconds; 0 for no expiry.
     pub(super) ttl_secs: u64,
     fence: Fence,
@@ -79,7 +79,8 @@ impl<'a> ScriptCall<'a> {
         for command in &commands {
             let own = command.keys();
             reuses_deleted_key |= own.iter().any(|key| deleted.contains(key));
-            if !matches!(effect(command), Some(Effect::Read | Effect::Add)) {
+            reuses_deleted_key |= matches!(&*command.name, "FLUSHALL" | "FLUSHDB" | "SWAPDB");
+            if may_delete(command) {
                 deleted.extend(own.iter().copied());
             }
             keys.extend(own);
@@ -97,24 +98,41 @@ impl<'a> ScriptCall<'a> {
 
     /// Returns the request that is sent first, and again while [`CallForm::adapt`] says so.
     ///
-    /// If a [`transaction`](Self::transaction) follows, it runs no command. `EXEC` ends the
+    /// For a transaction it runs no command. `EXEC` ends the
     /// caller's `WATCH` even if the script is missing or refused, so a transaction cannot be
     /// repeated in another form.
-    pub(super) fn first_request(&self, form: CallForm, uses_multi: bool) -> Cmd {
-        if uses_multi {
+    pub(super) fn first_request(&self, form: CallForm) -> Cmd {
+        if self.is_transaction {
             self.without_arguments(form)
         } else {
             self.with_arguments(form)
         }
     }
 
-    /// Returns `MULTI`, the call, and `EXEC`. This is not an atomic [`Pipeline`], whose replies
-    /// would hide that the script has run for a user who may not send `MULTI`.
-    pub(super) fn transaction(&self, form: CallForm) -> Pipeline {
-        let mut pipeline = Pipeline::with_capacity(3);
-        let call = self.with_arguments(form);
-        pipeline.cmd("MULTI").add_command(call).cmd("EXEC");
-        pipeline
+    /// Returns the requests that run a transaction, given the reply to the first request: `MULTI`,
+    /// the call and `EXEC`, or only the call if the user may not send `MULTI`. `None` if nothing
+    /// more is to be sent.
+    ///
+    /// This is not an atomic [`Pipeline`], whose replies would hide that the script has run if
+    /// Redis 6.2 refuses `MULTI`.
+    pub(super) fn transaction(
+        &self,
+        form: CallForm,
+        first_reply: &RedisResult<Value>,
+    ) -> Option<Pipeline> {
+        let mut pipeline = Pipeline::new();
+        match first_reply {
+            _ if !self.is_transaction => return None,
+            // After an I/O error, a new connection would not have the caller's WATCH. After an
+            // error reply the transaction is sent, because only its EXEC ends that WATCH.
+            Err(error) if error.code().is_none() => return None,
+            Ok(Value::Int(0)) => pipeline.add_command(self.with_arguments(form)),
+            _ => pipeline
+                .cmd("MULTI")
+                .add_command(self.with_arguments(form))
+                .cmd("EXEC"),
+        };
+        Some(pipeline)
     }
 
     fn without_arguments(&self, form: CallForm) -> Cmd {
@@ -164,6 +182,7 @@ impl<'a> ScriptCall<'a> {
                 Some(Effect::Read) => "r",
                 Some(Effect::Add | Effect::Store) => "m",
                 Some(Effect::Remove) => "w",
+                None if is_conditional_expire(command) => "7",
                 None => "?",
             });
             call.arg(command.parts.len()).arg(&command.parts);

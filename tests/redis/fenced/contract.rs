@@ -155,10 +155,13 @@ fn connect_as(server: &RedisServer, port: u16, rules: &str) -> Connection {
 fn the_rights_that_12706fe_named_still_work() {
     for edition in Edition::here() {
         let (server, port) = RedisServer::start_edition_on_tcp(edition, &[]);
-        let rules = "+eval +get +set +del +rpush ~order:* ~{order:*";
+        let rules = "+eval +get +set +del +rpush +expire ~order:* ~{order:*";
         let mut data = connect_as(&server, port, rules);
         let mut write = pipe();
         write.del("order:1").ignore().rpush("order:1", &[1, 2]);
+        if edition != Edition::Redis62 {
+            write.cmd("EXPIRE").arg(&["order:1", "999", "NX"]).ignore();
+        }
         for write in [write.clone(), write.atomic().clone()] {
             let length = write.fenced("order:1", fence(2)).query(&mut data);
             assert_eq!(length, Ok((2,)), "{edition:?}");

@@ -122,6 +122,21 @@ async fn a_cluster_applies_all_or_nothing_for_any_name() {
         assert!(is_late(&late.unwrap_err()), "{name}");
     }
 
+    let mut other = pair.servers[0].client();
+    run(&mut other, "SET stock 10");
+    let mut tries = 0;
+    let (stock,): (i64,) = redis::transaction(&mut blocking, &["stock"], |data, pipeline| {
+        let stock: i64 = Cmd::get("stock").fenced("stock", fence(5)).query(data)?;
+        tries += 1;
+        if tries == 1 {
+            run(&mut other, "INCRBY stock 100");
+        }
+        pipeline.set("stock", stock - 1).ignore().get("stock");
+        pipeline.fenced("stock", fence(5)).query(data)
+    })
+    .unwrap();
+    assert_eq!((stock, tries), (109, 2));
+
     let mut replace = pipe();
     replace.atomic().del("cart").rpush("cart", &["a", "b"]);
     let total = Cmd::set("{cart}:total", 1);
@@ -137,6 +152,13 @@ async fn a_cluster_applies_all_or_nothing_for_any_name() {
         ErrorKind::Server(ServerErrorKind::TryAgain)
     );
     assert_eq!(query::<u32>(&mut pair.servers[0].client(), "LLEN cart"), 2);
+    // A read removes a hash whose fields have expired, and a flush everything.
+    for first in [Cmd::hget("cart", "field"), cmd("FLUSHDB")] {
+        let mut write = pipe();
+        write.atomic().add_command(first).rpush("cart", "c");
+        let refused = write.fenced("cart", fence(5)).exec_async(&mut data).await;
+        assert!(refused.unwrap_err().is_cluster_error());
+    }
     // The name of the resource need not be a key.
     run(&mut pair.servers[0].client(), "DEL cart");
     total.fenced("cart", fence(5)).exec(&mut blocking).unwrap();
