@@ -10,6 +10,8 @@
 -- Replies with the commands' replies, then the numbers of those that are errors, then an empty map,
 -- which shows the client's protocol. The errors are sent as text: some clients would take a nested
 -- error for a refusal of the script, and send it again.
+--
+-- Every function below is created anew in each call, so those for rare cases are in their branches.
 
 local is_redis_6 = not redis.acl_check_cmd
 
@@ -26,212 +28,207 @@ local function error_of(reply)
   return type(reply) == 'table' and reply.err
 end
 
-local function has_code(reply, code)
-  local text = error_of(reply)
-  return text and text:sub(1, #code) == code
-end
-
-local function wrong_arity(name)
-  return { err = "ERR wrong number of arguments for '" .. name:lower() .. "' command" }
-end
-
-local function unknown_command(name)
-  return { err = "ERR unknown command '" .. name .. "'" }
-end
-
--- Like redis.pcall, but errors have the codes that they have outside a script.
-local function call(name, ...)
-  local reply = redis.pcall(name, ...)
-  local text = error_of(reply)
-  if not text then return reply end
+-- Returns the error that the command `name` has outside a script, given the text that it has inside.
+local function native_error(text, name)
   -- Redis 6.2 puts the script's line before its own errors, and some of them have no code.
   local dash, rest = text:match('^@user_script: %d+: (%-?)(.-)%s*$')
   if rest then text = dash == '-' and rest or 'ERR ' .. rest end
-  if text:find('^ERR Wrong number of args calling') then return wrong_arity(name) end
-  if text:find('^ERR Unknown [%a ]*command called from') then return unknown_command(name) end
+  if text:find('^ERR Wrong number of args calling') then
+    text = "ERR wrong number of arguments for '" .. name:lower() .. "' command"
+  elseif text:find('^ERR Unknown [%a ]*command called from') then
+    text = "ERR unknown command '" .. name .. "'"
+  end
   text = text:gsub('^ERR ACL failure in script:', 'NOPERM')
   return { err = text:gsub('^ERR The user executing the script', 'NOPERM this user') }
 end
 
--- Returns true if Redis Cluster would refuse a command on the key: it is in another hash slot, or
--- the slot is migrating and the key is not here.
-local function cluster_refuses(key)
-  local reply = call('EXISTS', KEYS[1], key)
-  if has_code(reply, 'NOPERM') then reply = call('GET', key) end
-  return has_code(reply, 'ERR')
+local function call(name, ...)
+  local reply = redis.pcall(name, ...)
+  if type(reply) == 'table' and reply.err then return native_error(reply.err, name) end
+  return reply
 end
 
-local fence_keys, ttls = { KEYS[1] }, {}
-if ARGV[4] ~= '' and not cluster_refuses(ARGV[4]) then fence_keys[2] = ARGV[4] end
-for index, key in ipairs(fence_keys) do
-  local highest = call('GET', key)
-  if error_of(highest) then return highest end
-  -- Fences exceed 2^53, so they are compared as text.
-  if highest and (#highest > #fence or #highest == #fence and highest > fence) then
-    return { err = 'STALEFENCE ' .. fence .. ' is older than ' .. highest }
-  end
-  -- Another writer may rely on a longer TTL, so it is never shortened.
-  local ttl, left = ARGV[2], highest and call('TTL', key)
-  if left == -1 then ttl = '0' end
-  if ttl ~= '0' and type(left) == 'number' and left > tonumber(ttl) then ttl = left end
-  ttls[index] = ttl
+local function has_code(reply, code)
+  return type(reply) == 'table' and reply.err and reply.err:sub(1, #code) == code
 end
 
-local checks_end = 6 + 2 * ARGV[6]
-for at = 7, checks_end, 2 do
-  local key = ARGV[at]
-  if key ~= scratch_key then
-    -- GET cannot tell that a key has yet to be imported, so undeclared keys need EXISTS.
-    local reply = call('EXISTS', KEYS[1])
-    if error_of(reply) then return reply end
-    reply = is_redis_6 and is_transaction and call('EXISTS', key)
-    if has_code(reply, 'NOPERM') then return { err = 'EXECABORT ' .. reply.err } end
+local second_key, checks_end, cluster_error = nil, 6 + 2 * ARGV[6], nil
+if ARGV[4] ~= '' or checks_end > 6 then
+  -- Returns true if Redis Cluster would refuse a command on the key: it is in another hash slot, or
+  -- the slot is migrating and the key is not here.
+  local function cluster_refuses(key)
+    local reply = call('EXISTS', KEYS[1], key)
+    if has_code(reply, 'NOPERM') then reply = call('GET', key) end
+    return has_code(reply, 'ERR')
   end
-  if cluster_refuses(key) then return { err = ARGV[at + 1] } end
+
+  -- Returns the error that refuses the call because of a key, if any.
+  local function check(key, text)
+    if key ~= scratch_key then
+      -- GET cannot tell that a key has yet to be imported, so undeclared keys need EXISTS.
+      local reply = call('EXISTS', KEYS[1])
+      if error_of(reply) then return reply end
+      reply = is_redis_6 and is_transaction and call('EXISTS', key)
+      if has_code(reply, 'NOPERM') then return { err = 'EXECABORT ' .. reply.err } end
+    end
+    return cluster_refuses(key) and { err = text }
+  end
+
+  if ARGV[4] ~= '' and not cluster_refuses(ARGV[4]) then second_key = ARGV[4] end
+  for at = 7, checks_end, 2 do cluster_error = cluster_error or check(ARGV[at], ARGV[at + 1]) end
 end
+
+-- The fence keys, each followed by the TTL that it gets.
+local fence_keys = { KEYS[1], ARGV[2], second_key, second_key and ARGV[2] }
+for at = 1, second_key and 3 or 1, 2 do
+  local highest = call('GET', fence_keys[at])
+  if highest then
+    if highest.err then return highest end
+    -- Fences exceed 2^53, so they are compared as text.
+    if #highest > #fence or #highest == #fence and highest > fence then
+      return { err = 'STALEFENCE ' .. fence .. ' is older than ' .. highest }
+    end
+    -- Another writer may rely on a longer TTL, so it is never shortened.
+    local left = ARGV[2] ~= '0' and call('TTL', fence_keys[at])
+    if left == -1 then
+      fence_keys[at + 1] = '0'
+    elseif type(left) == 'number' and left > tonumber(ARGV[2]) then
+      fence_keys[at + 1] = left
+    end
+  end
+end
+if cluster_error then return cluster_error end
 
 -- Returns an error if the fence could not be stored.
 local function store_fence()
-  for index, key in ipairs(fence_keys) do
-    local ttl = ttls[index]
+  for at = 1, #fence_keys, 2 do
+    local key, ttl = fence_keys[at], fence_keys[at + 1]
     local reply = ttl == '0' and call('SET', key, fence) or call('SET', key, fence, 'EX', ttl)
-    if error_of(reply) then return reply end
+    if reply.err then return reply end
   end
 end
 
 local refusal = store_fence()
-local out_of_memory = has_code(refusal, 'OOM') and refusal
+local out_of_memory = refusal and has_code(refusal, 'OOM') and refusal
 if refusal and not out_of_memory then return refusal end
 
--- Returns the class of the command in ARGV[first] to ARGV[last], or the error that refuses it.
-local function look_up(first, last)
-  local name = ARGV[first]
-  local reply = call('COMMAND', 'INFO', name)
-  if error_of(reply) then
-    return { err = reply.err .. ' (a fenced call needs +command to check ' .. name .. ')' }
-  end
-  local info = reply[1]
-  if info and info[10] and info[10][1] and last > first then
-    name = name .. '|' .. ARGV[first + 1]
-    info = call('COMMAND', 'INFO', name)[1]
-  end
-  if not info or ARGV[first]:find('|', 1, true) then return unknown_command(name) end
-  local arity, parts = info[2], last - first + 1
-  if arity > 0 and parts ~= arity or parts < -arity then return wrong_arity(name) end
-  local class = '?'
-  for _, flag in ipairs(info[3]) do
-    if flag.ok == 'noscript' then return { err = 'ERR ' .. name .. ' cannot run in a script' } end
-    if flag.ok == 'denyoom' then class = 'm' end
-  end
-  return class
-end
-
--- Redis 6.2 cannot check a user's rights, so a command is tried: a read as it is, and a write with
--- the scratch key in place of every argument. Its real keys are declared, or were checked above.
-local function try(class, first, last)
-  local name = ARGV[first]
-  if class == 'r' then return call(unpack(ARGV, first, last)) end
-  if class == '?' or name:upper() == 'PUBLISH' then return end
-  local arguments = { scratch_key }
-  for index = 2, last - first do arguments[index] = scratch_key end
-  local reply = call(name, unpack(arguments))
-  -- This deletes the key, and needs no further right.
-  call('SET', scratch_key, '', 'XX', 'PXAT', 1)
-  return not has_code(reply, "NOPERM this user can't access") and reply
-end
-
--- Returns the error with which the server would refuse a command before running it.
-local function rejection(class, first, last)
-  local name, known_class = ARGV[first], class
-  if class == '7' and is_redis_6 then return wrong_arity(name) end
-  if class == '?' then class = look_up(first, last) end
-  if error_of(class) then return class end
-  if not is_redis_6 then
-    -- The arity is right by now. Some servers crash here if it is not.
-    local is_known, is_allowed = pcall(redis.acl_check_cmd, unpack(ARGV, first, last))
-    if not is_known then return unknown_command(name) end
-    if not is_allowed then
-      return { err = "NOPERM this user may not run '" .. name:lower() .. "' with these arguments" }
-    end
-  elseif is_transaction then
-    local reply = try(known_class, first, last)
-    if has_code(reply, 'NOPERM') or has_code(reply, 'ERR unknown command') then return reply end
-  end
-  return class == 'm' and out_of_memory
-end
-
--- Iterates over the commands' numbers, classes, and first and last indexes in ARGV.
-local function commands()
-  local number, last = 0, checks_end
-  return function()
-    local class, first = ARGV[last + 1], last + 3
-    if not class then return end
-    number, last = number + 1, last + 2 + ARGV[last + 2]
-    return number, class, first, last
-  end
-end
-
--- A script that has written may exceed maxmemory, so the limit is applied here.
-local replies, will_run = {}, false
+-- Commands that the server would refuse before running them. A script that has written may exceed
+-- maxmemory, so that limit is applied here too.
+local replies = {}
 if is_transaction or out_of_memory then
-  for number, class, first, last in commands() do
+  local WRONG_ARITY, UNKNOWN = 'ERR Wrong number of args calling', 'ERR Unknown command called from'
+
+  -- Returns the class of the command in ARGV[first] to ARGV[last], or the error that refuses it.
+  local function look_up(first, last)
+    local name = ARGV[first]
+    local reply = call('COMMAND', 'INFO', name)
+    if error_of(reply) then
+      return { err = reply.err .. ' (a fenced call needs +command to check ' .. name .. ')' }
+    end
+    local info = reply[1]
+    if info and info[10] and info[10][1] and last > first then
+      name = name .. '|' .. ARGV[first + 1]
+      info = call('COMMAND', 'INFO', name)[1]
+    end
+    if not info or ARGV[first]:find('|', 1, true) then return native_error(UNKNOWN, name) end
+    local arity, parts = info[2], last - first + 1
+    if arity > 0 and parts ~= arity or parts < -arity then return native_error(WRONG_ARITY, name) end
+    local class = '?'
+    for _, flag in ipairs(info[3]) do
+      if flag.ok == 'noscript' then return { err = 'ERR ' .. name .. ' cannot run in a script' } end
+      if flag.ok == 'denyoom' then class = 'm' end
+    end
+    return class
+  end
+
+  -- Redis 6.2 cannot check a user's rights, so a command is tried: a read as it is, and a write with
+  -- the scratch key in place of every argument. Its real keys are declared, or were checked above.
+  local function try(class, first, last)
+    local name = ARGV[first]
+    if class == 'r' then return call(unpack(ARGV, first, last)) end
+    if class == '?' or name:upper() == 'PUBLISH' then return end
+    local arguments = { scratch_key }
+    for index = 2, last - first do arguments[index] = scratch_key end
+    local reply = call(name, unpack(arguments))
+    -- This deletes the key, and needs no further right.
+    call('SET', scratch_key, '', 'XX', 'PXAT', 1)
+    return not has_code(reply, "NOPERM this user can't access") and reply
+  end
+
+  -- Returns the error with which the server would refuse a command before running it.
+  local function rejection(class, first, last)
+    local name, known_class = ARGV[first], class
+    if class == '7' and is_redis_6 then return native_error(WRONG_ARITY, name) end
+    if class == '?' then class = look_up(first, last) end
+    if error_of(class) then return class end
+    if not is_redis_6 then
+      -- The arity is right by now. Some servers crash here if it is not.
+      local is_known, is_allowed = pcall(redis.acl_check_cmd, unpack(ARGV, first, last))
+      if not is_known then return native_error(UNKNOWN, name) end
+      if not is_allowed then
+        return { err = "NOPERM this user may not run '" .. name:lower() .. "' with these arguments" }
+      end
+    elseif is_transaction then
+      local reply = try(known_class, first, last)
+      if has_code(reply, 'NOPERM') or has_code(reply, 'ERR unknown command') then return reply end
+    end
+    return class == 'm' and out_of_memory
+  end
+
+  local number, last, will_run = 0, checks_end, false
+  while ARGV[last + 1] do
+    local class, first = ARGV[last + 1], last + 3
+    number, last = number + 1, last + 2 + ARGV[last + 2]
     local rejected = rejection(class, first, last)
     if rejected and is_transaction then
       return { err = 'EXECABORT (Index ' .. number - 1 .. ', error: ' .. rejected.err .. ')' }
     end
     replies[number], will_run = rejected or nil, will_run or not rejected
   end
-end
-if out_of_memory and will_run then
-  -- After a write that needs no memory, the server accepts the fence too.
-  call('PERSIST', KEYS[1])
-  refusal = store_fence()
-  if refusal then return refusal end
+  if out_of_memory and will_run then
+    -- After a write that needs no memory, the server accepts the fence too.
+    call('PERSIST', KEYS[1])
+    refusal = store_fence()
+    if refusal then return refusal end
+  end
 end
 
--- Lua rounds integers beyond this.
-local EXACT_LIMIT = 2 ^ 53
+-- Returns false if the reply has an integer that Lua has rounded.
 local function is_exact(reply)
-  if type(reply) == 'number' then return reply > -EXACT_LIMIT and reply < EXACT_LIMIT end
+  if type(reply) == 'number' then return reply > -2 ^ 53 and reply < 2 ^ 53 end
   if type(reply) == 'table' then
-    for _, part in ipairs(reply) do
-      if not is_exact(part) then return false end
+    for index = 1, #reply do
+      if not is_exact(reply[index]) then return false end
     end
   end
   return true
 end
 
--- Reads the result of an increment again, as text. The client converts it.
-local function exact_reply(first)
-  local name, reply = ARGV[first]:upper(), nil
-  if name == 'HINCRBY' then
-    reply = call('HGET', ARGV[first + 1], ARGV[first + 2])
-  elseif name == 'INCR' or name == 'DECR' or name == 'INCRBY' or name == 'DECRBY' then
-    reply = call('GET', ARGV[first + 1])
-  end
-  if type(reply) == 'string' then return reply end
-  return { err = 'INEXACT ' .. name .. ' has run, but a script cannot return its reply: it has an integer beyond 2^53' }
-end
-
-local function run(first, last)
+local failed, number, last = {}, 0, checks_end
+while ARGV[last + 1] do
+  local first = last + 3
+  number, last = number + 1, last + 2 + ARGV[last + 2]
   -- In Redis 6.2, INCRBYFLOAT can shrink the argument buffer of all scripts without updating its
   -- size, and a later, longer command crashes the server. SET with EX discards that buffer.
-  if is_redis_6 and ARGV[first]:upper() == 'INCRBYFLOAT' then
+  if is_redis_6 and not replies[number] and ARGV[first]:upper() == 'INCRBYFLOAT' then
     call('SET', KEYS[1], fence, 'EX', 3600)
     store_fence()
   end
-  return call(unpack(ARGV, first, last))
-end
-
-local failed = {}
-for number, _, first, last in commands() do
-  local reply = replies[number] or run(first, last)
-  if not is_exact(reply) then reply = exact_reply(first) end
+  local reply = replies[number] or call(unpack(ARGV, first, last))
+  if not is_exact(reply) then
+    -- The result of an increment is read again, as text. The client converts it.
+    local name = ARGV[first]:upper()
+    local is_increment = name == 'INCR' or name == 'DECR' or name == 'INCRBY' or name == 'DECRBY'
+    reply = is_increment and call('GET', ARGV[first + 1])
+      or name == 'HINCRBY' and call('HGET', ARGV[first + 1], ARGV[first + 2])
+    if type(reply) ~= 'string' then
+      reply = { err = 'INEXACT ' .. name .. ' has run, but a script cannot return its reply: it has an integer beyond 2^53' }
+    end
+  end
   if error_of(reply) then
     reply, failed[#failed + 1] = reply.err, number
   end
   replies[number] = reply
 end
-replies[#replies + 1] = failed
-replies[#replies + 1] = { map = {} }
+replies[number + 1], replies[number + 2] = failed, { map = {} }
 return replies
