@@ -156,7 +156,7 @@ pub(crate) const RETIRED_URL: Scenario = Scenario {
         nodes: (1, 2),
         ..ONE_NODE
     })],
-    sights: &[Seen::Granted, Seen::Again, Seen::Moved],
+    sights: &[Seen::Granted, Seen::Again],
     ..ONE_URL_ALONE
 };
 

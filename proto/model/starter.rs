@@ -8,8 +8,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlock_proto::membership::bootstrap::{Bootstrap, Goal, History, Report, Step, StopReason};
-use ringlock_proto::membership::identity::stored_view;
+use ringlock_proto::membership::bootstrap::{
+    Bootstrap, Goal, History, Report, Step, StopReason, diverges,
+};
+use ringlock_proto::membership::identity::{stored_view, vouches_for};
 use ringlock_proto::membership::new_start::{VoteOutlook, vote_outlook};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
@@ -136,11 +138,18 @@ impl Explored {
             Source::File(plan) => (plan, true),
             Source::Urls(plan) => (plan, false),
         };
+        let min_wait = Goal::wait_for(&plan.topology());
+        let restart = |view: &View| {
+            let configured: Vec<_> = plan.homes().map(|home| (name(home), "")).collect();
+            let is_refused = diverges(view, &configured) && !self.is_vouched_for(world, view);
+            self.restart_goal(world, view, min_wait)
+                .filter(|_| !is_refused)
+        };
         if let Some(view) = newest(plan.homes()) {
-            return self.restart_goal(world, &view, span(plan.max_ttl));
+            return restart(&view);
         }
         if let Some(view) = self.stored(world, plan) {
-            let as_stored = self.restart_goal(world, &view, span(plan.max_ttl))?;
+            let as_stored = restart(&view)?;
             let as_configured = Goal::configured(&view, plan.topology())
                 .filter(|_| names_all_nodes)
                 .map(|goal| (goal, plan.homes()));
@@ -161,6 +170,11 @@ impl Explored {
             goal.requirements.wait = span(plan.max_ttl);
         }
         Some((goal, plan.homes()))
+    }
+
+    fn is_vouched_for(&self, world: &World, view: &View) -> bool {
+        let mut homes = view.members().map(|member| home_of(&member.name));
+        homes.any(|home| vouches_for(&faults::status(&world.nodes[home]), view))
     }
 
     fn stored(&self, world: &World, plan: Plan) -> Option<Arc<View>> {
@@ -184,13 +198,13 @@ impl Explored {
         &self,
         world: &World,
         view: &View,
-        max_ttl: Duration,
+        min_wait: Duration,
     ) -> Option<(Goal, Range<usize>)> {
         let statuses: Vec<NodeStatus> = world.nodes.iter().map(|it| faults::status(it)).collect();
         if vote_outlook(view, |name| Some(&statuses[home_of(name)])) != VoteOutlook::StartsAnew {
             return None;
         }
-        let goal = self.mutated(Goal::restart(view, max_ttl), view);
+        let goal = self.mutated(Goal::restart(view, min_wait), view);
         let first = home(view, view.deciders().next()?);
         Some((goal, first..first + view.deciders().len()))
     }

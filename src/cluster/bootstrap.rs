@@ -16,6 +16,7 @@ use crate::cluster::snapshot::{ClusterSnapshot, STEP_TIMEOUT, ask_all, send_all}
 use crate::error::{Cause, Error, NodeCause};
 use crate::node;
 use crate::proto::membership::bootstrap::{Bootstrap, Goal, History, Report, Step, StopReason};
+use crate::proto::membership::new_start::RestartObstacle;
 use crate::proto::membership::transition::adopt;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, NodeStatus, Reply, Request};
@@ -45,8 +46,8 @@ pub(crate) enum Outcome {
     Interrupted,
     /// A server refuses a request.
     Refused(NodeCause),
-    /// A surviving member has accepted a membership change: an operator must decide.
-    ChangeAccepted,
+    /// The cluster may still run elsewhere.
+    NeedsOperator(RestartObstacle),
 }
 
 /// Who waits for a bootstrap.
@@ -244,7 +245,7 @@ async fn hand_out(view: View, servers: &[NodeHandle]) -> Result<Outcome, Error> 
 fn stopped(reason: StopReason, servers: &[NodeHandle]) -> Result<Outcome, Error> {
     let detail = match reason {
         StopReason::Superseded => return Ok(Outcome::Interrupted),
-        StopReason::ChangeAccepted => return Ok(Outcome::ChangeAccepted),
+        StopReason::ChangeAccepted => return Ok(Outcome::NeedsOperator(RestartObstacle::Passage)),
         StopReason::LargerCluster(index) => format!(
             "node {} has lost its data, and waits to be readmitted to a cluster that has more nodes than this process names: connect to another node of that cluster as well, or better to all of them; if that cluster is gone for good, empty this server",
             servers[index].name

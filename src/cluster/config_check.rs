@@ -6,6 +6,7 @@ use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::config::{Init, OnMismatch, RouterConfig};
 use crate::error::Error;
+use crate::proto::membership::bootstrap::diverges;
 use crate::proto::membership::shortfall::Shortfall;
 use crate::proto::membership::topology::{Node, Topology};
 use crate::proto::membership::topology_diff::differences;
@@ -95,6 +96,26 @@ pub(crate) async fn compare(
         serving: view.id(),
         differences: shortfall.to_string(),
         remedy: shortfall.remedy(),
+    })
+}
+
+/// Refuses to restart a view that the servers have only stored, if it and the configuration each
+/// have a node that the other lacks (T5).
+pub(crate) fn refuse_divergence(stored: &View, seeds: &[NodeHandle]) -> Result<(), Error> {
+    let addresses: Vec<String> = seeds.iter().map(|seed| seed.node.address()).collect();
+    let configured = seeds.iter().zip(&addresses);
+    let configured: Vec<_> = configured.map(|(seed, at)| (&*seed.name, &**at)).collect();
+    if !diverges(stored, &configured) {
+        return Ok(());
+    }
+    let members = stored
+        .members()
+        .map(|it| format!("{} ({})", it.name, it.address));
+    Err(Error::Uninitialised {
+        detail: format!(
+            "no node serves, and the servers remember other nodes than are configured: {}; if those are the current nodes, configure them; if the servers have loaded an old snapshot, empty them, and see `ringlock raise-fences --help`",
+            members.collect::<Vec<_>>().join(", ")
+        ),
     })
 }
 

@@ -17,7 +17,8 @@ use crate::cluster::snapshot::ClusterSnapshot;
 use crate::config::{ConfigError, Init};
 use crate::error::{Cause, Error, NodeCause};
 use crate::proto::membership::bootstrap::Goal;
-use crate::proto::membership::new_start::{VoteOutlook, vote_outlook};
+use crate::proto::membership::identity::vouches_for;
+use crate::proto::membership::new_start::{RestartObstacle, VoteOutlook, vote_outlook};
 use crate::proto::membership::quarantine_record::QuarantineRecord;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{NodeErrorKind, NodeStatus};
@@ -236,7 +237,7 @@ async fn start(
     Ok(match outcome {
         Outcome::Started(view) => Round::Connected(view, seeds.to_vec()),
         Outcome::Refused(cause) => Round::Refused(cause),
-        Outcome::Interrupted | Outcome::ChangeAccepted => Round::Changed,
+        Outcome::Interrupted | Outcome::NeedsOperator(_) => Round::Changed,
     })
 }
 
@@ -309,7 +310,11 @@ async fn join(
             }
         }
         if must_restart && options.init != Init::Never {
-            return join_by_restart(options, known, handles).await;
+            let is_current = (snapshot.answers()).any(|(_, status)| vouches_for(status, &known));
+            if !is_current {
+                config_check::refuse_divergence(&known, &registry.seeds())?;
+            }
+            return join_by_restart(options, known, handles, !is_current).await;
         }
         // Nodes that are behind receive the view here.
         driver::spread(&known, &handles, &[]);
@@ -321,9 +326,10 @@ async fn join_by_restart(
     options: &ConnectOptions,
     known: View,
     mut handles: Vec<NodeHandle>,
+    may_be_outdated: bool,
 ) -> Result<Round, Error> {
-    let max_ttl = options.configured_max_ttl();
-    let outcome = restart(&known, &handles, max_ttl, audience(options)).await?;
+    let min_wait = options.min_wait(may_be_outdated);
+    let outcome = restart(&known, &handles, min_wait, audience(options)).await?;
     Ok(match outcome {
         Outcome::Started(view) => {
             handles.truncate(view.len());
@@ -332,18 +338,18 @@ async fn join_by_restart(
         Outcome::Refused(cause) => Round::Refused(cause),
         Outcome::Interrupted => Round::Changed,
         // An acquire returns the reason.
-        Outcome::ChangeAccepted => Round::Connected(Box::new(known), handles),
+        Outcome::NeedsOperator(_) => Round::Connected(Box::new(known), handles),
     })
 }
 
 /// Bootstraps the cluster of `view` if most of its members, `handles`, have lost their data and
-/// all answer (B8). `max_ttl` is the configured one.
+/// all answer (B8).
 ///
 /// Cancel safe: any process may continue at any point.
 pub(crate) async fn restart(
     view: &View,
     handles: &[NodeHandle],
-    max_ttl: Duration,
+    min_wait: Duration,
     audience: Audience<'_>,
 ) -> Result<Outcome, Error> {
     let snapshot = ClusterSnapshot::of(handles).await;
@@ -356,11 +362,14 @@ pub(crate) async fn restart(
     let Some(mut statuses) = snapshot.check()?.complete().filter(|_| is_lost) else {
         return Ok(Outcome::Interrupted);
     };
+    if let Some(node) = snapshot.member_of_other_cluster(view).await {
+        return Ok(Outcome::NeedsOperator(RestartObstacle::Foreign(node)));
+    }
     // Of a joint view, only the old topology is restarted.
     let members = &handles[..view.deciders().len()];
     statuses.truncate(members.len());
     bootstrap::run(
-        Goal::restart(view, max_ttl),
+        Goal::restart(view, min_wait),
         members,
         statuses,
         audience,

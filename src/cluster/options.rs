@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::cluster::progress::Listener;
 use crate::config::{Init, OnMismatch};
+use crate::proto::membership::bootstrap::Goal;
 use crate::proto::membership::topology::Topology;
 
 /// The settings with which a router connects.
@@ -25,10 +26,14 @@ pub(crate) struct ConnectOptions {
 }
 
 impl ConnectOptions {
-    /// Returns the `max_ttl` of the file. A list of URLs says nothing about the cluster's.
-    pub(crate) fn configured_max_ttl(&self) -> Duration {
-        self.on_mismatch
-            .map_or(Duration::ZERO, |_| self.topology.max_ttl())
+    /// Returns the shortest wait of a restart. A list of URLs says nothing about the cluster, so
+    /// its default times count only if the view may be from an old snapshot.
+    pub(crate) fn min_wait(&self, may_be_outdated: bool) -> Duration {
+        if self.on_mismatch.is_some() || may_be_outdated {
+            Goal::wait_for(&self.topology)
+        } else {
+            Duration::ZERO
+        }
     }
 
     /// Renames nodes: `names` are pairs of the configured name and the cluster's.

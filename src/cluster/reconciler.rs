@@ -54,8 +54,8 @@ struct Reconciler {
     start: JoinSet<Result<Outcome, Error>>,
     /// The next start is not before this time, because the last one failed.
     start_at: Instant,
-    /// The view that may still be served elsewhere.
-    doubtful: Option<ViewId>,
+    /// The view whose cluster may still run elsewhere, and why.
+    doubtful: Option<(ViewId, RestartObstacle)>,
     /// When the start is due, as far as is known.
     due: Arc<Mutex<Option<Instant>>>,
     /// The nodes of which a person knows that they lost their data.
@@ -179,8 +179,8 @@ impl Reconciler {
             Ok(Ok(Outcome::Refused(cause))) => {
                 return self.has_news(Ok(Err(Error::InitRefused(cause))));
             }
-            Ok(Ok(Outcome::ChangeAccepted)) => {
-                self.doubtful = self.view_nodes().map(|view_nodes| view_nodes.view.id());
+            Ok(Ok(Outcome::NeedsOperator(obstacle))) => {
+                self.doubtful = self.view_nodes().map(|nodes| (nodes.view.id(), obstacle));
             }
             Ok(Err(error)) => {
                 events::first_start_failed(&error);
@@ -277,13 +277,13 @@ impl Reconciler {
             VoteOutlook::StartsAnew if self.options.init == Init::Never => {
                 Some(KeptOut::needs_init())
             }
-            VoteOutlook::StartsAnew if self.doubtful == Some(view_nodes.view.id()) => {
-                Some(KeptOut::needs_force(&RestartObstacle::Passage))
-            }
-            VoteOutlook::StartsAnew => {
-                self.start_again(view_nodes);
-                Some(KeptOut::StartsAnew { remaining: None })
-            }
+            VoteOutlook::StartsAnew => Some(match &self.doubtful {
+                Some((view, why)) if *view == view_nodes.view.id() => KeptOut::needs_force(why),
+                _ => {
+                    self.start_again(view_nodes);
+                    KeptOut::StartsAnew { remaining: None }
+                }
+            }),
         };
         let due = *self.due.lock();
         view_nodes.expect(why.map(|why| Outlook { why, due }));
@@ -304,14 +304,14 @@ impl Reconciler {
                 *due.lock() = Some(clock::now() + *remaining);
             }
         });
-        let max_ttl = self.options.configured_max_ttl();
+        let min_wait = self.options.min_wait(false);
         let (view, handles) = (Arc::clone(&view_nodes.view), view_nodes.handles().to_vec());
         self.start.spawn(async move {
             let audience = Audience {
                 listener: &listener,
                 is_waiting: false,
             };
-            connect::restart(&view, &handles, max_ttl, audience).await
+            connect::restart(&view, &handles, min_wait, audience).await
         });
     }
 

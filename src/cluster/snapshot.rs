@@ -392,6 +392,23 @@ impl<'p> ClusterSnapshot<'p> {
         None
     }
 
+    /// Returns a node that serves another cluster, whose nodes outside `known` could go on
+    /// granting without it (T6).
+    pub(crate) async fn member_of_other_cluster(&self, known: &View) -> Option<String> {
+        for id in self.served().into_iter().filter(|&id| id != known.id()) {
+            let is_apart = |other: &View| {
+                let mut members = other.members();
+                other.cluster() != known.cluster()
+                    && members.any(|member| known.index_of(&member.name).is_none())
+            };
+            if self.fetch(id).await.as_ref().is_some_and(is_apart) {
+                let serving = self.answers().find(|(_, it)| it.served() == Some(id));
+                return serving.map(|(handle, _)| handle.name.to_string());
+            }
+        }
+        None
+    }
+
     /// Whether most of the nodes belong to the cluster of `view`: they serve it, or are about
     /// to.
     fn is_mostly_of(&self, view: &View) -> bool {

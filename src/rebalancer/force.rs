@@ -175,7 +175,7 @@ impl Rebalancer {
                 let nodes = vec![(cause.node.to_string(), Obstacle::Refuses)];
                 return Err(RebalanceError::Blocked { nodes });
             }
-            Outcome::Interrupted | Outcome::ChangeAccepted => {
+            Outcome::Interrupted | Outcome::NeedsOperator(_) => {
                 check_heard(&left, &ClusterSnapshot::of(&left).await)?;
                 return Err(RebalanceError::Superseded { view: before.id() });
             }

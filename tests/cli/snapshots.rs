@@ -59,6 +59,21 @@ fn a_retired_server_leads_to_its_cluster_after_a_restart() {
 }
 
 #[test]
+fn a_snapshot_with_other_nodes_than_the_file_starts_nothing() {
+    let mut testbed = Testbed::short(2, 1, 1);
+    let urls = testbed.urls();
+    change(&testbed, &format!("replace a --by b --url {}", urls[1]));
+    save(&testbed.servers[0]);
+    testbed.servers.iter_mut().for_each(RedisServer::restart);
+    let run = testbed.run(&["exec", "k", "--", "true"]);
+    assert_eq!(run.code, 3, "{run:?}");
+    assert!(run.stderr.contains("remember other nodes"), "{run:?}");
+    // One of the two ways out that the message names.
+    testbed.servers[0].flush();
+    succeed(&testbed, "ringlock exec k -- true");
+}
+
+#[test]
 fn a_running_router_keeps_an_old_snapshot_from_becoming_a_smaller_cluster() {
     // The router notices the restart long before the outdated process has waited.
     let times = "max_ttl = \"5s\"\nview_lease = \"500ms\"";

@@ -24,7 +24,7 @@ mod server;
 use std::time::Duration;
 
 use self::calendar::agreed_epoch;
-pub use self::goal::Goal;
+pub use self::goal::{Goal, diverges};
 use self::server::Server;
 pub use self::server::{History, Report};
 use crate::lease::EPOCH_LEAP;

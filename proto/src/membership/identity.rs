@@ -35,6 +35,13 @@ fn is_current(view: &View, node: NodeIndex, record: QuarantineRecord) -> bool {
         && record.requirements.epoch >= min_record_epoch(view, view.nonce(node))
 }
 
+/// Returns true if a member's state shows that `view` is not merely an old snapshot: the member
+/// serves, or a process that knew `view` has quarantined it.
+pub fn vouches_for(status: &NodeStatus, view: &View) -> bool {
+    let record = QuarantineRecord::from_status(status);
+    status.served().is_some() || record.is_some_and(|it| it.requirements.epoch >= view.id().epoch)
+}
+
 /// Returns the first member of `view` that the server [`identifies`] itself as.
 pub fn identify(view: &View, status: &NodeStatus) -> Option<NodeIndex> {
     let mut members = (0..view.len()).map(|node| NodeIndex::new(node as u16));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::membership::quarantine_record::Requirements;
 use crate::membership::shortfall::Shortfall;
-use crate::membership::topology::Topology;
+use crate::membership::topology::{Node, Topology};
 use crate::membership::view::View;
 
 /// What a process wants to start, and what it knows about earlier locks.
@@ -27,7 +27,7 @@ impl Goal {
     /// A first start by a process that knows no view.
     pub fn first(topology: Topology, names_all_nodes: bool, is_unused: bool) -> Self {
         let requirements = Requirements {
-            wait: topology.max_ttl() + view_lease_among(&topology, topology.view_lease()),
+            wait: Self::wait_for(&topology),
             members: topology.nodes.len(),
             ..Requirements::default()
         };
@@ -40,11 +40,16 @@ impl Goal {
         }
     }
 
-    /// A restart of the cluster of `view`, most of whose members lost their data. `max_ttl` is
-    /// the configured one, which may be newer than the view.
-    pub fn restart(view: &View, max_ttl: Duration) -> Self {
+    /// Returns the wait that covers every lease of a cluster with `topology` (T3).
+    pub fn wait_for(topology: &Topology) -> Duration {
+        topology.max_ttl() + view_lease_among(topology, topology.view_lease())
+    }
+
+    /// A restart of the cluster of `view`, most of whose members lost their data. `min_wait` is
+    /// [that](Self::wait_for) of the configuration, which may be newer than the view.
+    pub fn restart(view: &View, min_wait: Duration) -> Self {
         let mut requirements = Requirements::from_view(view);
-        requirements.wait += max_ttl.saturating_sub(view.longest_ttl());
+        requirements.wait = requirements.wait.max(min_wait);
         // If the cluster still runs elsewhere, a new name keeps its clients apart.
         Self::after(view, view.topology().clone().unnamed(), requirements)
     }
@@ -112,6 +117,18 @@ impl Goal {
             known_view: Some(view.clone()),
         }
     }
+}
+
+/// Returns true if `view` and the `configured` nodes, pairs of name and address, each have a node
+/// that the other lacks. Either may be the outdated one, and neither's bootstrap would stop the
+/// other's nodes, so a view that no process or member vouches for must not be restarted (T5).
+pub fn diverges(view: &View, configured: &[(&str, &str)]) -> bool {
+    let is_same = |member: &Node, &(name, address): &(&str, &str)| {
+        member.name == name || !address.is_empty() && member.address == address
+    };
+    let is_unlisted = |member| !configured.iter().any(|node| is_same(member, node));
+    let is_stranger = |node| !view.members().any(|member| is_same(member, node));
+    view.members().any(is_unlisted) && configured.iter().any(is_stranger)
 }
 
 /// Returns the part of the wait that covers a replaced server (T3). Its clients rely on the

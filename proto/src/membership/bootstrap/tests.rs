@@ -372,6 +372,21 @@ fn an_interrupted_restart_leaves_its_view_unless_a_later_one_is_stored() {
 }
 
 #[test]
+fn a_view_diverges_from_nodes_that_are_neither_fewer_nor_more() {
+    let view = Servers::new(2).complete(first(2, 30)).0;
+    let nodes = |names: &'static str| Vec::from_iter(names.split(' ').map(|name| (name, "")));
+    for (names, expected) in [
+        ("a", false),
+        ("a b", false),
+        ("a b c", false),
+        ("a c", true),
+        ("c", true),
+    ] {
+        assert_eq!(diverges(&view, &nodes(names)), expected, "{names}");
+    }
+}
+
+#[test]
 fn urls_do_not_take_over_a_first_start_with_a_shorter_wait() {
     let mut servers = Servers::new(3);
     let mut by_file = servers.begin(first(3, 2));
