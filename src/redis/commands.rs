@@ -103,6 +103,12 @@ impl<'a> Command<'a> {
             "MSETEX" => from(1).step_by(2).take(count(arguments, 0)).collect(),
             "COPY" | "GEOSEARCHSTORE" | "LCS" | "LMOVE" | "RENAME" | "RENAMENX" | "RPOPLPUSH"
             | "SMOVE" | "ZRANGESTORE" => from(0).take(2).collect(),
+            "STRALGO" => {
+                let keys = arguments.iter().position(|part| is_one_of(part, &["KEYS"]));
+                keys.into_iter()
+                    .flat_map(|at| from(at + 1).take(2))
+                    .collect()
+            }
             "BITOP" => from(1).collect(),
             "MEMORY" | "OBJECT" | "PFDEBUG" | "XGROUP" | "XINFO" => from(1).take(1).collect(),
             "LMPOP" | "SINTERCARD" | "ZDIFF" | "ZINTER" | "ZINTERCARD" | "ZMPOP" | "ZUNION" => {

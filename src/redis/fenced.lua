@@ -3,7 +3,8 @@
 -- KEYS: the fence key; then the commands' keys, unless the user's ACL keeps them from being declared.
 -- ARGV: 1 the fence; 2 the fence key's TTL in seconds, or 0; 3 "multi" for a transaction;
 --       4 a second fence key, or ""; 5 a key in the same hash slot that does not exist;
---       6 the number of keys to check, each as the key and the error if the cluster refuses it;
+--       6 what a migration of the slot refuses: "all", "missing" keys, or "" for nothing;
+--       7 the number of undeclared keys, each with its error code if the cluster refuses it;
 --       then for each command its class, the number of its parts, and the parts.
 -- A class is "r" (read), "w" (write), "m" (write that needs memory), "7" (write that is valid from
 -- Redis 7.0 on), or "?" (ask the server).
@@ -52,30 +53,44 @@ local function has_code(reply, code)
   return type(reply) == 'table' and reply.err and reply.err:sub(1, #code) == code
 end
 
-local second_key, checks_end, cluster_error = nil, 6 + 2 * ARGV[6], nil
-if ARGV[4] ~= '' or checks_end > 6 then
+local second_key, checks_end, cluster_error = nil, 7 + 2 * ARGV[7], nil
+if ARGV[4] ~= '' or ARGV[6] ~= '' or checks_end > 7 then
   -- Returns true if Redis Cluster would refuse a command on the key: it is in another hash slot, or
-  -- the slot is migrating and the key is not here.
+  -- the slot is migrating and the key is not here. The second result is an error if the user may
+  -- not ask.
   local function cluster_refuses(key)
     local reply = call('EXISTS', KEYS[1], key)
     if has_code(reply, 'NOPERM') then reply = call('GET', key) end
-    return has_code(reply, 'ERR')
+    return has_code(reply, 'ERR'), has_code(reply, 'NOPERM') and reply
   end
 
-  -- Returns the error that refuses the call because of a key, if any.
-  local function check(key, text)
-    if key ~= scratch_key then
+  -- Returns the error that refuses the call because of its keys, if any.
+  local function check_keys()
+    for at = 8, checks_end, 2 do
       -- GET cannot tell that a key has yet to be imported, so undeclared keys need EXISTS.
       local reply = call('EXISTS', KEYS[1])
       if error_of(reply) then return reply end
-      reply = is_redis_6 and is_transaction and call('EXISTS', key)
+      reply = is_redis_6 and is_transaction and call('EXISTS', ARGV[at])
       if has_code(reply, 'NOPERM') then return { err = 'EXECABORT ' .. reply.err } end
+      if cluster_refuses(ARGV[at]) then
+        return { err = ARGV[at + 1] .. ' a key of this fenced write is not on this server' }
+      end
     end
-    return cluster_refuses(key) and { err = text }
+    if ARGV[6] == '' then return end
+    local is_migrating, denial = cluster_refuses(scratch_key)
+    if denial and ARGV[6] == 'all' and not error_of(call('CLUSTER', 'KEYSLOT', KEYS[1])) then
+      return denial
+    end
+    -- A key that the server found before the script may have expired since.
+    for at = 1, (is_migrating or denial) and #KEYS or 0 do
+      if is_migrating and ARGV[6] == 'all' or cluster_refuses(KEYS[at]) then
+        return { err = 'TRYAGAIN the hash slot of this fenced write is migrating' }
+      end
+    end
   end
 
   if ARGV[4] ~= '' and not cluster_refuses(ARGV[4]) then second_key = ARGV[4] end
-  for at = 7, checks_end, 2 do cluster_error = cluster_error or check(ARGV[at], ARGV[at + 1]) end
+  cluster_error = check_keys()
 end
 
 -- The fence keys, each followed by the TTL that it gets.

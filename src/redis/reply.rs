@@ -56,11 +56,15 @@ fn with_advice(error: RedisError) -> RedisError {
         ErrorKind::Server(ServerErrorKind::CrossSlot) => {
             "a fenced write has one hash slot in a cluster: give all of its keys the hash tag of the resource"
         }
+        // Only the blocking cluster connection turns the reply to MULTI into an error.
+        ErrorKind::Server(ServerErrorKind::NoPerm) if detail.contains("'multi'") => {
+            "this fenced transaction may have been applied, outside MULTI: its user needs +multi +exec"
+        }
         ErrorKind::Server(ServerErrorKind::NoPerm) => {
-            "a fenced write is a script: its user needs +eval +get +set +evalsha +ttl +exists +persist +command, and access to all of its keys and to that of the fence"
+            "a fenced write is a script: its user needs +eval +get +set +evalsha +ttl +exists +persist +command, and access to all of its keys and to every name that begins like that of the fence"
         }
         ErrorKind::Server(ServerErrorKind::NoScript) => {
-            "the server dropped its scripts during this fenced transaction: nothing was applied, so watch and send it again"
+            "this fenced transaction was redirected to a server without the script, or the script was flushed: nothing was applied, so watch and send it again"
         }
         _ => return error,
     };

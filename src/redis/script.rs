@@ -14,9 +14,6 @@ const SOURCE: &str = include_str!("fenced.lua");
 
 static SHA: LazyLock<String> = LazyLock::new(|| Script::new(SOURCE).get_hash().into());
 
-const MIGRATING: &str = "TRYAGAIN the hash slot of this fenced write is migrating";
-const OTHER_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
-
 /// How the script is called. A server that refuses the call has run nothing, so the call can be
 /// repeated in another form.
 #[derive(Clone, Copy, Debug, Default)]
@@ -157,26 +154,30 @@ impl<'a> ScriptCall<'a> {
             secondary,
             scratch,
         } = &self.fence_keys;
-        let mut checks: Vec<(&[u8], &str)> = Vec::new();
+        let mut undeclared: Vec<(&[u8], &str)> = Vec::new();
         if form.hides_keys {
             let slot = hash_slot(primary);
-            let error = |key| {
+            let code = |key| {
                 if hash_slot(key) == slot {
-                    MIGRATING
+                    "TRYAGAIN"
                 } else {
-                    OTHER_SLOT
+                    "CROSSSLOT"
                 }
             };
-            checks.extend(self.keys.iter().map(|&key| (key, error(key))));
+            undeclared.extend(self.keys.iter().map(|&key| (key, code(key))));
         }
-        if self.reuses_deleted_key {
-            checks.push((scratch, MIGRATING));
-        }
+        let refused_in_migration = match self.commands.len() {
+            // A single command cannot be applied in part.
+            0 | 1 => "",
+            _ if self.reuses_deleted_key => "all",
+            _ => "missing",
+        };
         let mut call = self.without_arguments(form);
         call.arg(self.fence.get()).arg(self.ttl_secs);
         call.arg(if self.is_transaction { "multi" } else { "" });
         call.arg(secondary.as_deref().unwrap_or_default());
-        call.arg(scratch).arg(checks.len()).arg(checks);
+        call.arg(scratch).arg(refused_in_migration);
+        call.arg(undeclared.len()).arg(undeclared);
         for command in &self.commands {
             call.arg(match effect(command) {
                 Some(Effect::Read) => "r",

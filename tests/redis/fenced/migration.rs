@@ -152,6 +152,17 @@ async fn a_cluster_applies_all_or_nothing_for_any_name() {
         ErrorKind::Server(ServerErrorKind::TryAgain)
     );
     assert_eq!(query::<u32>(&mut pair.servers[0].client(), "LLEN cart"), 2);
+    // This user cannot find out whether the slot migrates.
+    pair.servers[0].set_user("app", &["on", ">secret", "+@all", "~cart", "~{cart}!f"]);
+    let narrow = Client::open(pair.url().replace("//", "//app:secret@")).unwrap();
+    let refused = replace
+        .fenced("cart", fence(5))
+        .exec(&mut narrow.get_connection().unwrap());
+    assert_eq!(
+        refused.unwrap_err().kind(),
+        ErrorKind::Server(ServerErrorKind::NoPerm)
+    );
+    assert_eq!(query::<u32>(&mut other, "LLEN cart"), 2);
     // A read removes a hash whose fields have expired, and a flush everything.
     for first in [Cmd::hget("cart", "field"), cmd("FLUSHDB")] {
         let mut write = pipe();
