@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # What a change must pass beside the tests (scripts/test.sh): format, lints, documentation
-# without a warning, licences and sources of the dependencies, alert rules, whether library
+# without a warning and with working examples, licences and sources of the dependencies, alert rules, whether library
 # and program build the ways in which their users install them, the model of the protocol,
 # whether the checkers catch their mutants, and the budgets of allocations, which need an idle
 # machine.
@@ -32,6 +32,7 @@ model=(cargo test --package ringlock-model --test model)
 
 say "documentation"
 RUSTDOCFLAGS="-D warnings" cargo doc "${packages[@]}" --all-features --no-deps
+cargo test "${packages[@]}" --all-features --doc
 
 say "dependencies"
 scripts/deny.sh

@@ -78,7 +78,8 @@ trap ended EXIT
 
 # The parts take about as long as each other. All but the first wait most of their time.
 # None is niced: beside other work, it would get no processor at all.
-# The model checker, and the mutants that test the checkers, are in scripts/check.sh.
+# The model checker, the mutants that test the checkers, and the examples in the documentation are
+# in scripts/check.sh.
 computing() {
   export RUST_TEST_THREADS=3
   "${all[@]}" --lib --bin ringlock --test architecture --test edges --test golden --test properties \
@@ -102,7 +103,6 @@ program() {
 guide_and_torture() {
   # Lists the commands of the guide that it ran.
   "${all[@]}" --test documents -- --nocapture --skip readme::
-  "${all[@]}" --doc
   TORTURE_MINUTES=0.75 "${all[@]}" --test torture -- one_run
 }
 

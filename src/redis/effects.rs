@@ -48,6 +48,16 @@ pub(super) fn may_delete(command: &Command<'_>) -> bool {
     }
 }
 
+/// Returns true if keys that the command does not name may be gone after it.
+pub(super) fn may_delete_other_keys(command: &Command<'_>) -> bool {
+    let reads_hashes = |part: &&[u8]| part.windows(2).any(|pair| pair == b"->");
+    match &*command.name {
+        "FLUSHALL" | "FLUSHDB" | "SWAPDB" => true,
+        "SORT" | "SORT_RO" => command.parts.iter().any(reads_hashes),
+        _ => false,
+    }
+}
+
 /// Returns the effect of a command, and how many parts it may have with its name.
 fn signature(name: &str) -> Option<(Effect, RangeInclusive<usize>)> {
     use Effect::{Add, Read, Remove, Store};

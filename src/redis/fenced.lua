@@ -4,7 +4,7 @@
 -- ARGV: 1 the fence; 2 the fence key's TTL in seconds, or 0; 3 "multi" for a transaction;
 --       4 a second fence key, or ""; 5 a key in the same hash slot that does not exist;
 --       6 what a migration of the slot refuses: "all", "missing" keys, or "" for nothing;
---       7 the number of undeclared keys, each with its error code if the cluster refuses it;
+--       7 the number of undeclared keys, and those keys;
 --       then for each command its class, the number of its parts, and the parts.
 -- A class is "r" (read), "w" (write), "m" (write that needs memory), "7" (write that is valid from
 -- Redis 7.0 on), or "?" (ask the server).
@@ -53,7 +53,7 @@ local function has_code(reply, code)
   return type(reply) == 'table' and reply.err and reply.err:sub(1, #code) == code
 end
 
-local second_key, checks_end, cluster_error = nil, 7 + 2 * ARGV[7], nil
+local second_key, checks_end, cluster_error = nil, 7 + ARGV[7], nil
 if ARGV[4] ~= '' or ARGV[6] ~= '' or checks_end > 7 then
   -- Returns true if Redis Cluster would refuse a command on the key: it is in another hash slot, or
   -- the slot is migrating and the key is not here. The second result is an error if the user may
@@ -66,14 +66,16 @@ if ARGV[4] ~= '' or ARGV[6] ~= '' or checks_end > 7 then
 
   -- Returns the error that refuses the call because of its keys, if any.
   local function check_keys()
-    for at = 8, checks_end, 2 do
-      -- GET cannot tell that a key has yet to be imported, so undeclared keys need EXISTS.
-      local reply = call('EXISTS', KEYS[1])
-      if error_of(reply) then return reply end
+    local migrating = { err = 'TRYAGAIN the hash slot of this fenced write is migrating' }
+    -- An undeclared key may have yet to be imported, and would look absent. Only a command with
+    -- two keys fails on the importing server.
+    local reply = checks_end > 7 and call('EXISTS', KEYS[1], scratch_key)
+    if error_of(reply) then return has_code(reply, 'NOPERM') and reply or migrating end
+    for at = 8, checks_end do
       reply = is_redis_6 and is_transaction and call('EXISTS', ARGV[at])
       if has_code(reply, 'NOPERM') then return { err = 'EXECABORT ' .. reply.err } end
       if cluster_refuses(ARGV[at]) then
-        return { err = ARGV[at + 1] .. ' a key of this fenced write is not on this server' }
+        return { err = "CROSSSLOT Keys in request don't hash to the same slot" }
       end
     end
     if ARGV[6] == '' then return end
@@ -83,9 +85,7 @@ if ARGV[4] ~= '' or ARGV[6] ~= '' or checks_end > 7 then
     end
     -- A key that the server found before the script may have expired since.
     for at = 1, (is_migrating or denial) and #KEYS or 0 do
-      if is_migrating and ARGV[6] == 'all' or cluster_refuses(KEYS[at]) then
-        return { err = 'TRYAGAIN the hash slot of this fenced write is migrating' }
-      end
+      if is_migrating and ARGV[6] == 'all' or cluster_refuses(KEYS[at]) then return migrating end
     end
   end
 

@@ -51,7 +51,7 @@ fn shape(command: &Command<'_>) -> Shape {
         "ZDIFF" | "ZINTER" | "ZUNION" if has_scores(2 + command.keys().len()) => Pairs(&Double),
         "HRANDFIELD" if command.has_option(3, &["WITHVALUES"]) => Pairs(&Same),
         "SDIFF" | "SINTER" | "SMEMBERS" | "SPOP" | "SUNION" => Set,
-        "HGETALL" | "LCS" => Map(&[]),
+        "HGETALL" | "LCS" | "STRALGO" => Map(&[]),
         "XREAD" | "XREADGROUP" => Entries,
         "XINFO" if command.has_subcommand("STREAM") => {
             Map(&[("groups", Each(&Map(&[("consumers", MAPS)])))])

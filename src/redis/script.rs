@@ -6,8 +6,8 @@ use std::sync::LazyLock;
 use redis::{Cmd, ErrorKind, Pipeline, RedisResult, Script, ServerErrorKind, Value, cmd};
 
 use super::commands::{Command, refused};
-use super::effects::{Effect, effect, is_conditional_expire, may_delete};
-use super::fence_key::{FenceKeys, hash_slot};
+use super::effects::{Effect, effect, is_conditional_expire, may_delete, may_delete_other_keys};
+use super::fence_key::FenceKeys;
 use crate::proto::lease::Fence;
 
 const SOURCE: &str = include_str!("fenced.lua");
@@ -76,7 +76,7 @@ impl<'a> ScriptCall<'a> {
         for command in &commands {
             let own = command.keys();
             reuses_deleted_key |= own.iter().any(|key| deleted.contains(key));
-            reuses_deleted_key |= matches!(&*command.name, "FLUSHALL" | "FLUSHDB" | "SWAPDB");
+            reuses_deleted_key |= may_delete_other_keys(command);
             if may_delete(command) {
                 deleted.extend(own.iter().copied());
             }
@@ -150,22 +150,9 @@ impl<'a> ScriptCall<'a> {
 
     fn with_arguments(&self, form: CallForm) -> Cmd {
         let FenceKeys {
-            primary,
-            secondary,
-            scratch,
+            secondary, scratch, ..
         } = &self.fence_keys;
-        let mut undeclared: Vec<(&[u8], &str)> = Vec::new();
-        if form.hides_keys {
-            let slot = hash_slot(primary);
-            let code = |key| {
-                if hash_slot(key) == slot {
-                    "TRYAGAIN"
-                } else {
-                    "CROSSSLOT"
-                }
-            };
-            undeclared.extend(self.keys.iter().map(|&key| (key, code(key))));
-        }
+        let undeclared = Vec::from_iter(self.keys.iter().filter(|_| form.hides_keys));
         let refused_in_migration = match self.commands.len() {
             // A single command cannot be applied in part.
             0 | 1 => "",

@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use ringlock::proto::membership::placeholder::excluded_at;
 use ringlock::proto::time::outwait;
-use ringlock::rebalancer::Change;
+use ringlock::rebalancer::{Change, RaiseLimit};
 use ringlock::{
-    Config, Error, Guard, Init, IntoConfig, NodeConfig, PermitLimit, Router, RouterBuilder,
+    Config, Error, Fence, Guard, Init, IntoConfig, NodeConfig, PermitLimit, Router, RouterBuilder,
 };
 use ringlock_test_support::proxy::{Mode, Proxy, Target};
 use ringlock_test_support::shim::{self, Shim};
@@ -184,6 +184,26 @@ async fn a_router_that_missed_a_change_asks_its_other_nodes_before_it_bootstraps
     servers[0].flush();
     link.set(Mode::Pass);
     until_refused(&late, "is held by").await;
+}
+
+/// The other cluster has a lower epoch, and would keep its majority without the shared node.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_router_does_not_take_over_a_node_that_serves_another_cluster() {
+    let (servers, urls) = servers(5, &[]);
+    let links = [0, 1, 2].map(|node| Proxy::in_mode(servers[node].socket(), Mode::Pass));
+    let router = builder(&links.each_ref().map(Proxy::url));
+    let router = router.replicas(3).connect().await.unwrap();
+    let above = Fence::new(router.view().id().epoch + 100, 1).unwrap();
+    let rebalancer = router.rebalancer();
+    let raised = rebalancer.raise_fences(above, RaiseLimit::OneYear, |_| {});
+    raised.await.unwrap();
+    links.iter().for_each(|link| link.set(Mode::Cut));
+    servers.iter().for_each(RedisServer::flush);
+    let other = builder(&urls[..1]).node("x", &urls[3]).node("y", &urls[4]);
+    let other = other.replicas(3).connect().await.unwrap();
+    let _held = other.acquire(KEY).keep_alive().await.unwrap();
+    links.iter().for_each(|link| link.set(Mode::Pass));
+    until_refused(&router, "only an operator can continue").await;
 }
 
 /// The view's addresses cannot be reached from where the router runs.

@@ -207,6 +207,10 @@ impl Bootstrap {
             (Request::Prepare { .. }, Reply::Promised(accepted)) => {
                 self.servers[server].is_vote_checked = true;
                 let accepted = accepted.as_ref();
+                // T4: the lost members may have decided and served that view.
+                let epoch = accepted.map_or(0, |next| next.view.epoch);
+                let served = &mut self.servers[server].served_epoch;
+                *served = epoch.max(*served);
                 let view = accepted.and_then(|next| View::read(next.view, &next.document).ok());
                 if view.is_some_and(|view| view.next().is_some()) {
                     self.stopped = Some(StopReason::ChangeAccepted);

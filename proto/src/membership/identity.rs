@@ -86,7 +86,11 @@ pub fn rejects_alias(
     evidence: AliasEvidence,
 ) -> bool {
     let is_node = |status: &NodeStatus| identifies(view, node, status);
-    if at_alias.is_some_and(|status| is_listed(view, node, status)) {
+    // Where both addresses lead to one server the alias stays: it may name sentinels (T9).
+    let both = at_alias.zip(at_view_address);
+    if at_alias.is_some_and(|status| is_listed(view, node, status))
+        || both.is_some_and(|(one, other)| one.incarnation == other.incarnation)
+    {
         return false;
     }
     if at_view_address.is_some_and(|status| is_node(status) || is_successor(view, node, status)) {
@@ -168,7 +172,12 @@ mod tests {
             (Some(&empty), Some(&successor), Verified, true),
         ] {
             let node = NodeIndex::new(0);
-            let found = rejects_alias(&view, node, alias, direct, evidence);
+            let other_server = direct.map(|status: &NodeStatus| NodeStatus {
+                incarnation: "other".into(),
+                ..status.clone()
+            });
+            let found = rejects_alias(&view, node, alias, other_server.as_ref(), evidence);
+            assert!(!rejects_alias(&view, node, alias, alias, evidence) || alias.is_none());
             assert_eq!(found, is_rejected, "{alias:?} {direct:?} {evidence:?}");
         }
     }

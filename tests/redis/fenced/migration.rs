@@ -163,8 +163,9 @@ async fn a_cluster_applies_all_or_nothing_for_any_name() {
         ErrorKind::Server(ServerErrorKind::NoPerm)
     );
     assert_eq!(query::<u32>(&mut other, "LLEN cart"), 2);
+    let by_field = cmd("SORT_RO").arg(&["cart", "BY", "{cart}*->f"]).clone();
     // A read removes a hash whose fields have expired, and a flush everything.
-    for first in [Cmd::hget("cart", "field"), cmd("FLUSHDB")] {
+    for first in [Cmd::hget("cart", "field"), cmd("FLUSHDB"), by_field] {
         let mut write = pipe();
         write.atomic().add_command(first).rpush("cart", "c");
         let refused = write.fenced("cart", fence(5)).exec_async(&mut data).await;
@@ -173,4 +174,31 @@ async fn a_cluster_applies_all_or_nothing_for_any_name() {
     // The name of the resource need not be a key.
     run(&mut pair.servers[0].client(), "DEL cart");
     total.fenced("cart", fence(5)).exec(&mut blocking).unwrap();
+}
+
+/// No single selector covers both keys, so the data key cannot be declared.
+#[test]
+fn an_undeclared_key_that_has_yet_to_be_imported_is_not_taken_for_absent() {
+    let pair = Pair::start(Edition::System);
+    let script_rights = "(+eval +evalsha +get +set +ttl +exists ~{account*)";
+    for server in &pair.servers {
+        let rules = [
+            "on",
+            ">secret",
+            "+@read",
+            "+cluster",
+            "+@connection",
+            "~account",
+        ];
+        server.set_user("app", &[&rules[..], &[script_rights]].concat());
+    }
+    run(&mut pair.servers[0].client(), "SET account 1000");
+    let client = ClusterClient::builder([pair.url().replace("//", "//app:secret@")]);
+    let client = client.retries(3).min_retry_wait(0).max_retry_wait(1);
+    let mut data = client.build().unwrap().get_connection().unwrap();
+    let read = Cmd::get("account");
+    assert_eq!(read.fenced("account", fence(5)).query(&mut data), Ok(1000));
+    pair.begin_migration("account", |key| key != "account");
+    let refused = read.fenced("account", fence(5)).exec(&mut data);
+    assert!(refused.unwrap_err().is_cluster_error());
 }

@@ -33,7 +33,7 @@ pub(super) struct Server {
     pub(super) status: NodeStatus,
     /// When `status` was first seen. A quarantined server has granted nothing since then.
     pub(super) unchanged_since: Instant,
-    /// The highest epoch that the server remembers having served.
+    /// The highest epoch that the server remembers having served or accepted.
     pub(super) served_epoch: u32,
     pub(super) is_vote_checked: bool,
     /// Whether `status` has this process's nonce.

@@ -1,5 +1,8 @@
 //! A bootstrap against lock tables, with a clock that the test advances.
 
+mod servers;
+
+use self::servers::Servers;
 use super::*;
 use crate::membership::new_start::calendar_epoch;
 use crate::membership::topology::{PermitLimit, Topology};
@@ -35,111 +38,15 @@ fn first(nodes: usize, max_ttl: u64) -> Goal {
     Goal::first(topology(nodes, max_ttl), true, false)
 }
 
-struct Servers {
-    tables: Vec<LockTable>,
-    data_ages: Vec<Option<Duration>>,
-    clocks: Vec<Duration>,
-    now: Instant,
-    nonces: u32,
-}
-
-impl Servers {
-    fn new(count: usize) -> Self {
-        Self {
-            tables: vec![LockTable::new("run-1"); count],
-            data_ages: vec![None; count],
-            clocks: vec![TODAY; count],
-            now: Instant::from_nanos(1),
-            nonces: 0,
-        }
-    }
-
-    fn status(&mut self, server: usize) -> NodeStatus {
-        match self.tables[server].apply(self.now, &Request::Status) {
-            Reply::Status(status) => *status,
-            other => panic!("{other:?}"),
-        }
-    }
-
-    fn begin(&mut self, goal: Goal) -> Bootstrap {
-        let servers = 0..goal.topology.nodes.len();
-        let servers: Vec<_> = servers
-            .map(|at| (NAMES[at].into(), self.status(at)))
-            .collect();
-        Bootstrap::new(goal, servers, self.now, TAKEOVER_DELAY, 1)
-    }
-
-    fn observe(&mut self, bootstrap: &mut Bootstrap) {
-        let reports = (0..bootstrap.servers.len()).map(|at| {
-            let Reply::PriorState(prior) = self.tables[at].apply(self.now, &Request::PriorState)
-            else {
-                panic!("PAST has one reply");
-            };
-            let data_age = self.data_ages[at];
-            Report {
-                history: Some(History { prior, data_age }),
-                status: self.status(at),
-                wall_clock: Some(self.clocks[at]),
-            }
-        });
-        let reports = reports.collect();
-        bootstrap.observe(self.now, self.now, TODAY, reports);
-    }
-
-    /// Runs up to the next wait or the end.
-    fn run(&mut self, bootstrap: &mut Bootstrap) -> Step {
-        self.observe(bootstrap);
-        for _ in 0..50 {
-            let step = bootstrap.next(|| {
-                self.nonces += 1;
-                format!("n{}", self.nonces).into()
-            });
-            match step.unwrap() {
-                Step::Observe => self.observe(bootstrap),
-                Step::Send(at, request) => {
-                    let reply = self.tables[at].apply(self.now, &request);
-                    bootstrap.on_reply(self.now, at, &request, &reply);
-                }
-                step => return step,
-            }
-        }
-        panic!("no progress: {bootstrap:?}");
-    }
-
-    /// Runs to the end. Returns the view and the time waited.
-    fn finish(&mut self, bootstrap: &mut Bootstrap) -> (View, Duration) {
-        let began = self.now;
-        loop {
-            match self.run(bootstrap) {
-                Step::Wait(until) => self.now = until,
-                Step::Adopt(view) => {
-                    for node in view.deciders() {
-                        let reply = self.tables[node.get()].apply(self.now, &adopt(&view, node));
-                        assert_eq!(reply, Reply::Done);
-                    }
-                    return (*view, self.now.saturating_since(began));
-                }
-                other => panic!("{other:?}"),
-            }
-        }
-    }
-
-    fn complete(&mut self, goal: Goal) -> (View, Duration) {
-        let mut bootstrap = self.begin(goal);
-        self.finish(&mut bootstrap)
-    }
-
-    /// Runs up to the first wait or the end, in a process that exits then.
-    fn interrupt(&mut self, goal: Goal) -> Step {
-        let mut bootstrap = self.begin(goal);
-        self.run(&mut bootstrap)
-    }
-
-    /// Starts a cluster, and then replaces all its servers with empty ones.
-    fn lose(&mut self, goal: Goal) -> View {
-        let (view, _) = self.complete(goal);
-        self.tables.fill(LockTable::new("run-2"));
-        view
+fn accept(view: &View, next: &View) -> Request {
+    Request::Accept {
+        view: view.id(),
+        ballot: Ballot {
+            round: 5,
+            proposer: 9,
+        },
+        next: next.id(),
+        document: next.document().clone(),
     }
 }
 
@@ -281,20 +188,27 @@ fn a_change_that_a_survivor_has_accepted_needs_an_operator() {
     let epoch = view.id().epoch + 1;
     let (from, to) = (view.topology().clone(), topology(2, 30));
     let joint = View::joint(epoch, from, to, epoch, &view.nonces()).unwrap();
-    let accept = Request::Accept {
-        view: view.id(),
-        ballot: Ballot {
-            round: 5,
-            proposer: 9,
-        },
-        next: joint.id(),
-        document: joint.document().clone(),
-    };
+    let accept = accept(&view, &joint);
     assert_eq!(servers.tables[2].apply(servers.now, &accept), Reply::Done);
     servers.tables[..2].fill(LockTable::new("run-2"));
     let step = servers.interrupt(Goal::restart(&view, secs(30)));
     assert_eq!(step, Step::Stop(StopReason::ChangeAccepted));
     assert_eq!(servers.status(2).served(), Some(view.id()));
+}
+
+#[test]
+fn the_epoch_is_above_a_view_that_a_survivor_has_only_accepted() {
+    let mut servers = Servers::new(2);
+    let (view, _) = servers.complete(first(2, 30));
+    let epoch = view.id().epoch + 100;
+    let raised = View::stable(epoch, view.topology().clone(), &view.nonces()).unwrap();
+    assert_eq!(
+        servers.tables[1].apply(servers.now, &accept(&view, &raised)),
+        Reply::Done
+    );
+    servers.tables[0] = LockTable::new("run-2");
+    let (restarted, _) = servers.complete(Goal::restart(&view, secs(30)));
+    assert_eq!(restarted.id().epoch, epoch + START_LEAP);
 }
 
 #[test]
