@@ -328,8 +328,8 @@ async fn join_by_restart(
     mut handles: Vec<NodeHandle>,
     may_be_outdated: bool,
 ) -> Result<Round, Error> {
-    let min_wait = options.min_wait(may_be_outdated);
-    let outcome = restart(&known, &handles, min_wait, audience(options)).await?;
+    let goal = options.restart_goal(&known, may_be_outdated);
+    let outcome = restart(&known, &handles, goal, audience(options)).await?;
     Ok(match outcome {
         Outcome::Started(view) => {
             handles.truncate(view.len());
@@ -349,7 +349,7 @@ async fn join_by_restart(
 pub(crate) async fn restart(
     view: &View,
     handles: &[NodeHandle],
-    min_wait: Duration,
+    goal: Goal,
     audience: Audience<'_>,
 ) -> Result<Outcome, Error> {
     let snapshot = ClusterSnapshot::of(handles).await;
@@ -368,14 +368,7 @@ pub(crate) async fn restart(
     // Of a joint view, only the old topology is restarted.
     let members = &handles[..view.deciders().len()];
     statuses.truncate(members.len());
-    bootstrap::run(
-        Goal::restart(view, min_wait),
-        members,
-        statuses,
-        audience,
-        drop,
-    )
-    .await
+    bootstrap::run(goal, members, statuses, audience, drop).await
 }
 
 /// Returns true if waiting cannot make the node accept a bootstrap.

@@ -7,6 +7,7 @@ use crate::cluster::progress::Listener;
 use crate::config::{Init, OnMismatch};
 use crate::proto::membership::bootstrap::Goal;
 use crate::proto::membership::topology::Topology;
+use crate::proto::membership::view::View;
 
 /// The settings with which a router connects.
 #[derive(Clone, Debug)]
@@ -26,14 +27,16 @@ pub(crate) struct ConnectOptions {
 }
 
 impl ConnectOptions {
-    /// Returns the shortest wait of a restart. A list of URLs says nothing about the cluster, so
-    /// its default times count only if the view may be from an old snapshot.
-    pub(crate) fn min_wait(&self, may_be_outdated: bool) -> Duration {
-        if self.on_mismatch.is_some() || may_be_outdated {
-            Goal::wait_for(&self.topology)
-        } else {
-            Duration::ZERO
+    /// Returns the goal of restarting the cluster of `view`. A list of URLs says nothing about the
+    /// cluster, so its default times count only if the view may be from an old snapshot.
+    pub(crate) fn restart_goal(&self, view: &View, may_be_outdated: bool) -> Goal {
+        let is_waiting = self.on_mismatch.is_some() || may_be_outdated;
+        let min_wait = is_waiting.then(|| Goal::wait_for(&self.topology));
+        let mut goal = Goal::restart(view, min_wait.unwrap_or_default());
+        if may_be_outdated {
+            goal.limit_permits(&self.topology);
         }
+        goal
     }
 
     /// Renames nodes: `names` are pairs of the configured name and the cluster's.

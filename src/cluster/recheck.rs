@@ -56,13 +56,17 @@ pub(crate) async fn ask_other_nodes(
         return None;
     }
     let mut others = registry.seeds();
+    let configured = others.len();
     others.retain(|other| view.index_of(&other.name).is_none());
     let snapshot = ClusterSnapshot::since(&others, view).await;
     let later = match snapshot.successor(view).await {
         Some(served) => served,
         None => snapshot.stored_view().await.ok()??,
     };
-    (later.id().epoch > view.id().epoch && later.cluster() == view.cluster()).then_some(later)
+    // A bootstrap renames a cluster. Where the configuration names no member of `view`, it is
+    // the configuration that says which cluster is this router's.
+    let is_own = later.cluster() == view.cluster() || others.len() == configured;
+    (later.id().epoch > view.id().epoch && is_own).then_some(later)
 }
 
 /// Stops the former primaries before a router that does not bootstrap quarantines a member: a

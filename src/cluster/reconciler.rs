@@ -235,6 +235,10 @@ impl Reconciler {
         match self.consider(view_nodes, &snapshot) {
             // The process that starts the cluster again needs every node to itself.
             VoteOutlook::StartsAnew if self.options.init != Init::Never => Ok(NextStep::default()),
+            // Its record would make other processes trust a view that may be outdated (T5).
+            _ if self.options.accepts_stored_view && snapshot.newest().is_none() => {
+                Ok(NextStep::default())
+            }
             _ => {
                 if let Some(later) = before_quarantine(view_nodes, &snapshot).await {
                     return self.follow(later);
@@ -304,14 +308,14 @@ impl Reconciler {
                 *due.lock() = Some(clock::now() + *remaining);
             }
         });
-        let min_wait = self.options.min_wait(false);
+        let goal = self.options.restart_goal(&view_nodes.view, false);
         let (view, handles) = (Arc::clone(&view_nodes.view), view_nodes.handles().to_vec());
         self.start.spawn(async move {
             let audience = Audience {
                 listener: &listener,
                 is_waiting: false,
             };
-            connect::restart(&view, &handles, min_wait, audience).await
+            connect::restart(&view, &handles, goal, audience).await
         });
     }
 

@@ -59,6 +59,17 @@ fn a_retired_server_leads_to_its_cluster_after_a_restart() {
 }
 
 #[test]
+fn a_refused_force_leaves_a_restored_server_as_it_is() {
+    let mut testbed = Testbed::short(1, 1, 1);
+    save(&testbed.servers[0]);
+    testbed.servers[0].restart();
+    let run = testbed.shell("ringlock force --abandon typo --i-promise-they-never-return");
+    assert_eq!(run.code, 2, "{run:?}");
+    let status = testbed.run(&["status", "--json"]).json();
+    assert_eq!(states(&status), ["absent"]);
+}
+
+#[test]
 fn a_snapshot_with_other_nodes_than_the_file_starts_nothing() {
     let mut testbed = Testbed::short(2, 1, 1);
     let urls = testbed.urls();

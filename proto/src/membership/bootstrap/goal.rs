@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::membership::quarantine_record::Requirements;
 use crate::membership::shortfall::Shortfall;
-use crate::membership::topology::{Node, Topology};
+use crate::membership::topology::{Node, PermitLimit, Topology};
 use crate::membership::view::View;
 
 /// What a process wants to start, and what it knows about earlier locks.
@@ -52,6 +52,27 @@ impl Goal {
         requirements.wait = requirements.wait.max(min_wait);
         // If the cluster still runs elsewhere, a new name keeps its clients apart.
         Self::after(view, view.topology().clone().unnamed(), requirements)
+    }
+
+    /// Lowers each number of permits to the `configured` one. Where the goal's view may come from
+    /// an old snapshot, either may be the current number, and the lower one is safe.
+    pub fn limit_permits(&mut self, configured: &Topology) {
+        let stored = self.topology.clone();
+        let limits = &mut self.topology.permits;
+        let is_stored =
+            |own: &&PermitLimit| stored.permits.iter().any(|it| it.prefix == own.prefix);
+        limits.extend(
+            configured
+                .permits
+                .iter()
+                .filter(|own| !is_stored(own))
+                .cloned(),
+        );
+        for limit in limits {
+            let counts = [&stored, configured].map(|it| it.permits_of(&limit.prefix));
+            limit.permits = counts.into_iter().flatten().min().unwrap_or(limit.permits);
+        }
+        self.topology = self.topology.clone().canonical();
     }
 
     /// A restart with the `configured` topology, where servers have only stored `view`. A

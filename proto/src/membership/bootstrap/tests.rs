@@ -259,6 +259,38 @@ fn a_file_with_more_permits_does_not_replace_a_stored_view() {
 }
 
 #[test]
+fn each_semaphore_keeps_the_lower_of_the_stored_and_the_configured_count() {
+    let with = |limits: &[(&str, u16)]| {
+        let limits = limits.iter().map(|&(prefix, permits)| PermitLimit {
+            prefix: prefix.into(),
+            permits,
+        });
+        Topology {
+            permits: limits.collect(),
+            ..topology(1, 30)
+        }
+        .canonical()
+    };
+    let stored = with(&[("api/", 2), ("db/", 3), ("old/", 4)]);
+    let stored = Servers::new(1).complete(Goal::first(stored, true, true)).0;
+    let mut goal = Goal::restart(&stored, secs(30));
+    goal.limit_permits(&with(&[
+        ("api/", 5),
+        ("api/x", 1),
+        ("api/y", 9),
+        ("db/", 1),
+    ]));
+    let lowest = with(&[
+        ("api/", 2),
+        ("api/x", 1),
+        ("api/y", 2),
+        ("db/", 1),
+        ("old/", 4),
+    ]);
+    assert_eq!(goal.topology.permits, lowest.permits);
+}
+
+#[test]
 fn an_interrupted_start_from_a_larger_file_does_not_block_the_cluster() {
     let mut servers = Servers::new(3);
     let lost = servers.lose(first(1, 30));
