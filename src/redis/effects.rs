@@ -48,10 +48,15 @@ pub(super) fn may_delete(command: &Command<'_>) -> bool {
     }
 }
 
-/// Returns true if keys that the command does not name may be gone after it.
-pub(super) fn may_delete_other_keys(command: &Command<'_>) -> bool {
+/// Returns true if a migrating slot may refuse this command or a later one, although every key
+/// that they name is on the server.
+pub(super) fn conflicts_with_migration(command: &Command<'_>) -> bool {
     let reads_hashes = |part: &&[u8]| part.windows(2).any(|pair| pair == b"->");
     match &*command.name {
+        // Valkey moves no key between databases during a migration.
+        "MOVE" => true,
+        "COPY" => command.has_option(3, &["DB"]),
+        // These may delete keys that they do not name.
         "FLUSHALL" | "FLUSHDB" | "SWAPDB" => true,
         "SORT" | "SORT_RO" => command.parts.iter().any(reads_hashes),
         _ => false,

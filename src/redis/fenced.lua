@@ -93,7 +93,7 @@ if ARGV[4] ~= '' or ARGV[6] ~= '' or checks_end > 7 then
   cluster_error = check_keys()
 end
 
--- The fence keys, each followed by the TTL that it gets.
+-- The fence keys, each followed by its new TTL as text, or by a number of seconds that it keeps.
 local fence_keys = { KEYS[1], ARGV[2], second_key, second_key and ARGV[2] }
 for at = 1, second_key and 3 or 1, 2 do
   local highest = call('GET', fence_keys[at])
@@ -114,16 +114,18 @@ for at = 1, second_key and 3 or 1, 2 do
 end
 if cluster_error then return cluster_error end
 
--- Returns an error if the fence could not be stored.
-local function store_fence()
+-- Returns an error if the fence could not be stored. The first time, the keys still have their TTLs.
+local function store_fence(is_first_time)
   for at = 1, #fence_keys, 2 do
     local key, ttl = fence_keys[at], fence_keys[at + 1]
-    local reply = ttl == '0' and call('SET', key, fence) or call('SET', key, fence, 'EX', ttl)
+    local reply = ttl == '0' and call('SET', key, fence)
+      or is_first_time and type(ttl) == 'number' and call('SET', key, fence, 'KEEPTTL')
+      or call('SET', key, fence, 'EX', ttl)
     if reply.err then return reply end
   end
 end
 
-local refusal = store_fence()
+local refusal = store_fence(true)
 local out_of_memory = refusal and has_code(refusal, 'OOM') and refusal
 if refusal and not out_of_memory then return refusal end
 

@@ -64,7 +64,7 @@ fn with_advice(error: RedisError) -> RedisError {
             "a fenced write is a script: its user needs +eval +get +set +evalsha +ttl +exists +persist +command, and access to all of its keys and to every name that begins like that of the fence"
         }
         ErrorKind::Server(ServerErrorKind::NoScript) => {
-            "this fenced transaction was redirected to a server without the script, or the script was flushed: nothing was applied, so watch and send it again"
+            "the server lacks the script, so this delivery of a fenced transaction applied nothing; a cluster connection may have delivered it before, so there check the data before you send it again"
         }
         _ => return error,
     };

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use redis::{Cmd, ErrorKind, Pipeline, RedisResult, Script, ServerErrorKind, Value, cmd};
 
 use super::commands::{Command, refused};
-use super::effects::{Effect, effect, is_conditional_expire, may_delete, may_delete_other_keys};
+use super::effects::{Effect, conflicts_with_migration, effect, is_conditional_expire, may_delete};
 use super::fence_key::FenceKeys;
 use crate::proto::lease::Fence;
 
@@ -53,9 +53,9 @@ pub(super) struct ScriptCall<'a> {
     fence_keys: FenceKeys,
     /// The keys of all commands.
     keys: BTreeSet<&'a [u8]>,
-    /// Whether a command uses a key that an earlier one may have deleted. While the slot
-    /// migrates, the server would refuse that command halfway through the script.
-    reuses_deleted_key: bool,
+    /// Whether a migrating slot could refuse a command halfway through the script, for example
+    /// because it uses a key that an earlier one has deleted.
+    needs_stable_slot: bool,
 }
 
 impl<'a> ScriptCall<'a> {
@@ -72,11 +72,11 @@ impl<'a> ScriptCall<'a> {
             return Err(refused("no command at all".into()));
         }
         let (mut keys, mut deleted) = (BTreeSet::new(), BTreeSet::new());
-        let mut reuses_deleted_key = false;
+        let mut needs_stable_slot = false;
         for command in &commands {
             let own = command.keys();
-            reuses_deleted_key |= own.iter().any(|key| deleted.contains(key));
-            reuses_deleted_key |= may_delete_other_keys(command);
+            needs_stable_slot |= own.iter().any(|key| deleted.contains(key));
+            needs_stable_slot |= conflicts_with_migration(command);
             if may_delete(command) {
                 deleted.extend(own.iter().copied());
             }
@@ -89,7 +89,7 @@ impl<'a> ScriptCall<'a> {
             fence,
             fence_keys: FenceKeys::new(resource),
             keys,
-            reuses_deleted_key,
+            needs_stable_slot,
         })
     }
 
@@ -156,7 +156,7 @@ impl<'a> ScriptCall<'a> {
         let refused_in_migration = match self.commands.len() {
             // A single command cannot be applied in part.
             0 | 1 => "",
-            _ if self.reuses_deleted_key => "all",
+            _ if self.needs_stable_slot => "all",
             _ => "missing",
         };
         let mut call = self.without_arguments(form);

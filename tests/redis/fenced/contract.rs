@@ -110,6 +110,11 @@ fn the_ttl_of_a_fence_key_is_chosen_and_never_shortened() {
     fenced().exec(&mut data).unwrap();
     fenced().fence_ttl(HOUR).exec(&mut data).unwrap();
     assert_eq!(hours(), KEPT.as_secs() / 3600);
+    run(&mut data, "PEXPIRE {a}!f 7200499");
+    let deadline = |data: &mut Connection| query::<u64>(data, "PEXPIRETIME {a}!f");
+    let before = deadline(&mut data);
+    fenced().fence_ttl(HOUR).exec(&mut data).unwrap();
+    assert_eq!(deadline(&mut data), before);
     fenced().persistent_fence().exec(&mut data).unwrap();
     fenced().exec(&mut data).unwrap();
     assert_eq!(query::<i64>(&mut data, "TTL {a}!f"), -1);

@@ -163,9 +163,12 @@ async fn a_cluster_applies_all_or_nothing_for_any_name() {
         ErrorKind::Server(ServerErrorKind::NoPerm)
     );
     assert_eq!(query::<u32>(&mut other, "LLEN cart"), 2);
+    let copy = cmd("COPY")
+        .arg(&["{cart}:total", "{cart}:total", "DB", "0"])
+        .clone();
     let by_field = cmd("SORT_RO").arg(&["cart", "BY", "{cart}*->f"]).clone();
     // A read removes a hash whose fields have expired, and a flush everything.
-    for first in [Cmd::hget("cart", "field"), cmd("FLUSHDB"), by_field] {
+    for first in [Cmd::hget("cart", "field"), cmd("FLUSHDB"), by_field, copy] {
         let mut write = pipe();
         write.atomic().add_command(first).rpush("cart", "c");
         let refused = write.fenced("cart", fence(5)).exec_async(&mut data).await;
