@@ -1,6 +1,7 @@
 //! Fenced writes in a Redis Cluster whose slot migrates, or whose keys cannot be hash tags.
 
-use redis::cluster::ClusterClient;
+use redis::cluster::{ClusterClient, ClusterConnection};
+use redis::cluster_async;
 use redis::{Client, Cmd, Connection, ErrorKind, ServerErrorKind, cmd, pipe};
 use ringlock::redis::{Fenced, is_late};
 use ringlock_test_support::edition::Edition;
@@ -98,13 +99,18 @@ impl Pair {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_cluster_applies_all_or_nothing_for_any_name() {
+/// Returns a cluster with an async and a blocking connection, which retry only once.
+async fn connected() -> (Pair, cluster_async::ClusterConnection, ClusterConnection) {
     let pair = Pair::start(Edition::System);
     let client = ClusterClient::builder([pair.url()]).retries(1);
     let client = client.min_retry_wait(0).max_retry_wait(1).build().unwrap();
-    let mut data = client.get_async_connection().await.unwrap();
-    let mut blocking = client.get_connection().unwrap();
+    let data = client.get_async_connection().await.unwrap();
+    (pair, data, client.get_connection().unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_cluster_takes_any_name_and_honors_watch() {
+    let (pair, mut data, mut blocking) = connected().await;
     for name in ["a}b", "}", "", "cart:{}:{42}"] {
         let mut write = pipe();
         write.atomic().incr(name, 1);
@@ -136,7 +142,12 @@ async fn a_cluster_applies_all_or_nothing_for_any_name() {
     })
     .unwrap();
     assert_eq!((stock, tries), (109, 2));
+}
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_migrating_slot_applies_all_or_nothing() {
+    let (pair, mut data, mut blocking) = connected().await;
+    let mut other = pair.servers[0].client();
     let mut replace = pipe();
     replace.atomic().del("cart").rpush("cart", &["a", "b"]);
     let total = Cmd::set("{cart}:total", 1);
