@@ -92,13 +92,13 @@ library() {
   RINGLOCK_TEST_USER=least "${all[@]}" --test api -- lock::
 }
 clusters() {
-  RUST_TEST_THREADS=6 "${all[@]}" --test cluster
+  "${all[@]}" --test cluster
 }
 servers() {
-  RUST_TEST_THREADS=7 "${all[@]}" --test redis
+  RUST_TEST_THREADS=5 "${all[@]}" --test redis
 }
 program() {
-  RUST_TEST_THREADS=6 "${all[@]}" --test cli
+  "${all[@]}" --test cli
 }
 guide_and_torture() {
   # Lists the commands of the guide that it ran.
