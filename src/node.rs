@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use crate::clock::{self, Allowance};
 use crate::proto::lease::{Key, RecallId};
 pub use crate::proto::node::message::{Answer, Reply, Request};
-use crate::proto::node::message::{NodeError, NodeErrorKind};
+use crate::proto::node::message::{NodeError, NodeErrorKind, NodeState};
 use crate::proto::time::Instant;
 
 mod key_watch;
@@ -31,6 +31,9 @@ pub type Sight = WatchEvent;
 /// The former name of [`Watchers`].
 #[deprecated(since = "0.2.0", note = "use `Watchers`")]
 pub type Watchlist = Watchers;
+
+/// How often a sealed node is asked whether it has restarted, unless it reports that.
+const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// One lock server.
 ///
@@ -129,6 +132,19 @@ pub trait Node: fmt::Debug + Send + Sync {
         false
     }
 
+    /// Completes when the node may have another server, or another run of its server, than at
+    /// `time`. A node that cannot tell completes a moment after `time`, and is then polled.
+    #[doc(hidden)]
+    fn reconnected(&self, time: Instant) -> BoxFuture<'_, ()> {
+        Box::pin(clock::sleep_until(time + RESTART_POLL_INTERVAL))
+    }
+
+    /// Returns for how long the node has been in `state`, if it records that.
+    #[doc(hidden)]
+    fn state_age(&self, _state: NodeState) -> BoxFuture<'_, Result<Option<Duration>, NodeError>> {
+        Box::pin(std::future::ready(Ok(None)))
+    }
+
     /// The time since the beginning of 1970 by the node's clock, where it is known.
     fn wall_clock(&self) -> Option<Duration> {
         None
@@ -138,7 +154,7 @@ pub trait Node: fmt::Debug + Send + Sync {
     /// whichever server was the node. `None`: it has not watched that clock.
     ///
     /// A node that was sealed before it restarted comes back at once only where its clock was
-    /// watched for as long as any lease lasts: otherwise it may have ended some too early.
+    /// watched across the restart: otherwise it may have ended leases too early.
     fn clock_watched_since(&self) -> Option<Instant> {
         None
     }

@@ -27,8 +27,10 @@ use std::time::Duration;
 pub use change::Change;
 pub use force::ForceOutlook;
 pub use plan::{Detour, Moves, Plan};
+pub use seal::Sealed;
 
 pub use crate::proto::membership::raise::{RaiseLimit, RaiseRefusal};
+pub use crate::proto::membership::seal_gate::SealBlocker;
 
 use crate::clock::{self, Allowance};
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
@@ -45,13 +47,13 @@ use crate::proto::node::message::{NodeState, NodeStatus, Reply, Request, ViewId}
 use crate::rebalancer::executor::Executor;
 
 /// How long nodes may block a change before the call gives up.
-const PATIENCE: Duration = Duration::from_secs(30);
+const DEFAULT_PATIENCE: Duration = Duration::from_secs(30);
 
 /// Plans changes of membership and carries them out; see the [module](self).
 #[derive(Clone, Debug)]
 pub struct Rebalancer {
     leases: Arc<Leases>,
-    patience: Duration,
+    patience: Option<Duration>,
     fenced: BTreeSet<String>,
     risks: force::Risks,
 }
@@ -87,6 +89,8 @@ pub enum Phase {
     Renewing,
     /// These nodes block the change.
     Blocked(Vec<(String, Obstacle)>),
+    /// A seal waits for these nodes.
+    Queued(Vec<(String, SealBlocker)>),
 }
 
 /// The result of a change.
@@ -190,14 +194,22 @@ pub enum RebalanceError {
         /// Their names.
         nodes: Vec<String>,
     },
-    /// Nodes block the change. What was done so far stays; `resume` continues.
-    #[error("{} the change: {}; fix that and resume, or abort", blocking(nodes.len()), obstacles(nodes))]
+    /// Nodes block the change or the seal. What was done so far stays; `resume` continues a
+    /// change.
+    #[error("{} the operation: {}", blocking(nodes.len()), obstacles(nodes))]
     Blocked {
         /// The nodes, and why.
         nodes: Vec<(String, Obstacle)>,
     },
-    /// Too few nodes vote. What was done so far stays; `resume` continues.
-    #[error("{voted} nodes voted, {needed} are needed: {}", Causes(causes))]
+    /// [`Rebalancer::prepare_restart`]: its timeout has passed. The server must not stop.
+    #[error("timed out before the seal: {}", obstacles(nodes))]
+    SealTimedOut {
+        /// The nodes that the seal waited for, and why.
+        nodes: Vec<(String, SealBlocker)>,
+    },
+    /// Too few nodes vote. What was done so far stays; `resume` continues. Without `causes`, a
+    /// seal was refused because too few nodes would be left to vote.
+    #[error("{}", too_few_votes(*voted, *needed, causes))]
     TooFewVotes {
         /// Nodes that voted.
         voted: usize,
@@ -245,7 +257,7 @@ impl Rebalancer {
     pub(crate) fn new(leases: Arc<Leases>) -> Self {
         Self {
             leases,
-            patience: PATIENCE,
+            patience: None,
             fenced: BTreeSet::new(),
             risks: force::Risks::default(),
         }
@@ -255,7 +267,7 @@ impl Rebalancer {
     /// half a minute.
     #[must_use]
     pub fn patience(mut self, patience: Duration) -> Self {
-        self.patience = patience;
+        self.patience = Some(patience);
         self
     }
 
@@ -518,6 +530,18 @@ impl Rebalancer {
     }
 }
 
+fn too_few_votes(voted: usize, needed: usize, causes: &[NodeCause]) -> String {
+    if !causes.is_empty() {
+        return format!(
+            "{voted} nodes voted, {needed} are needed: {}",
+            Causes(causes)
+        );
+    }
+    format!(
+        "nothing was sealed: a majority of the nodes ({needed}) must keep serving to record that a seal was used, and {voted} would; otherwise a snapshot that is loaded twice would grant a lock twice. With fewer than three nodes, set `durable = true` (appendonly yes, appendfsync always) and restart without a seal"
+    )
+}
+
 fn blocking(nodes: usize) -> &'static str {
     if nodes == 1 {
         "a node blocks"
@@ -539,7 +563,7 @@ impl fmt::Display for Author<'_> {
     }
 }
 
-fn obstacles(nodes: &[(String, Obstacle)]) -> String {
+fn obstacles(nodes: &[(String, impl fmt::Display)]) -> String {
     let each = nodes
         .iter()
         .map(|(node, obstacle)| format!("{node} {obstacle}"));
@@ -555,6 +579,7 @@ impl fmt::Display for Phase {
             Self::Settling => f.write_str("settling"),
             Self::Renewing => f.write_str("renewing"),
             Self::Blocked(nodes) => write!(f, "blocked: {}", obstacles(nodes)),
+            Self::Queued(nodes) => write!(f, "waiting: {}", obstacles(nodes)),
         }
     }
 }

@@ -543,7 +543,7 @@ static MODEL: LazyLock<String> = LazyLock::new(|| {
 
 fn exists(named: &Named<'_>) -> bool {
     match named {
-        Named::Scenario(name) => ["Scenario", "Crowd"]
+        Named::Scenario(name) => ["Scenario", "Crowd", "Sealers"]
             .iter()
             .any(|kind| MODEL.contains(&format!("const {name}: {kind} = "))),
         Named::Property(name) => MODEL.contains(&format!("Self::{name} => ")),

@@ -1,8 +1,9 @@
 //! Worlds in which most members lose their data, and in which every claim must
 //! hold.
 
+use crate::cluster::Plan;
 use crate::properties::{Claim, Seen};
-use crate::scenario::{Aim, Loss, Scenario};
+use crate::scenario::{Aim, Loss, Scenario, Source};
 use crate::scenarios::{BASE, each_holds};
 
 /// The owner and another of three are lost, one after the other; the third
@@ -137,7 +138,66 @@ pub(crate) const NEVER_STUCK: Scenario = Scenario {
     ..OWNER_LOST
 };
 
+const ONLY_NODE_1: Plan = Plan {
+    nodes: (1, 2),
+    replicas: 1,
+    max_ttl: 1,
+    view_lease: 1,
+};
+
+/// The only old node is lost while another takes its place. The end of the change may have been
+/// decided, and reach the new node at any time.
+pub(crate) const LOST_IN_CHANGE: Scenario = Scenario {
+    name: "majority lost in a change",
+    nodes: 1,
+    spares: 1,
+    joint: Some(ONLY_NODE_1),
+    horizon: 4,
+    losses: 1,
+    losable: &[0],
+    coordinators: &[&[Aim::Reach(ONLY_NODE_0, ONLY_NODE_1)]],
+    ballots: &[1],
+    sources: &[Source::Urls(Plan {
+        nodes: (0, 2),
+        ..ONLY_NODE_1
+    })],
+    sights: &[Seen::Granted, Seen::GrantedJoint, Seen::Moved],
+    ..OWNER_LOST
+};
+
+const ONLY_NODE_0: Plan = Plan {
+    nodes: (0, 1),
+    ..ONLY_NODE_1
+};
+
+const THREE_NODES: Plan = Plan {
+    nodes: (0, 3),
+    ..ONLY_NODE_1
+};
+
+const ONLY_NODE_3: Plan = Plan {
+    nodes: (3, 4),
+    ..ONLY_NODE_1
+};
+
+/// Two of three old nodes are lost when the cluster may have moved to a fourth. The third has
+/// accepted the change, and may never have served it.
+pub(crate) const LOST_AFTER_CHANGE: Scenario = Scenario {
+    name: "majority lost after a change",
+    spares: 1,
+    horizon: 4,
+    coordinators: &[&[Aim::Reach(THREE_NODES, ONLY_NODE_3)]],
+    ballots: &[2],
+    is_prepared: true,
+    prompt: &[0, 1, 3],
+    sources: &[Source::Urls(THREE_NODES)],
+    sights: &[Seen::Granted, Seen::GrantedJoint, Seen::Moved],
+    ..OWNER_LOST
+};
+
 each_holds! {
+    a_majority_lost_in_a_change_breaks_no_claim: LOST_IN_CHANGE,
+    a_majority_lost_after_a_change_breaks_no_claim: LOST_AFTER_CHANGE,
     a_majority_with_the_owner_lost_breaks_no_claim: OWNER_LOST,
     #[ignore = "minutes: scripts/model.sh"]
     a_majority_lost_under_extends_breaks_no_claim: OWNER_LOST_EXTENDS,

@@ -27,6 +27,7 @@
 //! * `transfer`, `transferred`: leases that are handed over, and their worlds
 //! * `restarts`: nodes that an operator restarts one after the other
 //! * `sealed`: nodes that are sealed before that
+//! * `sealers`: callers that seal nodes at the same time, a world of their own
 //! * `graced`: worlds in which nobody gets the key for a while after a lapse
 //! * `hasty`: worlds in which a lease ends amid an extend
 //! * `wider`: the same within wider bounds, on demand
@@ -70,6 +71,7 @@ mod retention;
 mod scenario;
 mod scenarios;
 mod sealed;
+mod sealers;
 mod shared;
 mod sharing;
 mod starter;

@@ -27,7 +27,8 @@ use crate::forgotten::{APART, CONFIGURED, FLUSHED, PROMOTED, RIVAL_NEWCOMERS};
 use crate::graced::{GRACE, GRACE_OF_THREE};
 use crate::hasty::{HASTY, HASTY_RETAINED};
 use crate::losses::{
-    NEVER_STUCK, OWNER_LAST, OWNER_LEFT, OWNER_LOST, REPLICAS_LOST, RIVAL_STARTS, RIVAL_VIEWS,
+    LOST_AFTER_CHANGE, LOST_IN_CHANGE, NEVER_STUCK, OWNER_LAST, OWNER_LEFT, OWNER_LOST,
+    REPLICAS_LOST, RIVAL_STARTS, RIVAL_VIEWS,
 };
 use crate::pipelined::{PARTS, PARTS_VIEWS};
 use crate::restarts::RESTARTS;
@@ -230,6 +231,8 @@ each_is_caught! { Mutant;
     without_the_view_lease_in_a_forced_start: NoViewLeaseInRestart in FORCED_START,
     with_the_epoch_of_one_slow_clock: SlowestClock in SLOW_CLOCK,
     with_the_epoch_of_slow_clocks: SlowestClock in SLOW_CLOCKS,
+    with_joining_nodes_left_running: JoiningNodesIgnored in LOST_IN_CHANGE,
+    with_an_accepted_change_ignored: JoiningNodesIgnored in LOST_AFTER_CHANGE,
     with_a_restamp_after_lost_writes: RestampAfterLoss in DURABLE,
 }
 
@@ -242,5 +245,15 @@ mod permits {
         with_the_number_of_permits_of_another_view: LimitOfBefore in PERMITS_FEWER,
         with_permits_that_are_granted_in_part: GrantedInPart in PERMITS,
         with_a_release_of_another_permit: ReleaseOfFirst in PERMITS,
+    }
+}
+
+/// Mutants of the world of parallel seals.
+mod sealers {
+    use crate::sealers::{PARALLEL_SEALS, SealMutant, is_caught};
+
+    each_is_caught! { SealMutant;
+        with_a_promise_of_the_sealed_node_only: OwnPromiseOnly in PARALLEL_SEALS,
+        with_a_seal_under_a_preempted_ballot: SealIgnoresPromise in PARALLEL_SEALS,
     }
 }

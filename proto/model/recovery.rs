@@ -118,7 +118,7 @@ impl<'a> Recovery<'a> {
         if vote_outlook != VoteOutlook::StartsAnew || self.model.scenario.is(Mutant::NoNewStart) {
             return;
         }
-        let homes: Vec<usize> = view.deciders().map(|node| home(&view, node)).collect();
+        let homes: Vec<usize> = view.members().map(|node| home_of(&node.name)).collect();
         let mut goal = bootstrap::Goal::restart(&view, Duration::ZERO);
         goal.requirements.epoch = self.known;
         let servers = homes
@@ -128,7 +128,7 @@ impl<'a> Recovery<'a> {
         let Some(next) = self.bootstrap(bootstrap, &homes) else {
             return;
         };
-        for &home in &homes {
+        for home in next.members().map(|node| home_of(&node.name)) {
             faults::adopt(&mut self.nodes[home], &next, home);
         }
         let next = Arc::new(next);
@@ -150,6 +150,8 @@ impl<'a> Recovery<'a> {
                     continue;
                 }
                 Step::Observe => {}
+                // This starter knows the latest view already.
+                Step::AskJoining(_) => bootstrap.on_joining_nodes(None),
                 Step::Wait(until) => now = until,
                 Step::Adopt(view) => return Some(*view),
                 Step::Stop(_) => return None,

@@ -454,4 +454,6 @@ pub(crate) enum Mutant {
     SlowestClock,
     /// A server is re-stamped although it lost writes.
     RestampAfterLoss,
+    /// A bootstrap neither stops nor asks the nodes that a change adds.
+    JoiningNodesIgnored,
 }

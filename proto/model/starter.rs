@@ -90,6 +90,17 @@ fn ask(table: &LockTable, now: Instant, request: &Request) -> Reply {
     table.clone().apply(now, request)
 }
 
+/// The latest view that any of the servers serves or has stored.
+fn latest_document<'a>(tables: impl Iterator<Item = &'a LockTable>) -> Option<View> {
+    let views = tables.filter_map(|table| {
+        let Reply::Document(document) = ask(table, at(0), &Request::Document) else {
+            return None;
+        };
+        Some(stored_view(&document?).unwrap())
+    });
+    views.max_by_key(View::id)
+}
+
 impl Explored {
     fn source(&self, who: usize) -> Source {
         let source = self.scenario.sources.get(who);
@@ -185,13 +196,7 @@ impl Explored {
         if is_erased || is_ignored {
             return None;
         }
-        let stored = world.nodes[plan.homes()].iter().filter_map(|table| {
-            let Reply::Document(document) = ask(table, at(0), &Request::Document) else {
-                return None;
-            };
-            Some(stored_view(&document?).unwrap())
-        });
-        stored.max_by_key(View::id).map(Arc::new)
+        latest_document(world.nodes[plan.homes()].iter().map(|table| &**table)).map(Arc::new)
     }
 
     fn restart_goal(
@@ -206,7 +211,12 @@ impl Explored {
         }
         let goal = self.mutated(Goal::restart(view, min_wait), view);
         let first = home(view, view.deciders().next()?);
-        Some((goal, first..first + view.deciders().len()))
+        let count = if self.scenario.is(Mutant::JoiningNodesIgnored) {
+            view.deciders().len()
+        } else {
+            view.len()
+        };
+        Some((goal, first..first + count))
     }
 
     /// Shortens the wait of `goal`, which follows `view`, if the scenario's mutant does.
@@ -267,6 +277,12 @@ impl Explored {
             }
         }
         let fresh = || format!("cluster-{who}-{tries}").into();
+        if let Step::AskJoining(nodes) = run.bootstrap.next(fresh).unwrap() {
+            let homes = nodes.iter().map(|node| home_of(&node.name));
+            let is_asked = !self.scenario.is(Mutant::JoiningNodesIgnored);
+            let latest = latest_document(homes.map(|home| &*world.nodes[home]));
+            run.bootstrap.on_joining_nodes(latest.filter(|_| is_asked));
+        }
         if self.stop_replaced_server(world) {
             run.bootstrap.restart_wait();
         }
@@ -280,7 +296,7 @@ impl Explored {
             Step::Stop(reason) => {
                 self.see(match reason {
                     StopReason::LargerCluster(_) | StopReason::ClocksDisagree(_) => Seen::Refused,
-                    StopReason::Superseded | StopReason::ChangeAccepted => Seen::Disturbed,
+                    StopReason::Superseded => Seen::Disturbed,
                 });
                 Stage::Idle
             }

@@ -14,6 +14,8 @@ pub mod quarantine_record;
 pub mod raise;
 mod requests;
 pub mod seal;
+pub mod seal_gate;
+pub mod settling;
 pub mod shortfall;
 mod takeback;
 pub mod topology;

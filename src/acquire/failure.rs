@@ -36,9 +36,9 @@ impl FailedAttempt {
     pub(crate) fn of(lease: &Lease, denied: Denied) -> Self {
         let view_nodes = &lease.view_nodes;
         let refusals = &denied.refusals;
-        let is_outdated = refusals
-            .iter()
-            .any(|(node, refusal)| refusal.is_stale() && !view_nodes.is_returning(*node));
+        let is_outdated = refusals.iter().any(|(node, refusal)| {
+            matches!(refusal, Refusal::Stale(serving) if view_nodes.is_news(*node, *serving))
+        });
         let placement = lease.read(|tenure| tenure.base().placement);
         let is_silence = is_silence(lease, &placement, &denied);
         let conflict = Conflict::of(&placement, denied.granted, refusals);

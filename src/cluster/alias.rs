@@ -20,7 +20,7 @@ use crate::node::{self, Interest, Node, RecallSink, ReplyTo, Watch};
 use crate::proto::lease::{Key, RecallId};
 use crate::proto::membership::identity::{AliasEvidence, identifies, is_listed, rejects_alias};
 use crate::proto::membership::view::View;
-use crate::proto::node::message::{NodeStatus, Reply, Request, ViewId};
+use crate::proto::node::message::{NodeError, NodeState, NodeStatus, Reply, Request, ViewId};
 use crate::proto::time::Instant;
 use crate::telemetry::events;
 
@@ -187,6 +187,14 @@ impl Node for AliasedNode {
 
     fn reconnect_if_older(&self, time: Instant) -> bool {
         self.current().reconnect_if_older(time)
+    }
+
+    fn reconnected(&self, time: Instant) -> BoxFuture<'_, ()> {
+        self.current().reconnected(time)
+    }
+
+    fn state_age(&self, state: NodeState) -> BoxFuture<'_, Result<Option<Duration>, NodeError>> {
+        self.current().state_age(state)
     }
 
     fn wall_clock(&self) -> Option<Duration> {

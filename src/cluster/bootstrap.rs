@@ -12,11 +12,14 @@ use crate::clock::{self, Allowance};
 use crate::cluster::failover::stop_former_primaries;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::progress::Listener;
+use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::{ClusterSnapshot, STEP_TIMEOUT, ask_all, send_all};
 use crate::error::{Cause, Error, NodeCause};
 use crate::node;
 use crate::proto::membership::bootstrap::{Bootstrap, Goal, History, Report, Step, StopReason};
+use crate::proto::membership::identity::stored_view;
 use crate::proto::membership::new_start::RestartObstacle;
+use crate::proto::membership::topology::Node;
 use crate::proto::membership::transition::adopt;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, NodeStatus, Reply, Request};
@@ -65,6 +68,7 @@ pub(crate) async fn run(
     goal: Goal,
     servers: &[NodeHandle],
     statuses: Vec<NodeStatus>,
+    registry: &NodeRegistry,
     audience: Audience<'_>,
     mut on_wait: impl FnMut(Duration),
 ) -> Result<Outcome, Error> {
@@ -93,6 +97,13 @@ pub(crate) async fn run(
                 bootstrap.on_reply(clock::now(), index, &request, &reply);
                 if !matches!(reply, Reply::Done | Reply::Promised(_)) {
                     clock::sleep_until(clock::now() + RETRY_DELAY.mul_f64(rand::random())).await;
+                }
+                continue;
+            }
+            Step::AskJoining(nodes) => {
+                match ask_joining(&nodes, registry).await? {
+                    Ok(latest) => bootstrap.on_joining_nodes(latest),
+                    Err(silent) => return Ok(Outcome::Refused(silent)),
                 }
                 continue;
             }
@@ -195,6 +206,32 @@ fn reports(
     reports.collect()
 }
 
+/// Returns the latest view that `nodes` serve or have stored, or one that does not answer.
+async fn ask_joining(
+    nodes: &[Node],
+    registry: &NodeRegistry,
+) -> Result<Result<Option<View>, NodeCause>, Error> {
+    let handles = nodes
+        .iter()
+        .map(|it| registry.member(&it.name, &it.address));
+    let handles = handles.collect::<Result<Vec<_>, _>>()?;
+    let mut latest: Option<View> = None;
+    for (handle, answer) in handles
+        .iter()
+        .zip(ask_all(&handles, |_| Request::Document).await)
+    {
+        match answer {
+            Ok(Reply::Document(Some(document))) => {
+                let views = latest.into_iter().chain([stored_view(&document)?]);
+                latest = views.max_by_key(View::id);
+            }
+            Ok(_) => {}
+            Err(error) => return Ok(Err(refusal(handle, error))),
+        }
+    }
+    Ok(Ok(latest))
+}
+
 async fn check_for_failover(bootstrap: &mut Bootstrap, servers: &[NodeHandle]) {
     let stopped = stop_former_primaries(servers).await;
     if stopped.was_serving {
@@ -245,7 +282,6 @@ async fn hand_out(view: View, servers: &[NodeHandle]) -> Result<Outcome, Error> 
 fn stopped(reason: StopReason, servers: &[NodeHandle]) -> Result<Outcome, Error> {
     let detail = match reason {
         StopReason::Superseded => return Ok(Outcome::Interrupted),
-        StopReason::ChangeAccepted => return Ok(Outcome::NeedsOperator(RestartObstacle::Passage)),
         StopReason::LargerCluster(index) => format!(
             "node {} has lost its data, and waits to be readmitted to a cluster that has more nodes than this process names: connect to another node of that cluster as well, or better to all of them; if that cluster is gone for good, empty this server",
             servers[index].name

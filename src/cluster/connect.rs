@@ -130,7 +130,7 @@ async fn round(options: &mut ConnectOptions, registry: &NodeRegistry) -> Result<
         Some(known) if !continues_force(options, &snapshot) => known,
         forced => {
             return match snapshot.complete().filter(|_| !is_served) {
-                Some(statuses) => first_start(options, forced.as_ref(), &seeds, statuses).await,
+                Some(statuses) => first_start(options, forced.as_ref(), registry, statuses).await,
                 None => Ok(Round::silent(&snapshot)),
             };
         }
@@ -171,7 +171,7 @@ fn continues_force(options: &ConnectOptions, snapshot: &ClusterSnapshot<'_>) -> 
 async fn first_start(
     options: &ConnectOptions,
     forced: Option<&View>,
-    seeds: &[NodeHandle],
+    registry: &NodeRegistry,
     statuses: Vec<NodeStatus>,
 ) -> Result<Round, Error> {
     if options.init == Init::Never {
@@ -181,14 +181,14 @@ async fn first_start(
     }
     options.topology.check_new().map_err(ConfigError::from)?;
     // Nothing was locked before on in-memory nodes.
-    let is_embedded = seeds.iter().all(|seed| seed.node.is_embedded());
+    let is_embedded = registry.seeds().iter().all(|seed| seed.node.is_embedded());
     let is_unused = options.init == Init::Now || is_embedded;
     let topology = options.topology.clone();
     let goal = match forced {
         Some(view) => Goal::finish_force(view, topology),
         None => Goal::first(topology, options.on_mismatch.is_some(), is_unused),
     };
-    start(options, goal, seeds, statuses).await
+    start(options, goal, registry, statuses).await
 }
 
 /// Restarts the cluster of the `stored` view with the file's topology. `None` if the stored
@@ -206,7 +206,7 @@ async fn restart_as_configured(
     let is_unchanged =
         snapshot.check()?.newest().is_none() && snapshot.later_view(stored).await?.is_none();
     Ok(Some(match snapshot.complete().filter(|_| is_unchanged) {
-        Some(statuses) => start(options, goal, &seeds, statuses).await?,
+        Some(statuses) => start(options, goal, registry, statuses).await?,
         None => Round::Changed,
     }))
 }
@@ -230,12 +230,13 @@ fn configured_goal(options: &ConnectOptions, stored: &View, seeds: &[NodeHandle]
 async fn start(
     options: &ConnectOptions,
     goal: Goal,
-    seeds: &[NodeHandle],
+    registry: &NodeRegistry,
     statuses: Vec<NodeStatus>,
 ) -> Result<Round, Error> {
-    let outcome = bootstrap::run(goal, seeds, statuses, audience(options), drop).await?;
+    let seeds = registry.seeds();
+    let outcome = bootstrap::run(goal, &seeds, statuses, registry, audience(options), drop).await?;
     Ok(match outcome {
-        Outcome::Started(view) => Round::Connected(view, seeds.to_vec()),
+        Outcome::Started(view) => Round::Connected(view, seeds),
         Outcome::Refused(cause) => Round::Refused(cause),
         Outcome::Interrupted | Outcome::NeedsOperator(_) => Round::Changed,
     })
@@ -314,7 +315,7 @@ async fn join(
             if !is_current {
                 config_check::refuse_divergence(&known, &registry.seeds())?;
             }
-            return join_by_restart(options, known, handles, !is_current).await;
+            return join_by_restart(options, known, registry, !is_current).await;
         }
         // Nodes that are behind receive the view here.
         driver::spread(&known, &handles, &[]);
@@ -325,11 +326,12 @@ async fn join(
 async fn join_by_restart(
     options: &ConnectOptions,
     known: View,
-    mut handles: Vec<NodeHandle>,
+    registry: &NodeRegistry,
     may_be_outdated: bool,
 ) -> Result<Round, Error> {
+    let mut handles = registry.members(&known)?;
     let goal = options.restart_goal(&known, may_be_outdated);
-    let outcome = restart(&known, &handles, goal, audience(options)).await?;
+    let outcome = restart(&known, &handles, goal, registry, audience(options)).await?;
     Ok(match outcome {
         Outcome::Started(view) => {
             handles.truncate(view.len());
@@ -350,6 +352,7 @@ pub(crate) async fn restart(
     view: &View,
     handles: &[NodeHandle],
     goal: Goal,
+    registry: &NodeRegistry,
     audience: Audience<'_>,
 ) -> Result<Outcome, Error> {
     let snapshot = ClusterSnapshot::of(handles).await;
@@ -359,16 +362,14 @@ pub(crate) async fn restart(
             .is_none_or(|newest| newest.epoch <= view.id().epoch)
         && snapshot.later_view(view).await?.is_none()
         && snapshot.started_apart(view).await.is_none();
-    let Some(mut statuses) = snapshot.check()?.complete().filter(|_| is_lost) else {
+    let Some(statuses) = snapshot.check()?.complete().filter(|_| is_lost) else {
         return Ok(Outcome::Interrupted);
     };
     if let Some(node) = snapshot.member_of_other_cluster(view).await {
         return Ok(Outcome::NeedsOperator(RestartObstacle::Foreign(node)));
     }
-    // Of a joint view, only the old topology is restarted.
-    let members = &handles[..view.deciders().len()];
-    statuses.truncate(members.len());
-    bootstrap::run(goal, members, statuses, audience, drop).await
+    // T6: of a joint view the old topology is restarted, and the joining nodes are stopped too.
+    bootstrap::run(goal, handles, statuses, registry, audience, drop).await
 }
 
 /// Returns true if waiting cannot make the node accept a bootstrap.

@@ -18,7 +18,6 @@ use crate::proto::membership::topology::TopologyError;
 use crate::proto::membership::transition::{Move, Transition, adopt, adopt_under};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{NodeError, Nonce, Reply, Request};
-use crate::proto::time::Instant;
 use crate::runtime::random::fresh_nonce;
 use crate::telemetry::events;
 
@@ -36,23 +35,16 @@ pub(crate) struct Stepped {
 /// A member of an earlier view, with its nonce there.
 pub(crate) type Former = (NodeHandle, Nonce);
 
-/// Records the reports of `handles`. A node with a `trusted` nonce was sealed, and its server
-/// has run on: its clock need not have been watched.
+/// Records the reports of `handles`.
 pub(crate) fn observe(
     transition: &mut Transition,
     handles: &[NodeHandle],
     snapshot: &ClusterSnapshot<'_>,
-    trusted: &[Nonce],
 ) {
     let now = clock::now();
     for (handle, status) in handles.iter().zip(&snapshot.statuses) {
         transition.saw(now, &handle.name, status.clone());
-        let nonce = status.as_ref().and_then(|status| status.nonce.as_ref());
-        let since = match nonce.is_some_and(|nonce| trusted.contains(nonce)) {
-            true => Some(Instant::default()),
-            false => handle.node.clock_watched_since(),
-        };
-        transition.watched(&handle.name, since);
+        transition.watched(&handle.name, handle.node.clock_watched_since());
     }
 }
 

@@ -50,8 +50,7 @@ pub(crate) struct ViewNodes {
     /// When the router switched to this view.
     pub(crate) created_at: Instant,
     pub(crate) confirmations: Confirmations,
-    /// Nodes that lost their data, and when they may be readmitted.
-    pub(crate) returning: Mutex<Vec<(NodeIndex, Instant)>>,
+    pub(crate) returning: Mutex<Vec<Returning>>,
     /// Why a vote cannot readmit nodes, as of the last refresh.
     outlook: Mutex<Option<Outlook>>,
     /// Nodes that answer, and whose servers refuse what would let the cluster serve again.
@@ -162,8 +161,8 @@ impl ViewNodes {
 
     /// Records which nodes lost their data, and when each may be readmitted. Nothing is asked
     /// of them before.
-    pub(crate) fn expect_back(&self, returning: Vec<(NodeIndex, Instant)>) {
-        let is_back = |node| returning.iter().any(|(back, _)| *back == node);
+    pub(crate) fn expect_back(&self, returning: Vec<Returning>) {
+        let is_back = |node| returning.iter().any(|back| back.node == node);
         self.refusing.lock().retain(|(node, _)| !is_back(*node));
         *self.returning.lock() = returning;
     }
@@ -192,7 +191,9 @@ impl ViewNodes {
             self.confirmations.saw(from, t0);
         }
         match answer {
-            Ok(Reply::Stale(serving)) if !self.is_past(*serving) && !self.is_returning(from) => {
+            Ok(Reply::Stale(serving))
+                if !self.is_past(*serving) && self.is_news(from, *serving) =>
+            {
                 self.refresh.wake();
             }
             Ok(Reply::Granted { counter } | Reply::Permits { counter, .. })
@@ -228,10 +229,11 @@ impl ViewNodes {
         newest.is_some_and(|newest| serving.is_some_and(|view| view.epoch <= newest))
     }
 
-    /// Whether `node` is known to have lost its data, and is waited for.
-    pub(crate) fn is_returning(&self, node: NodeIndex) -> bool {
-        let returning = self.returning.lock();
-        returning.iter().any(|(other, _)| *other == node)
+    /// Returns true unless `node` is known to wait for its readmission, and still does although it
+    /// serves `serving`.
+    pub(crate) fn is_news(&self, node: NodeIndex, serving: Option<ViewId>) -> bool {
+        serving.is_some_and(|view| view.epoch > self.view.id().epoch)
+            || self.returning.lock().iter().all(|other| other.node != node)
     }
 
     /// How long a node may take to answer about a lease of `ttl`: as configured,
@@ -297,9 +299,12 @@ impl ViewNodes {
             return Some(Cause::KeptOut(outlook.with_remaining()));
         }
         let returning = self.returning.lock();
-        let (_, at) = returning.iter().find(|(other, _)| *other == node)?;
-        Some(Cause::Quarantined {
-            remaining: at.saturating_since(clock::now()),
+        let returning = returning.iter().find(|other| other.node == node)?;
+        let remaining = returning.due.saturating_since(clock::now());
+        Some(if returning.is_sealed {
+            Cause::Sealed
+        } else {
+            Cause::Quarantined { remaining }
         })
     }
 
@@ -323,6 +328,16 @@ impl ViewNodes {
             causes: self.causes(refusals),
         }
     }
+}
+
+/// A member that waits for its readmission.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Returning {
+    pub(crate) node: NodeIndex,
+    /// When it is readmitted at the latest.
+    pub(crate) due: Instant,
+    /// Whether it was sealed, and has lost no data.
+    pub(crate) is_sealed: bool,
 }
 
 /// The state of a cluster that cannot vote.

@@ -1,7 +1,11 @@
 //! When a router looks at its cluster, and when it proposes a view.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_core::future::BoxFuture;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use ringlock_ring::NodeIndex;
 
 use crate::clock;
@@ -25,9 +29,6 @@ pub(crate) const STAND_BY: Duration = Duration::from_secs(1);
 
 /// The same for a view that readmits a sealed node, or starts the wait of a lost one.
 const BRIEF_STAND_BY: Duration = Duration::from_millis(50);
-
-/// The time between two checks while a node is sealed or restarts.
-const SEALED_PACE: Duration = Duration::from_millis(50);
 
 /// A router's turn to propose a view that is due.
 #[derive(Debug, Default)]
@@ -70,12 +71,28 @@ pub(crate) fn stand_by(view: &View, next: &View) -> Duration {
 }
 
 /// When to check without a request: before the confirmation of the view expires, at
-/// a random time that differs between routers. Sooner where a node is about to come back.
-pub(crate) fn idle_until(view_nodes: &ViewNodes, transition: &Transition) -> Instant {
-    let now = clock::now();
-    if transition.awaits_sealed(now) {
-        return now + SEALED_PACE;
-    }
+/// a random time that differs between routers.
+pub(crate) fn idle_until(view_nodes: &ViewNodes) -> Instant {
     let half = view_nodes.view.view_lease() / 2;
-    now + half - half.mul_f64(rand::random::<f64>() / 5.0)
+    clock::now() + half - half.mul_f64(rand::random::<f64>() / 5.0)
+}
+
+/// Returns a future that completes when a member that is sealed may have restarted or failed
+/// over after `since`. The servers get no request for this.
+pub(crate) fn sealed_node_returns(
+    view_nodes: &ViewNodes,
+    transition: &Transition,
+    since: Instant,
+) -> BoxFuture<'static, ()> {
+    let handles = view_nodes.handles().iter();
+    let sealed = handles.filter(|handle| transition.is_sealed(&handle.name));
+    let mut returns: FuturesUnordered<_> = sealed
+        .map(|handle| Arc::clone(&handle.node))
+        .map(|node| async move { node.reconnected(since).await })
+        .collect();
+    Box::pin(async move {
+        if returns.next().await.is_none() {
+            std::future::pending::<()>().await;
+        }
+    })
 }

@@ -16,9 +16,11 @@ use crate::cluster::connect;
 use crate::cluster::driver;
 use crate::cluster::locked_out;
 use crate::cluster::membership::Membership;
-use crate::cluster::nodes::{NodeHandle, Outlook, ViewNodes};
+use crate::cluster::nodes::{NodeHandle, Outlook, Returning, ViewNodes};
 use crate::cluster::options::ConnectOptions;
-use crate::cluster::pace::{PACE, SLOWEST, STAND_BY, Turn, idle_until, stand_by};
+use crate::cluster::pace::{
+    PACE, SLOWEST, STAND_BY, Turn, idle_until, sealed_node_returns, stand_by,
+};
 use crate::cluster::progress::{ConnectProgress, Listener};
 use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
@@ -100,10 +102,16 @@ impl Reconciler {
             return;
         };
         let mut transition = Transition::new(Goal::Keep, Arc::clone(&view_nodes.view));
-        let mut due = idle_until(&view_nodes, &transition);
-        let mut fruitless = 0;
+        let mut due = idle_until(&view_nodes);
+        let (mut fruitless, mut looked_at) = (0, clock::now());
         drop(view_nodes);
         loop {
+            let Some(view_nodes) = self.view_nodes() else {
+                return;
+            };
+            let node_returns = sealed_node_returns(&view_nodes, &transition, looked_at);
+            drop(view_nodes);
+            let mut has_returned = false;
             let is_wanted = tokio::select! {
                 Some(started) = self.start.join_next() => {
                     if !self.has_news(started) {
@@ -112,6 +120,11 @@ impl Reconciler {
                     true
                 }
                 is_wanted = self.refresh.wanted(due) => is_wanted,
+                // A bootstrap does its own polling.
+                () = node_returns, if self.start.is_empty() => {
+                    has_returned = true;
+                    true
+                }
             };
             let Some(view_nodes) = self.view_nodes() else {
                 return;
@@ -120,7 +133,7 @@ impl Reconciler {
             let is_idle_look = !is_wanted && !self.turn.is_near();
             if is_idle_look && !self.start.is_empty() {
                 // The start looks whenever something is due.
-                due = idle_until(&view_nodes, &transition);
+                due = idle_until(&view_nodes);
                 continue;
             }
             let is_worn = self.refresh.worn_epoch() == view_nodes.view.id().epoch;
@@ -133,19 +146,19 @@ impl Reconciler {
                     .handles()
                     .iter()
                     .for_each(|handle| handle.meter.serves());
-                due = idle_until(&view_nodes, &transition);
+                due = idle_until(&view_nodes);
                 continue;
             }
             transition.moved(Arc::clone(&view_nodes.view));
             transition.renew(self.refresh.worn_epoch());
             self.refresh.begin();
-            let looked_at = clock::now();
+            looked_at = clock::now();
             let checked = self.look(&view_nodes, &mut transition).await;
             // Callers that expect a node back ask for no refresh, and would never see the error.
             let checked = checked.inspect_err(|_| view_nodes.expect_back(Vec::new()));
             let error = checked.as_ref().err().cloned();
             let next_step = checked.unwrap_or_default();
-            let is_fruitful = next_step.has_helped || next_step.newer.is_some();
+            let is_fruitful = has_returned || next_step.has_helped || next_step.newer.is_some();
             fruitless = match is_wanted && !is_fruitful {
                 true => SLOWEST.min(fruitless + 1),
                 false => 0,
@@ -159,12 +172,14 @@ impl Reconciler {
             due = next_step
                 .due
                 .unwrap_or(Instant::MAX)
-                .min(idle_until(&view_nodes, &transition));
+                .min(idle_until(&view_nodes));
             self.refresh.finish(next_step.has_helped, error);
+            let node_returns = sealed_node_returns(&view_nodes, &transition, looked_at);
             drop(view_nodes);
-            let next = looked_at + PACE * (1 << fruitless);
-            // Nothing that is due waits for that.
-            clock::sleep_until(next.min(due.max(looked_at + PACE))).await;
+            clock::sleep_until(looked_at + PACE).await;
+            // Nothing that is due waits for the longer pause after fruitless checks.
+            let next = due.min(looked_at + PACE * (1 << fruitless));
+            clock::within(Some(next), node_returns).await;
         }
     }
 
@@ -216,6 +231,10 @@ impl Reconciler {
         transition: &mut Transition,
     ) -> Result<NextStep, Error> {
         let known = view_nodes.view.id();
+        for (handle, node) in view_nodes.handles().iter().zip(0..) {
+            let served_at = view_nodes.confirmations.seen_at(NodeIndex::new(node));
+            transition.served_at(&handle.name, served_at);
+        }
         let is_starting = !self.start.is_empty();
         let snapshot = match check_members(view_nodes, &self.registry, is_starting).await? {
             Found::Later(view) => return self.follow(*view),
@@ -310,12 +329,13 @@ impl Reconciler {
         });
         let goal = self.options.restart_goal(&view_nodes.view, false);
         let (view, handles) = (Arc::clone(&view_nodes.view), view_nodes.handles().to_vec());
+        let registry = Arc::clone(&self.registry);
         self.start.spawn(async move {
             let audience = Audience {
                 listener: &listener,
                 is_waiting: false,
             };
-            connect::restart(&view, &handles, goal, audience).await
+            connect::restart(&view, &handles, goal, &registry, audience).await
         });
     }
 
@@ -326,7 +346,7 @@ impl Reconciler {
         transition: &mut Transition,
         snapshot: &ClusterSnapshot<'_>,
     ) {
-        driver::observe(transition, view_nodes.handles(), snapshot, &[]);
+        driver::observe(transition, view_nodes.handles(), snapshot);
         for (index, (handle, status)) in view_nodes
             .handles()
             .iter()
@@ -342,8 +362,13 @@ impl Reconciler {
             handle.meter.seen(status.as_ref(), view_nodes.view.id());
         }
         let returning = transition.returning();
-        let back = returning
-            .filter_map(|(name, at)| Some((view_nodes.view.index_of(name)?, at + STAND_BY)));
+        let back = returning.filter_map(|(name, at)| {
+            Some(Returning {
+                node: view_nodes.view.index_of(name)?,
+                due: at + STAND_BY,
+                is_sealed: transition.keeps_entries(name),
+            })
+        });
         view_nodes.expect_back(back.collect());
     }
 
@@ -358,6 +383,7 @@ impl Reconciler {
                     true => events::sealed(name, wait),
                     // It returns with its data.
                     false if wait.is_zero() => {}
+                    false if transition.keeps_entries(name) => events::unwatched(name, wait),
                     false => events::kept_out(name, wait),
                 }
             }

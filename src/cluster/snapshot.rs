@@ -293,7 +293,7 @@ impl<'p> ClusterSnapshot<'p> {
             let Some(view) = self.fetch(id).await else {
                 continue;
             };
-            if view.cluster() == known.cluster() || self.is_mostly_of(&view) {
+            if view.cluster() == known.cluster() || self.is_mostly_of(&view, known) {
                 return Some(view);
             }
             events::foreign(id);
@@ -384,7 +384,7 @@ impl<'p> ClusterSnapshot<'p> {
             if id.epoch <= known.id().epoch
                 && let Some(view) = self.fetch(id).await
                 && view.cluster() != known.cluster()
-                && self.is_mostly_of(&view)
+                && self.is_mostly_of(&view, known)
             {
                 return Some(view);
             }
@@ -410,13 +410,22 @@ impl<'p> ClusterSnapshot<'p> {
     }
 
     /// Whether most of the nodes belong to the cluster of `view`: they serve it, or are about
-    /// to.
-    fn is_mostly_of(&self, view: &View) -> bool {
+    /// to. The nodes that only join in `known` do not count, because a bootstrap leaves them out.
+    fn is_mostly_of(&self, view: &View, known: &View) -> bool {
         let belongs = |(handle, status): &(&NodeHandle, &NodeStatus)| {
             let node = view.index_of(&handle.name);
             node.is_some_and(|node| is_listed(view, node, status))
         };
-        self.answers().filter(belongs).count() >= majority(self.handles.len())
+        let is_counted = |handle: &NodeHandle| {
+            let node = known.index_of(&handle.name);
+            node.is_none_or(|node| node.get() < known.deciders().len())
+        };
+        let counted = self.handles.iter().filter(|it| is_counted(it)).count();
+        let members = self
+            .answers()
+            .filter(belongs)
+            .filter(|(it, _)| is_counted(it));
+        members.count() >= majority(counted)
     }
 
     /// The newest view that any node serves.

@@ -58,8 +58,10 @@ pub enum Cause {
     Gone,
     /// It serves another view.
     OtherView(ViewId),
-    /// It serves no view: it is new, or lost its data.
+    /// It serves no view: it is new, is sealed, or lost its data.
     NoView,
+    /// It was sealed for a planned restart, and returns by itself with its locks.
+    Sealed,
     /// It lost its data, and grants nothing until the locks that were on it have
     /// expired; then it returns by itself.
     Quarantined {
@@ -93,8 +95,11 @@ impl fmt::Display for Cause {
             ),
             Self::OtherView(view) => write!(f, "serves view {view}"),
             Self::NoView => f.write_str(
-                "serves no view: it lost its data, or is new; `ringlock status` shows what it waits for",
+                "serves no view: it is sealed, has restarted or is new; `ringlock status` shows what it waits for",
             ),
+            Self::Sealed => {
+                f.write_str("is sealed for a planned restart, and serves again after it")
+            }
             Self::Quarantined { remaining } if remaining.is_zero() => {
                 f.write_str("lost its data and is about to be readmitted")
             }
@@ -144,7 +149,9 @@ pub enum KeptOut {
 
 impl KeptOut {
     pub(crate) fn needs_force(obstacle: &impl fmt::Display) -> Self {
-        let reason = format!("{obstacle}: only an operator can continue, with `ringlock force`");
+        let reason = format!(
+            "{obstacle}: correct the node's url, or empty that server if no other cluster uses it"
+        );
         Self::NeedsForce { reason }
     }
 

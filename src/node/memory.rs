@@ -6,6 +6,7 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_core::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
@@ -13,7 +14,9 @@ use super::{Interest, Node, RecallSink, ReplyTo, Watch, WatchEvent, Watchers};
 use crate::clock;
 use crate::proto::lease::{Key, MAX_PERMITS, Permit, RecallId};
 use crate::proto::node::lock_table::LockTable;
-use crate::proto::node::message::{Incarnation, NodeError, NodeErrorKind, Reply, Request};
+use crate::proto::node::message::{
+    Incarnation, NodeError, NodeErrorKind, NodeState, Reply, Request,
+};
 use crate::proto::time::Instant;
 use crate::runtime::random;
 
@@ -39,6 +42,8 @@ struct State {
     condition: Condition,
     delay: Duration,
     requests: u64,
+    /// When the node last began to serve, or was quarantined.
+    state_since: Instant,
     /// The keys that callers wait for, and until when each note counts. At most
     /// twice as many as were noted within [`NOTE_LIFE`].
     notes: HashMap<Key, Instant>,
@@ -48,6 +53,22 @@ struct State {
 }
 
 impl State {
+    fn apply(&mut self, now: Instant, request: &Request) -> Reply {
+        if request.key().is_some() {
+            return self.table.apply(now, request);
+        }
+        let stage = |table: &mut LockTable| match table.apply(now, &Request::Status) {
+            Reply::Status(status) => Some(std::mem::discriminant(&status.standing())),
+            _ => None,
+        };
+        let before = stage(&mut self.table);
+        let reply = self.table.apply(now, request);
+        if stage(&mut self.table) != before {
+            self.state_since = now;
+        }
+        reply
+    }
+
     fn note(&mut self, key: &Key, now: Instant) {
         if self.notes.len() >= self.purge_at {
             self.notes.retain(|_, until| *until > now);
@@ -73,6 +94,7 @@ impl MemoryNode {
             condition: Condition::Up,
             delay: Duration::ZERO,
             requests: 0,
+            state_since: clock::now(),
             notes: HashMap::new(),
             purge_at: LEAST_NOTES,
             recalls: Vec::new(),
@@ -199,7 +221,7 @@ impl Node for MemoryNode {
         }
         state.requests += 1;
         let now = clock::now();
-        let answer = state.table.apply(now, &request);
+        let answer = state.apply(now, &request);
         drop(state);
         if condition == Condition::Up
             && let (Request::Release { key, .. }, Reply::Released) = (&request, &answer)
@@ -295,6 +317,11 @@ impl Node for MemoryNode {
 
     fn is_embedded(&self) -> bool {
         true
+    }
+
+    fn state_age(&self, _: NodeState) -> BoxFuture<'_, Result<Option<Duration>, NodeError>> {
+        let age = clock::now().saturating_since(self.state.lock().state_since);
+        Box::pin(std::future::ready(Ok(Some(age))))
     }
 
     /// It has the clock of this process.

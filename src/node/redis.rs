@@ -19,16 +19,20 @@ use tokio::task::JoinHandle;
 
 use self::codec::request::PendingRequest;
 use self::connection::address::Address;
+use self::connection::attempt::Attempt;
+use self::connection::data_age;
+use self::connection::exchange::Exchange;
 use self::connection::former_primaries::former_primaries;
-use self::connection::memory;
+use self::connection::state_age::StoredTime;
 use self::pipeline::state::Pipeline;
 use self::tracking::Tracker;
 use super::{Interest, Node, RecallSink, ReplyTo, Watch};
+use crate::clock;
 use crate::clock::paused::RealTime;
 use crate::config::node_url::foreign_fields;
 use crate::config::{Config, NodeConfig};
 use crate::proto::lease::{Key, RecallId};
-use crate::proto::node::message::Request;
+use crate::proto::node::message::{NodeError, NodeState, Request};
 use crate::proto::time::Instant;
 use crate::runtime::task;
 use crate::telemetry::events;
@@ -45,6 +49,15 @@ mod resp;
 mod tracking;
 
 pub use self::options::{Encoding, RedisOptions};
+
+/// How often a sealed node's connection is checked, which takes no request.
+const CONNECTION_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How often sentinels, or a Redis Cluster, are asked whether a sealed node has failed over.
+const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(300);
+
+/// How long a question on a connection of its own may take.
+const QUESTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A Redis or Valkey server as a lock node.
 pub struct RedisNode {
@@ -108,6 +121,24 @@ impl RedisNode {
         let address = reached_at(url, &options)?;
         Ok(Self::start(&node.name, address, options))
     }
+
+    /// Replaces the connection as soon as the address leads to another server. A former primary
+    /// keeps its connections for some seconds after a failover. Never completes.
+    async fn follow_failovers(&self) {
+        while self.address.is_located() {
+            clock::sleep_until(clock::now() + FAILOVER_POLL_INTERVAL).await;
+            let (asked_at, attempt) = (
+                clock::now(),
+                Attempt::until(clock::now() + QUESTION_TIMEOUT),
+            );
+            let found = attempt.limit(self.address.locate(&attempt)).await;
+            let (_, server) = self.pipeline.connection();
+            if matches!(found, Some(Ok(Some(primary))) if primary.endpoint() != server) {
+                self.pipeline.replace_connection(asked_at);
+            }
+        }
+        std::future::pending().await
+    }
 }
 
 /// Parses the URL of a node that will be connected to.
@@ -169,7 +200,7 @@ impl Node for RedisNode {
         &'a self,
         incarnation: &'a str,
     ) -> Pin<Box<dyn Future<Output = Option<Duration>> + Send + 'a>> {
-        Box::pin(memory::remembered(&self.address, incarnation))
+        Box::pin(data_age::remembered(&self.address, incarnation))
     }
 
     fn other_primaries(&self) -> BoxFuture<'_, Vec<Arc<dyn Node>>> {
@@ -185,6 +216,40 @@ impl Node for RedisNode {
 
     fn reconnect_if_older(&self, time: Instant) -> bool {
         self.pipeline.replace_connection(time)
+    }
+
+    fn reconnected(&self, time: Instant) -> BoxFuture<'_, ()> {
+        let is_reconnected = async move {
+            while self.pipeline.connection().0 < time {
+                clock::sleep_until(clock::now() + CONNECTION_POLL_INTERVAL).await;
+            }
+        };
+        Box::pin(async move {
+            tokio::select! {
+                () = is_reconnected => {}
+                () = self.follow_failovers() => {}
+            }
+        })
+    }
+
+    fn state_age(&self, state: NodeState) -> BoxFuture<'_, Result<Option<Duration>, NodeError>> {
+        Box::pin(async move {
+            let time = match state {
+                NodeState::Serving(_) => StoredTime::Admission,
+                NodeState::Quarantined => StoredTime::Quarantine,
+                NodeState::Absent => return Ok(None),
+            };
+            let namespace = self.options.clone().named_at(&self.address).namespace;
+            let attempt = Attempt::until(clock::now() + QUESTION_TIMEOUT);
+            let question = async {
+                let mut exchange = Exchange::open(&self.address, &attempt).await?;
+                exchange
+                    .age_of(format!("{namespace}!m").as_bytes(), time)
+                    .await
+            };
+            let answer = attempt.limit(question).await;
+            answer.unwrap_or_else(|| Err(attempt.late(&self.address)))
+        })
     }
 
     fn wall_clock(&self) -> Option<Duration> {

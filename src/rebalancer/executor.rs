@@ -16,11 +16,13 @@ use crate::cluster::snapshot::{ClusterSnapshot, send_all};
 use crate::error::NodeCause;
 use crate::proto::membership::transition::{Goal, Move, Obstacle, Transition, Waiting};
 use crate::proto::membership::view::View;
-use crate::proto::node::message::{Nonce, Reply, ViewId};
+use crate::proto::node::message::{Reply, ViewId};
 use crate::proto::operation::machine::Refusal;
 use crate::proto::quorum::majority;
 use crate::proto::time::Instant;
-use crate::rebalancer::{Phase, Progress, RebalanceError, Rebalancer, Report, abort_note};
+use crate::rebalancer::{
+    DEFAULT_PATIENCE, Phase, Progress, RebalanceError, Rebalancer, Report, abort_note,
+};
 
 /// Time between two checks when there is nothing else to do.
 pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(500);
@@ -41,8 +43,6 @@ pub(crate) struct Executor<'a> {
     blocked_since: Option<Instant>,
     /// Members that must serve the view in the end, including silent ones.
     awaited: BTreeSet<String>,
-    /// The nonces of nodes that were sealed, and whose servers have run on.
-    trusted: Vec<Nonce>,
     /// Whether it also outdates plans.
     is_outdating: bool,
 }
@@ -66,7 +66,6 @@ impl<'a> Executor<'a> {
             from: Arc::clone(&view_nodes.view),
             blocked_since: None,
             awaited: BTreeSet::new(),
-            trusted: Vec::new(),
             is_outdating: false,
         }
     }
@@ -77,10 +76,10 @@ impl<'a> Executor<'a> {
         self
     }
 
-    /// The node with this nonce was sealed, and its server has run on.
-    pub(crate) fn trusting(mut self, nonce: Nonce) -> Self {
-        self.trusted.push(nonce);
-        self
+    /// Cancels the seals of these members, and awaits them.
+    pub(crate) fn unsealing(mut self, nodes: BTreeSet<String>) -> Self {
+        self.transition = self.transition.with_unsealed(nodes.iter().cloned());
+        self.awaiting(nodes)
     }
 
     /// Outdates every plan for the view in force.
@@ -102,7 +101,7 @@ impl<'a> Executor<'a> {
                 self.follow(newer, &handles)?;
                 continue;
             }
-            driver::observe(&mut self.transition, &handles, &snapshot, &self.trusted);
+            driver::observe(&mut self.transition, &handles, &snapshot);
             if self.is_overtaken() {
                 return Err(self.stopped().await);
             }
@@ -224,7 +223,7 @@ impl<'a> Executor<'a> {
     fn persist(&mut self, error: RebalanceError) -> Result<Duration, RebalanceError> {
         let now = clock::now();
         let since = *self.blocked_since.get_or_insert(now);
-        if now >= since + self.rebalancer.patience {
+        if now >= since + self.rebalancer.patience.unwrap_or(DEFAULT_PATIENCE) {
             return Err(error);
         }
         let is_behind = |(_, obstacle): &(String, Obstacle)| {

@@ -115,7 +115,7 @@ impl Rebalancer {
     /// [`force_outlook`](Self::force_outlook).
     ///
     /// `changes` are made in the same step: a cluster with fewer nodes may need
-    /// fewer replicas.
+    /// fewer replicas. A new default number also replaces each override that exceeds the nodes.
     ///
     /// # Errors
     /// [`RebalanceError::VotePossible`] and
@@ -169,7 +169,8 @@ impl Rebalancer {
                 remaining: Some(remaining),
             });
         };
-        let view = match bootstrap::run(goal, &left, statuses, audience, on_wait).await? {
+        let registry = membership.registry();
+        let view = match bootstrap::run(goal, &left, statuses, registry, audience, on_wait).await? {
             Outcome::Started(view) => *view,
             Outcome::Refused(cause) => {
                 let nodes = vec![(cause.node.to_string(), Obstacle::Refuses)];
@@ -180,7 +181,7 @@ impl Rebalancer {
                 return Err(RebalanceError::Superseded { view: before.id() });
             }
         };
-        let (to, members) = (view.id(), membership.registry().members(&view)?);
+        let (to, members) = (view.id(), registry.members(&view)?);
         membership.move_up(view, members);
         Ok(Report {
             from: before.id(),
@@ -249,7 +250,7 @@ async fn stop_abandoned(answering: &[NodeHandle]) {
 }
 
 /// Returns the topology without the nodes that are given up. A change in progress is completed,
-/// unless that leaves no valid cluster and only joining nodes are given up.
+/// unless that leaves no valid cluster, and either only joining nodes are given up or no new node is left.
 fn remainder(
     before: &View,
     abandoned: &BTreeSet<String>,
@@ -269,6 +270,14 @@ fn remainder(
         for change in changes.clone() {
             change.apply(&mut topology, |_| String::new())?;
         }
+        if changes.iter().any(sets_default_replicas) {
+            // An override that needs more nodes than are left would leave no way to continue.
+            for other in &mut topology.overrides {
+                if other.replicas > topology.nodes.len() {
+                    other.replicas = topology.replicas;
+                }
+            }
+        }
         // Finds contradictions before anything is changed.
         let names = topology.nodes.iter().map(|node| node.name.clone());
         let nonces: Nonces = names.map(|name| (name, fresh_nonce())).collect();
@@ -277,10 +286,16 @@ fn remainder(
     };
     let old = before.topology();
     let is_old_intact = old.nodes.iter().all(|node| !abandoned.contains(&node.name));
-    match reduce(before.next().unwrap_or(old)) {
-        Err(error) if is_old_intact => reduce(old).or(Err(error)),
+    let new = before.next().unwrap_or(old);
+    let is_new_gone = new.nodes.iter().all(|node| abandoned.contains(&node.name));
+    match reduce(new) {
+        Err(error) if is_old_intact || is_new_gone => reduce(old).or(Err(error)),
         reduced => reduced,
     }
+}
+
+fn sets_default_replicas(change: &Change) -> bool {
+    matches!(change, Change::Replicas { prefix: None, .. })
 }
 
 /// Refuses to continue unless all of `left`, the nodes that are not abandoned, have answered.

@@ -1,83 +1,151 @@
-//! Sealing a node before a planned restart, and taking that back.
+//! Sealing nodes before a planned restart, and canceling a seal.
+//!
+//! Every decision is made in [`seal_gate`](crate::proto::membership::seal_gate). The router's
+//! reconciler readmits the nodes that a seal waits for.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
-use super::{Progress, RebalanceError, Rebalancer, Report};
+use futures_util::future::join_all;
+use ringlock_ring::NodeIndex;
+
+use super::{Phase, Progress, RebalanceError, Rebalancer, Report};
 use crate::clock;
-use crate::cluster::nodes::ViewNodes;
-use crate::cluster::snapshot::STEP_TIMEOUT;
+use crate::cluster::nodes::{NodeHandle, ViewNodes};
+use crate::cluster::snapshot::{ClusterSnapshot, send_all};
 use crate::error::{Cause, Error, NodeCause};
-use crate::node;
-use crate::proto::membership::seal::{is_sealed, unsealed};
-use crate::proto::membership::transition::{Goal, Obstacle, quarantine, seal};
-use crate::proto::node::message::{NodeState, Reply, Request};
+use crate::proto::backoff::Backoff;
+use crate::proto::membership::seal_gate::{
+    MemberReport, SealBlocker, SealRound, SealStep, blocks_keys, can_readmit, next_seal_step,
+    restart_budget,
+};
+use crate::proto::membership::transition::{Goal, Obstacle};
+use crate::proto::membership::view::View;
+use crate::proto::node::message::{Ballot, NodeStatus, Reply};
 use crate::proto::quorum::majority;
+use crate::proto::time::Instant;
 use crate::rebalancer::executor::Executor;
-use crate::runtime::random::fresh_nonce;
+use crate::runtime::random;
+
+/// How often a waiting seal asks the members.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The pause after a round that another caller has preempted.
+const PREEMPTED: Backoff = Backoff {
+    base: Duration::from_millis(20),
+    cap: Duration::from_millis(500),
+};
+
+/// How much time a seal leaves for the restart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Sealed {
+    /// The server must answer again within this time, or leases on it expire although they are
+    /// kept alive. It is computed for the router's default ttl, and is about two thirds of it.
+    /// `None` if every key has a quorum without the sealed nodes.
+    pub budget: Option<Duration>,
+    /// The server must stop or fail over within this time, or routers cancel the seal.
+    pub expires_in: Duration,
+}
 
 impl Rebalancer {
-    /// Seals nodes, so that their servers can restart or fail over without a wait and without
-    /// a lost lease. It waits until every member serves: one restarts after the other.
-    ///
-    /// A sealed node grants, extends and hands over nothing more. Once its server is back with
-    /// all that it had, or a replica has taken its place, the first router that sees it
-    /// readmits it. The leases of its keys live on, if they last until then. If the server
-    /// comes back without its data, the node waits for `max_ttl + view_lease`, as after any
-    /// other restart.
-    ///
-    /// Routers take a seal back after `max_ttl`.
+    /// [`prepare_restart`](Self::prepare_restart) without a timeout and without the report.
     ///
     /// # Errors
-    /// [`RebalanceError::UnknownNode`]. [`Blocked`](RebalanceError::Blocked): members do not
-    /// serve. [`TooFewVotes`](RebalanceError::TooFewVotes): there are too few others to
-    /// readmit the nodes. [`Cluster`](RebalanceError::Cluster): a node did not answer; those
-    /// ahead of it are sealed.
+    /// As [`prepare_restart`](Self::prepare_restart).
     ///
     /// # Cancel safety
-    /// A dropped call may or may not have sealed a node.
+    /// A dropped call may or may not have sealed a node. It may be repeated.
     pub async fn seal(
         &self,
         nodes: impl IntoIterator<Item = String>,
         progress: impl FnMut(&Progress),
     ) -> Result<(), RebalanceError> {
-        let nodes: BTreeSet<String> = nodes.into_iter().collect();
-        let view_nodes = self.with_members(&nodes).await?;
-        let deciders = view_nodes.view.deciders();
-        let needed = majority(deciders.len());
-        let stays = |name: &String| !nodes.contains(name);
-        let left = deciders.filter(|&node| stays(&view_nodes.view.member(node).name));
-        let voted = left.count();
-        if voted < needed {
-            let causes = Vec::new();
-            return Err(RebalanceError::TooFewVotes {
-                voted,
-                needed,
-                causes,
-            });
-        }
-        let members = view_nodes.view.members().map(|node| node.name.clone());
-        Executor::new(self, &view_nodes, Goal::Keep, BTreeSet::new(), Vec::new())
-            .awaiting(members.collect())
-            .run(progress)
-            .await?;
-        let view_nodes = self.with_members(&nodes).await?;
-        for node in &nodes {
-            let blocked = || RebalanceError::Blocked {
-                nodes: vec![(node.clone(), Obstacle::Behind)],
-            };
-            let Reply::Status(status) = self.ask(&view_nodes, node, Request::Status).await? else {
-                return Err(blocked());
-            };
-            let request = seal(&status, &fresh_nonce()).ok_or_else(blocked)?;
-            if self.ask(&view_nodes, node, request).await? != Reply::Done {
-                return Err(blocked());
-            }
-        }
-        Ok(())
+        self.prepare_restart(nodes, None, progress).await.map(drop)
     }
 
-    /// Takes back the seals of nodes whose servers were not restarted, and waits until the
+    /// Seals nodes, and returns once their server may restart or fail over without costing a
+    /// lease on any other node.
+    ///
+    /// The call waits until every other member serves and has settled. Concurrent calls, from any
+    /// processes, take turns, and a repeated call finds its nodes sealed and succeeds.
+    ///
+    /// A sealed node grants and extends nothing. When its server is back with its data, or a
+    /// replica has taken its place, any router that ran meanwhile readmits it at once. Without
+    /// such a router the node waits for `max_ttl`, and without its data for
+    /// `max_ttl + view_lease`.
+    ///
+    /// `timeout` limits the whole wait. Without one, the call gives up only when the cluster has
+    /// been unable to make progress for the [patience](Self::patience).
+    ///
+    /// # Errors
+    /// Do not stop the server after any of them. [`RebalanceError::UnknownNode`].
+    /// [`TooFewVotes`](RebalanceError::TooFewVotes): the other nodes are no majority, as in every
+    /// cluster of one or two nodes. [`SealTimedOut`](RebalanceError::SealTimedOut).
+    /// [`Blocked`](RebalanceError::Blocked): the patience is used up.
+    /// [`Cluster`](RebalanceError::Cluster): a server refuses the user.
+    ///
+    /// # Cancel safety
+    /// A dropped call may or may not have sealed a node. It may be repeated.
+    pub async fn prepare_restart(
+        &self,
+        nodes: impl IntoIterator<Item = String>,
+        timeout: Option<Duration>,
+        mut progress: impl FnMut(&Progress),
+    ) -> Result<Sealed, RebalanceError> {
+        let names: BTreeSet<String> = nodes.into_iter().collect();
+        let mut wait = SealWait::new(timeout, self.patience);
+        let (mut round, mut failed_rounds) = (1, 0);
+        loop {
+            let view_nodes = self.with_members(&names).await?;
+            let view = &*view_nodes.view;
+            let targets = targets(view, &names)?;
+            let snapshot = ClusterSnapshot::of(view_nodes.handles()).await;
+            let reports = reports(view_nodes.handles(), &snapshot).await;
+            let proposer = random::unique_id();
+            let blockers =
+                match next_seal_step(view, &targets, &reports, Ballot { round, proposer }) {
+                    SealStep::Done(age) => return Ok(self.sealed(view, &targets, age)),
+                    SealStep::Seal(seal) => {
+                        let (age, began) = (seal.sealed_for(), clock::now());
+                        let Some(node) = run_round(seal, &view_nodes, &mut round).await? else {
+                            let age = age + clock::now().saturating_since(began);
+                            return Ok(self.sealed(view, &targets, age));
+                        };
+                        failed_rounds += 1;
+                        wait.check(vec![(node, SealBlocker::Refuses)], true)?;
+                        let pause = PREEMPTED.wait(failed_rounds, rand::random());
+                        clock::sleep_until(clock::now() + pause).await;
+                        continue;
+                    }
+                    SealStep::Unseal => {
+                        let unseal = self.unseal(names.clone(), &mut progress);
+                        if let Some(done) = clock::within(wait.deadline, unseal).await {
+                            done?;
+                            continue;
+                        }
+                        let not_serving = |name: &String| (name.clone(), SealBlocker::NotServing);
+                        names.iter().map(not_serving).collect()
+                    }
+                    SealStep::Wait(blockers) => blockers,
+                };
+            progress(&wait.progress(view, &blockers));
+            wait.check(blockers, !snapshot.can_vote(view))?;
+            let next_poll = clock::now() + POLL_INTERVAL;
+            clock::sleep_until(wait.deadline.map_or(next_poll, |end| end.min(next_poll))).await;
+        }
+    }
+
+    fn sealed(&self, view: &View, targets: &[NodeIndex], age: Duration) -> Sealed {
+        let budget = restart_budget(self.leases.defaults.ttl.get().min(view.max_ttl()));
+        Sealed {
+            budget: blocks_keys(view, targets).then(|| budget.saturating_sub(age)),
+            expires_in: view.longest_ttl().saturating_sub(age),
+        }
+    }
+
+    /// Cancels the seals of nodes whose servers were not restarted, and waits until the
     /// nodes serve.
     ///
     /// # Errors
@@ -94,22 +162,10 @@ impl Rebalancer {
     ) -> Result<Report, RebalanceError> {
         let nodes: BTreeSet<String> = nodes.into_iter().collect();
         let view_nodes = self.with_members(&nodes).await?;
-        let mut executor = Executor::new(self, &view_nodes, Goal::Keep, BTreeSet::new(), vec![]);
-        for node in &nodes {
-            let status = self.ask(&view_nodes, node, Request::Status).await?;
-            if let Reply::Status(status) = status
-                && status.standing() == NodeState::Quarantined
-                && let Some(own) = status.nonce.as_ref().filter(|own| is_sealed(own))
-            {
-                let nonce = unsealed(own, &fresh_nonce());
-                let request = quarantine(&status, Arc::clone(&nonce));
-                if self.ask(&view_nodes, node, request).await? == Reply::Done {
-                    // Its server has run on: it is as good as one that serves.
-                    executor = executor.trusting(nonce);
-                }
-            }
-        }
-        executor.awaiting(nodes).run(progress).await
+        Executor::new(self, &view_nodes, Goal::Keep, BTreeSet::new(), Vec::new())
+            .unsealing(nodes)
+            .run(progress)
+            .await
     }
 
     /// The nodes of the view, which must include these.
@@ -124,23 +180,142 @@ impl Rebalancer {
             None => Ok(view_nodes),
         }
     }
+}
 
-    async fn ask(
-        &self,
-        view_nodes: &ViewNodes,
-        name: &str,
-        request: Request,
-    ) -> Result<Reply, RebalanceError> {
-        let Some(node) = view_nodes.view.index_of(name) else {
-            return Err(RebalanceError::UnknownNode { name: name.into() });
-        };
-        let handle = view_nodes.handle(node);
-        let deadline = clock::now() + STEP_TIMEOUT;
-        let answer = node::call(&*handle.node, request, deadline).await;
-        answer.map_err(|error| {
-            let node = Arc::clone(&handle.name);
-            let cause = Cause::Failed(error);
-            Error::Node(NodeCause { node, cause }).into()
-        })
+/// Returns the members with these names, unless too few would be left to readmit them.
+fn targets(view: &View, names: &BTreeSet<String>) -> Result<Vec<NodeIndex>, RebalanceError> {
+    let targets: Vec<_> = (names.iter().filter_map(|name| view.index_of(name))).collect();
+    if can_readmit(view, &targets) {
+        return Ok(targets);
     }
+    let topologies = std::iter::once(view.topology()).chain(view.next());
+    let counts = topologies.map(|topology| {
+        let others = topology.nodes.iter().filter(|it| !names.contains(&it.name));
+        (others.count(), majority(topology.nodes.len()))
+    });
+    let mut too_few = counts.filter(|(voted, needed)| voted < needed);
+    let (voted, needed) = too_few.next().unwrap_or_default();
+    Err(RebalanceError::TooFewVotes {
+        voted,
+        needed,
+        causes: Vec::new(),
+    })
+}
+
+/// Adds to each status for how long the member has served or has been sealed.
+async fn reports(
+    handles: &[NodeHandle],
+    snapshot: &ClusterSnapshot<'_>,
+) -> Vec<Option<MemberReport>> {
+    let report = async |(handle, status): (&NodeHandle, &Option<NodeStatus>)| {
+        let status = status.clone()?;
+        let age = handle.node.state_age(status.standing()).await.ok()?;
+        Some(MemberReport { status, age })
+    };
+    join_all(handles.iter().zip(&snapshot.statuses).map(report)).await
+}
+
+/// Runs a round. Returns the name of a node at which it failed, and then raises `next_round`
+/// above the ballots that it met.
+async fn run_round(
+    mut round: SealRound,
+    view_nodes: &ViewNodes,
+    next_round: &mut u32,
+) -> Result<Option<String>, RebalanceError> {
+    loop {
+        let (nodes, requests): (Vec<NodeIndex>, Vec<_>) = round.requests().into_iter().unzip();
+        if nodes.is_empty() {
+            return Ok(None);
+        }
+        let handles = nodes.iter().map(|&node| view_nodes.handle(node).clone());
+        let answers = send_all(handles.zip(requests).collect::<Vec<_>>()).await;
+        let mut failed = None;
+        for (node, answer) in nodes.into_iter().zip(answers) {
+            let name = &view_nodes.handle(node).name;
+            match answer {
+                Ok(reply) if round.on_reply(node, &reply) => continue,
+                Ok(Reply::Preempted(higher)) => {
+                    *next_round = higher.round.saturating_add(1).max(*next_round);
+                }
+                Err(error) if !error.kind().is_transient() => {
+                    let (node, cause) = (Arc::clone(name), Cause::Failed(error));
+                    return Err(Error::Node(NodeCause { node, cause }).into());
+                }
+                Ok(_) | Err(_) => {}
+            }
+            failed = Some(name.to_string());
+        }
+        if failed.is_some() {
+            return Ok(failed);
+        }
+    }
+}
+
+/// The limits of one call's wait.
+struct SealWait {
+    began: Instant,
+    deadline: Option<Instant>,
+    patience: Option<Duration>,
+    /// Since when nothing has been expected to end the wait.
+    stuck_since: Option<Instant>,
+}
+
+impl SealWait {
+    /// A timeout replaces the default patience: another caller's server may be down for long.
+    fn new(timeout: Option<Duration>, patience: Option<Duration>) -> Self {
+        let began = clock::now();
+        Self {
+            began,
+            deadline: timeout.map(|timeout| began + timeout),
+            patience: patience.or(timeout.is_none().then_some(super::DEFAULT_PATIENCE)),
+            stuck_since: None,
+        }
+    }
+
+    /// Fails if a limit is reached. `is_stuck` says that even members that answer do not recover
+    /// by a vote.
+    fn check(
+        &mut self,
+        nodes: Vec<(String, SealBlocker)>,
+        is_stuck: bool,
+    ) -> Result<(), RebalanceError> {
+        let now = clock::now();
+        if self.deadline.is_some_and(|deadline| now >= deadline) {
+            return Err(RebalanceError::SealTimedOut { nodes });
+        }
+        let is_stuck = is_stuck || nodes.iter().any(|(_, why)| *why == SealBlocker::Silent);
+        self.stuck_since = is_stuck.then(|| self.stuck_since.unwrap_or(now));
+        match self.stuck_since.zip(self.patience) {
+            Some((since, patience)) if now >= since + patience => Err(RebalanceError::Blocked {
+                nodes: obstacles(&nodes),
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    fn progress(&self, view: &View, blockers: &[(String, SealBlocker)]) -> Progress {
+        let settling = blockers.iter().filter_map(|(_, why)| match why {
+            SealBlocker::Settling(left) => Some(*left),
+            _ => None,
+        });
+        Progress {
+            phase: Phase::Queued(blockers.to_vec()),
+            view: view.id(),
+            elapsed: clock::now().saturating_since(self.began),
+            remaining: settling.max(),
+        }
+    }
+}
+
+fn obstacles(blockers: &[(String, SealBlocker)]) -> Vec<(String, Obstacle)> {
+    let obstacle = |(name, why): &(String, SealBlocker)| {
+        let obstacle = match why {
+            SealBlocker::Silent => Obstacle::Silent,
+            SealBlocker::Refuses => Obstacle::Refuses,
+            SealBlocker::Settling(_) => return None,
+            _ => Obstacle::Behind,
+        };
+        Some((name.clone(), obstacle))
+    };
+    blockers.iter().filter_map(obstacle).collect()
 }

@@ -163,6 +163,17 @@ pub(crate) fn sealed(node: &str, wait: Duration) {
     );
 }
 
+/// A sealed node is back, but this process did not watch its clock across the restart (M9).
+pub(crate) fn unwatched(node: &str, wait: Duration) {
+    notice::of_wait(
+        wait,
+        &Plain(format_args!(
+            "node {node} is back from a sealed restart, but this process has not seen its clock stay steady: it grants nothing for {:?}, unless another router has",
+            whole_millis(wait)
+        )),
+    );
+}
+
 /// A node that lost its data grants nothing for that long. The event is that of the router
 /// that has quarantined it.
 pub(crate) fn kept_out(node: &str, wait: Duration) {

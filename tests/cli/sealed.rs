@@ -37,8 +37,9 @@ fn it_says_what_follows() {
         "1 locks end before",
         &key,
         "SHUTDOWN SAVE",
-        "restart within 20s",
-        "ringlock seal --undo",
+        "budget: the server must answer again within",
+        "routers cancel the seal if it still runs in 1",
+        "`ringlock seal --undo a`",
     ] {
         assert!(run.stdout.contains(part), "{part}: {run:?}");
     }

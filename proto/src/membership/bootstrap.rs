@@ -31,7 +31,7 @@ use crate::lease::EPOCH_LEAP;
 use crate::membership::new_start::START_LEAP;
 use crate::membership::quarantine_record::{QuarantineRecord, Requirements};
 use crate::membership::requests::{quarantine, quarantine_with_view};
-use crate::membership::topology::TopologyError;
+use crate::membership::topology::{Node, TopologyError};
 use crate::membership::view::{Nonces, View};
 use crate::node::message::{Ballot, NodeStatus, Nonce, Reply, Request};
 use crate::time::{Instant, outwait};
@@ -48,6 +48,10 @@ pub enum Step {
     /// Send the request to the server at this index, and pass the reply to
     /// [`Bootstrap::on_reply`].
     Send(usize, Request),
+    /// A surviving member has accepted a change that adds these nodes. The lost members may have
+    /// decided it, so the cluster may have moved there. Ask all of them, and pass the latest view
+    /// that they serve or have stored to [`Bootstrap::on_joining_nodes`].
+    AskJoining(Vec<Node>),
     /// Observe again at this time, or earlier.
     Wait(Instant),
     /// Send this view to its members. The bootstrap is over.
@@ -62,9 +66,6 @@ pub enum StopReason {
     /// Since the bootstrap began, a server has adopted a view, or may have stored a later one
     /// than this process knows.
     Superseded,
-    /// A surviving member has accepted a membership change. The lost members may have decided
-    /// that change, so the cluster may be running on other nodes.
-    ChangeAccepted,
     /// The server at this index belongs to a cluster with nodes that the goal does not name.
     LargerCluster(usize),
     /// The clocks of the servers at these indexes are hours away from this process's clock.
@@ -92,12 +93,15 @@ pub struct Bootstrap {
     calendar: (u32, Vec<usize>),
     /// The ballot with which surviving members are asked what they have accepted.
     ballot: Ballot,
+    /// The nodes outside `servers` that an accepted view names, until they have been asked.
+    joining: Vec<Node>,
     stopped: Option<StopReason>,
 }
 
 impl Bootstrap {
     /// Begins a bootstrap of `servers`: node names with the statuses that led to `goal`. The
-    /// servers must include every node of the goal's topology.
+    /// servers must include every node of the goal's topology, and after a joint view those of
+    /// both its topologies: a late ADOPT could otherwise complete the change (T6).
     ///
     /// `takeover_delay` should differ between processes, by a factor of up to two, and `proposer` must be unique.
     pub fn new(
@@ -120,6 +124,7 @@ impl Bootstrap {
             has_later_view: false,
             calendar: (0, Vec::new()),
             ballot: Ballot { round: 1, proposer },
+            joining: Vec::new(),
             stopped: None,
         };
         bootstrap.merge_records();
@@ -212,14 +217,32 @@ impl Bootstrap {
                 let served = &mut self.servers[server].served_epoch;
                 *served = epoch.max(*served);
                 let view = accepted.and_then(|next| View::read(next.view, &next.document).ok());
-                if view.is_some_and(|view| view.next().is_some()) {
-                    self.stopped = Some(StopReason::ChangeAccepted);
+                if let Some(view) = view {
+                    self.on_accepted(&view);
                 }
             }
             (_, Reply::Preempted(higher)) => {
                 self.ballot.round = higher.round.saturating_add(1);
             }
             _ => self.is_outdated = true,
+        }
+    }
+
+    /// T6: the lost members may have served `view`, with its times and its other nodes.
+    fn on_accepted(&mut self, view: &View) {
+        self.merged.wait = self.merged.wait.max(Requirements::from_view(view).wait);
+        let is_outside = |node: &&Node| self.servers.iter().all(|it| it.name != node.name);
+        self.joining
+            .extend(view.members().filter(is_outside).cloned());
+    }
+
+    /// Records the answer to a [`Step::AskJoining`]. A change cannot end before the nodes that it
+    /// adds serve it (B7), so without a later view of this cluster it has not ended.
+    pub fn on_joining_nodes(&mut self, latest: Option<View>) {
+        self.joining.clear();
+        let cluster = self.goal.known_view.as_ref().map(View::cluster);
+        if let Some(view) = latest.filter(|view| Some(view.cluster()) == cluster) {
+            self.learn(view);
         }
     }
 
@@ -230,6 +253,9 @@ impl Bootstrap {
     pub fn next(&self, mut fresh: impl FnMut() -> Nonce) -> Result<Step, TopologyError> {
         if let Some(reason) = &self.stopped {
             return Ok(Step::Stop(reason.clone()));
+        }
+        if !self.joining.is_empty() {
+            return Ok(Step::AskJoining(self.joining.clone()));
         }
         if self.is_outdated {
             return Ok(Step::Observe);

@@ -40,7 +40,7 @@ pub enum VoteOutlook {
     /// them in again.
     Votes,
     /// Most have lost their data, and every member answers: the cluster can be
-    /// started again.
+    /// started again. That rolls back a change in progress.
     StartsAnew,
     /// Most have lost their data, and these members do not answer.
     Awaits(Vec<String>),
@@ -52,8 +52,6 @@ pub enum VoteOutlook {
 /// Why a cluster is not started again without an operator.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum RestartObstacle {
-    /// A change of membership is in progress: the new nodes may have taken over.
-    Passage,
     /// This member serves a view under another nonce than the listed one.
     Foreign(String),
 }
@@ -61,9 +59,6 @@ pub enum RestartObstacle {
 impl fmt::Display for RestartObstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Passage => f.write_str(
-                "a change of membership is under way, so the cluster may still run elsewhere",
-            ),
             Self::Foreign(node) => {
                 write!(
                     f,
@@ -93,14 +88,6 @@ pub fn vote_outlook<'s>(
         return VoteOutlook::Votes;
     }
     let names = || view.members().map(|node| node.name.as_str());
-    let serves = |name: &&str| {
-        let standing = status(name).map(NodeStatus::standing);
-        matches!(standing, Some(NodeState::Serving(_)))
-    };
-    // Where no node serves a view, no cluster can continue elsewhere.
-    if view.next().is_some() && names().any(|name| serves(&name)) {
-        return VoteOutlook::NeedsForce(RestartObstacle::Passage);
-    }
     // Where no member of the view is left, an older view still served is an old
     // backup; where some are left, it may be another cluster.
     let is_any_left = view
@@ -202,11 +189,10 @@ mod tests {
         let awaits =
             |names: &[&str]| VoteOutlook::Awaits(names.iter().map(|name| (*name).into()).collect());
         let foreign = |name: &str| VoteOutlook::NeedsForce(RestartObstacle::Foreign(name.into()));
-        let passage = || VoteOutlook::NeedsForce(RestartObstacle::Passage);
         let (three, five) = (stable(&NAMES[..3]), stable(&NAMES));
         let one = stable(&NAMES[..1]);
         let moving = joint(&NAMES[..3], &NAMES[1..4]);
-        let cases: [(&View, &str, VoteOutlook); 31] = [
+        let cases: [(&View, &str, VoteOutlook); 32] = [
             (&one, "s", VoteOutlook::Votes),
             (&one, "-", VoteOutlook::Votes),
             (&one, "h", VoteOutlook::Votes),
@@ -236,8 +222,9 @@ mod tests {
             (&five, "wwx--", awaits(&["d", "e"])),
             // a, b and c decide; d only joins.
             (&moving, "sswx", VoteOutlook::Votes),
-            (&moving, "wwss", passage()),
-            (&moving, "wwws", passage()),
+            (&moving, "wwss", VoteOutlook::StartsAnew),
+            (&moving, "wwws", VoteOutlook::StartsAnew),
+            (&moving, "wws-", awaits(&["d"])),
             (&moving, "www-", awaits(&["d"])),
             (&moving, "wxrw", VoteOutlook::StartsAnew),
         ];

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::node::message::{NodeState, NodeStatus, Nonce};
+use crate::membership::seal::is_sealed;
+use crate::node::message::{Incarnation, NodeState, NodeStatus, Nonce};
 use crate::time::Instant;
 
 /// What was observed of one node.
@@ -19,6 +20,11 @@ pub(super) struct NodeObservation {
     pub(super) excluded: Option<(Nonce, Instant)>,
     /// Since when its clock is known not to have been stepped ahead.
     pub(super) watched_since: Option<Instant>,
+    /// The latest time at which the node is known to have served or been sealed, so that its
+    /// next restart came later.
+    pub(super) intact_at: Option<Instant>,
+    /// The incarnation that was last seen sealed.
+    pub(super) sealed_incarnation: Option<Incarnation>,
     /// Since that answer it has not carried out a request.
     pub(super) has_refused: bool,
 }
@@ -28,6 +34,11 @@ impl NodeObservation {
     /// the nonce `listed`.
     pub(super) fn saw(&mut self, now: Instant, listed: Option<&Nonce>, status: Option<NodeStatus>) {
         if let Some(status) = &status {
+            let has_seal = status.nonce.as_deref().is_some_and(is_sealed);
+            if has_seal && status.standing() == NodeState::Quarantined {
+                self.intact_at = Some(now);
+                self.sealed_incarnation = Some(Arc::clone(&status.incarnation));
+            }
             match (status.standing(), &status.nonce) {
                 (NodeState::Quarantined, Some(nonce)) => match &self.quarantined {
                     Some((known, _)) if known == nonce => {}
@@ -42,5 +53,14 @@ impl NodeObservation {
         }
         self.status = status;
         self.has_refused = false;
+    }
+
+    /// Returns true if no restart of the sealed server can have hidden a step of its clock: there
+    /// was none, or this process has watched the clock since before (M9).
+    pub(super) fn has_spanned_restart(&self) -> bool {
+        let incarnation = self.status.as_ref().map(|status| &status.incarnation);
+        let watch = self.watched_since.zip(self.intact_at);
+        incarnation.is_some() && incarnation == self.sealed_incarnation.as_ref()
+            || watch.is_some_and(|(watched_since, intact_at)| watched_since <= intact_at)
     }
 }

@@ -12,7 +12,7 @@
 //! The texts are nonces like any other to routers that do not know this: they compare them,
 //! and let such a node wait.
 
-use crate::node::message::Nonce;
+use crate::node::message::{Ballot, Nonce};
 
 /// Between two nonces of one node, the older one first.
 const THEN: char = '>';
@@ -43,6 +43,12 @@ pub fn unsealed(own: &str, fresh: &str) -> Nonce {
 /// Whether a node with this nonce is sealed, unless it serves.
 pub fn is_sealed(nonce: &str) -> bool {
     has_lineage(nonce) && nonce.ends_with(SEALED)
+}
+
+/// Returns the ballot that a node must have promised last to take this sealed nonce (M12).
+/// Seals of earlier versions have none.
+pub fn seal_ballot(nonce: &str) -> Option<Ballot> {
+    latest(nonce).strip_suffix(SEALED)?.parse().ok()
 }
 
 /// Returns true if the nonce names an earlier one.

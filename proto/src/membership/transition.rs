@@ -86,6 +86,8 @@ pub struct Transition {
     fenced: BTreeSet<String>,
     /// For each newcomer, the view that it was retired from and may be removed from.
     retired: BTreeMap<String, ViewId>,
+    /// The members whose seals are canceled.
+    unsealed: BTreeSet<String>,
     sights: BTreeMap<String, NodeObservation>,
     /// When a majority of the old nodes was first seen to know of the transition.
     known_at: Option<Instant>,
@@ -106,6 +108,7 @@ impl Transition {
             view,
             fenced: BTreeSet::new(),
             retired: BTreeMap::new(),
+            unsealed: BTreeSet::new(),
             sights: BTreeMap::new(),
             known_at: None,
             cut_off_at: None,
@@ -1424,12 +1427,12 @@ mod tests {
         let sealed = sealed(&nonce("a"), "s");
         script.sees("a", quarantined(&sealed));
         script.coordinator.watched("a", Some(secs(0)));
-        assert!(script.coordinator.awaits_sealed(script.now));
+        assert!(script.coordinator.is_sealed("a"));
         let since = script.now;
         // It may restart at any moment. Then its incarnation is another one.
         let mut restarted = script.clone();
         restarted.misses("a");
-        assert!(restarted.coordinator.awaits_sealed(script.now));
+        assert!(restarted.coordinator.is_sealed("a"));
         let status = NodeStatus {
             incarnation: "run-2".into(),
             ..quarantined(&sealed)
@@ -1441,18 +1444,15 @@ mod tests {
         };
         assert_eq!(**back, *"nonce of a>fresh 1");
         restarted.sees("a", quarantined(back));
-        assert!(!restarted.coordinator.awaits_sealed(script.now));
+        assert!(!restarted.coordinator.is_sealed("a") && restarted.coordinator.keeps_entries("a"));
         // Whoever has not watched its clock waits.
         restarted.coordinator.watched("a", None);
         restarted.clone().waits(since, TTL, Waiting::Quarantine);
-        let recent = Some(since - TTL);
-        restarted.coordinator.watched("a", recent);
-        restarted
-            .clone()
-            .waits(since - TTL, TTL, Waiting::Quarantine);
-        restarted
-            .coordinator
-            .watched("a", Some(since - outwait(TTL)));
+        // So does a process whose watch began after the restart, or was ended by a step.
+        let late = Some(since + Duration::from_millis(1));
+        restarted.coordinator.watched("a", late);
+        restarted.clone().waits(since, TTL, Waiting::Quarantine);
+        restarted.coordinator.watched("a", Some(since));
         let next = restarted.proposes();
         let expected = nonces_but(&OLD, &[("a", back)]);
         assert_same(&next, &View::stable(8, topology(&OLD), &expected).unwrap());
@@ -1465,7 +1465,6 @@ mod tests {
         restarted.waits(since, TTL + LEASE, Waiting::Quarantine);
         // The seal is taken back if it does not restart.
         script.waits(since, TTL, Waiting::Quarantine);
-        assert!(!script.coordinator.awaits_sealed(script.now));
         let expected = nonces_but(&OLD, &[("a", &sealed)]);
         let next = View::stable(8, topology(&OLD), &expected).unwrap();
         assert_same(&script.proposes(), &next);

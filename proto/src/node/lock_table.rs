@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use self::member::Member;
 use crate::lease::{Key, Permit, Token, Ttl};
+use crate::membership::seal::seal_ballot;
 use crate::node::lock_table::entry::{Entry, Hold, Own};
 use crate::node::message::{
     Accepted, Ballot, FenceCounterId, IfMissing, Incarnation, NodeState, NodeStatus, Nonce,
@@ -186,10 +187,7 @@ impl LockTable {
                 view,
                 expected,
                 nonce,
-            } => match self.status().served() == Some(*view) {
-                true => self.quarantine(now, Some(expected), Some(*view), nonce),
-                false => Reply::Refused(self.status()),
-            },
+            } => self.seal(now, *view, expected, nonce),
             Request::Prepare { view, ballot } => self.prepare(*view, *ballot),
             Request::Accept {
                 view,
@@ -345,6 +343,15 @@ impl LockTable {
             accepted: None,
         });
         Reply::Done
+    }
+
+    fn seal(&mut self, now: Instant, view: ViewId, expected: &Nonce, nonce: &Nonce) -> Reply {
+        let promised = self.member.as_ref().and_then(|member| member.promised);
+        let is_preempted = seal_ballot(nonce).is_some_and(|ballot| Some(ballot) != promised);
+        if is_preempted || self.status().served() != Some(view) {
+            return Reply::Refused(self.status());
+        }
+        self.quarantine(now, Some(expected), Some(view), nonce)
     }
 
     /// Stores the view of a quarantine, if `reply` says that the quarantine took place.

@@ -273,7 +273,8 @@ pub enum Request {
         document: Arc<str>,
     },
     /// Stop serving before a planned restart, and take a nonce that names the one before,
-    /// if the node serves `view` under `expected` as its present incarnation.
+    /// if the node serves `view` under `expected` as its present incarnation. If `nonce`
+    /// [has a ballot](crate::membership::seal::seal_ballot), that must be the last one promised.
     Seal {
         /// The view that must be served.
         view: ViewId,

@@ -186,10 +186,9 @@ pub(crate) fn stuck(error: RebalanceError, router: &Router) -> Failure {
             }
             None => "bring these nodes back and repeat the command, or make a plan without them",
         }),
-        E::TooFewVotes { .. } => failure.next(format!(
-            "bring nodes back, then {}; if most are back without their data, run `ringlock init` first; if most are lost for good, see `ringlock force --help`",
-            router.view().next().map_or("repeat the command", |_| go_on(router))
-        )),
+        E::TooFewVotes { .. } => failure.next(
+            "too few nodes answer with their data: `ringlock status` prints the command that continues",
+        ),
         _ => failure,
     }
 }

@@ -2,11 +2,13 @@
 //! those that only the view in force names.
 
 mod access;
+mod advice;
 mod calendar;
 pub(crate) mod key_prefix;
 pub(crate) mod monitor;
 mod names;
 mod state;
+mod waits;
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -24,6 +26,7 @@ use ringlock::proto::node::message::{Incarnation, NodeState, NodeStatus};
 use ringlock::{Config, NodeConfig, NodeError, ViewId};
 use serde::Serialize;
 
+pub(crate) use self::advice::Advice;
 pub(crate) use self::calendar::epoch_ahead_text;
 pub(crate) use self::state::State;
 use crate::output::{Exit, Failure};
@@ -174,7 +177,11 @@ async fn inspect(server: &Server) -> Result<Seen<'_>, NodeError> {
     let mut look = server.open().await?;
     let facts = look.facts().await?;
     let (status, document) = look.status(&facts).await?;
-    let served_for = look.served_for().await?;
+    let (served_for, quarantined_for) = match status.standing() {
+        NodeState::Serving(_) => (look.served_for().await?, None),
+        NodeState::Quarantined => (None, look.quarantined_for().await?),
+        NodeState::Absent => (None, None),
+    };
     let refusal = look.refusal().await?;
     Ok(Seen {
         look,
@@ -182,6 +189,7 @@ async fn inspect(server: &Server) -> Result<Seen<'_>, NodeError> {
         status,
         document,
         served_for,
+        quarantined_for,
         refusal,
     })
 }
@@ -204,6 +212,11 @@ impl<'a> ServerReport<'a> {
             node,
             seen,
         }
+    }
+
+    /// Returns true if the server was inspected as `member`, or at its address.
+    fn is_of(&self, member: &Member) -> bool {
+        self.name == member.name || self.node.server.address() == member.address
     }
 
     /// Why it could not be inspected.
@@ -239,6 +252,8 @@ pub(crate) struct Seen<'a> {
     document: Option<Arc<str>>,
     /// For how long it has served, if it says so.
     served_for: Option<Duration>,
+    /// For how long it has been quarantined or sealed.
+    quarantined_for: Option<Duration>,
     /// Why the server accepts no writes at the moment.
     refusal: Option<NodeError>,
 }
@@ -328,16 +343,18 @@ impl ClusterSnapshot<'_> {
         })
     }
 
-    /// Returns the members of the newest stored view that were not inspected.
-    pub(crate) fn unlisted_stored_members(&self) -> Vec<String> {
+    /// Returns the newest view that a server has, whether or not it serves that view.
+    fn stored_view(&self) -> Option<View> {
         let reports = self.server_reports.iter();
         let documents = reports.filter_map(|report| report.seen.as_ref().ok()?.document.as_ref());
         let views = documents.filter_map(|document| stored_view(document).ok());
-        let is_inspected = |member: &&Member| {
-            let mut reports = self.server_reports.iter();
-            reports.any(|it| it.name == member.name || it.node.server.address() == member.address)
-        };
-        let view = views.max_by_key(View::id);
+        views.max_by_key(View::id)
+    }
+
+    /// Returns the members of the newest stored view that were not inspected.
+    pub(crate) fn unlisted_stored_members(&self) -> Vec<String> {
+        let is_inspected = |member: &&Member| self.server_reports.iter().any(|it| it.is_of(member));
+        let view = self.stored_view();
         let members = view.iter().flat_map(View::members);
         let unlisted = members.filter(|member| !is_inspected(member));
         unlisted

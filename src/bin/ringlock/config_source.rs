@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use ringlock::proto::escape::shell_word;
 use ringlock::proto::membership::topology::Topology;
 use ringlock::proto::membership::view::View;
 use ringlock::{Config, NodeConfig};
@@ -114,6 +115,24 @@ impl ConfigSource {
             }
         }
         Ok(None)
+    }
+
+    /// Adds this source's option to each `ringlock` command in `text`, so that the command can be
+    /// run as printed. URLs that may have a password are not repeated.
+    pub(crate) fn qualify(&self, text: &str) -> String {
+        let (option, value) = match self {
+            Self::File { path, named_by } => (named_by, path.display().to_string()),
+            Self::Nodes { urls, named_by } if urls.contains(['@', '?']) => (named_by, "…".into()),
+            Self::Nodes { urls, named_by } => (named_by, urls.clone()),
+        };
+        if !option.starts_with("--") {
+            return text.into();
+        }
+        let command = format!("ringlock {option} {} ", shell_word(&value));
+        match text.strip_prefix("ringlock ") {
+            Some(rest) => command + rest,
+            None => text.replace("`ringlock ", &format!("`{command}")),
+        }
     }
 
     /// The configuration as it is written, without a look at any server.

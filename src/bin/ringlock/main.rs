@@ -146,7 +146,7 @@ fn run(command: Command, source: &SourceOptions, output: Output) -> Result<ExitC
             Command::Apply(options) => apply::run(&options, config, output).await,
             Command::Resume(options) => resume::run(&options, config, output).await,
             Command::Abort(options) => abort::run(&options, config, output).await,
-            Command::Seal(options) => seal::run(&options, config, output).await,
+            Command::Seal(options) => seal::run(&options, config, &source, output).await,
             Command::Drain(options) => drain::run(&options, config, output).await,
             Command::Force(options) => force::run(&options, config, output).await,
             Command::Readmit(options) => readmit::run(&options, config, is_file, output).await,
@@ -155,7 +155,7 @@ fn run(command: Command, source: &SourceOptions, output: Output) -> Result<ExitC
             Command::Ring(options) => ring::run(&options, &config, output).await,
             Command::Locks(options) => locks::run(&options, &config, output).await,
             Command::Release(options) => release::run(&options, &config, output).await,
-            Command::Status(options) => status::run(&options, &config, output).await,
+            Command::Status(options) => status::run(&options, &config, &source, output).await,
             Command::Top(options) => top::run(options, config, output).await,
             Command::ServeStatus(options) => serve_status::run(options, config, output).await,
             Command::Doctor(_)

@@ -45,7 +45,7 @@ pub(crate) const EXITS: [(Exit, &str); 13] = [
     ),
     (
         Exit::Failed,
-        "the command failed: a node cannot be reached, a file cannot be written",
+        "the command failed: a node cannot be reached, a file cannot be written; seal: the server must not stop",
     ),
     (
         Exit::Degraded,
@@ -170,7 +170,7 @@ impl From<Error> for Failure {
             error if error.is_contention() => failure
                 .next("wait longer with --wait, or see who holds it with `ringlock locks --key`"),
             error if lacks_data(error) => failure.next(
-                "a running process readmits such a node after max_ttl + view_lease; if none runs that long, use `ringlock readmit --wait`",
+                "`ringlock status` shows how long the node waits; if no router runs that long, use `ringlock readmit --wait`",
             ),
             _ => failure.next("check each node with `ringlock doctor`"),
         }
@@ -193,7 +193,7 @@ fn lacks_permits(error: &Error) -> bool {
     }
 }
 
-/// Whether a node that lost its data blocks the call.
+/// Whether a node that waits for its readmission blocks the call.
 fn lacks_data(error: &Error) -> bool {
     let causes = match error {
         Error::NoQuorum { causes, .. } | Error::Unconfirmed { causes, .. } => causes,
@@ -201,7 +201,12 @@ fn lacks_data(error: &Error) -> bool {
         _ => return false,
     };
     let mut causes = causes.iter().map(|cause| &cause.cause);
-    causes.any(|cause| matches!(cause, Cause::NoView | Cause::Quarantined { .. }))
+    causes.any(|cause| {
+        matches!(
+            cause,
+            Cause::NoView | Cause::Sealed | Cause::Quarantined { .. }
+        )
+    })
 }
 
 impl From<io::Error> for Failure {
@@ -414,8 +419,12 @@ pub(crate) fn printable(bytes: &[u8]) -> String {
 
 /// A span in readable form, to the millisecond.
 pub(crate) fn span(span: Duration) -> String {
-    let millis = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
-    format!("{:?}", Duration::from_millis(millis))
+    format!("{:?}", Duration::from_millis(millis(span)))
+}
+
+/// A span in whole milliseconds.
+pub(crate) fn millis(span: Duration) -> u64 {
+    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// The value, or a dash if there is none.

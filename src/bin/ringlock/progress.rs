@@ -8,7 +8,7 @@ use console::Term;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle, TermLike};
 use ringlock::rebalancer::{Phase, Progress};
 
-use crate::output::{Output, span};
+use crate::output::{Output, millis, span};
 
 /// What is waited for once nodes that lost their data serve again.
 pub(crate) const RENEWING: &str =
@@ -120,10 +120,6 @@ fn bar() -> ProgressBar {
     }
     bar.enable_steady_tick(Duration::from_millis(500));
     bar
-}
-
-fn millis(span: Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// A terminal with room for the `^C` that it shows at an interrupt. It would wrap

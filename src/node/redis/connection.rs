@@ -4,14 +4,15 @@ pub(crate) mod address;
 pub(crate) mod attempt;
 pub(crate) mod clock_monitor;
 pub(crate) mod cluster;
+pub(crate) mod data_age;
 pub(crate) mod error;
 pub(crate) mod exchange;
 pub(crate) mod former_primaries;
 pub(crate) mod handshake;
 pub(crate) mod locators;
-pub(crate) mod memory;
 pub(crate) mod sentinel;
 pub(crate) mod server_info;
+pub(crate) mod state_age;
 pub(crate) mod stream;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;

@@ -15,6 +15,7 @@ use crate::node::redis::codec::scripts::Script;
 use crate::node::redis::codec::stamp;
 use crate::node::redis::connection::clock_monitor;
 use crate::node::redis::connection::exchange::Exchange;
+use crate::node::redis::connection::state_age::StoredTime;
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::{ErrorReply, misfit, unexpected};
 use crate::node::redis::resp::parser::{Replies, Value};
@@ -163,19 +164,24 @@ impl Inspector<'_> {
     /// # Cancel safety
     /// A dropped call changes nothing on the server.
     pub async fn served_for(&mut self) -> Result<Option<Duration>, NodeError> {
+        self.age_of(StoredTime::Admission).await
+    }
+
+    /// For how long a node that is quarantined or sealed has been so, by the server's clock.
+    ///
+    /// # Errors
+    /// As [`facts`](Self::facts).
+    ///
+    /// # Cancel safety
+    /// A dropped call changes nothing on the server.
+    pub async fn quarantined_for(&mut self) -> Result<Option<Duration>, NodeError> {
+        self.age_of(StoredTime::Quarantine).await
+    }
+
+    async fn age_of(&mut self, time: StoredTime) -> Result<Option<Duration>, NodeError> {
         let member = self.server.state("m");
-        let read = |out: &mut Vec<u8>| command(out, &[b"HMGET", &member, b"admitted"]);
-        let answer = self.ask(read, 1).await?;
-        let mut values = Replies::of(&answer);
-        let admitted = values.list(1).and_then(|()| text(&mut values));
-        let Some(admitted) = admitted.ok_or_else(|| unexpected_of(&answer, "HMGET"))? else {
-            return Ok(None);
-        };
-        let time = self.ask(|out| command(out, &[b"TIME"]), 1).await?;
-        let now = clock_monitor::time(&time)?;
-        let admitted = admitted.parse().ok().map(Duration::from_millis);
-        // A clock that was set back by an hour does not make it new for an hour.
-        Ok(admitted.map(|admitted| now.abs_diff(admitted)))
+        self.with(async |exchange| exchange.age_of(&member, time).await)
+            .await
     }
 
     /// What is stored under each of `keys`, in their order.

@@ -182,18 +182,32 @@ fn force_discards_earlier_time_in_quarantine_for_every_process() {
 }
 
 #[test]
-fn a_change_that_a_survivor_has_accepted_needs_an_operator() {
-    let mut servers = Servers::new(3);
-    let (view, _) = servers.complete(first(3, 30));
-    let epoch = view.id().epoch + 1;
-    let (from, to) = (view.topology().clone(), topology(2, 30));
-    let joint = View::joint(epoch, from, to, epoch, &view.nonces()).unwrap();
-    let accept = accept(&view, &joint);
-    assert_eq!(servers.tables[2].apply(servers.now, &accept), Reply::Done);
-    servers.tables[..2].fill(LockTable::new("run-2"));
-    let step = servers.interrupt(Goal::restart(&view, secs(30)));
-    assert_eq!(step, Step::Stop(StopReason::ChangeAccepted));
-    assert_eq!(servers.status(2).served(), Some(view.id()));
+fn a_change_that_a_survivor_has_accepted_is_looked_for_on_its_new_nodes() {
+    for is_served in [false, true] {
+        let mut servers = Servers::new(3);
+        let (view, _) = servers.complete(first(3, 30));
+        let epoch = view.id().epoch + 1;
+        let (from, mut to) = (view.topology().clone(), view.topology().clone());
+        to.nodes[2].name = "joining".into();
+        to.max_ttl_ms = 60_000;
+        let mut nonces = view.nonces();
+        nonces.insert("joining".into(), "its nonce".into());
+        let joint = View::joint(epoch, from, to.clone(), epoch, &nonces).unwrap();
+        let accept = accept(&view, &joint);
+        assert_eq!(servers.tables[2].apply(servers.now, &accept), Reply::Done);
+        servers.tables[..2].fill(LockTable::new("run-2"));
+        let mut bootstrap = servers.begin(Goal::restart(&view, secs(30)));
+        let step = servers.run(&mut bootstrap);
+        assert_eq!(step, Step::AskJoining(vec![to.nodes[2].clone()]));
+        assert_eq!(servers.status(2).served(), Some(view.id()));
+        bootstrap.on_joining_nodes(is_served.then_some(joint));
+        if is_served {
+            let step = servers.run(&mut bootstrap);
+            assert_eq!(step, Step::Stop(StopReason::Superseded));
+        } else {
+            assert_eq!(servers.finish(&mut bootstrap).1, outwait(secs(70)));
+        }
+    }
 }
 
 #[test]

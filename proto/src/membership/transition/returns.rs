@@ -33,24 +33,43 @@ impl Transition {
     /// whichever server was the node. `None`: it did not see that.
     ///
     /// A node that was sealed before it restarted may have dropped entries that its clock
-    /// declared over. Where it has been watched for as long as any lease lasts, it has not.
+    /// declared over. It has not if the clock was watched across the restart, or for as long as
+    /// any lease lasts.
     pub fn watched(&mut self, name: &str, since: Option<Instant>) {
         if let Some(observation) = self.sights.get_mut(name) {
             observation.watched_since = since;
         }
     }
 
-    /// Whether a member is sealed, or was when it last answered.
-    pub fn is_sealed(&self, name: &str) -> bool {
-        let quarantined = self.sights.get(name).map(|known| &known.quarantined);
-        matches!(quarantined, Some(Some((nonce, _))) if is_sealed(nonce))
+    /// Records that the member `name` answered a request under this view, sent at `at`.
+    pub fn served_at(&mut self, name: &str, at: Instant) {
+        let intact_at = &mut self.sights.entry(name.into()).or_default().intact_at;
+        *intact_at = Some(at).max(*intact_at);
     }
 
-    /// Whether such a member is expected back. Later than `max_ttl` after it was seen, none of
-    /// its leases is left to return for.
-    pub fn awaits_sealed(&self, now: Instant) -> bool {
-        let mut returning = self.returning();
-        returning.any(|(name, due)| now < due && self.is_sealed(name))
+    /// Cancels the seals of these members at once, instead of after `max_ttl` (M10).
+    #[must_use]
+    pub fn with_unsealed(mut self, names: impl IntoIterator<Item = String>) -> Self {
+        self.unsealed.extend(names);
+        self
+    }
+
+    /// Whether a member is sealed, or was when it last answered.
+    pub fn is_sealed(&self, name: &str) -> bool {
+        self.quarantine_nonce(name).is_some_and(is_sealed)
+    }
+
+    /// Returns true if a member waits for its readmission with all its entries, before or after a
+    /// sealed restart.
+    pub fn keeps_entries(&self, name: &str) -> bool {
+        let listed = self.view.index_of(name).map(|node| self.view.nonce(node));
+        let nonces = self.quarantine_nonce(name).zip(listed);
+        nonces.is_some_and(|(nonce, listed)| is_whole(nonce, listed))
+    }
+
+    fn quarantine_nonce(&self, name: &str) -> Option<&str> {
+        let (nonce, _) = self.sights.get(name)?.quarantined.as_ref()?;
+        Some(nonce)
     }
 
     /// Returns the members that lost their data or are sealed, each with the earliest time of
@@ -108,6 +127,9 @@ impl Transition {
             return Some(Return::Exclude);
         }
         // M8, M9: a sealed server that is back has lost no entry, unless its clock was stepped.
+        if !is_sealed(nonce) && observation.has_spanned_restart() {
+            return Some(Return::Admit(Some(*since)));
+        }
         let watched = observation.watched_since.filter(|_| !is_sealed(nonce));
         let since = watched.map_or(*since, |watched| watched.min(*since));
         Some(Return::Admit(Some(
@@ -141,7 +163,11 @@ impl Transition {
         match (status.standing(), listed.zip(status.nonce.as_ref())) {
             (NodeState::Absent, _) => true,
             (NodeState::Quarantined, Some((listed, nonce))) => {
-                nonce != listed && (is_for_new_cluster(status) || self.is_outdated(listed, status))
+                let is_canceled = self.unsealed.contains(name) && is_sealed(nonce);
+                nonce != listed
+                    && (is_canceled
+                        || is_for_new_cluster(status)
+                        || self.is_outdated(listed, status))
             }
             (NodeState::Quarantined, None) => false,
             // The node's address leads back to the server that was excluded.

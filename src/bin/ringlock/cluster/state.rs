@@ -4,19 +4,14 @@ use std::time::Duration;
 
 use console::style;
 use ringlock::NodeErrorKind;
+use ringlock::proto::escape::shell_word;
 use ringlock::proto::membership::identity::identifies;
-use ringlock::proto::membership::new_start::{VoteOutlook, vote_outlook};
 use ringlock::proto::membership::view::View;
 use ringlock::proto::node::message::NodeState;
-use ringlock::proto::time::outwait;
 use serde::Serialize;
 
 use super::{ClusterSnapshot, Seen, ServerReport};
 use crate::output::{printable, span};
-
-/// How much longer than `max_ttl + view_lease` a router may take to readmit a node: up to a
-/// second for the vote that excludes the node, and as much for the vote that readmits it.
-const READMISSION_MARGIN: Duration = Duration::from_secs(2);
 
 /// The state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -92,8 +87,6 @@ impl ClusterSnapshot<'_> {
     /// The state of each node in the order of the sightings, with the reason
     /// where there is one.
     pub(crate) fn states(&self) -> Vec<(State, Option<String>)> {
-        let votes = |view| vote_outlook(view, |name| self.status(name)) == VoteOutlook::Votes;
-        let can_vote = self.view.as_ref().is_some_and(votes);
         let states = self
             .server_reports
             .iter()
@@ -108,14 +101,14 @@ impl ClusterSnapshot<'_> {
                         (State::Unsuitable, Some(reason))
                     }
                     (Ok(seen), None) => {
-                        let mut found =
-                            state(&server_report.name, seen, self.view.as_ref(), can_vote);
+                        let left = self.ready_in(server_report);
+                        let mut found = state(&server_report.name, seen, self.view.as_ref(), left);
                         if let Some(address) = self.address_in_view(server_report)
                             && found.0 != State::Unsuitable
                         {
                             found.1 = Some(wrong_address(server_report, address));
                         }
-                        match self.settles_in(seen).filter(|_| found.0 == State::Serving) {
+                        match left.filter(|_| found.0 == State::Serving) {
                             Some(left) => (State::Settling, Some(settling(left))),
                             None => found,
                         }
@@ -142,35 +135,14 @@ impl ClusterSnapshot<'_> {
         let address = &*view.member(node).address;
         (!is_that_node && address != report.node.server.address()).then_some(address)
     }
-
-    /// How long it takes at most until the leases that are kept alive count on this node,
-    /// if it has come back: the loss of another one before that may end them.
-    ///
-    /// The nodes of a new cluster begin moments apart, and no lease is older. A node that
-    /// lost its data is more than `max_ttl` behind the others. Half of that tells the two apart,
-    /// also on a slow machine. New nodes have settled when their change ends.
-    pub(crate) fn settles_in(&self, seen: &Seen<'_>) -> Option<Duration> {
-        let view = self.view.as_ref().filter(|view| view.next().is_none())?;
-        let span = view.longest_ttl();
-        let own = seen.served_for?;
-        let left = span.checked_sub(own)?;
-        let is_ahead = |served| served >= own + span / 2;
-        let reports = self.server_reports.iter();
-        let is_older = reports
-            .filter(|report| self.is_member(&report.name))
-            .filter_map(|report| report.seen.as_ref().ok())
-            .any(|other| other.serving().is_some() && other.served_for.is_none_or(is_ahead));
-        (is_older && view.has_quorums()).then_some(left)
-    }
 }
 
-/// The state of the node `name`. `can_vote` is whether the members of the `newest` view can
-/// readmit nodes.
+/// The state of the node `name`, whose wait ends in `left`.
 fn state(
     name: &str,
     seen: &Seen<'_>,
     newest: Option<&View>,
-    can_vote: bool,
+    left: Option<Duration>,
 ) -> (State, Option<String>) {
     if let Err(error) = seen.facts.check() {
         return (State::Unsuitable, Some(error.to_string()));
@@ -204,14 +176,14 @@ fn state(
             State::Behind,
             format!("it serves view {view}; the next router that connects gives it the newest view"),
         ),
-        NodeState::Quarantined if seen.is_sealed() => (State::Sealed, sealed(newest)),
-        NodeState::Quarantined => (State::Quarantined, quarantined(newest.filter(|_| can_vote))),
+        NodeState::Quarantined if seen.is_sealed() => (State::Sealed, sealed(name, left)),
+        NodeState::Quarantined => (State::Quarantined, quarantined(left)),
         NodeState::Absent if seen.status.nonce.is_none() => {
             (State::Absent, "it has no state: it is new, or lost its data".into())
         }
         NodeState::Absent if seen.is_sealed() => (
             State::Absent,
-            "it was sealed before it restarted, and serves as soon as a router sees it".into(),
+            "it was sealed and has restarted: a router that ran meanwhile readmits it at once, any other after max_ttl".into(),
         ),
         NodeState::Absent => (
             State::Absent,
@@ -235,34 +207,30 @@ fn wrong_address(report: &ServerReport<'_>, in_view: &str) -> String {
 
 fn settling(left: Duration) -> String {
     format!(
-        "it serves again, and the leases that are kept alive are on it in {} at most: restart no other server before",
+        "it serves again, and within {} every lease that is kept alive counts on it: restart no other server before",
         span(left)
     )
 }
 
-/// What to do about a sealed node.
-fn sealed(view: Option<&View>) -> String {
-    let within = view.map_or_else(String::new, |view| {
-        format!(" within {}", span(view.longest_ttl()))
+fn sealed(name: &str, left: Option<Duration>) -> String {
+    let expiry = left.map_or_else(String::new, |left| {
+        format!("; routers cancel the seal in {}", span(left))
     });
     format!(
-        "it grants nothing until its server has restarted: restart it{within}, or take the seal back with `ringlock seal --undo`"
+        "it grants nothing until its server has restarted{expiry}; `ringlock seal --undo {}` cancels it now",
+        shell_word(name)
     )
 }
 
-/// When a quarantined node serves again, at most: the wait counts in full,
-/// whenever the quarantine began.
-fn quarantined(view: Option<&View>) -> String {
+fn quarantined(left: Option<Duration>) -> String {
     let waits = "it waits to be readmitted and grants nothing";
-    match view {
-        Some(view) => {
-            let at_most =
-                outwait(view.longest_ttl() + view.longest_view_lease()) + READMISSION_MARGIN;
+    left.map_or_else(
+        || waits.into(),
+        |left| {
             format!(
-                "{waits}; while a router runs, it is readmitted in {} at most; if none runs that long, use `ringlock readmit --wait`",
-                span(at_most)
+                "{waits} for about {}, if a router has run since its quarantine",
+                span(left)
             )
-        }
-        None => waits.into(),
-    }
+        },
+    )
 }

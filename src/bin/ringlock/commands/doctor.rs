@@ -25,7 +25,8 @@ const START_POLL: Duration = Duration::from_millis(100);
 /// Checks configuration and servers, and prints how to fix what is wrong.
 ///
 /// On each server it tries the writes of a lock, under names of its own, and
-/// deletes them again.
+/// deletes them again. It exits with 0 only if keys can be locked on every node, or the
+/// servers are empty and fit for `ringlock init`.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     /// Print nothing: the exit code says whether a check failed.

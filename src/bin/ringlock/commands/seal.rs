@@ -4,6 +4,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use ringlock::proto::escape::shell_word;
 use ringlock::rebalancer::{Progress, RebalanceError};
 use ringlock::{Config, parse_duration};
 use serde::Serialize;
@@ -11,22 +12,26 @@ use serde::Serialize;
 use super::locks::{self, Lock, scan_permits};
 use crate::change_run::{self, Patience};
 use crate::cluster::{Cluster, ClusterSnapshot, ServerReport};
+use crate::config_source::ConfigSource;
 use crate::connection::{connect, refuse_memory};
 use crate::interrupts::Interrupts;
 use crate::locks_view::{LockView, LocksView};
-use crate::output::{Failure, Output, span};
+use crate::output::{Failure, Output, millis, span};
 use crate::progress::ProgressReporter;
 
-/// Seals nodes: their servers may then restart, or fail over, without a wait and
-/// without a lost lease.
+/// Seals nodes, and exits with 0 once their server may restart or fail over.
 ///
-/// A sealed node grants and extends nothing. Its locks stay, if they last until
-/// the server is back, and the first router that sees it lets it serve again.
-/// This needs all data: stop the server with SHUTDOWN SAVE, or let it keep an
-/// append-only file. Without the data the node waits for max_ttl + view_lease,
-/// as after any other restart. The same holds where no router has run for max_ttl.
+/// It waits until every other node serves and has settled, so that the restart costs no lease
+/// on them. Concurrent seals take turns, and repeating a seal is harmless. After any other exit
+/// code, do not stop the server.
 ///
-/// Routers take a seal back after max_ttl. For a server that goes for good, use
+/// A sealed node grants and extends nothing. The command prints how soon the server must be
+/// back for its own leases to survive. The server needs its data: stop it with SHUTDOWN SAVE,
+/// or use an append-only file. Any router that ran during the restart readmits the node at once.
+/// Without such a router the node waits for max_ttl, and without its data for
+/// max_ttl + view_lease.
+///
+/// It needs three nodes; with fewer, set durable = true. For a server that goes for good, use
 /// `ringlock drain`.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
@@ -35,9 +40,14 @@ pub(crate) struct Options {
     #[arg(value_name = "NODE", required = true)]
     nodes: Vec<String>,
 
-    /// Take the seal back, and wait until the node serves.
-    #[arg(long, conflicts_with_all = ["restart_takes", "wait"])]
+    /// Cancel the seal, and wait until the node serves.
+    #[arg(long, conflicts_with_all = ["restart_takes", "wait", "timeout"])]
     undo: bool,
+
+    /// How long to wait for the other nodes in all, also for those that do not answer.
+    /// Without it, the command gives up only when a node has not answered for the --patience.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    timeout: Option<Duration>,
 
     /// How long the restart takes: locks that end before it is over are listed.
     #[arg(long, default_value = "5s", value_name = "DURATION", value_parser = parse_duration)]
@@ -51,29 +61,38 @@ pub(crate) struct Options {
     patience: Patience,
 }
 
-/// How many locks are looked at, and for how long.
-const MOST_LOCKS: usize = 10_000;
-const LONGEST_LOOK: Duration = Duration::from_secs(5);
+/// How many locks of a server are checked, and for how long: the restart budget is running.
+const MAX_LOCKS: usize = 10_000;
+const SCAN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How many of them are listed for people.
-const MOST_LISTED: usize = 10;
+const MAX_LISTED: usize = 10;
 
-/// Time between two looks at locks that end.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+/// How often `--wait` checks the locks that end.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Serialize)]
 struct Sealed {
     nodes: Vec<String>,
-    /// For how long the seal lasts.
+    /// When routers cancel the seal, unless the server has stopped.
     lasts_ms: u64,
+    /// When the server must answer again for the leases that are kept alive with the configured
+    /// ttl; `null` if every key has a quorum without these nodes.
+    budget_ms: Option<u64>,
     /// Servers that may lose their data in the restart.
-    unsaved: Vec<Unsaved>,
+    unsaved: Vec<Warning>,
     /// Locks that end before the restart is over.
     ending: Vec<Lock>,
+    /// Servers with locks that `ending` may lack.
+    unlisted: Vec<Warning>,
+    #[serde(skip)]
+    ttl: Duration,
+    #[serde(skip)]
+    restart_takes: Duration,
 }
 
 #[derive(Serialize)]
-struct Unsaved {
+struct Warning {
     node: String,
     reason: String,
 }
@@ -81,6 +100,7 @@ struct Unsaved {
 pub(crate) async fn run(
     options: &Options,
     config: Config,
+    source: &ConfigSource,
     output: Output,
 ) -> Result<ExitCode, Failure> {
     if options.undo {
@@ -98,40 +118,48 @@ pub(crate) async fn run(
     let sealed = tokio::select! {
         sealed = seal(options, &config, output) => sealed?,
         exit = interrupts.recv() => {
-            let next = "see with `ringlock status` whether the node is sealed";
+            let next = "do not stop the server; repeating the command is harmless";
             return Err(Failure::new(exit, "interrupted").next(next));
         }
     };
-    output.report(&sealed, human)?;
+    output.report(&sealed, |sealed| source.qualify(&human(sealed)))?;
     Ok(ExitCode::SUCCESS)
 }
 
 async fn seal(options: &Options, config: &Config, output: Output) -> Result<Sealed, Failure> {
+    let (began, restart_takes) = (Instant::now(), options.restart_takes);
+    let cluster = Cluster::new(config)?;
     if options.wait {
-        let cluster = Cluster::new(config)?;
         let mut snapshot = only(&cluster, &options.nodes).await?;
-        let ending = ending(&mut snapshot, options.restart_takes).await;
+        let (ending, _) = ending(&mut snapshot, restart_takes).await;
         if !ending.is_empty() {
             let count = ending.len();
             output.note(&format!(
                 "{count} locks would end during the restart: waiting for them"
             ));
-            outlast(&mut snapshot, ending, options.restart_takes).await;
+            let outlasted = outlast(&mut snapshot, ending, restart_takes);
+            // The seal itself reports a timeout that has passed.
+            let _ = tokio::time::timeout(options.timeout.unwrap_or(Duration::MAX), outlasted).await;
         }
     }
     let router = connect(config.clone()).await?;
     let rebalancer = options.patience.of(router.rebalancer());
     let mut reporter = ProgressReporter::new(output);
-    let watch = |progress: &Progress| reporter.readmission(progress);
-    let done = rebalancer.seal(options.nodes.clone(), watch).await;
-    done.map_err(|error| refused(error, &options.nodes.join(", ")))?;
+    let watch =
+        |progress: &Progress| reporter.report(&progress.phase.to_string(), progress.remaining);
+    let timeout = options.timeout.map(|it| it.saturating_sub(began.elapsed()));
+    let done = rebalancer.prepare_restart(options.nodes.clone(), timeout, watch);
+    let times = done.await.map_err(refused)?;
+    let sealed_at = Instant::now();
     drop(reporter);
-    let max_ttl = router.view().longest_ttl();
-    // Nothing is extended any more: these are all.
-    let cluster = Cluster::new(config)?;
+    // Nothing is extended any more, so no further lock can join these.
     let mut snapshot = only(&cluster, &options.nodes).await?;
+    let (all, unlisted) = match times.budget {
+        Some(_) => ending(&mut snapshot, restart_takes).await,
+        None => Default::default(),
+    };
     let found = LocksView {
-        all: ending(&mut snapshot, options.restart_takes).await,
+        all,
         ..LocksView::default()
     };
     let ending = locks::describe(&mut snapshot, &found).await;
@@ -139,14 +167,19 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
     for report in &mut snapshot.server_reports {
         if let Some(reason) = unsaved(report).await {
             let node = report.name.clone();
-            lossy.push(Unsaved { node, reason });
+            lossy.push(Warning { node, reason });
         }
     }
+    let left = |time: Duration| millis(time.saturating_sub(sealed_at.elapsed()));
     Ok(Sealed {
         nodes: options.nodes.clone(),
-        lasts_ms: u64::try_from(max_ttl.as_millis()).unwrap_or(u64::MAX),
+        lasts_ms: left(times.expires_in),
+        budget_ms: times.budget.map(left),
         unsaved: lossy,
         ending,
+        unlisted,
+        ttl: config.router.ttl.min(router.view().max_ttl()),
+        restart_takes,
     })
 }
 
@@ -163,28 +196,48 @@ async fn only<'a>(cluster: &'a Cluster, names: &[String]) -> Result<ClusterSnaps
     Ok(snapshot)
 }
 
-/// The locks on these servers that are on no other, and end within this time.
-async fn ending(snapshot: &mut ClusterSnapshot<'_>, within: Duration) -> Vec<LockView> {
-    let until = Instant::now() + LONGEST_LOOK;
-    let mut keys = Vec::new();
+/// Returns the locks that have no quorum without these servers and end within this time, and the
+/// servers whose locks could not all be checked.
+async fn ending(
+    snapshot: &mut ClusterSnapshot<'_>,
+    within: Duration,
+) -> (Vec<LockView>, Vec<Warning>) {
+    let until = Instant::now() + SCAN_TIMEOUT;
+    let mut scans = Vec::new();
     for report in &mut snapshot.server_reports {
-        if let Ok(seen) = &mut report.seen
-            && let Ok(scan) = seen.look.scan(b"", MOST_LOCKS).await
-        {
-            keys.extend(scan.keys);
+        scans.push(match &mut report.seen {
+            Ok(seen) => Some(seen.look.scan(b"", MAX_LOCKS).await),
+            Err(error) => Some(Err(error.clone())),
+        });
+    }
+    let permits = scan_permits(snapshot, b"", MAX_LOCKS, until).await;
+    let (mut keys, mut unlisted) = (Vec::new(), Vec::<Warning>::new());
+    let names = || snapshot.server_reports.iter().map(|it| it.name.clone());
+    for (node, scan) in names().zip(scans).chain(names().zip(permits)) {
+        let reason = match scan {
+            Some(Ok(scan)) => {
+                keys.extend(scan.keys);
+                scan.is_cut
+                    .then(|| "it has too many keys to scan them all now".into())
+            }
+            Some(Err(error)) => Some(format!("SCAN failed: {error}")),
+            None => None,
+        };
+        if unlisted.iter().all(|known| known.node != node) {
+            unlisted.extend(reason.map(|reason| Warning { node, reason }));
         }
     }
-    let permits = scan_permits(snapshot, b"", MOST_LOCKS, until).await;
-    let permits = permits.into_iter().flatten().flatten();
-    keys.extend(permits.flat_map(|scan| scan.keys));
-    let is_alone = |key: &ringlock::Key| {
-        let place = snapshot.place(key);
-        place.is_none_or(|place| place.names().len() == 1)
-    };
-    keys.retain(is_alone);
+    keys.sort();
+    keys.dedup();
+    keys.retain(|key| {
+        snapshot.place(key).is_none_or(|place| {
+            let sealed = place.votes(place.voters(|_| true));
+            sealed.iter().any(|group| group.is_quorum)
+        })
+    });
     let mut found = snapshot.find(&keys).await.all;
     found.retain(|lock| ends_within(lock, within));
-    found
+    (found, unlisted)
 }
 
 fn ends_within(lock: &LockView, within: Duration) -> bool {
@@ -194,9 +247,9 @@ fn ends_within(lock: &LockView, within: Duration) -> bool {
 /// Waits until these locks have ended or last for longer. Some are extended again and again,
 /// and never for long enough.
 async fn outlast(snapshot: &mut ClusterSnapshot<'_>, mut ending: Vec<LockView>, within: Duration) {
-    let until = Instant::now() + within + LOOK_AGAIN;
+    let until = Instant::now() + within + POLL_INTERVAL;
     while !ending.is_empty() && Instant::now() < until {
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let mut keys: Vec<_> = ending.iter().map(|lock| lock.key.clone()).collect();
         keys.dedup();
         let mut found = snapshot.find(&keys).await.all;
@@ -224,41 +277,58 @@ async fn unsaved(report: &mut ServerReport<'_>) -> Option<String> {
     }
 }
 
-fn refused(error: RebalanceError, names: &str) -> Failure {
+fn refused(error: RebalanceError) -> Failure {
     let failure = Failure::from(error.clone());
     match error {
-        RebalanceError::Blocked { .. } => failure.next(
-            "restart one server after the other, and take those out that are lost; see `ringlock status`",
+        RebalanceError::Blocked { .. } | RebalanceError::SealTimedOut { .. } => failure.next(
+            "do not stop the server; `ringlock status` shows what to do about these nodes; then repeat the command",
         ),
-        RebalanceError::TooFewVotes { .. } => failure.next(format!(
-            "the others could not let {names} serve again: restart without a seal, and the keys wait for max_ttl + view_lease (max_ttl with one node); or use three nodes"
-        )),
+        RebalanceError::TooFewVotes { .. } => failure.next(
+            "seal fewer nodes at once, or use three nodes or more; a restart without a seal and without durable = true pauses keys for max_ttl + view_lease (max_ttl with one node)",
+        ),
         _ => failure,
     }
 }
 
 fn human(sealed: &Sealed) -> String {
     let names = sealed.nodes.join(", ");
-    let lasts = span(Duration::from_millis(sealed.lasts_ms));
     let mut lines = vec![format!(
         "sealed: {names}; nothing is granted or extended there"
     )];
+    let budget = sealed.budget_ms.map(Duration::from_millis);
+    lines.push(match budget {
+        Some(budget) => format!(
+            "budget: the server must answer again within {}, or leases there expire although they are kept alive (ttl {})",
+            span(budget),
+            span(sealed.ttl)
+        ),
+        None => "budget: no limit; every key has a quorum on the other nodes".into(),
+    });
     let ending = &sealed.ending;
     if !ending.is_empty() {
         lines.push(format!(
-            "{} locks end before the restart is over, unless it is quicker:\n{}",
+            "{} locks end before the restart is over, if it takes {}:\n{}",
             ending.len(),
-            locks::rows(&ending[..ending.len().min(MOST_LISTED)])
+            span(sealed.restart_takes),
+            locks::rows(&ending[..ending.len().min(MAX_LISTED)])
         ));
     }
-    for Unsaved { node, reason } in &sealed.unsaved {
+    for Warning { node, reason } in &sealed.unlisted {
+        lines.push(format!(
+            "node {node} may have locks that end sooner and are not listed: {reason}"
+        ));
+    }
+    for Warning { node, reason } in &sealed.unsaved {
         lines.push(format!(
             "node {node} may lose its data: {reason}; stop its server with SHUTDOWN SAVE"
         ));
     }
+    let nodes: Vec<String> = sealed.nodes.iter().map(|node| shell_word(node)).collect();
     lines.push(format!(
-        "next: restart within {lasts}; a node serves again as soon as a router sees it\n\
-         `ringlock seal --undo` takes the seal back"
+        "next: restart the server now; routers cancel the seal if it still runs in {}, and `ringlock seal --undo {}` does so at once\n\
+         a router that runs during the restart readmits the node at once; without one it waits for max_ttl",
+        span(Duration::from_millis(sealed.lasts_ms)),
+        nodes.join(" ")
     ));
     lines.join("\n")
 }

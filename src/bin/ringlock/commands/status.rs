@@ -11,8 +11,10 @@ use ringlock::{Config, parse_duration};
 use serde::Serialize;
 
 use self::outage::{Outage, Service};
-use crate::cluster::{Cluster, Seen, State, ViewState, epoch_ahead_text, located};
-use crate::output::{Exit, Failure, Output, or_dash};
+use crate::cluster::{Advice, Cluster, Seen, State, ViewState, epoch_ahead_text, located};
+use crate::config_source::ConfigSource;
+use crate::init_policy;
+use crate::output::{Exit, Failure, Output, millis, or_dash};
 use crate::table::{Table, table};
 
 pub(crate) mod hot;
@@ -23,7 +25,9 @@ mod permits;
 const SHORTEST_LOOK: Duration = Duration::from_millis(200);
 const LONGEST_LOOK: Duration = Duration::from_secs(60);
 
-/// Prints the state of each node and what it serves.
+/// Prints the state of each node, and the commands that repair the cluster.
+///
+/// It exits with 0 only if every node serves and has settled, and no change is under way.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     /// Observe the servers for a moment: which nodes do more than their share,
@@ -69,6 +73,8 @@ struct Status {
     joint: Option<Joint>,
     /// The semaphores of which permits are in use.
     permits: Vec<permits::Semaphore>,
+    #[serde(flatten)]
+    advice: Advice,
     /// What `--hot` found.
     #[serde(skip_serializing_if = "Option::is_none")]
     hot: Option<hot::Hot>,
@@ -119,6 +125,8 @@ struct Node {
     place: Option<String>,
     state: State,
     reason: Option<String>,
+    /// When a router that has been running readmits the node, or when the node has settled.
+    ready_in_ms: Option<u64>,
     #[serde(flatten)]
     facts: Option<Facts>,
 }
@@ -142,6 +150,7 @@ struct Facts {
 pub(crate) async fn run(
     options: &Options,
     config: &Config,
+    source: &ConfigSource,
     output: Output,
 ) -> Result<ExitCode, Failure> {
     let cluster = Cluster::new(config)?;
@@ -153,6 +162,7 @@ pub(crate) async fn run(
         place: server_report.place(),
         state,
         reason,
+        ready_in_ms: snapshot.ready_in(server_report).map(millis),
         facts: server_report.seen.as_ref().ok().map(facts),
     });
     let nodes: Vec<Node> = nodes.collect();
@@ -174,6 +184,12 @@ pub(crate) async fn run(
     });
     let joint = snapshot.view.as_ref().and_then(Joint::of);
     let view = snapshot.view.as_ref().map(|view| view.id());
+    let init = init_policy::resolve(config.router.init, false).unwrap_or(config.router.init);
+    let mut advice = snapshot.advice(init);
+    let steps = advice.lines();
+    for command in advice.next.iter_mut().chain(&mut advice.if_lost) {
+        *command = source.qualify(command);
+    }
     let permits = permits::in_use(&mut snapshot).await;
     let hot = match options.hot {
         true => Some(hot::look(&mut snapshot, options.time).await),
@@ -195,6 +211,7 @@ pub(crate) async fn run(
         outages: service.outages,
         joint,
         permits,
+        advice,
         hot,
     };
     output.list(
@@ -206,7 +223,7 @@ pub(crate) async fn run(
                 .map(|node| node.node.as_bytes())
                 .collect()
         },
-        |status| human(status, meaning),
+        |status| source.qualify(&human(status, meaning, &steps)),
     )?;
     Ok(match status.is_degraded {
         true => Exit::Degraded.into(),
@@ -274,7 +291,7 @@ fn rows(nodes: &[Node]) -> Table {
 }
 
 /// The status as a text that begins with what it means for locks.
-fn human(status: &Status, meaning: String) -> String {
+fn human(status: &Status, meaning: String, steps: &[String]) -> String {
     let mut text = meaning;
     if let Some(view) = &status.view {
         let word = if status.joint.is_some() {
@@ -287,7 +304,7 @@ fn human(status: &Status, meaning: String) -> String {
     text += &format!("\n{}", rows(&status.nodes));
     if let Some(joint) = &status.joint {
         text += &format!(
-            "\na change is under way since epoch {}: {}\n`ringlock resume` finishes it, `ringlock abort` takes it back",
+            "\na change is under way since epoch {}: {}",
             joint.since,
             joint.changes.join("; ")
         );
@@ -309,7 +326,8 @@ fn human(status: &Status, meaning: String) -> String {
     if let Some(until) = &status.epoch_ahead_until {
         text += &format!("\n{}", epoch_ahead_text(until));
     }
-    text + &status.hot.as_ref().map_or_else(String::new, hot::human)
+    text += &status.hot.as_ref().map_or_else(String::new, hot::human);
+    steps.iter().fold(text, |text, step| text + "\n" + step)
 }
 
 /// What it means for locks that no view is shown, and why that is.
@@ -324,7 +342,7 @@ pub(crate) fn without_view(knowledge: &ViewState) -> String {
             silent.join(", ")
         ),
         ViewState::Served | ViewState::None => {
-            "no key can be locked yet, because no view is served: `ringlock init` or the first router that connects puts one in force, unless `ringlock doctor` names an obstacle"
+            "no key can be locked yet, because no view is served: `ringlock init` or any router that connects starts the cluster, unless `ringlock doctor` names an obstacle"
                 .into()
         }
     }

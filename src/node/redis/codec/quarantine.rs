@@ -3,6 +3,7 @@
 use crate::node::redis::codec::capabilities::Dialect;
 use crate::node::redis::codec::scripts::Script;
 use crate::node::redis::codec::stamp;
+use crate::proto::membership::seal::seal_ballot;
 use crate::proto::node::message::Request;
 
 impl Dialect {
@@ -34,8 +35,9 @@ impl Dialect {
             stamp::text(&self.incarnation),
             stamp::evicted(&self.incarnation),
         ];
-        // The state must have the stamp of the present incarnation.
-        arguments.extend(is_seal.then_some(&b"stamped"[..]));
+        let ballot = seal_ballot(nonce).map(|ballot| ballot.to_string());
+        let ballot = ballot.unwrap_or_default();
+        arguments.extend(is_seal.then_some(ballot.as_bytes()));
         let stored_epoch;
         if let Request::QuarantineWithView {
             epoch, document, ..

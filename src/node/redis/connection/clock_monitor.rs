@@ -45,6 +45,8 @@ pub(crate) struct ClockMonitor {
     hold: Option<ClockHold>,
     /// The same as `expected`, and when it was read last, of the incarnation before.
     before: Option<(i128, Instant)>,
+    /// Whether the incarnation has taken over the entries of the one before, by a seal.
+    keeps_entries: bool,
     /// Since when no step was seen, over all incarnations.
     watched_since: Option<Instant>,
     /// The last reading failed: what was sent after it has none.
@@ -81,9 +83,10 @@ pub(crate) enum Verdict {
 }
 
 impl ClockMonitor {
-    /// Another run of the server has no memory to rely on. That is handled
-    /// elsewhere; its clock is compared from the start.
-    pub(crate) fn belongs_to(&mut self, incarnation: &[u8]) {
+    /// Continues with a connection to `incarnation`. Another incarnation's clock is compared from
+    /// the start, and with its predecessor's if it `keeps_entries` of that one without a wait.
+    pub(crate) fn belongs_to(&mut self, incarnation: &[u8], keeps_entries: bool) {
+        self.keeps_entries = keeps_entries;
         if self.incarnation != incarnation {
             incarnation.clone_into(&mut self.incarnation);
             let last = self.bounds.take().map(|bounds| bounds.at);
@@ -107,11 +110,11 @@ impl ClockMonitor {
             most: ahead_of(sent_at),
             at: read_at,
         };
-        let is_ahead_of_before = self.before.take().is_some_and(|(expected, at)| {
-            let silence = read_at.saturating_since(at).min(longest_ttl);
-            new.least > expected + gain_over(silence) + nanos(server_drift(Duration::ZERO))
+        let step_in_restart = self.before.take().and_then(|(expected, at)| {
+            let expected = expected + gain_over(read_at.saturating_since(at).min(longest_ttl));
+            (new.least > expected + nanos(server_drift(Duration::ZERO))).then_some(expected)
         });
-        if self.watched_since.is_none() || is_ahead_of_before {
+        if self.watched_since.is_none() || step_in_restart.is_some() {
             self.watched_since = Some(read_at);
         }
         let known = self.bounds.replace(new);
@@ -123,6 +126,8 @@ impl ClockMonitor {
             .expected
             .replace(most)
             .map_or(most, |last| last + gained);
+        // M9: a younger process may have missed the step, and readmit the node at once.
+        let expected = (step_in_restart.filter(|_| self.keeps_entries)).unwrap_or(expected);
         if new.least > expected + nanos(server_drift(Duration::ZERO)) {
             // The stepped clock is the new reference.
             let step = span(new.least - expected);
@@ -304,7 +309,7 @@ mod tests {
 
     fn steady() -> ClockMonitor {
         let mut monitor = ClockMonitor::default();
-        monitor.belongs_to(b"run");
+        monitor.belongs_to(b"run", false);
         let first = monitor.read(at(0), at(1), wall(0), TTL);
         assert_eq!(first, Verdict::Steady);
         monitor
@@ -440,9 +445,9 @@ mod tests {
             let mut clock = steady();
             assert_eq!(clock.watched_since(), Some(at(1)));
             clock.read(at(10_000), at(10_000), wall(10_000), TTL);
-            clock.belongs_to(b"the next run");
+            clock.belongs_to(b"the next run", false);
             // It is gone before its clock is read.
-            clock.belongs_to(b"one more run");
+            clock.belongs_to(b"one more run", false);
             let verdict = clock.read(at(11_000), at(11_001), wall(11_000 + step), TTL);
             assert_eq!(verdict, Verdict::Steady);
             let since = if is_watched { at(1) } else { at(11_001) };
@@ -454,12 +459,23 @@ mod tests {
     }
 
     #[test]
+    fn a_step_during_a_sealed_restart_is_a_step() {
+        for (step, is_held) in [(0, false), (90, false), (3_000, true)] {
+            let mut clock = steady();
+            clock.read(at(10_000), at(10_000), wall(10_000), TTL);
+            clock.belongs_to(b"the next run", true);
+            clock.read(at(11_000), at(11_001), wall(11_000 + step), TTL);
+            assert_eq!(clock.hold().is_some(), is_held, "{step}");
+        }
+    }
+
+    #[test]
     fn another_server_is_compared_again() {
         let mut clock = steady();
-        clock.belongs_to(b"another");
+        clock.belongs_to(b"another", false);
         let verdict = clock.read(at(1_000), at(1_001), wall(90_000), TTL);
         assert_eq!(verdict, Verdict::Steady);
-        clock.belongs_to(b"another");
+        clock.belongs_to(b"another", false);
         let verdict = clock.read(at(2_000), at(2_001), wall(99_000), TTL);
         assert!(matches!(verdict, Verdict::Ahead(_)), "{verdict:?}");
     }

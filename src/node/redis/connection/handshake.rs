@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use crate::clock;
+use crate::config::node_url::Endpoint;
 use crate::node::redis::codec::capabilities::{Capabilities, DeleteIf, Dialect};
 use crate::node::redis::codec::control::asked_status;
 use crate::node::redis::codec::scripts::{ALLOWED, Script, Scripts};
@@ -36,6 +37,10 @@ const MARK: u32 = 0;
 /// A connection that has passed the checks.
 pub(crate) struct Connection {
     pub(crate) stream: Stream,
+    /// The server that it leads to; `None` for a Unix socket.
+    pub(crate) server: Option<Endpoint>,
+    /// Whether the node is configured as durable, and the server does not contradict that.
+    pub(crate) is_durable: bool,
     pub(crate) dialect: Dialect,
     pub(crate) status: NodeStatus,
     /// A reading of the server's wall clock, and when it was requested.
@@ -99,13 +104,31 @@ pub(crate) async fn connect(
             .await?;
         status = exchange.status(&dialect).await?;
     }
-    if options.durable && status.standing() == NodeState::Absent {
-        exchange.restamp(&dialect, &status, &identity).await?;
-        status = exchange.status(&dialect).await?;
+    let durability = (options.durable).then(|| check_durable(address, &identity));
+    if status.standing() == NodeState::Absent
+        && let Some(expected) = status.stamped.clone()
+    {
+        let has_lost_nothing = match durability {
+            _ if exchange.was_always_primary(&identity, &expected).await? => true,
+            // A sealed node has another stamp until it is readmitted: that shows its restart.
+            Some(Ok(())) => !is_sealed_copy(&status),
+            Some(Err(reason)) if !is_sealed_copy(&status) => {
+                events::not_durable(address, reason);
+                false
+            }
+            _ => false,
+        };
+        if has_lost_nothing {
+            let restamp = Request::Restamp { expected };
+            exchange.call(&dialect, &restamp, MARK).await?;
+            status = exchange.status(&dialect).await?;
+        }
     }
     Ok(Connection {
         is_doubtful: exchange.is_doubtful,
         stream: exchange.stream,
+        server: exchange.server,
+        is_durable: durability == Some(Ok(())),
         dialect,
         status,
         clock,
@@ -121,25 +144,38 @@ fn has_broken_seal(status: &NodeStatus, identity: &Identity) -> bool {
     let has_evicted = identity
         .fact("evicted_keys")
         .is_some_and(|keys| keys != "0");
-    let is_sealed_copy =
-        status.serving.is_none() && status.nonce.as_deref().is_some_and(has_lineage);
-    has_evicted && is_sealed_copy && status.standing() == NodeState::Absent
+    has_evicted && is_sealed_copy(status) && status.standing() == NodeState::Absent
+}
+
+/// Returns true if the server has the data of a sealed node, and has served nothing since.
+fn is_sealed_copy(status: &NodeStatus) -> bool {
+    status.serving.is_none() && status.nonce.as_deref().is_some_and(has_lineage)
+}
+
+/// Checks whether the operator's promise that a restart loses nothing can be true (C9).
+fn check_durable(address: &Address, identity: &Identity) -> Result<(), &'static str> {
+    if address.is_located() {
+        return Err("it may fail over, and a promoted replica lacks the last writes");
+    }
+    identity.check_durable()
+}
+
+impl Address {
+    /// Asks where the primary is now. `None` if the address names its server itself.
+    pub(crate) async fn locate(&self, attempt: &Attempt) -> Result<Option<Place>, NodeError> {
+        match &self.place {
+            Place::Service(service) => service.primary(attempt).await.map(Some),
+            Place::Slot(slot) => slot.primary(self, attempt).await.map(Some),
+            _ => Ok(None),
+        }
+    }
 }
 
 impl<'a> Exchange<'a> {
     /// Opens a stream to `address` and logs in.
     pub(crate) async fn open(address: &'a Address, attempt: &Attempt) -> Result<Self, NodeError> {
-        match &address.place {
-            Place::Service(service) => {
-                let primary = service.primary(attempt).await?;
-                Self::open_at(address, &primary, attempt).await
-            }
-            Place::Slot(slot) => {
-                let primary = slot.primary(address, attempt).await?;
-                Self::open_at(address, &primary, attempt).await
-            }
-            place => Self::open_at(address, place, attempt).await,
-        }
+        let primary = address.locate(attempt).await?;
+        Self::open_at(address, primary.as_ref().unwrap_or(&address.place), attempt).await
     }
 
     /// Has the server load every script.
@@ -220,28 +256,5 @@ impl<'a> Exchange<'a> {
             before = stamp::before(&mut Replies::of(&answer));
         }
         Ok(stamp::known_as(own, stamped, before))
-    }
-
-    /// Relies on the operator's assurance that a restart lost nothing.
-    async fn restamp(
-        &mut self,
-        dialect: &Dialect,
-        status: &NodeStatus,
-        identity: &Identity,
-    ) -> Result<(), NodeError> {
-        let Some(expected) = status.stamped.clone() else {
-            return Ok(());
-        };
-        let durable = match self.address.is_located() {
-            true => Err("it may fail over, and a promoted replica lacks the last writes"),
-            false => identity.check_durable(),
-        };
-        if let Err(reason) = durable {
-            events::not_durable(self.address, reason);
-            return Ok(());
-        }
-        let restamp = Request::Restamp { expected };
-        self.call(dialect, &restamp, MARK).await?;
-        Ok(())
     }
 }

@@ -222,8 +222,9 @@ impl Identity {
             true => Err(lost_data(
                 "the server has evicted keys, possibly locks: keep maxmemory-policy at noeviction",
             )),
-            false => Err(lost_data(
-                "the server was a replica in the meantime, or got its first replica",
+            false => Err(NodeError::new(
+                NodeErrorKind::LostData,
+                "the server has another replication id: if it was a replica in the meantime, it grants nothing until it is readmitted, after max_ttl + view_lease; if it only got its first replica, it serves on",
             )),
         }
     }

@@ -105,6 +105,9 @@ pub(crate) fn settle(
         GroupKind::Found => not_released(group, replies, answers),
         GroupKind::Recheck => {
             let status = control::asked_status(replies, group.nonce_echo, &dialect.incarnation)?;
+            if !dialect.literal && is_another(&status, server.status) {
+                return Err(another_server());
+            }
             completion.served = Some(status.serving);
             completion.status = Some(status);
             Ok(())
@@ -183,16 +186,13 @@ fn control(
     fits
 }
 
-/// Whether the status `now` cannot be that of the server that was connected to:
-/// it was let in again, but under another incarnation, and a server's
-/// incarnation does not change while a connection lasts. If another server's
-/// state were taken for this one's, that state would be wiped, as that of a
+/// Returns true if the state has got the stamp of another incarnation since the status `before`.
+/// Then another server answers, or this one has a new replication id (C13), and only a new
+/// connection can tell. Taking that state for this incarnation's would get it wiped, as that of a
 /// server that lost its data.
 fn is_another(now: &NodeStatus, before: &NodeStatus) -> bool {
     let is_own = |stamped: &Incarnation| *stamped == before.incarnation;
-    before.stamped.as_ref().is_some_and(is_own)
-        && now.nonce != before.nonce
-        && !now.stamped.as_ref().is_none_or(is_own)
+    now.stamped != before.stamped && !now.stamped.as_ref().is_none_or(is_own)
 }
 
 fn another_server() -> NodeError {

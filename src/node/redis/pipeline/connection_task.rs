@@ -15,7 +15,6 @@ use crate::node::redis::options::RedisOptions;
 use crate::node::redis::pipeline::reader::ConnectionReader;
 use crate::node::redis::pipeline::state::Pipeline;
 use crate::proto::backoff::Backoff;
-use crate::proto::membership::seal::is_sealed;
 use crate::proto::node::message::{NodeError, NodeErrorKind, NodeStatus};
 use crate::proto::time::Instant;
 use crate::telemetry::events;
@@ -33,12 +32,8 @@ const BEAT: Duration = Duration::from_millis(100);
 /// keys cannot be locked.
 const RESTARTING: Backoff = Backoff {
     base: Duration::from_millis(50),
-    cap: Duration::from_millis(100),
+    cap: Duration::from_millis(300),
 };
-
-/// For how long a server that was reached is taken for one that restarts. One that was sealed
-/// is for as long as its leases last.
-const RESTART: Duration = Duration::from_secs(1);
 
 /// The task's own state.
 pub(crate) struct ConnectionTask {
@@ -103,13 +98,12 @@ impl ConnectionTask {
                     failures += 1;
                     self.report(&error, reported.replace(error.kind()));
                     self.pipeline.fail(&error);
-                    let restart = match known.as_ref().is_some_and(was_sealed) {
-                        true => self.pipeline.longest_ttl(),
-                        false => RESTART,
-                    };
-                    let pauses = match known.is_some() && clock::now() < lost_at + restart {
-                        true => RESTARTING,
-                        false => Backoff::RECONNECT,
+                    // A server that was reached may be restarting while its leases last.
+                    let may_restart = clock::now() < lost_at + self.pipeline.longest_ttl();
+                    let pauses = if known.is_some() && may_restart {
+                        RESTARTING
+                    } else {
+                        Backoff::RECONNECT
                     };
                     let wait = pauses.wait(failures, rand::random());
                     self.pause(wait).await;
@@ -188,10 +182,6 @@ impl ConnectionTask {
         self.pipeline.postpone(delay);
         delay
     }
-}
-
-fn was_sealed(status: &NodeStatus) -> bool {
-    status.serving.is_none() && status.nonce.as_deref().is_some_and(is_sealed)
 }
 
 /// Refuses a server that serves the same view as the one before but is another

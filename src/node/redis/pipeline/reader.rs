@@ -26,6 +26,7 @@ use crate::node::redis::pipeline::identity_check::{Checks, Count, ReplyTrust};
 use crate::node::redis::pipeline::state::Pipeline;
 use crate::node::redis::pipeline::writer::{Writer, is_absent};
 use crate::node::redis::resp::parser::{Malformed, take_push};
+use crate::proto::membership::seal::has_lineage;
 use crate::proto::node::message::{NodeError, NodeErrorKind, NodeStatus};
 use crate::proto::time::{Instant, outwait};
 use crate::telemetry::events;
@@ -40,6 +41,9 @@ const RECHECK: Duration = Duration::from_millis(500);
 /// How long replies are awaited before requests are given up: a runtime that was kept from
 /// running looks at its sockets only once its tasks wait.
 const LAST_READ: Duration = Duration::from_millis(1);
+
+/// The earliest time that a pipeline can store.
+const ALWAYS: Instant = Instant::from_nanos(1);
 
 /// One connection's life.
 pub(crate) struct ConnectionReader<'a> {
@@ -122,6 +126,8 @@ impl<'a> ConnectionReader<'a> {
     ) -> (NodeError, NodeStatus) {
         let Connection {
             stream,
+            server,
+            is_durable,
             dialect,
             status,
             clock: (asked_at, time),
@@ -155,12 +161,15 @@ impl<'a> ConnectionReader<'a> {
         if is_doubtful {
             reader.trust.doubt(None, 0);
         }
-        reader.clock_monitor.belongs_to(&reader.dialect.incarnation);
+        let was_sealed = reader.status.nonce.as_deref().is_some_and(has_lineage);
+        (reader.clock_monitor).belongs_to(&reader.dialect.incarnation, was_sealed);
         reader.read_clock(asked_at, time);
         pipeline.set_wall_clock(asked_at, time);
-        pipeline.set_clock_watched_since(reader.clock_monitor.watched_since());
+        // C9: a durable server would serve at once without a seal, so it does with one.
+        let watched_since = reader.clock_monitor.watched_since();
+        pipeline.set_clock_watched_since(is_durable.then_some(ALWAYS).or(watched_since));
         writer.clock_hold = reader.clock_monitor.hold();
-        pipeline.connected(writer);
+        pipeline.connected(writer, server);
         let error = reader.pump(receiver, sender).await;
         reader.in_flight.extend(pipeline.disconnected());
         for group in reader.trust.into_held().chain(reader.in_flight) {

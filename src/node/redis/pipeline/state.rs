@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 
 use crate::clock;
 use crate::config::RouterConfig;
+use crate::config::node_url::Endpoint;
 use crate::node::redis::codec::command_group::CommandGroup;
 use crate::node::redis::codec::request::{
     Completions, PendingRequest, closed, deliver, forked, overloaded, unasked, withdrawn,
@@ -56,6 +57,8 @@ struct State {
     connection: ConnectionState,
     /// When the present connection was made.
     connected_at: Instant,
+    /// The server that it leads to; `None` for a Unix socket.
+    server: Option<Endpoint>,
     is_closed: bool,
 }
 
@@ -261,12 +264,18 @@ impl Pipeline {
     }
 
     /// Continues with a new connection.
-    pub(crate) fn connected(&self, writer: Writer) {
+    pub(crate) fn connected(&self, writer: Writer, server: Option<Endpoint>) {
         let mut state = self.state.lock();
         state.connection = ConnectionState::Up(Box::new(writer));
-        state.connected_at = clock::now();
+        (state.connected_at, state.server) = (clock::now(), server);
         self.meter.connected.set(1);
         self.lead(state);
+    }
+
+    /// Returns when the latest connection was made, and to which server.
+    pub(crate) fn connection(&self) -> (Instant, Option<Endpoint>) {
+        let state = self.state.lock();
+        (state.connected_at, state.server.clone())
     }
 
     /// Sends nothing more on a connection that was made before `time`, and has the node's task

@@ -1,6 +1,5 @@
 //! The checks that all servers serve one view, at the addresses that the view names.
 
-use ringlock::proto::membership::new_start::{VoteOutlook, vote_outlook};
 use ringlock::proto::membership::view::View;
 use ringlock::{Config, Init};
 
@@ -12,25 +11,11 @@ pub(super) fn check(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mu
     let Some(view) = &snapshot.view else {
         return without_view(config, snapshot, report);
     };
+    let remedy = remedy(config, snapshot);
     if view.next().is_some() {
         let detail = format!("a change is under way since epoch {}", view.since());
-        let remedy = "finish it with `ringlock resume`, or take it back with `ringlock abort`";
-        report.warn("view", None, detail, remedy);
+        report.warn("view", None, detail, remedy.clone());
     }
-    let remedy = match vote_outlook(view, |name| snapshot.status(name)) {
-        VoteOutlook::Votes => {
-            "leave a router running, or run `ringlock readmit --wait`: either readmits it once most others serve"
-        }
-        VoteOutlook::StartsAnew => {
-            "most nodes lost their data: run `ringlock init`, or leave a router with init = \"wait\" running: it starts the cluster again after max_ttl + view_lease (max_ttl with one node)"
-        }
-        VoteOutlook::Awaits(_) => {
-            "most nodes lost their data: bring the others back, and a running router starts the cluster again; if they never return, use `ringlock force`"
-        }
-        VoteOutlook::NeedsForce(_) => {
-            "most nodes lost their data, and the cluster may still run elsewhere: if it does not, use `ringlock force`"
-        }
-    };
     for (server_report, (state, reason)) in snapshot.server_reports.iter().zip(snapshot.states()) {
         let (name, reason) = (Some(&*server_report.name), reason.unwrap_or_default());
         match state {
@@ -39,12 +24,12 @@ pub(super) fn check(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mu
                 address(view, server_report, report);
             }
             State::Behind => report.warn("view", name, reason, "connect any router"),
-            State::Sealed => report.warn("view", name, "it is sealed", reason),
+            State::Sealed => report.fail("view", name, "it is sealed", reason),
             State::Quarantined | State::Absent | State::Foreign => {
                 let remedy = match snapshot.address_in_view(server_report) {
                     Some(address) => format!("set the node's url to {address}, or to another address of that server; if that server is gone, replace the node under a new name with `ringlock plan replace`"),
                     None if state == State::Foreign => "make the node's url lead to its current server; if no other cluster uses this server, empty it, and a running router readmits it".into(),
-                    None => remedy.into(),
+                    None => remedy.clone(),
                 };
                 report.fail("view", name, reason, remedy);
             }
@@ -53,6 +38,19 @@ pub(super) fn check(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mu
             State::Refusing | State::Unreachable | State::Denied | State::Unsuitable => {}
         }
     }
+}
+
+/// Returns the advice of `ringlock status` as one line.
+fn remedy(config: &Config, snapshot: &ClusterSnapshot<'_>) -> String {
+    let lines = snapshot.advice(config.router.init).lines();
+    let lines: Vec<&str> = lines
+        .iter()
+        .map(|it| it.trim_start_matches("next: "))
+        .collect();
+    if lines.is_empty() {
+        return "correct what the other checks report; then see `ringlock status`".into();
+    }
+    lines.join("; ")
 }
 
 /// Reports why no view is known.
@@ -70,6 +68,8 @@ fn without_view(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Re
         }
         _ => {}
     }
+    let mut seen = (snapshot.server_reports.iter()).filter_map(|it| it.seen.as_ref().ok());
+    let is_used = seen.any(|seen| seen.status.nonce.is_some());
     let unlisted = snapshot.unlisted_stored_members().join(", ");
     match config.router.init {
             _ if !is_any_reached => {}
@@ -85,6 +85,13 @@ fn without_view(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Re
                 "none is served, and init = \"never\"",
                 "if the cluster has other nodes, list them too, because initializing only some creates a second cluster; then run `ringlock init`, with --now if nothing was locked",
             ),
+            _ if is_used => report.fail(
+                "view",
+                None,
+                "none is served, so no key can be locked",
+                remedy(config, snapshot),
+            ),
+            // Before the first start, the command checks that the servers are fit for it.
             Init::Wait | Init::Now => report.warn(
                 "view",
                 None,

@@ -3,12 +3,13 @@
 -- own, or the one given), and since when it has been quarantined, under whatever nonces.
 -- KEYS: id, member, counters. ARGV: expected nonce ('' for none), expected
 -- view ('' for none), new nonce, incarnation, keys evicted before ('' for none);
--- then nothing, or anything if the state must have the stamp of that incarnation, as for
--- SEAL, or the epoch and document of a view to store; mark.
+-- then nothing, or for SEAL the ballot that must be the last one promised ('' for any), or
+-- the epoch and document of a view to store; mark. SEAL needs the stamp of that incarnation.
 -- Replies {mark, answer}: 1; or, where it is not as expected, as STATUS does.
-local member = redis.call('HMGET', KEYS[2], 'nonce', 'inc', 'epoch', 'past', 'since', 'doc', 'doc_epoch')
+local member = redis.call('HMGET', KEYS[2], 'nonce', 'inc', 'epoch', 'past', 'since', 'doc', 'doc_epoch', 'promised')
 local nonce, serving = member[1] or '', redis.call('GET', KEYS[1]) or ''
-if nonce ~= ARGV[1] or serving ~= ARGV[2] or #ARGV == 7 and member[2] ~= ARGV[4] then
+local is_late_seal = #ARGV == 7 and (member[2] ~= ARGV[4] or ARGV[6] ~= '' and member[8] ~= ARGV[6])
+if nonce ~= ARGV[1] or serving ~= ARGV[2] or is_late_seal then
   return { ARGV[#ARGV], { serving, nonce, member[2] or '' } }
 end
 local since = member[5]

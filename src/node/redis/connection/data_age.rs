@@ -15,6 +15,7 @@ use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::connection::server_info::Identity;
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::parser::{Replies, Value};
+use crate::proto::node::message::NodeError;
 
 /// How long the server may take to show it.
 const LIMIT: Duration = Duration::from_secs(2);
@@ -22,13 +23,13 @@ const LIMIT: Duration = Duration::from_secs(2);
 /// The time since the start is the difference of two times in whole seconds.
 const ROUNDING: Duration = Duration::from_secs(1);
 
-/// Commands after which a server may have forgotten something, or no longer shows it.
-const FORGETS: [&str; 9] = [
-    "flushall",
-    "flushdb",
+/// Commands after which a server may have forgotten something.
+const DELETES: [&str; 2] = ["flushall", "flushdb"];
+
+/// Commands after which a server may have other data than it wrote, or no longer shows that.
+const REPLACES: [&str; 7] = [
     "swapdb",
     "debug",
-    // The data was another server's.
     "replicaof",
     "slaveof",
     "failover",
@@ -70,13 +71,50 @@ fn shown(identity: &Identity, counts: &[u8]) -> Option<Duration> {
         && is_zero("lazyfreed_objects")
         && is_zero("lazyfree_pending_objects")
         && identity.was_replica() == Some(false);
-    // This connection has asked for INFO: where that is not counted, nothing is.
-    let are_counted = has_run(counts, "info");
-    if !has_kept_all || !are_counted || FORGETS.iter().any(|name| has_run(counts, name)) {
+    if !has_kept_all || !has_run_none(counts, &DELETES) || !has_run_none(counts, &REPLACES) {
         return None;
     }
     let since_start = identity.fact("uptime_in_seconds")?.parse().ok()?;
     Duration::from_secs(since_start).checked_sub(ROUNDING)
+}
+
+impl Exchange<'_> {
+    /// Returns true if the server has been a primary without a break since it got the stamp
+    /// `stamped`, although its replication id has changed (C13). A primary draws a new id when its
+    /// first replica connects, and when it drops its backlog.
+    pub(super) async fn was_always_primary(
+        &mut self,
+        identity: &Identity,
+        stamped: &str,
+    ) -> Result<bool, NodeError> {
+        let run = |stamp: &str| stamp.split_once('/').map(|(run, _)| run.to_owned());
+        if run(stamped) != run(&identity.incarnation()?) {
+            return Ok(false);
+        }
+        let count = |out: &mut Vec<u8>| command(out, &[b"INFO", b"commandstats"]);
+        let answer = self.ask(count, 1).await?;
+        let counts = Replies::of(&answer).bulk();
+        Ok(counts.is_some_and(|counts| never_replicated(identity, counts)))
+    }
+}
+
+/// Returns true if the server shows that it has kept all its keys and has received no other
+/// server's data since its start.
+fn never_replicated(identity: &Identity, counts: &[u8]) -> bool {
+    // A Redis Cluster changes roles without a command, and Redis 6.2 does not count these bytes.
+    let has_received_nothing = match identity.fact("total_net_repl_input_bytes") {
+        Some(bytes) => bytes == "0",
+        None => identity.mode() == Some("standalone"),
+    };
+    has_received_nothing
+        && identity.fact("evicted_keys") == Some("0")
+        && has_run_none(counts, &REPLACES)
+}
+
+/// Returns true if the server shows that it has carried out none of these commands.
+fn has_run_none(counts: &[u8], names: &[&str]) -> bool {
+    // This connection has asked for INFO: where that is not counted, nothing is.
+    has_run(counts, "info") && !names.iter().any(|name| has_run(counts, name))
 }
 
 /// Whether the server has carried out this command.
@@ -121,9 +159,29 @@ mod tests {
             let facts = FACTS.replace(fact, other);
             assert_eq!(shown_by(&facts, COUNTS), None, "{other}");
         }
-        for name in FORGETS {
+        for name in DELETES.into_iter().chain(REPLACES) {
             let counts = format!("{COUNTS}cmdstat_{name}:calls=1,usec=9\r\n");
             assert_eq!(shown_by(FACTS, &counts), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn only_a_server_that_never_replicated_keeps_its_stamp() {
+        let holds = |facts: &str, counts: &str| {
+            let mut identity = Identity::default();
+            identity.take_in(facts.as_bytes());
+            never_replicated(&identity, counts.as_bytes())
+        };
+        let with = |fact: &str| format!("{FACTS}{fact}\r\n");
+        let (standalone, cluster) = (with("redis_mode:standalone"), with("redis_mode:cluster"));
+        assert!(holds(&standalone, COUNTS) && !holds(&cluster, COUNTS));
+        assert!(holds(&with("total_net_repl_input_bytes:0"), COUNTS));
+        assert!(!holds(&with("total_net_repl_input_bytes:9"), COUNTS));
+        assert!(!holds(&standalone.replace("keys:0", "keys:1"), COUNTS));
+        assert!(!holds(&standalone, ""));
+        for name in REPLACES {
+            let counts = format!("{COUNTS}cmdstat_{name}:calls=1,usec=9\r\n");
+            assert!(!holds(&standalone, &counts), "{name}");
         }
     }
 

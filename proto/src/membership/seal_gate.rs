@@ -1,0 +1,217 @@
+//! Deciding when nodes may be sealed, and sealing them one caller at a time (PROTOCOL M12).
+//!
+//! Two callers that each saw a healthy cluster must not both seal: together their nodes may be
+//! a majority. So a seal is the second phase of a Paxos ballot whose quorum is every member.
+//! The caller collects a promise from all members, and a node takes the seal only while that
+//! promise is its latest. Of two callers, the one with the higher ballot either reaches the
+//! other's node first, which voids the other's seal, or finds that node sealed and gets no
+//! promise. No clock is involved, so a caller may pause at any point.
+
+use std::fmt;
+use std::time::Duration;
+
+use ringlock_ring::NodeIndex;
+
+use crate::membership::requests::seal;
+use crate::membership::seal::{is_sealed, is_whole};
+use crate::membership::settling::time_to_settle;
+use crate::membership::view::View;
+use crate::node::message::{Ballot, NodeState, NodeStatus, Reply, Request};
+use crate::time::drift;
+
+/// The part of a restart budget that is left for routers to readmit the node and extend leases.
+const RETURN_MARGIN: Duration = Duration::from_millis(500);
+
+/// What a member has reported.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct MemberReport {
+    /// The answer to STATUS.
+    pub status: NodeStatus,
+    /// For how long the member has served, or has been quarantined. `None` if it is not stored.
+    pub age: Option<Duration>,
+}
+
+/// Why a member keeps a seal waiting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum SealBlocker {
+    /// The member does not answer.
+    Silent,
+    /// Another caller has sealed the member.
+    Sealed,
+    /// The member does not serve the view.
+    NotServing,
+    /// The member serves, but has not carried out a request of the seal.
+    Refuses,
+    /// The member has returned, and settles for this much longer.
+    Settling(Duration),
+}
+
+impl fmt::Display for SealBlocker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Silent => "does not answer",
+            Self::Sealed => "is sealed and has not restarted yet",
+            Self::NotServing => "does not serve yet",
+            Self::Refuses => "does not accept the seal's writes",
+            Self::Settling(_) => "has just returned and is still settling",
+        })
+    }
+}
+
+/// The next step of a caller that wants to seal nodes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SealStep {
+    /// Ask again later: stopping the nodes now could cost leases on other nodes.
+    Wait(Vec<(String, SealBlocker)>),
+    /// Cancel the seals of the nodes first: routers may do so before the servers stop.
+    Unseal,
+    /// Run this round.
+    Seal(SealRound),
+    /// The nodes are sealed, the earliest of them since this long.
+    Done(Duration),
+}
+
+/// Returns the next step toward sealing `targets`. `reports` has an item for each member of
+/// `view`, in its order. `ballot` must never have been used.
+pub fn next_seal_step(
+    view: &View,
+    targets: &[NodeIndex],
+    reports: &[Option<MemberReport>],
+    ballot: Ballot,
+) -> SealStep {
+    let members = (0..view.len()).map(|node| NodeIndex::new(node as u16));
+    let serves = |report: &&MemberReport| report.status.served().is_some();
+    let ages = || reports.iter().flatten().filter(serves).map(|it| it.age);
+    let (mut blockers, mut sealed_for) = (Vec::new(), Duration::ZERO);
+    let mut round = SealRound::new(view, ballot);
+    for (node, report) in members.zip(reports) {
+        let (listed, is_target) = (view.nonce(node), targets.contains(&node));
+        let blocker = match report {
+            None => Some(SealBlocker::Silent),
+            Some(MemberReport { status, age }) if has_seal(status, listed) => {
+                sealed_for = sealed_for.max(age.filter(|_| is_target).unwrap_or_default());
+                (!is_target).then_some(SealBlocker::Sealed)
+            }
+            Some(MemberReport { status, age })
+                if status.served() == Some(view.id()) && status.nonce.as_ref() == Some(listed) =>
+            {
+                round.add(node, status, is_target);
+                let left = time_to_settle(view, listed, *age, ages());
+                left.filter(|_| !is_target).map(SealBlocker::Settling)
+            }
+            Some(_) => Some(SealBlocker::NotServing),
+        };
+        blockers.extend(blocker.map(|blocker| (view.member(node).name.clone(), blocker)));
+    }
+    // M10: routers cancel a seal after `max_ttl`. The caller needs time to stop the server.
+    if sealed_for > view.longest_ttl() / 2 {
+        SealStep::Unseal
+    } else if !blockers.is_empty() {
+        SealStep::Wait(blockers)
+    } else if round.seals.is_empty() {
+        SealStep::Done(sealed_for)
+    } else {
+        round.sealed_for = sealed_for;
+        SealStep::Seal(round)
+    }
+}
+
+/// Returns true if the server was sealed as the member with the nonce `listed`, and has not
+/// restarted since.
+fn has_seal(status: &NodeStatus, listed: &str) -> bool {
+    let is_seal_of_member = |nonce: &str| is_sealed(nonce) && is_whole(nonce, listed);
+    status.standing() == NodeState::Quarantined
+        && status.nonce.as_deref().is_some_and(is_seal_of_member)
+}
+
+/// One ballot: a promise from every member that serves, and then the seals.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct SealRound {
+    prepare: Request,
+    ballot: Ballot,
+    /// The members whose promise is missing.
+    unpromised: Vec<NodeIndex>,
+    /// The seals that are not confirmed.
+    seals: Vec<(NodeIndex, Request)>,
+    sealed_for: Duration,
+}
+
+impl SealRound {
+    fn new(view: &View, ballot: Ballot) -> Self {
+        let view = view.id();
+        Self {
+            prepare: Request::Prepare { view, ballot },
+            ballot,
+            unpromised: Vec::new(),
+            seals: Vec::new(),
+            sealed_for: Duration::ZERO,
+        }
+    }
+
+    fn add(&mut self, node: NodeIndex, status: &NodeStatus, is_target: bool) {
+        self.unpromised.push(node);
+        // The node finds the ballot in its new nonce.
+        let request = seal(status, &self.ballot.to_string()).filter(|_| is_target);
+        self.seals.extend(request.map(|request| (node, request)));
+    }
+
+    /// Returns the requests to send next, in any order. None are left once the nodes are sealed.
+    pub fn requests(&self) -> Vec<(NodeIndex, Request)> {
+        if self.unpromised.is_empty() {
+            return self.seals.clone();
+        }
+        let members = self.unpromised.iter();
+        members.map(|&node| (node, self.prepare.clone())).collect()
+    }
+
+    /// Records the reply to one of the [`requests`](Self::requests). Returns false if the round
+    /// has failed: the caller must observe the members again.
+    #[must_use]
+    pub fn on_reply(&mut self, from: NodeIndex, reply: &Reply) -> bool {
+        match reply {
+            Reply::Promised(_) => self.unpromised.retain(|&node| node != from),
+            Reply::Done => self.seals.retain(|(node, _)| *node != from),
+            _ => return false,
+        }
+        true
+    }
+
+    /// Returns for how long those of the nodes have been sealed that were sealed before the round.
+    pub fn sealed_for(&self) -> Duration {
+        self.sealed_for
+    }
+}
+
+/// Returns true if the members outside `targets` can confirm `view` and vote `targets` back in.
+pub fn can_readmit(view: &View, targets: &[NodeIndex]) -> bool {
+    view.has_majority(|node| !targets.contains(&node))
+}
+
+/// Returns true if some keys can be neither locked nor extended while `targets` are sealed.
+pub fn blocks_keys(view: &View, targets: &[NodeIndex]) -> bool {
+    let is_target = |name: &str| targets.iter().any(|&node| view.member(node).name == name);
+    let mut topologies = std::iter::once(view.topology()).chain(view.next());
+    topologies.any(|topology| {
+        let overrides = topology.overrides.iter().map(|other| other.replicas);
+        overrides.chain([topology.replicas]).any(|replicas| {
+            let Ok(sets) = topology.replica_sets(replicas) else {
+                return true;
+            };
+            let is_sealed = |node: &&NodeIndex| is_target(sets.ring().member(**node).name());
+            let is_blocked =
+                |set: &[NodeIndex]| 2 * set.iter().filter(is_sealed).count() > replicas;
+            sets.sets().any(is_blocked)
+        })
+    })
+}
+
+/// Returns how long after a seal the server must answer again, so that no lease of `ttl` expires
+/// that is kept alive. Such a lease is extended after a third of its ttl, so only two thirds
+/// may be left.
+pub fn restart_budget(ttl: Duration) -> Duration {
+    (ttl * 2 / 3).saturating_sub(drift(ttl) + RETURN_MARGIN)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,139 @@
+use super::*;
+use crate::membership::requests::{adopt, quarantine};
+use crate::membership::topology::Topology;
+use crate::node::lock_table::LockTable;
+use crate::time::Instant;
+
+const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
+const A: NodeIndex = NodeIndex::new(0);
+const B: NodeIndex = NodeIndex::new(1);
+const OLD: Duration = Duration::from_secs(3600);
+
+struct Cluster {
+    view: View,
+    tables: Vec<LockTable>,
+    ages: Vec<Duration>,
+}
+
+impl Cluster {
+    fn new(nodes: usize, replicas: usize) -> Self {
+        let names = &NAMES[..nodes];
+        let nonces = names.iter().map(|&name| (name.into(), name.into()));
+        let view = View::stable(7, Topology::sample(names, replicas), &nonces.collect()).unwrap();
+        let mut cluster = Self {
+            view,
+            tables: vec![LockTable::new("run-1"); nodes],
+            ages: vec![OLD; nodes],
+        };
+        for node in cluster.view.clone().deciders() {
+            let request = quarantine(&cluster.status(node), NAMES[node.get()].into());
+            assert_eq!(cluster.send(node, &request), Reply::Done);
+            assert_eq!(cluster.send(node, &adopt(&cluster.view, node)), Reply::Done);
+        }
+        cluster
+    }
+
+    fn send(&mut self, node: NodeIndex, request: &Request) -> Reply {
+        self.tables[node.get()].apply(Instant::default(), request)
+    }
+
+    fn status(&mut self, node: NodeIndex) -> NodeStatus {
+        match self.send(node, &Request::Status) {
+            Reply::Status(status) => *status,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn step(&mut self, targets: &[NodeIndex], proposer: u64) -> SealStep {
+        let view = self.view.clone();
+        let reports = view.deciders().map(|node| {
+            let (status, age) = (self.status(node), Some(self.ages[node.get()]));
+            Some(MemberReport { status, age })
+        });
+        let reports: Vec<_> = reports.collect();
+        next_seal_step(&view, targets, &reports, Ballot { round: 1, proposer })
+    }
+
+    fn round(&mut self, targets: &[NodeIndex], proposer: u64) -> SealRound {
+        match self.step(targets, proposer) {
+            SealStep::Seal(round) => round,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Sends the round's next requests. Returns true if all were accepted.
+    fn advance(&mut self, round: &mut SealRound) -> bool {
+        let mut requests = round.requests().into_iter();
+        requests.all(|(node, request)| round.on_reply(node, &self.send(node, &request)))
+    }
+
+    fn seal(&mut self, node: NodeIndex) {
+        let mut round = self.round(&[node], 1);
+        assert!(self.advance(&mut round) && self.advance(&mut round));
+        assert_eq!(round.requests(), []);
+        self.ages[node.get()] = Duration::ZERO;
+    }
+}
+
+fn waits_for(name: &str, blocker: SealBlocker) -> SealStep {
+    SealStep::Wait(vec![(name.into(), blocker)])
+}
+
+#[test]
+fn a_higher_ballot_voids_a_seal_that_is_in_flight() {
+    let mut cluster = Cluster::new(3, 1);
+    let (mut first, mut second) = (cluster.round(&[A], 1), cluster.round(&[B], 2));
+    assert!(cluster.advance(&mut first) && cluster.advance(&mut second));
+    assert!(!cluster.advance(&mut first));
+    assert!(cluster.advance(&mut second));
+    assert_eq!(cluster.step(&[A], 3), waits_for("b", SealBlocker::Sealed));
+}
+
+#[test]
+fn a_repeated_seal_counts_until_half_of_its_time_is_over() {
+    let mut cluster = Cluster::new(3, 1);
+    cluster.seal(A);
+    let half = cluster.view.longest_ttl() / 2;
+    cluster.ages[0] = half;
+    assert_eq!(cluster.step(&[A], 2), SealStep::Done(half));
+    cluster.ages[0] += Duration::from_millis(1);
+    assert_eq!(cluster.step(&[A], 2), SealStep::Unseal);
+    assert_eq!(cluster.step(&[B], 2), waits_for("a", SealBlocker::Sealed));
+}
+
+#[test]
+fn a_repeated_seal_waits_for_a_member_that_was_lost_in_between() {
+    let mut cluster = Cluster::new(5, 1);
+    cluster.seal(A);
+    cluster.tables[1] = LockTable::new("run-2");
+    assert_eq!(
+        cluster.step(&[A], 2),
+        waits_for("b", SealBlocker::NotServing)
+    );
+}
+
+#[test]
+fn only_quorums_wait_for_a_member_that_settles() {
+    let second = Duration::from_secs(1);
+    let mut cluster = Cluster::new(3, 3);
+    cluster.ages[1] = second;
+    let settling = SealBlocker::Settling(cluster.view.longest_ttl() - second);
+    assert_eq!(cluster.step(&[A], 1), waits_for("b", settling));
+    cluster.round(&[B], 1);
+    // A new cluster.
+    cluster.ages.fill(second);
+    cluster.round(&[A], 1);
+    let mut sharded = Cluster::new(3, 1);
+    sharded.ages[1] = second;
+    sharded.round(&[A], 1);
+}
+
+#[test]
+fn what_a_seal_leaves() {
+    let view = |nodes, replicas| Cluster::new(nodes, replicas).view;
+    assert!(!can_readmit(&view(2, 1), &[A]) && can_readmit(&view(3, 1), &[A]));
+    assert!(!can_readmit(&view(4, 1), &[A, B]) && can_readmit(&view(5, 1), &[A, B]));
+    assert!(blocks_keys(&view(3, 1), &[A]) && !blocks_keys(&view(3, 3), &[A]));
+    assert!(blocks_keys(&view(5, 3), &[A, B]) && !blocks_keys(&view(5, 5), &[A, B]));
+    assert_eq!(restart_budget(Duration::from_secs(10)).as_millis(), 6_064);
+}

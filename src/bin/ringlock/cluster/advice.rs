@@ -1,0 +1,201 @@
+//! The commands that bring a cluster back to health, ready to be run.
+
+use ringlock::proto::escape::shell_word;
+use ringlock::proto::membership::identity::{identifies, is_listed};
+use ringlock::proto::membership::new_start::{VoteOutlook, vote_outlook};
+use ringlock::proto::membership::topology::Topology;
+use ringlock::proto::membership::view::View;
+use ringlock::proto::quorum::majority;
+use ringlock::{Init, NodeErrorKind};
+use serde::Serialize;
+
+use super::{ClusterSnapshot, Seen, ServerReport, State, ViewState};
+
+const READMIT: &str = "ringlock readmit --wait";
+const READMITS: &str = "brings the nodes back and waits for that; a running router does the same";
+const INITIALIZES: &str = "starts the cluster; list all its nodes, because initializing only some creates a second cluster";
+
+/// What an operator can do.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Advice {
+    /// The commands to run now, in this order.
+    pub(crate) next: Vec<String>,
+    /// What each of them does.
+    #[serde(skip)]
+    effects: Vec<&'static str>,
+    /// The commands to run if the nodes that do not answer never come back.
+    pub(crate) if_lost: Vec<String>,
+    /// Those nodes.
+    #[serde(skip)]
+    lost: Vec<String>,
+}
+
+impl Advice {
+    fn run(&mut self, command: impl Into<String>, effect: &'static str) {
+        self.next.push(command.into());
+        self.effects.push(effect);
+    }
+
+    /// Returns a line for each thing to do.
+    pub(crate) fn lines(&self) -> Vec<String> {
+        let steps = self.next.iter().zip(&self.effects);
+        let steps = steps.map(|(command, effect)| format!("next: `{command}` {effect}"));
+        let mut lines: Vec<String> = steps.collect();
+        if !self.if_lost.is_empty() {
+            lines.push(format!(
+                "next: start {}, with or without data; only if that is impossible, and the servers never return with their data: `{}`",
+                self.lost.join(", "),
+                self.if_lost.join("`, then `")
+            ));
+        }
+        lines
+    }
+}
+
+impl ClusterSnapshot<'_> {
+    /// Returns what to do about the cluster, for processes with the policy `init`.
+    pub(crate) fn advice(&self, init: Init) -> Advice {
+        let stored = self.stored_view();
+        let mut advice = Advice::default();
+        if self.knowledge() == ViewState::None || self.has_lost_majority() {
+            if init == Init::Never || stored.is_none() {
+                advice.run("ringlock init", INITIALIZES);
+            } else {
+                advice.run(READMIT, READMITS);
+            }
+        }
+        let Some(view) = self.view.as_ref().or(stored.as_ref()) else {
+            return advice;
+        };
+        advice.lost = self.lost_members(view);
+        if self.view.is_some() && self.can_vote(view) {
+            self.add_repairs(view, &mut advice);
+            advice.if_lost = removal(view, &advice.lost);
+        } else {
+            advice.if_lost.extend(force(view, &advice.lost));
+        }
+        advice
+    }
+
+    /// Returns true if enough members answer with their data to decide the next view.
+    pub(super) fn can_vote(&self, view: &View) -> bool {
+        let status = |name: &str| self.status(name);
+        let voters = view.deciders().filter(|&node| {
+            status(&view.member(node).name).is_some_and(|status| is_listed(view, node, status))
+        });
+        voters.count() >= majority(view.deciders().len())
+            && vote_outlook(view, status) == VoteOutlook::Votes
+    }
+
+    /// Returns the members of `view` that are not known to answer.
+    fn lost_members(&self, view: &View) -> Vec<String> {
+        let answers = |report: &ServerReport<'_>| {
+            let kind = report.error().map(ringlock::NodeError::kind);
+            !matches!(
+                kind,
+                Some(NodeErrorKind::Unreachable | NodeErrorKind::Timeout)
+            )
+        };
+        let lost = view.members().filter(|member| {
+            let mut reports = self.server_reports.iter();
+            !reports.any(|it| it.is_of(member) && answers(it))
+        });
+        lost.map(|member| member.name.clone()).collect()
+    }
+
+    /// Adds the commands for a cluster that can vote.
+    fn add_repairs(&self, view: &View, advice: &mut Advice) {
+        let mut returning = Vec::new();
+        for (report, (state, _)) in self.server_reports.iter().zip(self.states()) {
+            let (Ok(seen), Some(node)) = (&report.seen, view.index_of(&report.name)) else {
+                continue;
+            };
+            let name = shell_word(&report.name);
+            let is_expired = |seen: &Seen<'_>| seen.quarantined_for > Some(view.longest_ttl());
+            match state {
+                _ if self.address_in_view(report).is_some() => {}
+                State::Sealed if is_expired(seen) => {
+                    let effect = "cancels a seal that no router has canceled";
+                    advice.run(format!("ringlock seal --undo {name}"), effect);
+                }
+                State::Quarantined | State::Absent | State::Behind => returning.push(name),
+                State::Foreign if identifies(view, node, &seen.status) => returning.push(name),
+                _ => {}
+            }
+        }
+        if !returning.is_empty() && advice.lost.is_empty() {
+            advice.run(READMIT, READMITS);
+        } else if !returning.is_empty() {
+            // Without names, the command would also wait for the nodes that do not answer.
+            let names = returning.join(" ");
+            advice.run(format!("ringlock readmit {names} --wait"), READMITS);
+        }
+        if view.next().is_some() && can_finish(view, &advice.lost) {
+            let effect = "finishes the change; `ringlock abort` rolls it back";
+            advice.run("ringlock resume", effect);
+        }
+    }
+}
+
+/// Returns true if the change of `view` can end without the `lost` nodes (B7).
+fn can_finish(view: &View, lost: &[String]) -> bool {
+    let is_old = |name: &String| view.topology().nodes.iter().any(|it| it.name == *name);
+    lost.iter().all(is_old) && view.has_majority(|node| !lost.contains(&view.member(node).name))
+}
+
+/// Returns the commands that take `lost` nodes out of a cluster that can vote.
+fn removal(view: &View, lost: &[String]) -> Vec<String> {
+    if lost.is_empty() || view.next().is_some() && can_finish(view, lost) {
+        return Vec::new();
+    }
+    if view.next().is_some() {
+        return vec!["ringlock abort".into()];
+    }
+    let rest = without(view.topology(), lost);
+    let names = lost.iter().map(|name| shell_word(name));
+    let mut changes: Vec<String> = names.map(|name| format!("remove {name}")).collect();
+    changes.extend(fewer_replicas(&rest, rest.replicas).map(|count| format!("replicas {count}")));
+    for other in &rest.overrides {
+        let prefix = shell_word(&format!("--prefix={}", other.prefix));
+        let count = fewer_replicas(&rest, other.replicas);
+        changes.extend(count.map(|count| format!("replicas {count} {prefix}")));
+    }
+    match (lost, changes.len()) {
+        ([name], 1) => vec![format!("ringlock drain {}", shell_word(name))],
+        _ => vec![
+            format!("ringlock plan --out plan.json {}", changes.join(" --and ")),
+            "ringlock apply plan.json".into(),
+        ],
+    }
+}
+
+/// Returns the command that continues without the `lost` nodes, if some are lost and some left.
+fn force(view: &View, lost: &[String]) -> Option<String> {
+    let topologies = view.next().into_iter().chain([view.topology()]);
+    let mut remainders = topologies.map(|topology| without(topology, lost));
+    let rest = remainders.find(|rest| !lost.is_empty() && !rest.nodes.is_empty())?;
+    let mut words = vec!["ringlock force".to_owned()];
+    words.extend(
+        lost.iter()
+            .map(|it| format!("--abandon {}", shell_word(it))),
+    );
+    let mut overrides = rest.overrides.iter();
+    let is_override_lost = overrides.any(|it| fewer_replicas(&rest, it.replicas).is_some());
+    let replicas =
+        fewer_replicas(&rest, rest.replicas).or(is_override_lost.then_some(rest.replicas));
+    words.extend(replicas.map(|count| format!("--replicas {count}")));
+    Some(words.join(" ") + " --i-promise-they-never-return")
+}
+
+fn without(topology: &Topology, lost: &[String]) -> Topology {
+    let mut rest = topology.clone();
+    rest.nodes.retain(|node| !lost.contains(&node.name));
+    rest
+}
+
+/// Returns the most replicas that `topology` can place, if it cannot place `replicas`.
+fn fewer_replicas(topology: &Topology, replicas: usize) -> Option<usize> {
+    let mut counts = (1..=replicas).rev().step_by(2);
+    let most = counts.find(|&count| topology.replica_sets(count).is_ok())?;
+    (most < replicas).then_some(most)
+}

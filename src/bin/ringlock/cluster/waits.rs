@@ -1,0 +1,61 @@
+//! How long a node that does not fully serve still has to wait, by the times that its server
+//! has stored.
+
+use std::time::Duration;
+
+use ringlock::proto::membership::quarantine_record::QuarantineRecord;
+use ringlock::proto::membership::seal::is_whole;
+use ringlock::proto::membership::settling::time_to_settle;
+use ringlock::proto::time::outwait;
+
+use super::{ClusterSnapshot, Seen, ServerReport};
+
+/// The mean time that a router lets pass before it proposes a readmission.
+const MEAN_PROPOSAL_DELAY: Duration = Duration::from_millis(500);
+
+impl ClusterSnapshot<'_> {
+    /// Returns how long a member settles (M6). New nodes have settled when their change ends.
+    pub(crate) fn settles_in(&self, seen: &Seen<'_>) -> Option<Duration> {
+        let view = self.view.as_ref().filter(|view| view.next().is_none())?;
+        let members = (self.server_reports.iter()).filter(|it| self.is_member(&it.name));
+        let members = members.filter_map(|report| report.seen.as_ref().ok());
+        let others = members.filter(|other| other.serving().is_some());
+        let nonce = seen.serving().and(seen.status.nonce.as_deref())?;
+        time_to_settle(view, nonce, seen.served_for, others.map(|it| it.served_for))
+    }
+
+    /// Returns when a member will have settled, or a router that has run since its quarantine or
+    /// seal readmits it. `None` if the member waits for something else than time, or is overdue.
+    pub(crate) fn ready_in(&self, report: &ServerReport<'_>) -> Option<Duration> {
+        let seen = report.seen.as_ref().ok()?;
+        let Some(age) = seen.quarantined_for else {
+            return self.settles_in(seen);
+        };
+        let Some(view) = self.view.as_ref().filter(|view| self.can_vote(view)) else {
+            return self.bootstrap_ends_in();
+        };
+        let listed = view.nonce(view.index_of(&report.name)?);
+        let wait = if is_whole(seen.status.nonce.as_deref()?, listed) {
+            outwait(view.longest_ttl())
+        } else {
+            outwait(view.longest_ttl() + view.longest_view_lease()) + MEAN_PROPOSAL_DELAY
+        };
+        wait.checked_sub(age)
+    }
+
+    /// Returns the rest of the wait of a bootstrap that has quarantined every member (T2).
+    fn bootstrap_ends_in(&self) -> Option<Duration> {
+        let stored = self.stored_view();
+        let is_member = |report: &&ServerReport<'_>| {
+            (stored.as_ref()).is_none_or(|view| view.members().any(|it| report.is_of(it)))
+        };
+        let (mut wait, mut waited) = (Duration::ZERO, Duration::MAX);
+        for report in self.server_reports.iter().filter(is_member) {
+            let seen = report.seen.as_ref().ok()?;
+            let record = QuarantineRecord::from_status(&seen.status)?;
+            wait = wait.max(outwait(record.requirements.wait));
+            waited = waited.min(seen.quarantined_for?.saturating_sub(record.skipped));
+        }
+        wait.checked_sub(waited)
+    }
+}
