@@ -152,7 +152,8 @@ pub(crate) const LOST_IN_CHANGE: Scenario = Scenario {
     nodes: 1,
     spares: 1,
     joint: Some(ONLY_NODE_1),
-    horizon: 4,
+    attempts: [0, 0],
+    horizon: 3,
     losses: 1,
     losable: &[0],
     coordinators: &[&[Aim::Reach(ONLY_NODE_0, ONLY_NODE_1)]],
@@ -161,7 +162,8 @@ pub(crate) const LOST_IN_CHANGE: Scenario = Scenario {
         nodes: (0, 2),
         ..ONLY_NODE_1
     })],
-    sights: &[Seen::Granted, Seen::GrantedJoint, Seen::Moved],
+    claims: &[Claim::OneDocument, Claim::OneCluster],
+    sights: &[Seen::Disturbed],
     ..OWNER_LOST
 };
 
@@ -185,13 +187,16 @@ const ONLY_NODE_3: Plan = Plan {
 pub(crate) const LOST_AFTER_CHANGE: Scenario = Scenario {
     name: "majority lost after a change",
     spares: 1,
+    attempts: [0, 0],
     horizon: 4,
+    loss_tick: Some(2),
     coordinators: &[&[Aim::Reach(THREE_NODES, ONLY_NODE_3)]],
     ballots: &[2],
     is_prepared: true,
     prompt: &[0, 1, 3],
     sources: &[Source::Urls(THREE_NODES)],
-    sights: &[Seen::Granted, Seen::GrantedJoint, Seen::Moved],
+    claims: &[Claim::OneDocument, Claim::OneCluster],
+    sights: &[Seen::Disturbed],
     ..OWNER_LOST
 };
 

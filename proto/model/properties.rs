@@ -2,8 +2,11 @@
 
 use std::sync::atomic::Ordering;
 
+use ringlock_proto::membership::view::View;
 use stateright::Property;
 
+use crate::cluster::home;
+use crate::faults::served;
 use crate::scenario::at;
 use crate::world::{Explored, World};
 
@@ -24,6 +27,8 @@ pub(crate) enum Claim {
     Ends,
     /// Two views of one epoch are never decided.
     OneDocument,
+    /// A bootstrap never leaves the earlier cluster able to grant locks on other nodes.
+    OneCluster,
     /// A lease whose entries are all live is not lost to a contender, and no
     /// contender blocks its extends.
     Robbed,
@@ -185,6 +190,14 @@ impl Claim {
             Self::Fence => unbroken!(Fence, "S2b fences apart"),
             Self::NoOrphan => unbroken!(NoOrphan, "L1 no orphans"),
             Self::OneDocument => unbroken!(OneDocument, "one view per epoch"),
+            Self::OneCluster => Property::always("one cluster", |_, world: &World| {
+                let serves =
+                    |view: &View, node| served(&world.nodes[home(view, node)]) == Some(view.id());
+                let views = world.decided.iter();
+                let mut live = views.filter(|view| view.is_confirmed_by(|node| serves(view, node)));
+                let first = live.next();
+                live.all(|view| Some(view.cluster()) == first.map(|first| first.cluster()))
+            }),
             Self::Robbed => unbroken!(Robbed, "L2 not robbed"),
             Self::AbortWins => unbroken!(AbortWins, "an abort wins"),
             Self::Ousted => unbroken!(Ousted, "S1f forced out stays out"),

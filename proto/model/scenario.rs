@@ -168,6 +168,8 @@ pub(crate) struct Scenario {
     pub(crate) loss: Option<Loss>,
     /// Number of losses; [`Loss::Vanish`] has no bound.
     pub(crate) losses: u8,
+    /// The only tick at which nodes are wiped, if there is only one.
+    pub(crate) loss_tick: Option<u8>,
     /// Counts that other keys of the slot have taken before.
     pub(crate) counts: [u64; 3],
     pub(crate) change: Change,

@@ -40,6 +40,7 @@ pub(crate) const BASE: Scenario = Scenario {
     abandons: false,
     loss: None,
     losses: 0,
+    loss_tick: None,
     counts: [0; 3],
     change: Change::Never,
     joint: None,

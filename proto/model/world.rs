@@ -399,6 +399,7 @@ impl Explored {
                 Some(Loss::Wipe | Loss::Resync | Loss::Flush | Loss::Promote)
                     if world.losses < scenario.losses
                         && is_losable
+                        && scenario.loss_tick.is_none_or(|tick| tick == world.tick)
                         && world.may_restart(scenario, to) =>
                 {
                     acts.push(Act::Lose(to, Entries::Gone));
