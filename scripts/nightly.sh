@@ -3,8 +3,8 @@
 # all repetitions of the tests on servers, the calls of the API by routers with the least
 # rights, the specification in TLA+, all benches in test mode (each checks its
 # own results), the instructions of a pair, whether exporters for the newest `metrics` see
-# ours, whether the fuzz targets compile, the ways to install that build everything, and
-# ten minutes of each torture preset.
+# ours, whether the fuzz targets compile, the ways to install that build everything,
+# 200 seeds of the recovery property, and ten minutes of each torture preset.
 #
 #   scripts/nightly.sh [MINUTES]    minutes of each preset, 10 by default
 set -euo pipefail
@@ -44,6 +44,7 @@ if ! grep -q "^metrics = .*\"$newest\"" Cargo.toml; then
 fi
 # The fuzz targets are no part of the workspace.
 RUSTFLAGS="--cfg fuzzing" CARGO_TARGET_DIR=target/fuzz cargo check --manifest-path fuzz/Cargo.toml
+TORTURE_RECOVERY_SEEDS=0..200 cargo test --all-features --test torture -- --exact recovery --nocapture
 for preset in all kills network clocks memory changes single majority rolling cluster; do
   scripts/torture.sh --minutes "$minutes" --preset "$preset"
 done

@@ -16,7 +16,7 @@
 //! * `cli`, `job`, `jobs`: command lines, one job, and the stream of jobs
 //! * `coverage`: checks that a run exercised its preset
 
-mod cli;
+pub(crate) mod cli;
 mod coverage;
 mod failover;
 mod job;

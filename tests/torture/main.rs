@@ -24,6 +24,8 @@ mod observer;
 mod process;
 mod processes;
 mod recorder;
+#[cfg(feature = "cli")]
+mod recovery;
 mod redis_store;
 mod sentinel;
 mod server;
@@ -37,6 +39,13 @@ mod workload;
 #[test]
 fn one_run() {
     supervisor::run(&settings::Settings::read());
+}
+
+/// After any faults, following `ringlock status` makes the cluster healthy.
+#[cfg(feature = "cli")]
+#[test]
+fn recovery() {
+    recovery::run();
 }
 
 /// Not a test by itself, but every process that [`one_run`] starts.

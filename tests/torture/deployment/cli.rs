@@ -20,6 +20,13 @@ use crate::testbed::Testbed;
 /// The `max_ttl` of [`Setup::ShortMaxTtl`].
 const OLD_MAX_TTL: Duration = Duration::from_millis(600);
 
+/// Returns the CLI in `TORTURE_CLI`, such as a released version, or else this build's.
+pub(crate) fn program() -> PathBuf {
+    let program = std::env::var("TORTURE_CLI").ok();
+    let program = program.as_deref().or(option_env!("CARGO_BIN_EXE_ringlock"));
+    program.expect("this test needs the feature `cli`").into()
+}
+
 pub(super) struct Cli {
     program: PathBuf,
     layout: Layout,
@@ -31,12 +38,9 @@ pub(super) struct Cli {
 }
 
 impl Cli {
-    /// Uses the program in `TORTURE_CLI`, such as a released version, or else this build's.
     pub(super) fn new(testbed: &Testbed, directory: &Path) -> Self {
-        let program = std::env::var("TORTURE_CLI").ok();
-        let program = program.as_deref().or(option_env!("CARGO_BIN_EXE_ringlock"));
         Self {
-            program: program.expect("this preset needs the feature `cli`").into(),
+            program: program(),
             layout: testbed.layout,
             urls: testbed.urls().into_iter().collect(),
             former: RedisServer::start(),
