@@ -51,7 +51,10 @@ use crate::recovery::journal::Journal;
 use crate::recovery::scenario::Scenario;
 
 const SEEDS_VARIABLE: &str = "TORTURE_RECOVERY_SEEDS";
-const DEFAULT_SEEDS: Range<u64> = 0..2;
+
+/// One seed that checks announced waits, and one in which the operator must run commands.
+const DEFAULT_SEEDS: Range<u64> = 3..5;
+
 const MAX_PARALLEL_SEEDS: usize = 3;
 
 /// Runs the selected seeds, and panics with a list of those that failed.

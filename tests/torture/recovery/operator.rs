@@ -76,11 +76,12 @@ impl Operator<'_> {
     }
 
     /// Checks that the text for people has the commands of the JSON document, each in backticks.
-    /// Returns false if the advice has changed meanwhile.
+    /// Returns false if the advice has changed meanwhile, or the operator now prefers to wait.
     fn confirm_advice(&mut self, status: &Status) -> Result<bool, String> {
         let mut command = self.cluster.shell.start_unlogged("ringlock status");
         command.finish()?;
-        if !self.monitor.status(self.cluster)?.has_same_advice(status) {
+        let latest = self.monitor.status(self.cluster)?;
+        if !latest.has_same_advice(status) || self.choose(&latest).is_empty() {
             return Ok(false);
         }
         let text = command.stdout();
