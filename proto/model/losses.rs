@@ -202,6 +202,7 @@ pub(crate) const LOST_AFTER_CHANGE: Scenario = Scenario {
 
 each_holds! {
     a_majority_lost_in_a_change_breaks_no_claim: LOST_IN_CHANGE,
+    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_majority_lost_after_a_change_breaks_no_claim: LOST_AFTER_CHANGE,
     a_majority_with_the_owner_lost_breaks_no_claim: OWNER_LOST,
     #[ignore = "minutes: scripts/model.sh"]

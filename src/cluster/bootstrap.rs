@@ -130,10 +130,7 @@ pub(crate) async fn run(
         };
         if let Some(until) = wait_until {
             let now = clock::now();
-            let remaining = bootstrap.due().map(|due| due.saturating_since(now));
-            if let Some(remaining) = remaining.filter(|remaining| !remaining.is_zero()) {
-                audience.listener.begins(remaining, bootstrap.is_first());
-                audience.listener.waits(remaining);
+            if let Some(remaining) = announce_wait(&bootstrap, audience.listener, now) {
                 on_wait(remaining);
             }
             let wake_at = next_poll(&bootstrap, &audience, now);
@@ -146,6 +143,17 @@ pub(crate) async fn run(
             Err(outcome) => return Ok(outcome),
         }
     }
+}
+
+/// Tells `listener` how much of the wait is left, and returns that. `None` if nothing is left.
+fn announce_wait(bootstrap: &Bootstrap, listener: &Listener, now: Instant) -> Option<Duration> {
+    let remaining = bootstrap
+        .due()
+        .filter(|due| now < *due)?
+        .saturating_since(now);
+    listener.begins(remaining, bootstrap.is_first());
+    listener.waits(remaining);
+    Some(remaining)
 }
 
 /// Returns when to check the servers again during a wait.

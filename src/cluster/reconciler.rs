@@ -129,23 +129,7 @@ impl Reconciler {
             let Some(view_nodes) = self.view_nodes() else {
                 return;
             };
-            let since = clock::now() - view_nodes.view.view_lease() / 2;
-            let is_idle_look = !is_wanted && !self.turn.is_near();
-            if is_idle_look && !self.start.is_empty() {
-                // The start looks whenever something is due.
-                due = idle_until(&view_nodes);
-                continue;
-            }
-            let is_worn = self.refresh.worn_epoch() == view_nodes.view.id().epoch;
-            if is_idle_look
-                && !is_worn
-                && view_nodes.confirmations.has_all(since)
-                && view_nodes.returning.lock().is_empty()
-            {
-                view_nodes
-                    .handles()
-                    .iter()
-                    .for_each(|handle| handle.meter.serves());
+            if !is_wanted && self.skips_idle_check(&view_nodes) {
                 due = idle_until(&view_nodes);
                 continue;
             }
@@ -181,6 +165,26 @@ impl Reconciler {
             let next = due.min(looked_at + PACE * (1 << fruitless));
             clock::within(Some(next), node_returns).await;
         }
+    }
+
+    /// Returns true if a check that nobody has requested would find nothing new.
+    fn skips_idle_check(&self, view_nodes: &ViewNodes) -> bool {
+        if self.turn.is_near() {
+            return false;
+        }
+        if !self.start.is_empty() {
+            // The bootstrap checks whenever something is due.
+            return true;
+        }
+        let since = clock::now() - view_nodes.view.view_lease() / 2;
+        let is_healthy = self.refresh.worn_epoch() != view_nodes.view.id().epoch
+            && view_nodes.confirmations.has_all(since)
+            && view_nodes.returning.lock().is_empty();
+        if is_healthy {
+            let handles = view_nodes.handles().iter();
+            handles.for_each(|handle| handle.meter.serves());
+        }
+        is_healthy
     }
 
     /// Handles the end of a try to start the cluster again; false: it has changed nothing.

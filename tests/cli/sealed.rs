@@ -82,3 +82,49 @@ fn it_refuses_what_would_not_come_back() {
     let guard = router.acquire("k").lock().unwrap();
     assert_eq!(guard.release().unwrap(), Released::InTime);
 }
+
+#[test]
+fn fewer_than_three_nodes_are_sent_to_durable() {
+    for nodes in [1, 2] {
+        let testbed = Testbed::new(nodes, 1);
+        testbed.init();
+        let run = testbed.run(&["seal", "a"]);
+        assert_eq!(run.code, 3, "{run:?}");
+        assert!(run.stderr.contains("`durable = true`"), "{run:?}");
+    }
+}
+
+#[test]
+fn it_says_when_it_cannot_list_locks() {
+    let testbed = testbed(&["--save", ""]);
+    let mut deny = redis::cmd("ACL");
+    deny.arg(&["SETUSER", "default", "-scan"]);
+    deny.exec(&mut testbed.servers[0].client()).unwrap();
+    let (text, sealed) = testbed.both(&["seal", "a"], 0);
+    assert!(text.contains("are not listed: SCAN failed"), "{text}");
+    assert_eq!(sealed["unlisted"][0]["node"], "a");
+}
+
+#[test]
+fn the_commands_that_it_prints_work_as_printed() {
+    let mut testbed = testbed(&["--save", ""]);
+    let file = testbed.file().display().to_string();
+    let run = testbed.run(&["--config", &file, "seal", "a"]);
+    let undo = run.stdout.split('`').find(|it| it.contains("--undo"));
+    let undo: Vec<&str> = undo.unwrap().split(' ').collect();
+    assert_eq!(undo, ["ringlock", "--config", &file, "seal", "--undo", "a"]);
+    assert_eq!(testbed.run(&["doctor", "--quiet"]).code, 4);
+    let ready_in = || testbed.run(&["status", "--json"]).json()["nodes"][0]["ready_in_ms"].as_u64();
+    let (earlier, later) = (ready_in().unwrap(), ready_in().unwrap());
+    assert!(later < earlier && earlier < 21_000, "{earlier}, {later}");
+    assert_eq!(testbed.run(&undo[1..]).code, 0);
+    assert_eq!(testbed.run(&["doctor", "--quiet"]).code, 0);
+    testbed.servers[2].kill();
+    let run = testbed.run(&["seal", "a", "--timeout", "300ms"]);
+    assert_eq!(run.code, 3, "{run:?}");
+    for part in ["c does not answer", "do not stop the server"] {
+        assert!(run.stderr.contains(part), "{part}: {run:?}");
+    }
+    let (_, status) = testbed.both(&["status"], 4);
+    assert_eq!(status["if_lost"], serde_json::json!(["ringlock drain c"]));
+}

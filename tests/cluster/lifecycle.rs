@@ -836,39 +836,6 @@ async fn a_lost_cluster_reports_the_nodes_it_waits_for() {
     }
 }
 
-/// The nodes that a change of membership adds may already have taken over.
-#[tokio::test]
-async fn a_cluster_lost_during_a_change_is_left_to_the_operator() {
-    for arm in ARMS {
-        let mut cluster = Cluster::start(arm, 3);
-        let router = short(cluster.builder()).connect().await.unwrap();
-        let epoch = router.view().id().epoch + 1;
-        let stable = next_view(&cluster, epoch).await;
-        let mut to = stable.topology().clone();
-        to.vnodes = 40;
-        let from = stable.topology().clone();
-        let joint = View::joint(epoch, from, to, epoch, &stable.nonces()).unwrap();
-        for node in &cluster.nodes {
-            let nonce = status(node).await.nonce.unwrap();
-            assert_eq!(adopt(node, &joint, &nonce).await, Reply::Done);
-        }
-        granted(&router, KEY).await.release().await.unwrap();
-        (0..2).for_each(|node| cluster.nodes[node].wipe());
-        fails_with(
-            &router,
-            &keys_of(&router, 0).next().unwrap(),
-            &["a change of membership is under way", "ringlock force"],
-        )
-        .await;
-        tokio::time::sleep(3 * MAX_TTL).await;
-        assert_eq!(
-            serving(&cluster.nodes[2]).await,
-            Some(joint.id()),
-            "{arm:?}"
-        );
-    }
-}
-
 /// A service restarts repeatedly before its wait is over: each new wait is
 /// shortened by the earlier ones.
 #[tokio::test]

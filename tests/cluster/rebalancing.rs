@@ -11,6 +11,7 @@ mod permits;
 mod planned;
 mod plans;
 mod retained;
+mod seal_gate;
 mod workload;
 
 use std::sync::Arc;

@@ -403,10 +403,10 @@ async fn a_lease_outlives_its_server_and_its_fence_is_not_given_again() {
     }
 }
 
-/// A server that gets its first replica begins another replication history: it looks as
-/// if it had been a replica for a moment.
+/// A server that gets its first replica begins another replication history: that ends
+/// open connections, and the next one finds that it has lost nothing.
 #[tokio::test]
-async fn a_first_replica_counts_as_a_loss_of_data() {
+async fn a_first_replica_is_no_loss_of_data() {
     for edition in Edition::ALL {
         let (server, port) = RedisServer::start_edition_on_tcp(edition, &[]);
         let node = serving(&server.url(), RedisOptions::default()).await;
@@ -420,6 +420,12 @@ async fn a_first_replica_counts_as_a_loss_of_data() {
             NodeErrorKind::LostData,
             "{edition:?}: {error}"
         );
+        let answer = ask(&node, acquire("a", 2), LONG).await;
+        assert!(
+            matches!(answer, Ok(Reply::Busy(_))),
+            "{edition:?}: {answer:?}"
+        );
+        assert!(is_granted(&ask(&node, acquire("c", 1), LONG).await));
     }
 }
 

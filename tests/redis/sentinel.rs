@@ -304,8 +304,8 @@ async fn a_failover_on_request() {
     assert_eq!(next.release().await.unwrap(), Released::InTime);
 }
 
-/// The node is sealed first: the replica has all that counts, and the lease lives on. Sentinels
-/// take some seconds to name the new primary.
+/// The node is sealed first: the replica has all that counts, and the lease lives on. The router
+/// follows the sentinels while the old primary still runs as one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failover_of_a_sealed_node() {
     const LONG: Duration = Duration::from_secs(20);
@@ -320,8 +320,6 @@ async fn a_failover_of_a_sealed_node() {
     let router = router.connect().await.unwrap();
     let key = key_of_a(&router);
     let held = router.acquire(&key).keep_alive().await.unwrap();
-    // So long must its clock have been watched.
-    tokio::time::sleep(LONG + MARGIN).await;
     let sealed = router.rebalancer().seal(["a".to_owned()], |_| {}).await;
     sealed.unwrap();
     let (before, begun) = (router.view().id().epoch, Instant::now());
@@ -335,6 +333,7 @@ async fn a_failover_of_a_sealed_node() {
     println!("it serves after {:?}", begun.elapsed());
     assert!(begun.elapsed() < LONG, "it waits for what it has");
     assert_eq!(fact(&watched.replica, "role").as_deref(), Some("master"));
+    assert_eq!(fact(&watched.primary, "role").as_deref(), Some("master"));
     let end = held.valid_until();
     wait_until(LONG, "the lease is extended", || held.valid_until() > end);
     assert_eq!(held.release().await.unwrap(), Released::InTime);

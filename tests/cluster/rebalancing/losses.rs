@@ -11,7 +11,10 @@ use crate::rebalancing::workload::{Crew, fault};
 use crate::rebalancing::{
     MAX_TTL, VIEW_LEASE, apply, builder, connect, epoch, key_of, newcomer, patient,
 };
-use ringlock_test_support::{ARMS, Arm, Cluster, MARGIN, eventually, ms, name, seed};
+use ringlock_test_support::node::{direct, status};
+use ringlock_test_support::{
+    ARMS, Arm, Cluster, KEY, MARGIN, PROMPTLY, eventually, ms, name, seed,
+};
 
 /// How long a node stays away: quarantine, standby, and an allowance for a busy
 /// machine.
@@ -266,4 +269,42 @@ async fn fencing_a_dead_node_off_saves_the_view_lease() {
     assert!(plain >= ms(4_000) + MAX_TTL, "{plain:?}");
     assert!((MAX_TTL..ms(4_000)).contains(&fenced), "{fenced:?}");
     assert!(VIEW_LEASE < MAX_TTL);
+}
+
+/// The joining nodes are stopped too, because they could have taken over.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_majority_that_is_lost_during_a_change_rolls_it_back() {
+    for arm in ARMS {
+        let mut cluster = Cluster::start(arm, 6);
+        let [router, follower] = [connect(&cluster, 3, 3).await, connect(&cluster, 3, 3).await];
+        let rebalancer = router.rebalancer();
+        let additions = (3..6).map(|index| Change::Add(newcomer(&cluster, index)));
+        let plan = rebalancer
+            .plan(additions.collect::<Vec<_>>())
+            .await
+            .unwrap();
+        let is_joint = || {
+            [&router, &follower]
+                .iter()
+                .all(|it| it.view().next().is_some())
+        };
+        tokio::select! {
+            done = rebalancer.apply(&plan, |_| {}) => panic!("{done:?}"),
+            () = eventually(PROMPTLY, "a joint view", is_joint) => {}
+        }
+        let held = router.acquire(KEY).wait(PROMPTLY).await.unwrap();
+        (0..2).for_each(|node| cluster.nodes[node].wipe());
+        let next = follower.acquire(KEY).wait(RETURN).await.unwrap();
+        assert!(
+            held.loss().is_some() && next.fence() > held.fence(),
+            "{arm:?}"
+        );
+        let is_restarted = || router.view().id() == follower.view().id();
+        eventually(PROMPTLY, "both routers follow", is_restarted).await;
+        let view = router.view();
+        assert!(view.next().is_none() && view.len() == 3, "{view:?}");
+        for node in &cluster.nodes[3..] {
+            assert_eq!(status(&*direct(node)).await.served(), None, "{arm:?}");
+        }
+    }
 }

@@ -119,8 +119,6 @@ async fn restarts(
         held.push(guard.keep_alive().await.unwrap());
     }
     let workload = Crew::start(&routers, amount(6, 16), MAX_TTL, seed);
-    // A router vouches for the clocks of servers that it has watched for so long.
-    tokio::time::sleep(MAX_TTL + ms(200)).await;
     let mut out = Vec::new();
     for index in 0..restarted {
         let (node, before) = (name(index), epoch(&routers[0]));
@@ -186,7 +184,6 @@ async fn waits(broken: Broken) {
     let [router, other] = [connect(&cluster, 1).await, connect(&cluster, 1).await];
     let key = key_of(&router, "b");
     let held = router.acquire(&key).keep_alive().await.unwrap();
-    tokio::time::sleep(MAX_TTL + ms(200)).await;
     let rebalancer = router.rebalancer();
     rebalancer.seal(["b".to_owned()], |_| {}).await.unwrap();
     let sealed = Instant::now();

@@ -3,13 +3,14 @@
 use ringlock::proto::escape::shell_word;
 use ringlock::proto::membership::identity::{identifies, is_listed};
 use ringlock::proto::membership::new_start::{VoteOutlook, vote_outlook};
-use ringlock::proto::membership::topology::Topology;
+use ringlock::proto::membership::topology::{Node, Topology};
 use ringlock::proto::membership::view::View;
 use ringlock::proto::quorum::majority;
-use ringlock::{Init, NodeErrorKind};
+use ringlock::{Config, Init, NodeErrorKind};
 use serde::Serialize;
 
 use super::{ClusterSnapshot, Seen, ServerReport, State, ViewState};
+use crate::init_policy;
 
 const READMIT: &str = "ringlock readmit --wait";
 const READMITS: &str = "brings the nodes back and waits for that; a running router does the same";
@@ -53,8 +54,10 @@ impl Advice {
 }
 
 impl ClusterSnapshot<'_> {
-    /// Returns what to do about the cluster, for processes with the policy `init`.
-    pub(crate) fn advice(&self, init: Init) -> Advice {
+    /// Returns what to do about the cluster, for processes with `config`.
+    pub(crate) fn advice(&self, config: &Config) -> Advice {
+        let init = config.router.init;
+        let init = init_policy::resolve(init, false).unwrap_or(init);
         let stored = self.stored_view();
         let mut advice = Advice::default();
         if self.knowledge() == ViewState::None || self.has_lost_majority() {
@@ -65,14 +68,18 @@ impl ClusterSnapshot<'_> {
             }
         }
         let Some(view) = self.view.as_ref().or(stored.as_ref()) else {
+            let configured = config.layout();
+            advice.lost = self.lost_among(&configured.nodes);
+            advice.if_lost.extend(force([&configured], &advice.lost));
             return advice;
         };
-        advice.lost = self.lost_members(view);
+        advice.lost = self.lost_among(view.members());
         if self.view.is_some() && self.can_vote(view) {
             self.add_repairs(view, &mut advice);
             advice.if_lost = removal(view, &advice.lost);
         } else {
-            advice.if_lost.extend(force(view, &advice.lost));
+            let topologies = view.next().into_iter().chain([view.topology()]);
+            advice.if_lost.extend(force(topologies, &advice.lost));
         }
         advice
     }
@@ -87,8 +94,8 @@ impl ClusterSnapshot<'_> {
             && vote_outlook(view, status) == VoteOutlook::Votes
     }
 
-    /// Returns the members of `view` that are not known to answer.
-    fn lost_members(&self, view: &View) -> Vec<String> {
+    /// Returns the `members` that are not known to answer.
+    fn lost_among<'n>(&self, members: impl IntoIterator<Item = &'n Node>) -> Vec<String> {
         let answers = |report: &ServerReport<'_>| {
             let kind = report.error().map(ringlock::NodeError::kind);
             !matches!(
@@ -96,7 +103,7 @@ impl ClusterSnapshot<'_> {
                 Some(NodeErrorKind::Unreachable | NodeErrorKind::Timeout)
             )
         };
-        let lost = view.members().filter(|member| {
+        let lost = members.into_iter().filter(|member| {
             let mut reports = self.server_reports.iter();
             !reports.any(|it| it.is_of(member) && answers(it))
         });
@@ -169,10 +176,15 @@ fn removal(view: &View, lost: &[String]) -> Vec<String> {
     }
 }
 
-/// Returns the command that continues without the `lost` nodes, if some are lost and some left.
-fn force(view: &View, lost: &[String]) -> Option<String> {
-    let topologies = view.next().into_iter().chain([view.topology()]);
-    let mut remainders = topologies.map(|topology| without(topology, lost));
+/// Returns the command that continues without the `lost` nodes, with the first of `topologies`
+/// that has other nodes.
+fn force<'t>(
+    topologies: impl IntoIterator<Item = &'t Topology>,
+    lost: &[String],
+) -> Option<String> {
+    let mut remainders = topologies
+        .into_iter()
+        .map(|topology| without(topology, lost));
     let rest = remainders.find(|rest| !lost.is_empty() && !rest.nodes.is_empty())?;
     let mut words = vec!["ringlock force".to_owned()];
     words.extend(

@@ -4,14 +4,14 @@ use std::process::ExitCode;
 use std::time::SystemTime;
 
 use clap::Args;
-use ringlock::proto::membership::quarantine_record::QuarantineRecord;
-use ringlock::proto::node::message::NodeState;
+use ringlock::proto::time::outwait;
 use ringlock::rebalancer::{ForceOutlook, RebalanceError};
 use ringlock::{Change, Config, Init};
 
 use crate::change_run::{self, Patience};
 use crate::cluster::{Cluster, ServerReport};
 use crate::commands::init;
+use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output, span};
 
 /// Dangerous: continues without nodes that are lost permanently, where too few
@@ -49,28 +49,20 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// Returns the configuration without the abandoned nodes, if all others wait in quarantine
-    /// and have stored no view, as an interrupted `force` of an earlier version leaves them.
-    async fn left_waiting(&self, config: &Config) -> Result<Option<Config>, Failure> {
+    /// Returns the configuration without the abandoned nodes, if all others answer and none has
+    /// stored a view: they are empty, or an earlier version's `force` was interrupted.
+    async fn left_without_view(&self, config: &Config) -> Result<Option<Config>, Failure> {
         let cluster = Cluster::new(config)?;
         let snapshot = cluster.snapshot().await?;
         let is_abandoned = |name: &String| self.abandon.contains(name);
-        let waits = |report: &ServerReport<'_>| match &report.seen {
-            Ok(seen) => {
-                let record = QuarantineRecord::from_status(&seen.status);
-                let has_stored_view = seen.has_document();
-                seen.status.standing() == NodeState::Quarantined
-                    && !has_stored_view
-                    && record.is_none_or(|record| record.requirements.is_forced)
-            }
-            Err(_) => false,
-        };
+        let knows_nothing =
+            |report: &ServerReport<'_>| report.seen.as_ref().is_ok_and(|it| !it.has_document());
         let (abandoned, left): (Vec<_>, Vec<_>) =
             (snapshot.server_reports.iter()).partition(|report| is_abandoned(&report.name));
         let answers = abandoned.iter().any(|report| report.seen.is_ok());
         if snapshot.view.is_some()
             || left.is_empty()
-            || !left.into_iter().all(waits)
+            || !left.into_iter().all(knows_nothing)
             || answers && !self.risks_holders
         {
             return Ok(None);
@@ -78,7 +70,13 @@ impl Options {
         let mut config = config.clone();
         config.nodes.retain(|node| !is_abandoned(&node.name));
         config.router.replicas = self.replicas.unwrap_or(config.router.replicas);
+        for other in &mut config.overrides {
+            if self.replicas.is_some() && other.replicas > config.nodes.len() {
+                other.replicas = config.router.replicas;
+            }
+        }
         config.router.init = Init::Wait;
+        config.check()?;
         Ok(Some(config))
     }
 }
@@ -98,11 +96,8 @@ pub(crate) async fn run(
             "destroy these nodes, or ensure that they are emptied before they start; then add --i-promise-they-never-return",
         ));
     }
-    if let Some(left) = options.left_waiting(&config).await? {
-        output.note(
-            "no node serves a view: an earlier `force` was interrupted, and this one ends it",
-        );
-        return init::start(left, output).await;
+    if let Some(left) = options.left_without_view(&config).await? {
+        return start_as_configured(left, output).await;
     }
     let replicas = options.replicas.map(|replicas| Change::Replicas {
         prefix: None,
@@ -138,6 +133,23 @@ pub(crate) async fn run(
         ),
         None => failure,
     })
+}
+
+/// Starts a new cluster on the nodes of `left`, none of which remembers a view.
+async fn start_as_configured(left: Config, output: Output) -> Result<ExitCode, Failure> {
+    // F1: the abandoned nodes may have granted locks until now, whatever the others can show.
+    let wait = outwait(left.router.max_ttl + left.router.view_lease);
+    output.note(&format!(
+        "no node remembers the cluster, so the configuration describes it; fencing tokens continue from the current time (see `ringlock raise-fences --help`); waiting {} until all earlier locks have expired",
+        span(wait)
+    ));
+    let mut interrupts = Interrupts::listen()?;
+    tokio::select! {
+        () = tokio::time::sleep(wait) => init::start(left, output).await,
+        exit = interrupts.recv() => {
+            Err(Failure::new(exit, "interrupted: nothing was done").next("repeat the command"))
+        }
+    }
 }
 
 /// The nodes that are not abandoned and do not answer, where an error names such.

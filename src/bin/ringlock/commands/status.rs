@@ -13,7 +13,6 @@ use serde::Serialize;
 use self::outage::{Outage, Service};
 use crate::cluster::{Advice, Cluster, Seen, State, ViewState, epoch_ahead_text, located};
 use crate::config_source::ConfigSource;
-use crate::init_policy;
 use crate::output::{Exit, Failure, Output, millis, or_dash};
 use crate::table::{Table, table};
 
@@ -184,8 +183,7 @@ pub(crate) async fn run(
     });
     let joint = snapshot.view.as_ref().and_then(Joint::of);
     let view = snapshot.view.as_ref().map(|view| view.id());
-    let init = init_policy::resolve(config.router.init, false).unwrap_or(config.router.init);
-    let mut advice = snapshot.advice(init);
+    let mut advice = snapshot.advice(config);
     let steps = advice.lines();
     for command in advice.next.iter_mut().chain(&mut advice.if_lost) {
         *command = source.qualify(command);

@@ -25,7 +25,9 @@ use crate::node::redis::resp::error_reply::{ErrorReply, unexpected};
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::membership::seal::has_lineage;
 use crate::proto::membership::transition::quarantine;
-use crate::proto::node::message::{NodeError, NodeErrorKind, NodeState, NodeStatus, Request};
+use crate::proto::node::message::{
+    Incarnation, NodeError, NodeErrorKind, NodeState, NodeStatus, Request,
+};
 use crate::proto::time::Instant;
 use crate::runtime::random;
 use crate::telemetry::events;
@@ -105,24 +107,13 @@ pub(crate) async fn connect(
         status = exchange.status(&dialect).await?;
     }
     let durability = (options.durable).then(|| check_durable(address, &identity));
-    if status.standing() == NodeState::Absent
-        && let Some(expected) = status.stamped.clone()
+    if let Some(expected) = exchange
+        .outdated_stamp(&status, &identity, durability)
+        .await?
     {
-        let has_lost_nothing = match durability {
-            _ if exchange.was_always_primary(&identity, &expected).await? => true,
-            // A sealed node has another stamp until it is readmitted: that shows its restart.
-            Some(Ok(())) => !is_sealed_copy(&status),
-            Some(Err(reason)) if !is_sealed_copy(&status) => {
-                events::not_durable(address, reason);
-                false
-            }
-            _ => false,
-        };
-        if has_lost_nothing {
-            let restamp = Request::Restamp { expected };
-            exchange.call(&dialect, &restamp, MARK).await?;
-            status = exchange.status(&dialect).await?;
-        }
+        let restamp = Request::Restamp { expected };
+        exchange.call(&dialect, &restamp, MARK).await?;
+        status = exchange.status(&dialect).await?;
     }
     Ok(Connection {
         is_doubtful: exchange.is_doubtful,
@@ -237,6 +228,28 @@ impl<'a> Exchange<'a> {
     async fn status(&mut self, dialect: &Dialect) -> Result<NodeStatus, NodeError> {
         let answer = self.call(dialect, &Request::Status, MARK).await?;
         asked_status(&answer, MARK, &dialect.incarnation)
+    }
+
+    /// Returns the stamp of an earlier incarnation, if the server has lost nothing since (C9, C13).
+    async fn outdated_stamp(
+        &mut self,
+        status: &NodeStatus,
+        identity: &Identity,
+        durability: Option<Result<(), &'static str>>,
+    ) -> Result<Option<Incarnation>, NodeError> {
+        let is_absent = status.standing() == NodeState::Absent;
+        let Some(stamped) = status.stamped.clone().filter(|_| is_absent) else {
+            return Ok(None);
+        };
+        if self.was_always_primary(identity, &stamped).await? {
+            return Ok(Some(stamped));
+        }
+        // A sealed node keeps its stamp until it is quarantined: that is what shows its restart.
+        let durability = durability.filter(|_| !is_sealed_copy(status));
+        if let Some(Err(reason)) = durability {
+            events::not_durable(self.address, reason);
+        }
+        Ok((durability == Some(Ok(()))).then_some(stamped))
     }
 
     /// How this connection knows the server's data set, if the state may be stamped in

@@ -42,7 +42,7 @@ pub(super) fn check(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mu
 
 /// Returns the advice of `ringlock status` as one line.
 fn remedy(config: &Config, snapshot: &ClusterSnapshot<'_>) -> String {
-    let lines = snapshot.advice(config.router.init).lines();
+    let lines = snapshot.advice(config).lines();
     let lines: Vec<&str> = lines
         .iter()
         .map(|it| it.trim_start_matches("next: "))
