@@ -226,7 +226,7 @@ fn folded(text: &str, width: usize) -> String {
 
 /// Breaks a line between words. A command in backticks counts as one word, so
 /// that it can be copied.
-fn wrap(line: &str, width: usize) -> Vec<String> {
+pub(crate) fn wrap(line: &str, width: usize) -> Vec<String> {
     let mut is_command = false;
     let words = line.split(|char| {
         is_command ^= char == '`';

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use console::measure_text_width;
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style, Stylize as _};
@@ -12,10 +13,13 @@ use crate::cluster::State;
 use crate::followed_keys::FollowedKey;
 use crate::overview::figures::{count, left, milliseconds, percent};
 use crate::overview::{Change, Node, Overview};
-use crate::table::shortened;
+use crate::table::{shortened, wrap};
 
 /// Reasons of nodes that are shown at once.
 const MOST_REASONS: usize = 3;
+
+/// Lines that the description of a change may take.
+const MAX_CHANGE_LINES: usize = 3;
 
 /// The column by which the nodes are sorted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -166,15 +170,18 @@ impl Screen {
             frame.render_widget("asking the servers …", body);
             return;
         };
-        let reasons = reasons(overview);
+        let summary = summary(overview, body.width);
+        let reasons = reasons(overview, body.width);
         let change = overview.change.as_ref();
+        let change_lines = change.map_or_else(Vec::new, |it| describe_change(it, body.width));
         // Half of the screen at most, so that keys are seen in a large cluster.
         let nodes = (overview.nodes.len() as u16 + 1)
             .min(body.height / 2)
             .max(2);
-        let [head, progress, _, table, why, _, keys] = Layout::vertical([
-            Constraint::Length(3),
-            Constraint::Length(if change.is_some() { 3 } else { 0 }),
+        let [head, what, gauge, _, table, why, _, keys] = Layout::vertical([
+            Constraint::Length(summary.len() as u16),
+            Constraint::Length(change_lines.len() as u16),
+            Constraint::Length(change.is_some().into()),
             Constraint::Length(1),
             Constraint::Length(nodes),
             Constraint::Length(reasons.len() as u16),
@@ -182,9 +189,10 @@ impl Screen {
             Constraint::Fill(1),
         ])
         .areas(body);
-        frame.render_widget(Paragraph::new(summary(overview)), head);
+        frame.render_widget(Paragraph::new(summary), head);
+        frame.render_widget(Paragraph::new(change_lines), what);
         if let Some(change) = change {
-            draw_change(frame, progress, change);
+            draw_progress(frame, gauge, change);
         }
         self.draw_nodes(frame, table, &overview.nodes);
         frame.render_widget(Paragraph::new(reasons), why);
@@ -235,8 +243,34 @@ impl Screen {
     }
 }
 
+/// Breaks `text` into lines of at most `width` columns. A command in backticks stays on one line
+/// if it fits. Otherwise it is broken between words, and a word only if it is wider than a line.
+fn wrapped(text: &str, width: u16) -> Vec<String> {
+    let width = usize::from(width);
+    let mut lines = Vec::new();
+    for mut rest in text.lines().flat_map(|line| wrap(line, width)) {
+        while measure_text_width(&rest) > width {
+            let starts = rest.char_indices().skip(1).map(|(at, _)| at);
+            let fitting = starts.take_while(|&at| measure_text_width(&rest[..at]) <= width);
+            let Some(end) = fitting.last() else { break };
+            let space = rest[..end]
+                .rfind(' ')
+                .filter(|_| !rest[end..].starts_with(' '));
+            let tail = rest.split_off(space.unwrap_or(end));
+            lines.push(std::mem::replace(&mut rest, tail.trim_start().into()));
+        }
+        lines.push(rest);
+    }
+    lines
+}
+
+fn styled(text: &str, style: Style, width: u16) -> Vec<Line<'static>> {
+    let lines = wrapped(text, width).into_iter();
+    lines.map(|line| Span::styled(line, style).into()).collect()
+}
+
 /// What it means for locks, the totals, and the view.
-fn summary(overview: &Overview) -> Vec<Line<'static>> {
+fn summary(overview: &Overview, width: u16) -> Vec<Line<'static>> {
     let colour = match overview.is_well() {
         true => Color::Green,
         false => Color::Red,
@@ -244,20 +278,29 @@ fn summary(overview: &Overview) -> Vec<Line<'static>> {
     let totals = overview
         .totals()
         .map(|(name, figure)| format!("{figure} {name}"));
-    vec![
-        overview.summary.clone().bold().fg(colour).into(),
-        totals.join(", ").into(),
-        overview.standing().dim().into(),
+    [
+        styled(&overview.summary, Style::new().bold().fg(colour), width),
+        styled(&totals.join(", "), Style::new(), width),
+        styled(&overview.standing(), Style::new().dim(), width),
     ]
+    .concat()
 }
 
-fn draw_change(frame: &mut Frame<'_>, area: Rect, change: &Change) {
-    let [what, stage, gauge] = Layout::vertical([Constraint::Length(1); 3]).areas(area);
+fn describe_change(change: &Change, width: u16) -> Vec<Line<'static>> {
     let changes = change.joint.changes.join("; ");
     let since = change.joint.since;
     let text = format!("change since epoch {since}: {changes}");
-    frame.render_widget(text.bold().yellow(), what);
-    frame.render_widget(&*change.stage, stage);
+    let mut lines = styled(&text, Style::new().bold().yellow(), width);
+    // A change of many nodes must leave room for the tables.
+    if lines.len() > MAX_CHANGE_LINES {
+        lines.truncate(MAX_CHANGE_LINES - 1);
+        lines.push("… see `ringlock status`".into());
+    }
+    lines.extend(styled(&change.stage, Style::new(), width));
+    lines
+}
+
+fn draw_progress(frame: &mut Frame<'_>, gauge: Rect, change: &Change) {
     if let Some(progress) = change.progress {
         let bar = LineGauge::default()
             .ratio(progress.clamp(0.0, 1.0))
@@ -270,18 +313,24 @@ fn draw_change(frame: &mut Frame<'_>, area: Rect, change: &Change) {
 }
 
 /// Why nodes do not serve.
-fn reasons(overview: &Overview) -> Vec<Line<'static>> {
+fn reasons(overview: &Overview, width: u16) -> Vec<Line<'static>> {
     let nodes = overview.nodes.iter();
-    let all = nodes.filter_map(|node| Some((node, node.reason.as_ref()?)));
-    let mut lines: Vec<Line<'static>> = all
-        .map(|(node, reason)| {
-            let name = Span::styled(format!("{}: ", node.load.node), colour(node.state));
-            Line::from(vec![name, reason.clone().into()])
-        })
-        .collect();
-    let rest = lines.len().saturating_sub(MOST_REASONS);
+    let mut all = nodes.filter_map(|node| Some((node, node.reason.as_ref()?)));
+    let mut lines = Vec::new();
+    for (node, reason) in all.by_ref().take(MOST_REASONS) {
+        let name = format!("{}:", node.load.node);
+        for line in wrapped(&format!("{name} {reason}"), width) {
+            lines.push(match line.strip_prefix(&name) {
+                Some(rest) => Line::from(vec![
+                    Span::styled(name.clone(), colour(node.state)),
+                    rest.to_owned().into(),
+                ]),
+                None => line.into(),
+            });
+        }
+    }
+    let rest = all.count();
     if rest > 0 {
-        lines.truncate(MOST_REASONS);
         lines.push(format!("and {rest} more: see `ringlock status`").into());
     }
     lines
@@ -467,6 +516,28 @@ q quit  p pause  s sort: name  ↑↓ scroll";
             drawn(&screen(), width, height);
         }
         assert!(drawn(&Screen::default(), 80, 24)[0].contains("asking"));
+    }
+
+    #[test]
+    fn advice_is_wrapped_and_commands_stay_whole() {
+        let command = "`ringlock plan replace c --by d --url redis://127.0.0.1:7004`";
+        let advice = format!("if the server is lost permanently, run {command} and apply the plan");
+        for place in 0..3 {
+            let mut screen = screen();
+            let overview = screen.overview.as_mut().unwrap();
+            *match place {
+                0 => &mut overview.summary,
+                1 => &mut overview.change.as_mut().unwrap().stage,
+                _ => overview.nodes[2].reason.as_mut().unwrap(),
+            } = advice.clone();
+            for width in 30..120 {
+                let lines = drawn(&screen, width, 30);
+                assert!(lines.join(" ").contains(&advice), "{lines:#?}");
+                let is_whole = lines.iter().any(|line| line.contains(command));
+                assert_eq!(is_whole, usize::from(width) >= command.len(), "{lines:#?}");
+            }
+        }
+        assert_eq!(wrapped("see ääääääää", 5), ["see", "äääää", "äää"]);
     }
 
     #[test]
