@@ -243,6 +243,12 @@ while ARGV[last + 1] do
     end
   end
   if error_of(reply) then
+    -- Valkey moves no key between databases while the slot migrates. Outside a script it says
+    -- TRYAGAIN. With further commands, the check above has refused the call.
+    local name = ARGV[first]:upper()
+    if number == 1 and (name == 'MOVE' or name == 'COPY') and reply.err:find('non local key', 1, true) then
+      return { err = 'TRYAGAIN the hash slot of this fenced write is migrating' }
+    end
     reply, failed[#failed + 1] = reply.err, number
   end
   replies[number] = reply

@@ -18,8 +18,12 @@ pub(super) struct Pair {
 
 impl Pair {
     pub(super) fn start(edition: Edition) -> Self {
+        Self::start_with(edition, &[])
+    }
+
+    fn start_with(edition: Edition, arguments: &[&str]) -> Self {
         let [(source, first, _), (target, second, bus)] =
-            [(); 2].map(|()| RedisServer::start_in_cluster_mode(edition, &[]));
+            [(); 2].map(|()| RedisServer::start_in_cluster_mode(edition, arguments));
         let mut slots = cmd("CLUSTER");
         slots.arg("ADDSLOTS").arg(Vec::from_iter(0..16_384));
         slots.exec(&mut source.client()).unwrap();
@@ -215,4 +219,29 @@ fn an_undeclared_key_that_has_yet_to_be_imported_is_not_taken_for_absent() {
     pair.begin_migration("account", |key| key != "account");
     let refused = read.fenced("account", fence(5)).exec(&mut data);
     assert!(refused.unwrap_err().is_cluster_error());
+}
+
+#[test]
+fn a_single_command_across_databases_is_refused_as_without_a_fence() {
+    let pair = Pair::start_with(Edition::Valkey, &["--cluster-databases", "2"]);
+    let mut data = pair.connect_to_source(false);
+    let commands = [
+        cmd("COPY").arg(&["cart", "cart", "DB", "1"]).clone(),
+        cmd("MOVE").arg(&["cart", "1"]).clone(),
+    ];
+    for command in commands {
+        let write = Cmd::set("cart", 1);
+        write.fenced("cart", fence(5)).exec(&mut data).unwrap();
+        pair.begin_migration("cart", |_| false);
+        let unfenced = command.exec(&mut data).unwrap_err();
+        let fenced = command.fenced("cart", fence(5)).exec(&mut data);
+        let try_again = ErrorKind::Server(ServerErrorKind::TryAgain);
+        assert_eq!(unfenced.kind(), try_again);
+        assert_eq!(fenced.unwrap_err().kind(), try_again);
+        assert_eq!(query::<u32>(&mut data, "GET cart"), 1);
+        pair.reset_slot("cart");
+        write.fenced("cart", fence(5)).exec(&mut data).unwrap();
+        assert_eq!(command.fenced("cart", fence(5)).query(&mut data), Ok(1));
+        pair.reset_slot("cart");
+    }
 }
