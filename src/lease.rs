@@ -2,6 +2,7 @@
 //! the queues in front of them, and the task that keeps them alive.
 
 mod answers;
+mod confirmation;
 pub(crate) mod context;
 pub(crate) mod ending;
 pub(crate) mod guard;

@@ -65,6 +65,8 @@ fn drive(
             }
             // Every tick wakes every lease.
             Action::Wake(_) => {}
+            // A confirmation is a short extend, which a holder may begin at any time.
+            Action::Confirm(_) => {}
             Action::End(ending) => driven.ending = Some(ending),
         }
     }
@@ -140,6 +142,9 @@ impl Client {
         let held = (&mut lease.tenure, &lease.token);
         let driven = drive(context, (driver, view), held, context.now(), event);
         assert!(driven.outcome.is_none(), "an outcome is given once");
+        if self.op.is_some() && context.model.scenario.is(Mutant::LateGrantVouches) {
+            mutations::vouch_for_seen(&mut lease.tenure.0, context.now());
+        }
         if lease.record().newest().known.seen.len() > known.seen.len() {
             context.model.see(Seen::LateAcknowledged);
         }

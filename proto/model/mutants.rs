@@ -37,8 +37,8 @@ use crate::retained::{
 };
 use crate::scenario::{Mutant, Scenario};
 use crate::scenarios::{
-    CUT_OFF, EXTENDS, FORCED, FORCED_SLOW, LATE, LENGTHS, OVERTAKING, QUORUM, REINITIALISE,
-    REINITIALISE_THREE, RESTART, RESYNC, RESYNC_THREE, SINGLE, VANISH, VIEWS, WIPE,
+    CUT_OFF, EXTENDS, FORCED, FORCED_LATE_GRANT, FORCED_SLOW, LATE, LENGTHS, OVERTAKING, QUORUM,
+    REINITIALISE, REINITIALISE_THREE, RESTART, RESYNC, RESYNC_THREE, SINGLE, VANISH, VIEWS, WIPE,
 };
 use crate::sealed::{SEALED, SEALED_RIVALS, STEPPED};
 use crate::shared::{DOWNGRADE, READ_EXTENDS_OF_THREE, READ_WRITE, READ_WRITE_OF_THREE, READERS};
@@ -163,6 +163,7 @@ each_is_caught! { Mutant;
     with_made_for_kept_after_a_forced_release: MadeVouches in FORCED_SLOW,
     with_an_entry_healed_at_once: HealsAtOnce in FORCED_SLOW,
     with_an_entry_that_vouches_once_seen: SeenVouches in FORCED,
+    with_a_late_grant_that_vouches_whatever_its_count: LateGrantVouches in FORCED_LATE_GRANT,
     with_the_new_group_first: NewGroupFirst in CARRY,
     with_a_new_start_one_tick_early: ShortNewStartWait in OWNER_LOST,
     #[ignore = "long: scripts/model.sh; the same safeguard is removed from a smaller world"]

@@ -26,10 +26,15 @@ use crate::sealed;
 /// Adds what is assumed of the entries to what is known.
 pub(crate) fn believe(scenario: &Scenario, tenure: &mut Tenure<Arc<View>>, now: Instant) {
     if scenario.is(Mutant::SeenVouches) {
-        let newest = tenure.record().newest().clone();
-        let assumed = (Known::vouched(newest.known.seen), VoterSet::NONE);
-        tenure.acknowledge(&newest.at, &newest.placement, assumed, now);
+        vouch_for_seen(tenure, now);
     }
+}
+
+/// Lets every entry vouch that was seen.
+pub(crate) fn vouch_for_seen(tenure: &mut Tenure<Arc<View>>, now: Instant) {
+    let newest = tenure.record().newest().clone();
+    let assumed = (Known::vouched(newest.known.seen), VoterSet::NONE);
+    tenure.acknowledge(&newest.at, &newest.placement, assumed, now);
 }
 
 /// Whether a request of `op` is left out, which follows an answer to the step `after`.

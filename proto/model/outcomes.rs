@@ -5,6 +5,7 @@ use ringlock_proto::operation::acquire::{Denied, DenyReason, Grant};
 use ringlock_proto::operation::extend::ExtendOutcome;
 use ringlock_proto::operation::machine::{Machine, Refusal};
 use ringlock_proto::operation::running::Running;
+use ringlock_proto::quorum::VoterSet;
 use ringlock_proto::time::Instant;
 
 use crate::client::{Client, Op, Work};
@@ -117,9 +118,17 @@ impl Client {
             Some(Loss::Vanish | Loss::Forced) => op.has_gap,
             _ => lease.has_gap,
         };
+        let vouched_at_start = match driver.machine() {
+            Running::Extend(extend) => extend.params().known.vouching,
+            _ => VoterSet::NONE,
+        };
         lease.tail = Some((op.serial, driver, op.view));
         match extension {
             ExtendOutcome::Extended(until) => {
+                let vouching = lease.record().base().known.vouching;
+                if !placement.has_quorum(vouched_at_start.intersection(vouching)) {
+                    context.model.see(Seen::SavedByLateGrant);
+                }
                 context.model.see(Seen::Extended);
                 if has_gap {
                     context.broken = Some(Claim::Continuity);

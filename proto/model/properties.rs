@@ -277,6 +277,7 @@ sights! {
     Lapsed: "lapsed",
     Healed: "a replica healed",
     LateAcknowledged: "acknowledged after the verdict",
+    SavedByLateGrant: "extended thanks to a grant that arrived during the extend",
     Released: "released",
     ReleasedAgain: "an entry released that was found after the end",
     ReleasedTooLate: "released too late",

@@ -370,6 +370,8 @@ pub(crate) enum Mutant {
     HealsAtOnce,
     /// An entry vouches as soon as it is seen.
     SeenVouches,
+    /// A grant that arrives during an extend vouches, whatever its count.
+    LateGrantVouches,
     /// An ACQUIRE in parts is sent before the node was seen to serve its view.
     NoReadAhead,
     /// It is granted whatever the node serves behind it.

@@ -302,6 +302,14 @@ pub(crate) const FORCED_SLOW: Scenario = Scenario {
     ..FORCED
 };
 
+/// The last answer to the attempt arrives during an extend that is as short as a confirmation.
+pub(crate) const FORCED_LATE_GRANT: Scenario = Scenario {
+    name: "released by force, a grant during an extend",
+    extend_ttls: &[1],
+    sights: &[Seen::Again, Seen::Unchanged, Seen::SavedByLateGrant],
+    ..FORCED_SLOW
+};
+
 /// Every node is lost, and the cluster is initialised a second time.
 pub(crate) const REINITIALISE: Scenario = Scenario {
     name: "re-initialised",
@@ -438,6 +446,8 @@ each_holds! {
     forced_out_stays_out: FORCED,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     forced_out_is_free: FORCED_SLOW,
+    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
+    forced_out_stays_out_after_a_late_grant: FORCED_LATE_GRANT,
     a_second_life_breaks_no_claim: REINITIALISE,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_second_life_of_three_breaks_no_claim: REINITIALISE_THREE,

@@ -49,6 +49,8 @@ pub enum Action {
     Release(NodeIndex, Option<Request>),
     /// Wake the lease at this time, although it is not kept alive.
     Wake(Instant),
+    /// Call [`Tenure::take_confirmation`] at this time, and extend the lease by its result.
+    Confirm(Instant),
     /// The lease is over.
     End(Ending),
 }
@@ -66,6 +68,7 @@ struct Outbox {
     /// Where an entry may be left of a lease that is over.
     release: VoterSet,
     wake: Option<Instant>,
+    confirm: Option<Instant>,
     end: Option<Ending>,
 }
 
@@ -98,13 +101,19 @@ impl Driver {
         moment: &Moment<'_, V>,
         mut event: Event,
     ) -> Option<Outcome> {
+        let mut reached = None;
         match &mut event {
             // Before the grant, the attempt itself releases what it has made.
             Event::Answered { from, step, answer } if lease.fence().is_some() => {
                 self.end(lease, None, moment.now);
                 self.look_after(lease, (*from, *step, answer), moment.now);
-                if moment.is_shared && self.is_extend() {
-                    excuse_readers(answer);
+                if let Running::Extend(extend) = &mut self.machine {
+                    extend.add_vouching(lease.record().vouching_in(moment.at));
+                    if moment.is_shared {
+                        excuse_readers(answer);
+                    }
+                } else if !answer.as_ref().is_err_and(NodeError::is_unsent) {
+                    reached = self.machine.placement().voter(*from);
                 }
             }
             // An extend goes on without a caller.
@@ -117,7 +126,17 @@ impl Driver {
             // Only the one who adopts it may make entries now (H1).
             self.outbox.heal = VoterSet::NONE;
         }
-        self.record(lease, moment, &effects);
+        let is_unconfirmed = self.record(lease, moment, &effects);
+        // X12: a node that has answered the attempt and does not vouch will not do so by itself.
+        let reached = match (&effects.outcome, &self.machine) {
+            (Some(_), Running::Attempt(attempt)) => attempt.reached(),
+            (Some(_), Running::Permits(attempt)) => attempt.reached(),
+            _ => reached.into_iter().collect(),
+        };
+        if is_unconfirmed || !reached.minus(lease.base().known.vouching).is_empty() {
+            let due = lease.schedule_confirmation(moment.now);
+            self.outbox.confirm = self.outbox.confirm.or(due);
+        }
         effects.outcome
     }
 
@@ -140,6 +159,8 @@ impl Driver {
             Some(Action::Release(node(voter), None))
         } else if let Some(due) = outbox.wake.take() {
             Some(Action::Wake(due))
+        } else if let Some(due) = outbox.confirm.take() {
+            Some(Action::Confirm(due))
         } else {
             outbox.end.take().map(Action::End)
         }
@@ -177,14 +198,15 @@ impl Driver {
         }
     }
 
-    /// Records what the machine has learned, with or without a caller that waits.
+    /// Records what the machine has learned, with or without a caller that waits. Returns true
+    /// if a node was found to have an entry that does not vouch yet.
     #[inline]
     fn record<V: InView + Clone>(
         &mut self,
         lease: &mut Tenure<V>,
         moment: &Moment<'_, V>,
         effects: &Effects<Outcome>,
-    ) {
+    ) -> bool {
         let &Moment {
             at, now, random, ..
         } = moment;
@@ -200,13 +222,15 @@ impl Driver {
             (outcome, _) => {
                 let (seen, vouching) = (effects.acknowledged, effects.vouching);
                 let news = (Known { seen, vouching }, effects.disowned);
-                lease.acknowledge(at, placement, news, now);
+                let is_unconfirmed = lease.acknowledge(at, placement, news, now);
                 if let Some(Outcome::Extend(outcome)) = outcome {
                     let lost = lease.extended(at, placement, outcome, now, random);
                     self.end(lease, lost, now);
                 }
+                return is_unconfirmed;
             }
         }
+        false
     }
 }
 
@@ -315,6 +339,53 @@ mod tests {
             after_the_end[..],
             [Action::Release(..), Action::End(_)]
         ));
+    }
+
+    #[test]
+    fn a_grant_that_arrives_during_an_extend_vouches_by_its_count() {
+        for (counter, is_extended) in [(1, true), (2, false)] {
+            let mut attempt = Run::of(asked(terms()));
+            attempt.hears(0, GRANTED);
+            attempt.hears(1, GRANTED);
+            let mut extend = Run::of(attempt.lease.clone());
+            attempt.hears(2, Reply::Granted { counter });
+            extend.lease = attempt.lease;
+            extend.hears(0, Reply::Lost(None));
+            extend.hears(1, KEPT);
+            // Only a vouching majority heals the first node.
+            let heals = extend.hears(2, KEPT);
+            let is_healed = matches!(heals[..], [Action::Ask(_, Step::Heal, _)]);
+            assert_eq!(is_healed, is_extended, "{heals:?}");
+        }
+    }
+
+    #[test]
+    fn a_node_that_does_not_vouch_has_the_lease_confirmed_once() {
+        let busy = Reply::Busy(CurrentHolder::new(Holder::readers(), None));
+        for odd in [Reply::Granted { counter: 2 }, busy] {
+            for position in 0..3 {
+                let mut run = Run::of(asked(terms()));
+                let reply = |node| {
+                    if node == position {
+                        odd.clone()
+                    } else {
+                        GRANTED
+                    }
+                };
+                let actions = (0..3).flat_map(|node| run.hears(node, reply(node)));
+                let due = actions.filter_map(|action| match action {
+                    Action::Confirm(due) => Some(due),
+                    _ => None,
+                });
+                let [due] = due.collect::<Vec<_>>()[..] else {
+                    panic!("{odd:?} at {position}");
+                };
+                let ttl = run.lease.take_confirmation(due).unwrap();
+                assert!(ttl.valid_until(due) <= run.lease.valid_until());
+                run.lease.end(Some(Loss::Released), due);
+                assert_eq!(run.lease.take_confirmation(due), None);
+            }
+        }
     }
 
     #[test]

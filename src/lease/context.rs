@@ -18,6 +18,8 @@ pub(crate) struct LeaseContext {
     pub(crate) token_bits: TokenBits,
     /// Leases that are watched only for their lapse.
     pub(crate) lapse_watches: AtomicUsize,
+    /// Leases that wait for a confirmation.
+    pub(crate) confirmations: AtomicUsize,
     /// Releases that have been sent on their own, or wait for their next try.
     pub(crate) pending_releases: AtomicUsize,
 }

@@ -273,7 +273,10 @@ impl Guard {
     /// # Errors
     /// [`Error::Lost`]: the lease is over permanently. [`Error::NoQuorum`]: too few
     /// nodes answered; the lease stays valid as long as before, and another extend
-    /// may succeed.
+    /// may succeed. A replica that refused the lease, timed out, or had a higher fence
+    /// counter than the others counts only after the router has confirmed the lease there,
+    /// shortly after the grant. If another replica dies before that, extends fail until it
+    /// is back.
     ///
     /// # Cancel safety
     /// A dropped call may or may not extend; it never shortens or releases.

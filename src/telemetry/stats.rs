@@ -34,7 +34,7 @@ pub struct Stats {
     pub reused: u64,
     /// Leases without a caller that another process recalled.
     pub recalled: u64,
-    /// Extends that prolonged their lease.
+    /// Extends that succeeded, including those that only confirm a lease on its replicas.
     pub extended: u64,
     /// Extends that failed to prolong their lease.
     pub extend_failures: u64,

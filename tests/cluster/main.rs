@@ -13,6 +13,7 @@ mod first_start;
 mod idle;
 mod labels;
 mod lifecycle;
+mod node_death;
 mod raise_fences;
 mod rebalancing;
 mod renewal;

@@ -195,6 +195,13 @@ impl<V: InView + Clone> LeaseRecord<V> {
         missing.is_empty()
     }
 
+    /// The voters that vouch in the view of `at`; none if the lease has left that view.
+    pub(crate) fn vouching_in(&self, at: &V) -> VoterSet {
+        let mut positions = [&self.base, self.newest()].into_iter();
+        let position = positions.find(|position| position.at.view().id() == at.view().id());
+        position.map_or(VoterSet::NONE, |position| position.known.vouching)
+    }
+
     /// The voters of the newest position that have an entry and do not vouch yet. An
     /// extend that begins now lets them.
     fn unconfirmed(&self) -> VoterSet {

@@ -27,6 +27,10 @@ use crate::operation::machine::Refusal;
 use crate::quorum::{Placement, VoterSet};
 use crate::time::Instant;
 
+/// How long a lease without keep-alive is held before it is confirmed (X12). A lock that is
+/// released sooner costs no further request.
+pub const CONFIRMATION_DELAY: Duration = Duration::from_millis(100);
+
 /// How a lease is kept alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeepAlive {
@@ -103,6 +107,8 @@ pub struct Tenure<V> {
     ended: Option<Loss>,
     terms: Terms,
     renewals: Option<RenewalSchedule>,
+    /// A confirmation is scheduled (X12).
+    awaits_confirmation: bool,
 }
 
 impl<V: InView + Clone> Tenure<V> {
@@ -115,6 +121,7 @@ impl<V: InView + Clone> Tenure<V> {
             ended: None,
             terms,
             renewals: None,
+            awaits_confirmation: false,
         }
     }
 
@@ -286,19 +293,41 @@ impl<V: InView + Clone> Tenure<V> {
         self.record.extend_params(key, token, ttl, t0)
     }
 
-    /// Records what an operation in the view of `at` has learned of its entries.
+    /// Records what an operation in the view of `at` has learned of its entries. Returns true if
+    /// a node was found to have an entry that does not vouch yet.
     pub fn acknowledge(
         &mut self,
         at: &V,
         placement: &Placement,
         (has, lacks): (Known, VoterSet),
         now: Instant,
-    ) {
-        if self.record.acknowledge(at, placement, has, lacks)
-            && let Some(renewals) = &mut self.renewals
-        {
+    ) -> bool {
+        let is_unconfirmed = self.record.acknowledge(at, placement, has, lacks);
+        if is_unconfirmed && let Some(renewals) = &mut self.renewals {
             renewals.confirm(now);
         }
+        is_unconfirmed
+    }
+
+    /// Returns true if nothing but a confirmation would make the remaining nodes vouch.
+    fn needs_confirmation(&self) -> bool {
+        self.is_held() && self.terms.keep_alive.is_none() && !self.record.is_vouched_by_all()
+    }
+
+    /// Returns when to confirm the lease, unless that is scheduled already or not needed (X12).
+    pub(crate) fn schedule_confirmation(&mut self, now: Instant) -> Option<Instant> {
+        let is_new =
+            self.needs_confirmation() && !std::mem::replace(&mut self.awaits_confirmation, true);
+        is_new.then(|| on_grid(now, CONFIRMATION_DELAY))
+    }
+
+    /// Returns the ttl of the confirmation that is due at `now`, if one is still needed. It is
+    /// the time that the lease has left, so the extend does not move `valid_until`.
+    pub fn take_confirmation(&mut self, now: Instant) -> Option<Ttl> {
+        self.awaits_confirmation = false;
+        let left = self.valid_until().saturating_since(now);
+        let ttl = Ttl::new(left, left).ok();
+        ttl.filter(|_| self.needs_confirmation())
     }
 
     /// Records the outcome of an extend in the view of `at`. Returns why the lease is lost, if

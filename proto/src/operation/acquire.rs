@@ -86,6 +86,14 @@ impl Attempt {
         &self.params
     }
 
+    /// The voters that answered or timed out before the outcome, without those to which
+    /// nothing was sent.
+    #[inline]
+    pub(crate) fn reached(&self) -> VoterSet {
+        let unsent = self.untouched.minus(self.busy);
+        self.granted.union(self.denied).minus(unsent)
+    }
+
     #[inline]
     fn start(&mut self, probes: Vec<NodeIndex>) -> AttemptEffects {
         // In a joint view the old group comes first: a contender that has only the

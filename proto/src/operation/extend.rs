@@ -25,12 +25,17 @@
 use std::time::Duration;
 
 use crate::lease::{Fence, Key, Token, Ttl};
-use crate::node::message::{Answer, IfMissing, Reply, Request, ViewId};
+use crate::node::message::{Answer, IfMissing, NodeError, NodeErrorKind, Reply, Request, ViewId};
 use crate::operation::known::Known;
 use crate::operation::machine::{Effects, Event, Machine, Refusal, Step};
 use crate::quorum::{Placement, Voter, VoterSet};
 use crate::time::{Instant, valid_until};
 use ringlock_ring::NodeIndex;
+
+const UNPROVEN: &str =
+    "has the lease, but cannot prove that no other client held the key since the grant";
+const NOT_CARRIED_OVER: &str =
+    "has the lease, but the key has moved to other nodes since the lease was last extended";
 
 /// The input of an extend.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -67,9 +72,9 @@ pub enum ExtendOutcome {
     Extended(Instant),
     /// Nothing changed: the lease stays valid as long as it was. Try again.
     Unchanged {
-        /// Nodes that kept or created the entry.
+        /// Nodes that count toward a quorum, in the group that has the fewest.
         kept: usize,
-        /// The other nodes' answers so far.
+        /// Why the other nodes do not count, as far as they have answered.
         refusals: Vec<(NodeIndex, Refusal)>,
     },
     /// The entry is gone, or another client's, on so many nodes that the lease
@@ -94,6 +99,9 @@ impl ExtendOutcome {
 pub struct Extend {
     params: ExtendParams,
     stage: Stage,
+    /// Voters that vouch: those of `params`, and those whose answers to earlier operations
+    /// have arrived since.
+    vouching: VoterSet,
     /// A majority of every established group kept the entry and vouches.
     is_vouched_for: bool,
     kept: VoterSet,
@@ -134,6 +142,7 @@ impl Extend {
     /// An extend that has not begun.
     pub fn new(params: ExtendParams) -> Self {
         Self {
+            vouching: params.known.vouching,
             params,
             stage: Stage::Open,
             is_vouched_for: false,
@@ -154,6 +163,14 @@ impl Extend {
     /// The input of the extend.
     pub fn params(&self) -> &ExtendParams {
         &self.params
+    }
+
+    /// Records voters that are known to vouch by now (X11). A grant is decided by the first
+    /// majority, so the last node's answer often arrives after the extend has begun.
+    ///
+    /// `seen` is not updated: an entry must have been seen before the extend began (X2).
+    pub(crate) fn add_vouching(&mut self, voters: VoterSet) {
+        self.vouching = self.vouching.union(voters);
     }
 
     /// The groups that the lease is based on.
@@ -246,10 +263,34 @@ impl Extend {
         let is_over = is_answered && (self.probes_out == 0 || !has_quorum);
         if is_over || !is_in_time {
             self.stage = Stage::Over(self.params.valid_until);
-            let kept = self.kept.union(self.made).len();
-            let refusals = std::mem::take(&mut self.refusals);
-            effects.outcome = Some(ExtendOutcome::Unchanged { kept, refusals });
+            effects.outcome = Some(self.unchanged());
         }
+    }
+
+    /// Returns the outcome of a failure. A node that has the entry and does not vouch is
+    /// reported as a cause, and not as a vote.
+    fn unchanged(&mut self) -> ExtendOutcome {
+        let placement = &self.params.placement;
+        let with_entry = self.kept.union(self.made);
+        let (counted, groups) = if self.is_vouched_for {
+            (with_entry, usize::MAX)
+        } else {
+            let vouching = self.kept.intersection(self.vouching);
+            (vouching, self.params.established)
+        };
+        let votes = |group: VoterSet| counted.intersection(group).len();
+        let kept = placement.groups().take(groups).map(votes).min();
+        let (counted, reason) = match kept {
+            Some(_) => (counted, UNPROVEN),
+            None => (VoterSet::NONE, NOT_CARRIED_OVER),
+        };
+        let mut refusals = std::mem::take(&mut self.refusals);
+        refusals.extend(with_entry.minus(counted).iter().map(|voter| {
+            let error = NodeError::new(NodeErrorKind::NotReady, reason);
+            (placement.node(voter), Refusal::of(Err(error)))
+        }));
+        let kept = kept.unwrap_or(0);
+        ExtendOutcome::Unchanged { kept, refusals }
     }
 
     /// A majority of every group that the lease was based on vouches that the entry was
@@ -260,7 +301,7 @@ impl Extend {
     /// the old group. Otherwise the loss of one node would end a lease that the rest of
     /// the new group does not vouch for yet.
     fn is_continuous(&self) -> bool {
-        let vouching = self.kept.intersection(self.params.known.vouching);
+        let vouching = self.kept.intersection(self.vouching);
         let mut vouched = self
             .established()
             .map(|group| vouching.has_majority_of(group));
@@ -577,7 +618,11 @@ mod tests {
             let mut script = Script::on(params);
             assert_eq!(script.kept(0), None);
             assert_eq!(script.hears_kept(2).vouching, VoterSet::NONE);
-            assert!(is_unchanged(script.silent(1), 2));
+            let Some(ExtendOutcome::Unchanged { kept, refusals }) = script.silent(1) else {
+                panic!("the extend must fail");
+            };
+            let nodes: Vec<_> = refusals.iter().map(|(node, _)| node.get()).collect();
+            assert_eq!((kept, nodes), (1, vec![1, 2]));
         }
     }
 
@@ -766,7 +811,7 @@ mod tests {
             holder: None,
             remaining: None,
         })));
-        assert!(is_unchanged(script.hears(1, Step::Heal, busy).outcome, 1));
+        assert!(is_unchanged(script.hears(1, Step::Heal, busy).outcome, 0));
     }
 
     #[test]
@@ -783,7 +828,7 @@ mod tests {
             let outcome = script.kept(2);
             match is_extended {
                 true => assert_eq!(outcome, extended()),
-                false => assert!(is_unchanged(outcome, 6)),
+                false => assert!(is_unchanged(outcome, 0)),
             }
         }
     }
@@ -812,7 +857,7 @@ mod tests {
         let mut script = Script::on(params);
         assert_eq!(script.kept(0), None);
         assert_eq!(script.kept(1), None);
-        assert!(is_unchanged(script.kept(2), 3));
+        assert!(is_unchanged(script.kept(2), 0));
     }
 
     #[test]

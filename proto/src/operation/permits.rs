@@ -85,6 +85,11 @@ impl PermitAttempt {
         self.attempt.params().key.as_permit() == Some(Permit::Any)
     }
 
+    /// See [`Attempt::reached`].
+    pub(crate) fn reached(&self) -> VoterSet {
+        self.attempt.reached()
+    }
+
     /// The answer as one about a lock. Keeps what it says about permits.
     fn heed(&mut self, from: NodeIndex, answer: Answer) -> Answer {
         match answer {

@@ -88,6 +88,8 @@ impl Client {
                 }
                 Action::Release(node, undo) => self.release_at(core, about, (at, node), undo),
                 Action::Wake(due) => core.wake(self.host, due, Alarm::Tend(about)),
+                // A confirmation is a short extend, and holders begin those at random.
+                Action::Confirm(_) => {}
                 Action::End(_) => self.settle(core, about),
             }
         }
