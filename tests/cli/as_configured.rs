@@ -60,19 +60,6 @@ fn an_outdated_file_is_to_be_updated() {
         assert!(file.contains(old), "{old}: {file}");
         std::fs::write(testbed.file(), file.replace(old, new)).unwrap();
     };
-    let labelled = testbed
-        .shell("ringlock plan relabel b --host rack9 --out plan.json && ringlock apply plan.json");
-    assert_eq!(labelled.code, 0, "{labelled:?}");
-    edit(&testbed, "name = \"b\"", "name = \"b\"\nhost = \"rack1\"");
-    let refused = testbed.locks("k");
-    assert_eq!(refused.code, 3, "{refused:?}");
-    assert!(
-        refused.stderr.contains("host = \"rack9\" for node b"),
-        "{refused:?}"
-    );
-    edit(&testbed, "rack1", "rack9");
-    assert_eq!(testbed.locks("k").code, 0);
-
     testbed.servers[0].kill();
     testbed.servers[1].kill();
     let forced = testbed

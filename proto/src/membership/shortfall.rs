@@ -1,11 +1,12 @@
 //! Where a cluster keeps keys less safely than a configuration asks for.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use crate::escape::shell_word;
 use crate::look::trimmed;
 use crate::membership::topology::{Node, Topology};
+use crate::quorum::majority;
 
 /// What a served topology lacks of the configured safety, and the changes that bring it:
 /// replicas, and the zones and hosts that keep replicas apart.
@@ -35,8 +36,14 @@ impl Shortfall {
         };
         found.compare_replicas(served, configured);
         // A key with one replica has nothing that zones and hosts could keep apart.
+        let lacks_replicas = !found.lacks.is_empty();
         if configured.has_quorums() {
             found.compare_labels(served, configured);
+        }
+        // A label that only has another name costs no safety. Where replicas are lacking, the
+        // labels are part of the remedy, because they decide where the new replicas go.
+        if !lacks_replicas && !found.lacks.is_empty() {
+            found.lacks.insert(0, find_crowding(served, configured)?);
         }
         (!found.lacks.is_empty()).then_some(found)
     }
@@ -136,6 +143,42 @@ impl Shortfall {
     }
 }
 
+/// Describes a replica set of `served` that the configured labels would not allow: it has two
+/// replicas on one host, or so many in one zone that the others are no majority.
+fn find_crowding(served: &Topology, configured: &Topology) -> Option<String> {
+    let overrides = served.overrides.iter().chain(&configured.overrides);
+    let prefixes = overrides.map(|it| it.prefix.as_str()).chain([""]);
+    let quorums = prefixes.filter(|prefix| configured.replicas_of(prefix) > 1);
+    let sizes: BTreeSet<usize> = quorums.map(|prefix| served.replicas_of(prefix)).collect();
+    let nodes = configured.nodes.iter();
+    let by_name: BTreeMap<&str, &Node> = nodes.map(|node| (&*node.name, node)).collect();
+    sizes.into_iter().find_map(|size| {
+        let sets = match served.replica_sets(size) {
+            Ok(sets) => sets,
+            Err(error) => return Some(error.to_string()),
+        };
+        let node = |&index| by_name.get(sets.ring().member(index).name());
+        sets.sets().find_map(|set| {
+            let nodes = || set.iter().filter_map(node);
+            let hosts = nodes().filter_map(|node| node.host.as_deref());
+            let zones = nodes().filter_map(|node| node.zone.as_deref());
+            let on_host = exceeding(hosts.collect(), 1).map(|found| ("on host", found));
+            let in_zone = || exceeding(zones.collect(), size - majority(size));
+            let (place, (label, count)) = on_host.or_else(|| Some(("in zone", in_zone()?)))?;
+            Some(format!(
+                "some keys have {count} of their {size} replicas {place} {label:?}"
+            ))
+        })
+    })
+}
+
+/// Returns a label that occurs more than `limit` times, and how often.
+fn exceeding(labels: Vec<&str>, limit: usize) -> Option<(&str, usize)> {
+    let count = |label: &str| labels.iter().filter(|other| **other == label).count();
+    let mut counts = labels.iter().map(|&label| (label, count(label)));
+    counts.find(|&(_, count)| count > limit)
+}
+
 impl Topology {
     /// Whether any key has several replicas.
     pub fn has_quorums(&self) -> bool {
@@ -217,7 +260,9 @@ mod tests {
     #[test]
     fn each_shortfall_has_its_change() {
         let names = ["a", "b", "c"];
-        let mut labelled = with(&names, 3, &[]);
+        let mut four = with(&["a", "b", "c", "d"], 3, &[]);
+        four.nodes[0].host = Some("rack7".into());
+        let mut labelled = four.clone();
         labelled.nodes[1].zone = Some("eu 1".into());
         labelled.nodes[1].host = Some("rack7".into());
         let cases = [
@@ -247,9 +292,10 @@ mod tests {
                 "add b --url redis://b --and add c --url redis://c --and replicas 3",
             ),
             (
-                with(&names, 3, &[]),
+                four,
                 labelled,
-                "the zone of node b is none, and \"eu 1\" as configured; \
+                "some keys have 2 of their 3 replicas on host \"rack7\"; \
+                 the zone of node b is none, and \"eu 1\" as configured; \
                  the host of node b is none, and \"rack7\" as configured",
                 "relabel b '--zone=eu 1' --host=rack7",
             ),
@@ -260,6 +306,41 @@ mod tests {
             let command = format!("`ringlock plan --out plan.json {changes}`");
             assert!(found.remedy().contains(&command), "{}", found.remedy());
         }
+    }
+
+    #[test]
+    fn labels_fall_short_only_where_replicas_share_one() {
+        let labeled = |replicas, is_zone: bool, labels: &str| {
+            let mut topology = with(&["a", "b", "c", "d", "e"], replicas, &[]);
+            for (node, label) in topology.nodes.iter_mut().zip(labels.chars()) {
+                let field = if is_zone {
+                    &mut node.zone
+                } else {
+                    &mut node.host
+                };
+                *field = (label != '-').then(|| label.into());
+            }
+            topology
+        };
+        for is_zone in [false, true] {
+            for (served, configured, is_short) in [
+                ("11234", "55678", false),
+                ("-----", "12345", false),
+                ("11234", "12345", false),
+                ("11234", "2----", false),
+                ("12345", "11234", true),
+                ("11234", "12234", true),
+                ("-----", "11---", true),
+            ] {
+                let [has, wants] = [served, configured].map(|it| labeled(3, is_zone, it));
+                let found = Shortfall::of(&has, &wants);
+                assert_eq!(found.is_some(), is_short, "{served} {configured}");
+            }
+        }
+        // Five replicas keep a majority without a zone that has two of them.
+        let five = labeled(5, true, "-----");
+        assert_eq!(Shortfall::of(&five, &labeled(3, true, "11223")), None);
+        assert!(Shortfall::of(&five, &labeled(3, true, "11123")).is_some());
     }
 
     #[test]
