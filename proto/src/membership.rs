@@ -2,6 +2,7 @@
 //! the coordinator's steps, and the start of a cluster.
 
 pub mod bootstrap;
+pub mod change_order;
 pub mod cluster_name;
 pub mod identity;
 pub mod labels;

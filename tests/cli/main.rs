@@ -12,6 +12,7 @@
 mod as_configured;
 mod as_written;
 mod bench;
+mod change_order;
 mod compose;
 mod elect;
 mod exec;

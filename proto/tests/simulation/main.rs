@@ -10,6 +10,7 @@
 //! * `faults`: the faults
 //! * `history`, `checker`: what happened, and whether the claims hold
 //! * `endings`: no operation waits for nothing
+//! * `change_order`: every plan has a safe order of file edits
 //! * `mutants`: one safeguard removed at a time; each must be caught
 //!
 //! `cargo test -p ringlock-proto --test simulation -- --nocapture` prints what was done.
@@ -33,6 +34,7 @@
 )]
 
 mod admin;
+mod change_order;
 mod checker;
 mod client;
 mod coordinator;

@@ -2,6 +2,7 @@
 //! changes.
 
 mod changes;
+mod order;
 mod preflight;
 
 use std::collections::BTreeSet;
@@ -11,7 +12,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Parser};
-use ringlock::{Config, Plan};
+use ringlock::proto::membership::change_order::{ChangeOrder, Deployment};
+use ringlock::{Config, OnMismatch, Plan};
 
 use self::changes::{Line, Wanted};
 use crate::checklist::Verdict;
@@ -26,8 +28,9 @@ const AND: &str = "--and";
 
 /// Plans a change of membership, and changes nothing.
 ///
-/// It prints what the change moves, which nodes must answer and how long it
-/// takes. --out saves the plan for `ringlock apply`; --json prints it, and so does
+/// It prints what the change moves, which nodes must answer, how long it takes,
+/// and what to edit in the configuration files before and after it.
+/// --out saves the plan for `ringlock apply`; --json prints it, and so does
 /// `> plan.json`. Several changes make one plan, and take no longer than one:
 /// `ringlock plan add f --url … --and remove a`.
 #[derive(Args, Debug)]
@@ -124,7 +127,7 @@ pub(crate) async fn run(
     let mut members = cluster.snapshot().await?;
     members.leave_retired();
     let (mut findings, hosts) = preflight::newcomers(&newcomers, &members, &view).await?;
-    preflight::logins(&config, &introduced, &view, &mut findings).await?;
+    let other_logins = preflight::logins(&config, &introduced, &view, &mut findings).await?;
     if let Some(check) = findings.checks.iter().find(|c| c.verdict == Verdict::Fail) {
         let node = check.node.as_deref().unwrap_or_default();
         let message = format!("node {node} cannot join: {}: {}", check.check, check.detail);
@@ -138,6 +141,11 @@ pub(crate) async fn run(
         .rebalancer()
         .plan(changes.collect::<Vec<_>>())
         .await?;
+    let deployment = Deployment {
+        refuses_mismatch: config.router.on_mismatch == OnMismatch::Refuse,
+        other_logins,
+    };
+    let order = ChangeOrder::new(&plan.from, &plan.to, &deployment);
     check_spans(config, is_file, &plan)?;
     check_fenced(fenced, &plan)?;
     let plan = plan.fenced(fenced.iter().cloned());
@@ -148,28 +156,39 @@ pub(crate) async fn run(
         true => String::new(),
         false => preflight::moving(&mut members, &plan).await?,
     };
+    let path = out.as_deref().unwrap_or(Path::new("plan.json"));
+    let apply = format!(
+        "`ringlock apply {}`",
+        shell_word(&path.display().to_string())
+    );
     let described = |plan: &Plan| {
         let mut text = format!("{plan}\n{moving}\n");
         if !findings.checks.is_empty() {
             text += &format!("{findings}\n");
         }
-        text
+        text + &order::numbered(&order, &apply)
     };
     if options.is_redirected {
         output.note(&described(&plan));
         output.print_text(&plan.to_json())?;
         return Ok(ExitCode::SUCCESS);
     }
-    output.report(&plan, |plan| {
-        described(plan) + &match out {
-            Some(path) => {
-                let path = shell_word(&path.display().to_string());
-                format!("next: `ringlock apply {path}`")
-            }
-            None => "nothing was changed or saved; next: the same with `--out plan.json`, then `ringlock apply plan.json`".into(),
-        }
-    })?;
+    let next = next_step(&order, &apply, out.is_some());
+    output.report(&plan, |plan| described(plan) + &next)?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn next_step(order: &ChangeOrder, apply: &str, is_saved: bool) -> String {
+    let save = if is_saved {
+        "next:"
+    } else {
+        "nothing was changed or saved; next: the same with `--out plan.json`, then"
+    };
+    if order.before.is_empty() {
+        format!("{save} {apply}")
+    } else {
+        format!("{save} step 1, then {apply}")
+    }
 }
 
 /// A plan may set only what a configuration may have: each process that starts later has

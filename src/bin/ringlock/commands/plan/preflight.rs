@@ -61,13 +61,15 @@ pub(super) async fn newcomers(
 }
 
 /// Checks whether the routers that run can log in to the new nodes. They know the users of
-/// the other nodes, and what their own configuration files say by then.
+/// the other nodes, and what their own configuration files say by then. Returns the names of
+/// the nodes that need another login.
 pub(super) async fn logins(
     config: &Config,
     newcomers: &[NodeConfig],
     view: &View,
     report: &mut Report,
-) -> Result<(), Failure> {
+) -> Result<Vec<String>, Failure> {
+    let mut other_logins = Vec::new();
     for node in newcomers {
         let name = &*node.name;
         let Some(server) = Server::from_config(config, node)? else {
@@ -90,6 +92,7 @@ pub(super) async fn logins(
             report.ok("login", Some(name), "as at the other nodes");
             continue;
         };
+        other_logins.push(name.to_owned());
         let detail = "it refuses the user of the other nodes";
         if is_configured {
             let remedy = "before `ringlock apply`, the configuration file of every router must name it; routers read it again by themselves, and those without a file need a restart";
@@ -99,7 +102,7 @@ pub(super) async fn logins(
             report.fail("login", Some(name), detail, remedy);
         }
     }
-    Ok(())
+    Ok(other_logins)
 }
 
 /// A tag of a Redis Cluster has the host of the members at the same primary: its slot may

@@ -1,0 +1,178 @@
+//! The order in which configuration files and the cluster must change.
+//!
+//! Files cannot change at the same instant as the cluster. So every process gets an *interim* file
+//! before the plan is applied, which suits both topologies and therefore also an abort:
+//!
+//! * It asks for no safety that either topology lacks, or the process would not connect (see
+//!   [`Shortfall`]): it has the lower number of replicas, and no label that conflicts.
+//! * It is safe if the process has to restart the cluster from its file (D12): it has the longer
+//!   `max_ttl` and `view_lease`, and the lower number of permits.
+//!
+//! Everything else changes after the plan has been applied.
+
+mod edits;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use crate::membership::shortfall::Shortfall;
+use crate::membership::topology::{Layout, Node, Override, PermitLimit, Topology};
+
+/// What the order depends on besides the topologies.
+#[derive(Clone, Debug, Default)]
+pub struct Deployment {
+    /// Whether files have `on_mismatch = "refuse"`.
+    pub refuses_mismatch: bool,
+    /// The joining nodes that refuse the login of the other nodes.
+    pub other_logins: Vec<String>,
+}
+
+/// The steps around applying a plan, for files that describe the cluster before it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ChangeOrder {
+    /// The edits that every file needs before the plan is applied.
+    pub before: Vec<String>,
+    /// The topology that the files describe after those edits.
+    pub interim: Topology,
+    /// The edits after the plan has been applied.
+    pub after: Vec<String>,
+    /// What to do once no file needs the old servers and addresses.
+    pub last: Vec<String>,
+}
+
+impl ChangeOrder {
+    /// Returns the order for a plan that leads from `from` to `to`.
+    pub fn new(from: &Topology, to: &Topology, deployment: &Deployment) -> Self {
+        let logins = &deployment.other_logins;
+        let interim = interim(from, to, logins);
+        let mut before = edits::between(from, &interim, logins);
+        let mut after = edits::between(&interim, to, &[]);
+        if to.max_ttl() < from.max_ttl() {
+            before.push(edits::limit_ttl(to.max_ttl_ms));
+        }
+        if deployment.refuses_mismatch && !from.agrees_with(to) {
+            before.insert(0, edits::on_mismatch("follow"));
+            after.push(edits::on_mismatch("refuse"));
+        }
+        let last = from.nodes.iter().filter_map(|old| {
+            let Node { name, address, .. } = old;
+            match find_node(to, name) {
+                None => Some(format!("switch off the server of node {name}")),
+                Some(new) => (new.address != *address)
+                    .then(|| format!("close the old address of node {name}, {address}")),
+            }
+        });
+        Self {
+            before,
+            interim,
+            after,
+            last: last.collect(),
+        }
+    }
+}
+
+fn find_node<'t>(topology: &'t Topology, name: &str) -> Option<&'t Node> {
+    topology.nodes.iter().find(|node| node.name == name)
+}
+
+fn interim(from: &Topology, to: &Topology, other_logins: &[String]) -> Topology {
+    let mut file = Topology {
+        replicas: from.replicas.min(to.replicas),
+        overrides: Vec::new(),
+        permits: Vec::new(),
+        shared_leases: from.shared_leases && to.shared_leases,
+        max_ttl_ms: from.max_ttl_ms.max(to.max_ttl_ms),
+        view_lease_ms: from.view_lease_ms.max(to.view_lease_ms),
+        ..from.clone()
+    };
+    add_lower_overrides(&mut file, from, to);
+    add_lower_permits(&mut file, from, to);
+    for node in &to.nodes {
+        if other_logins.contains(&node.name) && find_node(from, &node.name).is_none() {
+            add_joining_node(&mut file, node);
+        }
+    }
+    with_compatible_labels(file.canonical(), from, to)
+}
+
+/// A prefix sorts before the longer ones that inherit from it. An entry that has no effect is
+/// listed only if the old file has it too, which saves an edit.
+fn add_lower_overrides(file: &mut Topology, from: &Topology, to: &Topology) {
+    let both = from.overrides.iter().chain(&to.overrides);
+    for prefix in both.map(|it| &it.prefix).collect::<BTreeSet<_>>() {
+        let replicas = from.replicas_of(prefix).min(to.replicas_of(prefix));
+        let entry = Override {
+            prefix: prefix.clone(),
+            replicas,
+        };
+        let is_listed = from.overrides.contains(&entry) || to.overrides.contains(&entry);
+        let was_listed = from.overrides.iter().any(|it| it.prefix == *prefix);
+        if replicas != file.replicas_of(prefix) || is_listed && was_listed {
+            file.overrides.push(entry);
+        }
+    }
+}
+
+/// Like [`add_lower_overrides`]. No semaphore at all counts as the lowest number.
+fn add_lower_permits(file: &mut Topology, from: &Topology, to: &Topology) {
+    let both = from.permits.iter().chain(&to.permits);
+    for prefix in both.map(|it| &it.prefix).collect::<BTreeSet<_>>() {
+        let Some(permits) = from.permits_of(prefix).min(to.permits_of(prefix)) else {
+            continue;
+        };
+        let entry = PermitLimit {
+            prefix: prefix.clone(),
+            permits,
+        };
+        let is_listed = from.permits.contains(&entry) || to.permits.contains(&entry);
+        let was_listed = from.permits.iter().any(|it| it.prefix == *prefix);
+        if Some(permits) != file.permits_of(prefix) || is_listed && was_listed {
+            file.permits.push(entry);
+        }
+    }
+}
+
+/// Adds `node` at a free place on the ring: the node that it replaces is still in the file.
+fn add_joining_node(file: &mut Topology, node: &Node) {
+    let place = |node: &Node| node.anchor.clone().unwrap_or_else(|| node.name.clone());
+    let taken: BTreeSet<String> = file.nodes.iter().map(place).collect();
+    let mut node = node.clone();
+    if taken.contains(&place(&node)) {
+        node.anchor = None;
+    }
+    while taken.contains(&place(&node)) {
+        node.anchor = Some(place(&node) + "-joining");
+    }
+    file.nodes.push(node);
+}
+
+/// Chooses the label of the interim file, given the old and the new one.
+type LabelChoice = fn(Option<String>, Option<String>) -> Option<String>;
+
+/// Returns `file` with the first labels that suit both topologies: the old ones, the new ones,
+/// those that do not change, or none.
+fn with_compatible_labels(mut file: Topology, from: &Topology, to: &Topology) -> Topology {
+    let choices: [LabelChoice; 3] = [
+        |old, _| old,
+        |_, new| new,
+        |old, new| old.filter(|old| Some(old) == new.as_ref()),
+    ];
+    for choose in choices {
+        let mut candidate = file.clone();
+        for node in &mut candidate.nodes {
+            if let Some(new) = find_node(to, &node.name) {
+                node.zone = choose(node.zone.take(), new.zone.clone());
+                node.host = choose(node.host.take(), new.host.clone());
+            }
+        }
+        let connects = |served| Shortfall::of(served, &candidate).is_none();
+        if connects(from) && connects(to) && Layout::new(candidate.clone()).is_ok() {
+            return candidate;
+        }
+    }
+    for node in &mut file.nodes {
+        (node.zone, node.host) = (None, None);
+    }
+    file
+}
