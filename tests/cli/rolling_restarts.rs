@@ -30,6 +30,10 @@ const MAX_CONCURRENT_ROWS: usize = 8;
 /// Covers four restarts ahead in the queue, each followed by `max_ttl` of settling.
 const SEAL_TIMEOUT: &str = "240s";
 
+/// A longer outage is explained above the table. It fails no row, because it depends on the load
+/// of the machine.
+const OUTAGE_GOAL: Duration = Duration::from_secs(1);
+
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -137,6 +141,22 @@ fn outage(row: Row, wait: &Wait, restarts: &[Range<Instant>]) -> Duration {
     length - (end.min(restart.end)).saturating_duration_since(start.max(restart.start))
 }
 
+/// Shows whether an outage came before or after a restart.
+fn print_timeline(row: Row, started: Instant, wait: &Wait, restarts: &[Range<Instant>]) {
+    let seconds = |at: Instant| at.saturating_duration_since(started).as_secs_f64();
+    let span =
+        |time: &Range<Instant>| format!("{:.1}-{:.1} s", seconds(time.start), seconds(time.end));
+    let restarts = restarts.iter().enumerate();
+    let restarts = restarts.map(|(node, time)| format!("{} {}", name(node), span(time)));
+    println!(
+        "{}: a key of {} was unavailable at {}; restarts: {}",
+        row.cells().join(" "),
+        name(wait.owner),
+        span(&wait.time),
+        restarts.collect::<Vec<_>>().join(", "),
+    );
+}
+
 fn run(row: Row) -> Outcome {
     let names: Vec<String> = (0..row.servers).map(name).collect();
     let mut nodes: Vec<Node> = names.iter().map(|_| Node::start(row.storage)).collect();
@@ -153,14 +173,18 @@ fn run(row: Row) -> Outcome {
     wait_until_healthy(&testbed);
     let losses = leases.losses();
     let (waits, overlaps) = probes.finish(&leases);
-    let outages = waits.iter().map(|wait| outage(row, wait, &restarts));
+    let outage = |wait: &Wait| outage(row, wait, &restarts);
+    let worst = waits.iter().max_by_key(|wait| outage(wait)).unwrap();
+    if outage(worst) > OUTAGE_GOAL {
+        print_timeline(row, started, worst, &restarts);
+    }
     let restart_times = restarts.iter().map(|restart| restart.end - restart.start);
     Outcome {
         leases: leases.all().count(),
         losses,
         overlaps,
         longest_restart: restart_times.max().unwrap(),
-        longest_outage: outages.max().unwrap(),
+        longest_outage: outage(worst),
         total,
     }
 }

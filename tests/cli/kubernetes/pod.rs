@@ -104,7 +104,7 @@ impl<'a> Pod<'a> {
     /// Returns each node's name and state, as `ringlock status` reports them.
     pub(super) fn node_states(&self) -> Vec<(String, String)> {
         let status = self.exec(&["ringlock", "status", "--json"]).json();
-        let state = |node: &Value| (text(&node["name"]).into(), text(&node["state"]).into());
+        let state = |node: &Value| (text(&node["node"]).into(), text(&node["state"]).into());
         let nodes = status["nodes"].as_array().unwrap();
         nodes.iter().map(state).collect()
     }
