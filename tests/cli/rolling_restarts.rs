@@ -5,7 +5,10 @@
 //! ```
 //!
 //! `RINGLOCK_ROWS="3 quorum parallel, durable"` selects the rows that have all words of one
-//! of the comma-separated parts.
+//! of the comma-separated parts. `RINGLOCK_CONCURRENT_ROWS` sets how many rows run at once.
+//!
+//! Use an idle machine. A sharded lease has about 6 s for the seal, the restart and the
+//! readmission together, and processes that wait for a CPU can exceed that.
 
 mod node;
 mod probe;
@@ -24,8 +27,8 @@ use node::Node;
 use probe::{Probes, Wait};
 use row::{Order, Protection, Row};
 
-/// Rows mostly wait, so several run at once.
-const MAX_CONCURRENT_ROWS: usize = 8;
+/// Rows mostly wait, so several run at once. Six of the largest need about one core.
+const DEFAULT_CONCURRENT_ROWS: usize = 6;
 
 /// Covers four restarts ahead in the queue, each followed by `max_ttl` of settling.
 const SEAL_TIMEOUT: &str = "240s";
@@ -197,8 +200,10 @@ fn run_all(rows: &[Row]) -> Vec<Option<Outcome>> {
     queue.sort_by_key(|(row, _)| (row.protection == Protection::Control, row.replicas));
     let queue = Mutex::new(queue);
     let next = || queue.lock().unwrap().pop();
+    let concurrent_rows = std::env::var("RINGLOCK_CONCURRENT_ROWS")
+        .map_or(DEFAULT_CONCURRENT_ROWS, |count| count.parse().unwrap());
     std::thread::scope(|scope| {
-        for _ in 0..MAX_CONCURRENT_ROWS {
+        for _ in 0..concurrent_rows {
             scope.spawn(|| {
                 while let Some((&row, outcome)) = next() {
                     // A panic message names the thread, and so the row.

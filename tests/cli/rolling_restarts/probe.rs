@@ -11,7 +11,7 @@ use ringlock::blocking::{Guard, Router};
 use crate::renewed_leases::{RenewedLeases, key_on};
 
 /// The pause between two attempts of a thread, and so the resolution of an outage.
-const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long a probe keeps trying after the end, if its key is still unavailable.
 const FINAL_GRANT_TIMEOUT: Duration = Duration::from_secs(60);
