@@ -22,6 +22,8 @@ RINGLOCK_TEST_USER=least cargo test --all-features --test api -- lock:: leases::
 RINGLOCK_TEST_USER=least cargo test --all-features --test cluster -- lifecycle::
 # The guide's recipe for object stores. Its S3 client takes minutes to build.
 RINGLOCK_MINIO=$(scripts/server.sh minio) CARGO_TARGET_DIR=target/s3 cargo test --manifest-path tests/s3/Cargo.toml
+# Rolling restarts at the default times. A busy machine uses up their time budget.
+RINGLOCK_CONCURRENT_ROWS=3 cargo test --all-features --test cli -- --ignored --nocapture rolling_restarts
 scripts/tla.sh
 cargo test --workspace --all-features --benches
 # Fails on an overlap, and if a control run finds none.

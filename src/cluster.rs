@@ -9,6 +9,7 @@ mod failover;
 mod locked_out;
 pub(crate) mod membership;
 pub(crate) mod nodes;
+mod observations;
 pub(crate) mod options;
 mod pace;
 pub(crate) mod progress;

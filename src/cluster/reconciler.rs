@@ -7,7 +7,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use ringlock_ring::NodeIndex;
 use tokio::task::{JoinError, JoinSet};
 
 use crate::clock;
@@ -16,7 +15,8 @@ use crate::cluster::connect;
 use crate::cluster::driver;
 use crate::cluster::locked_out;
 use crate::cluster::membership::Membership;
-use crate::cluster::nodes::{NodeHandle, Outlook, Returning, ViewNodes};
+use crate::cluster::nodes::{NodeHandle, Outlook, ViewNodes};
+use crate::cluster::observations;
 use crate::cluster::options::ConnectOptions;
 use crate::cluster::pace::{
     PACE, SLOWEST, STAND_BY, Turn, idle_until, sealed_node_returns, stand_by,
@@ -33,7 +33,7 @@ use crate::error::{Cause, Error, KeptOut};
 use crate::proto::membership::new_start::{RestartObstacle, START_LEAP, VoteOutlook, vote_outlook};
 use crate::proto::membership::transition::{Goal, Move, Transition};
 use crate::proto::membership::view::View;
-use crate::proto::node::message::{NodeState, ViewId};
+use crate::proto::node::message::ViewId;
 use crate::proto::operation::machine::Refusal;
 use crate::proto::quorum::majority;
 use crate::proto::time::Instant;
@@ -60,8 +60,8 @@ struct Reconciler {
     doubtful: Option<(ViewId, RestartObstacle)>,
     /// When the start is due, as far as is known.
     due: Arc<Mutex<Option<Instant>>>,
-    /// The nodes of which a person knows that they lost their data.
-    kept_out: Vec<String>,
+    /// The nodes whose wait has been announced.
+    announced: Vec<String>,
 }
 
 /// Starts the task on the current runtime. It ends together with `membership`.
@@ -92,7 +92,7 @@ impl Reconciler {
             start_at: Instant::default(),
             doubtful: None,
             due: Arc::default(),
-            kept_out: Vec::new(),
+            announced: Vec::new(),
         }
     }
 
@@ -235,10 +235,7 @@ impl Reconciler {
         transition: &mut Transition,
     ) -> Result<NextStep, Error> {
         let known = view_nodes.view.id();
-        for (handle, node) in view_nodes.handles().iter().zip(0..) {
-            let served_at = view_nodes.confirmations.seen_at(NodeIndex::new(node));
-            transition.served_at(&handle.name, served_at);
-        }
+        observations::record_service(view_nodes, transition);
         let is_starting = !self.start.is_empty();
         let snapshot = match check_members(view_nodes, &self.registry, is_starting).await? {
             Found::Later(view) => return self.follow(*view),
@@ -251,7 +248,7 @@ impl Reconciler {
         if let Some(newer) = ask_other_nodes(&view_nodes.view, &snapshot, &self.registry).await {
             return self.follow(newer);
         }
-        self.note(view_nodes, transition, &snapshot);
+        observations::record(view_nodes, transition, &snapshot);
         if let Some(view) = locked_out::take_back(view_nodes).await? {
             return self.hand_out(view_nodes, view);
         }
@@ -266,7 +263,7 @@ impl Reconciler {
                 if let Some(later) = before_quarantine(view_nodes, &snapshot).await {
                     return self.follow(later);
                 }
-                self.tell_kept_out(transition);
+                observations::announce_waits(transition, &mut self.announced);
                 self.attend(view_nodes, transition).await
             }
         }
@@ -341,58 +338,6 @@ impl Reconciler {
             };
             connect::restart(&view, &handles, goal, &registry, audience).await
         });
-    }
-
-    /// Records the nodes' answers.
-    fn note(
-        &self,
-        view_nodes: &ViewNodes,
-        transition: &mut Transition,
-        snapshot: &ClusterSnapshot<'_>,
-    ) {
-        driver::observe(transition, view_nodes.handles(), snapshot);
-        for (index, (handle, status)) in view_nodes
-            .handles()
-            .iter()
-            .zip(&snapshot.statuses)
-            .enumerate()
-        {
-            let serving = status.as_ref().map(|status| status.standing());
-            if serving == Some(NodeState::Serving(view_nodes.view.id())) {
-                view_nodes
-                    .confirmations
-                    .saw(NodeIndex::new(index as u16), snapshot.asked_at);
-            }
-            handle.meter.seen(status.as_ref(), view_nodes.view.id());
-        }
-        let returning = transition.returning();
-        let back = returning.filter_map(|(name, at)| {
-            Some(Returning {
-                node: view_nodes.view.index_of(name)?,
-                due: at + STAND_BY,
-                is_sealed: transition.keeps_entries(name),
-            })
-        });
-        view_nodes.expect_back(back.collect());
-    }
-
-    /// Says once of each node that lost its data how long it is kept out.
-    fn tell_kept_out(&mut self, transition: &Transition) {
-        let now = clock::now();
-        let known = std::mem::take(&mut self.kept_out);
-        for (name, at) in transition.returning() {
-            if !known.iter().any(|known| known == name) {
-                let wait = at.saturating_since(now);
-                match transition.is_sealed(name) {
-                    true => events::sealed(name, wait),
-                    // It returns with its data.
-                    false if wait.is_zero() => {}
-                    false if transition.keeps_entries(name) => events::unwatched(name, wait),
-                    false => events::kept_out(name, wait),
-                }
-            }
-            self.kept_out.push(name.to_owned());
-        }
     }
 
     /// Does what keeps every member in its place.

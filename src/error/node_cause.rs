@@ -95,7 +95,7 @@ impl fmt::Display for Cause {
             ),
             Self::OtherView(view) => write!(f, "serves view {view}"),
             Self::NoView => f.write_str(
-                "serves no view: it is sealed, has restarted or is new; `ringlock status` shows what it waits for",
+                "serves no view: it is sealed, is new, or has lost data; `ringlock status` shows what it waits for",
             ),
             Self::Sealed => {
                 f.write_str("is sealed for a planned restart, and serves again after it")

@@ -210,11 +210,10 @@ fn status_reports_when_a_node_is_back() {
         let json = testbed.run(&["status", "--json"]).json();
         json["nodes"][0]["state"] == "quarantined"
     });
-    let (human, _) = testbed.both(&["status"], 4);
-    assert!(
-        human.contains("it is readmitted in 42.") && human.contains("at most"),
-        "{human}"
-    );
+    let (human, json) = testbed.both(&["status"], 4);
+    assert!(human.contains("grants nothing for about "), "{human}");
+    let ready_in = json["nodes"][0]["ready_in_ms"].as_u64().unwrap();
+    assert!((33_000..42_000).contains(&ready_in), "{json}");
     assert_eq!(job.end(true).code, 0);
 }
 

@@ -297,7 +297,8 @@ async fn one_of_five_that_lost_its_data_grants_nothing() {
         let error = refused_by(&router, &key, &name(lost)).await;
         let text = format!("{error:#}");
         assert!(!error.is_contention(), "{arm:?}: {text}");
-        assert!(text.contains("lost its data"), "{text}");
+        let is_explained = text.contains("lost its data") || text.contains("has lost data");
+        assert!(is_explained, "{text}");
         // Waiting does not help, and the error does not become contention.
         let waited = router.acquire(&key).wait(ms(50)).await.unwrap_err();
         assert!(!waited.is_contention(), "{arm:?}: {waited}");

@@ -322,6 +322,13 @@ async fn a_failover_of_a_sealed_node() {
     let held = router.acquire(&key).keep_alive().await.unwrap();
     let sealed = router.rebalancer().seal(["a".to_owned()], |_| {}).await;
     sealed.unwrap();
+    // A new replica gets no commands until it has acknowledged its first copy.
+    wait_until(PROMPTLY, "the replica has the seal", || {
+        let mut nonce = redis::cmd("HGET");
+        let nonce = nonce.arg(&["ringlock!m", "nonce"]);
+        let nonce: Option<String> = nonce.query(&mut watched.replica.client()).unwrap();
+        nonce.is_some_and(|nonce| nonce.ends_with("-sealed"))
+    });
     let (before, begun) = (router.view().id().epoch, Instant::now());
     redis::cmd("SENTINEL")
         .arg(&["FAILOVER", SERVICE])

@@ -776,7 +776,10 @@ async fn a_server_that_comes_back_empty_grants_nothing() {
             let reported = format!("{error:#}");
             let is_named = reported.contains(&format!("{lost}: "));
             assert!(
-                is_named && reported.contains("lost its data"),
+                is_named
+                    && ["lost its data", "has lost data"]
+                        .iter()
+                        .any(|it| reported.contains(it)),
                 "{arm:?}: {reported}"
             );
             // At first that the node is not quarantined yet, then how long the

@@ -1443,7 +1443,12 @@ mod tests {
             panic!("{requests:?}");
         };
         assert_eq!(**back, *"nonce of a>fresh 1");
-        restarted.sees("a", quarantined(back));
+        let status = NodeStatus {
+            stamped: Some("run-2".into()),
+            incarnation: "run-2".into(),
+            ..quarantined(back)
+        };
+        restarted.sees("a", status);
         assert!(!restarted.coordinator.is_sealed("a") && restarted.coordinator.keeps_entries("a"));
         // Whoever has not watched its clock waits.
         restarted.coordinator.watched("a", None);

@@ -119,6 +119,8 @@ async fn restarts(
         held.push(guard.keep_alive().await.unwrap());
     }
     let workload = Crew::start(&routers, amount(6, 16), MAX_TTL, seed);
+    // The leases are renewed, and the workload runs, before the first restart.
+    tokio::time::sleep(MAX_TTL + ms(200)).await;
     let mut out = Vec::new();
     for index in 0..restarted {
         let (node, before) = (name(index), epoch(&routers[0]));

@@ -1,0 +1,63 @@
+//! Recording what a router's reconciler has learned about the members.
+
+use ringlock_ring::NodeIndex;
+
+use crate::clock;
+use crate::cluster::driver;
+use crate::cluster::nodes::{Returning, ViewNodes};
+use crate::cluster::pace::STAND_BY;
+use crate::cluster::snapshot::ClusterSnapshot;
+use crate::proto::membership::transition::Transition;
+use crate::telemetry::events;
+
+/// Tells `transition` when each member last answered a lock request. A busy router rarely asks
+/// for a status, and must still be able to show that it ran before a restart (M9).
+pub(crate) fn record_service(view_nodes: &ViewNodes, transition: &mut Transition) {
+    for (handle, node) in view_nodes.handles().iter().zip(0..) {
+        let served_at = view_nodes.confirmations.seen_at(NodeIndex::new(node));
+        transition.served_at(&handle.name, served_at);
+    }
+}
+
+/// Records the members' statuses, and which members wait for their readmission.
+pub(crate) fn record(
+    view_nodes: &ViewNodes,
+    transition: &mut Transition,
+    snapshot: &ClusterSnapshot<'_>,
+) {
+    let (view, handles) = (&view_nodes.view, view_nodes.handles());
+    driver::observe(transition, handles, snapshot);
+    for ((handle, status), node) in handles.iter().zip(&snapshot.statuses).zip(0..) {
+        if status.as_ref().and_then(|status| status.served()) == Some(view.id()) {
+            (view_nodes.confirmations).saw(NodeIndex::new(node), snapshot.asked_at);
+        }
+        handle.meter.seen(status.as_ref(), view.id());
+    }
+    let returning = transition.returning().filter_map(|(name, at)| {
+        Some(Returning {
+            node: view.index_of(name)?,
+            due: at + STAND_BY,
+            is_sealed: transition.keeps_entries(name),
+        })
+    });
+    view_nodes.expect_back(returning.collect());
+}
+
+/// Announces the wait of each member that is not in `announced`, and updates that list.
+pub(crate) fn announce_waits(transition: &Transition, announced: &mut Vec<String>) {
+    let (now, known) = (clock::now(), std::mem::take(announced));
+    for (name, at) in transition.returning() {
+        announced.push(name.to_owned());
+        let wait = at.saturating_since(now);
+        if wait.is_zero() || known.iter().any(|known| known == name) {
+            continue;
+        }
+        if transition.is_sealed(name) {
+            events::sealed(name, wait);
+        } else if transition.keeps_entries(name) {
+            events::unwatched(name, wait);
+        } else {
+            events::kept_out(name, wait);
+        }
+    }
+}
