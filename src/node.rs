@@ -133,10 +133,15 @@ pub trait Node: fmt::Debug + Send + Sync {
     }
 
     /// Completes when the node may have another server, or another run of its server, than at
-    /// `time`. A node that cannot tell completes a moment after `time`, and is then polled.
+    /// `time`. While the node `is_sealed`, it may send requests to find that out; one that cannot
+    /// tell then completes a moment after `time`, and is polled.
     #[doc(hidden)]
-    fn reconnected(&self, time: Instant) -> BoxFuture<'_, ()> {
-        Box::pin(clock::sleep_until(time + RESTART_POLL_INTERVAL))
+    fn reconnected(&self, time: Instant, is_sealed: bool) -> BoxFuture<'_, ()> {
+        if is_sealed {
+            Box::pin(clock::sleep_until(time + RESTART_POLL_INTERVAL))
+        } else {
+            Box::pin(std::future::pending())
+        }
     }
 
     /// Returns for how long the node has been in `state`, if it records that.

@@ -189,8 +189,8 @@ impl Node for AliasedNode {
         self.current().reconnect_if_older(time)
     }
 
-    fn reconnected(&self, time: Instant) -> BoxFuture<'_, ()> {
-        self.current().reconnected(time)
+    fn reconnected(&self, time: Instant, is_sealed: bool) -> BoxFuture<'_, ()> {
+        self.current().reconnected(time, is_sealed)
     }
 
     fn state_age(&self, state: NodeState) -> BoxFuture<'_, Result<Option<Duration>, NodeError>> {

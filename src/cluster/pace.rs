@@ -9,7 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use ringlock_ring::NodeIndex;
 
 use crate::clock;
-use crate::cluster::nodes::ViewNodes;
+use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::proto::membership::placeholder::is_exclusion;
 use crate::proto::membership::seal::is_unbroken;
 use crate::proto::membership::transition::Transition;
@@ -35,11 +35,6 @@ const BRIEF_STAND_BY: Duration = Duration::from_millis(50);
 pub(crate) struct Turn(Option<Instant>);
 
 impl Turn {
-    /// Whether it stands by.
-    pub(crate) fn is_near(&self) -> bool {
-        self.0.is_some()
-    }
-
     /// There is nothing to propose.
     pub(crate) fn pass(&mut self) {
         self.0 = None;
@@ -77,19 +72,18 @@ pub(crate) fn idle_until(view_nodes: &ViewNodes) -> Instant {
     clock::now() + half - half.mul_f64(rand::random::<f64>() / 5.0)
 }
 
-/// Returns a future that completes when a member that is sealed may have restarted or failed
-/// over after `since`. The servers get no request for this.
-pub(crate) fn sealed_node_returns(
-    view_nodes: &ViewNodes,
+/// Returns a future that completes when one of `handles` may have restarted or failed over after
+/// `since`. Their servers get no request for this.
+pub(crate) fn any_returns<'a>(
+    handles: impl IntoIterator<Item = &'a NodeHandle>,
     transition: &Transition,
     since: Instant,
 ) -> BoxFuture<'static, ()> {
-    let handles = view_nodes.handles().iter();
-    let sealed = handles.filter(|handle| transition.is_sealed(&handle.name));
-    let mut returns: FuturesUnordered<_> = sealed
-        .map(|handle| Arc::clone(&handle.node))
-        .map(|node| async move { node.reconnected(since).await })
-        .collect();
+    let returns = handles.into_iter().map(|handle| {
+        let (node, is_sealed) = (Arc::clone(&handle.node), transition.is_sealed(&handle.name));
+        async move { node.reconnected(since, is_sealed).await }
+    });
+    let mut returns: FuturesUnordered<_> = returns.collect();
     Box::pin(async move {
         if returns.next().await.is_none() {
             std::future::pending::<()>().await;

@@ -18,9 +18,7 @@ use crate::cluster::membership::Membership;
 use crate::cluster::nodes::{NodeHandle, Outlook, ViewNodes};
 use crate::cluster::observations;
 use crate::cluster::options::ConnectOptions;
-use crate::cluster::pace::{
-    PACE, SLOWEST, STAND_BY, Turn, idle_until, sealed_node_returns, stand_by,
-};
+use crate::cluster::pace::{PACE, SLOWEST, STAND_BY, Turn, any_returns, idle_until, stand_by};
 use crate::cluster::progress::{ConnectProgress, Listener};
 use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
@@ -103,15 +101,14 @@ impl Reconciler {
         };
         let mut transition = Transition::new(Goal::Keep, Arc::clone(&view_nodes.view));
         let mut due = idle_until(&view_nodes);
-        let (mut fruitless, mut looked_at) = (0, clock::now());
+        let (mut fruitless, mut looked_at, mut has_next_step) = (0, clock::now(), false);
         drop(view_nodes);
         loop {
             let Some(view_nodes) = self.view_nodes() else {
                 return;
             };
-            let node_returns = sealed_node_returns(&view_nodes, &transition, looked_at);
+            let node_returns = any_returns(view_nodes.handles(), &transition, looked_at);
             drop(view_nodes);
-            let mut has_returned = false;
             let is_wanted = tokio::select! {
                 Some(started) = self.start.join_next() => {
                     if !self.has_news(started) {
@@ -121,15 +118,12 @@ impl Reconciler {
                 }
                 is_wanted = self.refresh.wanted(due) => is_wanted,
                 // A bootstrap does its own polling.
-                () = node_returns, if self.start.is_empty() => {
-                    has_returned = true;
-                    true
-                }
+                () = node_returns, if self.start.is_empty() => true,
             };
             let Some(view_nodes) = self.view_nodes() else {
                 return;
             };
-            if !is_wanted && self.skips_idle_check(&view_nodes) {
+            if !is_wanted && !has_next_step && self.skips_idle_check(&view_nodes) {
                 due = idle_until(&view_nodes);
                 continue;
             }
@@ -142,7 +136,7 @@ impl Reconciler {
             let checked = checked.inspect_err(|_| view_nodes.expect_back(Vec::new()));
             let error = checked.as_ref().err().cloned();
             let next_step = checked.unwrap_or_default();
-            let is_fruitful = has_returned || next_step.has_helped || next_step.newer.is_some();
+            let is_fruitful = next_step.has_helped || next_step.newer.is_some();
             fruitless = match is_wanted && !is_fruitful {
                 true => SLOWEST.min(fruitless + 1),
                 false => 0,
@@ -153,12 +147,14 @@ impl Reconciler {
             let Some(view_nodes) = self.view_nodes() else {
                 return;
             };
+            has_next_step = next_step.due.is_some();
             due = next_step
                 .due
                 .unwrap_or(Instant::MAX)
                 .min(idle_until(&view_nodes));
             self.refresh.finish(next_step.has_helped, error);
-            let node_returns = sealed_node_returns(&view_nodes, &transition, looked_at);
+            let sealed = (view_nodes.handles().iter()).filter(|it| transition.is_sealed(&it.name));
+            let node_returns = any_returns(sealed, &transition, looked_at);
             drop(view_nodes);
             clock::sleep_until(looked_at + PACE).await;
             // Nothing that is due waits for the longer pause after fruitless checks.
@@ -169,9 +165,6 @@ impl Reconciler {
 
     /// Returns true if a check that nobody has requested would find nothing new.
     fn skips_idle_check(&self, view_nodes: &ViewNodes) -> bool {
-        if self.turn.is_near() {
-            return false;
-        }
         if !self.start.is_empty() {
             // The bootstrap checks whenever something is due.
             return true;

@@ -50,9 +50,6 @@ mod tracking;
 
 pub use self::options::{Encoding, RedisOptions};
 
-/// How often a sealed node's connection is checked, which takes no request.
-const CONNECTION_POLL_INTERVAL: Duration = Duration::from_millis(20);
-
 /// How often sentinels, or a Redis Cluster, are asked whether a sealed node has failed over.
 const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(300);
 
@@ -132,7 +129,7 @@ impl RedisNode {
                 Attempt::until(clock::now() + QUESTION_TIMEOUT),
             );
             let found = attempt.limit(self.address.locate(&attempt)).await;
-            let (_, server) = self.pipeline.connection();
+            let server = self.pipeline.server();
             if matches!(found, Some(Ok(Some(primary))) if primary.endpoint() != server) {
                 self.pipeline.replace_connection(asked_at);
             }
@@ -218,16 +215,11 @@ impl Node for RedisNode {
         self.pipeline.replace_connection(time)
     }
 
-    fn reconnected(&self, time: Instant) -> BoxFuture<'_, ()> {
-        let is_reconnected = async move {
-            while self.pipeline.connection().0 < time {
-                clock::sleep_until(clock::now() + CONNECTION_POLL_INTERVAL).await;
-            }
-        };
+    fn reconnected(&self, time: Instant, is_sealed: bool) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             tokio::select! {
-                () = is_reconnected => {}
-                () = self.follow_failovers() => {}
+                () = self.pipeline.connected_after(time) => {}
+                () = self.follow_failovers(), if is_sealed => {}
             }
         })
     }

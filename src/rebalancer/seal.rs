@@ -110,7 +110,7 @@ impl Rebalancer {
                     SealStep::Seal(seal) => {
                         let (age, began) = (seal.sealed_for(), clock::now());
                         let Some(node) = run_round(seal, &view_nodes, &mut round).await? else {
-                            // This router, too, must watch for the restart.
+                            // This router, too, must watch for a failover.
                             view_nodes.refresh.wake();
                             let age = age + clock::now().saturating_since(began);
                             return Ok(self.sealed(view, &targets, age));

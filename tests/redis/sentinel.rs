@@ -324,9 +324,11 @@ async fn a_failover_of_a_sealed_node() {
     sealed.unwrap();
     // A new replica gets no commands until it has acknowledged its first copy.
     wait_until(PROMPTLY, "the replica has the seal", || {
+        let mut client = watched.replica.client();
+        redis::cmd("AUTH").arg(PASSWORD).exec(&mut client).unwrap();
         let mut nonce = redis::cmd("HGET");
         let nonce = nonce.arg(&["ringlock!m", "nonce"]);
-        let nonce: Option<String> = nonce.query(&mut watched.replica.client()).unwrap();
+        let nonce: Option<String> = nonce.query(&mut client).unwrap();
         nonce.is_some_and(|nonce| nonce.ends_with("-sealed"))
     });
     let (before, begun) = (router.view().id().epoch, Instant::now());

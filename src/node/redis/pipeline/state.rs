@@ -37,6 +37,8 @@ pub(crate) struct Pipeline {
     /// Wakes the node's task: something must be written or timed, or the
     /// pipeline was closed.
     attention: Notify,
+    /// Wakes those who wait for a new connection.
+    reconnects: Notify,
     /// In milliseconds; 0: it was not set, and the default applies.
     longest_ttl: AtomicU64,
     /// What the server's wall clock showed at zero of this process's clock, in seconds; 0
@@ -270,12 +272,23 @@ impl Pipeline {
         (state.connected_at, state.server) = (clock::now(), server);
         self.meter.connected.set(1);
         self.lead(state);
+        self.reconnects.notify_waiters();
     }
 
-    /// Returns when the latest connection was made, and to which server.
-    pub(crate) fn connection(&self) -> (Instant, Option<Endpoint>) {
-        let state = self.state.lock();
-        (state.connected_at, state.server.clone())
+    /// Completes once the latest connection is younger than `time`.
+    pub(crate) async fn connected_after(&self, time: Instant) {
+        loop {
+            let connected = self.reconnects.notified();
+            if self.state.lock().connected_at > time {
+                return;
+            }
+            connected.await;
+        }
+    }
+
+    /// Returns the server of the latest connection.
+    pub(crate) fn server(&self) -> Option<Endpoint> {
+        self.state.lock().server.clone()
     }
 
     /// Sends nothing more on a connection that was made before `time`, and has the node's task
