@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # What a change must pass beside the tests (scripts/test.sh): format, lints, documentation
 # without a warning and with working examples, licences and sources of the dependencies, alert rules, whether library
-# and program build the ways in which their users install them, the model of the protocol,
+# and program build the ways in which their users install them, the architecture, the simulation,
+# the torture test, the model of the protocol,
 # whether the checkers catch their mutants, and the budgets of allocations, which need an idle
 # machine.
 #
@@ -47,6 +48,10 @@ say "installation"
 install_test_programs
 # Lists the README's commands, which it runs.
 cargo test "${packages[@]}" --all-features --test documents -- --nocapture readme::
+
+say "architecture, simulation and torture"
+cargo test "${packages[@]}" --all-features --test architecture --test simulation --test torture -- --skip mutant --skip one_run
+TORTURE_MINUTES=0.75 cargo test "${packages[@]}" --all-features --test torture -- one_run
 
 say "model"
 # Prints a row for each world; scripts/model.sh has the wide ones.

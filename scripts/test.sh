@@ -40,7 +40,9 @@ fi
 say "build"
 # What only pays for later edits slows a first build.
 export CARGO_INCREMENTAL=0
-"${all[@]}" --no-run
+# The checks of the architecture, the simulation and the torture test are in scripts/check.sh.
+computed=(--lib --bin ringlock --test edges --test golden --test properties --test examples --test fork --test released)
+"${all[@]}" --no-run "${computed[@]}" --examples --bins --test api --test cluster --test redis --test cli --test documents --test fairness
 [ "${1:-}" != build ] || exit 0
 
 logs=$(mktemp -d)
@@ -78,13 +80,10 @@ trap ended EXIT
 
 # The parts take about as long as each other. All but the first wait most of their time.
 # None is niced: beside other work, it would get no processor at all.
-# The model checker, the mutants that test the checkers, and the examples in the documentation are
-# in scripts/check.sh.
 computing() {
-  export RUST_TEST_THREADS=3
-  "${all[@]}" --lib --bin ringlock --test architecture --test edges --test golden --test properties \
-    --test examples --test fork --test released
-  "${all[@]}" --test simulation --test torture -- --skip mutant --skip one_run
+  RUST_TEST_THREADS=3 "${all[@]}" "${computed[@]}"
+  # Lists the commands of the guide that it ran.
+  "${all[@]}" --test documents -- --nocapture --skip readme::
 }
 library() {
   "${all[@]}" --test api
@@ -100,13 +99,8 @@ servers() {
 program() {
   "${all[@]}" --test cli
 }
-guide_and_torture() {
-  # Lists the commands of the guide that it ran.
-  "${all[@]}" --test documents -- --nocapture --skip readme::
-  TORTURE_MINUTES=0.75 "${all[@]}" --test torture -- one_run
-}
 
-parts=(computing library clusters servers program guide_and_torture)
+parts=(computing library clusters servers program)
 say "tests, side by side for about two minutes: ${parts[*]}"
 export RUST_TEST_THREADS=$waiting
 for part in "${parts[@]}"; do beside "$part"; done

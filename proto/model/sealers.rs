@@ -5,6 +5,7 @@
 //! at any time.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use ringlock_proto::membership::seal::{is_sealed, sealed, unsealed};
 use ringlock_proto::membership::seal_gate::{MemberReport, SealRound, SealStep, next_seal_step};
@@ -86,7 +87,12 @@ impl Sealers {
     fn observe(&self, state: &mut State, who: usize) -> Option<()> {
         let report = |table| {
             let status = status(table);
-            Some(MemberReport { status, age: None })
+            let (age, watch_left) = (None, Duration::ZERO);
+            Some(MemberReport {
+                status,
+                age,
+                watch_left,
+            })
         };
         let reports: Vec<_> = state.nodes.iter().map(report).collect();
         let ballot = Ballot {

@@ -124,7 +124,7 @@ pub(crate) async fn run(
                 {
                     return Ok(Outcome::Interrupted);
                 }
-                return hand_out(*view, servers).await;
+                return hand_out(*view, servers, &bootstrap).await;
             }
             Step::Stop(reason) => return stopped(reason, servers),
         };
@@ -261,7 +261,11 @@ async fn adopts(view: &View, name: &str, servers: &[NodeHandle]) -> bool {
 }
 
 /// Sends the new view to its members.
-async fn hand_out(view: View, servers: &[NodeHandle]) -> Result<Outcome, Error> {
+async fn hand_out(
+    view: View,
+    servers: &[NodeHandle],
+    bootstrap: &Bootstrap,
+) -> Result<Outcome, Error> {
     let members = servers.iter().filter_map(|server| {
         let request = adopt(&view, view.index_of(&server.name)?);
         Some((server.clone(), request))
@@ -272,6 +276,12 @@ async fn hand_out(view: View, servers: &[NodeHandle]) -> Result<Outcome, Error> 
     let adopted = answers.iter().filter(is_done).count();
     events::first_start(view.id(), adopted, members.len());
     if adopted >= view.majority() {
+        let referrals = bootstrap.referrals(&view).into_iter();
+        let referrals: Vec<_> = referrals
+            .map(|(at, it)| (servers[at].clone(), it))
+            .collect();
+        // A server that misses its referral stays quarantined, which is as safe.
+        send_all(referrals).await;
         return Ok(Outcome::Started(Box::new(view)));
     }
     let refusals = members.iter().zip(answers).filter_map(|(member, answer)| {

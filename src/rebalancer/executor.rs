@@ -45,6 +45,8 @@ pub(crate) struct Executor<'a> {
     awaited: BTreeSet<String>,
     /// Whether it also outdates plans.
     is_outdating: bool,
+    /// Whether it only cancels the seals of the awaited members.
+    is_unsealing: bool,
 }
 
 impl<'a> Executor<'a> {
@@ -67,6 +69,7 @@ impl<'a> Executor<'a> {
             blocked_since: None,
             awaited: BTreeSet::new(),
             is_outdating: false,
+            is_unsealing: false,
         }
     }
 
@@ -79,6 +82,7 @@ impl<'a> Executor<'a> {
     /// Cancels the seals of these members, and awaits them.
     pub(crate) fn unsealing(mut self, nodes: BTreeSet<String>) -> Self {
         self.transition = self.transition.with_unsealed(nodes.iter().cloned());
+        self.is_unsealing = true;
         self.awaiting(nodes)
     }
 
@@ -114,6 +118,10 @@ impl<'a> Executor<'a> {
                     let behind = |(name, _): (String, _)| (name, Obstacle::Behind);
                     let nodes = requests.into_iter().map(behind).collect();
                     self.persist(RebalanceError::Blocked { nodes })?
+                }
+                // Another node's seal or quarantine is no reason to wait.
+                Some(Move::Wait { .. }) if self.is_unsealing && self.missing().is_empty() => {
+                    return Ok(self.report().await);
                 }
                 Some(Move::Wait { until, .. }) => {
                     self.blocked_since = None;

@@ -17,14 +17,14 @@ use crate::cluster::snapshot::{ClusterSnapshot, send_all};
 use crate::error::{Cause, Error, NodeCause};
 use crate::proto::backoff::Backoff;
 use crate::proto::membership::seal_gate::{
-    MemberReport, SealBlocker, SealRound, SealStep, blocks_keys, can_readmit, next_seal_step,
-    restart_budget,
+    AnswerWatch, MemberReport, SealBlocker, SealRound, SealStep, blocks_keys, can_readmit,
+    leaves_time_to_stop, next_seal_step, restart_budget,
 };
 use crate::proto::membership::transition::{Goal, Obstacle};
 use crate::proto::membership::view::View;
-use crate::proto::node::message::{Ballot, NodeStatus, Reply};
+use crate::proto::node::message::{Ballot, NodeStatus, Reply, ViewId};
 use crate::proto::quorum::majority;
-use crate::proto::time::Instant;
+use crate::proto::time::{Instant, outwait};
 use crate::rebalancer::executor::Executor;
 use crate::runtime::random;
 
@@ -38,9 +38,11 @@ const PREEMPTED: Backoff = Backoff {
 };
 
 /// How much time a seal leaves for the restart.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Sealed {
+    /// The sealed nodes: the named ones, and any others on the same servers.
+    pub nodes: Vec<String>,
     /// The server must answer again within this time, or leases on it expire although they are
     /// kept alive. It is computed for the router's default ttl, and is about two thirds of it.
     /// `None` if every key has a quorum without the sealed nodes.
@@ -69,7 +71,9 @@ impl Rebalancer {
     /// lease on any other node.
     ///
     /// The call waits until every other member serves and has settled. Concurrent calls, from any
-    /// processes, take turns, and a repeated call finds its nodes sealed and succeeds.
+    /// processes, take turns, and a repeated call finds its nodes sealed and succeeds. With
+    /// several replicas, it first watches the members for half of the router's ttl. Other nodes
+    /// on the same primary of a Redis Cluster are sealed too.
     ///
     /// A sealed node grants and extends nothing. When its server is back with its data, or a
     /// replica has taken its place, any router that ran meanwhile readmits it at once. Without
@@ -94,15 +98,21 @@ impl Rebalancer {
         timeout: Option<Duration>,
         mut progress: impl FnMut(&Progress),
     ) -> Result<Sealed, RebalanceError> {
-        let names: BTreeSet<String> = nodes.into_iter().collect();
+        let named: BTreeSet<String> = nodes.into_iter().collect();
+        let (mut watch, ttl) = (AnswerWatch::default(), self.leases.defaults.ttl.get());
         let mut wait = SealWait::new(timeout, self.patience);
         let (mut round, mut failed_rounds) = (1, 0);
         loop {
-            let view_nodes = self.with_members(&names).await?;
+            let view_nodes = self.with_members(&named).await?;
             let view = &*view_nodes.view;
-            let targets = targets(view, &names)?;
             let snapshot = ClusterSnapshot::of(view_nodes.handles()).await;
-            let reports = reports(view_nodes.handles(), &snapshot).await;
+            let names = with_cohosted(&named, &snapshot);
+            let targets = targets(view, &names)?;
+            let mut reports = reports(view_nodes.handles(), &snapshot).await;
+            for (member, report) in view.members().zip(&mut reports) {
+                let left = watch.observe(clock::now(), (view, ttl), &member.name, report.is_some());
+                report.iter_mut().for_each(|it| it.watch_left = left);
+            }
             let proposer = random::unique_id();
             let blockers =
                 match next_seal_step(view, &targets, &reports, Ballot { round, proposer }) {
@@ -113,10 +123,14 @@ impl Rebalancer {
                             // This router, too, must watch for a failover.
                             view_nodes.refresh.wake();
                             let age = age + clock::now().saturating_since(began);
-                            return Ok(self.sealed(view, &targets, age));
+                            if leaves_time_to_stop(view, age) {
+                                return Ok(self.sealed(view, &targets, age));
+                            }
+                            // This process was paused.
+                            continue;
                         };
                         failed_rounds += 1;
-                        wait.check(vec![(node, SealBlocker::Refuses)], true)?;
+                        wait.check(view, vec![(node, SealBlocker::Refuses)], true)?;
                         let pause = PREEMPTED.wait(failed_rounds, rand::random());
                         clock::sleep_until(clock::now() + pause).await;
                         continue;
@@ -133,7 +147,7 @@ impl Rebalancer {
                     SealStep::Wait(blockers) => blockers,
                 };
             progress(&wait.progress(view, &blockers));
-            wait.check(blockers, !snapshot.can_vote(view))?;
+            wait.check(view, blockers, !snapshot.can_vote(view))?;
             let next_poll = clock::now() + POLL_INTERVAL;
             clock::sleep_until(wait.deadline.map_or(next_poll, |end| end.min(next_poll))).await;
         }
@@ -141,7 +155,9 @@ impl Rebalancer {
 
     fn sealed(&self, view: &View, targets: &[NodeIndex], age: Duration) -> Sealed {
         let budget = restart_budget(self.leases.defaults.ttl.get().min(view.max_ttl()));
+        let name = |&node| view.member(node).name.clone();
         Sealed {
+            nodes: targets.iter().map(name).collect(),
             budget: blocks_keys(view, targets).then(|| budget.saturating_sub(age)),
             expires_in: view.longest_ttl().saturating_sub(age),
         }
@@ -184,6 +200,20 @@ impl Rebalancer {
     }
 }
 
+/// Adds the nodes that stop with the `named` ones, because they are slots of the same server.
+fn with_cohosted(named: &BTreeSet<String>, snapshot: &ClusterSnapshot<'_>) -> BTreeSet<String> {
+    // The incarnations of such nodes end with the same replication id.
+    fn server(status: &NodeStatus) -> Option<&str> {
+        status.incarnation.split('/').nth(1)
+    }
+    let statuses = named.iter().filter_map(|name| snapshot.status(name));
+    let servers: BTreeSet<&str> = statuses.filter_map(server).collect();
+    let is_stopped = |status: &NodeStatus| server(status).is_some_and(|it| servers.contains(it));
+    let cohosted = snapshot.answers().filter(|(_, status)| is_stopped(status));
+    let cohosted = cohosted.map(|(handle, _)| handle.name.to_string());
+    cohosted.chain(named.iter().cloned()).collect()
+}
+
 /// Returns the members with these names, unless too few would be left to readmit them.
 fn targets(view: &View, names: &BTreeSet<String>) -> Result<Vec<NodeIndex>, RebalanceError> {
     let targets: Vec<_> = (names.iter().filter_map(|name| view.index_of(name))).collect();
@@ -212,7 +242,12 @@ async fn reports(
     let report = async |(handle, status): (&NodeHandle, &Option<NodeStatus>)| {
         let status = status.clone()?;
         let age = handle.node.state_age(status.standing()).await.ok()?;
-        Some(MemberReport { status, age })
+        let watch_left = Duration::ZERO;
+        Some(MemberReport {
+            status,
+            age,
+            watch_left,
+        })
     };
     join_all(handles.iter().zip(&snapshot.statuses).map(report)).await
 }
@@ -260,6 +295,8 @@ struct SealWait {
     patience: Option<Duration>,
     /// Since when nothing has been expected to end the wait.
     stuck_since: Option<Instant>,
+    /// The latest view, and since when it is known.
+    view: Option<(ViewId, Instant)>,
 }
 
 impl SealWait {
@@ -271,6 +308,7 @@ impl SealWait {
             deadline: timeout.map(|timeout| began + timeout),
             patience: patience.or(timeout.is_none().then_some(super::DEFAULT_PATIENCE)),
             stuck_since: None,
+            view: None,
         }
     }
 
@@ -278,6 +316,7 @@ impl SealWait {
     /// by a vote.
     fn check(
         &mut self,
+        view: &View,
         nodes: Vec<(String, SealBlocker)>,
         is_stuck: bool,
     ) -> Result<(), RebalanceError> {
@@ -285,7 +324,17 @@ impl SealWait {
         if self.deadline.is_some_and(|deadline| now >= deadline) {
             return Err(RebalanceError::SealTimedOut { nodes });
         }
-        let is_stuck = is_stuck || nodes.iter().any(|(_, why)| *why == SealBlocker::Silent);
+        let known = self.view.filter(|(id, _)| *id == view.id());
+        let (_, view_since) = *self.view.insert(known.unwrap_or((view.id(), now)));
+        // Every wait that ends by itself is over by then, or has led to another view.
+        let is_overdue =
+            now >= view_since + outwait(view.longest_ttl() + view.longest_view_lease());
+        let is_out = |(_, why): &(_, SealBlocker)| {
+            matches!(why, SealBlocker::NotServing | SealBlocker::Sealed)
+        };
+        let is_stuck = is_stuck
+            || is_overdue && nodes.iter().any(is_out)
+            || nodes.iter().any(|(_, why)| *why == SealBlocker::Silent);
         self.stuck_since = is_stuck.then(|| self.stuck_since.unwrap_or(now));
         match self.stuck_since.zip(self.patience) {
             Some((since, patience)) if now >= since + patience => Err(RebalanceError::Blocked {
@@ -297,7 +346,7 @@ impl SealWait {
 
     fn progress(&self, view: &View, blockers: &[(String, SealBlocker)]) -> Progress {
         let settling = blockers.iter().filter_map(|(_, why)| match why {
-            SealBlocker::Settling(left) => Some(*left),
+            SealBlocker::Settling(left) | SealBlocker::Watched(left) => Some(*left),
             _ => None,
         });
         Progress {
@@ -314,7 +363,7 @@ fn obstacles(blockers: &[(String, SealBlocker)]) -> Vec<(String, Obstacle)> {
         let obstacle = match why {
             SealBlocker::Silent => Obstacle::Silent,
             SealBlocker::Refuses => Obstacle::Refuses,
-            SealBlocker::Settling(_) => return None,
+            SealBlocker::Settling(_) | SealBlocker::Watched(_) => return None,
             _ => Obstacle::Behind,
         };
         Some((name.clone(), obstacle))

@@ -111,8 +111,6 @@ async fn a_failover_of_a_sealed_node() {
         let mut keys = keys_of(&router, "", &tags[0]);
         let [key, next] = [(); 2].map(|()| keys.next().unwrap());
         let held = router.acquire(&key).keep_alive().await.unwrap();
-        // So long must its clock have been watched.
-        tokio::time::sleep(MAX_TTL + ms(200)).await;
         let rebalancer = router.rebalancer();
         let sealed = rebalancer.seal([tags[0].clone()], |_| {}).await;
         sealed.unwrap();
@@ -130,6 +128,18 @@ async fn a_failover_of_a_sealed_node() {
         eventually(MAX_TTL, "it is extended", || held.valid_until() > end).await;
         assert_eq!(held.release().await.unwrap(), Released::InTime);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_seal_includes_the_other_nodes_of_its_primary() {
+    let cluster = RedisCluster::start(Edition::System);
+    let tags: Vec<String> = (0..3).flat_map(|at| cluster.tags(at).take(2)).collect();
+    let router = builder(&cluster, &tags).connect().await.unwrap();
+    let rebalancer = router.rebalancer();
+    let sealed = rebalancer.prepare_restart([tags[0].clone()], None, |_| {});
+    let mut expected = tags[..2].to_vec();
+    expected.sort();
+    assert_eq!(sealed.await.unwrap().nodes, expected);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

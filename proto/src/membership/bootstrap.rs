@@ -30,7 +30,7 @@ pub use self::server::{History, Report};
 use crate::lease::EPOCH_LEAP;
 use crate::membership::new_start::START_LEAP;
 use crate::membership::quarantine_record::{QuarantineRecord, Requirements};
-use crate::membership::requests::{quarantine, quarantine_with_view};
+use crate::membership::requests::{adopt_under, quarantine, quarantine_with_view};
 use crate::membership::topology::{Node, TopologyError};
 use crate::membership::view::{Nonces, View};
 use crate::node::message::{Ballot, NodeStatus, Nonce, Reply, Request};
@@ -306,6 +306,16 @@ impl Bootstrap {
         let has_grown = self.requirements().members < self.goal.topology.nodes.len();
         let known = self.goal.known_view.as_ref().filter(|_| has_grown)?;
         known.members().next().map(|member| member.name.as_str())
+    }
+
+    /// Returns the requests by which the servers that `view` leaves out refer clients to it, as
+    /// retired nodes do (P10). Send them once its members serve it.
+    pub fn referrals(&self, view: &View) -> Vec<(usize, Request)> {
+        let servers = self.servers.iter().enumerate();
+        let left_out = servers.filter(|(_, server)| view.index_of(&server.name).is_none());
+        left_out
+            .filter_map(|(index, it)| Some((index, adopt_under(view, it.status.nonce.as_ref()?))))
+            .collect()
     }
 
     /// Returns true if the first server has this process's nonce.

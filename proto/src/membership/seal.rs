@@ -71,6 +71,11 @@ pub fn is_unbroken(one: &str, other: &str) -> bool {
     one == other || follows(one, other) || follows(other, one)
 }
 
+/// Returns the earliest nonce that `nonce` names, or `nonce` itself.
+pub(super) fn oldest(nonce: &str) -> &str {
+    nonce.split(THEN).next().unwrap_or(nonce)
+}
+
 fn latest(nonce: &str) -> &str {
     nonce.rsplit(THEN).next().unwrap_or(nonce)
 }

@@ -7,6 +7,7 @@
 //! other's node first, which voids the other's seal, or finds that node sealed and gets no
 //! promise. No clock is involved, so a caller may pause at any point.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use crate::membership::seal::{is_sealed, is_whole};
 use crate::membership::settling::time_to_settle;
 use crate::membership::view::View;
 use crate::node::message::{Ballot, NodeState, NodeStatus, Reply, Request};
-use crate::time::drift;
+use crate::time::{Instant, drift};
 
 /// The part of a restart budget that is left for routers to readmit the node and extend leases.
 const RETURN_MARGIN: Duration = Duration::from_millis(500);
@@ -29,6 +30,8 @@ pub struct MemberReport {
     pub status: NodeStatus,
     /// For how long the member has served, or has been quarantined. `None` if it is not stored.
     pub age: Option<Duration>,
+    /// How much longer the caller must see the member answer: [`AnswerWatch::observe`].
+    pub watch_left: Duration,
 }
 
 /// Why a member keeps a seal waiting.
@@ -45,6 +48,8 @@ pub enum SealBlocker {
     Refuses,
     /// The member has returned, and settles for this much longer.
     Settling(Duration),
+    /// The member may have been unreachable just now, and is watched for this much longer.
+    Watched(Duration),
 }
 
 impl fmt::Display for SealBlocker {
@@ -54,6 +59,7 @@ impl fmt::Display for SealBlocker {
             Self::Sealed => "is sealed and has not restarted yet",
             Self::NotServing => "does not serve yet",
             Self::Refuses => "does not accept the seal's writes",
+            Self::Watched(_) => "must be seen to answer until holders have renewed their leases",
             Self::Settling(_) => "has just returned and is still settling",
         })
     }
@@ -64,7 +70,7 @@ impl fmt::Display for SealBlocker {
 pub enum SealStep {
     /// Ask again later: stopping the nodes now could cost leases on other nodes.
     Wait(Vec<(String, SealBlocker)>),
-    /// Cancel the seals of the nodes first: routers may do so before the servers stop.
+    /// Cancel the seals of the nodes first: they have expired.
     Unseal,
     /// Run this round.
     Seal(SealRound),
@@ -84,19 +90,25 @@ pub fn next_seal_step(
     let serves = |report: &&MemberReport| report.status.served().is_some();
     let ages = || reports.iter().flatten().filter(serves).map(|it| it.age);
     let (mut blockers, mut sealed_for) = (Vec::new(), Duration::ZERO);
-    let mut round = SealRound::new(view, ballot);
+    let (mut round, mut watched) = (SealRound::new(view, ballot), Vec::new());
     for (node, report) in members.zip(reports) {
         let (listed, is_target) = (view.nonce(node), targets.contains(&node));
         let blocker = match report {
             None => Some(SealBlocker::Silent),
-            Some(MemberReport { status, age }) if has_seal(status, listed) => {
+            Some(MemberReport { status, age, .. }) if has_seal(status, listed) => {
                 sealed_for = sealed_for.max(age.filter(|_| is_target).unwrap_or_default());
                 (!is_target).then_some(SealBlocker::Sealed)
             }
-            Some(MemberReport { status, age })
-                if status.served() == Some(view.id()) && status.nonce.as_ref() == Some(listed) =>
-            {
+            Some(MemberReport {
+                status,
+                age,
+                watch_left,
+            }) if status.served() == Some(view.id()) && status.nonce.as_ref() == Some(listed) => {
                 round.add(node, status, is_target);
+                if !is_target && !watch_left.is_zero() && view.has_quorums() {
+                    let name = view.member(node).name.clone();
+                    watched.push((name, SealBlocker::Watched(*watch_left)));
+                }
                 let left = time_to_settle(view, listed, *age, ages());
                 left.filter(|_| !is_target).map(SealBlocker::Settling)
             }
@@ -104,17 +116,28 @@ pub fn next_seal_step(
         };
         blockers.extend(blocker.map(|blocker| (view.member(node).name.clone(), blocker)));
     }
-    // M10: routers cancel a seal after `max_ttl`. The caller needs time to stop the server.
-    if sealed_for > view.longest_ttl() / 2 {
+    // M10: routers cancel a seal after `max_ttl`. Until then an earlier caller relies on it, but
+    // this one needs some time to stop the server.
+    if sealed_for >= view.longest_ttl() {
         SealStep::Unseal
+    } else if !leaves_time_to_stop(view, sealed_for) {
+        let expires = |&node| (view.member(node).name.clone(), SealBlocker::Sealed);
+        SealStep::Wait(targets.iter().map(expires).collect())
     } else if !blockers.is_empty() {
         SealStep::Wait(blockers)
     } else if round.seals.is_empty() {
         SealStep::Done(sealed_for)
+    } else if !watched.is_empty() {
+        SealStep::Wait(watched)
     } else {
         round.sealed_for = sealed_for;
         SealStep::Seal(round)
     }
+}
+
+/// Returns true if a seal of this `age` lasts long enough for a caller to stop the server.
+pub fn leaves_time_to_stop(view: &View, age: Duration) -> bool {
+    age <= view.longest_ttl() * 9 / 10
 }
 
 /// Returns true if the server was sealed as the member with the nonce `listed`, and has not
@@ -123,6 +146,33 @@ fn has_seal(status: &NodeStatus, listed: &str) -> bool {
     let is_seal_of_member = |nonce: &str| is_sealed(nonce) && is_whole(nonce, listed);
     status.standing() == NodeState::Quarantined
         && status.nonce.as_deref().is_some_and(is_seal_of_member)
+}
+
+/// For how long a caller has seen each member answer.
+///
+/// A member that was unreachable has not restarted, so it stores nothing about that, and yet it
+/// lacks the entries of leases. Each is restored by its next renewal.
+#[derive(Clone, Debug, Default)]
+pub struct AnswerWatch {
+    /// When the watch of each member ends; `None` while the member does not answer.
+    ends: BTreeMap<String, Option<Instant>>,
+}
+
+impl AnswerWatch {
+    /// Records whether the member `name` has answered at `now`, and returns how much longer it
+    /// must. That is one renewal of a lease with the default `ttl`; after a silence that the caller
+    /// has seen, it is the time for every lease.
+    pub fn observe(
+        &mut self,
+        now: Instant,
+        (view, ttl): (&View, Duration),
+        name: &str,
+        has_answered: bool,
+    ) -> Duration {
+        let end = self.ends.entry(name.into()).or_insert(Some(now + ttl / 2));
+        *end = has_answered.then(|| end.unwrap_or(now + view.longest_ttl()));
+        end.unwrap_or(now).saturating_since(now)
+    }
 }
 
 /// One ballot: a promise from every member that serves, and then the seals.

@@ -22,10 +22,15 @@ pub(crate) const INIT_ADVICE: &str = "if the cluster has other nodes, list them 
 /// reports an outage soon.
 pub(crate) async fn connect(mut config: Config) -> Result<Router, Failure> {
     refuse_memory(&config)?;
-    config.router.init = Init::Never;
+    let is_forbidden = std::mem::replace(&mut config.router.init, Init::Never) == Init::Never;
     config = config.as_served();
     impatiently(&mut config);
     Router::connect(config).await.map_err(|error| match error {
+        // The error would blame a setting that the user has not made.
+        Error::Uninitialised { detail } if !is_forbidden && detail.contains("init = \"never\"") => {
+            let message = "the cluster is not initialised: no node serves a view";
+            Failure::new(Exit::Failed, message).next(INIT_ADVICE)
+        }
         Error::Uninitialised { .. } => {
             Failure::new(Exit::Failed, format!("{error:#}")).next(INIT_ADVICE)
         }

@@ -304,7 +304,11 @@ async fn a_majority_that_is_lost_during_a_change_rolls_it_back() {
         let view = router.view();
         assert!(view.next().is_none() && view.len() == 3, "{view:?}");
         for node in &cluster.nodes[3..] {
-            assert_eq!(status(&*direct(node)).await.served(), None, "{arm:?}");
+            let (node, began) = (direct(node), Instant::now());
+            while status(&*node).await.served() != Some(view.id()) {
+                assert!(began.elapsed() < PROMPTLY, "{arm:?}: no referral");
+                tokio::time::sleep(ms(10)).await;
+            }
         }
     }
 }

@@ -65,7 +65,7 @@ async fn of_concurrent_seals_one_succeeds_and_may_be_repeated() {
             let expected = [(name(winner), SealBlocker::Sealed)];
             assert_eq!(blockers(loser), expected, "{arm:?}");
         }
-        let first = *outcomes[winner].as_ref().unwrap();
+        let first = outcomes[winner].as_ref().unwrap();
         let again = seal(&routers[0], &names[winner], ms(0)).await.unwrap();
         assert!(first.budget < Some(LONG_TTL * 2 / 3), "{first:?}");
         assert!(again.budget.unwrap() + ms(500) < first.budget.unwrap());
@@ -82,7 +82,11 @@ async fn of_concurrent_seals_one_succeeds_and_may_be_repeated() {
 async fn a_seal_waits_for_a_node_that_settles_or_does_not_answer() {
     for arm in ARMS {
         let mut cluster = Cluster::start(arm, 3);
-        let router = connect(&cluster, 3, LONG_TTL).await;
+        let builder = cluster.builder().replicas(3).ttl(ms(1_000));
+        let builder = builder.configure(|config| config.router.max_ttl = LONG_TTL);
+        let router = builder.connect().await.unwrap();
+        let unwatched = seal(&router, "a", ms(0)).await;
+        assert!(matches!(blockers(&unwatched)[0].1, SealBlocker::Watched(_)));
         assert_eq!(seal(&router, "a", PROMPTLY).await.unwrap().budget, None);
         let rebalancer = router.rebalancer();
         rebalancer.unseal([name(0)], |_| {}).await.unwrap();
@@ -106,7 +110,7 @@ async fn a_seal_that_is_about_to_expire_is_renewed() {
     let cluster = Cluster::start(Arm::Memory, 3);
     let router = connect(&cluster, 1, LONG_TTL).await;
     seal(&router, "a", PROMPTLY).await.unwrap();
-    tokio::time::sleep(LONG_TTL * 9 / 10).await;
+    tokio::time::sleep(LONG_TTL - ms(1_000)).await;
     let again = seal(&router, "a", PROMPTLY).await.unwrap();
     assert!(again.expires_in > LONG_TTL * 9 / 10, "{again:?}");
 }

@@ -2,7 +2,6 @@ use super::*;
 use crate::membership::requests::{adopt, quarantine};
 use crate::membership::topology::Topology;
 use crate::node::lock_table::LockTable;
-use crate::time::Instant;
 
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 const A: NodeIndex = NodeIndex::new(0);
@@ -13,6 +12,7 @@ struct Cluster {
     view: View,
     tables: Vec<LockTable>,
     ages: Vec<Duration>,
+    watch_left: Duration,
 }
 
 impl Cluster {
@@ -24,6 +24,7 @@ impl Cluster {
             view,
             tables: vec![LockTable::new("run-1"); nodes],
             ages: vec![OLD; nodes],
+            watch_left: Duration::ZERO,
         };
         for node in cluster.view.clone().deciders() {
             let request = quarantine(&cluster.status(node), NAMES[node.get()].into());
@@ -48,7 +49,12 @@ impl Cluster {
         let view = self.view.clone();
         let reports = view.deciders().map(|node| {
             let (status, age) = (self.status(node), Some(self.ages[node.get()]));
-            Some(MemberReport { status, age })
+            let watch_left = self.watch_left;
+            Some(MemberReport {
+                status,
+                age,
+                watch_left,
+            })
         });
         let reports: Vec<_> = reports.collect();
         next_seal_step(&view, targets, &reports, Ballot { round: 1, proposer })
@@ -90,15 +96,38 @@ fn a_higher_ballot_voids_a_seal_that_is_in_flight() {
 }
 
 #[test]
-fn a_repeated_seal_counts_until_half_of_its_time_is_over() {
+fn a_repeated_seal_never_cancels_one_that_has_not_expired() {
     let mut cluster = Cluster::new(3, 1);
     cluster.seal(A);
-    let half = cluster.view.longest_ttl() / 2;
-    cluster.ages[0] = half;
-    assert_eq!(cluster.step(&[A], 2), SealStep::Done(half));
+    let lasts = cluster.view.longest_ttl();
+    cluster.ages[0] = lasts * 9 / 10;
+    assert_eq!(cluster.step(&[A], 2), SealStep::Done(lasts * 9 / 10));
     cluster.ages[0] += Duration::from_millis(1);
+    assert_eq!(cluster.step(&[A], 2), waits_for("a", SealBlocker::Sealed));
+    cluster.ages[0] = lasts;
     assert_eq!(cluster.step(&[A], 2), SealStep::Unseal);
     assert_eq!(cluster.step(&[B], 2), waits_for("a", SealBlocker::Sealed));
+}
+
+#[test]
+fn the_members_of_a_quorum_are_watched_before_a_first_seal() {
+    let secs = Duration::from_secs;
+    let (mut cluster, mut watch) = (Cluster::new(3, 3), AnswerWatch::default());
+    let view = cluster.view.clone();
+    let mut left = |at, has_answered| {
+        let now = Instant::default() + secs(at);
+        watch.observe(now, (&view, secs(10)), "b", has_answered)
+    };
+    assert_eq!([left(0, true), left(5, true)], [secs(5), secs(0)]);
+    left(6, false);
+    assert_eq!(left(7, true), view.longest_ttl());
+    cluster.watch_left = secs(5);
+    let watched = ["b", "c"].map(|name| (name.into(), SealBlocker::Watched(secs(5))));
+    assert_eq!(cluster.step(&[A], 1), SealStep::Wait(watched.into()));
+    cluster.watch_left = secs(0);
+    cluster.seal(A);
+    cluster.watch_left = secs(5);
+    assert_eq!(cluster.step(&[A], 2), SealStep::Done(secs(0)));
 }
 
 #[test]

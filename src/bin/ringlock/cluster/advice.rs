@@ -26,6 +26,8 @@ pub(crate) struct Advice {
     effects: Vec<&'static str>,
     /// The commands to run if the nodes that do not answer never come back.
     pub(crate) if_lost: Vec<String>,
+    /// The edits of every configuration file that must come before those commands.
+    if_lost_edits: Vec<String>,
     /// Those nodes.
     #[serde(skip)]
     lost: Vec<String>,
@@ -43,9 +45,12 @@ impl Advice {
         let steps = steps.map(|(command, effect)| format!("next: `{command}` {effect}"));
         let mut lines: Vec<String> = steps.collect();
         if !self.if_lost.is_empty() {
+            let edits = self.if_lost_edits.iter();
+            let edits = edits.map(|edit| format!("{edit} in every configuration file, then "));
             lines.push(format!(
-                "next: start {}, with or without data; only if that is impossible, and the servers never return with their data: `{}`",
+                "next: start {}, with or without data, or an empty server at the same address; only if that is impossible, and the servers never return with their data: {}`{}`",
                 self.lost.join(", "),
+                edits.collect::<String>(),
                 self.if_lost.join("`, then `")
             ));
         }
@@ -70,16 +75,16 @@ impl ClusterSnapshot<'_> {
         let Some(view) = self.view.as_ref().or(stored.as_ref()) else {
             let configured = config.layout();
             advice.lost = self.lost_among(&configured.nodes);
-            advice.if_lost.extend(force([&configured], &advice.lost));
+            advice.add_force([&configured]);
             return advice;
         };
         advice.lost = self.lost_among(view.members());
         if self.view.is_some() && self.can_vote(view) {
             self.add_repairs(view, &mut advice);
-            advice.if_lost = removal(view, &advice.lost);
+            advice.add_removal(view);
         } else {
             let topologies = view.next().into_iter().chain([view.topology()]);
-            advice.if_lost.extend(force(topologies, &advice.lost));
+            advice.add_force(topologies);
         }
         advice
     }
@@ -150,53 +155,76 @@ fn can_finish(view: &View, lost: &[String]) -> bool {
     lost.iter().all(is_old) && view.has_majority(|node| !lost.contains(&view.member(node).name))
 }
 
-/// Returns the commands that take `lost` nodes out of a cluster that can vote.
-fn removal(view: &View, lost: &[String]) -> Vec<String> {
-    if lost.is_empty() || view.next().is_some() && can_finish(view, lost) {
-        return Vec::new();
+impl Advice {
+    /// Adds the commands that take the lost nodes out of a cluster that can vote.
+    fn add_removal(&mut self, view: &View) {
+        if self.lost.is_empty() || view.next().is_some() && can_finish(view, &self.lost) {
+            return;
+        }
+        if view.next().is_some() {
+            return self.if_lost.push("ringlock abort".into());
+        }
+        let rest = without(view.topology(), &self.lost);
+        let names = self.lost.iter().map(|name| shell_word(name));
+        let mut changes: Vec<String> = names.map(|name| format!("remove {name}")).collect();
+        for (prefix, count) in self.lower_replicas(&rest, |count| count) {
+            let prefix = prefix.map(|it| format!(" {}", shell_word(&format!("--prefix={it}"))));
+            changes.push(format!("replicas {count}{}", prefix.unwrap_or_default()));
+        }
+        self.if_lost = match (&self.lost[..], changes.len()) {
+            ([name], 1) => vec![format!("ringlock drain {}", shell_word(name))],
+            _ => vec![
+                format!("ringlock plan --out plan.json {}", changes.join(" --and ")),
+                "ringlock apply plan.json".into(),
+            ],
+        };
     }
-    if view.next().is_some() {
-        return vec!["ringlock abort".into()];
-    }
-    let rest = without(view.topology(), lost);
-    let names = lost.iter().map(|name| shell_word(name));
-    let mut changes: Vec<String> = names.map(|name| format!("remove {name}")).collect();
-    changes.extend(fewer_replicas(&rest, rest.replicas).map(|count| format!("replicas {count}")));
-    for other in &rest.overrides {
-        let prefix = shell_word(&format!("--prefix={}", other.prefix));
-        let count = fewer_replicas(&rest, other.replicas);
-        changes.extend(count.map(|count| format!("replicas {count} {prefix}")));
-    }
-    match (lost, changes.len()) {
-        ([name], 1) => vec![format!("ringlock drain {}", shell_word(name))],
-        _ => vec![
-            format!("ringlock plan --out plan.json {}", changes.join(" --and ")),
-            "ringlock apply plan.json".into(),
-        ],
-    }
-}
 
-/// Returns the command that continues without the `lost` nodes, with the first of `topologies`
-/// that has other nodes.
-fn force<'t>(
-    topologies: impl IntoIterator<Item = &'t Topology>,
-    lost: &[String],
-) -> Option<String> {
-    let mut remainders = topologies
-        .into_iter()
-        .map(|topology| without(topology, lost));
-    let rest = remainders.find(|rest| !lost.is_empty() && !rest.nodes.is_empty())?;
-    let mut words = vec!["ringlock force".to_owned()];
-    words.extend(
-        lost.iter()
-            .map(|it| format!("--abandon {}", shell_word(it))),
-    );
-    let mut overrides = rest.overrides.iter();
-    let is_override_lost = overrides.any(|it| fewer_replicas(&rest, it.replicas).is_some());
-    let replicas =
-        fewer_replicas(&rest, rest.replicas).or(is_override_lost.then_some(rest.replicas));
-    words.extend(replicas.map(|count| format!("--replicas {count}")));
-    Some(words.join(" ") + " --i-promise-they-never-return")
+    /// Adds the command that continues without the lost nodes, with the first of `topologies` that
+    /// has other nodes.
+    fn add_force<'t>(&mut self, topologies: impl IntoIterator<Item = &'t Topology>) {
+        let mut remainders = topologies.into_iter().map(|it| without(it, &self.lost));
+        let Some(rest) = remainders.find(|rest| !self.lost.is_empty() && !rest.nodes.is_empty())
+        else {
+            return;
+        };
+        let abandoned = self
+            .lost
+            .iter()
+            .map(|it| format!(" --abandon {}", shell_word(it)));
+        let mut command = format!("ringlock force{}", abandoned.collect::<String>());
+        // `force` gives the default number to the overrides that no longer fit.
+        let default = fewer_replicas(&rest, rest.replicas).unwrap_or(rest.replicas);
+        if !self.lower_replicas(&rest, |_| default).is_empty() {
+            command = format!("{command} --replicas {default}");
+        }
+        self.if_lost
+            .push(command + " --i-promise-they-never-return");
+    }
+
+    /// Returns the numbers of replicas that `rest` cannot place, by prefix, each lowered to what
+    /// `choose` makes of the most that fit. Records the edits: a file that asks for more replicas
+    /// than the cluster has cannot connect.
+    fn lower_replicas<'t>(
+        &mut self,
+        rest: &'t Topology,
+        choose: impl Fn(usize) -> usize,
+    ) -> Vec<(Option<&'t str>, usize)> {
+        let overrides = rest
+            .overrides
+            .iter()
+            .map(|it| (Some(&*it.prefix), it.replicas));
+        let all = [(None, rest.replicas)].into_iter().chain(overrides);
+        let lowered =
+            all.filter_map(|(prefix, count)| Some((prefix, choose(fewer_replicas(rest, count)?))));
+        let lowered: Vec<_> = lowered.collect();
+        self.if_lost_edits
+            .extend(lowered.iter().map(|(prefix, count)| {
+                let keys = prefix.map_or_else(String::new, |prefix| format!(" for {prefix:?}"));
+                format!("set replicas = {count}{keys}")
+            }));
+        lowered
+    }
 }
 
 fn without(topology: &Topology, lost: &[String]) -> Topology {

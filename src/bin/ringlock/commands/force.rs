@@ -97,7 +97,11 @@ pub(crate) async fn run(
         ));
     }
     if let Some(left) = options.left_without_view(&config).await? {
-        return start_as_configured(left, output).await;
+        outwait_abandoned(&left, output).await?;
+        // A router may have stored its view on the servers meanwhile.
+        if let Some(left) = options.left_without_view(&config).await? {
+            return init::start(left, output).await;
+        }
     }
     let replicas = options.replicas.map(|replicas| Change::Replicas {
         prefix: None,
@@ -135,8 +139,8 @@ pub(crate) async fn run(
     })
 }
 
-/// Starts a new cluster on the nodes of `left`, none of which remembers a view.
-async fn start_as_configured(left: Config, output: Output) -> Result<ExitCode, Failure> {
+/// Waits before a new cluster starts on the nodes of `left`, none of which remembers a view.
+async fn outwait_abandoned(left: &Config, output: Output) -> Result<(), Failure> {
     // F1: the abandoned nodes may have granted locks until now, whatever the others can show.
     let wait = outwait(left.router.max_ttl + left.router.view_lease);
     output.note(&format!(
@@ -145,7 +149,7 @@ async fn start_as_configured(left: Config, output: Output) -> Result<ExitCode, F
     ));
     let mut interrupts = Interrupts::listen()?;
     tokio::select! {
-        () = tokio::time::sleep(wait) => init::start(left, output).await,
+        () = tokio::time::sleep(wait) => Ok(()),
         exit = interrupts.recv() => {
             Err(Failure::new(exit, "interrupted: nothing was done").next("repeat the command"))
         }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use ringlock::proto::escape::shell_word;
-use ringlock::rebalancer::{Progress, RebalanceError};
+use ringlock::rebalancer::{Phase, Progress, RebalanceError};
 use ringlock::{Config, parse_duration};
 use serde::Serialize;
 
@@ -16,7 +16,7 @@ use crate::config_source::ConfigSource;
 use crate::connection::{connect, refuse_memory};
 use crate::interrupts::Interrupts;
 use crate::locks_view::{LockView, LocksView};
-use crate::output::{Failure, Output, millis, span};
+use crate::output::{Exit, Failure, Output, millis, span};
 use crate::progress::ProgressReporter;
 
 /// Seals nodes, and exits with 0 once their server may restart or fail over.
@@ -35,8 +35,8 @@ use crate::progress::ProgressReporter;
 /// `ringlock drain`.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// The nodes: several if one machine, or one primary of a Redis Cluster, has
-    /// them.
+    /// The nodes: several if their machine stops. Other nodes on the same primary
+    /// of a Redis Cluster are added.
     #[arg(value_name = "NODE", required = true)]
     nodes: Vec<String>,
 
@@ -45,7 +45,8 @@ pub(crate) struct Options {
     undo: bool,
 
     /// How long to wait for the other nodes in all, also for those that do not answer.
-    /// Without it, the command gives up only when a node has not answered for the --patience.
+    /// Without it, the command gives up only when a node has been silent or overdue for the
+    /// --patience.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     timeout: Option<Duration>,
 
@@ -145,15 +146,17 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
     let router = connect(config.clone()).await?;
     let rebalancer = options.patience.of(router.rebalancer());
     let mut reporter = ProgressReporter::new(output);
-    let watch =
-        |progress: &Progress| reporter.report(&progress.phase.to_string(), progress.remaining);
+    let watch = |progress: &Progress| match progress.phase {
+        Phase::Queued(_) => reporter.report(&progress.phase.to_string(), progress.remaining),
+        _ => reporter.report("canceling an expired seal", None),
+    };
     let timeout = options.timeout.map(|it| it.saturating_sub(began.elapsed()));
     let done = rebalancer.prepare_restart(options.nodes.clone(), timeout, watch);
     let times = done.await.map_err(refused)?;
     let sealed_at = Instant::now();
     drop(reporter);
     // Nothing is extended any more, so no further lock can join these.
-    let mut snapshot = only(&cluster, &options.nodes).await?;
+    let mut snapshot = only(&cluster, &times.nodes).await?;
     let (all, unlisted) = match times.budget {
         Some(_) => ending(&mut snapshot, restart_takes).await,
         None => Default::default(),
@@ -170,9 +173,14 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
             lossy.push(Warning { node, reason });
         }
     }
+    // The process may have been paused since, or the servers slow.
+    if sealed_at.elapsed() > times.expires_in / 2 {
+        let failure = Failure::new(Exit::Failed, "the seal was made, but is about to expire");
+        return Err(failure.next("do not stop the server; repeat the command"));
+    }
     let left = |time: Duration| millis(time.saturating_sub(sealed_at.elapsed()));
     Ok(Sealed {
-        nodes: options.nodes.clone(),
+        nodes: times.nodes,
         lasts_ms: left(times.expires_in),
         budget_ms: times.budget.map(left),
         unsaved: lossy,
@@ -284,7 +292,7 @@ fn refused(error: RebalanceError) -> Failure {
             "do not stop the server; `ringlock status` shows what to do about these nodes; then repeat the command",
         ),
         RebalanceError::TooFewVotes { .. } => failure.next(
-            "seal fewer nodes at once, or use three nodes or more; a restart without a seal and without durable = true pauses keys for max_ttl + view_lease (max_ttl with one node)",
+            "a restart without a seal and without durable = true pauses keys for max_ttl + view_lease (max_ttl with one node)",
         ),
         _ => failure,
     }

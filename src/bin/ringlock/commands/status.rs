@@ -11,7 +11,9 @@ use ringlock::{Config, parse_duration};
 use serde::Serialize;
 
 use self::outage::{Outage, Service};
-use crate::cluster::{Advice, Cluster, Seen, State, ViewState, epoch_ahead_text, located};
+use crate::cluster::{
+    Advice, Cluster, ClusterSnapshot, Seen, State, ViewState, epoch_ahead_text, located,
+};
 use crate::config_source::ConfigSource;
 use crate::output::{Exit, Failure, Output, millis, or_dash};
 use crate::table::{Table, table};
@@ -26,7 +28,8 @@ const LONGEST_LOOK: Duration = Duration::from_secs(60);
 
 /// Prints the state of each node, and the commands that repair the cluster.
 ///
-/// It exits with 0 only if every node serves and has settled, and no change is under way.
+/// It exits with 0 only if every node serves and has settled, no change is under way, and the
+/// configuration lists the cluster's nodes and asks for no more replicas than it has.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     /// Observe the servers for a moment: which nodes do more than their share,
@@ -154,17 +157,7 @@ pub(crate) async fn run(
 ) -> Result<ExitCode, Failure> {
     let cluster = Cluster::new(config)?;
     let mut snapshot = cluster.snapshot().await?;
-    let server_reports = snapshot.server_reports.iter().zip(snapshot.states());
-    let nodes = server_reports.map(|(server_report, (state, reason))| Node {
-        node: server_report.name.clone(),
-        address: server_report.node.server.address(),
-        place: server_report.place(),
-        state,
-        reason,
-        ready_in_ms: snapshot.ready_in(server_report).map(millis),
-        facts: server_report.seen.as_ref().ok().map(facts),
-    });
-    let nodes: Vec<Node> = nodes.collect();
+    let nodes = nodes(&snapshot);
     let out = nodes.iter().filter(|node| node.state.is_out());
     let out: BTreeSet<&str> = out.map(|node| &*node.node).collect();
     let knowledge = snapshot.knowledge();
@@ -227,6 +220,20 @@ pub(crate) async fn run(
         true => Exit::Degraded.into(),
         false => ExitCode::SUCCESS,
     })
+}
+
+fn nodes(snapshot: &ClusterSnapshot<'_>) -> Vec<Node> {
+    let reports = snapshot.server_reports.iter().zip(snapshot.states());
+    let nodes = reports.map(|(report, (state, reason))| Node {
+        node: report.name.clone(),
+        address: report.node.server.address(),
+        place: report.place(),
+        state,
+        reason,
+        ready_in_ms: snapshot.ready_in(report).map(millis),
+        facts: report.seen.as_ref().ok().map(facts),
+    });
+    nodes.collect()
 }
 
 fn facts(seen: &Seen<'_>) -> Facts {
@@ -340,7 +347,7 @@ pub(crate) fn without_view(knowledge: &ViewState) -> String {
             silent.join(", ")
         ),
         ViewState::Served | ViewState::None => {
-            "no key can be locked yet, because no view is served: `ringlock init` or any router that connects starts the cluster, unless `ringlock doctor` names an obstacle"
+            "no key can be locked yet, because no view is served: any router that connects starts the cluster, unless `ringlock doctor` names an obstacle"
                 .into()
         }
     }
