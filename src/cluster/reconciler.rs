@@ -112,6 +112,8 @@ impl Reconciler {
             let is_wanted = tokio::select! {
                 Some(started) = self.start.join_next() => {
                     if !self.has_news(started) {
+                        // The connections that the bootstrap has made are no news either.
+                        looked_at = clock::now();
                         continue;
                     }
                     true
