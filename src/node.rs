@@ -159,9 +159,15 @@ pub trait Node: fmt::Debug + Send + Sync {
     /// whichever server was the node. `None`: it has not watched that clock.
     ///
     /// A node that was sealed before it restarted comes back at once only where its clock was
-    /// watched across the restart: otherwise it may have ended leases too early.
+    /// watched since before the seal: otherwise it may have ended leases too early.
     fn clock_watched_since(&self) -> Option<Instant> {
         None
+    }
+
+    /// Returns true if this process has ever seen the node's clock stepped ahead.
+    #[doc(hidden)]
+    fn was_clock_stepped(&self) -> bool {
+        false
     }
 
     /// The node's address, without credentials.

@@ -189,8 +189,7 @@ impl Explored {
                 self.assume_served(coordinator.transition.view(), node, status);
             }
             coordinator.transition.saw(now, name(node), status);
-            let since = sealed::watched_since(&self.scenario);
-            coordinator.transition.watched(name(node), since);
+            sealed::watch(&self.scenario, &mut coordinator.transition, name(node), now);
         }
         coordinator.has_looked = !self.scenario.is_eager;
         world.coordinators[who] = Shared::new(coordinator);

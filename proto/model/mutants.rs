@@ -216,6 +216,7 @@ each_is_caught! { Mutant;
     with_a_seal_without_a_nonce: SealWithoutNonce in SEALED,
     with_a_sealed_node_back_under_its_nonce: SameNonceAgain in SEALED,
     with_a_clock_that_is_stepped_during_a_restart: StepIgnored in STEPPED,
+    with_a_step_that_was_seen_before_the_restart: SeenStepIgnored in STEPPED,
     without_an_exclusion: NoExclusion in FAILOVER,
     with_an_exclusion_that_few_serve: ExclusionUnserved in FAILOVER,
     without_the_view_lease_after_an_exclusion: NoViewLeaseAfterExclusion in FAILOVER_CONFIRMED,

@@ -436,6 +436,8 @@ pub(crate) enum Mutant {
     SameNonceAgain,
     /// A node that was sealed is whole, whatever its clock did.
     StepIgnored,
+    /// A process that saw a step readmits the node at once, because the node served afterward.
+    SeenStepIgnored,
     /// A new server is admitted after the whole wait, without a view that excludes the old one.
     NoExclusion,
     /// The wait begins before a majority serves the view that excludes the old server.

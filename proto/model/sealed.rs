@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use ringlock_proto::membership::seal::{is_sealed, unsealed};
-use ringlock_proto::membership::transition;
+use ringlock_proto::membership::transition::{self, Transition};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::{Nonce, Reply};
 use ringlock_proto::time::Instant;
@@ -165,10 +165,17 @@ impl Explored {
     }
 }
 
-/// Since when coordinators know that a node's clock was not stepped.
-pub(crate) fn watched_since(scenario: &Scenario) -> Option<Instant> {
-    let is_stepped = scenario.loss == Some(Loss::Stepped);
-    (!is_stepped || scenario.is(Mutant::StepIgnored)).then(Instant::default)
+/// Tells a coordinator what it knows at `now` about the clock of the node `name`. Where clocks are
+/// stepped, it has seen a step just now, and the node serving no earlier.
+pub(crate) fn watch(scenario: &Scenario, transition: &mut Transition, name: &str, now: Instant) {
+    if scenario.loss != Some(Loss::Stepped) || scenario.is(Mutant::StepIgnored) {
+        return transition.watched(name, Some(Instant::default()));
+    }
+    transition.watched(name, Some(now));
+    transition.served_at(name, now);
+    if !scenario.is(Mutant::SeenStepIgnored) {
+        transition.saw_clock_step(name);
+    }
 }
 
 /// The nonce that a quarantine assigns in place of `nonce`.

@@ -205,6 +205,10 @@ impl Node for AliasedNode {
         self.current().clock_watched_since()
     }
 
+    fn was_clock_stepped(&self) -> bool {
+        self.current().was_clock_stepped()
+    }
+
     fn address(&self) -> String {
         self.current().address()
     }

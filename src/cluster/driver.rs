@@ -45,6 +45,9 @@ pub(crate) fn observe(
     for (handle, status) in handles.iter().zip(&snapshot.statuses) {
         transition.saw(now, &handle.name, status.clone());
         transition.watched(&handle.name, handle.node.clock_watched_since());
+        if handle.node.was_clock_stepped() {
+            transition.saw_clock_step(&handle.name);
+        }
     }
 }
 

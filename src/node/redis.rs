@@ -11,6 +11,7 @@
 
 use std::fmt;
 use std::pin::Pin;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -250,6 +251,10 @@ impl Node for RedisNode {
 
     fn clock_watched_since(&self) -> Option<Instant> {
         self.pipeline.clock_watched_since()
+    }
+
+    fn was_clock_stepped(&self) -> bool {
+        self.pipeline.was_clock_stepped.load(Ordering::Relaxed)
     }
 
     fn address(&self) -> String {

@@ -23,6 +23,9 @@ pub enum RebalanceError {
         /// The name.
         name: String,
     },
+    /// A seal names no node.
+    #[error("nothing was sealed: no node was named")]
+    NoNodes,
     /// The cluster has a node of this name already.
     #[error("the cluster already has a node {name}: give the new node another name")]
     NameTaken {

@@ -47,7 +47,8 @@ pub struct Sealed {
     /// kept alive. It is computed for the router's default ttl, and is about two thirds of it.
     /// `None` if every key has a quorum without the sealed nodes.
     pub budget: Option<Duration>,
-    /// The server must stop or fail over within this time, or routers cancel the seal.
+    /// The server must stop or fail over within this time, or a router that has run since the
+    /// seal cancels it.
     pub expires_in: Duration,
 }
 
@@ -64,7 +65,8 @@ impl Rebalancer {
         nodes: impl IntoIterator<Item = String>,
         progress: impl FnMut(&Progress),
     ) -> Result<(), RebalanceError> {
-        self.prepare_restart(nodes, None, progress).await.map(drop)
+        let nodes = nodes.into_iter().collect();
+        self.take_turn(nodes, None, progress).await.map(drop)
     }
 
     /// Seals nodes, and returns once their server may restart or fail over without costing a
@@ -76,16 +78,17 @@ impl Rebalancer {
     /// on the same primary of a Redis Cluster are sealed too.
     ///
     /// A sealed node grants and extends nothing. When its server is back with its data, or a
-    /// replica has taken its place, any router that ran meanwhile readmits it at once. Without
-    /// such a router the node waits for `max_ttl`, and without its data for
+    /// replica has taken its place, any router that has run since before the seal readmits it at once.
+    /// Without such a router the node waits for `max_ttl`, and without its data for
     /// `max_ttl + view_lease`.
     ///
-    /// `timeout` limits the whole wait. Without one, the call gives up only when the cluster has
+    /// `timeout` limits the whole wait; a member that hangs may add a few seconds. Without one,
+    /// the call gives up only when the cluster has
     /// been unable to make progress for the [patience](Self::patience).
     ///
     /// # Errors
-    /// Do not stop the server after any of them. [`RebalanceError::UnknownNode`].
-    /// [`TooFewVotes`](RebalanceError::TooFewVotes): the other nodes are no majority, as in every
+    /// Do not stop the server after any of them. [`RebalanceError::UnknownNode`] and
+    /// [`NoNodes`](RebalanceError::NoNodes). [`TooFewVotes`](RebalanceError::TooFewVotes): the other nodes are no majority, as in every
     /// cluster of one or two nodes. [`SealTimedOut`](RebalanceError::SealTimedOut).
     /// [`Blocked`](RebalanceError::Blocked): the patience is used up.
     /// [`Cluster`](RebalanceError::Cluster): a server refuses the user.
@@ -96,9 +99,21 @@ impl Rebalancer {
         &self,
         nodes: impl IntoIterator<Item = String>,
         timeout: Option<Duration>,
-        mut progress: impl FnMut(&Progress),
+        progress: impl FnMut(&Progress),
     ) -> Result<Sealed, RebalanceError> {
         let named: BTreeSet<String> = nodes.into_iter().collect();
+        if named.is_empty() {
+            return Err(RebalanceError::NoNodes);
+        }
+        self.take_turn(named, timeout, progress).await
+    }
+
+    async fn take_turn(
+        &self,
+        named: BTreeSet<String>,
+        timeout: Option<Duration>,
+        mut progress: impl FnMut(&Progress),
+    ) -> Result<Sealed, RebalanceError> {
         let (mut watch, ttl) = (AnswerWatch::default(), self.leases.defaults.ttl.get());
         let mut wait = SealWait::new(timeout, self.patience);
         let (mut round, mut failed_rounds) = (1, 0);

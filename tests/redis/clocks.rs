@@ -213,3 +213,29 @@ async fn a_step_back_keeps_nobody_out() {
         tokio::time::sleep(ms(5)).await;
     }
 }
+
+/// The router has watched the clock since before the seal, and so it knows of the step.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(
+    not(target_os = "linux"),
+    ignore = "the library that steps a server's clock is made for Linux"
+)]
+async fn a_step_of_a_sealed_server_delays_its_return() {
+    let mut servers = [(); 3].map(|()| Clockwork::start());
+    let holder = router(&servers, 1).await;
+    let mut keys = (0..).map(|number| format!("key-{number}"));
+    let key = keys.find(|key| *holder.route(key).unwrap().owner == *"a");
+    let (key, rebalancer) = (key.unwrap(), holder.rebalancer());
+    let guard = holder.acquire(&key).await.unwrap();
+    rebalancer.seal([name(0)], |_| {}).await.unwrap();
+    servers[0].shim.step(60_000);
+    // A request makes the router read the clock of the sealed server.
+    guard.extend().await.unwrap_err();
+    redis::cmd("SAVE")
+        .exec(&mut servers[0].server.client())
+        .unwrap();
+    servers[0].server.restart();
+    let newcomer = router(&servers, 1).await;
+    drop(newcomer.acquire(&key).wait(MAX_TTL * 3).await.unwrap());
+    assert!(now() > guard.valid_until(), "two holders");
+}

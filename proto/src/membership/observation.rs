@@ -20,9 +20,10 @@ pub(super) struct NodeObservation {
     pub(super) excluded: Option<(Nonce, Instant)>,
     /// Since when its clock is known not to have been stepped ahead.
     pub(super) watched_since: Option<Instant>,
-    /// The latest time at which the node is known to have served or been sealed, so that its
-    /// next restart came later.
-    pub(super) intact_at: Option<Instant>,
+    /// Whether `watched_since` is the time of a step, instead of the first reading.
+    pub(super) was_stepped: bool,
+    /// The latest time at which the node is known to have served.
+    pub(super) served_at: Option<Instant>,
     /// The incarnation that was last seen sealed.
     pub(super) sealed_incarnation: Option<Incarnation>,
     /// Since that answer it has not carried out a request.
@@ -36,7 +37,6 @@ impl NodeObservation {
         if let Some(status) = &status {
             let has_seal = status.nonce.as_deref().is_some_and(is_sealed);
             if has_seal && status.standing() == NodeState::Quarantined {
-                self.intact_at = Some(now);
                 self.sealed_incarnation = Some(Arc::clone(&status.incarnation));
             }
             match (status.standing(), &status.nonce) {
@@ -55,12 +55,14 @@ impl NodeObservation {
         self.has_refused = false;
     }
 
-    /// Returns true if no restart of the sealed server can have hidden a step of its clock: there
-    /// was none, or this process has watched the clock since before (M9).
+    /// Returns true if no step of the clock can have ended the entries of a node that was sealed:
+    /// its server has not restarted, or this process has watched the clock since before the seal
+    /// and has never seen a step (M9).
     pub(super) fn has_spanned_restart(&self) -> bool {
         let incarnation = self.status.as_ref().map(|status| &status.incarnation);
-        let watch = self.watched_since.zip(self.intact_at);
-        incarnation.is_some() && incarnation == self.sealed_incarnation.as_ref()
-            || watch.is_some_and(|(watched_since, intact_at)| watched_since <= intact_at)
+        let has_run_on = incarnation.is_some() && incarnation == self.sealed_incarnation.as_ref();
+        let watch = self.watched_since.zip(self.served_at);
+        let is_watched = watch.is_some_and(|(watched_since, served_at)| watched_since <= served_at);
+        !self.was_stepped && (has_run_on || is_watched)
     }
 }

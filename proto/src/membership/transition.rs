@@ -1453,11 +1453,15 @@ mod tests {
         // Whoever has not watched its clock waits.
         restarted.coordinator.watched("a", None);
         restarted.clone().waits(since, TTL, Waiting::Quarantine);
-        // So does a process whose watch began after the restart, or was ended by a step.
+        // So does a process whose watch began after the seal, or with a step.
+        restarted.coordinator.served_at("a", since);
         let late = Some(since + Duration::from_millis(1));
         restarted.coordinator.watched("a", late);
         restarted.clone().waits(since, TTL, Waiting::Quarantine);
         restarted.coordinator.watched("a", Some(since));
+        let mut stepped = restarted.clone();
+        stepped.coordinator.saw_clock_step("a");
+        stepped.waits(since, TTL, Waiting::Quarantine);
         let next = restarted.proposes();
         let expected = nonces_but(&OLD, &[("a", back)]);
         assert_same(&next, &View::stable(8, topology(&OLD), &expected).unwrap());

@@ -23,7 +23,7 @@ use ringlock::proto::membership::seal::is_sealed;
 use ringlock::proto::membership::topology::Node as Member;
 use ringlock::proto::membership::view::View;
 use ringlock::proto::node::message::{Incarnation, NodeState, NodeStatus};
-use ringlock::{Config, NodeConfig, NodeError, ViewId};
+use ringlock::{Config, NodeConfig, NodeError, NodeErrorKind, ViewId};
 use serde::Serialize;
 
 pub(crate) use self::advice::Advice;
@@ -137,11 +137,21 @@ impl Cluster {
             server_reports.extend(inspect_all(others.get_or_init(|| missing)).await);
             server_reports.sort_by(|a, b| a.name.as_bytes().cmp(b.name.as_bytes()));
         }
-        let view = newest(&server_reports);
-        Ok(ClusterSnapshot {
+        let mut snapshot = ClusterSnapshot {
+            view: newest(&server_reports),
             server_reports,
-            view,
-        })
+            answering_unlisted: Vec::new(),
+        };
+        if snapshot.view.is_none() {
+            for member in snapshot.unlisted_members() {
+                let node = self.config.reach(&member.name, &member.address);
+                let node = Node::new(&self.config, &node)?;
+                if ServerReport::of(&node).await.answers() {
+                    snapshot.answering_unlisted.push(member.name);
+                }
+            }
+        }
+        Ok(snapshot)
     }
 
     /// Inspects only these servers, as if they served no view.
@@ -149,6 +159,7 @@ impl Cluster {
         ClusterSnapshot {
             server_reports: inspect_all(&self.configured).await,
             view: None,
+            answering_unlisted: Vec::new(),
         }
     }
 
@@ -219,6 +230,15 @@ impl<'a> ServerReport<'a> {
         self.name == member.name || self.node.server.address() == member.address
     }
 
+    /// Returns true if a server is there, even one that refuses.
+    fn answers(&self) -> bool {
+        let kind = self.error().map(NodeError::kind);
+        !matches!(
+            kind,
+            Some(NodeErrorKind::Unreachable | NodeErrorKind::Timeout)
+        )
+    }
+
     /// Why it could not be inspected.
     pub(crate) fn error(&self) -> Option<&NodeError> {
         self.seen.as_ref().err()
@@ -284,6 +304,8 @@ impl Seen<'_> {
 pub(crate) struct ClusterSnapshot<'a> {
     pub(crate) server_reports: Vec<ServerReport<'a>>,
     pub(crate) view: Option<View>,
+    /// The members of a view that is only stored which have no report, and answer.
+    answering_unlisted: Vec<String>,
 }
 
 /// What is known of the view in force.
@@ -351,15 +373,12 @@ impl ClusterSnapshot<'_> {
         views.max_by_key(View::id)
     }
 
-    /// Returns the members of the newest stored view that were not inspected.
-    pub(crate) fn unlisted_stored_members(&self) -> Vec<String> {
+    /// Returns the members of the newest stored view that have no report.
+    pub(crate) fn unlisted_members(&self) -> Vec<Member> {
         let is_inspected = |member: &&Member| self.server_reports.iter().any(|it| it.is_of(member));
         let view = self.stored_view();
         let members = view.iter().flat_map(View::members);
-        let unlisted = members.filter(|member| !is_inspected(member));
-        unlisted
-            .map(|member| format!("{} ({})", member.name, member.address))
-            .collect()
+        members.filter(|it| !is_inspected(it)).cloned().collect()
     }
 
     /// Whether the node is a member of the view; true for any node if there is

@@ -101,6 +101,17 @@ async fn a_seal_waits_for_a_node_that_settles_or_does_not_answer() {
         }
         let beside_dead = seal(&router, "a", ms(300)).await;
         assert_eq!(blockers(&beside_dead), [(name(2), SealBlocker::Silent)]);
+        let impatient = rebalancer.patience(ms(300));
+        let blocked = tokio::time::timeout(PROMPTLY, impatient.seal([name(0)], |_| {})).await;
+        let Ok(Err(RebalanceError::Blocked { nodes })) = blocked else {
+            panic!("{blocked:?}");
+        };
+        assert_eq!(nodes[0].0, name(2));
+        let unnamed = impatient.prepare_restart([], None, |_| {}).await;
+        assert!(
+            matches!(unnamed, Err(RebalanceError::NoNodes)),
+            "{unnamed:?}"
+        );
     }
 }
 

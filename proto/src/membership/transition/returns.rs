@@ -33,7 +33,7 @@ impl Transition {
     /// whichever server was the node. `None`: it did not see that.
     ///
     /// A node that was sealed before it restarted may have dropped entries that its clock
-    /// declared over. It has not if the clock was watched across the restart, or for as long as
+    /// declared over. It has not if the clock was watched since before the seal, or for as long as
     /// any lease lasts.
     pub fn watched(&mut self, name: &str, since: Option<Instant>) {
         if let Some(observation) = self.sights.get_mut(name) {
@@ -43,8 +43,13 @@ impl Transition {
 
     /// Records that the member `name` answered a request under this view, sent at `at`.
     pub fn served_at(&mut self, name: &str, at: Instant) {
-        let intact_at = &mut self.sights.entry(name.into()).or_default().intact_at;
-        *intact_at = Some(at).max(*intact_at);
+        let served_at = &mut self.sights.entry(name.into()).or_default().served_at;
+        *served_at = Some(at).max(*served_at);
+    }
+
+    /// Records that the [watch](Self::watched) of a node's clock began with a step.
+    pub fn saw_clock_step(&mut self, name: &str) {
+        self.sights.entry(name.into()).or_default().was_stepped = true;
     }
 
     /// Cancels the seals of these members at once, instead of after `max_ttl` (M10).

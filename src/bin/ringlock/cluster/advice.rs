@@ -6,10 +6,10 @@ use ringlock::proto::membership::new_start::{VoteOutlook, vote_outlook};
 use ringlock::proto::membership::topology::{Node, Topology};
 use ringlock::proto::membership::view::View;
 use ringlock::proto::quorum::majority;
-use ringlock::{Config, Init, NodeErrorKind};
+use ringlock::{Config, Init};
 use serde::Serialize;
 
-use super::{ClusterSnapshot, Seen, ServerReport, State, ViewState};
+use super::{ClusterSnapshot, Seen, State, ViewState};
 use crate::init_policy;
 
 const READMIT: &str = "ringlock readmit --wait";
@@ -99,18 +99,12 @@ impl ClusterSnapshot<'_> {
             && vote_outlook(view, status) == VoteOutlook::Votes
     }
 
-    /// Returns the `members` that are not known to answer.
+    /// Returns the `members` that do not answer.
     fn lost_among<'n>(&self, members: impl IntoIterator<Item = &'n Node>) -> Vec<String> {
-        let answers = |report: &ServerReport<'_>| {
-            let kind = report.error().map(ringlock::NodeError::kind);
-            !matches!(
-                kind,
-                Some(NodeErrorKind::Unreachable | NodeErrorKind::Timeout)
-            )
-        };
         let lost = members.into_iter().filter(|member| {
             let mut reports = self.server_reports.iter();
-            !reports.any(|it| it.is_of(member) && answers(it))
+            !reports.any(|it| it.is_of(member) && it.answers())
+                && !self.answering_unlisted.contains(&member.name)
         });
         lost.map(|member| member.name.clone()).collect()
     }

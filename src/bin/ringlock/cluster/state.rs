@@ -183,7 +183,7 @@ fn state(
         }
         NodeState::Absent if seen.is_sealed() => (
             State::Absent,
-            "it was sealed and has restarted: a router that ran meanwhile readmits it at once, any other after max_ttl".into(),
+            "it was sealed and has restarted: a router that has run since before the seal readmits it at once, any other after max_ttl".into(),
         ),
         NodeState::Absent => (
             State::Absent,
@@ -214,7 +214,10 @@ fn settling(left: Duration) -> String {
 
 fn sealed(name: &str, left: Option<Duration>) -> String {
     let expiry = left.map_or_else(String::new, |left| {
-        format!("; routers cancel the seal in {}", span(left))
+        format!(
+            "; a router that has run since the seal cancels it in {}",
+            span(left)
+        )
     });
     format!(
         "it grants nothing until its server has restarted{expiry}; `ringlock seal --undo {}` cancels it now",

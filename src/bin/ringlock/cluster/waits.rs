@@ -13,6 +13,9 @@ use super::{ClusterSnapshot, Seen, ServerReport};
 /// The mean time that a router lets pass before it proposes a readmission.
 const MEAN_PROPOSAL_DELAY: Duration = Duration::from_millis(500);
 
+/// A sealed node that has been back for longer has no router that may readmit it at once (M9).
+const SEALED_RETURN_DELAY: Duration = Duration::from_secs(1);
+
 impl ClusterSnapshot<'_> {
     /// Returns how long a member settles (M6). New nodes have settled when their change ends.
     pub(crate) fn settles_in(&self, seen: &Seen<'_>) -> Option<Duration> {
@@ -35,6 +38,10 @@ impl ClusterSnapshot<'_> {
             return self.bootstrap_ends_in();
         };
         let listed = view.nonce(view.index_of(&report.name)?);
+        let is_back = !seen.is_sealed() && is_whole(seen.status.nonce.as_deref()?, listed);
+        if is_back && age < SEALED_RETURN_DELAY {
+            return None;
+        }
         let wait = if is_whole(seen.status.nonce.as_deref()?, listed) {
             outwait(view.longest_ttl())
         } else {

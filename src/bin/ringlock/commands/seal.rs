@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use ringlock::proto::escape::shell_word;
-use ringlock::rebalancer::{Phase, Progress, RebalanceError};
+use ringlock::rebalancer::{Phase, Progress, RebalanceError, SealBlocker};
 use ringlock::{Config, parse_duration};
 use serde::Serialize;
 
@@ -27,7 +27,7 @@ use crate::progress::ProgressReporter;
 ///
 /// A sealed node grants and extends nothing. The command prints how soon the server must be
 /// back for its own leases to survive. The server needs its data: stop it with SHUTDOWN SAVE,
-/// or use an append-only file. Any router that ran during the restart readmits the node at once.
+/// or use an append-only file. Any router that has run since before the seal readmits the node at once.
 /// Without such a router the node waits for max_ttl, and without its data for
 /// max_ttl + view_lease.
 ///
@@ -45,6 +45,7 @@ pub(crate) struct Options {
     undo: bool,
 
     /// How long to wait for the other nodes in all, also for those that do not answer.
+    /// With several replicas it must exceed half of the ttl, and max_ttl after another restart.
     /// Without it, the command gives up only when a node has been silent or overdue for the
     /// --patience.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
@@ -287,7 +288,11 @@ async fn unsaved(report: &mut ServerReport<'_>) -> Option<String> {
 
 fn refused(error: RebalanceError) -> Failure {
     let failure = Failure::from(error.clone());
+    let is_watched = |(_, why): &(String, SealBlocker)| matches!(why, SealBlocker::Watched(_));
     match error {
+        RebalanceError::SealTimedOut { nodes } if nodes.iter().all(is_watched) => failure.next(
+            "do not stop the server; repeat the command with a longer --timeout: with several replicas, a seal first watches the nodes for half of the ttl, or for max_ttl after one was silent",
+        ),
         RebalanceError::Blocked { .. } | RebalanceError::SealTimedOut { .. } => failure.next(
             "do not stop the server; `ringlock status` shows what to do about these nodes; then repeat the command",
         ),
@@ -333,8 +338,8 @@ fn human(sealed: &Sealed) -> String {
     }
     let nodes: Vec<String> = sealed.nodes.iter().map(|node| shell_word(node)).collect();
     lines.push(format!(
-        "next: restart the server now; routers cancel the seal if it still runs in {}, and `ringlock seal --undo {}` does so at once\n\
-         a router that runs during the restart readmits the node at once; without one it waits for max_ttl",
+        "next: restart the server now; running routers cancel the seal if it still runs in {}, and `ringlock seal --undo {}` does so at once\n\
+         a router that is running already readmits the node at once; without one it waits for max_ttl",
         span(Duration::from_millis(sealed.lasts_ms)),
         nodes.join(" ")
     ));

@@ -45,7 +45,7 @@ pub(crate) struct ClockMonitor {
     hold: Option<ClockHold>,
     /// The same as `expected`, and when it was read last, of the incarnation before.
     before: Option<(i128, Instant)>,
-    /// Whether the incarnation has taken over the entries of the one before, by a seal.
+    /// Whether the incarnation may have taken over the entries of the one before.
     keeps_entries: bool,
     /// Since when no step was seen, over all incarnations.
     watched_since: Option<Instant>,

@@ -6,6 +6,7 @@ use std::io;
 use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Sleep;
@@ -26,7 +27,6 @@ use crate::node::redis::pipeline::identity_check::{Checks, Count, ReplyTrust};
 use crate::node::redis::pipeline::state::Pipeline;
 use crate::node::redis::pipeline::writer::{Writer, is_absent};
 use crate::node::redis::resp::parser::{Malformed, take_push};
-use crate::proto::membership::seal::has_lineage;
 use crate::proto::node::message::{NodeError, NodeErrorKind, NodeStatus};
 use crate::proto::time::{Instant, outwait};
 use crate::telemetry::events;
@@ -161,13 +161,18 @@ impl<'a> ConnectionReader<'a> {
         if is_doubtful {
             reader.trust.doubt(None, 0);
         }
-        let was_sealed = reader.status.nonce.as_deref().is_some_and(has_lineage);
-        (reader.clock_monitor).belongs_to(&reader.dialect.incarnation, was_sealed);
+        // A server with state may serve its entries without a wait: after a seal or a re-stamp.
+        let keeps_entries = reader.status.nonce.is_some();
+        (reader.clock_monitor).belongs_to(&reader.dialect.incarnation, keeps_entries);
         reader.read_clock(asked_at, time);
         pipeline.set_wall_clock(asked_at, time);
         // C9: a durable server would serve at once without a seal, so it does with one.
         let watched_since = reader.clock_monitor.watched_since();
-        pipeline.set_clock_watched_since(is_durable.then_some(ALWAYS).or(watched_since));
+        pipeline.set_clock_watched_since(
+            (is_durable && reader.clock_monitor.hold().is_none())
+                .then_some(ALWAYS)
+                .or(watched_since),
+        );
         writer.clock_hold = reader.clock_monitor.hold();
         pipeline.connected(writer, server);
         let error = reader.pump(receiver, sender).await;
@@ -412,6 +417,7 @@ impl<'a> ConnectionReader<'a> {
         {
             Verdict::Steady => {}
             Verdict::Ahead(step) => {
+                (self.pipeline.was_clock_stepped).store(true, Ordering::Relaxed);
                 let since = self.clock_monitor.watched_since();
                 self.pipeline.set_clock_watched_since(since);
                 events::clock_stepped(node, step, outwait(longest_ttl));

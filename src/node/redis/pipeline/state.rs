@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -47,6 +47,8 @@ pub(crate) struct Pipeline {
     /// Since when the server's clock has not been stepped ahead, in nanoseconds; 0 until it
     /// has answered.
     clock_watched_since: AtomicU64,
+    /// Whether a step of the server's clock was ever seen.
+    pub(crate) was_clock_stepped: AtomicBool,
     meter: PipelineMeter,
     origin: ProcessOrigin,
 }

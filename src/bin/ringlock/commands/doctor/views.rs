@@ -70,7 +70,9 @@ fn without_view(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Re
     }
     let mut seen = (snapshot.server_reports.iter()).filter_map(|it| it.seen.as_ref().ok());
     let is_used = seen.any(|seen| seen.status.nonce.is_some());
-    let unlisted = snapshot.unlisted_stored_members().join(", ");
+    let unlisted = snapshot.unlisted_members().into_iter();
+    let unlisted = unlisted.map(|member| format!("{} ({})", member.name, member.address));
+    let unlisted = unlisted.collect::<Vec<_>>().join(", ");
     match config.router.init {
             _ if !is_any_reached => {}
             _ if !unlisted.is_empty() => report.fail(
