@@ -150,6 +150,12 @@ pub trait Node: fmt::Debug + Send + Sync {
         Box::pin(std::future::ready(Ok(None)))
     }
 
+    /// Returns why the user may not lock keys on this node, if the server says so.
+    #[doc(hidden)]
+    fn lock_denial(&self) -> BoxFuture<'_, Option<NodeError>> {
+        Box::pin(std::future::ready(None))
+    }
+
     /// The time since the beginning of 1970 by the node's clock, where it is known.
     fn wall_clock(&self) -> Option<Duration> {
         None

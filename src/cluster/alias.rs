@@ -197,6 +197,10 @@ impl Node for AliasedNode {
         self.current().state_age(state)
     }
 
+    fn lock_denial(&self) -> BoxFuture<'_, Option<NodeError>> {
+        self.current().lock_denial()
+    }
+
     fn wall_clock(&self) -> Option<Duration> {
         self.current().wall_clock()
     }

@@ -120,6 +120,17 @@ impl RedisNode {
         Ok(Self::start(&node.name, address, options))
     }
 
+    /// Asks the server a question on a connection of its own.
+    async fn ask<T>(
+        &self,
+        question: impl AsyncFnOnce(&mut Exchange<'_>) -> Result<T, NodeError>,
+    ) -> Result<T, NodeError> {
+        let attempt = Attempt::until(clock::now() + QUESTION_TIMEOUT);
+        let answer = async { question(&mut Exchange::open(&self.address, &attempt).await?).await };
+        let answer = attempt.limit(answer).await;
+        answer.unwrap_or_else(|| Err(attempt.late(&self.address)))
+    }
+
     /// Replaces the connection as soon as the address leads to another server. A former primary
     /// keeps its connections for some seconds after a failover. Never completes.
     async fn follow_failovers(&self) {
@@ -233,15 +244,17 @@ impl Node for RedisNode {
                 NodeState::Absent => return Ok(None),
             };
             let namespace = self.options.clone().named_at(&self.address).namespace;
-            let attempt = Attempt::until(clock::now() + QUESTION_TIMEOUT);
-            let question = async {
-                let mut exchange = Exchange::open(&self.address, &attempt).await?;
-                exchange
-                    .age_of(format!("{namespace}!m").as_bytes(), time)
-                    .await
-            };
-            let answer = attempt.limit(question).await;
-            answer.unwrap_or_else(|| Err(attempt.late(&self.address)))
+            let member = format!("{namespace}!m").into_bytes();
+            self.ask(async |server| server.age_of(&member, time).await)
+                .await
+        })
+    }
+
+    fn lock_denial(&self) -> BoxFuture<'_, Option<NodeError>> {
+        Box::pin(async move {
+            let prefix = self.options.clone().named_at(&self.address).key_prefix;
+            let answer = self.ask(async |server| server.lock_denial(prefix.as_bytes()).await);
+            answer.await.ok().flatten()
         })
     }
 

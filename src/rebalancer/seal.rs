@@ -133,6 +133,7 @@ impl Rebalancer {
                 match next_seal_step(view, &targets, &reports, Ballot { round, proposer }) {
                     SealStep::Done(age) => return Ok(self.sealed(view, &targets, age)),
                     SealStep::Seal(seal) => {
+                        check_rights(&view_nodes, &targets).await?;
                         let (age, began) = (seal.sealed_for(), clock::now());
                         let Some(node) = run_round(seal, &view_nodes, &mut round).await? else {
                             // This router, too, must watch for a failover.
@@ -152,7 +153,9 @@ impl Rebalancer {
                     }
                     SealStep::Unseal => {
                         let unseal = self.unseal(names.clone(), &mut progress);
-                        if let Some(done) = clock::within(wait.deadline, unseal).await {
+                        if snapshot.can_vote(view)
+                            && let Some(done) = clock::within(wait.deadline, unseal).await
+                        {
                             done?;
                             continue;
                         }
@@ -183,7 +186,8 @@ impl Rebalancer {
     ///
     /// # Errors
     /// [`RebalanceError::UnknownNode`]. [`Blocked`](RebalanceError::Blocked): a node does not
-    /// answer. [`TooFewVotes`](RebalanceError::TooFewVotes).
+    /// answer. [`TooFewVotes`](RebalanceError::TooFewVotes): the other members that answer are no
+    /// majority, and the seals stay.
     /// [`Cluster`](RebalanceError::Cluster).
     ///
     /// # Cancel safety
@@ -195,6 +199,15 @@ impl Rebalancer {
     ) -> Result<Report, RebalanceError> {
         let nodes: BTreeSet<String> = nodes.into_iter().collect();
         let view_nodes = self.with_members(&nodes).await?;
+        let snapshot = ClusterSnapshot::of(view_nodes.handles()).await;
+        let (view, causes) = (&view_nodes.view, snapshot.silent().to_vec());
+        if !snapshot.can_vote(view) && !causes.is_empty() {
+            return Err(RebalanceError::TooFewVotes {
+                voted: snapshot.voters(view),
+                needed: majority(view.deciders().len()),
+                causes,
+            });
+        }
         Executor::new(self, &view_nodes, Goal::Keep, BTreeSet::new(), Vec::new())
             .unsealing(nodes)
             .run(progress)
@@ -265,6 +278,25 @@ async fn reports(
         })
     };
     join_all(handles.iter().zip(&snapshot.statuses).map(report)).await
+}
+
+/// Refuses a seal if the user may lock keys on a target, and not on a member that must stand in
+/// for it. A user who is denied everywhere has narrower key patterns than the probe can match.
+async fn check_rights(view_nodes: &ViewNodes, targets: &[NodeIndex]) -> Result<(), Error> {
+    if !view_nodes.view.has_quorums() {
+        return Ok(());
+    }
+    let handles = view_nodes.handles();
+    let denials = join_all(handles.iter().map(|handle| handle.node.lock_denial())).await;
+    let has_locks = targets.iter().any(|node| denials[node.get()].is_none());
+    let members = handles.iter().zip(denials).zip(0..);
+    let mut others =
+        members.filter(|(_, node)| has_locks && !targets.contains(&NodeIndex::new(*node)));
+    let denied = others.find_map(|((handle, denial), _)| Some((Arc::clone(&handle.name), denial?)));
+    denied.map_or(Ok(()), |(node, error)| {
+        let cause = Cause::Failed(error);
+        Err(Error::Node(NodeCause { node, cause }))
+    })
 }
 
 /// Runs a round. Returns the name of a node at which it failed, and then raises `next_round`

@@ -128,3 +128,32 @@ fn the_commands_that_it_prints_work_as_printed() {
     let (_, status) = testbed.both(&["status"], 4);
     assert_eq!(status["if_lost"], serde_json::json!(["ringlock drain c"]));
 }
+
+#[test]
+fn a_node_on_which_the_user_may_not_lock_stops_a_seal() {
+    let testbed = Testbed::new(3, 3);
+    testbed.init();
+    for rights in [&["-pexpire"][..], &["+pexpire", "resetkeys", "~ringlock!*"]] {
+        let mut deny = redis::cmd("ACL");
+        deny.arg("SETUSER").arg("default").arg(rights);
+        deny.exec(&mut testbed.servers[1].client()).unwrap();
+        for (command, code) in [(&["seal", "a"][..], 3), (&["status"], 4), (&["doctor"], 4)] {
+            let run = testbed.run(command);
+            assert_eq!(run.code, code, "{rights:?}: {run:?}");
+        }
+    }
+}
+
+#[test]
+fn a_seal_stays_while_the_others_cannot_vote() {
+    let mut testbed = testbed(&["--save", ""]);
+    assert_eq!(testbed.run(&["seal", "a"]).code, 0);
+    testbed.servers[1].kill();
+    let run = testbed.run(&["seal", "--undo", "a"]);
+    assert!(
+        run.code == 3 && run.stderr.contains("1 nodes voted"),
+        "{run:?}"
+    );
+    let (_, status) = testbed.both(&["status"], 4);
+    assert_eq!(status["nodes"][0]["state"], "sealed");
+}

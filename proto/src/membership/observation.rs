@@ -55,7 +55,7 @@ impl NodeObservation {
         self.has_refused = false;
     }
 
-    /// Returns true if no step of the clock can have ended the entries of a node that was sealed:
+    /// Returns true if the restart of a sealed node has hidden no step of its clock:
     /// its server has not restarted, or this process has watched the clock since before the seal
     /// and has never seen a step (M9).
     pub(super) fn has_spanned_restart(&self) -> bool {

@@ -194,6 +194,7 @@ async fn inspect(server: &Server) -> Result<Seen<'_>, NodeError> {
         NodeState::Absent => (None, None),
     };
     let refusal = look.refusal().await?;
+    let lock_denial = look.lock_denial().await?;
     Ok(Seen {
         look,
         facts,
@@ -202,6 +203,7 @@ async fn inspect(server: &Server) -> Result<Seen<'_>, NodeError> {
         served_for,
         quarantined_for,
         refusal,
+        lock_denial,
     })
 }
 
@@ -276,6 +278,8 @@ pub(crate) struct Seen<'a> {
     quarantined_for: Option<Duration>,
     /// Why the server accepts no writes at the moment.
     refusal: Option<NodeError>,
+    /// Why the user may not lock a key with the prefix.
+    pub(crate) lock_denial: Option<NodeError>,
 }
 
 impl Seen<'_> {

@@ -14,7 +14,7 @@ use crate::output::{Output, millis, span};
 pub(crate) const RENEWING: &str =
     "leases that are kept alive are extended on the nodes that are back";
 
-const QUARANTINE: &str = "nodes that lost their data wait until old locks have expired";
+const QUARANTINE: &str = "nodes wait for their readmission";
 
 /// Reports progress.
 #[derive(Debug)]

@@ -379,6 +379,19 @@ impl Inspector<'_> {
         Ok(refusal.map(|error| error.explain()))
     }
 
+    /// Why the user may not lock keys with the configured prefix. Nothing is written.
+    ///
+    /// # Errors
+    /// As [`facts`](Self::facts).
+    ///
+    /// # Cancel safety
+    /// A dropped call changes nothing on the server.
+    pub async fn lock_denial(&mut self) -> Result<Option<NodeError>, NodeError> {
+        let prefix = self.server.key_prefix();
+        self.with(async |exchange| exchange.lock_denial(prefix).await)
+            .await
+    }
+
     /// A setting of the server; `None`: the server has none of that name.
     ///
     /// # Errors

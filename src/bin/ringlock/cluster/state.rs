@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use console::style;
-use ringlock::NodeErrorKind;
 use ringlock::proto::escape::shell_word;
 use ringlock::proto::membership::identity::identifies;
 use ringlock::proto::membership::view::View;
 use ringlock::proto::node::message::NodeState;
+use ringlock::{NodeError, NodeErrorKind};
 use serde::Serialize;
 
 use super::{ClusterSnapshot, Seen, ServerReport};
@@ -108,6 +108,12 @@ impl ClusterSnapshot<'_> {
                         {
                             found.1 = Some(wrong_address(server_report, address));
                         }
+                        if let Some(denial) = self
+                            .uneven_denial(seen)
+                            .filter(|_| found.0 == State::Serving)
+                        {
+                            found = (State::Refusing, Some(denial.to_string()));
+                        }
                         match left.filter(|_| found.0 == State::Serving) {
                             Some(left) => (State::Settling, Some(settling(left))),
                             None => found,
@@ -119,11 +125,24 @@ impl ClusterSnapshot<'_> {
                             NodeErrorKind::Unsuitable => State::Unsuitable,
                             _ => State::Unreachable,
                         };
-                        (state, Some(error.to_string()))
+                        let has_left = !self.is_member(&server_report.name);
+                        let advice = if has_left {
+                            "; it has left the cluster: remove it from the configuration"
+                        } else {
+                            ""
+                        };
+                        (state, Some(format!("{error}{advice}")))
                     }
                 },
             );
         states.collect()
+    }
+
+    /// Returns why the user may not lock keys on this server, although it may on another. A user
+    /// who is denied everywhere may be one that only monitors the cluster.
+    fn uneven_denial<'s>(&self, seen: &'s Seen<'_>) -> Option<&'s NodeError> {
+        let mut all = (self.server_reports.iter()).filter_map(|it| it.seen.as_ref().ok());
+        (seen.lock_denial.as_ref()).filter(|_| all.any(|other| other.lock_denial.is_none()))
     }
 
     /// Returns the view's address for a node, if the node is configured at another address and
@@ -220,7 +239,7 @@ fn sealed(name: &str, left: Option<Duration>) -> String {
         )
     });
     format!(
-        "it grants nothing until its server has restarted{expiry}; `ringlock seal --undo {}` cancels it now",
+        "it grants nothing until its server has restarted{expiry}; `ringlock seal --undo {}` cancels it now, if the other nodes that serve are a majority",
         shell_word(name)
     )
 }

@@ -97,7 +97,7 @@ pub(crate) async fn run(
         ));
     }
     if let Some(left) = options.left_without_view(&config).await? {
-        outwait_abandoned(&left, output).await?;
+        wait_for_earlier_locks(&left, output).await?;
         // A router may have stored its view on the servers meanwhile.
         if let Some(left) = options.left_without_view(&config).await? {
             return init::start(left, output).await;
@@ -140,7 +140,7 @@ pub(crate) async fn run(
 }
 
 /// Waits before a new cluster starts on the nodes of `left`, none of which remembers a view.
-async fn outwait_abandoned(left: &Config, output: Output) -> Result<(), Failure> {
+async fn wait_for_earlier_locks(left: &Config, output: Output) -> Result<(), Failure> {
     // F1: the abandoned nodes may have granted locks until now, whatever the others can show.
     let wait = outwait(left.router.max_ttl + left.router.view_lease);
     output.note(&format!(

@@ -33,7 +33,8 @@ const LOOK_AGAIN: Duration = Duration::from_millis(500);
 /// RINGLOCK_INIT is never. If no server remembers the cluster, that needs a configuration file.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// The nodes; every member if none is named.
+    /// The nodes; every member if none is named. --wait waits for a server that does not
+    /// answer only if its node is named.
     #[arg(value_name = "NODE")]
     nodes: Vec<String>,
 
@@ -166,7 +167,7 @@ fn still_out(error: RebalanceError, router: &Router) -> Failure {
             let nodes = nodes.map(|(name, obstacle)| format!("node {name} {obstacle}"));
             let message = nodes.collect::<Vec<_>>().join("; ");
             Failure::new(Exit::Failed, message)
-                .next("start it and repeat the command, or take it out with `ringlock drain`")
+                .next("start it and repeat the command, or, if it is lost for good, run the commands that `ringlock status` prints")
         }
         error => stuck(error, router),
     }

@@ -98,15 +98,13 @@ impl Exchange<'_> {
     }
 }
 
-/// Returns true if the server shows that it has kept all its keys and has received no other
-/// server's data since its start.
+/// Returns true if the server shows that it has kept all its keys and has not been a replica
+/// since its start.
 fn never_replicated(identity: &Identity, counts: &[u8]) -> bool {
-    // A Redis Cluster changes roles without a command, and Redis 6.2 does not count these bytes.
-    let has_received_nothing = match identity.fact("total_net_repl_input_bytes") {
-        Some(bytes) => bytes == "0",
-        None => identity.mode() == Some("standalone"),
-    };
-    has_received_nothing
+    // A Redis Cluster demotes a server without a command, and a replica that never got a link has
+    // received nothing either: its state is from before another server was the node.
+    identity.mode() == Some("standalone")
+        && (identity.fact("total_net_repl_input_bytes")).is_none_or(|bytes| bytes == "0")
         && identity.fact("evicted_keys") == Some("0")
         && has_run_none(counts, &REPLACES)
 }
@@ -175,8 +173,10 @@ mod tests {
         let with = |fact: &str| format!("{FACTS}{fact}\r\n");
         let (standalone, cluster) = (with("redis_mode:standalone"), with("redis_mode:cluster"));
         assert!(holds(&standalone, COUNTS) && !holds(&cluster, COUNTS));
-        assert!(holds(&with("total_net_repl_input_bytes:0"), COUNTS));
-        assert!(!holds(&with("total_net_repl_input_bytes:9"), COUNTS));
+        let received = |facts: &str, bytes| format!("{facts}total_net_repl_input_bytes:{bytes}");
+        assert!(holds(&received(&standalone, 0), COUNTS));
+        assert!(!holds(&received(&standalone, 9), COUNTS));
+        assert!(!holds(&received(&cluster, 0), COUNTS));
         assert!(!holds(&standalone.replace("keys:0", "keys:1"), COUNTS));
         assert!(!holds(&standalone, ""));
         for name in REPLACES {

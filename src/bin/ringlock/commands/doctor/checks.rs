@@ -82,6 +82,11 @@ pub(crate) async fn processor(report: &mut Report) {
 
 /// Checks every server by itself.
 pub(crate) async fn servers(snapshot: &mut ClusterSnapshot<'_>, report: &mut Report) {
+    let prefix = snapshot
+        .view
+        .as_ref()
+        .and_then(|it| it.topology().key_prefix());
+    let has_key_prefix = prefix.is_some_and(|prefix| !prefix.is_empty());
     for server_report in &mut snapshot.server_reports {
         if !is_reached(server_report, report) {
             continue;
@@ -108,7 +113,14 @@ pub(crate) async fn servers(snapshot: &mut ClusterSnapshot<'_>, report: &mut Rep
         match seen.look.try_writes().await {
             // The check of its role reports this.
             Err(error) if error.kind() == NodeErrorKind::Unsuitable => {}
-            Ok(()) => report.ok("writes", Some(name), "the server takes ringlock's writes"),
+            // Without a prefix, the user's patterns name the application's keys.
+            Ok(()) => match seen.lock_denial.as_ref().filter(|_| has_key_prefix) {
+                None => report.ok("writes", Some(name), "the server takes ringlock's writes"),
+                Some(denial) => {
+                    let remedy = "allow the user the commands and key patterns that the guide lists under servers";
+                    report.fail("writes", Some(name), denial.to_string(), remedy);
+                }
+            },
             Err(error) => {
                 let remedy = "let the server accept writes, and allow the user the commands that the guide lists under servers";
                 report.fail("writes", Some(name), error.to_string(), remedy);
