@@ -182,7 +182,7 @@ fn a_node_is_readmitted_where_nothing_runs_for_long() {
         0,
         "that one is not out"
     );
-    let run = testbed.interrupt(&["readmit", "--wait"], "lost their data");
+    let run = testbed.interrupt(&["readmit", "--wait"], "wait for their readmission");
     assert_eq!(run.code, 130, "{run:?}");
     let run = testbed.run(&["readmit", "--wait", "b"]);
     assert_eq!(run.code, 0, "{run:?}");

@@ -659,12 +659,25 @@ async fn fences_grow_over_a_restart_of_everything() {
 async fn a_router_that_remembers_raises_a_cluster_that_was_started_below() {
     for arm in ARMS {
         let mut cluster = Cluster::start(arm, 3);
-        let running = cluster.router(3).await;
+        // The running router has its own runtime, which is blocked until the other one has
+        // started the cluster. Otherwise it could act first.
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        let runtime = builder.worker_threads(1).enable_all().build().unwrap();
+        let connect = cluster.builder().replicas(3).connect();
+        let running = runtime.spawn(connect).await.unwrap().unwrap();
         let before = running.acquire(KEY).await.unwrap().fence();
+        let (blocked, is_blocked) = tokio::sync::oneshot::channel();
+        let (resume, is_resumed) = std::sync::mpsc::channel();
+        runtime.spawn(async move {
+            blocked.send(()).unwrap();
+            is_resumed.recv()
+        });
+        is_blocked.await.unwrap();
         cluster.nodes.iter_mut().for_each(TestNode::wipe);
         let fresh = cluster.router(3).await;
         let served = fresh.route(KEY).unwrap().view;
         assert_ne!(served, running.route(KEY).unwrap().view);
+        resume.send(()).unwrap();
         for router in [&running, &fresh] {
             acquire_until(router, KEY, "above the fences of before", |outcome| {
                 let guard = outcome.map_err(|error| format!("{error:#}"))?;
@@ -675,6 +688,7 @@ async fn a_router_that_remembers_raises_a_cluster_that_was_started_below() {
         }
         let views = [&running, &fresh].map(|router| router.view().id());
         assert_eq!(views[0], views[1], "{arm:?}");
+        runtime.shutdown_background();
     }
 }
 
