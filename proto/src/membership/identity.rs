@@ -44,7 +44,7 @@ pub fn vouches_for(status: &NodeStatus, view: &View) -> bool {
 
 /// Returns the first member of `view` that the server [`identifies`] itself as.
 pub fn identify(view: &View, status: &NodeStatus) -> Option<NodeIndex> {
-    let mut members = (0..view.len()).map(|node| NodeIndex::new(node as u16));
+    let mut members = view.indices();
     members.find(|&node| identifies(view, node, status))
 }
 

@@ -86,7 +86,7 @@ pub fn next_seal_step(
     reports: &[Option<MemberReport>],
     ballot: Ballot,
 ) -> SealStep {
-    let members = (0..view.len()).map(|node| NodeIndex::new(node as u16));
+    let members = view.indices();
     let serves = |report: &&MemberReport| report.status.served().is_some();
     let ages = || reports.iter().flatten().filter(serves).map(|it| it.age);
     let (mut blockers, mut sealed_for) = (Vec::new(), Duration::ZERO);

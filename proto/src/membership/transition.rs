@@ -425,7 +425,7 @@ impl Transition {
 
     /// Members that do not serve the view, each with the reason.
     pub fn out(&self) -> Vec<(String, Obstacle)> {
-        let members = (0..self.view.len()).map(|node| NodeIndex::new(node as u16));
+        let members = self.view.indices();
         self.obstacles(members, self.view.id().epoch)
     }
 

@@ -288,6 +288,11 @@ impl View {
         self.members.iter().map(pair).collect()
     }
 
+    /// Returns the index of every member.
+    pub(crate) fn indices(&self) -> impl Iterator<Item = NodeIndex> + use<> {
+        (0..self.len()).map(|node| NodeIndex::new(node as u16))
+    }
+
     /// The number of members.
     pub fn len(&self) -> usize {
         self.members.len()

@@ -80,7 +80,7 @@ impl Transition {
     /// Returns the members that lost their data or are sealed, each with the earliest time of
     /// its readmission.
     pub fn returning(&self) -> impl Iterator<Item = (&str, Instant)> {
-        self.members().filter_map(|node| {
+        self.view.indices().filter_map(|node| {
             let name = self.view.member(node).name.as_str();
             let (_, since) = self.sights.get(name)?.quarantined.as_ref()?;
             match self.next_return_step(node)? {
@@ -88,10 +88,6 @@ impl Transition {
                 Return::Exclude | Return::Admit(None) => Some((name, self.after_exclusion(*since))),
             }
         })
-    }
-
-    fn members(&self) -> impl Iterator<Item = NodeIndex> + use<> {
-        (0..self.view.len()).map(|node| NodeIndex::new(node as u16))
     }
 
     /// Returns the nonces that the next view should list instead, each with the time from
@@ -110,7 +106,7 @@ impl Transition {
             };
             Some((name.clone(), change))
         };
-        self.members().filter_map(change).collect()
+        self.view.indices().filter_map(change).collect()
     }
 
     fn next_return_step(&self, node: NodeIndex) -> Option<Return> {
@@ -150,7 +146,7 @@ impl Transition {
 
     /// Starts the wait of each excluded node whose placeholder a majority now serves.
     pub(super) fn record_exclusions(&mut self, now: Instant) {
-        for node in self.members() {
+        for node in self.view.indices() {
             let listed = self.view.nonce(node);
             if excluded_at(listed).is_some_and(|epoch| self.has_majority_reached(epoch)) {
                 let name = self.view.member(node).name.clone();
