@@ -40,9 +40,8 @@ fi
 say "build"
 # What only pays for later edits slows a first build.
 export CARGO_INCREMENTAL=0
-# The checks of the architecture, the simulation and the torture test are in scripts/check.sh.
-computed=(--lib --bin ringlock --test edges --test golden --test properties --test examples --test fork --test released)
-"${all[@]}" --no-run "${computed[@]}" --examples --bins --test api --test cluster --test redis --test cli --test documents --test fairness
+# Without a list of targets: only then are the examples and the programs built that tests start.
+"${all[@]}" --no-run
 [ "${1:-}" != build ] || exit 0
 
 logs=$(mktemp -d)
@@ -80,8 +79,11 @@ trap ended EXIT
 
 # The parts take about as long as each other. All but the first wait most of their time.
 # None is niced: beside other work, it would get no processor at all.
+# The architecture checks, the simulation, the torture test, the model checker and the examples in
+# the documentation are in scripts/check.sh.
 computing() {
-  RUST_TEST_THREADS=3 "${all[@]}" "${computed[@]}"
+  RUST_TEST_THREADS=3 "${all[@]}" --lib --bin ringlock --test edges --test golden --test properties \
+    --test examples --test fork --test released
   # Lists the commands of the guide that it ran.
   "${all[@]}" --test documents -- --nocapture --skip readme::
 }
@@ -101,7 +103,7 @@ program() {
 }
 
 parts=(computing library clusters servers program)
-say "tests, side by side for about two minutes: ${parts[*]}"
+say "tests, side by side for about three minutes: ${parts[*]}"
 export RUST_TEST_THREADS=$waiting
 for part in "${parts[@]}"; do beside "$part"; done
 joined "${parts[@]}"

@@ -832,9 +832,7 @@ fn the_checks_find_what_they_are_made_for() {
 #[test]
 fn every_program_of_tests_is_run() {
     let scripts = read("scripts/test.sh").unwrap() + &read("scripts/check.sh").unwrap();
-    // A name may end a shell array.
-    let words = scripts.split_whitespace();
-    let words: Vec<&str> = words.map(|word| word.trim_end_matches(')')).collect();
+    let words: Vec<&str> = scripts.split_whitespace().collect();
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     for folder in [
         "tests",

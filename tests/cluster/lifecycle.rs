@@ -15,6 +15,8 @@ use ringlock_test_support::{
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::paused_router::RouterRuntime;
+
 /// Longer than anything may take on a busy machine.
 const PROMPTLY: Duration = Duration::from_secs(10);
 
@@ -659,25 +661,14 @@ async fn fences_grow_over_a_restart_of_everything() {
 async fn a_router_that_remembers_raises_a_cluster_that_was_started_below() {
     for arm in ARMS {
         let mut cluster = Cluster::start(arm, 3);
-        // The running router has its own runtime, which is blocked until the other one has
-        // started the cluster. Otherwise it could act first.
-        let mut builder = tokio::runtime::Builder::new_multi_thread();
-        let runtime = builder.worker_threads(1).enable_all().build().unwrap();
-        let connect = cluster.builder().replicas(3).connect();
-        let running = runtime.spawn(connect).await.unwrap().unwrap();
+        let (runtime, running) = RouterRuntime::connect(cluster.builder().replicas(3)).await;
         let before = running.acquire(KEY).await.unwrap().fence();
-        let (blocked, is_blocked) = tokio::sync::oneshot::channel();
-        let (resume, is_resumed) = std::sync::mpsc::channel();
-        runtime.spawn(async move {
-            blocked.send(()).unwrap();
-            is_resumed.recv()
-        });
-        is_blocked.await.unwrap();
+        let pause = runtime.pause().await;
         cluster.nodes.iter_mut().for_each(TestNode::wipe);
         let fresh = cluster.router(3).await;
         let served = fresh.route(KEY).unwrap().view;
         assert_ne!(served, running.route(KEY).unwrap().view);
-        resume.send(()).unwrap();
+        drop(pause);
         for router in [&running, &fresh] {
             acquire_until(router, KEY, "above the fences of before", |outcome| {
                 let guard = outcome.map_err(|error| format!("{error:#}"))?;
@@ -688,7 +679,6 @@ async fn a_router_that_remembers_raises_a_cluster_that_was_started_below() {
         }
         let views = [&running, &fresh].map(|router| router.view().id());
         assert_eq!(views[0], views[1], "{arm:?}");
-        runtime.shutdown_background();
     }
 }
 
@@ -699,8 +689,9 @@ async fn a_router_that_remembers_raises_a_cluster_that_was_started_below() {
 async fn a_view_of_another_cluster_is_not_followed() {
     for arm in ARMS {
         let mut cluster = Cluster::start(arm, 3);
-        let router = cluster.router(1).await;
+        let (runtime, router) = RouterRuntime::connect(cluster.builder().replicas(1)).await;
         let view = router.route(KEY).unwrap().view;
+        let pause = runtime.pause().await;
         cluster.nodes[1].wipe();
         let stranger = match &cluster.nodes[1] {
             TestNode::Memory(node) => Router::builder().memory_node(node.clone()),
@@ -713,6 +704,7 @@ async fn a_view_of_another_cluster_is_not_followed() {
         let far = View::stable(first.epoch + 99, far.topology().clone(), &far.nonces()).unwrap();
         let adopted = adopt(&cluster.nodes[1], &far, &status.nonce.unwrap()).await;
         assert_eq!(adopted, Reply::Done);
+        drop(pause);
 
         let key = keys_of(&router, 1).next().unwrap();
         assert!(!router.try_acquire(&key).await.unwrap_err().is_contention());
