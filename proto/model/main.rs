@@ -29,6 +29,7 @@
 //! * `restarts`: nodes that an operator restarts one after the other
 //! * `sealed`: nodes that are sealed before that
 //! * `sealers`: callers that seal nodes at the same time, a world of their own
+//! * `wait_queue`: the order of waiting processes, a model of its own
 //! * `graced`: worlds in which nobody gets the key for a while after a lapse
 //! * `hasty`: worlds in which a lease ends amid an extend
 //! * `wider`: the same within wider bounds, on demand
@@ -80,6 +81,7 @@ mod starter;
 mod steps;
 mod transfer;
 mod transferred;
+mod wait_queue;
 mod wider;
 mod world;
 

@@ -3,3 +3,4 @@
 pub mod evictions;
 pub mod lock_table;
 pub mod message;
+pub mod wait_queue;
