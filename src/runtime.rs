@@ -11,5 +11,6 @@ pub(crate) mod lateness;
 pub(crate) mod lifecycle;
 pub(crate) mod origin;
 pub(crate) mod random;
+pub(crate) mod shrink;
 pub(crate) mod stripes;
 pub(crate) mod task;

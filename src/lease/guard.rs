@@ -117,7 +117,7 @@ impl Guard {
         }
         // Readers give up their place in the queue when another process wants the key.
         if !is_queued || self.is_shared() {
-            self.leases.unqueued.add(&self.lease);
+            self.leases.add_unqueued(&self.lease);
         }
         self.lease.keep();
     }
@@ -360,7 +360,7 @@ impl Guard {
     /// Like [`extend`](Self::extend).
     pub async fn downgrade(&self) -> Result<(), Error> {
         self.life().check_tasks()?;
-        self.leases.unqueued.add(&self.lease);
+        self.leases.add_unqueued(&self.lease);
         self.lease.sharing.begin();
         let extended = self.extend().await;
         self.lease.leave_queue();

@@ -1,9 +1,10 @@
 //! The state that all leases of one router share.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use crate::clock;
 use crate::cluster::membership::Membership;
 use crate::cluster::nodes::ViewNodes;
 use crate::config::retain::RetainRules;
@@ -13,13 +14,18 @@ use crate::lease::context::LeaseContext;
 use crate::lease::local_queue::LocalQueue;
 use crate::lease::readers::SharedKeys;
 use crate::lease::retained::idle::IdleLeases;
+use crate::lease::scheduler::Due;
 use crate::lease::state::Lease;
 use crate::lease::unqueued::Unqueued;
 use crate::proto::lease::{IntoKey, Key, KeyError, TokenLabel, Ttl};
+use crate::proto::time::Instant;
 use crate::runtime::lifecycle::Lifecycle;
 use crate::runtime::stripes::Striped;
 use crate::runtime::task;
 use crate::telemetry::stats::Counters;
+
+/// How often dropped permits and shared leases are freed while there are many.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The state that all leases of one router share. The router's handles, its calls
 /// and its guards own it. Dropping it ends the router's tasks and closes its nodes.
@@ -108,6 +114,16 @@ impl Leases {
         Ok(key)
     }
 
+    /// Records a held lease that no local queue knows.
+    pub(super) fn add_unqueued(self: &Arc<Self>, lease: &Arc<Lease>) {
+        if self.unqueued.add(lease) {
+            let sweep = Arc::new(Sweep(Arc::downgrade(self)));
+            self.context
+                .scheduler
+                .schedule(sweep, clock::now() + SWEEP_INTERVAL);
+        }
+    }
+
     /// Refuses new calls. Leases continue, except those that no caller holds.
     pub(crate) fn shut(&self) {
         self.lifecycle().shut();
@@ -131,6 +147,19 @@ impl Leases {
     fn wake_all(&self) {
         self.queues.close();
         self.nodes().left.notify_waiters();
+    }
+}
+
+/// Returns the memory of dropped permits and shared leases after a burst.
+#[derive(Debug)]
+struct Sweep(Weak<Leases>);
+
+impl Due for Sweep {
+    fn run(self: Arc<Self>, now: Instant) -> Option<Instant> {
+        let leases = self.0.upgrade()?;
+        let is_needed_again = leases.unqueued.sweep();
+        leases.shared_keys.purge();
+        is_needed_again.then(|| now + SWEEP_INTERVAL)
     }
 }
 

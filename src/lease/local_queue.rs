@@ -33,6 +33,7 @@ use crate::lease::streak::{RecentStreaks, Streak};
 use crate::proto::lease::Key;
 use crate::proto::time::Instant;
 use crate::runtime::given_hash::GivenHash;
+use crate::runtime::shrink::shrink_if_sparse;
 use crate::telemetry::stats::Counters;
 
 /// The number of locks over which the keys are spread.
@@ -389,6 +390,7 @@ impl<H: Expires> LocalQueue<H> {
                     queue.keep_idle(idle);
                 } else {
                     entry.remove();
+                    shrink_if_sparse(queues);
                     streaks.keep(place.short(), streak, now);
                 }
                 return;

@@ -14,6 +14,7 @@ use crate::lease::streak::interest;
 use crate::node::{Interest, Node};
 use crate::proto::lease::{Key, Ttl};
 use crate::proto::time::{Instant, valid_until as end_of};
+use crate::runtime::shrink::shrink_if_sparse;
 
 /// Keys that are kept before those without readers are forgotten.
 const LEAST_KEPT: usize = 64;
@@ -35,6 +36,15 @@ pub(crate) struct SharedKeys {
 struct Keys {
     keys: HashMap<Key, Arc<SharedKey>>,
     purge_at: usize,
+}
+
+impl Keys {
+    fn purge(&mut self) {
+        self.keys
+            .retain(|_, known| Arc::strong_count(known) > 1 || known.is_read());
+        self.purge_at = 2 * self.keys.len() + LEAST_KEPT;
+        shrink_if_sparse(&mut self.keys);
+    }
 }
 
 /// A key that callers of this process read, or want to.
@@ -59,15 +69,19 @@ struct Offer {
 impl SharedKeys {
     pub(crate) fn place(&self, key: &Key) -> Arc<SharedKey> {
         self.is_used.store(true, Ordering::Relaxed);
-        let Keys { keys, purge_at } = &mut *self.keys.lock();
-        if let Some(known) = keys.get(key) {
+        let mut table = self.keys.lock();
+        if let Some(known) = table.keys.get(key) {
             return Arc::clone(known);
         }
-        if keys.len() >= *purge_at {
-            keys.retain(|_, known| Arc::strong_count(known) > 1 || known.is_read());
-            *purge_at = 2 * keys.len() + LEAST_KEPT;
+        if table.keys.len() >= table.purge_at {
+            table.purge();
         }
-        Arc::clone(keys.entry(key.clone()).or_default())
+        Arc::clone(table.keys.entry(key.clone()).or_default())
+    }
+
+    /// Forgets the keys that have no readers.
+    pub(crate) fn purge(&self) {
+        self.keys.lock().purge();
     }
 
     /// Whether callers of this process read `key`.

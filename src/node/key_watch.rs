@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::proto::lease::Key;
+use crate::runtime::shrink::shrink_if_sparse;
 
 /// Keys of one node that may be watched at once. A waiter for one more key
 /// polls.
@@ -134,6 +135,7 @@ impl Watchers {
 
     fn remove(&self, key: &Key, number: u64) {
         let mut state = self.state.lock();
+        shrink_if_sparse(&mut state.watchers);
         let Entry::Occupied(mut watchers) = state.watchers.entry(key.clone()) else {
             return;
         };

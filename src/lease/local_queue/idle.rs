@@ -7,6 +7,7 @@ use crate::clock;
 use crate::lease::local_queue::queue::Queue;
 use crate::lease::local_queue::{Expires, LocalQueue, Shard};
 use crate::proto::lease::Key;
+use crate::runtime::shrink::shrink_if_sparse;
 
 impl<H: Expires> LocalQueue<H> {
     /// Another process waits for `key`: ends the lease that keeps it without a caller,
@@ -58,6 +59,7 @@ impl<H: Expires> LocalQueue<H> {
         };
         if is_meant(idle) {
             let idle = entry.remove().idle;
+            shrink_if_sparse(&mut shard.queues);
             drop(shard);
             idle.iter().for_each(H::end_idle);
         }
