@@ -5,6 +5,7 @@ mod candidate;
 mod contest;
 pub(crate) mod election;
 pub(crate) mod failure;
+mod fifo;
 pub(crate) mod inspect;
 pub(crate) mod many;
 pub(crate) mod permits;

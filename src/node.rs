@@ -21,6 +21,7 @@ mod key_watch;
 mod memory;
 #[cfg(feature = "redis")]
 pub mod redis;
+pub mod wait_queue;
 
 pub use key_watch::{Interest, Watch, WatchEvent, Watchers};
 pub use memory::MemoryNode;
@@ -82,6 +83,12 @@ pub trait Node: fmt::Debug + Send + Sync {
     /// [`interest`](Self::interest).
     fn intent(&self, _key: &Key) -> Interest {
         Interest::Unknown
+    }
+
+    /// Returns the queues that order waiting processes, if the node keeps any.
+    #[doc(hidden)]
+    fn wait_queues(&self) -> Option<Arc<dyn wait_queue::WaitQueues>> {
+        None
     }
 
     /// Asks `owner` to release `key`, which it may keep without a caller. Like a

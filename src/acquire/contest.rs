@@ -8,6 +8,7 @@ use tokio::task::coop;
 
 use crate::acquire::Acquire;
 use crate::acquire::failure::{FailedAttempt, of_adoption};
+use crate::acquire::fifo::{self, Waiter};
 use crate::acquire::retry::{Limits, give_way};
 use crate::clock;
 use crate::error::Error;
@@ -165,18 +166,67 @@ impl Contest<'_> {
 
     /// Attempts to get the key from its nodes, up to the limits.
     pub(super) async fn compete(&self, turn: &mut Turn) -> Result<Guard, Error> {
-        if let Some(pause) = self.pause(turn) {
-            let pause = give_way(pause, self.limits.deadline);
-            Box::pin(self.call.leases.suspended(pause)).await?;
-        }
+        let (must_queue, pause) = (self.must_queue(turn), self.pause(turn));
+        // Boxed: few calls have to let other processes go first.
+        let waiter = if must_queue || pause.is_some() {
+            Some(Box::pin(self.yield_to_others(turn, must_queue, pause)).await?)
+        } else {
+            None
+        };
         match self.attempt(self.meets_readers()).await {
             Ok(won) => {
                 events::attempts(1);
                 Ok(self.call.guard(won))
             }
             // Boxed: a caller that gets a free key needs no room for it.
-            Err(failed) => Box::pin(self.persist(turn, failed)).await,
+            Err(failed) => Box::pin(self.persist(turn, failed, waiter)).await,
         }
+    }
+
+    fn may_queue(&self) -> bool {
+        self.call.patience.is_event_driven() && !self.is_direct()
+    }
+
+    fn waiter(&self) -> Box<Waiter<'_>> {
+        let life = self.call.leases.lifecycle();
+        Box::new(Waiter::new(self.key, self.limits, life, self.may_queue()))
+    }
+
+    /// Returns true if this process has just held the key and others may be queued for it (U3).
+    /// An attempt would follow the release on the same connection, and overtake all of them.
+    pub(super) fn must_queue(&self, turn: &Turn) -> bool {
+        let streak = turn.as_ref().map(|ticket| ticket.streak);
+        let Some(streak) = streak.filter(|streak| streak.has_begun() && self.may_queue()) else {
+            return false;
+        };
+        let view_nodes = self.call.leases.nodes();
+        streak.read_hints_if_long(&view_nodes, self.key);
+        streak.is_recalled() || fifo::may_have_waiters(&view_nodes, self.key)
+    }
+
+    /// Lets other processes go first: in the key's queue if there is one, otherwise for `pause`.
+    async fn yield_to_others(
+        &self,
+        turn: &mut Turn,
+        must_queue: bool,
+        pause: Option<Duration>,
+    ) -> Result<Box<Waiter<'_>>, Error> {
+        let leases = &self.call.leases;
+        let _waiting = leases.counters().waiting.enter();
+        let (view_nodes, mut waiter) = (leases.nodes(), self.waiter());
+        turn.iter().for_each(Ticket::pauses);
+        let wait = async {
+            if must_queue && waiter.follow(&view_nodes).await {
+                if let Some(ticket) = turn {
+                    ticket.failed(&self.error_of(&QueueHistory::Held));
+                }
+                waiter.wait_for_turn(&view_nodes).await;
+            } else if let Some(pause) = pause {
+                give_way(pause, self.limits.deadline).await;
+            }
+        };
+        leases.suspended(wait).await?;
+        Ok(waiter)
     }
 
     /// Whether it will wait for readers of this process, which are known without an attempt.
@@ -242,8 +292,10 @@ impl Contest<'_> {
         &self,
         turn: &mut Turn,
         mut failed: Box<FailedAttempt>,
+        waiter: Option<Box<Waiter<'_>>>,
     ) -> Result<Guard, Error> {
-        let Self { call, key, limits } = *self;
+        let Self { call, limits, .. } = *self;
+        let mut waiter = waiter.unwrap_or_else(|| self.waiter());
         let _waiting = call.leases.counters().waiting.enter();
         let mut pacer = call.patience.pacer();
         let (mut attempts, mut restarts) = (1, 0);
@@ -288,8 +340,7 @@ impl Contest<'_> {
                 let goes_on = match until.filter(|_| error.is_transient()) {
                     Some(_) if is_news => true,
                     Some(until) => {
-                        let (life, key) = (call.leases.lifecycle(), std::slice::from_ref(key));
-                        let wait = pacer.wait(life, view_nodes, key, conflict, until);
+                        let wait = waiter.wait(&mut pacer, view_nodes, conflict, until);
                         call.leases.suspended(wait).await?
                     }
                     None => false,

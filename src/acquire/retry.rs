@@ -87,6 +87,11 @@ impl RetryPolicy {
         Some(started + limit)
     }
 
+    /// Returns true if the call waits for notifications, instead of following its own schedule.
+    pub(crate) fn is_event_driven(&self) -> bool {
+        !self.is_one_try() && self.attempts.is_none() && self.retry_delay.is_none()
+    }
+
     /// Attempts with a set number or a set delay follow that setting, even if the
     /// key could be watched.
     pub(crate) fn pacer(&self) -> RetryPacer {

@@ -52,6 +52,15 @@ fn free_in(rival: &CurrentHolder) -> Option<Duration> {
     })
 }
 
+/// Returns how long a waiter that hears nothing waits for its next attempt.
+pub(super) fn unprompted_retry_delay() -> Duration {
+    with_jitter(LONGEST_WATCH)
+}
+
+fn with_jitter(longest: Duration) -> Duration {
+    longest.mul_f64(1.0 - rand::random::<f64>() / 4.0)
+}
+
 fn is_overload(refusal: &Refusal) -> bool {
     matches!(refusal, Refusal::Failed(error) if error.kind() == NodeErrorKind::Overloaded)
 }
@@ -128,6 +137,32 @@ impl Conflict {
         }
     }
 
+    /// Returns the conflict that a waiter assumes without an attempt.
+    pub(super) fn busy_everywhere(placement: &Placement) -> Self {
+        Self {
+            busy: placement.voters(),
+            ..Self::of(placement, 0, &[])
+        }
+    }
+
+    /// Returns true if other holders, and not an outage, have blocked the attempt.
+    pub(super) fn is_contention(&self) -> bool {
+        let out_of_reach = self.blocked.minus(self.in_reach);
+        !self.busy.is_empty() && !self.placement.is_blocked_by(out_of_reach)
+    }
+
+    /// Waits until a read finds `key` free. Returns [`WatchEvent::Free`] if the first read did,
+    /// and `None` if the key cannot be watched.
+    pub(super) async fn until_read_free(
+        &self,
+        view_nodes: &ViewNodes,
+        key: &Key,
+    ) -> Option<WatchEvent> {
+        let keys = std::slice::from_ref(key);
+        let event = self.freed(view_nodes, keys, self.watch(view_nodes, keys)?, 1);
+        Some(event.await).filter(|&event| event != WatchEvent::Lost)
+    }
+
     /// Watches each of `keys`, of which any will do. `None` if none can be watched.
     fn watch(&self, view_nodes: &ViewNodes, keys: &[Key]) -> Option<AnyWatch> {
         let watches = keys
@@ -141,8 +176,7 @@ impl Conflict {
     /// busy, with an entry that nobody releases. `None` if too few can be watched.
     fn watch_one(&self, view_nodes: &ViewNodes, key: &Key) -> Option<QuorumWatch> {
         // Overloaded or unreachable nodes get no further requests.
-        let out_of_reach = self.blocked.minus(self.in_reach);
-        if self.busy.is_empty() || self.placement.is_blocked_by(out_of_reach) {
+        if !self.is_contention() {
             return None;
         }
         let mut watching = QuorumWatch {
@@ -408,6 +442,14 @@ impl RetryPacer {
         true
     }
 
+    /// Makes the next attempt follow its notification at once. The head of a queue has no other
+    /// waiters to leave a chance to.
+    pub(super) fn stop_reading_first(&mut self) {
+        self.looks_first = false;
+        self.next_event
+            .take_if(|event| *event == WatchEvent::Changed);
+    }
+
     /// How often the key must be found free before it is believed.
     fn looks(&mut self) -> u32 {
         self.looks_first |= self.next_event == Some(WatchEvent::Changed);
@@ -433,7 +475,7 @@ impl RetryPacer {
             true => LONGEST_RECALL,
             false => LONGEST_WATCH,
         };
-        let looks_again = began + longest.mul_f64(1.0 - rand::random::<f64>() / 4.0);
+        let looks_again = began + with_jitter(longest);
         let until = [free_at, deadline].into_iter().flatten();
         let until = until.fold(looks_again, Instant::min);
         // Rivals that got some nodes each and gave them back are all notified at

@@ -16,6 +16,7 @@ use ringlock_ring::NodeIndex;
 use crate::clock;
 use crate::cluster::snapshot::STEP_TIMEOUT;
 use crate::config::{ConfigError, OnDataLoss};
+use crate::node::wait_queue::WaitQueues;
 use crate::node::{self, Interest, Node, RecallSink, ReplyTo, Watch};
 use crate::proto::lease::{Key, RecallId};
 use crate::proto::membership::identity::{
@@ -167,6 +168,10 @@ impl Node for AliasedNode {
 
     fn intent(&self, key: &Key) -> Interest {
         self.current().intent(key)
+    }
+
+    fn wait_queues(&self) -> Option<Arc<dyn WaitQueues>> {
+        self.current().wait_queues()
     }
 
     fn recall(&self, owner: RecallId, key: &Key) {

@@ -64,10 +64,11 @@ impl Lease {
         let mut state = self.state.lock();
         let (mut turn, granted_at) = (state.take_turn(), state.tenure.granted_at());
         drop(state);
-        counters
-            .meter
-            .hold
-            .note_span(now.saturating_since(granted_at));
+        let held = now.saturating_since(granted_at);
+        counters.meter.hold.note_span(held);
+        if let Some(turn) = &mut turn {
+            turn.record_hold(held);
+        }
         match afterwards {
             Afterwards::Released => {
                 let stays = loss == Loss::Released && self.may_stay(now);

@@ -42,6 +42,10 @@ const MAX_YIELD: Duration = Duration::from_millis(500);
 /// busy machine neither may run for a while.
 const LEAST_REMINDER: Duration = Duration::from_millis(10);
 
+/// How long a streak may last before the process reads the key's waiter hints, even if it has
+/// had fewer than `max_local_handoffs` grants.
+const HINT_CHECK_DELAY: Duration = Duration::from_millis(100);
+
 /// Round trips that other processes need to be notified that a key is free, to read
 /// whether it still is, and to attempt it.
 const YIELD_ROUND_TRIPS: u32 = 1 + MOST_LOOKS;
@@ -55,11 +59,55 @@ pub(crate) struct Streak {
     trip: u32,
     /// Consecutive pauses that no other process used.
     pauses: u8,
+    demand: Demand,
+}
+
+/// The strongest reason to look out for other processes that want a key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Demand {
+    #[default]
+    None,
+    /// This process had to wait for the key.
+    Contended,
+    /// The streak has lasted for [`HINT_CHECK_DELAY`].
+    LongStreak,
     /// Another process has asked this one for the key.
-    is_recalled: bool,
+    Recalled,
 }
 
 impl Streak {
+    /// Starts a streak after other processes have had their chance.
+    pub(crate) fn contended() -> Self {
+        Self {
+            demand: Demand::Contended,
+            ..Self::default()
+        }
+    }
+
+    /// Returns true if this process has just held the key.
+    pub(crate) fn has_begun(self) -> bool {
+        self.grants > 0
+    }
+
+    pub(crate) fn is_recalled(self) -> bool {
+        self.demand == Demand::Recalled
+    }
+
+    /// Records how long the last grant was held, as an estimate for all of them.
+    pub(crate) fn record_hold(&mut self, held: Duration) {
+        if held.saturating_mul(self.grants.into()) >= HINT_CHECK_DELAY {
+            self.demand = self.demand.max(Demand::LongStreak);
+        }
+    }
+
+    /// Has the nodes read and track the waiter hints of `key`, if the streak is long. A process
+    /// that never had to wait has no other way to learn of a queue.
+    pub(crate) fn read_hints_if_long(self, view_nodes: &ViewNodes, key: &Key) {
+        if self.demand == Demand::LongStreak {
+            interest(view_nodes, key, <dyn Node>::interest);
+        }
+    }
+
     /// Counts another grant, which took `trip`.
     pub(crate) fn count(&mut self, trip: Duration) {
         self.grants = self.grants.saturating_add(1);
@@ -79,7 +127,10 @@ impl Streak {
         let mut streak = Self::default();
         streak.count(trip);
         streak.exhaust();
-        (streak.pauses, streak.is_recalled) = (pauses, is_recalled);
+        streak.pauses = pauses;
+        if is_recalled {
+            streak.demand = Demand::Recalled;
+        }
         streak
     }
 
@@ -102,9 +153,9 @@ impl Streak {
         key: &Key,
         max_local_handoffs: u32,
     ) -> Option<Duration> {
-        let interest = match std::mem::take(&mut self.is_recalled) {
-            true => Interest::Somebody,
-            false => interest(view_nodes, key, <dyn Node>::interest),
+        let interest = match std::mem::take(&mut self.demand) {
+            Demand::Recalled => Interest::Somebody,
+            _ => interest(view_nodes, key, <dyn Node>::interest),
         };
         self.pause_for(interest, max_local_handoffs)
     }
@@ -202,9 +253,9 @@ impl RecentStreaks {
             return;
         }
         let trip = Duration::from_micros(streak.trip.into());
-        let until = match streak.is_recalled {
-            true => now + yield_time(trip).max(LEAST_REMINDER),
-            false => now + yield_time(trip),
+        let until = match streak.demand {
+            Demand::None => now + yield_time(trip),
+            _ => now + yield_time(trip).max(LEAST_REMINDER),
         };
         let set = self.set(hash);
         let index = set.iter().position(|slot| slot.hash == hash);
@@ -292,7 +343,7 @@ mod tests {
             let recalled = Streak::retained(Duration::ZERO, unused, true);
             streaks.keep(1, recalled, NOW);
             let mut next = streaks.resume(1, NOW + LEAST_REMINDER / 2);
-            assert!(next.is_due(16) && next.is_recalled);
+            assert!(next.is_due(16) && next.is_recalled());
             let pause = next.pause_for(Interest::Somebody, 16).unwrap();
             assert!(pause > last && next.pauses() == unused + 1);
             last = pause;

@@ -1,6 +1,8 @@
 //! A node in this process's memory: the lock table that specifies every node,
 //! and switches that make it fail.
 
+mod queues;
+
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -10,8 +12,10 @@ use futures_core::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
+use self::queues::MemoryQueues;
 use super::{Interest, Node, RecallSink, ReplyTo, Watch, WatchEvent, Watchers};
 use crate::clock;
+use crate::node::wait_queue::WaitQueues;
 use crate::proto::lease::{Key, MAX_PERMITS, Permit, RecallId};
 use crate::proto::node::lock_table::LockTable;
 use crate::proto::node::message::{
@@ -35,6 +39,7 @@ pub struct MemoryNode {
     name: Arc<str>,
     state: Arc<Mutex<State>>,
     watchlist: Arc<Watchers>,
+    queues: Arc<MemoryQueues>,
 }
 
 struct State {
@@ -103,6 +108,7 @@ impl MemoryNode {
             name: name.into(),
             state: Arc::new(Mutex::new(state)),
             watchlist: Arc::default(),
+            queues: Arc::default(),
         }
     }
 
@@ -114,7 +120,7 @@ impl MemoryNode {
     /// Takes the node down: every request fails at once. Its data stays.
     pub fn stop(&self) {
         self.set(Condition::Down);
-        self.watchlist.notify_all(WatchEvent::Lost);
+        self.disconnect();
     }
 
     /// Brings the node back up, with the data that it had, as if only the
@@ -122,12 +128,13 @@ impl MemoryNode {
     pub fn start(&self) {
         self.set(Condition::Up);
         // The watches missed what was freed while the node hung.
-        self.watchlist.notify_all(WatchEvent::Lost);
+        self.disconnect();
     }
 
     /// Lets requests reach the node and be carried out, but sends no answers.
     pub fn hang(&self) {
         self.set(Condition::Hung);
+        self.queues.clear();
     }
 
     /// Restarts the node empty, as a server that lost its memory.
@@ -136,7 +143,7 @@ impl MemoryNode {
         state.table = LockTable::new(incarnation());
         state.condition = Condition::Up;
         drop(state);
-        self.watchlist.notify_all(WatchEvent::Lost);
+        self.disconnect();
     }
 
     /// Restarts the node with its data, as a server that recovered from its
@@ -146,7 +153,7 @@ impl MemoryNode {
         state.table.restart(incarnation());
         state.condition = Condition::Up;
         drop(state);
-        self.watchlist.notify_all(WatchEvent::Lost);
+        self.disconnect();
     }
 
     /// Delays every answer by `delay`.
@@ -192,6 +199,12 @@ impl MemoryNode {
                 .for_each(|permit| free(&permit)),
             _ => free(key),
         }
+    }
+
+    /// Ends all watches and queues, as the end of a connection does.
+    fn disconnect(&self) {
+        self.queues.clear();
+        self.watchlist.notify_all(WatchEvent::Lost);
     }
 
     fn set(&self, condition: Condition) {
@@ -290,6 +303,11 @@ impl Node for MemoryNode {
             Condition::Up => Interest::Nobody,
             Condition::Down | Condition::Hung => Interest::Unknown,
         }
+    }
+
+    fn wait_queues(&self) -> Option<Arc<dyn WaitQueues>> {
+        let is_up = self.state.lock().condition == Condition::Up;
+        is_up.then(|| Arc::clone(&self.queues) as _)
     }
 
     fn recall(&self, owner: RecallId, key: &Key) {

@@ -32,6 +32,7 @@ use crate::clock;
 use crate::clock::paused::RealTime;
 use crate::config::node_url::foreign_fields;
 use crate::config::{Config, NodeConfig, OnDataLoss};
+use crate::node::wait_queue::WaitQueues;
 use crate::proto::lease::{Key, RecallId};
 use crate::proto::node::message::{NodeError, NodeState, Request};
 use crate::proto::time::Instant;
@@ -188,6 +189,10 @@ impl Node for RedisNode {
 
     fn intent(&self, key: &Key) -> Interest {
         self.tracker.intent(key)
+    }
+
+    fn wait_queues(&self) -> Option<Arc<dyn WaitQueues>> {
+        Some(Arc::clone(&self.tracker) as _)
     }
 
     fn recall(&self, owner: RecallId, key: &Key) {

@@ -131,6 +131,12 @@ pub(crate) fn not_recallable(address: &dyn fmt::Display, error: &NodeError) {
     warn!(target: NODE, event = "not_recallable", address = %Plain(address), error = %Plain(error), "no subscription to recalls: no lease is retained");
 }
 
+/// The server denies a command of the wait queues. Reported once.
+#[cfg(feature = "redis")]
+pub(crate) fn wait_queue_denied(address: &dyn fmt::Display, error: &NodeError) {
+    warn!(target: NODE, event = "wait_queue_denied", address = %Plain(address), error = %Plain(error), "cannot use wait queues: waiting processes are served in no particular order");
+}
+
 /// The connection that carries invalidations to waiters broke.
 #[cfg(feature = "redis")]
 pub(crate) fn tracking_lost(address: &dyn fmt::Display, error: &NodeError) {

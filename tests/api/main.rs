@@ -19,6 +19,7 @@ mod election;
 mod events;
 mod fallible_work;
 mod fences;
+mod fifo;
 mod guards;
 mod handing_over;
 mod inspection;

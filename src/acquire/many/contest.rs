@@ -36,6 +36,8 @@ const LEAST_PAUSE: Duration = Duration::from_millis(1);
 enum Missing {
     /// Other callers of this process are ahead.
     Queue(QueueWait<Lease>),
+    /// Other processes may be queued for the key.
+    Contended(Turn),
     /// The attempt failed.
     Refused(Turn, Box<FailedAttempt>),
 }
@@ -122,15 +124,20 @@ impl SetContest {
     /// Waits for a key that a round did not lock.
     async fn lock(&self, key: &Key, obstacle: Missing) -> Result<Guard, Error> {
         let contest = self.of(key);
+        let acquire = |mut turn| async move {
+            match contest.take_over(&mut turn) {
+                Some(kept) => Ok((kept, turn)),
+                None => contest.compete(&mut turn).await.map(|guard| (guard, turn)),
+            }
+        };
         let (guard, turn) = match obstacle {
-            Missing::Refused(mut turn, failed) => (contest.persist(&mut turn, failed).await?, turn),
+            Missing::Refused(mut turn, failed) => {
+                (contest.persist(&mut turn, failed, None).await?, turn)
+            }
+            Missing::Contended(turn) => acquire(turn).await?,
             Missing::Queue(wait) => {
                 let entered = self.each.leases.suspended(wait.turn()).await?;
-                let mut turn = contest.entered(entered)?;
-                match contest.take_over(&mut turn) {
-                    Some(kept) => (kept, turn),
-                    None => (contest.compete(&mut turn).await?, turn),
-                }
+                acquire(contest.entered(entered)?).await?
             }
         };
         if let Some(ticket) = turn {
@@ -152,7 +159,7 @@ impl SetContest {
     }
 
     /// Takes the turns that are free, up to the first for which it has to wait.
-    fn turns(&self, keys: &[Key]) -> Result<(Vec<Turn>, Option<QueueWait<Lease>>), Error> {
+    fn turns(&self, keys: &[Key]) -> Result<(Vec<Turn>, Option<Missing>), Error> {
         let mut turns = Vec::with_capacity(keys.len());
         for key in keys {
             // Readers of this process need no turn.
@@ -161,10 +168,14 @@ impl SetContest {
                 continue;
             }
             let contest = self.of(key);
-            match contest.join() {
-                Admission::Settled(entered) => turns.push(contest.entered(entered)?),
-                Admission::Wait(wait) => return Ok((turns, Some(wait))),
+            let turn = match contest.join() {
+                Admission::Settled(entered) => contest.entered(entered)?,
+                Admission::Wait(wait) => return Ok((turns, Some(Missing::Queue(wait)))),
+            };
+            if contest.must_queue(&turn) {
+                return Ok((turns, Some(Missing::Contended(turn))));
             }
+            turns.push(turn);
         }
         Ok((turns, None))
     }
@@ -264,7 +275,7 @@ impl SetContest {
         }
         let obstacle = match refused {
             Some(failed) => Some(Missing::Refused(turns[end].take(), failed)),
-            None => queue.take().map(Missing::Queue),
+            None => queue.take(),
         };
         let won = won.into_iter().map_while(|guard| guard).collect();
         Ok((won, obstacle))

@@ -61,7 +61,7 @@ impl<H: Expires> Ticket<H> {
     /// Records a failed attempt in this turn: other processes have had a chance,
     /// and callers in the queue get the error if they time out.
     pub(crate) fn failed(&mut self, error: &Error) {
-        self.streak = Streak::default();
+        self.streak = Streak::contended();
         self.queues
             .on_turn(self.place, self.number, |queue| queue.fail(error));
     }
@@ -95,6 +95,11 @@ impl<H: Expires> HeldTurn<H> {
     /// Counts the grant of the lease, which took `trip`.
     pub(crate) fn count_grant(&mut self, trip: Duration) {
         self.streak.count(trip);
+    }
+
+    /// Records how long the lease was held.
+    pub(crate) fn record_hold(&mut self, held: Duration) {
+        self.streak.record_hold(held);
     }
 
     /// Ends the holder's turn at `now`.

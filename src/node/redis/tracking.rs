@@ -8,9 +8,10 @@
 //!
 //! Over the same connection a process announces that it waits, and learns
 //! whether others do: see `hints`. And it recalls keys from other processes, and has
-//! its own recalled: see `recalls`.
+//! its own recalled: see `recalls`. It also carries the wait queues: see `queues`.
 
 pub(crate) mod hints;
+mod queues;
 mod recalls;
 mod session;
 mod tracker;
@@ -32,17 +33,13 @@ impl Tracker {
         while self.is_wanted().await {
             let ended = match self.connect().await {
                 Ok(session) => {
-                    self.state.lock().is_refusal_reported = false;
+                    self.state.lock().on_connect();
                     session.listen().await
                 }
                 Err(error) => Err(error),
             };
             match ended {
-                Ok(()) => {
-                    let mut state = self.state.lock();
-                    state.hints.forget();
-                    state.recalls.lost();
-                }
+                Ok(()) => self.state.lock().on_disconnect(),
                 Err(error) => self.go_blind(&error),
             }
         }
@@ -73,7 +70,7 @@ impl Tracker {
         loop {
             {
                 let state = self.state.lock();
-                if state.is_closed || !state.wanted.is_empty() {
+                if state.is_closed || !state.wanted.is_empty() || !state.queues.outbox.is_empty() {
                     return !state.is_closed;
                 }
             }

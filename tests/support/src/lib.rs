@@ -32,7 +32,7 @@ pub use cluster::{ARMS, Arm, Cluster, TestNode};
 pub use polling::{eventually, pause_since, wait_until};
 pub use redis_cluster::RedisCluster;
 pub use server::RedisServer;
-pub use users::{least_user, operators_rights, retention_rights, sharing_rights};
+pub use users::{least_user, operators_rights, queue_rights, retention_rights, sharing_rights};
 
 /// A key to contend for.
 pub const KEY: &str = "orders/42";

@@ -9,7 +9,9 @@ use tempfile::TempDir;
 
 use crate::edition::Edition;
 use crate::process::{ServerProcess, free_cluster_ports, free_port};
-use crate::users::{DEFAULT_PASSWORD, LEAST_PASSWORD, is_least, least_user, retention_rights};
+use crate::users::{
+    DEFAULT_PASSWORD, LEAST_PASSWORD, is_least, least_user, queue_rights, retention_rights,
+};
 
 /// A start takes no longer on a busy machine.
 const START: Duration = Duration::from_secs(10);
@@ -117,7 +119,11 @@ impl RedisServer {
     fn take(&mut self, arguments: &[&str]) {
         if is_least() {
             self.has_least_user = true;
-            let rights = [least_user(LEAST_PASSWORD), retention_rights()];
+            let rights = [
+                least_user(LEAST_PASSWORD),
+                retention_rights(),
+                queue_rights(),
+            ];
             self.process.add(rights.concat());
             self.process.add(["--requirepass", DEFAULT_PASSWORD]);
         }

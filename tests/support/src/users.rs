@@ -24,6 +24,11 @@ pub fn retention_rights() -> Vec<String> {
     rights_for("retain")
 }
 
+/// Returns the rights that the guide adds for wait queues.
+pub fn queue_rights() -> Vec<String> {
+    rights_for("wait")
+}
+
 /// The rights that the guide adds where readers share keys.
 pub fn sharing_rights() -> Vec<String> {
     rights_for("shared_leases")

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use crate::node::RecallSink;
-use crate::proto::lease::{Key, RecallId};
+use crate::proto::lease::RecallId;
 use crate::proto::time::Instant;
 
 /// How long a server that refused the subscription is not asked again.
@@ -79,9 +79,4 @@ impl Subscription {
 /// The channel of a router, below this prefix.
 pub(crate) fn channel(prefix: &[u8], owner: RecallId) -> Vec<u8> {
     [prefix, owner.to_string().as_bytes()].concat()
-}
-
-/// The key that a published message recalls.
-pub(crate) fn recalled(message: Option<&[u8]>) -> Option<Key> {
-    Key::new(message?).ok()
 }

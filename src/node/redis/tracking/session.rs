@@ -17,7 +17,8 @@ use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::{ErrorReply, misfit, unexpected};
 use crate::node::redis::resp::parser::{MAX_REPLY, Replies, Value, reply_len};
 use crate::node::redis::tracking::hints::NOTE_LIFE;
-use crate::node::redis::tracking::recalls::{channel, recalled};
+use crate::node::redis::tracking::queues::QueueCommand;
+use crate::node::redis::tracking::recalls::channel;
 use crate::node::redis::tracking::tracker::{ANSWER_LIMIT, Ask, IDLE_LIMIT, Tracker};
 use crate::proto::lease::{Key, RecallId};
 use crate::proto::node::message::NodeError;
@@ -89,6 +90,7 @@ impl<'a> TrackingConnection<'a> {
                     let mut state = self.tracker.state.lock();
                     match self.subscribed {
                         Some(owner) => state.wanted.push(Ask::Subscribe(owner)),
+                        None if state.queues.has_waiters() => {}
                         None if self.tracker.watchlist.is_empty() => return Ok(()),
                         None => {}
                     }
@@ -96,7 +98,8 @@ impl<'a> TrackingConnection<'a> {
                 }
             }
             if self.tracker.state.lock().is_closed {
-                return Ok(());
+                // Waiters that the shutdown has ended leave their queues.
+                return self.ask().await;
             }
         }
     }
@@ -110,7 +113,10 @@ impl<'a> TrackingConnection<'a> {
             let mut state = self.tracker.state.lock();
             let looks = state.hints.looks(now, is_watched);
             let again = looks.into_iter().map(|key| Ask::Watch(key, true));
-            let mut wanted = std::mem::take(&mut state.wanted);
+            // Joins go first, so a waiter learns its position before it reads the key.
+            let queued = std::mem::take(&mut state.queues.outbox);
+            let mut wanted: Vec<_> = queued.into_iter().map(Ask::Queue).collect();
+            wanted.extend(std::mem::take(&mut state.wanted));
             wanted.extend(again);
             state.hints.purge(is_watched);
             wanted
@@ -119,41 +125,11 @@ impl<'a> TrackingConnection<'a> {
             return Ok(());
         }
         let mut out = Vec::new();
-        let life = NOTE_LIFE.as_millis().to_string();
         for ask in wanted {
-            let name = |prefix: &[u8], key: &Key| [prefix, key.as_bytes()].concat();
-            match &ask {
-                Ask::Watch(key, _) if !is_watched(key) => continue,
-                Ask::Watch(key, _) => {
-                    let prefix = match key.as_permit() {
-                        None => &self.tracker.key_prefix,
-                        Some(_) => &self.tracker.permit_prefix,
-                    };
-                    command(&mut out, &[b"GET", &name(prefix, key)]);
-                }
-                Ask::Readers(key) => {
-                    command(&mut out, &[b"ZCARD", &name(&self.tracker.key_prefix, key)]);
-                }
-                Ask::Interest(key) => {
-                    command(&mut out, &[b"GET", &name(&self.tracker.note_prefix, key)]);
-                }
-                Ask::Intent(key) | Ask::Reserved(key) => {
-                    let name = name(&self.tracker.key_prefix, key);
-                    command(&mut out, &[b"ZRANK", &name, INTENT]);
-                }
-                Ask::Note(key) => {
-                    let name = name(&self.tracker.note_prefix, key);
-                    command(&mut out, &[b"SET", &name, b"1", b"PX", life.as_bytes()]);
-                }
-                Ask::Recall(owner, key) => {
-                    let channel = channel(&self.tracker.recall_prefix, *owner);
-                    command(&mut out, &[b"PUBLISH", &channel, key.as_bytes()]);
-                }
-                Ask::Subscribe(owner) => {
-                    let channel = channel(&self.tracker.recall_prefix, *owner);
-                    command(&mut out, &[b"SUBSCRIBE", &channel]);
-                }
+            if matches!(&ask, Ask::Watch(key, _) if !is_watched(key)) {
+                continue;
             }
+            self.encode(&ask, now, &mut out);
             self.asked.push_back((ask, now));
         }
         self.idle_at = now + IDLE_LIMIT;
@@ -164,6 +140,51 @@ impl<'a> TrackingConnection<'a> {
         match clock::within(Some(now + ANSWER_LIMIT), sent).await {
             Some(sent) => sent.map_err(|error| unreachable(&self.tracker.address, &error)),
             None => Err(self.tracker.late()),
+        }
+    }
+
+    fn encode(&self, ask: &Ask, now: Instant, out: &mut Vec<u8>) {
+        let name = |prefix: &[u8], key: &Key| [prefix, key.as_bytes()].concat();
+        match ask {
+            Ask::Watch(key, _) => {
+                let prefix = match key.as_permit() {
+                    None => &self.tracker.key_prefix,
+                    Some(_) => &self.tracker.permit_prefix,
+                };
+                command(out, &[b"GET", &name(prefix, key)]);
+            }
+            Ask::Readers(key) => {
+                command(out, &[b"ZCARD", &name(&self.tracker.key_prefix, key)]);
+            }
+            Ask::Interest(key) => {
+                command(out, &[b"GET", &name(&self.tracker.note_prefix, key)]);
+            }
+            Ask::Intent(key) | Ask::Reserved(key) => {
+                let name = name(&self.tracker.key_prefix, key);
+                command(out, &[b"ZRANK", &name, INTENT]);
+            }
+            Ask::Note(key) => {
+                let name = name(&self.tracker.note_prefix, key);
+                let ttl = NOTE_LIFE.as_millis().to_string();
+                // U6: `1` suspends the queue, and `q` must not replace it.
+                if self.tracker.state.lock().queues.is_denied(now) {
+                    command(out, &[b"SET", &name, b"1", b"PX", ttl.as_bytes()]);
+                } else {
+                    command(out, &[b"SET", &name, b"q", b"PX", ttl.as_bytes(), b"NX"]);
+                }
+            }
+            Ask::Queue(request) => {
+                let state = self.tracker.state.lock();
+                state.queues.encode(request, &self.tracker.note_prefix, out);
+            }
+            Ask::Recall(owner, key) => {
+                let channel = channel(&self.tracker.recall_prefix, *owner);
+                command(out, &[b"PUBLISH", &channel, key.as_bytes()]);
+            }
+            Ask::Subscribe(owner) => {
+                let channel = channel(&self.tracker.recall_prefix, *owner);
+                command(out, &[b"SUBSCRIBE", &channel]);
+            }
         }
     }
 
@@ -188,6 +209,7 @@ impl<'a> TrackingConnection<'a> {
     }
 
     fn heed(&mut self, mut reply: Replies<'_>) -> Result<(), NodeError> {
+        let whole = reply;
         let first = reply.next();
         if let Some(Value::Push(_)) = first {
             return self.heed_push(reply);
@@ -195,6 +217,7 @@ impl<'a> TrackingConnection<'a> {
         let (ask, _) = self.asked.pop_front().ok_or_else(|| misfit("nothing"))?;
         let (watchlist, state) = (&self.tracker.watchlist, &self.tracker.state);
         match (ask, first) {
+            (Ask::Queue(request), _) => return self.on_queue_reply(request, whole),
             (Ask::Watch(key, is_again), Some(Value::Nil)) => {
                 state.lock().hints.free(&key);
                 let event = if is_again {
@@ -216,7 +239,7 @@ impl<'a> TrackingConnection<'a> {
             }
             // A user without permission for notes announces nothing and learns
             // nothing.
-            (Ask::Note(_), Some(Value::Status(_) | Value::Error(_))) => {}
+            (Ask::Note(_), Some(Value::Status(_) | Value::Nil | Value::Error(_))) => {}
             (Ask::Recall(..), Some(Value::Int(_) | Value::Error(_))) => {}
             (Ask::Subscribe(_), Some(Value::Error(line))) => {
                 self.subscribed = None;
@@ -227,6 +250,9 @@ impl<'a> TrackingConnection<'a> {
             }
             (Ask::Interest(key), Some(reply @ (Value::Nil | Value::Bulk(_) | Value::Error(_)))) => {
                 let mut state = state.lock();
+                if is_there(reply) == Some(true) {
+                    state.queues.mark_contended(&key);
+                }
                 state
                     .hints
                     .notes
@@ -242,6 +268,17 @@ impl<'a> TrackingConnection<'a> {
             (Ask::Recall(..), other) => return Err(unexpected(other, "PUBLISH")),
             (Ask::Subscribe(_), other) => return Err(unexpected(other, "SUBSCRIBE")),
             (_, other) => return Err(unexpected(other, "GET")),
+        }
+        Ok(())
+    }
+
+    fn on_queue_reply(&self, request: QueueCommand, reply: Replies<'_>) -> Result<(), NodeError> {
+        let mut state = self.tracker.state.lock();
+        state.queues.on_reply(request, reply, clock::now())?;
+        let denial = state.queues.new_denial.take();
+        drop(state);
+        if let Some(error) = denial {
+            events::wait_queue_denied(&self.tracker.address, &error);
         }
         Ok(())
     }
@@ -284,10 +321,14 @@ impl<'a> TrackingConnection<'a> {
         match push.bulk() {
             Some(b"invalidate") => self.invalidate(push),
             Some(b"message") => {
-                let sink = self.tracker.state.lock().recalls.sink();
-                // Its channel is the only one.
-                if let (Some(sink), Some(_), Some(key)) = (sink, push.bulk(), recalled(push.bulk()))
+                let (Some(channel), Some(message)) = (push.bulk(), push.bulk()) else {
+                    return Ok(());
+                };
+                let mut state = self.tracker.state.lock();
+                if !state.queues.on_message(channel, message)
+                    && let (Some(sink), Ok(key)) = (state.recalls.sink(), Key::new(message))
                 {
+                    drop(state);
                     sink.recalled(&key);
                 }
             }
@@ -297,6 +338,7 @@ impl<'a> TrackingConnection<'a> {
                     self.subscribed = Some(owner);
                     self.tracker.state.lock().recalls.confirmed();
                 }
+                Some((Ask::Queue(QueueCommand::Subscribe), _)) => {}
                 _ => return Err(misfit("SUBSCRIBE")),
             },
             _ => {}

@@ -5,16 +5,19 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use crate::clock;
 use crate::node::redis::connection::address::Address;
 use crate::node::redis::options::{RedisOptions, permit_names};
 use crate::node::redis::tracking::hints::{Hints, Signs};
+use crate::node::redis::tracking::queues::{QueueCommand, Queues};
 use crate::node::redis::tracking::recalls::Subscription;
+use crate::node::wait_queue::{Join, QueueStatus, WaitQueues};
 use crate::node::{Interest, RecallSink, Watch, WatchEvent, Watchers};
 use crate::proto::lease::{Key, RecallId};
 use crate::proto::node::message::{NodeError, NodeErrorKind};
+use crate::proto::node::wait_queue::WaiterId;
 use crate::proto::time::Instant;
 use crate::runtime::origin::ProcessOrigin;
 use crate::telemetry::events;
@@ -53,12 +56,14 @@ pub(crate) struct Tracker {
     pub(super) origin: ProcessOrigin,
 }
 
-#[derive(Default)]
 pub(super) struct State {
     /// What the server has not been asked yet; at most [`MAX_WANTED`].
     pub(super) wanted: Vec<Ask>,
     pub(super) hints: Hints,
     pub(super) recalls: Subscription,
+    pub(super) queues: Queues,
+    /// Whether the last connection, or the last attempt to connect, has failed.
+    is_unreachable: bool,
     /// Nothing can be watched before this time.
     pub(super) blind_until: Instant,
     /// It has been reported that the server does not track.
@@ -87,11 +92,38 @@ pub(super) enum Ask {
     /// Subscribes to the recalls of this name; repeated, it shows that the connection
     /// lives.
     Subscribe(RecallId),
+    /// A command of the wait queues.
+    Queue(QueueCommand),
 }
 
 pub(super) type Again = bool;
 
 impl State {
+    fn new(namespace: &str) -> Self {
+        Self {
+            wanted: Vec::new(),
+            hints: Hints::default(),
+            recalls: Subscription::default(),
+            queues: Queues::new(namespace),
+            is_unreachable: false,
+            blind_until: Instant::default(),
+            is_refusal_reported: false,
+            is_closed: false,
+        }
+    }
+
+    pub(super) fn on_connect(&mut self) {
+        self.is_refusal_reported = false;
+        self.is_unreachable = false;
+    }
+
+    /// Forgets everything that depended on the connection.
+    pub(super) fn on_disconnect(&mut self) {
+        self.hints.forget();
+        self.recalls.lost();
+        self.queues.on_disconnect();
+    }
+
     /// Whether nothing can be asked now.
     fn is_blind(&self) -> bool {
         self.is_closed
@@ -119,7 +151,7 @@ impl Tracker {
             recall_prefix: format!("{}!r:", options.namespace).into(),
             connect_timeout: options.connect_timeout,
             watchlist: Arc::default(),
-            state: Mutex::default(),
+            state: Mutex::new(State::new(&options.namespace)),
             changed: Notify::new(),
             origin: ProcessOrigin::here(),
         })
@@ -204,6 +236,15 @@ impl Tracker {
         false
     }
 
+    /// Changes the queues, and has the resulting commands sent.
+    fn update_queues(&self, update: impl FnOnce(&mut Queues)) {
+        // A forked child shares neither the connection nor the places of its parent.
+        if !self.origin.is_elsewhere() {
+            update(&mut self.state.lock().queues);
+            self.changed.notify_one();
+        }
+    }
+
     pub(crate) fn close(&self) {
         if self.origin.is_elsewhere() {
             return;
@@ -218,6 +259,7 @@ impl Tracker {
         let mut state = self.state.lock();
         state.is_closed = true;
         state.wanted.clear();
+        state.on_disconnect();
         drop(state);
         self.watchlist.notify_all(WatchEvent::Lost);
     }
@@ -233,8 +275,8 @@ impl Tracker {
         state.blind_until = clock::now() + pause;
         // The queued commands are dropped, and earlier answers no longer hold.
         state.wanted.clear();
-        state.hints.forget();
-        state.recalls.lost();
+        state.on_disconnect();
+        state.is_unreachable = true;
         let is_news = !is_failure && !state.is_refusal_reported;
         state.is_refusal_reported |= is_news;
         drop(state);
@@ -256,11 +298,13 @@ impl Tracker {
         let key = |prefix: &[u8]| Key::new(name.strip_prefix(prefix)?).ok();
         let permit = || Key::of_permit(name.strip_prefix(&*self.permit_prefix)?);
         let hints = |change: &dyn Fn(&mut Hints) -> bool| change(&mut self.state.lock().hints);
+        if self.state.lock().queues.on_invalidation(name) {
+            return;
+        }
         if let Some(key) = key(&self.note_prefix) {
-            hints(&|hints| {
-                hints.notes.changed(&key);
-                true
-            });
+            let mut state = self.state.lock();
+            state.hints.notes.changed(&key);
+            state.queues.mark_contended(&key);
         } else if let Some(key) = permit().or_else(|| key(&self.key_prefix))
             && hints(&|hints| {
                 hints.intents.changed(&key);
@@ -269,5 +313,38 @@ impl Tracker {
         {
             self.watchlist.notify(&key, WatchEvent::Changed);
         }
+    }
+}
+
+impl WaitQueues for Tracker {
+    fn register(&self) -> Option<(WaiterId, watch::Receiver<QueueStatus>)> {
+        let mut state = self.state.lock();
+        if state.is_blind() || state.queues.is_denied(clock::now()) {
+            return None;
+        }
+        if state.is_unreachable {
+            // Waiters stay with the group's next node until this one has answered again.
+            drop(state);
+            self.update_queues(Queues::set_up);
+            return None;
+        }
+        state.queues.register()
+    }
+
+    fn join(&self, key: &Key, waiter: WaiterId, join: Join) {
+        self.update_queues(|queues| queues.join(key, waiter, join));
+    }
+
+    fn evict(&self, key: &Key, waiter: WaiterId) {
+        self.update_queues(|queues| queues.evict(key, waiter));
+    }
+
+    fn leave(&self, key: &Key, waiter: WaiterId) {
+        self.update_queues(|queues| queues.leave(key, waiter));
+    }
+
+    fn may_have_waiters(&self, key: &Key) -> bool {
+        let state = self.state.lock();
+        !state.is_unreachable && state.queues.is_contended(key)
     }
 }

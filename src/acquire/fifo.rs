@@ -1,0 +1,253 @@
+//! First come, first served between processes (PROTOCOL U1 to U7).
+//!
+//! The waiters of a key join a queue on the first reachable node of the key's group. Only the
+//! head competes for the key, exactly as a waiter without a queue does (`wait.rs`). The head
+//! leaves the queue when it is granted the key, so the next waiter is ready before the release.
+//! Acquire and release requests know nothing of the queue, and no safety rule depends on it.
+//!
+//! A waiter is in one of three states:
+//! - **Competing**: it is the head, its node has not answered yet, or there is no usable queue.
+//! - **Behind**: it makes no attempt, and evicts a head that leaves the key free.
+//! - **Attempting**: it keeps its place, and reads its position again if the attempt fails.
+
+use std::time::Duration;
+
+use crate::acquire::retry::Limits;
+use crate::acquire::wait::{Conflict, RetryPacer, unprompted_retry_delay};
+use crate::clock;
+use crate::cluster::nodes::ViewNodes;
+use crate::node::WatchEvent;
+use crate::node::wait_queue::{Join, QueueEntry, QueueStatus};
+use crate::proto::lease::Key;
+use crate::proto::node::wait_queue::Position;
+use crate::proto::time::Instant;
+use crate::runtime::lifecycle::Lifecycle;
+
+/// How long the head may leave the key free before it is evicted, besides [`HEAD_ROUND_TRIPS`].
+const HEAD_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// The round trips in which a new head is woken, fails once, reads the key and acquires it.
+const HEAD_ROUND_TRIPS: u32 = 4;
+
+/// The pause between two checks on the head, per waiter in between. It keeps the reads of a long
+/// queue from growing with its length.
+const HEAD_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The longest pause between two checks on the head.
+const MAX_HEAD_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How soon a waiter that could not queue tries again. Others may have formed a queue by then,
+/// whose head would always be faster.
+const REJOIN_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Returns true if this process has seen signs of a queue for `key`. Sends nothing.
+pub(super) fn may_have_waiters(view_nodes: &ViewNodes, key: &Key) -> bool {
+    let placement = view_nodes.view.place(key);
+    let nodes = placement.nodes().iter();
+    nodes
+        .filter_map(|&node| view_nodes.handle(node).node.wait_queues())
+        .any(|queues| queues.may_have_waiters(key))
+}
+
+/// The waits of one call between its attempts at one key. Dropping it leaves the queue.
+pub(super) struct Waiter<'a> {
+    key: &'a Key,
+    limits: Limits,
+    life: &'a Lifecycle,
+    /// False for a call that follows its own retry schedule.
+    may_queue: bool,
+    entry: Option<QueueEntry>,
+    /// How many nodes of the key's group have been tried for `entry`.
+    tried: usize,
+    /// The shortest time that the node took to report a position.
+    rtt: Option<Duration>,
+    /// Whether the last answer gave the waiter a place.
+    is_ordered: bool,
+}
+
+impl<'a> Waiter<'a> {
+    pub(super) fn new(key: &'a Key, limits: Limits, life: &'a Lifecycle, may_queue: bool) -> Self {
+        Self {
+            key,
+            limits,
+            life,
+            may_queue,
+            entry: None,
+            tried: 0,
+            rtt: None,
+            is_ordered: false,
+        }
+    }
+
+    /// Joins an existing queue before the call's first attempt (U3). Returns false if there is
+    /// none, or the call has no time for it.
+    pub(super) async fn follow(&mut self, view_nodes: &ViewNodes) -> bool {
+        let (now, last_attempt) = (clock::now(), self.last_attempt_at(view_nodes));
+        if now >= last_attempt {
+            return false;
+        }
+        self.join_next_node(view_nodes, Join::IfNotEmpty);
+        let limit = last_attempt.min(now + view_nodes.node_timeout(self.limits.ttl));
+        let status = clock::within(Some(limit), self.answer(view_nodes, Join::IfNotEmpty)).await;
+        matches!(status, Some(QueueStatus::Head | QueueStatus::Behind(_)))
+    }
+
+    /// Waits until another attempt is due, after one that `conflict` blocked. Returns false if
+    /// that is not before `deadline`.
+    pub(super) async fn wait(
+        &mut self,
+        pacer: &mut RetryPacer,
+        view_nodes: &ViewNodes,
+        conflict: &Conflict,
+        deadline: Option<Instant>,
+    ) -> bool {
+        let (life, keys) = (self.life, std::slice::from_ref(self.key));
+        if !self.may_queue || !conflict.is_contention() {
+            return pacer.wait(life, view_nodes, keys, conflict, deadline).await;
+        }
+        let entry = self.entry.as_ref();
+        match entry.filter(|entry| entry.status() != QueueStatus::Unavailable) {
+            Some(entry) => entry.refresh(),
+            None => {
+                self.tried = 0;
+                self.join_next_node(view_nodes, Join::Always);
+            }
+        }
+        if self.is_ordered {
+            pacer.stop_reading_first();
+        }
+        // The waiter competes until it hears otherwise, so a slow queue delays nobody.
+        let stops_competing = async {
+            match self.answer(view_nodes, Join::Always).await {
+                // U7: a writer must renew its intent, and a reader at the head may be blocked
+                // by the intent of a writer behind it.
+                QueueStatus::Behind(_) if !conflict.are_readers() => {}
+                QueueStatus::Unused => clock::sleep_until(clock::now() + REJOIN_INTERVAL).await,
+                _ => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            () = stops_competing => {}
+            is_due = pacer.wait(life, view_nodes, keys, conflict, deadline) => return is_due,
+        }
+        self.wait_for_turn(view_nodes).await;
+        deadline.is_none_or(|deadline| clock::now() < deadline)
+    }
+
+    /// Waits while other waiters are ahead. Also returns for a periodic attempt and for a last
+    /// one before the deadline (U5), so that a broken queue cannot keep the call from a free key.
+    pub(super) async fn wait_for_turn(&mut self, view_nodes: &ViewNodes) {
+        // A newer view may move the key, and a shutdown ends the call.
+        let mut interrupted = std::pin::pin!(view_nodes.left.notified());
+        interrupted.as_mut().enable();
+        if view_nodes.newest().is_some() || self.life.check().is_err() {
+            return;
+        }
+        let now = clock::now();
+        let last_attempt = Some(self.last_attempt_at(view_nodes)).filter(|&at| now < at);
+        let limits = [last_attempt, self.limits.deadline].into_iter().flatten();
+        let limit = limits.fold(now + unprompted_retry_delay(), Instant::min);
+        tokio::select! {
+            biased;
+            () = interrupted => {}
+            _ = clock::within(Some(limit), self.reach_head(view_nodes)) => {}
+        }
+    }
+
+    /// Waits until no waiter is known to be ahead, and evicts stalled heads meanwhile (U4).
+    async fn reach_head(&mut self, view_nodes: &ViewNodes) {
+        let mut is_moving = true;
+        while let status @ QueueStatus::Behind(position) =
+            self.answer(view_nodes, Join::Always).await
+            && let Some(entry) = &mut self.entry
+        {
+            let rtt = self
+                .rtt
+                .unwrap_or_default()
+                .min(view_nodes.node_timeout(self.limits.ttl));
+            let timeout = HEAD_TIMEOUT + HEAD_ROUND_TRIPS * rtt;
+            tokio::select! {
+                biased;
+                _ = entry.changed_from(status) => continue,
+                is_stalled = head_stalls(view_nodes, self.key, position, timeout, is_moving) => {
+                    if !is_stalled {
+                        return;
+                    }
+                }
+            }
+            // If the queue has moved since `position` was read, this evicts nobody, and the
+            // current head gets its own timeout.
+            entry.evict(position.head);
+            entry.refresh();
+            is_moving = false;
+        }
+    }
+
+    /// Waits for the node's answer. Moves on to the group's next node if that one has no queues.
+    async fn answer(&mut self, view_nodes: &ViewNodes, join: Join) -> QueueStatus {
+        self.is_ordered = false;
+        while let Some(entry) = &mut self.entry {
+            let asked_at = (entry.status() == QueueStatus::Pending).then(clock::now);
+            let status = entry.changed_from(QueueStatus::Pending).await;
+            match status {
+                QueueStatus::Unavailable => {
+                    self.join_next_node(view_nodes, join);
+                    continue;
+                }
+                QueueStatus::Unused => self.entry = None,
+                _ => self.is_ordered = true,
+            }
+            if let Some(asked_at) = asked_at {
+                let rtt = clock::now().saturating_since(asked_at);
+                self.rtt = Some(self.rtt.map_or(rtt, |shortest| shortest.min(rtt)));
+            }
+            return status;
+        }
+        QueueStatus::Unavailable
+    }
+
+    fn join_next_node(&mut self, view_nodes: &ViewNodes, join: Join) {
+        let placement = view_nodes.view.place(self.key);
+        self.entry = None;
+        self.entry = placement.nodes().iter().skip(self.tried).find_map(|&node| {
+            self.tried += 1;
+            QueueEntry::new(view_nodes.handle(node).node.wait_queues()?, self.key, join)
+        });
+    }
+
+    /// Returns when the call makes its last attempt out of turn: early enough for an answer.
+    fn last_attempt_at(&self, view_nodes: &ViewNodes) -> Instant {
+        self.limits.deadline.map_or(Instant::MAX, |deadline| {
+            let wait = deadline.saturating_since(self.limits.started);
+            deadline - view_nodes.node_timeout(self.limits.ttl).min(wait / 4)
+        })
+    }
+}
+
+/// Returns true once `key` has been read as free twice, `timeout` apart, or false if it cannot be
+/// watched. Sends nothing while one holder keeps the key.
+async fn head_stalls(
+    view_nodes: &ViewNodes,
+    key: &Key,
+    position: Position,
+    timeout: Duration,
+    mut is_moving: bool,
+) -> bool {
+    let between = u32::try_from(position.ahead - 1).unwrap_or(u32::MAX);
+    let pause = (HEAD_CHECK_INTERVAL * between).min(MAX_HEAD_CHECK_INTERVAL);
+    let conflict = Conflict::busy_everywhere(&view_nodes.view.place(key));
+    loop {
+        if std::mem::replace(&mut is_moving, true) {
+            clock::sleep_until(clock::now() + pause).await;
+        }
+        let is_watched = conflict.until_read_free(view_nodes, key).await.is_some();
+        clock::sleep_until(clock::now() + timeout).await;
+        if !is_watched {
+            return false;
+        }
+        if conflict.until_read_free(view_nodes, key).await == Some(WatchEvent::Free) {
+            return true;
+        }
+    }
+}

@@ -1,0 +1,279 @@
+//! The wait queues of one server: their commands, and the replies (PROTOCOL U1 to U7).
+//!
+//! A queue is a sorted set that `queue.lua` maintains. The script wakes a new head through the
+//! channel of the head's process. A process without a subscriber has disconnected, and loses its
+//! place.
+
+use std::collections::HashSet;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::node::redis::resp::encoder::command;
+use crate::node::redis::resp::error_reply::{ErrorReply, misfit};
+use crate::node::redis::resp::parser::{Replies, Value};
+use crate::node::redis::tracking::hints::NOTE_LIFE;
+use crate::node::wait_queue::{Join, QueueStatus, Waiters};
+use crate::proto::lease::Key;
+use crate::proto::node::message::NodeError;
+use crate::proto::node::wait_queue::{Position, WaiterId};
+use crate::proto::time::Instant;
+use crate::runtime::random;
+
+const SCRIPT: &str = include_str!("queue.lua");
+
+static SCRIPT_HASH: LazyLock<String> =
+    LazyLock::new(|| sha1_smol::Sha1::from(SCRIPT).digest().to_string());
+
+/// How long a queue outlives its last join. Every waiter joins again within five seconds.
+const QUEUE_TTL: Duration = Duration::from_secs(15);
+
+/// How long a server that has denied a queue command is not asked again.
+const DENIAL_RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// The most keys that are remembered as contended. Forgetting one only costs fairness.
+const MAX_CONTENDED: usize = 4096;
+
+/// The length of a waiter's id in hex digits.
+const ID_DIGITS: usize = 32;
+
+#[derive(Clone, Debug)]
+pub(super) enum QueueCommand {
+    LoadScript,
+    Subscribe,
+    Join(Key, WaiterId, Join),
+    Remove(Key, WaiterId),
+    /// Counts the waiters. The server then pushes an invalidation when the next one joins.
+    Count(Key),
+}
+
+/// This process's part in the queues of one server.
+#[derive(Debug)]
+pub(super) struct Queues {
+    /// The upper half of the ids of this process's waiters, and the end of its channel's name.
+    process: u64,
+    key_prefix: Vec<u8>,
+    channel_prefix: String,
+    waiters: Waiters,
+    /// Keys that other processes may be queued for.
+    contended: HashSet<Key>,
+    /// Commands that have not been sent yet: a few per waiter.
+    pub(super) outbox: Vec<QueueCommand>,
+    /// Whether the script and the subscription have been requested on this connection.
+    is_set_up: bool,
+    /// When to try again, if the server has ever denied a command.
+    denied_until: Option<Instant>,
+    /// A denial that has not been reported yet.
+    pub(super) new_denial: Option<NodeError>,
+}
+
+impl Queues {
+    pub(super) fn new(namespace: &str) -> Self {
+        Self {
+            process: random::unique_id(),
+            key_prefix: format!("{namespace}!q:").into(),
+            // Below the prefix of recalls, so that one ACL pattern covers both.
+            channel_prefix: format!("{namespace}!r:q"),
+            waiters: Waiters::default(),
+            contended: HashSet::new(),
+            outbox: Vec::new(),
+            is_set_up: false,
+            denied_until: None,
+            new_denial: None,
+        }
+    }
+
+    pub(super) fn is_denied(&self, now: Instant) -> bool {
+        self.denied_until.is_some_and(|until| now < until)
+    }
+
+    pub(super) fn has_waiters(&self) -> bool {
+        !self.waiters.is_empty()
+    }
+
+    /// Loads the script and subscribes, once per connection.
+    pub(super) fn set_up(&mut self) {
+        if !std::mem::replace(&mut self.is_set_up, true) {
+            self.outbox
+                .extend([QueueCommand::LoadScript, QueueCommand::Subscribe]);
+        }
+    }
+
+    pub(super) fn register(&mut self) -> Option<(WaiterId, watch::Receiver<QueueStatus>)> {
+        self.waiters.add(self.process)
+    }
+
+    pub(super) fn join(&mut self, key: &Key, waiter: WaiterId, join: Join) {
+        if self.waiters.set_status(waiter, QueueStatus::Pending) {
+            self.mark_contended(key);
+            self.send(QueueCommand::Join(key.clone(), waiter, join));
+        }
+    }
+
+    pub(super) fn evict(&mut self, key: &Key, waiter: WaiterId) {
+        self.send(QueueCommand::Remove(key.clone(), waiter));
+    }
+
+    pub(super) fn leave(&mut self, key: &Key, waiter: WaiterId) {
+        if self.waiters.remove(waiter) {
+            self.evict(key, waiter);
+            self.send(QueueCommand::Count(key.clone()));
+        }
+    }
+
+    fn send(&mut self, command: QueueCommand) {
+        self.set_up();
+        self.outbox.push(command);
+    }
+
+    pub(super) fn is_contended(&self, key: &Key) -> bool {
+        self.contended.contains(key)
+    }
+
+    pub(super) fn mark_contended(&mut self, key: &Key) {
+        if !self.contended.contains(key) {
+            if self.contended.len() >= MAX_CONTENDED {
+                self.contended.clear();
+            }
+            self.contended.insert(key.clone());
+        }
+    }
+
+    /// Handles an invalidation. Returns false if `name` is not the name of a queue.
+    pub(super) fn on_invalidation(&mut self, name: &[u8]) -> bool {
+        let key = name.strip_prefix(&*self.key_prefix);
+        let key = key.and_then(|key| Key::new(key).ok());
+        key.inspect(|key| self.mark_contended(key)).is_some()
+    }
+
+    /// Handles the end of the connection, and with it of the subscription.
+    pub(super) fn on_disconnect(&mut self) {
+        self.waiters.clear();
+        self.outbox.clear();
+        self.is_set_up = false;
+    }
+
+    /// Handles a published message. Returns false if it is not from a queue.
+    pub(super) fn on_message(&mut self, channel: &[u8], message: &[u8]) -> bool {
+        if !channel.starts_with(self.channel_prefix.as_bytes()) {
+            return false;
+        }
+        if let Some((id, key)) = message.split_at_checked(ID_DIGITS)
+            && let Some(waiter) = parse_id(id)
+            && !self.waiters.set_status(waiter, QueueStatus::Head)
+            && let Ok(key) = Key::new(key)
+        {
+            // The waiter is gone, but its removal may have been lost with a connection.
+            self.evict(&key, waiter);
+        }
+        true
+    }
+
+    pub(super) fn encode(&self, request: &QueueCommand, hint_prefix: &[u8], out: &mut Vec<u8>) {
+        let queue = |key: &Key| [&self.key_prefix, key.as_bytes()].concat();
+        let mut call = |key: &Key, verb: &str, waiter: &WaiterId, rest: &[&[u8]]| {
+            let (queue, hint) = (queue(key), [hint_prefix, key.as_bytes()].concat());
+            let (hash, id) = (SCRIPT_HASH.as_bytes(), format!("{waiter:0ID_DIGITS$x}"));
+            let start: [&[u8]; 5] = [b"EVALSHA", hash, b"2", &queue, &hint];
+            command(
+                out,
+                &[&start[..], &[verb.as_bytes(), id.as_bytes()], rest].concat(),
+            );
+        };
+        match request {
+            QueueCommand::LoadScript => command(out, &[b"SCRIPT", b"LOAD", SCRIPT.as_bytes()]),
+            QueueCommand::Subscribe => {
+                let channel = format!("{}{:016x}", self.channel_prefix, self.process);
+                command(out, &[b"SUBSCRIBE", channel.as_bytes()]);
+            }
+            QueueCommand::Join(key, waiter, join) => {
+                let verb = match join {
+                    Join::Always => "join",
+                    Join::IfNotEmpty => "follow",
+                };
+                let ticket = self.waiters.ticket(*waiter);
+                let rest = [
+                    ticket.map_or_else(String::new, |ticket| ticket.to_string()),
+                    QUEUE_TTL.as_millis().to_string(),
+                    NOTE_LIFE.as_millis().to_string(),
+                ];
+                call(key, verb, waiter, &rest.each_ref().map(String::as_bytes));
+            }
+            QueueCommand::Remove(key, waiter) => {
+                let rest = [self.channel_prefix.as_bytes(), key.as_bytes()];
+                call(key, "remove", waiter, &rest);
+            }
+            QueueCommand::Count(key) => command(out, &[b"ZCARD", &queue(key)]),
+        }
+    }
+
+    /// Handles the reply to `request`.
+    ///
+    /// # Errors
+    /// The reply does not fit, so the connection must end.
+    pub(super) fn on_reply(
+        &mut self,
+        request: QueueCommand,
+        mut reply: Replies<'_>,
+        now: Instant,
+    ) -> Result<(), NodeError> {
+        match (request, reply.next()) {
+            (request, Some(Value::Error(line))) => {
+                self.on_error(request, &ErrorReply::of(line), now);
+            }
+            (QueueCommand::Join(_, waiter, _), Some(Value::List(0))) => {
+                self.waiters.set_status(waiter, QueueStatus::Unused);
+            }
+            (QueueCommand::Join(_, waiter, _), Some(Value::List(3))) => {
+                // If the subscription was denied, nothing could wake the waiter.
+                match parse_position(reply).filter(|_| !self.is_denied(now)) {
+                    Some(position) => self.waiters.set_position(waiter, position),
+                    None => _ = self.waiters.set_status(waiter, QueueStatus::Unavailable),
+                }
+            }
+            (QueueCommand::Count(key), Some(Value::Int(0))) => _ = self.contended.remove(&key),
+            (QueueCommand::Count(key), Some(Value::Int(_))) => self.mark_contended(&key),
+            (QueueCommand::LoadScript, Some(Value::Bulk(_)))
+            | (QueueCommand::Remove(..), Some(Value::List(0))) => {}
+            _ => return Err(misfit("a command of the wait queue")),
+        }
+        Ok(())
+    }
+
+    fn on_error(&mut self, request: QueueCommand, error: &ErrorReply<'_>, now: Instant) {
+        let is_setup = matches!(request, QueueCommand::LoadScript | QueueCommand::Subscribe);
+        if is_setup || error.is_unloaded() {
+            self.is_set_up = false;
+        }
+        if error.is_denial() || is_setup && !error.explain().kind().is_transient() {
+            let earlier = self.denied_until.replace(now + DENIAL_RETRY_DELAY);
+            if earlier.is_none() {
+                self.new_denial = Some(error.explain());
+            }
+        }
+        match request {
+            // Nothing is sent again. A head whose removal failed is evicted by the next waiter.
+            QueueCommand::Join(_, waiter, _) => {
+                self.waiters.set_status(waiter, QueueStatus::Unavailable);
+            }
+            QueueCommand::Count(key) => _ = self.contended.remove(&key),
+            _ => {}
+        }
+    }
+}
+
+fn parse_id(text: &[u8]) -> Option<WaiterId> {
+    let id = WaiterId::from_str_radix(str::from_utf8(text).ok()?, 16).ok()?;
+    // Only an id that is written back the same way can be evicted.
+    (format!("{id:0ID_DIGITS$x}").as_bytes() == text).then_some(id)
+}
+
+/// Returns `None` if another client has put something else into the sorted set.
+fn parse_position(mut reply: Replies<'_>) -> Option<Position> {
+    Some(Position {
+        ticket: reply.int()?.try_into().ok()?,
+        ahead: reply.int()?.try_into().ok()?,
+        head: parse_id(reply.bulk()?)?,
+    })
+}

@@ -1,0 +1,175 @@
+//! A node's queues of the processes that wait for its keys (PROTOCOL U1 to U7).
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use crate::proto::lease::Key;
+use crate::proto::node::wait_queue::{Position, WaiterId};
+use crate::runtime::shrink::shrink_if_sparse;
+
+/// The most waiters that one router queues at one node. Further ones wait in no order.
+const MAX_QUEUED: usize = 65_536;
+
+/// What a waiter knows about its place in a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QueueStatus {
+    /// The node has not answered yet.
+    Pending,
+    /// The waiter is the head, and competes for the key.
+    Head,
+    /// Other waiters are ahead.
+    Behind(Position),
+    /// The queue is not in use: [`Join::IfNotEmpty`] found it empty, or a process that cannot
+    /// queue waits for the key (U6).
+    Unused,
+    /// The node cannot keep the queue at the moment.
+    Unavailable,
+}
+
+/// Whether a waiter may start a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Join {
+    /// The waiter has found the key busy.
+    Always,
+    /// The waiter has made no attempt yet, and only wants to let others go first.
+    IfNotEmpty,
+}
+
+/// The wait queues of one node. No method blocks.
+pub trait WaitQueues: Send + Sync {
+    /// Registers a waiter. Returns `None` if the node cannot keep queues at the moment.
+    fn register(&self) -> Option<(WaiterId, watch::Receiver<QueueStatus>)>;
+
+    /// Adds a registered waiter to the queue of `key` unless it is there, and updates its status.
+    fn join(&self, key: &Key, waiter: WaiterId, join: Join);
+
+    /// Removes a waiter of any process from the queue of `key`, and wakes the new head.
+    fn evict(&self, key: &Key, waiter: WaiterId);
+
+    /// Removes a registered waiter from the queue of `key`, and unregisters it.
+    fn leave(&self, key: &Key, waiter: WaiterId);
+
+    /// Returns true if this process has seen signs of a queue for `key`. Sends nothing.
+    fn may_have_waiters(&self, key: &Key) -> bool;
+}
+
+/// A place in the queue of a key. Dropping it leaves the queue.
+pub(crate) struct QueueEntry {
+    queues: Arc<dyn WaitQueues>,
+    key: Key,
+    waiter: WaiterId,
+    status: watch::Receiver<QueueStatus>,
+}
+
+impl QueueEntry {
+    /// Joins the queue of `key`. Returns `None` if the node cannot keep queues at the moment.
+    pub(crate) fn new(queues: Arc<dyn WaitQueues>, key: &Key, join: Join) -> Option<Self> {
+        let (waiter, status) = queues.register()?;
+        queues.join(key, waiter, join);
+        Some(Self {
+            queues,
+            key: key.clone(),
+            waiter,
+            status,
+        })
+    }
+
+    /// Reads the position again, rejoining after an eviction, and keeps the queue from expiring.
+    pub(crate) fn refresh(&self) {
+        self.queues.join(&self.key, self.waiter, Join::Always);
+    }
+
+    /// Removes a stalled head from the queue.
+    pub(crate) fn evict(&self, head: WaiterId) {
+        self.queues.evict(&self.key, head);
+    }
+
+    pub(crate) fn status(&self) -> QueueStatus {
+        *self.status.borrow()
+    }
+
+    /// Waits until the status differs from `known`, and returns it.
+    pub(crate) async fn changed_from(&mut self, known: QueueStatus) -> QueueStatus {
+        let status = self.status.wait_for(|status| *status != known).await;
+        status.map_or(QueueStatus::Unavailable, |status| *status)
+    }
+}
+
+impl Drop for QueueEntry {
+    fn drop(&mut self) {
+        self.queues.leave(&self.key, self.waiter);
+    }
+}
+
+/// The registered waiters of a [`WaitQueues`].
+#[derive(Debug, Default)]
+pub(crate) struct Waiters {
+    waiters: HashMap<WaiterId, Waiter>,
+    last_number: u64,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    status: watch::Sender<QueueStatus>,
+    ticket: Option<u64>,
+}
+
+impl Waiters {
+    /// Adds a waiter whose id has `process` as its upper half.
+    pub(crate) fn add(&mut self, process: u64) -> Option<(WaiterId, watch::Receiver<QueueStatus>)> {
+        if self.waiters.len() >= MAX_QUEUED {
+            return None;
+        }
+        self.last_number += 1;
+        let id = WaiterId::from(process) << 64 | WaiterId::from(self.last_number);
+        let (status, receiver) = watch::channel(QueueStatus::Pending);
+        let ticket = None;
+        self.waiters.insert(id, Waiter { status, ticket });
+        Some((id, receiver))
+    }
+
+    /// Unregisters a waiter. Returns false if it was not registered.
+    pub(crate) fn remove(&mut self, id: WaiterId) -> bool {
+        let was_registered = self.waiters.remove(&id).is_some();
+        shrink_if_sparse(&mut self.waiters);
+        was_registered
+    }
+
+    /// Unregisters all waiters, and tells them that the queue is unavailable.
+    pub(crate) fn clear(&mut self) {
+        for waiter in std::mem::take(&mut self.waiters).into_values() {
+            waiter.status.send_replace(QueueStatus::Unavailable);
+        }
+    }
+
+    #[cfg(feature = "redis")]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.waiters.is_empty()
+    }
+
+    pub(crate) fn ticket(&self, id: WaiterId) -> Option<u64> {
+        self.waiters.get(&id)?.ticket
+    }
+
+    /// Sets a waiter's status. Returns false if the waiter is not registered.
+    pub(crate) fn set_status(&self, id: WaiterId, status: QueueStatus) -> bool {
+        let Some(waiter) = self.waiters.get(&id) else {
+            return false;
+        };
+        waiter.status.send_replace(status);
+        true
+    }
+
+    /// Records the answer to a join.
+    pub(crate) fn set_position(&mut self, id: WaiterId, position: Position) {
+        if let Some(waiter) = self.waiters.get_mut(&id) {
+            waiter.ticket = Some(position.ticket);
+            waiter.status.send_replace(match position.ahead {
+                0 => QueueStatus::Head,
+                _ => QueueStatus::Behind(position),
+            });
+        }
+    }
+}

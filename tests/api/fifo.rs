@@ -1,0 +1,302 @@
+//! Waiting processes are served first come, first served. Each router stands for a process.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use redis::Commands;
+use ringlock::{Fence, Guard, Init, Router};
+use ringlock_test_support::edition::Edition;
+use ringlock_test_support::{
+    ARMS, Arm, Cluster, KEY, PROMPTLY, RedisServer, TestNode, eventually, least_user, ms,
+    queue_rights,
+};
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::timeout;
+
+const WAIT: Duration = Duration::from_secs(60);
+
+/// Shorter than the time after which a waiter tries out of turn, which would hide a stuck queue.
+const BEFORE_FALLBACK: Duration = Duration::from_secs(3);
+
+fn queue_name() -> String {
+    format!("ringlock!q:{KEY}")
+}
+
+fn server(cluster: &Cluster) -> &RedisServer {
+    let TestNode::Redis(server) = &cluster.nodes[0] else {
+        panic!("no server");
+    };
+    server
+}
+
+fn queued_at(server: &RedisServer) -> usize {
+    server.client().zcard(queue_name()).unwrap()
+}
+
+/// Waits until `count` waiters are queued, all on one of `nodes`.
+async fn until_queued(nodes: &[&TestNode], count: usize) {
+    let has_all = |node: &&TestNode| match node {
+        TestNode::Redis(server) => queued_at(server) == count,
+        // An in-memory node queues a waiter in the poll in which its attempt fails.
+        TestNode::Memory(_) => true,
+    };
+    eventually(PROMPTLY, "queued", || nodes.iter().any(has_all)).await;
+}
+
+/// Starts a waiter that releases the key at once, and returns when its first attempt has failed.
+async fn start_waiter(router: Router) -> JoinHandle<Fence> {
+    let acquire = router.acquire(KEY).wait(WAIT);
+    let own = router.clone();
+    let waiter = tokio::spawn(async move {
+        let guard = acquire.await.unwrap();
+        let fence = guard.fence();
+        guard.release().await.unwrap();
+        own.shutdown().await;
+        fence
+    });
+    eventually(PROMPTLY, "it waits", || router.stats().contended > 0).await;
+    waiter
+}
+
+async fn assert_served_in_order(holder: Guard, waiters: Vec<JoinHandle<Fence>>) {
+    drop(holder);
+    let mut fences = Vec::new();
+    for waiter in waiters {
+        let served = timeout(BEFORE_FALLBACK, waiter).await;
+        fences.push(served.expect("the queue moves").unwrap());
+    }
+    assert!(fences.is_sorted(), "{fences:?}");
+}
+
+async fn hold(router: &Router) -> Guard {
+    router.acquire(KEY).ttl(30 * ms(1000)).await.unwrap()
+}
+
+#[tokio::test]
+async fn waiters_are_served_in_their_order_of_arrival() {
+    let editions = Edition::here().into_iter().map(|edition| Cluster {
+        nodes: vec![TestNode::Redis(RedisServer::start_edition(edition, &[]))],
+    });
+    let others = [(Arm::Memory, 1), (Arm::Memory, 3), (Arm::Redis, 3)];
+    let others = others.map(|(arm, nodes)| Cluster::start(arm, nodes));
+    for cluster in editions.chain(others) {
+        let nodes: Vec<_> = cluster.nodes.iter().collect();
+        let holder = hold(&cluster.router(nodes.len()).await).await;
+        let mut waiters = Vec::new();
+        for count in 1..=7 {
+            waiters.push(start_waiter(cluster.router(nodes.len()).await).await);
+            until_queued(&nodes, count).await;
+        }
+        // Canceled waiters leave, at the head and in the middle.
+        waiters.remove(3).abort();
+        waiters.remove(0).abort();
+        until_queued(&nodes, 5).await;
+        assert_served_in_order(holder, waiters).await;
+        until_queued(&nodes, 0).await;
+    }
+}
+
+#[tokio::test]
+async fn the_next_node_keeps_the_queue_while_the_owner_is_down() {
+    for arm in ARMS {
+        let mut cluster = Cluster::start(arm, 3);
+        let mut routers = Vec::new();
+        for _ in 0..6 {
+            routers.push(cluster.router(3).await);
+        }
+        let holder = hold(&routers.remove(0)).await;
+        let owner = cluster.owner(&routers[0], KEY);
+        match owner {
+            TestNode::Memory(node) => node.stop(),
+            TestNode::Redis(server) => server.kill(),
+        }
+        let owner: *const TestNode = owner;
+        let others = cluster.nodes.iter();
+        let others: Vec<_> = others.filter(|&node| !std::ptr::eq(node, owner)).collect();
+        let mut waiters = Vec::new();
+        for router in &routers {
+            let acquire = router.acquire(KEY).wait(WAIT);
+            waiters.push(tokio::spawn(async { acquire.await.unwrap().fence() }));
+            eventually(PROMPTLY, "it waits", || router.stats().contended > 0).await;
+            until_queued(&others, waiters.len()).await;
+        }
+        assert_served_in_order(holder, waiters).await;
+    }
+}
+
+#[tokio::test]
+async fn a_process_that_releases_rejoins_at_the_tail() {
+    const PROCESSES: usize = 4;
+    const ROUNDS: usize = 20;
+    for (arm, as_set) in ARMS.into_iter().flat_map(|arm| [(arm, false), (arm, true)]) {
+        let cluster = Cluster::start(arm, 1);
+        let holder = hold(&cluster.router(1).await).await;
+        let order = Arc::new(Mutex::new(Vec::new()));
+        let mut tasks = JoinSet::new();
+        for process in 0..PROCESSES {
+            let router = cluster.router(1).await;
+            // With two callers, a process always has one that could follow its release.
+            for _ in 0..2 {
+                let (router, order) = (router.clone(), Arc::clone(&order));
+                tasks.spawn(async move {
+                    for _ in 0..ROUNDS / 2 {
+                        let _held: Box<dyn Send> = if as_set {
+                            Box::new(router.acquire_all([KEY]).wait(WAIT).await.unwrap())
+                        } else {
+                            Box::new(router.acquire(KEY).wait(WAIT).await.unwrap())
+                        };
+                        order.lock().unwrap().push(process);
+                        tokio::time::sleep(ms(2)).await;
+                    }
+                });
+            }
+            eventually(PROMPTLY, "it waits", || router.stats().contended > 0).await;
+            until_queued(&[&cluster.nodes[0]], process + 1).await;
+        }
+        drop(holder);
+        tasks.join_all().await;
+        let order = order.lock().unwrap();
+        // Without the queue, 15 of 16 grants repeat. A stall of the machine may cause a few.
+        let repeats = order.windows(2).filter(|pair| pair[0] == pair[1]).count();
+        assert!(repeats <= PROCESSES, "{arm:?}: {order:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_holder_that_never_waited_learns_of_the_queue() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let router = cluster.router(1).await;
+    let mut guard = hold(&router).await;
+    let waiter = start_waiter(cluster.router(1).await).await;
+    let mut fences = Vec::new();
+    while !waiter.is_finished() {
+        tokio::time::sleep(ms(110)).await;
+        fences.push(guard.fence());
+        drop(guard);
+        guard = hold(&router).await;
+    }
+    let served = waiter.await.unwrap();
+    // Half of `max_local_handoffs`; two on an idle machine.
+    assert!(fences.partition_point(|&fence| fence < served) < 8);
+}
+
+#[tokio::test]
+async fn paused_waiters_are_overtaken_and_served_later() {
+    for (arm, replicas) in ARMS.into_iter().flat_map(|arm| [(arm, 1), (arm, 3)]) {
+        let cluster = Cluster::start(arm, replicas);
+        let nodes: Vec<_> = cluster.nodes.iter().collect();
+        let holder = hold(&cluster.router(replicas).await).await;
+        let mut paused = Vec::new();
+        for count in 1..=2 {
+            let router = cluster.router(replicas).await;
+            let mut call = router.acquire(KEY).wait(WAIT).into_future();
+            tokio::select! {
+                biased;
+                _ = &mut call => panic!("the key is held"),
+                () = until_queued(&nodes, count) => paused.push(call),
+            }
+        }
+        let waiter = start_waiter(cluster.router(replicas).await).await;
+        until_queued(&nodes, 3).await;
+        assert_served_in_order(holder, vec![waiter]).await;
+        for call in paused {
+            drop(timeout(BEFORE_FALLBACK, call).await.unwrap().unwrap());
+        }
+    }
+}
+
+#[tokio::test]
+async fn waiters_of_dead_processes_are_skipped_together() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let holder = hold(&cluster.router(1).await).await;
+    let dead: Vec<_> = (1..=500).map(|id| (id, format!("{id:032x}"))).collect();
+    let mut client = server(&cluster).client();
+    let () = client.zadd_multiple(queue_name(), &dead).unwrap();
+    let waiter = start_waiter(cluster.router(1).await).await;
+    until_queued(&[&cluster.nodes[0]], 501).await;
+    assert_served_in_order(holder, vec![waiter]).await;
+}
+
+#[tokio::test]
+async fn a_damaged_queue_keeps_nobody_from_the_key() {
+    let name = queue_name();
+    let damages: [&[&str]; 4] = [
+        &["DEL", &name],
+        &["SET", &name, "text"],
+        &["ZADD", &name, "-inf", "no waiter"],
+        &["SCRIPT", "FLUSH"],
+    ];
+    for damage in damages {
+        let cluster = Cluster::start(Arm::Redis, 1);
+        let holder = hold(&cluster.router(1).await).await;
+        let mut waiters = Vec::new();
+        for _ in 0..3 {
+            waiters.push(start_waiter(cluster.router(1).await).await);
+        }
+        until_queued(&[&cluster.nodes[0]], 3).await;
+        let mut client = server(&cluster).client();
+        redis::Cmd::new().arg(damage).exec(&mut client).unwrap();
+        drop(holder);
+        for waiter in waiters {
+            let served = timeout(BEFORE_FALLBACK, waiter).await;
+            served.unwrap_or_else(|_| panic!("{damage:?}")).unwrap();
+        }
+    }
+}
+
+/// Such a user writes the same waiter hints as a router of an earlier release.
+#[tokio::test]
+async fn the_queue_is_suspended_for_a_user_who_may_not_join_it() {
+    let (server, port) = RedisServer::start_on_tcp(&[]);
+    let connect = async |user: &str, more_rights: Vec<String>| {
+        let rules = [least_user("pw").split_off(2), more_rights].concat();
+        server.set_user(user, &rules.iter().map(String::as_str).collect::<Vec<_>>());
+        let url = format!("redis://{user}:pw@127.0.0.1:{port}");
+        let builder = Router::builder().node("a", url).init(Init::Now);
+        builder.connect().await.unwrap()
+    };
+    let mut busy = JoinSet::new();
+    for _ in 0..3 {
+        let router = connect("queued", queue_rights()).await;
+        busy.spawn(async move {
+            while let Ok(_guard) = router.acquire(KEY).wait(WAIT).await {
+                tokio::time::sleep(ms(2)).await;
+            }
+        });
+    }
+    eventually(PROMPTLY, "they queue", || queued_at(&server) >= 2).await;
+    assert_eq!(server.denied(), [""; 0], "the guide's rights suffice");
+    let outsider = connect("outsider", Vec::new()).await;
+    let mut client = server.client();
+    let mut is_suspended = || {
+        let hint: Option<String> = client.get(format!("ringlock!w:{KEY}")).unwrap();
+        hint.as_deref() == Some("1") && queued_at(&server) == 0
+    };
+    let served = async {
+        while !is_suspended() {
+            drop(outsider.acquire(KEY).wait(WAIT).await.unwrap());
+            tokio::time::sleep(ms(20)).await;
+        }
+    };
+    timeout(WAIT, served).await.expect("the queue is suspended");
+    eventually(PROMPTLY, "they queue again", || queued_at(&server) >= 2).await;
+}
+
+#[tokio::test]
+async fn uncontended_keys_send_no_queue_command() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let router = cluster.router(1).await;
+    for _ in 0..100 {
+        hold(&router).await.release().await.unwrap();
+    }
+    let mut client = server(&cluster).client();
+    let stats: String = redis::cmd("INFO")
+        .arg("commandstats")
+        .query(&mut client)
+        .unwrap();
+    assert!(stats.contains("cmdstat_set"), "{stats}");
+    assert!(
+        !stats.contains("cmdstat_z") && !stats.contains("subscribe"),
+        "{stats}"
+    );
+}
