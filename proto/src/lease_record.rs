@@ -1,7 +1,7 @@
-//! What one lease stands on: where it was granted or last extended, where it is
-//! extended now, which nodes may hold entries of it, and when to renew it.
+//! The client-side state of one lease: where it was granted or last extended, where to extend it
+//! next, which nodes may hold its entries, and when to renew it.
 //!
-//! The router, the model checker and the simulation use the same record.
+//! The router, the model checker and the simulation share this code.
 
 pub mod position;
 pub mod record;

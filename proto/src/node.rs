@@ -1,4 +1,4 @@
-//! A node: the requests it takes, its replies, and its behaviour.
+//! The node side of the protocol: requests, replies, and their semantics.
 
 pub mod evictions;
 pub mod lock_table;

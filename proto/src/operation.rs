@@ -1,4 +1,4 @@
-//! The operations on a lock, each a machine that takes answers as input.
+//! The client side of lock operations, as state machines that consume the nodes' replies.
 
 pub mod acquire;
 mod acquire_terms;

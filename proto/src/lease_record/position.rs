@@ -1,4 +1,7 @@
-//! The position of a lease in one view, and how it is carried over to another.
+//! A lease's *position*: its replica groups in one view, and the known state of its entries there.
+//!
+//! When a position is carried over to another view, groups are matched by node name and entries by
+//! nonce (X7). A node that lost its data keeps its name, but must no longer vouch for the lease.
 
 use std::sync::Arc;
 
@@ -10,13 +13,13 @@ use crate::membership::view::View;
 use crate::operation::known::Known;
 use crate::quorum::{Placement, VoterSet};
 
-/// A view, as the owner of a record refers to it.
+/// A handle to a view, of a type chosen by the owner of the lease record.
 pub trait InView {
-    /// The view.
+    /// Returns the view.
     fn view(&self) -> &View;
 
-    /// Whether `node` is `other` of the view `there`, with its memory unbroken:
-    /// under a new nonce it is another node, unless it was sealed in between.
+    /// Returns true if `node` is the same node as `other` in the view `there`, with no data loss in
+    /// between. A new nonce makes it a different node, unless the node was sealed (M8).
     fn is_same_node(&self, node: NodeIndex, there: &Self, other: NodeIndex) -> bool {
         is_unbroken(self.view().nonce(node), there.view().nonce(other))
     }
@@ -44,17 +47,16 @@ impl<V: InView> InView for Arc<V> {
 pub struct Position<V> {
     /// The view.
     pub at: V,
-    /// The nodes that must agree there.
+    /// The key's replica groups in the view.
     pub placement: Placement,
-    /// How many of the placement's groups, from the first, the lease's last success
-    /// included.
+    /// The number of leading groups of the placement that took part in the lease's last success.
     pub established: u8,
-    /// The nodes known to hold the entry, with their memory unbroken.
+    /// The nodes that are known to hold the entry and have not lost data since.
     pub known: Known,
 }
 
 impl<V: InView + Clone> Position<V> {
-    /// The position in `at` of a lease that has succeeded nowhere.
+    /// Creates a position in `at` with no established groups and no known entries.
     pub(super) fn new(at: V, placement: Placement) -> Self {
         Self {
             at,
@@ -64,10 +66,10 @@ impl<V: InView + Clone> Position<V> {
         }
     }
 
-    /// What remains in `to` of a lease whose last success was here.
+    /// Returns the position in the view `to` of a lease whose last success was at `self` (X7).
     ///
-    /// A group counts where the same nodes, by name, formed a group of the last
-    /// success. An entry counts only at a node that has not lost its memory since.
+    /// A group is established if the same nodes, by name, formed a group of the last success. An
+    /// entry counts only if its node has not lost data since.
     pub(super) fn carry(&self, to: V, key: &Key) -> Self {
         let placement = to.view().place(key);
         let mut carried = Self::new(to, placement);
@@ -76,10 +78,10 @@ impl<V: InView + Clone> Position<V> {
         carried
     }
 
-    /// How many groups of `to`, from the first, are groups of this position.
+    /// Returns how many leading groups of `to` are also groups of this position.
     ///
-    /// The new group of a change is one only if this position is in the same change: the nodes
-    /// may have been members before, and have left and come back without their data.
+    /// The new group of a joint view counts only if this position belongs to the same membership
+    /// change. Otherwise its nodes may have left the cluster and rejoined without their data.
     pub(super) fn groups_of(&self, to: &Self) -> u8 {
         let is_same_change = self.at.view().since() == to.at.view().since();
         let is_established = |&(index, group): &(usize, VoterSet)| {
@@ -93,7 +95,7 @@ impl<V: InView + Clone> Position<V> {
             .fold(0, |count, _| count + 1)
     }
 
-    /// The voters of `to` for these voters, where they are still the same nodes.
+    /// Maps `voters` to the placement of `to`, dropping nodes that are not in it or have lost data.
     pub(super) fn transfer(&self, voters: VoterSet, to: &Self) -> VoterSet {
         let same = |voter| {
             let node = self.placement.node(voter);
@@ -105,7 +107,7 @@ impl<V: InView + Clone> Position<V> {
         voters.iter().filter_map(same).collect()
     }
 
-    /// Every group of the placement is established.
+    /// Marks every group of the placement as established.
     pub(super) fn establish(&mut self) {
         self.established = count(self.placement.groups());
     }
@@ -119,7 +121,7 @@ impl<V: InView + Clone> Position<V> {
     }
 }
 
-/// A placement has two groups at most.
+/// Counts the groups of a placement. There are at most two.
 fn count(groups: impl Iterator<Item = VoterSet>) -> u8 {
     groups.fold(0, |groups, _| groups + 1)
 }
@@ -130,7 +132,7 @@ mod tests {
     use crate::lease_record::samples::*;
     use crate::membership::view::View;
 
-    /// A lease on `key` whose entry these nodes hold.
+    /// Returns the position of a lease on `key` whose entry these nodes hold.
     fn held(view: &Arc<View>, key: &Key, by: &[&str]) -> Position<Arc<View>> {
         let placement = view.place(key);
         let voter = |&name: &&str| placement.voter(view.index_of(name)?);
@@ -142,7 +144,7 @@ mod tests {
         }
     }
 
-    /// How many groups remain of such a lease, and which nodes' entries.
+    /// Returns the number of established groups, and the nodes with entries, after moving to `to`.
     fn carried(from: &Arc<View>, by: &[&str], to: &Arc<View>) -> (u8, String) {
         let key = key(0);
         let carried = held(from, &key, by).carry(Arc::clone(to), &key);

@@ -1,9 +1,22 @@
-//! The record of one lease, through all views in which it exists.
+//! Tracks one lease across view changes.
 //!
-//! A lease has a **base**, the position of its grant or of its last successful
-//! extend, and in a newer view a **trial**, the position at which it is extended
-//! next. A trial that succeeds becomes the base. What an answer shows about a node
-//! counts in both, since a node is the same in either.
+//! # States
+//!
+//! A record has up to three kinds of position:
+//!
+//! - The **base** is the position of the grant or of the last successful extend.
+//! - The **trial** is the position in a newer view where the lease is extended next. It becomes the
+//!   base when that extend succeeds.
+//! - **Former positions** are remembered for the longest TTL, so that a release also reaches their
+//!   nodes (R1).
+//!
+//! # Invariants
+//!
+//! Replies can arrive after the lease has moved to a newer view. In any order of events:
+//!
+//! - The base's epoch never decreases, and the trial's epoch is higher than the base's.
+//! - A reply from a node updates both the base and the trial, if they contain that node (X7).
+//! - An extend never moves `valid_until` backward (X4).
 
 use std::time::Duration;
 
@@ -16,7 +29,7 @@ use crate::operation::known::Known;
 use crate::quorum::{Placement, VoterSet};
 use crate::time::Instant;
 
-/// What one lease stands on.
+/// The fences, expiry and positions of one lease.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct LeaseRecord<V> {
     fences: Option<FenceBlock>,
@@ -31,9 +44,8 @@ pub struct LeaseRecord<V> {
 struct Later<V> {
     /// The position in a newer view than the base's.
     trial: Option<Position<V>>,
-    /// Positions that the lease has left, and until when their nodes may have
-    /// entries. Each change of views adds at most one; a later change removes those
-    /// that are over.
+    /// Former positions, each with the time until which its nodes may have entries. A view change
+    /// adds at most one, and removes those that have expired.
     left: Vec<Left<V>>,
 }
 
@@ -45,7 +57,8 @@ struct Left<V> {
 }
 
 impl<V: InView + Clone> LeaseRecord<V> {
-    /// A lease that is not granted yet: `placement` is its key's in `at`.
+    /// Creates the record of a lease that is not yet granted. `placement` is the key's placement in
+    /// `at`.
     pub fn new(at: V, placement: Placement) -> Self {
         Self {
             fences: None,
@@ -63,22 +76,24 @@ impl<V: InView + Clone> LeaseRecord<V> {
         self.base.establish();
     }
 
-    /// The fence of the present holder; `None` until the lease is granted.
+    /// Returns the current holder's fence, or `None` until the lease is granted.
     pub fn fence(&self) -> Option<Fence> {
         self.fences.map(FenceBlock::current)
     }
 
-    /// Whether the lease has a fence for a further caller.
+    /// Returns true if the lease has an unused fence for another caller.
     pub fn has_spare_fence(&self) -> bool {
         self.fences.is_some_and(|fences| fences.next().is_some())
     }
 
-    /// Hands the lease over to the next caller of its process, without a request: for
-    /// `ttl` or, if that caller keeps it alive, for as long as it lasts. Returns the
-    /// fence of that caller. `lasts_until` is the end that the grant has proved.
+    /// Passes the lease to the next caller in this process without a request, and returns that
+    /// caller's fence (I1).
     ///
-    /// `None`: the lease must be released instead. It has no fence left, or does not last
-    /// for `ttl`, or its view is no longer the one in force.
+    /// `lasts_until` is the expiry that the grant guarantees. The caller gets the lease until then
+    /// if `keeps_alive` is set, and otherwise for `ttl`.
+    ///
+    /// Returns `None` if the lease must be released instead: it has no fence left, would not last
+    /// for `ttl` (I2), or has moved to a newer view (I5).
     pub fn pass_on(
         &mut self,
         lasts_until: Instant,
@@ -95,28 +110,28 @@ impl<V: InView + Clone> LeaseRecord<V> {
         Some(fences.current())
     }
 
-    /// The end of the lease, unless it is extended.
+    /// Returns the time at which the lease expires unless it is extended.
     pub fn valid_until(&self) -> Instant {
         self.valid_until
     }
 
-    /// The position of the grant or of the last successful extend.
+    /// Returns the position of the grant or of the last successful extend.
     pub fn base(&self) -> &Position<V> {
         &self.base
     }
 
-    /// Whether the lease has left the view of its grant.
+    /// Returns true if the lease has moved on from the view of its grant.
     pub fn has_moved(&self) -> bool {
         self.later.is_some()
     }
 
-    /// The position at which to extend the lease.
+    /// Returns the position at which to extend the lease.
     pub fn newest(&self) -> &Position<V> {
         let trial = self.later.as_ref().and_then(|later| later.trial.as_ref());
         trial.unwrap_or(&self.base)
     }
 
-    /// Continues in the view of `to`, if it is newer.
+    /// Moves the lease to the view `to`, if that view is newer.
     pub fn move_to(&mut self, to: V, key: &Key, now: Instant) {
         if to.view().id().epoch <= self.newest().at.view().id().epoch {
             return;
@@ -124,6 +139,8 @@ impl<V: InView + Clone> LeaseRecord<V> {
         let mut carried = self.base.carry(to, key);
         let later = self.later.get_or_insert_default();
         later.left.retain(|left| left.until > now);
+        // The replaced trial never succeeded, so it establishes no group. Its extends may still
+        // have created entries, which must be released later (R1).
         if let Some(trial) = later.trial.take() {
             let here = |voters| trial.transfer(voters, &carried);
             carried.known = carried.known.union(trial.known.map(here));
@@ -132,7 +149,7 @@ impl<V: InView + Clone> LeaseRecord<V> {
         later.trial = Some(carried);
     }
 
-    /// The input of an extend to `ttl` at `t0`, at the newest position; `None` if
+    /// Returns the parameters for an extend by `ttl` from `t0` at the newest position, or `None` if
     /// the lease is not granted.
     pub fn extend_params(
         &self,
@@ -158,9 +175,8 @@ impl<V: InView + Clone> LeaseRecord<V> {
         })
     }
 
-    /// Records which voters of an operation's placement are known to hold the
-    /// entry, and which are known not to. Returns whether one of them was found to have
-    /// an entry that does not vouch yet.
+    /// Records which voters of an operation's placement hold the entry and which do not. Returns
+    /// true if this reveals a new entry that does not vouch yet.
     pub fn acknowledge(
         &mut self,
         at: &V,
@@ -174,6 +190,8 @@ impl<V: InView + Clone> LeaseRecord<V> {
         let before = self.unconfirmed();
         let id = at.view().id();
         let trial = self.later.as_mut().and_then(|later| later.trial.as_mut());
+        // X7: apply replies from other views too. If a late LOST were ignored, the node would keep
+        // vouching, and an entry recreated by a heal in flight would count as never missing.
         for position in std::iter::once(&mut self.base).chain(trial) {
             let (has, lacks) = if position.at.view().id() == id {
                 (has, lacks)
@@ -187,23 +205,24 @@ impl<V: InView + Clone> LeaseRecord<V> {
         !self.unconfirmed().minus(before).is_empty()
     }
 
-    /// Whether every node vouches at the newest position: the lease outlives the loss of
-    /// any minority.
+    /// Returns true if every node of the newest position vouches, so that the lease survives the
+    /// loss of any minority.
     pub fn is_vouched_by_all(&self) -> bool {
         let position = self.newest();
         let missing = position.placement.voters().minus(position.known.vouching);
         missing.is_empty()
     }
 
-    /// The voters that vouch in the view of `at`; none if the lease has left that view.
+    /// Returns the voters that vouch in the view `at`. The set is empty if the lease has left that
+    /// view.
     pub(crate) fn vouching_in(&self, at: &V) -> VoterSet {
         let mut positions = [&self.base, self.newest()].into_iter();
         let position = positions.find(|position| position.at.view().id() == at.view().id());
         position.map_or(VoterSet::NONE, |position| position.known.vouching)
     }
 
-    /// The voters of the newest position that have an entry and do not vouch yet. An
-    /// extend that begins now lets them.
+    /// Returns the voters of the newest position that have an entry but do not vouch yet. An extend
+    /// that starts now can make them vouch (X2).
     fn unconfirmed(&self) -> VoterSet {
         let known = self.newest().known;
         known.seen.minus(known.vouching)
@@ -219,7 +238,8 @@ impl<V: InView + Clone> LeaseRecord<V> {
         let later = self.later.get_or_insert_default();
         let (mut succeeded, trial) = match later.trial.take() {
             Some(trial) if trial.at.view().id() == at.view().id() => (trial, None),
-            // The lease has moved on while the extend was in flight.
+            // X7: the lease moved to a newer view while the extend was in flight. The success still
+            // counts, because it may be the only one that established the new group.
             trial => {
                 let mut succeeded = Position::new(at.clone(), *placement);
                 let known =
@@ -241,8 +261,8 @@ impl<V: InView + Clone> LeaseRecord<V> {
         self.base = succeeded;
     }
 
-    /// The nodes outside the base's placement that may have an entry, each once (PROTOCOL R1).
-    /// `connection` is equal where two views reach a node in the same way.
+    /// Returns the distinct nodes outside the base's placement that may have an entry (R1).
+    /// `connection` must return equal values if two views reach a node through the same connection.
     pub fn elsewhere<C: PartialEq>(
         &self,
         now: Instant,
@@ -264,8 +284,7 @@ impl<V: InView + Clone> LeaseRecord<V> {
         elsewhere
     }
 
-    /// The nodes that may have an entry, by the views that name them. A node that
-    /// several views name appears once for each.
+    /// Returns the nodes that may have an entry, once for each view that places the key on them.
     fn entries(&self, now: Instant) -> impl Iterator<Item = (&V, NodeIndex)> {
         let later = self.later.as_deref();
         let trial = later.and_then(|later| later.trial.as_ref());
@@ -291,8 +310,8 @@ impl<V> Default for Later<V> {
 }
 
 impl<V: InView + Clone> Later<V> {
-    /// Records that the nodes of `position` may have entries for one more ttl, at
-    /// most `longest_ttl` where a newer view grants longer ones.
+    /// Records that the nodes of `position` may have entries for the longest TTL of its view, or
+    /// for `longest_ttl`, that of the newer view, if this is longer.
     fn leave(&mut self, position: &Position<V>, longest_ttl: Duration, now: Instant) {
         let view = position.at.view();
         let until = now + view.longest_ttl().max(longest_ttl);
@@ -337,7 +356,7 @@ mod tests {
         names.concat()
     }
 
-    /// A lease that is granted in `view`, with entries on the nodes of this name.
+    /// Returns a lease granted in `view`, with entries on the named nodes.
     fn granted(view: &Arc<View>, by: &[&str]) -> Record {
         let mut record = Record::new(Arc::clone(view), view.place(&key(0)));
         let known = Known::vouched(voters(record.base(), by));

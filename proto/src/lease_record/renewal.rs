@@ -1,4 +1,8 @@
-//! When a lease that is kept alive is extended next.
+//! Schedules the renewals of a lease with keep-alive.
+//!
+//! A renewal is either scheduled or in flight. One that is in flight is repeated only after it
+//! fails or the view changes (X10). Repeating slow renewals would multiply the load until no lease
+//! is extended in time.
 
 use std::time::Duration;
 
@@ -10,23 +14,23 @@ use crate::time::Instant;
 /// Renewals that fall due within this time are sent together.
 const GRID: Duration = Duration::from_millis(10);
 
-/// When to extend one lease.
+/// The renewal schedule of one lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct RenewalSchedule {
     at: Instant,
     /// The last extend failed because it needs a newer view.
     awaits_view: bool,
-    /// An extend that it has begun has no outcome yet.
+    /// Whether a renewal is in flight.
     is_under_way: bool,
-    /// Nodes may still answer the attempt that was granted.
+    /// Whether replies to the acquire attempt may still arrive.
     is_new: bool,
 }
 
 impl RenewalSchedule {
-    /// The schedule of a lease that is granted at `now`, and extended once per
-    /// `interval`. `random` is uniform in
-    /// [0, 1): many leases are often taken at once, so the first renewal is at a
-    /// random point of the second half of the interval.
+    /// Creates the schedule for a lease that is granted at `now` and renewed every `interval`.
+    ///
+    /// Leases are often acquired in bursts, so the first renewal falls at a random point in the
+    /// second half of the interval. `random` must be uniform in [0, 1).
     pub fn new(interval: Duration, now: Instant, random: f64) -> Self {
         Self {
             at: on_grid(now, interval.mul_f64(1.0 - random / 2.0)),
@@ -51,22 +55,24 @@ impl RenewalSchedule {
         self.is_under_way = false;
     }
 
-    /// Every node has had time to answer the attempt. Where not all vouch for the lease, it
-    /// is extended at `now`, once: the loss of one more node may end it.
+    /// Records that every node has had time to reply to the attempt. If some node does not vouch,
+    /// the first call makes a renewal due at `now`, because one more node failure could end the
+    /// lease (X9).
     pub fn answered(&mut self, now: Instant, is_vouched_by_all: bool) {
         if std::mem::take(&mut self.is_new) && !is_vouched_by_all {
             self.confirm(now);
         }
     }
 
-    /// Some node has an entry that vouches only after one more extend: it is due `at` that
-    /// time, or before.
+    /// Schedules a renewal no later than `at`, for an entry that needs one more extend to vouch
+    /// (X9).
     pub fn confirm(&mut self, at: Instant) {
         self.at = self.at.min(at);
     }
 
-    /// Whether a renewal is due at `now`; if so, the following one is not before
-    /// `retry`, unless this one succeeds. None is due while one is under way (PROTOCOL X10).
+    /// Returns true if a renewal should start at `now`, and marks it as in flight. The next one is
+    /// then due at `retry`, unless this one succeeds. Returns false while a renewal is in flight
+    /// (X10).
     pub fn take_due(&mut self, now: Instant, retry: Instant) -> bool {
         let is_due = self.at <= now;
         if is_due {
@@ -75,8 +81,8 @@ impl RenewalSchedule {
         is_due && !std::mem::replace(&mut self.is_under_way, true)
     }
 
-    /// Handles a newer view: if the last extend has failed for lack of it, or is under way
-    /// without it, makes the next extend due at `now` and returns true.
+    /// Handles a newer view. If an extend failed on a stale view or is still in flight under the
+    /// old view, makes a renewal due at `now` and returns true.
     pub fn view_changed(&mut self, now: Instant) -> bool {
         let is_due = std::mem::take(&mut self.is_under_way) || self.awaits_view;
         if is_due {
@@ -85,13 +91,13 @@ impl RenewalSchedule {
         is_due
     }
 
-    /// When the next extend is due.
+    /// Returns the time at which the next renewal is due.
     pub fn next(&self) -> Instant {
         self.at
     }
 }
 
-/// `interval` from `now`, on a grid: renewals of one moment are sent together.
+/// Returns `now + interval`, rounded down so that renewals due at nearly the same time are batched.
 pub fn on_grid(now: Instant, interval: Duration) -> Instant {
     let grid = (interval / 64).min(GRID).as_nanos().max(1) as u64;
     Instant::from_nanos((now + interval).as_nanos() / grid * grid)
@@ -150,7 +156,7 @@ mod tests {
         assert!(!take_next(&mut schedule) && !take_next(&mut schedule));
         schedule.failed(&[]);
         assert!(take_next(&mut schedule) && !take_next(&mut schedule));
-        // What is under way in the old view will fail.
+        // An extend in flight under the old view will fail.
         assert!(schedule.view_changed(schedule.next()));
         assert!(take_next(&mut schedule));
         schedule.extended(schedule.next(), INTERVAL, 3 * INTERVAL, 0.0);
@@ -162,7 +168,7 @@ mod tests {
         let mut schedule = RenewalSchedule::new(INTERVAL, T0, 0.0);
         schedule.confirm(T0);
         assert!(schedule.take_due(T0, T0 + INTERVAL));
-        // So it is where a node has not answered the attempt, but once only.
+        // A node that did not reply to the attempt also causes an early renewal, but only once.
         let late = T0 + INTERVAL / 2;
         let mut new = RenewalSchedule::new(INTERVAL, T0, 0.0);
         new.answered(late, false);
@@ -170,7 +176,7 @@ mod tests {
         new.extended(late, INTERVAL, 3 * INTERVAL, 0.0);
         new.answered(late, false);
         assert!(new.next() > late);
-        // One that is due already is not put off.
+        // An earlier renewal is not postponed.
         schedule.confirm(T0 + 2 * INTERVAL);
         assert_eq!(schedule.next(), T0 + INTERVAL);
     }

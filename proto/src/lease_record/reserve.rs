@@ -1,27 +1,28 @@
-//! Keys that stay locked beyond their lease: for a least time from the grant, and for a
-//! while after a lapse.
+//! Keeps a key locked after its lease ends: for a minimum hold time from the grant, and for a grace
+//! period after expiry (R5).
 //!
-//! The entries are asked for with a ttl that covers it, so that it holds even if the
-//! process dies. While the process lives, it releases them when their time is over.
+//! The TTL of the entries covers both periods, so they apply even if the process crashes. A running
+//! process releases the entries when the periods end. Neither period counts toward the lease's
+//! validity.
 
 use std::time::Duration;
 
 use crate::lease::{Loss, Ttl, TtlError};
 use crate::time::{Instant, kept_for, less_grace, valid_until};
 
-/// How long the entries of a lease stay although it is over.
+/// The periods for which a lease's entries remain after the lease ends.
 #[derive(Clone, Debug)]
 pub struct Reserve {
-    /// From the grant on.
+    /// The minimum hold time, measured from the grant.
     at_least: Duration,
-    /// From a lapse on.
+    /// The grace period, measured from expiry.
     grace: Duration,
-    /// When they are released, while the lease is over and they stay.
+    /// The time at which to release the entries. Set only while they outlast the lease.
     pub(super) until: Option<Instant>,
 }
 
 impl Reserve {
-    /// Entries stay for `at_least` from the grant, and for `grace` from a lapse.
+    /// Creates a reserve with the minimum hold time `at_least` and the grace period `grace`.
     pub fn new(at_least: Duration, grace: Duration) -> Self {
         Self {
             at_least,
@@ -30,51 +31,54 @@ impl Reserve {
         }
     }
 
-    /// Whether the cluster grants entries for it and a lease of `ttl`.
+    /// Checks that the cluster allows an entry TTL that covers this reserve and a lease of `ttl`.
     ///
     /// # Errors
-    /// [`TtlError::TooLong`]: above the cluster's longest ttl, `max`.
+    /// Returns [`TtlError::TooLong`] if the entry TTL would exceed `max`, the cluster's maximum.
     pub fn check(&self, ttl: Ttl, max: Duration) -> Result<(), TtlError> {
         let whole = ttl.get().saturating_add(self.grace).max(self.at_least);
         Ttl::new(whole, max).map(|_| ())
     }
 
-    /// Life of the entries that an attempt for a lease of `ttl` asks for. The cluster's
-    /// longest ttl, `max`, may have shrunk since the call began: then the lease is shorter.
+    /// Returns the entry TTL for acquiring a lease of `ttl`. If the cluster's maximum TTL, `max`,
+    /// was lowered after the call began, the lease is shortened.
     pub(super) fn first_ttl(&self, ttl: Ttl, max: Duration) -> Ttl {
         let relied_upon = ttl.get().saturating_add(self.grace);
         let whole = relied_upon.max(self.at_least).min(max);
         let entries = Ttl::new(whole, max).unwrap_or(ttl);
+        // N18: an entry that already outlasts its lease by the margin for clock corrections needs
+        // no further margin, which would only lengthen the minimum hold time.
         match whole >= kept_for(relied_upon) {
             true => entries.outlasting(),
             false => entries,
         }
     }
 
-    /// The same for an extend. The first entries cover the least time: no extend shortens
-    /// them.
+    /// Returns the entry TTL for an extend. The initial TTL already covers the minimum hold time,
+    /// and no extend shortens an entry (N6).
     pub(super) fn next_ttl(&self, ttl: Ttl, max: Duration) -> Ttl {
         let whole = ttl.get().saturating_add(self.grace);
         Ttl::new(whole.min(max), max).unwrap_or(ttl)
     }
 
-    /// The end of a lease that asked for `ttl` at `t0`, and whose entries have proved `end`.
+    /// Returns the expiry of a lease requested for `ttl` at `t0`, whose entries are valid until
+    /// `end`.
     pub(super) fn end_of_grant(&self, t0: Instant, ttl: Ttl, end: Instant) -> Instant {
         less_grace(end, self.grace).min(valid_until(t0, ttl.get()))
     }
 
-    /// The same after an extend.
+    /// Returns the expiry of an extended lease whose entries are valid until `end`.
     pub(super) fn end_of_extend(&self, end: Instant) -> Instant {
         less_grace(end, self.grace)
     }
 
-    /// Begins at the end of a lease that was granted at `granted_at`, and is over at `now`
+    /// Sets the release time for a lease that was granted at `granted_at` and ended at `now`
     /// because of `loss`.
     pub(super) fn begin(&mut self, granted_at: Instant, loss: Loss, now: Instant) {
         let least = granted_at + self.at_least;
         let until = match loss {
             Loss::Expired | Loss::MaxHold | Loss::Shutdown => least.max(now + self.grace),
-            // The entries are the adopter's.
+            // The entries now belong to the process that adopts the lease.
             Loss::HandedOver => now,
             _ => least,
         };

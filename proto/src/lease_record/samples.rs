@@ -23,7 +23,7 @@ pub(super) fn topology(names: &[&str], replicas: usize) -> Topology {
     }
 }
 
-/// One nonce each; the nodes in `anew` get a different one.
+/// Returns a nonce for each node. The nodes in `anew` get a different one than usual.
 pub(super) fn nonces(names: &[&str], anew: &[&str]) -> Nonces {
     let nonce = |&name: &&str| {
         let is_new = anew.contains(&name);
@@ -69,7 +69,7 @@ pub(crate) fn key(index: usize) -> Key {
 pub(crate) const T0: Instant = Instant::from_nanos(1_000_000_000_000);
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
-/// Those of a lease for a second.
+/// Returns the terms of a one-second lease.
 pub(crate) fn terms() -> Terms {
     Terms {
         ttl: Ttl::new(SECOND, SECOND).unwrap(),
@@ -78,14 +78,14 @@ pub(crate) fn terms() -> Terms {
     }
 }
 
-/// A lease of the first key that is asked for at [`T0`].
+/// Returns a lease on the first key, requested at [`T0`].
 pub(crate) fn asked(terms: Terms) -> Tenure<Arc<View>> {
     let view = stable(&OLD);
     let placement = view.place(&key(0));
     Tenure::new(view, placement, T0, terms)
 }
 
-/// The same, granted by all after a tenth of a second, with fences for two callers.
+/// Returns a lease that all nodes granted after 100 ms, with fences for two callers.
 pub(crate) fn held(terms: Terms) -> Tenure<Arc<View>> {
     let mut tenure = asked(terms);
     let last = Fence::new(tenure.base().at.id().epoch, 2).unwrap();

@@ -1,16 +1,32 @@
-//! One lease as its process sees it: since when it holds the key and until when, whether it is
-//! over, and when it is extended next.
+//! The lifecycle of one lease in its process: its validity, its renewals, and its end.
 //!
-//! It ends once, for one reason. Nothing makes it valid again, but a later caller of its
-//! process may begin it anew under a fence of its own.
+//! # States
 //!
-//! | event | function | returns |
-//! |---|---|---|
-//! | a caller wants it, or wants it for longer | [`attempt`](Tenure::attempt), [`extend`](Tenure::extend) | the input of an operation |
-//! | a node answers | [`Driver::on`](crate::driver::Driver::on) | what to send |
-//! | its holder ends, or anybody looks at the clock | [`end`](Tenure::end) | what becomes of its entries |
-//! | its timer fires | [`take_due`](Tenure::take_due), [`wake_at`](Tenure::wake_at) | what to begin, and when to wake |
-//! | there is a newer view | [`view_changed`](Tenure::view_changed) | whether to wake now |
+//! A lease is in one of four states:
+//!
+//! - **Requested:** the attempt is running, and the lease has no fence yet.
+//! - **Held:** the lease is granted and has not ended.
+//! - **Reserved:** the lease has ended, but its entries remain for a minimum hold time or grace
+//!   period (R5).
+//! - **Ended:** the entries are released, handed over, or retained for reuse.
+//!
+//! # Invariants
+//!
+//! A lease ends once, for one reason, and no late reply makes it valid again (R3). Only the next
+//! caller in the same process can reuse it, under a new fence (I1).
+//!
+//! # Events
+//!
+//! The owner of the state reports each event through these functions:
+//!
+//! - A caller acquires or extends the lease: [`attempt`](Tenure::attempt) and
+//!   [`extend`](Tenure::extend) return the operation's parameters.
+//! - A node replies: [`Driver::on`](crate::driver::Driver::on) determines the requests to send.
+//! - The holder finishes, or the lease is checked for expiry: [`end`](Tenure::end) returns the
+//!   cleanup for the entries.
+//! - The timer fires: [`take_due`](Tenure::take_due) returns the action to start, and
+//!   [`wake_at`](Tenure::wake_at) the next deadline.
+//! - The view changes: [`view_changed`](Tenure::view_changed) returns whether to wake up now.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -31,76 +47,75 @@ use crate::time::Instant;
 /// released sooner costs no further request.
 pub const CONFIRMATION_DELAY: Duration = Duration::from_millis(100);
 
-/// How a lease is kept alive.
+/// The keep-alive settings of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeepAlive {
-    /// Milliseconds from one extend to the next. A `Duration` would take 8 bytes more of
-    /// every lease.
+    /// The renewal interval in milliseconds. A `Duration` would add 8 bytes to every lease.
     interval: NonZeroU32,
-    /// When the lease ends in any case.
+    /// The time at which the lease ends regardless of renewals.
     pub until: Instant,
 }
 
 impl KeepAlive {
-    /// An interval below a millisecond counts as one.
+    /// Creates keep-alive settings. An interval below 1 ms is rounded up to 1 ms.
     pub fn new(interval: Duration, until: Instant) -> Self {
         let millis = u32::try_from(interval.as_millis()).unwrap_or(u32::MAX);
         let interval = NonZeroU32::new(millis).unwrap_or(NonZeroU32::MIN);
         Self { interval, until }
     }
 
-    /// Time from one extend to the next.
+    /// Returns the renewal interval.
     pub fn interval(self) -> Duration {
         Duration::from_millis(self.interval.get().into())
     }
 }
 
-/// What a caller asks of its lease.
+/// The settings that a caller requests for a lease.
 #[derive(Clone, Debug)]
 pub struct Terms {
-    /// How long it lasts without an extend.
+    /// How long the lease lasts without an extend.
     pub ttl: Ttl,
-    /// How it is kept alive, if it is.
+    /// The keep-alive settings, if enabled.
     pub keep_alive: Option<KeepAlive>,
-    /// Whether its key stays locked after it. Boxed: few leases have one.
+    /// The minimum hold time and grace period. Boxed because few leases have them.
     pub reserve: Option<Box<Reserve>>,
 }
 
-/// The end of a lease. It is reported once, and must be carried out.
+/// The end of a lease. It is reported only once, so the caller must perform the cleanup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ending {
-    /// Why the lease is over.
+    /// The reason why the lease ended.
     pub loss: Loss,
-    /// What becomes of its entries.
+    /// The cleanup for the lease's entries.
     pub afterwards: Afterwards,
 }
 
-/// What becomes of the entries of a lease that is over.
+/// The cleanup for the entries of a lease that has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Afterwards {
-    /// Every node that may have one gets a RELEASE, unless the next caller of the process
-    /// takes them over.
+    /// Send RELEASE to every node that may have an entry, unless the next caller in the process
+    /// reuses the lease.
     Released,
-    /// They stay as the holder has asked: the lease must be woken then.
+    /// Keep the entries until this time, as the holder requested, and set a timer to release them.
     KeptUntil(Instant),
-    /// They wait for the one who adopts the lease.
+    /// Leave the entries for the process that adopts the lease.
     HandedOver,
 }
 
-/// What a lease begins at a set time.
+/// An action that a lease's timer triggers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Timed {
-    /// An extend that keeps it alive.
+    /// A keep-alive renewal.
     Extend,
-    /// The release of the entries that were kept beyond its end.
+    /// The release of entries that were kept after the lease ended.
     Release,
 }
 
-/// What a process knows of one lease, from before its attempt until after its release.
+/// The state of one lease, from before its acquire attempt until after its release.
 #[derive(Clone, Debug)]
 pub struct Tenure<V> {
     record: LeaseRecord<V>,
-    /// When its attempt began, or its holder took it over.
+    /// When the attempt began, or when the current holder reused the lease.
     began: Instant,
     /// How long the attempt took, in microseconds.
     trip: u32,
@@ -112,7 +127,8 @@ pub struct Tenure<V> {
 }
 
 impl<V: InView + Clone> Tenure<V> {
-    /// A lease that is asked for from `began` on: `placement` is its key's in `at`.
+    /// Creates the state of a lease requested at `began`. `placement` is the key's placement in
+    /// `at`.
     pub fn new(at: V, placement: Placement, began: Instant, terms: Terms) -> Self {
         Self {
             record: LeaseRecord::new(at, placement),
@@ -125,37 +141,37 @@ impl<V: InView + Clone> Tenure<V> {
         }
     }
 
-    /// Where its entries are.
+    /// Returns the record of where the lease's entries are.
     pub fn record(&self) -> &LeaseRecord<V> {
         &self.record
     }
 
-    /// What its present holder has asked for.
+    /// Returns the settings that the current holder requested.
     pub fn terms(&self) -> &Terms {
         &self.terms
     }
 
-    /// When its attempt began, or its holder took it over.
+    /// Returns when the attempt began, or when the current holder reused the lease.
     pub fn began(&self) -> Instant {
         self.began
     }
 
-    /// How long its attempt took.
+    /// Returns the duration of the acquire attempt.
     pub fn trip(&self) -> Duration {
         Duration::from_micros(self.trip.into())
     }
 
-    /// When its attempt won.
+    /// Returns the time of the grant.
     pub fn granted_at(&self) -> Instant {
         self.began + self.trip()
     }
 
-    /// The fence of its present holder; `None` while it is not granted.
+    /// Returns the current holder's fence, or `None` until the lease is granted.
     pub fn fence(&self) -> Option<Fence> {
         self.record.fence()
     }
 
-    /// When it ends, unless it is extended; never after the end of its keep-alive.
+    /// Returns the time at which the lease expires unless extended, capped at the keep-alive limit.
     pub fn valid_until(&self) -> Instant {
         let end = self.record.valid_until();
         self.terms
@@ -163,22 +179,22 @@ impl<V: InView + Clone> Tenure<V> {
             .map_or(end, |keep| keep.until.min(end))
     }
 
-    /// Why it is over, if that is known by now.
+    /// Returns the reason why the lease ended, if an end has been recorded.
     pub fn ended(&self) -> Option<Loss> {
         self.ended
     }
 
-    /// Whether it was granted, and is not known to be over.
+    /// Returns true if the lease was granted and no end has been recorded.
     pub fn is_held(&self) -> bool {
         self.fence().is_some() && self.ended.is_none()
     }
 
-    /// Until when its entries stay, if it is over and they do.
+    /// Returns the release time of entries that are being kept after the lease ended.
     pub fn kept_until(&self) -> Option<Instant> {
         self.terms.reserve.as_ref()?.until
     }
 
-    /// Life of the entries that its attempt asks for.
+    /// Returns the entry TTL that the attempt requests.
     pub fn entry_ttl(&self) -> Ttl {
         match &self.terms.reserve {
             Some(reserve) => reserve.first_ttl(self.terms.ttl, self.base().at.view().max_ttl()),
@@ -186,7 +202,7 @@ impl<V: InView + Clone> Tenure<V> {
         }
     }
 
-    /// The input of its attempt, for one caller.
+    /// Returns the parameters for an acquire attempt with a single fence.
     #[inline]
     pub fn attempt(&self, key: Key, token: Token) -> AcquireParams {
         let view = self.base().at.view();
@@ -203,14 +219,14 @@ impl<V: InView + Clone> Tenure<V> {
         }
     }
 
-    /// Records that its attempt has won, at `now`. `random` is uniform in [0, 1), as in
-    /// [`RenewalSchedule::new`].
+    /// Records a grant at `now`. `random` is uniform in [0, 1), as in [`RenewalSchedule::new`].
     pub fn granted(&mut self, grant: &Grant, now: Instant, random: f64) {
         let (ttl, proved) = (self.terms.ttl, grant.valid_until);
         let until = match &self.terms.reserve {
             Some(reserve) => reserve.end_of_grant(self.began, ttl, proved),
             None if self.terms.keep_alive.is_some() => proved,
-            // Its entries may last for longer, for later callers.
+            // I1: the entries may have a longer TTL for later callers. This caller gets only its
+            // own TTL.
             None => proved.min(ttl.valid_until(self.began)),
         };
         self.record.granted(grant.fences, until, grant.known);
@@ -224,8 +240,8 @@ impl<V: InView + Clone> Tenure<V> {
         self.renewals = self.terms.keep_alive.map(schedule);
     }
 
-    /// Begins anew for the next caller of its process, and returns that caller's fence.
-    /// `None`: see [`LeaseRecord::pass_on`].
+    /// Restarts the lease for the next caller in this process, and returns that caller's fence.
+    /// Returns `None` in the same cases as [`LeaseRecord::pass_on`].
     pub fn pass_on(
         &mut self,
         lasts_until: Instant,
@@ -242,13 +258,14 @@ impl<V: InView + Clone> Tenure<V> {
         Some(fence)
     }
 
-    /// Ends it because its time is over, or else because of `why`. `None`: it goes on, or had
-    /// [`ended`](Self::ended) before.
+    /// Ends the lease if it has expired, or otherwise for the reason `why`. Returns `None` if the
+    /// lease continues or had already [`ended`](Self::ended).
     pub fn end(&mut self, why: Option<Loss>, now: Instant) -> Option<Ending> {
         if self.ended.is_some() {
             return None;
         }
-        // An attempt that is given up ends too, but has no time.
+        // R3: expiry takes precedence over `why`, so that a late release cannot hide it. A lease
+        // that was never granted has no expiry, and ends only through `why`.
         let is_held = self.is_held();
         let loss = if is_held && self.terms.keep_alive.is_some_and(|keep| now >= keep.until) {
             Loss::MaxHold
@@ -270,13 +287,14 @@ impl<V: InView + Clone> Tenure<V> {
         Some(Ending { loss, afterwards })
     }
 
-    /// Ends it because no caller waits for its attempt, which releases what it has made.
+    /// Ends the lease because no caller is waiting for its attempt. The attempt releases its own
+    /// entries.
     pub fn abandon(&mut self) {
         self.ended.get_or_insert(Loss::Released);
     }
 
-    /// The input of an extend to `ttl` at `t0`, in the view of `newest` if there is one that
-    /// the lease has not reached. `None`: it is not granted.
+    /// Moves the lease to `newest`, if that is a newer view, and returns the parameters for an
+    /// extend by `ttl` from `t0`. Returns `None` if the lease is not granted.
     pub fn extend(
         &mut self,
         newest: Option<V>,
@@ -330,8 +348,8 @@ impl<V: InView + Clone> Tenure<V> {
         ttl.filter(|_| self.needs_confirmation())
     }
 
-    /// Records the outcome of an extend in the view of `at`. Returns why the lease is lost, if
-    /// it is: it must be [ended](Self::end).
+    /// Records the outcome of an extend in the view `at`. If the lease is lost, returns the reason,
+    /// and the caller must [end](Self::end) the lease.
     pub(crate) fn extended(
         &mut self,
         at: &V,
@@ -341,7 +359,8 @@ impl<V: InView + Clone> Tenure<V> {
         random: f64,
     ) -> Option<Loss> {
         match outcome {
-            // By now another extend may have found that the lease is lost.
+            // R3: a late success must not revive a lease that has ended, for example because
+            // another extend found it lost.
             ExtendOutcome::Extended(_) if self.ended.is_some() => {}
             ExtendOutcome::Extended(until) => {
                 let reserve = self.terms.reserve.as_ref();
@@ -352,7 +371,8 @@ impl<V: InView + Clone> Tenure<V> {
                 }
             }
             ExtendOutcome::Unchanged { refusals, .. } => {
-                // Otherwise an extend in a newer view has taken its place.
+                // X10: an extend in an older view has been superseded. Recording its failure would
+                // start another renewal while the newer one is still in flight.
                 let is_latest = at.view().id() == self.record.newest().at.view().id();
                 if is_latest && let Some(renewals) = &mut self.renewals {
                     renewals.failed(refusals);
@@ -369,9 +389,10 @@ impl<V: InView + Clone> Tenure<V> {
         None
     }
 
-    /// What to begin at `now`, after a look at whether it has [ended](Self::end). An extend that
-    /// fails is followed by the next after little more than `node_timeout`, and within a tenth
-    /// of the ttl (PROTOCOL X10).
+    /// Returns the action that is due at `now`. Call [`end`](Self::end) first to check for expiry.
+    ///
+    /// A failed renewal is retried after slightly more than `node_timeout`, or after a tenth of the
+    /// TTL if that is sooner (X10).
     pub fn take_due(&mut self, now: Instant, node_timeout: Duration) -> Option<Timed> {
         if self.ended.is_some() {
             let kept_until = &mut self.terms.reserve.as_mut()?.until;
@@ -381,29 +402,31 @@ impl<V: InView + Clone> Tenure<V> {
         }
         let renewals = self.renewals.as_mut()?;
         renewals.answered(now, self.record.is_vouched_by_all());
-        // By then an extend to silent nodes has failed, and is no longer under way.
+        // After this long, an extend to unresponsive nodes has timed out and is no longer in
+        // flight.
         let failed_after = node_timeout + node_timeout / 8;
         let retry = now + failed_after.min(self.terms.ttl.get() / 10);
         renewals.take_due(now, retry).then_some(Timed::Extend)
     }
 
-    /// When to wake it first, if it is kept alive: by then all nodes have had time to answer
-    /// its attempt (PROTOCOL X9).
+    /// Returns the first timer deadline of a lease with keep-alive: at the latest, when all nodes
+    /// have had time to reply to the attempt (X9).
     pub fn first_wake(&self, now: Instant, node_timeout: Duration) -> Instant {
         self.next_event(on_grid(now, node_timeout))
     }
 
-    /// When to wake it again; `None`: nothing is left to do.
+    /// Returns the next timer deadline, or `None` if nothing is left to do.
     pub fn wake_at(&self, now: Instant) -> Option<Instant> {
         if self.ended.is_some() {
             return self.kept_until();
         }
-        // An extend that succeeds soon brings the next one forward.
+        // Wake up within one interval: a renewal in flight may succeed and schedule the next one
+        // earlier than the retry time.
         let keep_alive = self.terms.keep_alive;
         Some(self.next_event(keep_alive.map_or(Instant::MAX, |keep| now + keep.interval())))
     }
 
-    /// When to extend it next, or when it ends; not after `latest`.
+    /// Returns the earliest of the next renewal, the lease's expiry, and `latest`.
     fn next_event(&self, latest: Instant) -> Instant {
         let end = self.valid_until().min(latest);
         let renewal = self.renewals.map(|renewals| renewals.next());
@@ -416,7 +439,7 @@ impl<V: InView + Clone> Tenure<V> {
         renewals.is_some_and(|renewals| renewals.view_changed(now))
     }
 
-    /// The position of the grant or of the last successful extend.
+    /// Returns the position of the grant or of the last successful extend.
     pub fn base(&self) -> &Position<V> {
         self.record.base()
     }
@@ -453,7 +476,7 @@ mod tests {
         );
         assert_eq!(tenure.end(Some(Loss::Gone), in_time), None);
         assert_eq!(tenure.ended(), Some(Loss::Released));
-        // Its time is over before its holder says so.
+        // The lease expires before its holder ends it.
         let mut tenure = granted(None);
         let late = tenure.end(Some(Loss::HandedOver), T0 + SECOND);
         assert_eq!(late, released(Loss::Expired));

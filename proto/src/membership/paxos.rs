@@ -1,8 +1,29 @@
-//! Deciding which view follows: single-decree Paxos among the nodes of the
-//! current view (Leslie Lamport, “Paxos Made Simple”, 2001).
+//! The Paxos proposer that decides the next view (single-decree Paxos; Leslie Lamport, “Paxos Made
+//! Simple”, 2001).
 //!
-//! Of two proposers one wins, and both then know what was decided. If one stops
-//! half-way, the next proposer completes what it left.
+//! Each view has one Paxos instance, which decides its successor. The acceptors are the view's
+//! members, or the old members in a joint view (V1). `LockTable` specifies their side (N11).
+//! Competing proposers learn the same decision, and if a proposer stops halfway, the next one
+//! completes its proposal (V2).
+//!
+//! # States
+//!
+//! A [`BallotRun`] runs one ballot, without I/O or locks. The caller sends the requests, retries
+//! with a higher ballot, and distributes the decided view with ADOPT (V3).
+//!
+//! - `Preparing` (phase 1) collects promises. A majority leads to `Accepting`.
+//! - `Accepting` (phase 2) collects acceptances. A majority decides the view.
+//! - `Over` ignores all replies. Either phase also ends here once a majority is impossible.
+//!
+//! # Invariants
+//!
+//! At most one view is decided per epoch (S3), because:
+//!
+//! - Each acceptor's vote counts at most once per phase, and no other node's vote counts.
+//! - Phase 2 proposes the accepted view with the highest ballot among the promises, if there is
+//!   one. The proposal never changes after that.
+//! - An acceptor votes only while it serves exactly the current view. A Redis server that lost its
+//!   data, and with it its promises, serves no view and cannot vote again in this instance.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,23 +34,23 @@ use crate::node::message::{Accepted, Answer, Ballot, NodeState, Reply, Request, 
 use crate::operation::machine::Refusal;
 use crate::quorum::majority;
 
-/// A view that is put to the vote.
+/// A proposed view.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Proposal {
-    /// The view.
+    /// The ID of the view.
     pub view: ViewId,
-    /// Its canonical document.
+    /// The view's canonical document.
     pub document: Arc<str>,
 }
 
-/// The outcome of a vote.
+/// The outcome of a ballot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum BallotOutcome {
-    /// This is the view that follows: perhaps not the one that was proposed.
+    /// The next view is decided. It may differ from the caller's proposal.
     Decided(Proposal),
-    /// Another proposer is active; vote again under a higher round than this.
+    /// An acceptor has promised this higher ballot. Retry with a higher round.
     Preempted(Ballot),
-    /// Some node serves a later view: it was decided before.
+    /// An acceptor serves this later view, so the next view has already been decided.
     Overtaken(ViewId),
     /// Too few nodes voted.
     TooFew {
@@ -40,17 +61,17 @@ pub enum BallotOutcome {
     },
 }
 
-/// What the machine requests.
+/// The output of one step of the proposer.
 #[must_use = "a request that is not sent is a vote lost"]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outgoing {
-    /// The request to send to every decider.
+    /// The request to send to every acceptor.
     pub ask: Option<Request>,
     /// The outcome; reported once.
     pub ruling: Option<BallotOutcome>,
 }
 
-/// The machine of one ballot.
+/// The proposer's state machine for one ballot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct BallotRun {
     view: ViewId,
@@ -75,7 +96,8 @@ enum Stage {
 }
 
 impl BallotRun {
-    /// A vote of the nodes of `view` on `motion`; call [`start`](Self::start).
+    /// Creates a ballot that proposes `motion` as the successor of `view`. Call
+    /// [`start`](Self::start) next.
     pub fn new(
         view: ViewId,
         deciders: impl IntoIterator<Item = NodeIndex>,
@@ -97,12 +119,12 @@ impl BallotRun {
         }
     }
 
-    /// The nodes that vote.
+    /// Returns the acceptors.
     pub fn deciders(&self) -> impl Iterator<Item = NodeIndex> + '_ {
         self.deciders.iter().copied()
     }
 
-    /// Begins.
+    /// Returns the PREPARE request that starts phase 1.
     pub fn start(&self) -> Outgoing {
         Outgoing {
             ask: Some(Request::Prepare {
@@ -113,13 +135,15 @@ impl BallotRun {
         }
     }
 
-    /// Processes the answer of a decider.
+    /// Processes an acceptor's reply.
     pub fn on(&mut self, from: NodeIndex, answer: Answer) -> Outgoing {
         if self.stage == Stage::Over || !self.deciders.contains(&from) {
             return Outgoing::default();
         }
         match (self.stage, answer) {
             (Stage::Preparing, Ok(Reply::Promised(accepted))) => {
+                // V2: keep the view with the highest accepted ballot. A view with a lower ballot
+                // may have lost to it. `None` orders below every ballot.
                 if accepted.as_ref().map(|accepted| accepted.ballot)
                     > self.forced.as_ref().map(|forced| forced.ballot)
                 {
@@ -130,7 +154,8 @@ impl BallotRun {
             (Stage::Accepting, Ok(Reply::Done)) => {
                 self.yes.insert(from);
             }
-            // An answer to PREPARE that arrives after a majority has promised.
+            // A late reply to PREPARE is neither an acceptance nor a refusal. Counting it as a vote
+            // could decide a view that only a minority has accepted.
             (Stage::Accepting, Ok(Reply::Promised(_))) => return Outgoing::default(),
             (_, refusal) => self.refuse(from, refusal),
         }
@@ -142,6 +167,8 @@ impl BallotRun {
         match &answer {
             Ok(Reply::Preempted(ballot)) => self.outbid = self.outbid.max(Some(*ballot)),
             Ok(Reply::Refused(status)) => {
+                // Nodes adopt only decided views (N12), so a later epoch means that this instance
+                // is finished. An acceptor that is behind proves nothing.
                 if let NodeState::Serving(view) = status.standing()
                     && view.epoch > self.view.epoch
                 {
@@ -170,9 +197,12 @@ impl BallotRun {
                 }
             };
         }
+        // A refusal does not end the ballot while the other acceptors can still form a majority.
         if self.deciders.len() - self.no.len() >= needed {
             return Outgoing::default();
         }
+        // A later view takes precedence: retrying a finished instance with a higher ballot is
+        // futile.
         let ruling = match (self.overtaken, self.outbid) {
             (Some(view), _) => BallotOutcome::Overtaken(view),
             (None, Some(ballot)) => BallotOutcome::Preempted(ballot),
@@ -184,11 +214,14 @@ impl BallotRun {
         self.close(ruling)
     }
 
-    /// A majority has promised: the view that one of them accepted last may already
-    /// be decided, so nothing else may be proposed.
+    /// Starts phase 2 after a majority has promised.
+    ///
+    /// If a promise reported an accepted view, the one with the highest ballot replaces the
+    /// caller's proposal (V2). That view may already be decided, so proposing any other could
+    /// decide two views for one epoch.
     fn propose(&mut self) -> Outgoing {
         self.stage = Stage::Accepting;
-        // A node that has not promised may still accept.
+        // Count from zero: an acceptor that did not promise may still accept.
         self.yes.clear();
         self.no.clear();
         self.refusals.clear();
@@ -240,7 +273,7 @@ mod tests {
         Ballot { round, proposer: 9 }
     }
 
-    /// This motion was accepted in this round.
+    /// Returns a promise that reports the proposal `digest` as accepted in `round`.
     fn accepted(round: u32, digest: u128) -> Reply {
         let Proposal { view, document } = motion(digest);
         Reply::Promised(Some(Box::new(Accepted {
@@ -268,7 +301,7 @@ mod tests {
     }
 
     impl Script {
-        /// The vote of this many nodes on motion 1.
+        /// Creates a ballot on proposal 1 with the given number of acceptors.
         fn of(deciders: u16) -> Self {
             let deciders: Vec<_> = (0..deciders).map(NodeIndex::new).collect();
             let decision = BallotRun::new(VIEW, deciders.clone(), BALLOT, motion(1));
@@ -279,7 +312,7 @@ mod tests {
             Self { decision }
         }
 
-        /// A vote on motion 1 that these first nodes have promised.
+        /// Creates a ballot on proposal 1 that the first `promises` acceptors have promised.
         fn promised_by(deciders: u16, promises: u16) -> Self {
             let mut script = Self::of(deciders);
             for node in 1..promises {
@@ -293,13 +326,13 @@ mod tests {
             self.decision.on(NodeIndex::new(from), answer)
         }
 
-        /// This answer decides nothing yet.
+        /// Asserts that the reply decides nothing yet.
         #[track_caller]
         fn waits_on(&mut self, from: u16, reply: Reply) {
             assert_eq!(self.hears(from, Ok(reply)), Outgoing::default());
         }
 
-        /// After this answer the motion of that digest is put to the vote.
+        /// Asserts that the reply starts phase 2 with the proposal `digest`.
         #[track_caller]
         fn proposes(&mut self, digest: u128, from: u16, reply: Reply) {
             let Proposal { view, document } = motion(digest);
@@ -313,7 +346,7 @@ mod tests {
             assert_eq!(call, Outgoing { ask, ruling: None });
         }
 
-        /// This answer ends the vote.
+        /// Asserts that the reply ends the ballot, and returns the outcome.
         #[track_caller]
         fn rules(&mut self, from: u16, answer: Answer) -> BallotOutcome {
             let call = self.hears(from, answer);

@@ -1,13 +1,38 @@
-//! Changing which nodes there are: a coordinator's next step, from what it has
-//! seen.
+//! Membership changes: computes a coordinator's next step from its observations of the nodes.
 //!
-//! A change leads from one stable view through a joint one to the next stable one.
-//! In the joint view every lock needs a quorum of its old replicas and one of
-//! its new ones, so that neither side can grant what the other has granted
-//! (joint consensus; Diego Ongaro, “Consensus: Bridging Theory and Practice”,
-//! 2014, §4.3). Only this module defines the wait before each step. A coordinator
-//! keeps nothing that it cannot observe again: another may take over at any point,
-//! and several may be active at the same time.
+//! A change from topology C to C' uses joint consensus (Diego Ongaro, “Consensus: Bridging Theory
+//! and Practice”, 2014, §4.3). In the joint view, a lock needs a quorum of its old replicas and a
+//! quorum of its new replicas, so neither side can grant a lock that the other has granted. Each
+//! view is decided by Paxos. Labels such as P3 refer to rules in `docs/PROTOCOL.md`.
+//!
+//! # States
+//!
+//! The cluster moves through three views:
+//!
+//! - **Stable(C).** The coordinator quarantines each joining node, which gives the node a nonce for
+//!   the next view to list. It then proposes the joint view (P2).
+//! - **Joint(C, C').** Holders copy their leases to the new replicas when they extend them. The
+//!   joint phase ends when every lease that relies on C alone has expired (P3, P4), and every
+//!   joining node and a majority of C' serve the joint view (B7). Until then, an abort can roll
+//!   back to Stable(C) (P5).
+//! - **Stable(C').** The change is finished when a majority of the members, and every member that
+//!   replies, serve this view (P9).
+//!
+//! In any of these states, a member that lost its data is readmitted through further views that
+//! change only nonces (P1, M4).
+//!
+//! # Invariants
+//!
+//! The caller sends the requests and runs Paxos. [`Transition`] does no I/O, takes no locks, and is
+//! the only place that decides how long to wait before each step.
+//!
+//! - The coordinator's view is always a decided view, and its epoch only increases.
+//! - Every proposal is for the epoch that follows this view.
+//! - Every wait runs on the coordinator's own clock, starts at its own observation, and includes a
+//!   margin for clock drift (V4).
+//! - The coordinator stores nothing that it cannot observe again. Another coordinator can take over
+//!   at any point, and several can run concurrently.
+//! - A coordinator never restarts a change that was rolled back (P7).
 
 mod returns;
 
@@ -33,38 +58,39 @@ use crate::time::{Instant, outwait};
     reason = "a coordinator has one of them, for as long as it lives"
 )]
 pub enum Goal {
-    /// Keep every member in place: members that lost their data are readmitted.
+    /// Keep the current topology, and readmit members that lost their data.
     Keep,
-    /// Make the transition from one topology to another.
+    /// Change from one topology to another.
     Reach {
-        /// The topology in force at the beginning.
+        /// The topology before the change.
         from: Topology,
-        /// The topology at the end.
+        /// The topology after the change.
         to: Topology,
     },
-    /// Take back the transition that is in progress.
+    /// Roll back the change that is in progress.
     Abort,
 }
 
 /// A coordinator's next step.
 #[derive(Debug)]
 pub enum Move {
-    /// Send these requests, then check again.
+    /// Send these requests, then poll the nodes again.
     Send(Vec<(String, Request)>),
-    /// Put this view to the vote.
+    /// Propose this view through Paxos.
     Propose(Box<View>),
-    /// Check again; there is nothing to do before `until`.
+    /// Keep polling the nodes. No step is due before `until`.
     Wait {
-        /// When there is something to do.
+        /// The time at which the next step is due.
         until: Instant,
         /// The reason for the wait.
         reason: Waiting,
     },
-    /// These nodes block the change; check again.
+    /// These nodes block the change. Keep polling.
     Blocked(Vec<(String, Obstacle)>),
     /// The goal is reached.
     Done,
-    /// Another coordinator has given the cluster another topology.
+    /// Another coordinator has changed the topology, or this change was or may have been rolled
+    /// back.
     Superseded,
 }
 
@@ -73,35 +99,38 @@ pub enum Move {
 pub enum Waiting {
     /// Leases from the previous server of a node must expire.
     Quarantine,
-    /// Leases, and reliance on views, from before the joint view must expire.
+    /// Leases and view confirmations from before the joint view must expire.
     Leases,
 }
 
-/// A coordinator's goal and knowledge.
+/// A coordinator's state: its goal, the latest decided view, and its observations of the nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Transition {
     goal: Goal,
     view: Arc<View>,
-    /// The nodes that no client can reach, by the operator's assertion.
+    /// The nodes that the operator has declared unreachable for all clients (P4).
     fenced: BTreeSet<String>,
-    /// For each newcomer, the view that it was retired from and may be removed from.
+    /// For each retired node that rejoins, the view that the node still serves. The node may be
+    /// quarantined only while it serves that view (P10).
     retired: BTreeMap<String, ViewId>,
     /// The members whose seals are canceled.
     unsealed: BTreeSet<String>,
     sights: BTreeMap<String, NodeObservation>,
-    /// When a majority of the old nodes was first seen to know of the transition.
+    /// When a majority of the old members was first seen to have reached the joint phase. Starts
+    /// the wait of P3.
     known_at: Option<Instant>,
-    /// When so many of them knew it that the others can grant no lock on their own.
+    /// When so many old members had reached the joint phase, or were fenced off, that the rest have
+    /// no quorum for any key. Starts the wait of P4. Never set before `known_at`.
     cut_off_at: Option<Instant>,
-    /// Why the transition to the goal is not continued.
+    /// The reason why this coordinator must not continue its change (P7). Never cleared.
     stopped: Option<TransitionStop>,
-    /// The epoch after which the same topology is decided once more: its plans must be
-    /// prevented, or its counts are running out.
+    /// An epoch that must be followed by a view with the same topology, either to invalidate the
+    /// plans made for the epoch (P6) or because its fence counters are running out (B16).
     repeats: Option<u32>,
 }
 
 impl Transition {
-    /// A coordinator that knows `view` to be decided, and has seen nothing else.
+    /// Creates a coordinator that has not observed any node yet. `view` must be decided.
     pub fn new(goal: Goal, view: Arc<View>) -> Self {
         Self {
             goal,
@@ -124,56 +153,62 @@ impl Transition {
         self
     }
 
-    /// These nodes serve a view that they were retired from: they may be admitted
-    /// again.
+    /// Allows retired nodes to rejoin. Each node is paired with the view that it still serves
+    /// (P10).
     #[must_use]
     pub fn with_retired(mut self, nodes: impl IntoIterator<Item = (String, ViewId)>) -> Self {
         self.retired.extend(nodes);
         self
     }
 
-    /// For [`Goal::Abort`]: where no transition is in progress, the same topology
-    /// is decided once more, so that no plan for the current view is started.
+    /// Makes [`Goal::Abort`] advance the epoch even if no change is in progress. This invalidates
+    /// all plans that were made for the current view (P6).
     #[must_use]
     pub fn with_plans_outdated(mut self) -> Self {
         self.repeats = Some(self.view.id().epoch);
         self
     }
 
-    /// For [`Goal::Keep`]: the counts of this epoch are running out. The next epoch, in
-    /// which they start again, has the same topology and nonces. A change that is in
-    /// progress leads there anyway.
+    /// Makes [`Goal::Keep`] advance past `epoch`, whose fence counters are running out (B16).
+    ///
+    /// The next view has the same topology and nonces, and resets the counters. Nothing is proposed
+    /// while a change is in progress, because the change leads to a new epoch anyway.
     pub fn renew(&mut self, epoch: u32) {
         self.repeats = Some(epoch);
     }
 
-    /// The view by which the transition to the goal was taken back. It is not
-    /// started again.
+    /// Returns the view that rolled back this coordinator's change, if any. The coordinator does
+    /// not restart the change.
     pub fn taken_back(&self) -> Option<ViewId> {
         self.stopped.and_then(TransitionStop::taken_back)
     }
 
-    /// The newest view that this coordinator knows to be decided.
+    /// Returns the newest view that this coordinator knows to be decided.
     pub fn view(&self) -> &Arc<View> {
         &self.view
     }
 
-    /// All nodes to observe: the members, and the nodes that the goal names.
+    /// Returns the names of all nodes to poll: the members and the joining nodes.
     pub fn everybody(&self) -> BTreeSet<String> {
         let newcomers = self.newcomers().into_iter();
         let members = self.view.members().map(|node| node.name.clone());
         members.chain(newcomers).collect()
     }
 
-    /// `view` was decided, after the known one.
+    /// Records that `view` was decided. Ignores a view that is not newer than the current one.
     pub fn moved(&mut self, view: Arc<View>) {
         if view.id().epoch <= self.view.id().epoch {
             return;
         }
+        // P7: after a rollback, the cluster has its original topology again. Unless the coordinator
+        // remembers the rollback, it would restart the change and undo the abort.
         if let Goal::Reach { from, to } = &self.goal {
             let stopped = || TransitionStop::by(from, to, &self.view, &view);
             self.stopped = self.stopped.or_else(stopped);
         }
+        // P3: a readmission continues the same joint phase, so the time already waited counts.
+        // Before any other joint phase, the old replicas alone may have granted new leases, so the
+        // waits must restart.
         let is_same_passage = view.next() == self.view.next() && view.since() == self.view.since();
         if !is_same_passage {
             (self.known_at, self.cut_off_at) = (None, None);
@@ -181,7 +216,7 @@ impl Transition {
         self.view = view;
     }
 
-    /// A node answered STATUS, or gave no answer; received at `now`.
+    /// Records a node's STATUS reply, received at `now`. `None` means that the node did not reply.
     pub fn saw(&mut self, now: Instant, name: &str, status: Option<NodeStatus>) {
         let listed = self.view.index_of(name).map(|node| self.view.nonce(node));
         let observation = self.sights.entry(name.into()).or_default();
@@ -190,9 +225,10 @@ impl Transition {
         self.record_exclusions(now);
     }
 
-    /// A node did not carry out the request that was sent to it. Until the node
-    /// is observed again, the next step does without it: a server that accepts no writes
-    /// must not keep the others from being readmitted.
+    /// Records that a node failed to execute a request.
+    ///
+    /// The node gets no further request until it is observed again (M5). Requests take priority
+    /// over proposals, so a server that rejects writes would otherwise block every readmission.
     pub fn refused(&mut self, name: &str) {
         if let Some(observation) = self.sights.get_mut(name) {
             observation.has_refused = true;
@@ -216,11 +252,14 @@ impl Transition {
             >= needed
     }
 
+    // Starts the waits of P3 and P4 when their conditions first hold.
     fn note_change(&mut self, now: Instant) {
         let since = self.view.since();
         if self.known_at.is_none() && self.has_majority_reached(since) {
             self.known_at = Some(now);
         }
+        // Fenced nodes count toward P4, but not toward the majority above: the operator's assertion
+        // can shorten the wait, but cannot start it.
         let is_fenced = |node: NodeIndex| self.fenced.contains(&self.view.member(node).name);
         if self.cut_off_at.is_none()
             && self.known_at.is_some()
@@ -232,10 +271,10 @@ impl Transition {
         }
     }
 
-    /// The step to take at `now`. `fresh` gives a nonce that was never used.
+    /// Returns the step to take at `now`. `fresh` must return a nonce that has never been used.
     ///
     /// # Errors
-    /// [`TopologyError`]: the resulting topology contradicts itself.
+    /// Returns [`TopologyError`] if the view to propose would be invalid.
     pub fn next(
         &self,
         now: Instant,
@@ -244,10 +283,14 @@ impl Transition {
         if !self.is_on_track() {
             return Ok(Move::Superseded);
         }
+        // Update the nodes before proposing: an acceptor votes only while it serves exactly the
+        // current view (V1).
         let requests = self.requests(&mut fresh);
         if !requests.is_empty() {
             return Ok(Move::Send(requests));
         }
+        // M4: readmissions come before the goal, because the change may be unable to finish without
+        // the affected node.
         let changes = self.nonce_changes();
         let ready: Nonces = changes
             .iter()
@@ -274,6 +317,7 @@ impl Transition {
                 _ => self.begin(to),
             },
         }?;
+        // A pending readmission is unfinished work, and may unblock the goal. Wake up for it.
         let soonest = changes.values().filter_map(|(_, due)| *due).min();
         Ok(match (soonest, step) {
             // A node is excluded, and too few acceptors serve that view for its wait to begin.
@@ -290,7 +334,8 @@ impl Transition {
         })
     }
 
-    /// Whether the goal may have led to the view.
+    /// Returns true if the current view is consistent with the goal, and the change was not
+    /// stopped.
     fn is_on_track(&self) -> bool {
         let Goal::Reach { from, to } = &self.goal else {
             return true;
@@ -302,7 +347,7 @@ impl Transition {
         current == to || next == Some(to) || (current == from && next.is_none())
     }
 
-    /// Nodes that are in the goal but not in the view.
+    /// Returns the joining nodes: those in the target topology that are not yet in the view.
     fn newcomers(&self) -> Vec<String> {
         let Goal::Reach { to, .. } = &self.goal else {
             return Vec::new();
@@ -314,8 +359,8 @@ impl Transition {
             .collect()
     }
 
-    /// Requests that give the view to members that are behind, and quarantine nodes
-    /// without memory.
+    /// Returns an ADOPT for each member that is behind (V3), and a QUARANTINE for each node that
+    /// needs a new nonce (M1).
     fn requests(&self, fresh: &mut impl FnMut() -> Nonce) -> Vec<(String, Request)> {
         let mut requests = Vec::new();
         for name in self.everybody() {
@@ -329,6 +374,7 @@ impl Transition {
                 _ if self.needs_quarantine(&name, status) => {
                     Some(self.quarantine(&name, status, fresh()))
                 }
+                // N12: a node refuses ADOPT until a view lists its nonce.
                 _ if !is_listed => None,
                 NodeState::Serving(view) if view.epoch >= self.view.id().epoch => None,
                 _ => member.map(|node| adopt(&self.view, node)),
@@ -347,7 +393,7 @@ impl Transition {
         observation.is_some_and(|observation| observation.has_refused)
     }
 
-    /// The same topologies, with these members under new nonces.
+    /// Returns the next view, with the same topologies and the new nonces in `ready` (P1).
     fn with_nonces(&self, ready: Nonces) -> Result<View, TopologyError> {
         let mut nonces = self.view.nonces();
         nonces.extend(ready);
@@ -364,8 +410,10 @@ impl Transition {
         View::stable(self.view.id().epoch + 1, topology.clone(), &nonces)
     }
 
-    /// The joint view, once every newcomer is quarantined. What a newcomer may have forgotten
-    /// is over when the passage is: until then, the old nodes must agree to every lock.
+    /// Proposes the joint view once every joining node is quarantined (P2).
+    ///
+    /// Joining nodes need not wait in quarantine. Any lease that they have lost expires before the
+    /// joint phase ends, and until then every lock also needs a quorum of the old replicas.
     fn begin(&self, to: &Topology) -> Result<Move, TopologyError> {
         let mut nonces = self.view.nonces();
         let mut obstacles = Vec::new();
@@ -378,6 +426,7 @@ impl Transition {
                 (Some(NodeState::Quarantined), Some((nonce, _))) => {
                     nonces.insert(name, nonce);
                 }
+                // The server may belong to another cluster, which a quarantine would disrupt.
                 (Some(NodeState::Serving(view)), _) => {
                     obstacles.push((name, Obstacle::Foreign(view)));
                 }
@@ -393,9 +442,11 @@ impl Transition {
         View::joint(epoch, from, to.clone(), epoch, &nonces).map(propose)
     }
 
-    /// The new topology only, once nothing from before the joint view is left and
-    /// every newcomer serves the joint view.
+    /// Proposes the stable view of `to`, which ends the joint phase, once all earlier leases have
+    /// expired or moved and every joining node serves the joint view.
     fn complete(&self, now: Instant, to: &Topology) -> Result<Move, TopologyError> {
+        // B7: holders cannot copy their leases to a joining node that does not serve the joint
+        // view. The view lists the joining nodes after the old members.
         let old = self.view.deciders().len();
         let newcomers = (old..self.view.len()).map(|node| NodeIndex::new(node as u16));
         let mut obstacles = self.obstacles(newcomers, self.view.since());
@@ -408,12 +459,19 @@ impl Transition {
         let ttl = self.view.longest_ttl();
         let lease = self.view.longest_view_lease();
         let after = |at: Option<Instant>, span| at.map_or(Instant::MAX, |at| at + outwait(span));
+        // P3: a client may reach old replicas that this coordinator cannot. The client can use the
+        // old view for another `view_lease` (G6), and its last lease lasts up to `max_ttl`. Ending
+        // the joint phase sooner would let the new replicas grant that key again.
+        //
+        // P4: once the remaining old replicas have no quorum for any key, nothing more is granted
+        // under the old view, so `max_ttl` is enough.
         let until = after(self.known_at, ttl + lease).min(after(self.cut_off_at, ttl));
         if now < until {
             let reason = Waiting::Leases;
             return Ok(Move::Wait { until, reason });
         }
-        // From then on the new nodes decide: a majority of them must be able to.
+        // B7: the new members become the acceptors. Unless a majority of them can vote, the cluster
+        // could not decide another view.
         let heirs = to.nodes.iter();
         let heirs = heirs.filter_map(|node| self.view.index_of(&node.name));
         let unable = self.obstacles(heirs, self.view.since());
@@ -423,13 +481,14 @@ impl Transition {
         self.stable(to).map(propose)
     }
 
-    /// Members that do not serve the view, each with the reason.
+    /// Returns the members that do not serve the view, each with the reason.
     pub fn out(&self) -> Vec<(String, Obstacle)> {
         let members = self.view.indices();
         self.obstacles(members, self.view.id().epoch)
     }
 
-    /// Whether a majority serves the view, and every node that answers does.
+    /// Returns `Done` if a majority of the members, and every member that replies, serve the view
+    /// (P9). Returns `Blocked` otherwise.
     fn spread(&self) -> Move {
         let obstacles = self.out();
         let is_behind = |(_, obstacle): &(String, Obstacle)| *obstacle != Obstacle::Silent;
@@ -441,7 +500,7 @@ impl Transition {
         }
     }
 
-    /// Which of these members do not serve `epoch` or a later one.
+    /// Returns those of `members` that do not serve `epoch` or a later one, each with the reason.
     fn obstacles(
         &self,
         members: impl Iterator<Item = NodeIndex>,
@@ -597,7 +656,7 @@ mod tests {
             self.sees(name, status);
         }
 
-        /// These nodes serve the view.
+        /// Reports that these nodes serve the view.
         fn serve(&mut self, names: &[&str]) {
             let epoch = self.coordinator.view().id().epoch;
             names.iter().for_each(|name| self.serves(name, epoch));
@@ -651,7 +710,7 @@ mod tests {
             assert!(matches!(self.next(), Move::Superseded), "{:?}", self.next());
         }
 
-        /// The next proposal excludes the node and changes nothing else. `serving` adopt it.
+        /// Asserts that the next proposal only excludes the node, then lets `serving` adopt it.
         #[track_caller]
         fn excludes(&mut self, name: &str, serving: &[&str]) {
             let (before, next) = (Arc::clone(self.coordinator.view()), self.proposes());
@@ -669,7 +728,8 @@ mod tests {
             self.serve(serving);
         }
 
-        /// Nothing may be done before `span` has passed since `since`; then it has.
+        /// Asserts that the coordinator waits for `span` from `since`, and advances time to the
+        /// end.
         #[track_caller]
         fn waits(&mut self, since: Instant, span: Duration, expected: Waiting) {
             let end = since + outwait(span);
@@ -690,7 +750,7 @@ mod tests {
         assert_eq!(proposed.document(), expected.document());
     }
 
-    /// The usual nonces, except these.
+    /// Returns the default nonces, overridden by `others`.
     fn nonces_but(names: &[&str], others: &[(&str, &str)]) -> Nonces {
         let mut nonces = nonces(names);
         nonces.extend(
@@ -709,7 +769,7 @@ mod tests {
         }
     }
 
-    /// The quarantine of a member by a coordinator in the script's view.
+    /// Returns the request that quarantines a member under the script's view.
     fn member_quarantine(
         script: &Script,
         nonce: Option<&str>,
@@ -726,7 +786,7 @@ mod tests {
         }
     }
 
-    /// The nonce of that quarantine.
+    /// Returns the nonce, including its record, that a member is quarantined under.
     fn with_record(script: &Script, name: &str, fresh: &str) -> Nonce {
         let view = script.coordinator.view();
         let requirements = Requirements {
@@ -738,7 +798,7 @@ mod tests {
         QuarantineRecord::new(name, requirements).to_nonce(fresh)
     }
 
-    /// The requests that give the view to these members.
+    /// Returns the ADOPT requests for these members.
     fn adoptions(view: &View, names: &[&str]) -> Vec<(String, Request)> {
         let request = |&name: &&str| {
             let node = view.index_of(name).expect("a member");
@@ -843,7 +903,7 @@ mod tests {
         script.is_done();
     }
 
-    /// It may do so for as long as nobody repairs it.
+    /// A node may refuse requests indefinitely, until an operator repairs it.
     #[test]
     fn a_node_that_refuses_its_request_holds_up_no_other() {
         let all = ["a", "b", "c", "d", "e"];
@@ -861,7 +921,7 @@ mod tests {
         let nonces = nonces_but(&all, &[("b", "x")]);
         let next = View::stable(6, topology(&all), &nonces).unwrap();
         assert_same(&script.proposes(), &next);
-        // It is asked again whenever it has answered.
+        // The request is retried after each STATUS reply.
         script.serves("c", 3);
         assert_eq!(
             script.reports(),
@@ -959,7 +1019,7 @@ mod tests {
         let nonces = nonces_but(&["a", "b", "c", "d"], &[("b", "x")]);
         let next = View::joint(7, topology(&OLD), topology(&NEW), 4, &nonces).unwrap();
         assert_same(&script.proposes(), &next);
-        // It is no goal of this coordinator to end the joint view.
+        // Ending the joint phase is not this coordinator's goal.
         script.moves_to(next);
         script.serve(&["a", "b", "c", "d"]);
         script.is_done();
@@ -982,7 +1042,7 @@ mod tests {
     fn the_last_nonce_of_a_newcomer_counts() {
         let mut script = Script::of(reach(&OLD, &NEW), stable(4, &OLD));
         script.sees("d", quarantined("x"));
-        // It loses its memory once more.
+        // The node loses its data again.
         script.sees("d", quarantined("nonce of d"));
         assert_same(&script.proposes(), &joint(5, &OLD, &NEW, 5));
     }
@@ -1083,11 +1143,11 @@ mod tests {
         script.is_blocked_by(&[("b", Obstacle::Silent), ("c", Obstacle::Silent)]);
         let since = script.now;
         script.serve(&["b"]);
-        // Once known, it stays known.
+        // The wait continues even if the majority stops replying.
         script.misses("a");
         script.misses("b");
         script.waits(since, TTL + LEASE, Waiting::Leases);
-        // The nodes that decide from then on must be available to do so.
+        // A majority of the new acceptors must be available.
         script.is_blocked_by(&[("b", Obstacle::Silent), ("c", Obstacle::Silent)]);
         script.serve(&["b"]);
         assert_same(&script.proposes(), &stable(6, &NEW));
@@ -1110,7 +1170,7 @@ mod tests {
         script.waits(script.now, TTL, Waiting::Leases);
         assert_same(&script.proposes(), &stable(6, &NEW));
 
-        // The node is too late to be of use.
+        // The last node replies too late to shorten the wait.
         let mut script = Script::of(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
         let since = script.now;
         script.serve(&["a", "b", "d"]);
@@ -1233,8 +1293,8 @@ mod tests {
         assert_same(&script.proposes(), &last);
     }
 
-    /// Each row: the first view that a coordinator knew, the views after it, and
-    /// whether it then knows that its transition was taken back.
+    /// Each row has the coordinator's first view, the following views, and whether the coordinator
+    /// can tell that its change was rolled back.
     #[test]
     fn an_aborted_change_is_not_started_again() {
         let back = |epoch| stable(epoch, &OLD);
@@ -1245,18 +1305,19 @@ mod tests {
         };
         let passage = |since: u32| joint(5, &OLD, &NEW, since);
         for (known, views, is_known) in [
-            // During the transition: by the very next view, by a later one, and where
-            // another transition to the same end has begun since.
+            // Rolled back during the joint phase: seen in the next view, in a later view, or after
+            // another change to the same target has begun.
             (passage(5), vec![back(6)], true),
             (passage(4), vec![returned(7, "x")], true),
             (passage(5), vec![back(6), again(7)], true),
             (passage(5), vec![again(7)], true),
-            // Before it began: another coordinator began it, or its plan was outdated.
+            // Rolled back before this coordinator began: another one began the change, or the plan
+            // was invalidated.
             (back(4), vec![back(6)], true),
             (back(4), vec![back(5)], true),
             (back(4), vec![returned(5, "x"), returned(6, "x")], true),
             (back(4), vec![back(6), again(7)], true),
-            // The return of a node may hide it.
+            // A readmission can hide the rollback.
             (back(4), vec![returned(6, "x")], false),
         ] {
             let mut script = Script::of(reach(&OLD, &NEW), known);
@@ -1294,7 +1355,7 @@ mod tests {
         }
         script.serve(&NEW);
         script.is_done();
-        // Goals to which this does not matter.
+        // A rollback does not affect the other goals.
         for goal in [Goal::Keep, Goal::Abort] {
             let mut script = Script::of(goal, joint(5, &OLD, &NEW, 5));
             script.moves_to(stable(6, &OLD));
@@ -1349,7 +1410,7 @@ mod tests {
         script.moves_to(stable(5, &OLD));
         script.serve(&OLD);
         script.is_done();
-        // A transition that was decided first is taken back.
+        // A change that was decided first is rolled back.
         let mut script = outdating(stable(4, &OLD));
         script.moves_to(joint(5, &OLD, &NEW, 5));
         assert_same(&script.proposes(), &stable(6, &OLD));
@@ -1429,7 +1490,7 @@ mod tests {
         script.coordinator.watched("a", Some(secs(0)));
         assert!(script.coordinator.is_sealed("a"));
         let since = script.now;
-        // It may restart at any moment. Then its incarnation is another one.
+        // The server may restart at any moment, which changes its incarnation.
         let mut restarted = script.clone();
         restarted.misses("a");
         assert!(restarted.coordinator.is_sealed("a"));
@@ -1450,7 +1511,7 @@ mod tests {
         };
         restarted.sees("a", status);
         assert!(!restarted.coordinator.is_sealed("a") && restarted.coordinator.keeps_entries("a"));
-        // Whoever has not watched its clock waits.
+        // A process that has not monitored the server's clock must wait.
         restarted.coordinator.watched("a", None);
         restarted.clone().waits(since, TTL, Waiting::Quarantine);
         // So does a process whose watch began after the seal, or with a step.
@@ -1465,14 +1526,14 @@ mod tests {
         let next = restarted.proposes();
         let expected = nonces_but(&OLD, &[("a", back)]);
         assert_same(&next, &View::stable(8, topology(&OLD), &expected).unwrap());
-        // An older copy of its data says nothing any more.
+        // An older copy of the node's data no longer proves anything.
         restarted.moves_to(next);
         restarted.serve(&["b", "c"]);
         restarted.sees("a", quarantined("nonce of a>late"));
         restarted.coordinator.watched("a", Some(secs(0)));
         restarted.excludes("a", &["b", "c"]);
         restarted.waits(since, TTL + LEASE, Waiting::Quarantine);
-        // The seal is taken back if it does not restart.
+        // The seal is canceled if the server does not restart.
         script.waits(since, TTL, Waiting::Quarantine);
         let expected = nonces_but(&OLD, &[("a", &sealed)]);
         let next = View::stable(8, topology(&OLD), &expected).unwrap();

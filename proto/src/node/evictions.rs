@@ -13,8 +13,8 @@ use crate::time::Instant;
 /// How long a server that evicts repeatedly must have stopped before its recovery begins.
 const QUIET_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The highest epoch from which an eviction is recovered. The rest is kept for restarts and
-/// membership changes, and neither the calendar nor a raise leads there.
+/// The highest epoch in which the cluster recovers from an eviction. Higher epochs are reserved for
+/// restarts and membership changes. Neither a time-derived epoch nor a raise reaches them.
 const MAX_RECOVERED_EPOCH: u32 = EPOCH_LIMIT / 16 * 15;
 
 /// Which keys a server may evict.
@@ -41,7 +41,7 @@ impl EvictionScope {
     }
 }
 
-/// Returns true if evictions are the only reason why the server's state is not its own.
+/// Returns true if the server's incarnation differs from the stamped one only because of evictions.
 pub fn has_evicted_since_stamp(status: &NodeStatus) -> bool {
     // An incarnation is `run_id/master_replid`, with the evictions as an optional third part.
     let Some(stamped) = status.stamped.as_deref() else {
@@ -66,7 +66,7 @@ pub struct EvictionHistory {
     count: Option<u64>,
     /// When `count` was last seen to grow.
     evicted_at: Option<Instant>,
-    /// Whether that was within the wait for the eviction before.
+    /// Whether the last eviction happened during the wait caused by the previous one.
     is_repeated: bool,
 }
 

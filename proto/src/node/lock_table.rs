@@ -1,7 +1,30 @@
 //! The executable specification of a node.
 //!
-//! The in-memory node, the simulator and the model checker *are* this table;
-//! the Redis node is tested against it, reply by reply and state by state.
+//! The in-memory node, the simulator and the model checker run this table directly. Differential
+//! tests compare the Redis node's replies and state with it. Each request is one atomic step.
+//!
+//! # States
+//!
+//! The *incarnation* identifies the server's data set, and changes on a restart or failover. The
+//! *nonce* identifies one period of membership, and views list it. A node is in one of three states
+//! (O8):
+//!
+//! - **Absent:** the node has no nonce, or its state was stamped by another incarnation. It may
+//!   have lost locks that clients still hold. QUARANTINE gives it a new nonce.
+//! - **Quarantined:** the node has a nonce but serves no view. It stays here until it receives an
+//!   ADOPT for that nonce. The sender, not the node, enforces the wait for lost leases to expire,
+//!   normally `max_ttl + view_lease` (M2, T3).
+//! - **Serving:** the node has adopted a view. QUARANTINE or SEAL returns it to quarantine.
+//!
+//! # Invariants
+//!
+//! Requests may arrive late or more than once. In any order:
+//!
+//! - A node grants, extends and votes only under exactly the view that it serves (N1, N11).
+//! - Under one nonce, the epoch only increases (N12).
+//! - Under one view, the fence counters and the promised ballot never decrease (N2, N11).
+//! - No ACQUIRE or EXTEND moves an entry's expiry earlier (N6).
+//! - Lock entries survive view changes and quarantine (N9).
 
 mod entry;
 mod member;
@@ -21,8 +44,8 @@ use crate::node::message::{
 };
 use crate::time::Instant;
 
-/// Expired entries allowed before a sweep, in addition to as many as there are
-/// live entries.
+/// The table is swept when it has grown to twice its size after the last sweep, plus this many
+/// entries.
 const SWEEP_SLACK: usize = 64;
 
 /// The state of one node.
@@ -37,7 +60,7 @@ pub struct LockTable {
 }
 
 impl LockTable {
-    /// An empty node of this incarnation: *absent*, it grants nothing.
+    /// Creates an empty node. The node is *absent* and grants nothing.
     pub fn new(incarnation: impl Into<Incarnation>) -> Self {
         Self {
             incarnation: incarnation.into(),
@@ -59,9 +82,9 @@ impl LockTable {
         self.entries.remove(key);
     }
 
-    /// Removes the expiry of the entry under `key` outside the protocol, as PERSIST
-    /// does; or creates an entry without one, as another client's SET without PX
-    /// does. Readers have ends of their own, which it leaves alone.
+    /// Simulates a write from outside the protocol: removes the expiry of `key` like PERSIST, or
+    /// creates an entry without an expiry like SET without PX. Readers have individual expiries and
+    /// are unaffected.
     pub fn persist(&mut self, now: Instant, key: &Key, token: &Token) {
         match self.entry(now, key) {
             Some(Entry::Exclusive(hold)) => hold.expires = None,
@@ -76,8 +99,8 @@ impl LockTable {
         }
     }
 
-    /// The first part of an ACQUIRE that a server carries out in parts: makes the
-    /// entry if `key` is free. Returns whether it did.
+    /// Creates the entry and returns true if `key` is free. This is the first step of an ACQUIRE
+    /// that is sent as separate commands (E1).
     pub fn set_if_free(&mut self, now: Instant, key: &Key, token: &Token, ttl: Ttl) -> bool {
         let is_free = self.entry(now, key).is_none();
         if is_free {
@@ -86,8 +109,8 @@ impl LockTable {
         is_free
     }
 
-    /// Takes `count` counts of `slot`: the second part. Returns the highest of them,
-    /// which is at least `floor`.
+    /// Increments the counter `slot` by `count`, raises it to at least `floor`, and returns the new
+    /// value. This is the second step of an ACQUIRE that is sent as separate commands.
     pub fn count(&mut self, slot: FenceCounterId, floor: u64, count: u16) -> u64 {
         let last = self.counters.get(&slot).copied().unwrap_or(0);
         let counter = (last + u64::from(count)).max(floor);
@@ -95,27 +118,26 @@ impl LockTable {
         counter
     }
 
-    /// Whether `key` is held at `now`. A writer that waits does not hold it.
+    /// Returns true if `key` is held at `now`. A waiting writer does not count as a holder.
     pub fn is_held(&self, key: &Key, now: Instant) -> bool {
         let entry = self.entries.get(key);
         entry.is_some_and(|entry| entry.holders(now).next().is_some())
     }
 
-    /// Whether a caller that waits for `key` should ask again at `now`: it is free, or
-    /// readers hold it and know of no writer that waits.
+    /// Returns true if a waiter should retry at `now`: `key` is free, or is held by readers with no
+    /// writer's intent (W9).
     pub fn is_open(&self, key: &Key, now: Instant) -> bool {
         let entry = self.entries.get(key);
         entry.is_none_or(|entry| entry.is_open(now))
     }
 
-    /// Whether a writer that waits keeps further readers of `key` out at `now`.
+    /// Returns true if a waiting writer's intent blocks new readers of `key` at `now`.
     pub fn is_reserved(&self, key: &Key, now: Instant) -> bool {
         let entry = self.entries.get(key);
         entry.is_some_and(|entry| entry.is_reserved(now))
     }
 
-    /// Who holds which keys at `now`, ordered by key, each with the end of its hold if
-    /// it has one.
+    /// Returns the key, token and expiry of every holder at `now`, ordered by key.
     pub fn live(&self, now: Instant) -> impl Iterator<Item = (&Key, &Token, Option<Instant>)> {
         self.entries.iter().flat_map(move |(key, entry)| {
             let holders = entry.holders(now);
@@ -123,7 +145,7 @@ impl LockTable {
         })
     }
 
-    /// The counters of the slots that were used under the served view.
+    /// Returns the fence counters that have been used under the current view.
     pub fn counters(&self) -> impl Iterator<Item = (FenceCounterId, u64)> + '_ {
         self.counters.iter().map(|(&slot, &count)| (slot, count))
     }
@@ -161,6 +183,8 @@ impl LockTable {
                 table.extend(now, (key, token), *ttl, (*slot, *floor), *if_missing)
             }),
             Request::Swap(swap) => self.guarded(swap.view, |table| table.swap(now, swap)),
+            // N7: no view check. Deleting the caller's own entry is always safe, and refusing would
+            // leave the key locked after a view change.
             Request::Release { key, token } => self.release(now, key, token),
             Request::Inspect { view, key } => self.guarded(*view, |table| {
                 Reply::Holder(table.entry(now, key).map(|entry| entry.rival(now)))
@@ -205,6 +229,8 @@ impl LockTable {
     }
 
     fn guarded(&mut self, view: ViewId, act: impl FnOnce(&mut Self) -> Reply) -> Reply {
+        // N1: under another view, the key may belong to other nodes. A node without a view may have
+        // lost the current holder's entry. In both cases a grant could create a second holder.
         match self.status().standing() {
             NodeState::Serving(serving) if serving == view => act(self),
             NodeState::Serving(serving) => Reply::Stale(Some(serving)),
@@ -212,8 +238,8 @@ impl LockTable {
         }
     }
 
-    /// Every ACQUIRE takes its counts, granted or not: a batch then needs one
-    /// increment, and gaps are harmless.
+    /// Executes ACQUIRE. The counter advances even if the key is busy (N2), so that a batch needs
+    /// only one increment. Gaps between fences are harmless.
     fn acquire(
         &mut self,
         now: Instant,
@@ -254,6 +280,8 @@ impl LockTable {
             }
             None => Own::Absent,
         };
+        // N4, N5: only a token that has the entry raises the counter. A write-back relies on this
+        // to prove that no other client was granted the key here (G5).
         if own == Own::Absent {
             return Reply::Lost(None);
         }
@@ -313,8 +341,8 @@ impl LockTable {
         }
     }
 
-    /// A node already in quarantine keeps its start time: a process that takes over
-    /// from another initialiser need not wait again.
+    /// Executes QUARANTINE (B9). A node that is already quarantined keeps its start time, so a
+    /// process that takes over a bootstrap need not restart the wait.
     fn quarantine(
         &mut self,
         now: Instant,
@@ -322,6 +350,8 @@ impl LockTable {
         expected_view: Option<ViewId>,
         nonce: &Nonce,
     ) -> Reply {
+        // Compare-and-set: a delayed request must not stop a node that has since been readmitted,
+        // or overwrite a nonce that its sender has not seen.
         let current = self.member.as_ref().map(|member| &member.nonce);
         if current != expected_nonce || self.serving != expected_view {
             return Reply::Refused(self.status());
@@ -334,6 +364,7 @@ impl LockTable {
         self.counters.clear();
         self.member = Some(Member {
             since: Some(before.unwrap_or(now)),
+            // T4: a bootstrap must choose a higher epoch, or fences would decrease.
             past: self.member.as_ref().map_or(0, Member::epoch),
             nonce: Arc::clone(nonce),
             stamped: Arc::clone(&self.incarnation),
@@ -347,6 +378,9 @@ impl LockTable {
 
     fn seal(&mut self, now: Instant, view: ViewId, expected: &Nonce, nonce: &Nonce) -> Reply {
         let promised = self.member.as_ref().and_then(|member| member.promised);
+        // M12: the ballot serializes concurrent callers, which could otherwise seal a majority
+        // between them. N19: only a serving node is known to have all its entries, as a seal
+        // asserts.
         let is_preempted = seal_ballot(nonce).is_some_and(|ballot| Some(ballot) != promised);
         if is_preempted || self.status().served() != Some(view) {
             return Reply::Refused(self.status());
@@ -379,13 +413,16 @@ impl LockTable {
         })
     }
 
-    /// Also promises `ballot`, unless a higher one was promised before.
+    /// Runs the acceptor check shared by PREPARE and ACCEPT (N11): promises `ballot` and calls
+    /// `act`, unless a higher ballot was promised.
     fn vote(
         &mut self,
         view: ViewId,
         ballot: Ballot,
         act: impl FnOnce(&mut Member) -> Reply,
     ) -> Reply {
+        // The view identifies the Paxos instance. A restarted node may have lost its promises, and
+        // letting it vote could decide two views for one epoch.
         let serves = self.status().standing() == NodeState::Serving(view);
         match &mut self.member {
             Some(member) if serves => match member.promised {
@@ -402,12 +439,16 @@ impl LockTable {
     fn adopt(&mut self, view: ViewId, document: &Arc<str>, nonce: &Nonce) -> Reply {
         let incarnation = &self.incarnation;
         match &mut self.member {
+            // N12, M3: a delayed ADOPT must not admit a node that has lost data again since the
+            // view was decided.
             Some(member) if member.nonce == *nonce && member.stamped == *incarnation => {
                 if member
                     .view
                     .as_ref()
                     .is_none_or(|(own, _)| own.epoch < view.epoch)
                 {
+                    // A new epoch starts a new Paxos instance and resets the counters (O6). Doing
+                    // this for a repeated ADOPT would forget promises and issue duplicate fences.
                     member.view = Some((view, Arc::clone(document)));
                     member.past_document = None;
                     member.since = None;
@@ -432,7 +473,7 @@ impl LockTable {
         }
     }
 
-    /// The live entry of `key`; drops an expired one.
+    /// Returns the live entry of `key`, and removes an expired one.
     fn entry(&mut self, now: Instant, key: &Key) -> Option<&mut Entry> {
         if !self.entries.get_mut(key)?.expire(now) {
             self.entries.remove(key);
@@ -587,7 +628,7 @@ mod tests {
             panic!("{busy:?}")
         };
         assert_eq!(rival.remaining, Some(Duration::from_secs(6)));
-        // The refused one took a count as well: a batch needs a single increment.
+        // The refused request also advanced the counter, so that a batch needs only one increment.
         assert_eq!(
             acquire(&mut table, TTL, 2, TTL),
             Reply::Granted { counter: 3 }
@@ -626,7 +667,7 @@ mod tests {
             table.apply(at(0), &request)
         };
         assert_eq!(take(1, 0, 5), Reply::Granted { counter: 5 });
-        // Also one that is refused, and one whose floor is lower than its counts.
+        // The same holds for a refused request, and for one whose floor is below the new value.
         assert!(matches!(take(2, 0, 5), Reply::Busy(_)));
         assert_eq!(take(1, 12, 5), Reply::Granted { counter: 15 });
         assert_eq!(take(1, 30, 5), Reply::Granted { counter: 30 });
@@ -731,7 +772,7 @@ mod tests {
         assert_eq!(swap(0, (1, 2), Report), Reply::Lost(None));
         assert_eq!(swap(0, (1, 2), Recreate), Reply::Granted { counter: 3 });
         assert_eq!(swap(1, (2, 4), Report), Reply::Granted { counter: 4 });
-        // Neither a second one nor a repeated one finds the token.
+        // Neither a competing SWAP nor a repeated one finds the previous token.
         for if_missing in [Report, Recreate] {
             for of in [4, 5] {
                 let lost = swap(1, (2, of), if_missing);
@@ -855,7 +896,7 @@ mod tests {
         };
         assert_eq!(adopt(&mut table, far, "n"), Reply::Done);
         assert_eq!(table.status().serving, Some(far));
-        // The counters restart, since the epoch leads the fence; entries stay.
+        // The counters restart, because the epoch forms the fence's high bits. Entries remain.
         assert_eq!(table.counters().count(), 0);
         assert_eq!(held(&table, 0).len(), 1);
         for older in [VIEW, twin, far] {
@@ -971,7 +1012,7 @@ mod tests {
         let later = ViewId { epoch: 9, ..VIEW };
         assert!(!seal(&mut table, later, &own));
         assert!(!seal(&mut table, VIEW, "another"));
-        // What it loaded may be old.
+        // A restarted server may have loaded stale data.
         let mut restarted = table.clone();
         restarted.restart("run-2");
         assert!(!seal(&mut restarted, VIEW, &own));

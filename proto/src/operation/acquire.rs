@@ -1,5 +1,25 @@
-//! One attempt at a lock: ask every node of the placement, agree on a fence, and
-//! either grant or take everything back.
+//! One attempt to acquire a lock: collects a quorum of grants and agrees on a fencing token (a
+//! *fence*), or else releases every entry that the attempt created.
+//!
+//! # States
+//!
+//! An [`Attempt`] is in one of three stages:
+//!
+//! - `Open`: ACQUIRE goes to the key's replica group; in a joint view, to the old group first (G2).
+//!   Each grant carries the node's fence counter. If no quorum reports the same value, a second
+//!   round, the *write-back*, raises the lower counters (G5).
+//! - `Granted`: the lease exists. Late grants are still recorded, for later extends (G8).
+//! - `Denied`: the attempt failed or was abandoned. Every node that may have an entry is sent a
+//!   RELEASE (G9).
+//!
+//! # Invariants
+//!
+//! The outcome is reported at most once. A lease is granted only if:
+//!
+//! - A majority of every group has granted the key under the same view (O4, G4).
+//! - A majority of every group is at exactly the fence's counter value (B2).
+//! - The view was confirmed less than `view_lease` before the attempt began, or since (G6).
+//! - The lease, measured from before the first request, has not yet expired (G7).
 
 use smallvec::{SmallVec, smallvec};
 
@@ -14,24 +34,24 @@ use crate::quorum::{Placement, Voter, VoterSet};
 use crate::time::{Instant, valid_until};
 use ringlock_ring::NodeIndex;
 
-/// The machine of one attempt.
+/// The state machine of one acquire attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Attempt {
     params: AcquireParams,
     valid_until: Instant,
     stage: Stage,
     asked: VoterSet,
-    /// The voters among the asked that certainly have no entry of it.
+    /// The subset of `asked` that certainly has no entry from this attempt.
     untouched: VoterSet,
     granted: VoterSet,
     denied: VoterSet,
-    /// The voters among the refused where another client holds the key.
+    /// The subset of `denied` that replied BUSY or LOST.
     busy: VoterSet,
-    /// It can no longer win and everything is being released; the outstanding
-    /// answers decide whether a holder or an outage is the cause.
+    /// Whether the attempt has already failed and released its entries. Outstanding replies only
+    /// determine whether the cause is another holder or an outage.
     is_doomed: bool,
-    /// The counts of the voters that have granted. Five are stored without an
-    /// allocation: the usual quorum.
+    /// The counter value of each voter that granted. Up to five voters, which covers the usual
+    /// group sizes, need no allocation.
     counters: SmallVec<[u64; 5]>,
     floor: u64,
     write_back: Option<WriteBack>,
@@ -42,13 +62,13 @@ pub struct Attempt {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Stage {
     Open,
-    /// Granted, with this count.
+    /// The lease was granted with this counter value.
     Granted(u64),
     Denied,
 }
 
-/// Raises the low counters to one that a majority shares, so that the next grant
-/// anywhere exceeds it.
+/// The state of a write-back, which raises low counters until a majority shares one value. Every
+/// later grant of the key then gets a higher value (G5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct WriteBack {
     to: u64,
@@ -60,7 +80,7 @@ struct WriteBack {
 type AttemptEffects = Effects<Result<Grant, Denied>>;
 
 impl Attempt {
-    /// An attempt that has not begun.
+    /// Creates an attempt that has not started.
     #[inline]
     pub fn new(params: AcquireParams) -> Self {
         Self {
@@ -81,13 +101,13 @@ impl Attempt {
         }
     }
 
-    /// The input of the attempt.
+    /// Returns the attempt's parameters.
     pub fn params(&self) -> &AcquireParams {
         &self.params
     }
 
-    /// The voters that answered or timed out before the outcome, without those to which
-    /// nothing was sent.
+    /// Returns the voters that replied or timed out before the outcome, excluding those whose
+    /// request was never sent.
     #[inline]
     pub(crate) fn reached(&self) -> VoterSet {
         let unsent = self.untouched.minus(self.busy);
@@ -96,8 +116,8 @@ impl Attempt {
 
     #[inline]
     fn start(&mut self, probes: Vec<NodeIndex>) -> AttemptEffects {
-        // In a joint view the old group comes first: a contender that has only the
-        // new owner must not be able to break the holder's migration.
+        // G2: in a joint view, ask the old group first. Otherwise a contender could take the key on
+        // the new replicas and keep the current holder from moving its lease there.
         self.asked = self.params.placement.groups().next().unwrap_or_default();
         self.probes_out = probes.len();
         Effects {
@@ -112,6 +132,8 @@ impl Attempt {
         let voter = self.params.placement.voter(from);
         match (step, voter) {
             (Step::Main, Some(voter)) => match answer {
+                // O5: the whole block of fences must fit in the counter's range. A larger value
+                // would overflow into the epoch bits.
                 Ok(Reply::Granted { counter })
                     if (self.params.fences.into()..COUNTER_LIMIT).contains(&counter) =>
                 {
@@ -127,8 +149,11 @@ impl Attempt {
         }
     }
 
-    /// A count is raised only where the attempt's own entry was found: no other
-    /// client can have counted there in between, since every request is sent once.
+    /// Records a reply to the write-back (G5).
+    ///
+    /// KEPT counts as the target value, whatever counter it reports. The attempt's entry is still
+    /// there, and each request is sent only once, so the node has not granted the key to another
+    /// client in between.
     fn take_write_back(&mut self, from: NodeIndex, voter: Voter, answer: Answer) {
         let Some(write_back) = &mut self.write_back else {
             return;
@@ -138,7 +163,7 @@ impl Attempt {
             other => {
                 write_back.denied = write_back.denied.with(voter);
                 if matches!(other, Ok(Reply::Lost(_))) {
-                    // What was granted there is gone.
+                    // The entry is gone, so this node's grant no longer counts.
                     self.granted = self.granted.without(voter);
                     self.take_refusal(from, voter, other);
                 } else {
@@ -165,6 +190,7 @@ impl Attempt {
         if placement.is_blocked_by(self.denied) {
             return self.doom();
         }
+        // G7: the first entries may have expired by now, so even a quorum would prove nothing.
         if now >= self.valid_until {
             return self.refuse(DenyReason::Expired);
         }
@@ -174,6 +200,9 @@ impl Attempt {
         let Some(counter) = self.agreed_counter() else {
             return self.bring_together();
         };
+        // G6: the replicas may be partitioned from a cluster that has since moved the key. A
+        // coordinator allows only `view_lease` for such clients (P3, M2), so a grant under an older
+        // confirmation could overlap another lease. A pending reply may still confirm the view.
         if self.params.t0 >= confirmed_at + self.params.view_lease {
             let is_waiting = self.probes_out > 0 || !self.unanswered().is_empty();
             let wait = Effects::default();
@@ -190,9 +219,11 @@ impl Attempt {
         }
     }
 
-    /// Fails for lack of votes once the cause is clear: only holders are in the
-    /// way, or only nodes that do not answer, or all have answered. An outage must
-    /// not be reported as a busy key because one node answered sooner.
+    /// Fails an attempt that can no longer reach a quorum.
+    ///
+    /// The entries are released immediately, but the outcome waits until the cause is clear: other
+    /// holders alone block the quorum, failed nodes alone block it, or all nodes have replied.
+    /// Otherwise the order of the replies could make an outage look like a busy key.
     fn doom(&mut self) -> AttemptEffects {
         let placement = self.params.placement;
         let is_clear = placement.is_blocked_by(self.busy)
@@ -219,6 +250,7 @@ impl Attempt {
             return Effects::default();
         }
         self.asked = placement.voters();
+        // G2: the floor lets the new group match the old group's counter without a write-back.
         self.floor = self.highest_counter();
         Effects {
             send: Some((Step::Main, unasked)),
@@ -226,12 +258,11 @@ impl Attempt {
         }
     }
 
-    /// A count that a majority of every group has, by the grant itself or raised
-    /// to it under the attempt's own token. It is the highest fence of the lease.
+    /// Returns a counter value that a majority of every group has reached exactly, through its
+    /// grant or this attempt's write-back (B2). The value becomes the lease's highest fence.
     ///
-    /// Two grants of a key then cannot share a fence, since at a node in both
-    /// majorities the later one took its counts above the earlier one's highest.
-    /// Nodes that answered any other count are not used.
+    /// Two grants of a key therefore never share a fence: their majorities intersect, and the
+    /// common node gave the later grant higher values. Nodes with any other value do not count.
     #[inline]
     fn agreed_counter(&self) -> Option<u64> {
         let by_grant = self.granted.iter().map(|voter| self.counters[voter.get()]);
@@ -255,8 +286,10 @@ impl Attempt {
             .union(raised)
     }
 
-    /// Writes the highest count back to the nodes below it. Outstanding answers
-    /// count too: whichever completes a majority first.
+    /// Writes the highest counter value back to the nodes that granted a lower one (G5).
+    ///
+    /// The target is fixed by the first call. Outstanding ACQUIRE replies still count, and the
+    /// first value to reach a quorum wins.
     fn bring_together(&mut self) -> AttemptEffects {
         let placement = self.params.placement;
         let highest = self.highest_counter();
@@ -281,7 +314,8 @@ impl Attempt {
         if placement.is_blocked_by(useless) && !is_waiting {
             return self.refuse(DenyReason::Fence);
         }
-        // The groups overlap, and both granted before the whole new one was asked.
+        // G5: overlapping groups can both reach a majority before the whole new group was asked. If
+        // agreement needs the remaining nodes, ask them now, or the attempt would never finish.
         let unasked = placement.voters().minus(self.asked);
         if low.is_empty() && placement.is_blocked_by(useless.union(unasked)) {
             return self.widen();
@@ -293,9 +327,11 @@ impl Attempt {
         }
     }
 
-    /// What a node does that has no entry of the lease that is taken over. The old group
-    /// must prove that it is still held. The new one is asked after that, and the lease
-    /// may not have been carried over to it.
+    /// Returns how a SWAP treats a missing entry when a handed-over lease is adopted (H2).
+    ///
+    /// The old group must prove that the lease is still held, so it reports a missing entry. The
+    /// new group is asked afterward and creates the entry, because the lease may not have been
+    /// carried over to it yet.
     fn if_missing_at(&self, to: Voter) -> IfMissing {
         let old = self.params.placement.groups().next().unwrap_or_default();
         match old.contains(to) {
@@ -312,7 +348,7 @@ impl Attempt {
             .unwrap_or(0)
     }
 
-    /// The voters that may have an entry of it; returned once.
+    /// Returns the voters that may have an entry, unless their releases were already requested.
     fn owed_releases(&self) -> VoterSet {
         if self.is_doomed {
             VoterSet::NONE
@@ -358,7 +394,8 @@ impl Attempt {
             granted: self.granted.len(),
             refusals: std::mem::take(&mut self.refusals),
         };
-        // Silent nodes too: the request may have reached them.
+        // G9: include nodes that did not reply. The request may have reached them, and the entry
+        // would block the key until it expires.
         let release = self.owed_releases();
         Effects {
             release,
@@ -368,17 +405,17 @@ impl Attempt {
     }
 }
 
-/// Whether a node that granted `counter` vouches for a lease with the fence
-/// counter `fence`.
+/// Returns true if a node that granted `counter` vouches for a lease whose fence has the counter
+/// value `fence` (G8).
 ///
-/// Its answer may arrive after the verdict, and its grant may happen after another
-/// holder's time: an operator deletes the entry elsewhere, another client is
-/// granted the key through this node and releases it, and then our late request
-/// arrives. That client's fence is above ours, since it counted at a node of our
-/// own majority after us; and this node had that fence when our request arrived.
-/// So a count up to our fence proves that there was no holder in between. Counts of
-/// other keys may raise it too: such a node vouches once an extend has found its
-/// entry.
+/// A delayed ACQUIRE can execute after another client has held the key: an operator deletes this
+/// lease's other entries, the other client acquires and releases the key through this node, and
+/// then the request arrives. That client's fence is higher than `fence`, because its majority
+/// intersects this lease's, and this node's counter has reached that higher value. So
+/// `counter <= fence` proves that there was no holder in between.
+///
+/// Other keys can raise the counter too. Such a node vouches only after an extend has found its
+/// entry (X2).
 fn vouches(counter: u64, fence: u64) -> bool {
     counter <= fence
 }
@@ -401,6 +438,8 @@ impl Machine for Attempt {
                     ..Effects::default()
                 }
             }
+            // X11: record grants that arrive after the quorum. Otherwise the lease would rest on a
+            // bare majority, and one node failure would prevent its extension.
             (
                 Stage::Granted(fence),
                 Event::Answered {
@@ -464,9 +503,12 @@ impl Machine for Attempt {
         }
     }
 
-    /// A lease that it was to take over is there for the next one who adopts it. Not where
-    /// the entry may be a new one: the lease might come back to life after another holder's
-    /// time. Nor if too few nodes still had the lease: nobody can adopt it now.
+    /// Returns the SWAP that restores the previous token after a failed adoption, so that the lease
+    /// can be adopted again (H5).
+    ///
+    /// Returns `None` if this attempt may have created the entry, because restoring it could revive
+    /// the lease after another client has held the key. Also returns `None` if too few nodes still
+    /// had the lease for any adoption to succeed.
     fn undo(&self, to: Voter) -> Option<Request> {
         let is_proved = self.if_missing_at(to) == IfMissing::Report;
         let is_lost = self.params.placement.is_blocked_by(self.busy);
@@ -501,7 +543,7 @@ mod tests {
         indices.iter().copied().map(NodeIndex::new).collect()
     }
 
-    /// Two groups of three with a node in common.
+    /// Returns two groups of three with one node in common.
     fn overlapping() -> Placement {
         let (old, new) = (nodes(&[0, 1, 2]), nodes(&[2, 3, 4]));
         Placement::joint(FenceCounterId::SINGLE, &old, &new)
@@ -733,7 +775,7 @@ mod tests {
         let denied = refusal(effects);
         assert_eq!((denied.reason, denied.granted), (DenyReason::Votes, 1));
         assert_eq!(denied.refusals.len(), 3);
-        // Node 4 answers after the verdict; its RELEASE is already in flight.
+        // Node 4 replies after the outcome. Its RELEASE is already in flight.
         assert!(nothing(&script.granted(4, 1)));
     }
 
@@ -941,7 +983,7 @@ mod tests {
             let back = (attempt.params().token.clone(), before.clone());
             assert_eq!(undo(&attempt, node), Some(back));
         }
-        // There the attempt itself may have made the entry.
+        // In the new group, the attempt itself may have created the entry.
         assert_eq!(undo(&attempt, 3), None);
         for from in [0, 1] {
             let (from, answer) = (NodeIndex::new(from), Ok(Reply::Lost(None)));
@@ -987,7 +1029,7 @@ mod tests {
 
     #[test]
     fn a_count_above_the_fence_does_not_vouch() {
-        // Before the verdict: the third is not among those used.
+        // Before the outcome: the third node's counter is above the fence.
         let mut script = Script::among(5);
         for (node, counter) in [(0, 4), (1, 4), (2, 9)] {
             assert_eq!(script.granted(node, counter).outcome, None);
@@ -998,7 +1040,7 @@ mod tests {
             vouching: script.voters(&[0, 1, 3]),
         };
         assert_eq!((grant.fences.current(), grant.known), (fence(4), known));
-        // After it: another holder may have held the key there in between.
+        // After the outcome: another client may have held the key on that node in between.
         let late = script.granted(4, 5);
         assert_eq!(late.acknowledged, script.voters(&[4]));
         assert_eq!(late.vouching, VoterSet::NONE);

@@ -1,4 +1,4 @@
-//! What an attempt at a lock asks for, and how it ends.
+//! The parameters and outcomes of an acquire attempt.
 
 use std::time::Duration;
 
@@ -18,25 +18,25 @@ pub struct AcquireParams {
     pub view: ViewId,
     /// How long a confirmation of the view is valid.
     pub view_lease: Duration,
-    /// What to lock.
+    /// The key to lock.
     pub key: Key,
-    /// Fresh and random, for this attempt only.
+    /// A random token that is unique to this attempt (G1).
     pub token: Token,
-    /// The token whose entries it takes over: its holder has handed the lease over.
+    /// The previous holder's token, if the attempt adopts a handed-over lease (H2).
     pub instead_of: Option<Token>,
-    /// Life of the entries.
+    /// The TTL of the entries.
     pub ttl: Ttl,
     /// How many fences to ask for, from 1 to [`MAX_BLOCK`](crate::lease::MAX_BLOCK).
     pub fences: u16,
-    /// Who must agree.
+    /// The replica groups that must each reach a quorum.
     pub placement: Placement,
-    /// Read once, before anything is sent.
+    /// The start time, read once before any request is sent.
     pub t0: Instant,
 }
 
 impl AcquireParams {
-    /// The request that gives an entry back to the token whose place it has taken; `None`:
-    /// it took nobody's.
+    /// Returns the SWAP that restores the previous holder's token, or `None` if the attempt is not
+    /// an adoption.
     pub(super) fn gives_back(&self) -> Option<Request> {
         let before = self.instead_of.as_ref()?;
         Some(Request::Swap(Box::new(Swap {
@@ -53,29 +53,29 @@ impl AcquireParams {
     }
 }
 
-/// A lease, as granted.
+/// A granted lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Grant {
-    /// Above those of every earlier lease of the key.
+    /// The lease's fencing tokens, which are higher than those of earlier leases of the key.
     pub fences: FenceBlock,
-    /// How long the lease may be relied upon.
+    /// The time until which the holder may rely on the lease.
     pub valid_until: Instant,
     /// The nodes known for sure to hold the entry, and those that vouch for the lease.
     pub known: Known,
-    /// Whether the fence took a second round.
+    /// Whether agreeing on the fence required a write-back.
     pub wrote_back: bool,
 }
 
 /// Why an attempt failed, in addition to the nodes' answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum DenyReason {
-    /// No majority granted it.
+    /// No quorum granted the lock.
     Votes,
-    /// It took longer than the lease would have been valid.
+    /// The attempt took longer than the lease would have been valid.
     Expired,
-    /// The counters could not be brought to a common count.
+    /// No quorum agreed on a fence counter value.
     Fence,
-    /// No majority of the cluster is known to still serve the view.
+    /// Too few members have recently confirmed that they still serve the view (G6).
     Unconfirmed,
 }
 
@@ -84,14 +84,14 @@ pub enum DenyReason {
 pub struct Denied {
     /// The reason.
     pub reason: DenyReason,
-    /// Nodes that had granted it.
+    /// The number of nodes that granted the lock.
     pub granted: usize,
     /// The other nodes' answers so far.
     pub refusals: Vec<(NodeIndex, Refusal)>,
 }
 
 impl Denied {
-    /// No node has answered or will answer.
+    /// The outcome when no node has replied or will reply.
     pub const UNANSWERED: Self = Self {
         reason: DenyReason::Votes,
         granted: 0,
@@ -99,8 +99,8 @@ impl Denied {
     };
 }
 
-/// Whether this answer to an ACQUIRE shows that the node has no entry of it: it was not
-/// sent, or it found another holder. It takes effect once at most, so none can follow.
+/// Returns true if the result of an ACQUIRE proves that no entry was created: the request was never
+/// sent, or the key was busy. An ACQUIRE executes at most once (B1), so no entry can appear later.
 pub fn has_made_nothing(answer: &Answer) -> bool {
     match answer {
         Ok(reply) => matches!(reply, Reply::Busy(_)),

@@ -1,26 +1,38 @@
-//! Extending a lease: every node of the groups that the lease is based on is asked
-//! to raise its entry; once a majority vouches for it, the others are healed.
+//! Extends a lease: raises the TTL of its entries, then creates the missing ones (*healing*).
 //!
-//! No entry is created before that. An operator who releases a lease by force
-//! deletes its entries, node by node. An extend that created them again would
-//! restore the lease by the next extend at most, which finds them present; and it
-//! would do so under the old fence and perhaps after another holder. So:
+//! A replica group is *established* if it took part in the lease's grant or last successful extend.
+//! A node *vouches* for the lease if it proves that no other client has held the key through it
+//! since the grant (see [`Known`]).
 //!
-//! * The entry is gone, or another client's, at so many nodes of a group that the
-//!   lease is based on that no majority is left: the lease is lost immediately.
-//! * A majority of every such group kept the entry and vouches (see [`Known`]): the
-//!   entry is created where it is absent, and also in the group that the lease is
-//!   being carried over to.
-//! * An entry that was created, or is seen for the first time, does not vouch yet.
-//!   It vouches once a later extend, begun after it was seen, finds it kept together
-//!   with such a majority: no other client held the lease's key when that extend
-//!   began, so that none has held it since the entry exists.
-//! * A group that the lease is carried over to has only created entries: it vouches
-//!   from the success on, and so does a node of it whose answer arrives after that;
-//!   otherwise the loss of one node of the group would end the lease. This assumes
-//!   that the following does not happen: within that one extend, up to its last
-//!   answer, an operator releases the lease by force and another client acquires and
-//!   releases the key, and the transition ends before the next extend.
+//! # States
+//!
+//! An [`Extend`] is in one of three stages:
+//!
+//! - `Open`: EXTEND goes to the established groups and creates nothing (X1). Once a majority of
+//!   each has kept the entry and vouches, a second EXTEND creates the entry where it is missing,
+//!   including in the new group of a joint view.
+//! - `Over`: the extend has succeeded (X4), or has failed and left the lease unchanged (X5). Late
+//!   replies are still recorded and can still trigger healing.
+//! - `Lost`: the entry is missing or belongs to another client on so many nodes of an established
+//!   group that no majority remains. The lease ends immediately (X6).
+//!
+//! # Invariants
+//!
+//! An extend never shortens a lease, and never undoes a forced release (B14). An operator
+//! force-releases a lease by deleting its entries node by node. If an extend simply recreated them,
+//! the next extend would find them and revive the lease under its old fence, possibly after another
+//! client has held the key. Therefore:
+//!
+//! - No entry is created before a majority has kept the entry and vouches.
+//! - An entry that was just created or first seen does not vouch. It vouches once an extend that
+//!   began later finds it alongside a vouching majority (X2). That majority proves that no other
+//!   client held the key up to the start of that extend, when the entry already existed.
+//!
+//! The new group of a joint view is an exception, because its entries are newly created (X3). Its
+//! nodes vouch as soon as the extend succeeds, including those that reply later; otherwise losing
+//! one of them would end the lease. This assumes that the following do not all happen: an operator
+//! force-releases the lease during this extend (up to its last reply), another client acquires and
+//! releases the key in the same interval, and the joint phase ends before the next extend.
 
 use std::time::Duration;
 
@@ -44,24 +56,24 @@ pub struct ExtendParams {
     pub view: ViewId,
     /// How long a confirmation of the view is valid.
     pub view_lease: Duration,
-    /// What is locked.
+    /// The locked key.
     pub key: Key,
     /// The lease's token.
     pub token: Token,
     /// The lease's highest fence.
     pub fence: Fence,
-    /// Life of the entries, from now.
+    /// The new TTL of the entries.
     pub ttl: Ttl,
-    /// Who must agree.
+    /// The replica groups that must each reach a quorum.
     pub placement: Placement,
-    /// How many groups of the placement, from the first, the lease's last success
-    /// already included; with none the lease cannot be extended.
+    /// The number of leading groups of the placement that took part in the lease's last success. If
+    /// zero, the lease cannot be extended.
     pub established: usize,
-    /// What was known of the entries before `t0`.
+    /// The known state of the entries before `t0`.
     pub known: Known,
-    /// Until when the lease is valid if this extend fails.
+    /// The lease's expiry if this extend fails.
     pub valid_until: Instant,
-    /// Read once, before anything is sent.
+    /// The start time, read once before any request is sent.
     pub t0: Instant,
 }
 
@@ -70,9 +82,9 @@ pub struct ExtendParams {
 pub enum ExtendOutcome {
     /// The lease is valid until this instant.
     Extended(Instant),
-    /// Nothing changed: the lease stays valid as long as it was. Try again.
+    /// The extend failed, and the lease keeps its previous expiry. The caller may retry.
     Unchanged {
-        /// Nodes that count toward a quorum, in the group that has the fewest.
+        /// The number of nodes that count toward a quorum, in the group that has the fewest.
         kept: usize,
         /// Why the other nodes do not count, as far as they have answered.
         refusals: Vec<(NodeIndex, Refusal)>,
@@ -80,21 +92,21 @@ pub enum ExtendOutcome {
     /// The entry is gone, or another client's, on so many nodes that the lease
     /// cannot be recovered.
     Lost {
-        /// Their answers: `Busy(None)` where the entry is gone.
+        /// The nodes' replies: `Gone` for a missing entry, `Busy` for another client's.
         refusals: Vec<(NodeIndex, Refusal)>,
     },
 }
 
 impl ExtendOutcome {
-    /// Whether it is lost and another holder was seen; otherwise the entry is gone,
-    /// and no holder of the key is known.
+    /// Returns true if the lease is lost and a node reported another holder, as opposed to only
+    /// missing entries.
     pub fn is_taken_over(&self) -> bool {
         let is_seen = |(_, refusal): &(_, Refusal)| matches!(refusal, Refusal::Busy(Some(_)));
         matches!(self, Self::Lost { refusals } if refusals.iter().any(is_seen))
     }
 }
 
-/// The machine of one extend.
+/// The state machine of one extend.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Extend {
     params: ExtendParams,
@@ -102,20 +114,19 @@ pub struct Extend {
     /// Voters that vouch: those of `params`, and those whose answers to earlier operations
     /// have arrived since.
     vouching: VoterSet,
-    /// A majority of every established group kept the entry and vouches.
+    /// Whether a vouching majority kept the entry before the lease expired (B14, X8). Never reset.
     is_vouched_for: bool,
     kept: VoterSet,
     made: VoterSet,
     absent: VoterSet,
     foreign: VoterSet,
     failed: VoterSet,
-    /// Voters that were asked to create the entry, and those of them that have not
-    /// created it.
+    /// The voters that were asked to create the entry. `unhealed` is the subset that failed to.
     healed: VoterSet,
     unhealed: VoterSet,
     /// Voters that vouch because of this extend.
     promoted: VoterSet,
-    /// It has extended the lease.
+    /// Whether the lease was extended.
     has_succeeded: bool,
     probes_out: usize,
     refusals: Vec<(NodeIndex, Refusal)>,
@@ -139,7 +150,7 @@ struct EntryState {
 type ExtendEffects = Effects<ExtendOutcome>;
 
 impl Extend {
-    /// An extend that has not begun.
+    /// Creates an extend that has not started.
     pub fn new(params: ExtendParams) -> Self {
         Self {
             vouching: params.known.vouching,
@@ -160,7 +171,7 @@ impl Extend {
         }
     }
 
-    /// The input of the extend.
+    /// Returns the extend's parameters.
     pub fn params(&self) -> &ExtendParams {
         &self.params
     }
@@ -173,13 +184,13 @@ impl Extend {
         self.vouching = self.vouching.union(voters);
     }
 
-    /// The groups that the lease is based on.
+    /// Returns the groups that took part in the lease's last success.
     fn established(&self) -> impl Iterator<Item = VoterSet> + '_ {
         self.params.placement.groups().take(self.params.established)
     }
 
-    /// The voters that are asked to keep the entry. A lease that is based on no
-    /// group cannot be extended; its remaining entries are still kept.
+    /// Returns the voters that receive the first EXTEND. A lease without an established group
+    /// cannot be extended, but its remaining entries are still refreshed.
     fn asked(&self) -> VoterSet {
         if self.params.established == 0 {
             return self.params.placement.voters();
@@ -203,6 +214,8 @@ impl Extend {
             _ => (VoterSet::NONE, VoterSet::NONE),
         };
         let tally = match (step, &answer) {
+            // KEPT in reply to a heal counts as created: another request may have just created the
+            // entry, so it does not prove that the lease was held throughout.
             (Step::Heal, Ok(Reply::Kept { .. } | Reply::Made { .. })) => &mut self.made,
             (Step::Heal, _) => &mut self.unhealed,
             (_, Ok(Reply::Kept { .. })) => &mut self.kept,
@@ -218,7 +231,8 @@ impl Extend {
         EntryState { has, lacks }
     }
 
-    /// Records which voters vouch, and heals the others; also after the outcome.
+    /// Records which voters now vouch, and requests the creation of missing entries. Also runs for
+    /// replies that arrive after the outcome.
     fn heal(&mut self, now: Instant, effects: &mut ExtendEffects) {
         let valid_until = match self.stage {
             Stage::Open => self.params.valid_until,
@@ -226,12 +240,16 @@ impl Extend {
             Stage::Lost => return,
         };
         self.is_vouched_for |= now < self.params.valid_until && self.is_continuous();
+        // B14: without a vouching majority, a missing entry may be the result of a forced release.
         if !self.is_vouched_for {
             return;
         }
+        // X2: only entries seen before this extend began start to vouch. A newer entry could have
+        // been created after the majority replied and another client held the key.
         let promoted = self.kept.intersection(self.params.known.seen);
         effects.vouching = promoted.minus(self.promoted);
         self.promoted = promoted;
+        // An entry created for an expired lease would only block the key.
         if now < valid_until {
             let unasked = self.params.placement.voters().minus(self.asked());
             let due = self.absent.union(unasked).minus(self.healed);
@@ -248,6 +266,8 @@ impl Extend {
             effects.outcome = Some(ExtendOutcome::Lost { refusals });
             return;
         }
+        // X4: an expired lease stays expired, because its holder may already have been told (R3).
+        // The view must be confirmed as for a grant, or the key may have moved to other nodes (G6).
         let is_in_time = now < self.params.valid_until;
         let is_confirmed = t0 < confirmed_at + self.params.view_lease;
         let has_quorum = self.is_vouched_for && placement.has_quorum(self.kept.union(self.made));
@@ -260,6 +280,8 @@ impl Extend {
             return;
         }
         let is_answered = self.unanswered().is_empty();
+        // Pending probes are worth waiting for only if the view confirmation is all that is
+        // missing.
         let is_over = is_answered && (self.probes_out == 0 || !has_quorum);
         if is_over || !is_in_time {
             self.stage = Stage::Over(self.params.valid_until);
@@ -293,13 +315,13 @@ impl Extend {
         ExtendOutcome::Unchanged { kept, refusals }
     }
 
-    /// A majority of every group that the lease was based on vouches that the entry was
-    /// never gone.
+    /// Returns true if a majority of every established group vouches that the entry was never
+    /// missing.
     ///
-    /// In a joint view a majority of the old group is enough once all have answered and
-    /// the new group may still have the entry: nobody else was granted the key without
-    /// the old group. Otherwise the loss of one node would end a lease that the rest of
-    /// the new group does not vouch for yet.
+    /// In a joint view, a majority of the old group is enough once all nodes have replied and the
+    /// new group may still have the entry (X8): no other client can acquire the key without the old
+    /// group. Otherwise losing one node would end a lease for which the rest of the new group does
+    /// not vouch yet.
     fn is_continuous(&self) -> bool {
         let vouching = self.kept.intersection(self.vouching);
         let mut vouched = self
@@ -310,20 +332,20 @@ impl Extend {
         is_first_vouched && (vouched.all(|is_vouched| is_vouched) || is_decided())
     }
 
-    /// Some group that the lease was based on has no majority left that may have
-    /// its entry.
+    /// Returns true if no vouching majority was found, and some established group no longer has a
+    /// majority that may hold the entry (X6).
     fn is_lost(&self) -> bool {
         let gone = self.absent.union(self.foreign);
         let is_blocked = |group: VoterSet| !group.minus(gone).has_majority_of(group);
         !self.is_vouched_for && self.established().any(is_blocked)
     }
 
-    /// The voters with the entry in the groups that this success adds.
+    /// Returns the voters that hold the entry in the groups that this extend establishes.
     fn newly_established(&self) -> VoterSet {
         self.added().intersection(self.kept.union(self.made))
     }
 
-    /// The groups that the lease is carried over to.
+    /// Returns the voters of the groups that the lease is being carried over to.
     fn added(&self) -> VoterSet {
         let groups = self.params.placement.groups().skip(self.params.established);
         groups.fold(VoterSet::NONE, VoterSet::union)
@@ -359,6 +381,8 @@ impl Machine for Extend {
                     ..Effects::default()
                 };
                 self.heal(now, &mut effects);
+                // X3: late replies from the new group vouch too, so that the lease does not depend
+                // on a bare majority of that group.
                 if self.has_succeeded {
                     let late = self.added().intersection(has);
                     effects.vouching = effects.vouching.union(late);
@@ -368,8 +392,7 @@ impl Machine for Extend {
                 }
                 effects
             }
-            // An extend without a waiter is harmless: the lease's owner is the one
-            // that releases.
+            // An abandoned extend needs no cleanup: the lease's holder releases the entries.
             Event::Abandoned => Effects::default(),
         }
     }
@@ -390,6 +413,8 @@ impl Machine for Extend {
             token: token.clone(),
             ttl: *ttl,
             slot: placement.slot(),
+            // X1: the floor keeps later fences above this lease's block. Counters restart in each
+            // epoch (O6), so a fence from another epoch is not a floor.
             floor: if fence.epoch() == view.epoch {
                 fence.counter()
             } else {
@@ -441,7 +466,7 @@ mod tests {
             .collect()
     }
 
-    /// Terms of a lease that these nodes vouch for.
+    /// Returns the parameters for a lease that these nodes vouch for.
     fn params(placement: Placement, acknowledged: &[u16]) -> ExtendParams {
         ExtendParams {
             view: VIEW,
@@ -505,7 +530,7 @@ mod tests {
             voters(self.renewal.placement(), of)
         }
 
-        /// The voters that are healed because of `effects`; there must be at least one.
+        /// Returns the voters that `effects` heals. Panics if there are none.
         fn healed(&self, effects: &Effects<ExtendOutcome>) -> VoterSet {
             let (step, to) = effects.send.expect("a request");
             assert_eq!(step, Step::Heal);
@@ -597,7 +622,7 @@ mod tests {
         let effects = script.hears_kept(2);
         assert_eq!(script.healed(&effects), script.voters(&[3, 4]));
         assert_eq!(effects.outcome, extended());
-        // It is asked once.
+        // Each node is healed only once.
         assert_eq!(script.made(3), None);
         let refused = script.hears(4, Step::Heal, Ok(Reply::Lost(None)));
         assert_eq!((refused.send, refused.outcome), (None, None));
@@ -605,7 +630,7 @@ mod tests {
 
     #[test]
     fn an_entry_that_was_not_seen_before_does_not_vouch() {
-        // A late request created it, perhaps after another holder's time.
+        // A late request created the entry, possibly after another client held the key.
         for known in [
             Known::vouched(VoterSet::NONE),
             Known {
@@ -750,7 +775,7 @@ mod tests {
 
     #[test]
     fn from_one_owner_to_another() {
-        // The old owner must have kept it before the new owner gets it.
+        // The old owner must keep the entry before it is created on the new owner.
         let joint = Placement::joint(FenceCounterId::SINGLE, &nodes(&[0]), &nodes(&[1]));
         let mut script = Script::on(params(joint, &[0]));
         let effects = script.hears_kept(0);

@@ -1,27 +1,25 @@
-//! What is known of a lease's entries: which nodes were seen to hold one, and which
-//! can vouch that no other client has held the key in the interval.
+//! Tracks which nodes hold a lease's entry, and which of them *vouch* for the lease: they prove
+//! that no other client has held the key through them since the grant.
 //!
-//! An entry that was seen is not enough. Take five nodes and a lease on the first
-//! three, whose requests to create the entry on the other two are still in flight.
-//! An operator deletes the entry on the first node and the second. Another client
-//! acquires the first, the second, the fourth and the fifth, and releases them.
-//! Then the late requests arrive. The old holder's next extend finds its entry on
-//! three nodes, each of which has confirmed it, although another holder has held
+//! Holding the entry is not enough. Suppose that nodes 1 to 3 of five have granted a lease, and the
+//! requests to nodes 4 and 5 are delayed. An operator deletes the entry on nodes 1 and 2. Another
+//! client acquires and releases the key on nodes 1, 2, 4 and 5. Then the delayed requests arrive.
+//! The first holder's next extend finds its entry on a majority, although another client has held
 //! the key in between, under a higher fence.
 //!
-//! So a node vouches only where its entry existed before others were seen to have
-//! kept theirs: [`Attempt`](crate::operation::acquire::Attempt) decides this by the counter,
-//! [`Extend`](crate::operation::extend::Extend) by a second observation.
+//! A node therefore vouches only if its entry existed before other nodes were seen to still have
+//! theirs. [`Attempt`](crate::operation::acquire::Attempt) infers this from the fence counter (G8),
+//! and [`Extend`](crate::operation::extend::Extend) from a second observation (X2).
 
 use crate::quorum::VoterSet;
 
-/// What is known of a lease's entries.
+/// The known state of a lease's entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Known {
     /// Voters that hold the entry, by their latest answers.
     pub seen: VoterSet,
-    /// Those of them that vouch for the lease: no other client was granted the key
-    /// through them since the lease was granted.
+    /// The subset of `seen` that vouches for the lease: no other client has acquired the key
+    /// through these voters since the grant.
     pub vouching: VoterSet,
 }
 
@@ -32,7 +30,7 @@ impl Known {
         vouching: VoterSet::NONE,
     };
 
-    /// These voters hold the entry, and all of them vouch.
+    /// Creates a state in which all `voters` hold the entry and vouch.
     pub const fn vouched(voters: VoterSet) -> Self {
         Self {
             seen: voters,
@@ -40,7 +38,7 @@ impl Known {
         }
     }
 
-    /// The union of both.
+    /// Returns the union of both states.
     #[must_use]
     pub const fn union(self, other: Self) -> Self {
         Self {
@@ -49,7 +47,7 @@ impl Known {
         }
     }
 
-    /// Without `voters`.
+    /// Returns the state without `voters`.
     #[must_use]
     pub const fn minus(self, voters: VoterSet) -> Self {
         Self {
@@ -58,7 +56,7 @@ impl Known {
         }
     }
 
-    /// The same voters under other numbers.
+    /// Returns the state with `renumber` applied to both sets.
     #[must_use]
     pub fn map(self, renumber: impl Fn(VoterSet) -> VoterSet) -> Self {
         Self {

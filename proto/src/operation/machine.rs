@@ -1,5 +1,5 @@
-//! The common part of all operations: a request to each node of a placement, and
-//! the machine that turns events into effects.
+//! The interface shared by all operations: a state machine that turns events into effects, such as
+//! requests to a key's replicas.
 
 use ringlock_ring::NodeIndex;
 
@@ -16,33 +16,32 @@ pub enum Step {
     WriteBack,
     /// A STATUS, sent only to learn whether the view is still served.
     Probe,
-    /// Creates an entry again where it is absent.
+    /// An EXTEND that recreates a missing entry.
     Heal,
 }
 
-/// An input of a machine.
+/// An input to a state machine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Event {
-    /// Begin. The view must be confirmed with these nodes in addition to those of
-    /// the placement.
+    /// Starts the operation.
     Start {
-        /// Nodes to send a STATUS to.
+        /// The nodes outside the placement that are sent a STATUS to confirm the view (G3).
         probes: Vec<NodeIndex>,
     },
-    /// A node answered, or is known not to answer.
+    /// A node replied, or its request failed.
     Answered {
         /// The node.
         from: NodeIndex,
-        /// Which request it answers.
+        /// The step that the request belongs to.
         step: Step,
-        /// Its answer.
+        /// The reply or error.
         answer: Answer,
     },
     /// No caller waits for the outcome.
     Abandoned,
 }
 
-/// What a machine requests, in this order.
+/// The actions that a state machine asks its driver to perform, in field order.
 #[must_use = "effects that are not carried out lose requests"]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Effects<Outcome> {
@@ -50,14 +49,14 @@ pub struct Effects<Outcome> {
     pub send: Option<(Step, VoterSet)>,
     /// Send a STATUS to these nodes.
     pub probe: Vec<NodeIndex>,
-    /// Send a RELEASE to these voters, behind what [`Machine::undo`] returns; the machine
-    /// does not receive their answers.
+    /// Send a RELEASE to these voters, after any request from [`Machine::undo`]. The state machine
+    /// does not receive the replies.
     pub release: VoterSet,
     /// These voters are known to hold the entry.
     pub acknowledged: VoterSet,
-    /// These vouch for the lease from now on.
+    /// These voters vouch for the lease from now on.
     pub vouching: VoterSet,
-    /// These voters are known not to hold it.
+    /// These voters are known not to hold the entry.
     pub disowned: VoterSet,
     /// The operation's outcome; reported once.
     pub outcome: Option<Outcome>,
@@ -78,7 +77,7 @@ impl<Outcome> Default for Effects<Outcome> {
 }
 
 impl<Outcome> Effects<Outcome> {
-    /// The same effects with another kind of outcome.
+    /// Converts the outcome and keeps the other effects.
     #[inline]
     pub fn map<T>(self, outcome: impl FnOnce(Outcome) -> T) -> Effects<T> {
         Effects {
@@ -93,53 +92,54 @@ impl<Outcome> Effects<Outcome> {
     }
 }
 
-/// One operation as a value: it takes events and returns effects. It reads no clock
-/// and sends nothing itself.
+/// The state machine of one operation. It consumes events and returns effects, without reading a
+/// clock or doing I/O.
 pub trait Machine {
     /// The outcome of the operation.
     type Outcome;
 
-    /// Processes one event. `now` is one reading of the clock; `confirmed_at` is
-    /// the latest instant at which a majority is known to have served the machine's
-    /// view, including this event's answer.
+    /// Processes one event at `now`.
+    ///
+    /// `confirmed_at` is the latest time since which at least half of the members are known to have
+    /// served the operation's view (G6), taking this event's reply into account.
     fn on(&mut self, now: Instant, confirmed_at: Instant, event: Event) -> Effects<Self::Outcome>;
 
-    /// The request of a step, other than a probe, to one voter.
+    /// Returns the request to send to a voter for `step`, which must not be a probe.
     fn request(&self, step: Step, to: Voter) -> Request;
 
-    /// The request that goes ahead of a RELEASE to this voter. It may make the RELEASE
-    /// needless.
+    /// Returns a request to send to the voter before a RELEASE. If that request succeeds, the
+    /// RELEASE is unnecessary.
     fn undo(&self, _to: Voter) -> Option<Request> {
         None
     }
 
-    /// The nodes that the operation is sent to.
+    /// Returns the nodes that the operation is sent to.
     fn placement(&self) -> &Placement;
 
-    /// When the operation began: the send time that its answers vouch for.
+    /// Returns the operation's start time. Its replies confirm the view as of this time.
     fn started_at(&self) -> Instant;
 }
 
 /// Why a node's answer did not count for an operation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Refusal {
-    /// Another client holds the key there.
+    /// Another client holds the key on this node.
     Busy(Option<CurrentHolder>),
     /// The node no longer has an entry of the lease.
     Gone,
     /// The node serves another view, or none.
     Stale(Option<ViewId>),
-    /// The node gave no answer.
+    /// The request failed, or the reply was unusable.
     Failed(NodeError),
 }
 
 impl Refusal {
-    /// Whether the node serves another view, or none.
+    /// Returns true if the node serves another view, or none.
     pub fn is_stale(&self) -> bool {
         matches!(self, Self::Stale(_))
     }
 
-    /// The refusal in an answer other than the expected one.
+    /// Converts an unsuccessful or unexpected reply to a refusal.
     pub fn of(answer: Answer) -> Self {
         use crate::node::message::NodeErrorKind::Protocol;
         match answer {
@@ -157,8 +157,7 @@ impl Refusal {
     }
 }
 
-/// Whether an answer proves that the node served exactly the requested view when it
-/// answered.
+/// Returns true if `answer` proves that the node served exactly `view` when it replied.
 pub fn vouches_for(answer: &Answer, view: ViewId) -> bool {
     match answer {
         Ok(

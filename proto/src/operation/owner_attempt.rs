@@ -1,7 +1,7 @@
-//! An attempt at a key that one node owns: one request, and one answer that decides it.
+//! The fast path for acquiring a key that has a single replica: one request and one reply (G11).
 //!
-//! It decides like [`Attempt`](crate::operation::acquire::Attempt), without its state: a
-//! test compares the two for every kind of answer.
+//! The outcome is the same as that of [`Attempt`](crate::operation::acquire::Attempt), without the
+//! state machine. A test compares the two for every kind of reply.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::operation::machine::Refusal;
 use crate::quorum::VoterSet;
 use crate::time::{Instant, valid_until};
 
-/// What such an attempt has asked for. The fields are those of
+/// The parameters of a single-replica attempt, a subset of
 /// [`AcquireParams`](crate::operation::acquire::AcquireParams).
 #[derive(Clone, Copy, Debug)]
 pub struct OwnerAttempt {
@@ -23,17 +23,17 @@ pub struct OwnerAttempt {
     pub view: ViewId,
     /// How long a confirmation of the view is valid.
     pub view_lease: Duration,
-    /// Life of the entry.
+    /// The TTL of the entry.
     pub ttl: Ttl,
-    /// How many fences it asked for.
+    /// The number of fences requested.
     pub fences: u16,
-    /// Read once, before anything was sent.
+    /// The start time, read once before the request is sent.
     pub t0: Instant,
 }
 
 impl OwnerAttempt {
-    /// The outcome that the owner's answer leads to. After a refusal, the owner must be
-    /// sent a RELEASE unless the request was never sent.
+    /// Returns the outcome for the owner's reply. After a failure, the caller must send the owner a
+    /// RELEASE, unless the request was never sent or the key was busy (G9).
     #[inline]
     pub fn decide(
         &self,
@@ -72,9 +72,11 @@ impl OwnerAttempt {
         confirmed_at: Instant,
     ) -> Result<Grant, DenyReason> {
         let valid_until = valid_until(self.t0, self.ttl.get());
+        // G7: the entry may have expired while the reply was in transit.
         if now >= valid_until {
             return Err(DenyReason::Expired);
         }
+        // G6: a partitioned owner may not know that the cluster has moved the key.
         if self.t0 >= confirmed_at + self.view_lease {
             return Err(DenyReason::Unconfirmed);
         }

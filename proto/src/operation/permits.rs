@@ -1,10 +1,10 @@
-//! One attempt at permits of a semaphore: an attempt at a lock, to whose name the nodes
-//! have something to say.
+//! One attempt to acquire semaphore permits. Each permit is an exclusive lock (O11), so this module
+//! wraps a lock attempt and adds the choice of permit.
 //!
-//! A single node chooses the permits itself: its answer names them. Where several nodes
-//! must agree, all are asked for the same permit, since permits that each node chose for
-//! itself would be counted together. A node that refuses it says which ones are free
-//! there, and the next attempt asks for one that enough nodes have free.
+//! A single replica chooses the permits itself and lists them in its reply (Q2). With several
+//! replicas, all are asked for the same permit (Q3). Otherwise grants of different permits would be
+//! counted as one quorum. A node that refuses reports its free permits, and the next attempt asks
+//! for one that is free on enough nodes.
 
 use std::sync::Arc;
 
@@ -22,46 +22,44 @@ use crate::time::Instant;
 pub struct PermitChoice {
     /// How many permits the semaphore has under the view of the attempt.
     pub limit: u16,
-    /// The first one to try.
+    /// The first permit to try.
     pub first: u16,
-    /// How many to take: all or none. 1 where several nodes must agree.
+    /// The number of permits to take, all or none. Must be 1 with several replicas.
     pub weight: u16,
 }
 
-/// Permits, as granted.
+/// Granted permits.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PermitGrant {
-    /// Their numbers, ascending.
+    /// The permit numbers, in ascending order.
     pub numbers: Arc<[u16]>,
-    /// The lease of each of them.
+    /// The grant, which applies to each permit.
     pub grant: Grant,
 }
 
-/// A failed attempt at permits.
+/// A failed attempt to acquire permits.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PermitsDenied {
-    /// The permits that so many nodes report free that an attempt may win them. None
-    /// where no node has reported them.
+    /// The permits that may be free on a quorum. Empty if no node reported its free permits.
     pub free: Vec<u16>,
-    /// The rest, as for any lock.
+    /// The failure of the underlying lock attempt.
     pub denied: Denied,
 }
 
-/// The machine of one attempt at permits.
+/// The state machine of one attempt to acquire permits.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PermitAttempt {
     attempt: Attempt,
     choice: PermitChoice,
     numbers: Arc<[u16]>,
-    /// The voters that have refused, and what is free there.
+    /// The voters that replied FULL, each with its free permits.
     refused: Vec<(Voter, Vec<u16>)>,
 }
 
 type PermitEffects = Effects<Result<PermitGrant, PermitsDenied>>;
 
 impl PermitAttempt {
-    /// What an attempt at a semaphore with this placement names: the node chooses if it
-    /// decides alone.
+    /// Returns the permit to request: any permit with a single replica, otherwise `number`.
     pub fn permit(placement: &Placement, number: u16) -> Permit {
         match placement.nodes() {
             [_] => Permit::Any,
@@ -69,7 +67,7 @@ impl PermitAttempt {
         }
     }
 
-    /// An attempt that has not begun. The key in `params` is that of
+    /// Creates an attempt that has not started. The key in `params` must name the result of
     /// [`permit`](Self::permit).
     pub fn new(params: AcquireParams, choice: PermitChoice) -> Self {
         Self {
@@ -80,7 +78,7 @@ impl PermitAttempt {
         }
     }
 
-    /// Whether the node chooses the permits: each of them then becomes a lease of its own.
+    /// Returns true if the node chooses the permits. Each permit then becomes a separate lease.
     pub(crate) fn is_for_any(&self) -> bool {
         self.attempt.params().key.as_permit() == Some(Permit::Any)
     }
@@ -90,7 +88,7 @@ impl PermitAttempt {
         self.attempt.reached()
     }
 
-    /// The answer as one about a lock. Keeps what it says about permits.
+    /// Records the permit numbers in a reply, and converts it to the equivalent reply for a lock.
     fn heed(&mut self, from: NodeIndex, answer: Answer) -> Answer {
         match answer {
             Ok(Reply::Permits { numbers, counter }) if self.fits(&numbers) => {
@@ -121,7 +119,7 @@ impl PermitAttempt {
         is_asked_for && are_distinct && numbers.last().is_some_and(|&last| last < limit)
     }
 
-    /// The permits that are not known to be held at too many nodes.
+    /// Returns the permits for which the replies do not rule out a quorum.
     fn free(&self) -> Vec<u16> {
         let is_free = |number: &u16| {
             let holds = |(_, free): &&(Voter, Vec<u16>)| free.binary_search(number).is_err();
@@ -158,7 +156,8 @@ impl Machine for PermitAttempt {
                 denied,
             }),
         });
-        // Where it was refused it has left nothing, and waiters are refused often.
+        // Q4: a node that replied FULL has no entry. Waiters are refused often, so skip the
+        // RELEASE.
         let refused: VoterSet = self.refused.iter().map(|(voter, _)| *voter).collect();
         Effects {
             send: effects.send,
@@ -215,7 +214,7 @@ mod tests {
 
     const T0: Instant = Instant::from_nanos(100_000_000_000);
 
-    /// An attempt at `weight` permits of four, from the third on.
+    /// Starts an attempt for `weight` of four permits, beginning with the third.
     fn started(nodes: u16, weight: u16) -> PermitAttempt {
         let nodes: Vec<NodeIndex> = (0..nodes).map(NodeIndex::new).collect();
         let placement = Placement::stable(FenceCounterId::SINGLE, &nodes);

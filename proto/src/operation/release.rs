@@ -1,4 +1,8 @@
-//! Releasing a lease: a RELEASE to every node that was ever sent its token.
+//! Releases a lease by sending RELEASE to every node that may have its entry.
+//!
+//! [`ReleaseVotes`] derives the outcome from the replies (R2). Independently, [`OwedRelease`]
+//! retries each failed request until the node replies or the entry has expired (R1). A retry cannot
+//! affect a later lease, because RELEASE compares the token (N7).
 
 use ringlock_ring::NodeIndex;
 
@@ -13,7 +17,7 @@ use crate::time::{Instant, kept_for};
 /// The outcome of a release.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ReleaseOutcome {
-    /// The entries were held to the end, and are deleted.
+    /// A quorum still had the entry and deleted it.
     Released,
     /// So many nodes had no entry of the lease that others may have held the key
     /// before the release.
@@ -23,13 +27,13 @@ pub enum ReleaseOutcome {
     },
     /// Too few nodes answered to decide.
     Unknown {
-        /// Their answers.
+        /// The errors of the nodes that failed.
         refusals: Vec<(NodeIndex, Refusal)>,
     },
 }
 
 impl ReleaseOutcome {
-    /// No node has answered or will answer.
+    /// The outcome when no node has replied or will reply.
     pub const UNANSWERED: Self = Self::Unknown {
         refusals: Vec::new(),
     };
@@ -41,14 +45,14 @@ pub struct ReleaseVotes {
     released: VoterSet,
     gone: VoterSet,
     failed: VoterSet,
-    /// Those of the failed that are connected, and have not answered a repetition either.
+    /// The subset of `failed` that is connected and has not yet replied to a retry.
     late: VoterSet,
     is_taken: bool,
     refusals: Vec<(NodeIndex, Refusal)>,
 }
 
 impl ReleaseVotes {
-    /// Counts the answer of `from`, if it is a node of `placement`; also that to a repetition.
+    /// Records a reply to a RELEASE or its retry. Ignores nodes outside `placement`.
     #[inline]
     pub fn count(&mut self, placement: &Placement, from: NodeIndex, answer: Answer) {
         let Some(voter) = placement.voter(from) else {
@@ -72,21 +76,21 @@ impl ReleaseVotes {
         }
     }
 
-    /// Whether every node has answered, or is known not to.
+    /// Returns true if every node has replied or failed.
     #[inline]
     fn are_complete(&self, placement: &Placement) -> bool {
         self.released.union(self.gone).union(self.failed) == placement.voters()
     }
 
-    /// Whether the process may end: no RELEASE would be cut off, and the key is free without
-    /// the nodes that cannot be reached.
+    /// Returns true if the process may exit: no RELEASE would be interrupted, and the lease no
+    /// longer blocks the key even if unreachable nodes keep their entries.
     #[inline]
     pub fn are_settled(&self, placement: &Placement) -> bool {
         let is_free = || placement.has_quorum(self.released) || placement.is_blocked_by(self.gone);
         self.late.is_empty() && self.are_complete(placement) && is_free()
     }
 
-    /// The outcome, once the answers decide it; later ones do not change it.
+    /// Returns the outcome (R2), or `None` if more replies are needed to decide it.
     #[inline]
     pub fn outcome(&self, placement: &Placement) -> Option<ReleaseOutcome> {
         if placement.is_blocked_by(self.gone) {
@@ -103,31 +107,32 @@ impl ReleaseVotes {
     }
 }
 
-/// A RELEASE that one node must get: it is repeated until it is answered (PROTOCOL R1).
+/// A pending RELEASE for one node, retried until the node replies or the entry expires (R1).
 #[derive(Clone, Debug)]
 pub struct OwedRelease {
-    /// What goes ahead of it. Boxed: few releases have it.
+    /// The request to send before the RELEASE (H5). Boxed because it is rare.
     undo: Option<Box<Request>>,
     failures: u32,
     /// When the entry expires without a release.
     until: Instant,
 }
 
-/// What follows an answer to an [`OwedRelease`].
+/// The next step of an [`OwedRelease`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Owed {
     /// The node has no entry of the lease.
     Nothing,
-    /// The next request is sent at once.
+    /// Send the next request immediately.
     Now,
-    /// It is sent at this time, when the node may be back.
+    /// Retry at this time, when the node may have recovered.
     At(Instant),
-    /// The entry's ttl has freed the key.
+    /// The entry has expired, so no RELEASE is needed.
     TooLate,
 }
 
 impl OwedRelease {
-    /// Of an entry that was made under `view` by `now`. `undo` goes first, and may remove it.
+    /// Creates a pending release for an entry that was created under `view`, no later than `now`.
+    /// `undo` is sent first, and may make the RELEASE unnecessary.
     pub fn new(view: &View, undo: Option<Request>, now: Instant) -> Self {
         Self {
             undo: undo.map(Box::new),
@@ -136,22 +141,23 @@ impl OwedRelease {
         }
     }
 
-    /// From when on it is of no use.
+    /// Returns the time by which the entry has expired and retries stop.
     pub fn until(&self) -> Instant {
         self.until
     }
 
-    /// What to send next.
+    /// Returns the next request to send.
     pub fn request(&self, key: Key, token: Token) -> Request {
         let undo = self.undo.as_deref().cloned();
         undo.unwrap_or(Request::Release { key, token })
     }
 
-    /// Takes the answer to the last request. `random` is as in [`Backoff::wait`].
+    /// Processes the result of the last request. `random` is as in [`Backoff::wait`].
     pub fn on(&mut self, answer: &Answer, now: Instant, random: u32) -> Owed {
         match answer {
+            // H5: the SWAP restored the previous token, so nothing is left to release.
             Ok(Reply::Granted { .. }) => Owed::Nothing,
-            // An entry that could not be given back is released.
+            // If the previous token could not be restored, release the entry instead.
             Ok(_) => self.undo.take().map_or(Owed::Nothing, |_| Owed::Now),
             Err(_) if now >= self.until => Owed::TooLate,
             Err(_) => {

@@ -1,4 +1,4 @@
-//! Any operation of a lease as one value.
+//! An enum over the state machines of all lease operations.
 
 use crate::lease::Loss;
 use crate::node::message::{Answer, Reply, Request};
@@ -12,26 +12,26 @@ use crate::time::Instant;
 /// An operation in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Running {
-    /// An attempt at a lock.
+    /// An attempt to acquire a lock.
     Attempt(Attempt),
-    /// An attempt at permits. Boxed: few are.
+    /// An attempt to acquire permits. Boxed because it is less common.
     Permits(Box<PermitAttempt>),
     /// An extend.
     Extend(Extend),
 }
 
-/// What has come of an operation.
+/// The outcome of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Of an attempt at a lock.
+    /// The outcome of a lock attempt.
     Attempt(Result<Grant, Denied>),
-    /// Of an attempt at permits.
+    /// The outcome of a permit attempt.
     Permits(Result<PermitGrant, PermitsDenied>),
-    /// Of an extend.
+    /// The outcome of an extend.
     Extend(ExtendOutcome),
 }
 
-/// What `$act` returns for the machine of `$running`, whichever it is.
+/// Evaluates `$act` with `$machine` bound to the state machine inside `$running`.
 macro_rules! machine {
     ($running:expr, $machine:ident => $act:expr) => {
         match $running {
@@ -43,13 +43,13 @@ macro_rules! machine {
 }
 
 impl Running {
-    /// Whether `answer` leaves an entry that nobody releases, at the end of a lease that is
-    /// over because of `end`. It must be released then.
+    /// Returns true if `answer`, received after the lease ended for the reason `end`, may leave an
+    /// orphaned entry. The caller must then release that entry (B5, B12).
     ///
-    /// An attempt is followed by its release on the same connection. An extend is not: those
-    /// who extend a lease and its holder are different threads, so that a release may overtake
-    /// an extend, which then makes the entry again. A request that makes entries and is not
-    /// answered may have made one.
+    /// A RELEASE follows its ACQUIRE on the same connection and cannot overtake it (C8). An extend
+    /// can run on a different thread than the holder, so a RELEASE may overtake an EXTEND, which
+    /// then recreates the entry. A request that can create an entry and gets no reply is assumed to
+    /// have created one.
     pub(crate) fn leaves_entry(&self, step: Step, answer: &Answer, end: Loss) -> bool {
         let (is_made, making) = match self {
             Self::Attempt(_) | Self::Permits(_) => {
@@ -67,7 +67,7 @@ impl Running {
         may_be_made
             && match (self, end) {
                 (Self::Extend(_), Loss::Released) => true,
-                // What it has kept is for the one who adopts the lease.
+                // H1: a kept entry must remain for the process that adopts the lease.
                 (Self::Extend(_), Loss::HandedOver) => !matches!(answer, Ok(Reply::Kept { .. })),
                 (_, Loss::Released | Loss::HandedOver) => false,
                 _ => true,
@@ -172,7 +172,7 @@ mod tests {
         let silence = Err(silence);
         let [attempt, extend] = running();
         let ends = [Loss::Expired, Loss::Gone, Loss::Released, Loss::HandedOver];
-        // For each end, whether an entry stays that must be released.
+        // For each reason for ending, whether an entry remains that must be released.
         for (running, step, answer, leaves) in [
             (&attempt, Step::Main, &granted, [true, true, false, false]),
             (&attempt, Step::Main, &silence, [true, true, false, false]),
@@ -182,7 +182,7 @@ mod tests {
             (&extend, Step::Heal, &made, [true; 4]),
             (&extend, Step::Heal, &silence, [true; 4]),
             (&extend, Step::Heal, &unsent, [false; 4]),
-            // An extend makes no entry but by a heal.
+            // An extend creates entries only when it heals.
             (&extend, Step::Main, &silence, [false; 4]),
             (&extend, Step::Main, &lost, [false; 4]),
         ] {

@@ -31,12 +31,11 @@ enum Return {
 }
 
 impl Transition {
-    /// The clock of a node has not been stepped ahead since this time, as this process saw,
-    /// whichever server was the node. `None`: it did not see that.
+    /// Records since when this process has monitored the node's clock, across all incarnations,
+    /// without seeing a forward step. `None` means that the clock was not monitored.
     ///
-    /// A node that was sealed before it restarted may have dropped entries that its clock
-    /// declared over. It has not if the clock was watched since before the seal, or for as long as
-    /// any lease lasts.
+    /// A forward step during a sealed restart expires entries early. No valid lease is affected if
+    /// the clock has been monitored since before the seal, or for the longest TTL (M9).
     pub fn watched(&mut self, name: &str, since: Option<Instant>) {
         if let Some(observation) = self.sights.get_mut(name) {
             observation.watched_since = since;
@@ -61,7 +60,7 @@ impl Transition {
         self
     }
 
-    /// Whether a member is sealed, or was when it last answered.
+    /// Returns true if the member was sealed when it last replied.
     pub fn is_sealed(&self, name: &str) -> bool {
         self.quarantine_nonce(name).is_some_and(is_sealed)
     }
@@ -92,8 +91,8 @@ impl Transition {
         })
     }
 
-    /// Returns the nonces that the next view should list instead, each with the time from
-    /// which it may. The time is `None` while the wait has not begun.
+    /// Returns the pending nonce changes by member, each with the earliest time at which it may be
+    /// proposed. The time is `None` until the wait has begun.
     pub(super) fn nonce_changes(&self) -> BTreeMap<String, (Nonce, Option<Instant>)> {
         let change = |node: NodeIndex| {
             let name = &self.view.member(node).name;
@@ -126,6 +125,8 @@ impl Transition {
             let due = excluded.map(|(_, at)| self.after_exclusion(*at).max(stable_at));
             return Some(Return::Admit(due));
         }
+        // M2: without a seal, the previous server may still be granting locks. A wait would prove
+        // nothing until that server is excluded.
         if !is_whole(nonce, listed) {
             return Some(Return::Exclude);
         }
@@ -188,8 +189,10 @@ impl Transition {
         recorded.is_some_and(|recorded| recorded.epoch < current && !recorded.is_forced)
     }
 
-    /// Returns the request for that quarantine. A server that was sealed as the listed member
-    /// keeps the proof; any other member stores what a bootstrap would have to respect.
+    /// Returns the QUARANTINE request for a node.
+    ///
+    /// If the server was sealed as the listed member, its new nonce preserves that proof (M8). Any
+    /// other member stores the view and the requirements that a bootstrap must respect (T2).
     pub(super) fn quarantine(&self, name: &str, status: &NodeStatus, fresh: Nonce) -> Request {
         let Some(node) = self.view.index_of(name) else {
             return quarantine(status, fresh);
@@ -209,7 +212,8 @@ impl Transition {
     }
 }
 
-/// Returns when `wait` has certainly passed since `start`. No wait needs no margin for drift.
+/// Returns the time at which `wait` has certainly passed since `start`. A zero wait needs no drift
+/// margin.
 fn after(start: Instant, wait: Duration) -> Instant {
     if wait.is_zero() {
         start

@@ -1,10 +1,9 @@
-//! What is stored under a lock key: one holder, or readers and a writer's intent.
+//! The value of a lock key: one exclusive holder, or a set of readers and a writer's intent.
 //!
-//! Readers hold the key together, each until an end of its own. A writer that waits
-//! for them leaves an intent: while it lasts, no further reader is admitted, and once
-//! the last one is gone, the writers that wait are the only ones that can have the
-//! key. An intent has no owner. Each attempt of a waiting writer renews it, and it ends
-//! by itself where nobody does.
+//! Readers share the key, each with its own expiry. A waiting writer records an *intent* so that
+//! readers cannot starve it (W2). While the intent lasts, no new reader is admitted, and after the
+//! last reader leaves, only a waiting writer can acquire the key. An intent has no owner: the
+//! attempts of any waiting writer renew it, and otherwise it expires.
 
 use crate::lease::{Holder, Mode, Token};
 use crate::node::message::{CurrentHolder, Reply};
@@ -16,38 +15,38 @@ pub(super) enum Entry {
     Shared(Readers),
 }
 
-/// One holder, and until when it has the key.
+/// An exclusive holder and its expiry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Hold {
     pub(super) token: Token,
-    /// `None`: never. No request of this crate creates such an entry.
+    /// `None` if the entry never expires. No request of this crate creates such an entry.
     pub(super) expires: Option<Instant>,
 }
 
 /// Holders that share a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Readers {
-    /// By token, so that the order of their arrival makes no difference.
+    /// The readers and their expiries, sorted by token so that arrival order does not matter.
     holds: Vec<(Token, Instant)>,
-    /// Until when no further reader is admitted.
+    /// The time until which new readers are refused.
     intent: Option<Instant>,
 }
 
-/// What an extend finds in an entry.
+/// The result of extending an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Own {
-    /// Its own hold.
+    /// The token already held the key.
     Kept,
-    /// Readers, of whom it was none; it is one now.
+    /// The token was missing from the readers and has been added.
     Made,
-    /// Readers, of whom it is none.
+    /// The token is not among the readers.
     Absent,
-    /// A holder that excludes it.
+    /// A conflicting holder has the key.
     Excluded,
 }
 
 impl Entry {
-    /// The entry that a request for a free key makes.
+    /// Creates the entry for a previously free key.
     pub(super) fn new(token: &Token, end: Instant) -> Self {
         let token = token.clone();
         if token.mode().is_shared() {
@@ -60,12 +59,12 @@ impl Entry {
         Self::Exclusive(Hold { token, expires })
     }
 
-    /// Whether `token` holds the key alone.
+    /// Returns true if `token` holds the key exclusively.
     pub(super) fn is_of(&self, token: &Token) -> bool {
         matches!(self, Self::Exclusive(hold) if hold.token.is_of_holder(token))
     }
 
-    /// Forgets what has ended. False: nothing is left.
+    /// Removes expired readers and intents. Returns false if the whole entry has expired.
     pub(super) fn expire(&mut self, now: Instant) -> bool {
         match self {
             Self::Exclusive(hold) => hold.expires.is_none_or(|expires| expires > now),
@@ -77,7 +76,7 @@ impl Entry {
         }
     }
 
-    /// Whether a writer's intent keeps further readers out.
+    /// Returns true if a writer's intent blocks new readers.
     pub(super) fn is_reserved(&self, now: Instant) -> bool {
         match self {
             Self::Exclusive(_) => false,
@@ -85,13 +84,13 @@ impl Entry {
         }
     }
 
-    /// Whether it keeps neither readers nor all writers out.
+    /// Returns true if the key has no holder, or has only readers and no intent.
     pub(super) fn is_open(&self, now: Instant) -> bool {
         let is_free = self.holders(now).next().is_none();
         is_free || matches!(self, Self::Shared(_)) && !self.is_reserved(now)
     }
 
-    /// The holders that are there at `now`.
+    /// Returns the unexpired holders at `now`.
     pub(super) fn holders(&self, now: Instant) -> impl Iterator<Item = (&Token, Option<Instant>)> {
         let (alone, readers) = match self {
             Self::Exclusive(hold) => (Some((&hold.token, hold.expires)), None),
@@ -104,7 +103,7 @@ impl Entry {
         all.filter(move |(_, end)| end.is_none_or(|end| end > now))
     }
 
-    /// How those that refuse a request appear to it.
+    /// Returns the holder and remaining TTL to report to a refused request.
     pub(super) fn rival(&self, now: Instant) -> CurrentHolder {
         let left = |end: Instant| end.saturating_since(now);
         match self {
@@ -117,7 +116,7 @@ impl Entry {
         }
     }
 
-    /// Whether an ACQUIRE gets the key, which it then has until `end` at least.
+    /// Applies an ACQUIRE. Returns true if `token` now holds the key until at least `end`.
     pub(super) fn admits(&mut self, now: Instant, token: &Token, end: Instant) -> bool {
         match (&mut *self, token.mode()) {
             (Self::Exclusive(_), Mode::Shared) | (Self::Shared(_), Mode::Exclusive) => false,
@@ -135,8 +134,8 @@ impl Entry {
                     *self = Self::new(token, end);
                     return true;
                 }
-                // Each change wakes all waiters. Two writers would otherwise wake each
-                // other again and again.
+                // W2: renew the intent only after half of its TTL. Every write wakes all waiters,
+                // so two writers would otherwise wake each other endlessly.
                 let due = now + life.get() / 2;
                 if readers.intent.is_none_or(|end| end < due) {
                     readers.intent = Some(now + life.get());
@@ -146,8 +145,8 @@ impl Entry {
         }
     }
 
-    /// Raises the own hold to `end`, or heals it among readers. The shared token of an
-    /// exclusive holder turns its hold into a reader's.
+    /// Extends the token's hold to `end`, or adds a missing reader if `heals` is set. An exclusive
+    /// holder's token in shared mode downgrades the holder to a reader (W5).
     pub(super) fn extend(&mut self, token: &Token, end: Instant, heals: bool) -> Own {
         let is_shared = token.mode().is_shared();
         match self {
@@ -165,6 +164,7 @@ impl Entry {
                 if readers.raise(token, end) {
                     return Own::Kept;
                 }
+                // W3: an intent does not block healing, because this reader already holds a lease.
                 if heals {
                     readers.join(token, end);
                     return Own::Made;
@@ -174,13 +174,14 @@ impl Entry {
         }
     }
 
-    /// Ends the own hold. The flag: nothing is left.
+    /// Releases the token's hold. Returns the reply, and whether the entry should be deleted.
     pub(super) fn release(&mut self, token: &Token) -> (Reply, bool) {
         match self {
             Self::Exclusive(hold) if hold.token.is_of_holder(token) => (Reply::Released, true),
             Self::Exclusive(_) => (Reply::Foreign, false),
             Self::Shared(readers) => {
-                // Readers are no sign that another client had the key before them.
+                // Never reply `Foreign` here: other readers do not show that the key was taken
+                // over.
                 let is_own = token.mode().is_shared() && readers.leave(token);
                 let reply = if is_own {
                     Reply::Released
@@ -194,10 +195,10 @@ impl Entry {
 }
 
 impl Hold {
-    /// Raises the remaining life to `end`, if `token` is its holder's; never lowers it,
-    /// so that a late or repeated request shortens nothing. The one exception: an entry
-    /// that has lost its expiry gets one again, since it would otherwise outlive its
-    /// holder forever.
+    /// Raises the expiry to `end` and returns true if `token` is the holder's.
+    ///
+    /// The expiry never decreases, so a late or repeated request cannot shorten a lease (N6). An
+    /// entry without an expiry gets one, because it would otherwise block the key forever.
     fn raise(&mut self, token: &Token, end: Instant) -> bool {
         let is_own = self.token.is_of_holder(token);
         if is_own {
@@ -250,7 +251,7 @@ mod tests {
         Token::new(number, None).in_mode(Mode::Shared)
     }
 
-    /// An attempt of a writer that waits, and keeps readers out for so long.
+    /// Returns the token of a waiting writer whose intent lasts `secs` seconds.
     fn waiting(number: u128, secs: u64) -> Token {
         let life = Duration::from_secs(secs);
         let life = Ttl::new(life, life).unwrap();
@@ -304,7 +305,7 @@ mod tests {
         assert!(entry.is_reserved(at(3)) && !entry.is_reserved(at(4)));
         assert!(!entry.is_open(at(3)) && entry.is_open(at(4)) && entry.is_open(at(9)));
         assert!(!entry.admits(at(1), &reader(2), at(9)));
-        // Those that are there may stay, and be healed where they are missing.
+        // Existing readers can still extend and heal their entries.
         assert_eq!(entry.extend(&reader(1), at(10), false), Own::Kept);
         assert_eq!(entry.extend(&reader(3), at(10), true), Own::Made);
         // Another writer renews the intent once half of it has passed.
@@ -343,7 +344,7 @@ mod tests {
         assert!(entry.admits(at(0), &reader(1), at(9)));
         assert_eq!(entry.extend(&writer, at(9), true), Own::Excluded);
         assert_eq!(entry.release(&same), (Reply::Released, false));
-        // A node that has not heard of it yet has it released all the same.
+        // The release also works on a node that missed the downgrade.
         let mut entry = Entry::new(&writer, at(9));
         assert_eq!(entry.release(&same), (Reply::Released, true));
     }

@@ -1,4 +1,4 @@
-//! What a node stores about its place in a cluster.
+//! The membership and Paxos acceptor state that a node stores.
 
 use std::sync::Arc;
 
@@ -12,14 +12,13 @@ pub(super) struct Member {
     pub(super) stamped: Incarnation,
     /// Start of the current quarantine, across all its nonces.
     pub(super) since: Option<Instant>,
-    /// The highest epoch served before the quarantine. A new start uses a higher
-    /// one. ADOPT does not check it, so that a server from another cluster can join
-    /// one with lower epochs.
+    /// The highest epoch served before the quarantine. A bootstrap chooses a higher one. ADOPT does
+    /// not check it, so a server from another cluster can join a cluster with lower epochs.
     pub(super) past: u32,
     pub(super) view: Option<(ViewId, Arc<str>)>,
     /// The epoch and document of the latest view that is stored during a quarantine.
     pub(super) past_document: Option<(u32, Arc<str>)>,
-    /// For the view that follows, no lower ballot is accepted.
+    /// The highest ballot promised in the Paxos instance for the next view.
     pub(super) promised: Option<Ballot>,
     pub(super) accepted: Option<Accepted>,
 }
@@ -37,7 +36,7 @@ impl Member {
         }
     }
 
-    /// Keeps the document of a view, unless that of a later one is stored.
+    /// Stores a view's document, unless one of the same or a later epoch is already stored.
     pub(super) fn store(&mut self, epoch: u32, document: &Arc<str>) {
         let stored = self.past_document.as_ref();
         if stored.is_none_or(|(stored, _)| *stored < epoch) {
@@ -45,7 +44,7 @@ impl Member {
         }
     }
 
-    /// The highest epoch that the node has served.
+    /// Returns the highest epoch that the node has served.
     pub(super) fn epoch(&self) -> u32 {
         let served = self.view.as_ref().map_or(0, |(view, _)| view.epoch);
         served.max(self.past)

@@ -1,5 +1,5 @@
-//! What a node does for a semaphore: it takes some of the permits that are free. From then
-//! on each is an entry like any other.
+//! The node side of semaphores: chooses among the free permits. A granted permit is an ordinary
+//! lock entry.
 
 use crate::lease::{Key, Permit, Token};
 use crate::node::lock_table::LockTable;
@@ -7,8 +7,8 @@ use crate::node::message::{AcquireAny, CurrentHolder, InUse, Reply};
 use crate::time::Instant;
 
 impl LockTable {
-    /// Takes its count granted or not, as [`Self::acquire`] does. Permits that the token
-    /// holds already are taken first: a request that arrives twice takes no more.
+    /// Executes ACQUIRE_ANY (N14). As in [`Self::acquire`], the counter advances even on a refusal.
+    /// Permits that the token already holds are chosen first, so a duplicate request takes no more.
     pub(super) fn acquire_any(&mut self, now: Instant, any: &AcquireAny) -> Reply {
         let counter = self.count(any.slot, any.floor, 1);
         let key = |number| any.key.permit(Permit::Number(number));
@@ -39,7 +39,7 @@ impl LockTable {
         numbers.sort_unstable();
         for &number in &numbers {
             match self.entry(now, &key(number)) {
-                // It is the token's own.
+                // The token already holds this permit, so only its TTL is raised.
                 Some(entry) => _ = entry.admits(now, &any.token, now + any.ttl.get()),
                 None => self.insert(now, &key(number), &any.token, any.ttl),
             }
@@ -156,7 +156,7 @@ mod tests {
         assert_eq!(node.ask(0, 2, 9, (Permit::Any, 3, 2)), granted(&[0, 1], 2));
         assert_eq!(node.ask(0, 3, 9, (Permit::Any, 0, 1)), granted(&[2], 3));
         assert_eq!(in_use(node.ask(0, 4, 9, (Permit::Any, 0, 1))).free, [0; 0]);
-        // What is over is free.
+        // Expired permits are free.
         assert_eq!(
             node.ask(9, 4, 9, (Permit::Any, 1, 4)),
             granted(&[0, 1, 2, 3], 5)
@@ -170,7 +170,7 @@ mod tests {
         let _ = node.ask(0, 2, 20, (Permit::Any, 3, 1));
         let refused = in_use(node.ask(5, 3, 9, (Permit::Any, 2, 3)));
         assert_eq!(refused.free, [0, 1]);
-        // One of the holders, and the first end of all.
+        // The reply names one holder and the earliest expiry.
         let holder = Token::new(1, None).holder();
         let remaining = Some(Duration::from_secs(15));
         assert_eq!(refused.rival, CurrentHolder::new(holder, remaining));

@@ -1,11 +1,12 @@
-//! SWAP: a token takes the place of another one, whose holder has handed its lease over.
+//! SWAP: replaces the token of a lease that its holder has handed over (N16).
 
 use crate::node::lock_table::LockTable;
 use crate::node::message::{IfMissing, Reply, Swap};
 use crate::time::Instant;
 
 impl LockTable {
-    /// Takes counts only where it makes an entry: nobody swaps in batches.
+    /// Executes SWAP. Unlike ACQUIRE, it advances the counter only on success, because swaps do not
+    /// share one increment per batch.
     pub(super) fn swap(&mut self, now: Instant, swap: &Swap) -> Reply {
         match (self.entry(now, &swap.key), swap.if_missing) {
             (Some(entry), _) if !entry.is_of(&swap.from) => Reply::Lost(Some(entry.rival(now))),
