@@ -1,7 +1,7 @@
-//! Locks for code without async: the same calls, which block the calling thread.
+//! A blocking version of the lock API, for synchronous code.
 //!
-//! A [`Router`] here has a thread of its own for its connections and for the leases
-//! that are kept alive. The program needs no runtime.
+//! A blocking [`Router`] runs its connections and lease renewals on a background thread, so the
+//! program needs no async runtime.
 //!
 //! ```
 //! # fn main() -> Result<(), ringlock::Error> {
@@ -20,15 +20,13 @@
 //!
 //! # In programs with async code
 //!
-//! A call blocks its thread until it returns, for its `wait` at most. That is what the
-//! threads of `tokio::task::spawn_blocking` are for. In an async task it works too,
-//! and never for longer, but the other tasks of that thread stand still in that time. One
-//! of them may hold the key: the call then ends with
-//! [`Error::TimedOut`].
+//! A call blocks its thread for up to its `wait` time, so make it inside
+//! `tokio::task::spawn_blocking`. Calling directly from an async task also works and blocks no
+//! longer, but it stalls the other tasks on that thread. If one of those tasks holds the key, the
+//! call fails with [`Error::TimedOut`].
 //!
-//! A program that has an async [`Router`](crate::Router) anyway does not need a second
-//! one: `Handle::current().block_on(router.acquire("orders/42").into_future())` is a
-//! blocking call on the threads of `spawn_blocking`.
+//! A program that already has an async [`Router`](crate::Router) does not need a second one. Inside
+//! `spawn_blocking`, use `Handle::current().block_on(router.acquire("orders/42").into_future())`.
 
 mod acquire;
 mod guard;
@@ -54,14 +52,14 @@ use crate::telemetry::stats::Stats;
 
 /// Routes locks to the nodes of one cluster; see [`ringlock::Router`](crate::Router).
 ///
-/// A clone is another handle to the same router. The last of its handles and guards to
-/// be dropped waits until the releases in flight are answered, for two seconds at most,
-/// so that a program that ends leaves no key locked.
+/// Cloning returns another handle to the same router. Dropping the last handle or guard blocks for
+/// up to two seconds until pending releases complete, so that an exiting program leaves no key
+/// locked.
 #[derive(Clone)]
 pub struct Router(Arc<Home>);
 
 impl Router {
-    /// Connects to the nodes of a [`Config`](crate::Config), or to those at some addresses.
+    /// Connects to a cluster, given a [`Config`](crate::Config) or server URLs.
     ///
     /// # Errors
     /// Like [`ringlock::Router::connect`](crate::Router::connect); and
@@ -70,7 +68,7 @@ impl Router {
         Self::build(RouterBuilder::from(config.into_config()?))
     }
 
-    /// A router over `nodes` embedded in-memory nodes, for experiments and tests.
+    /// Creates a router with `nodes` in-memory nodes, for experiments and tests.
     ///
     /// # Errors
     /// Like [`ringlock::Router::in_memory`](crate::Router::in_memory); and
@@ -79,7 +77,7 @@ impl Router {
         Home::start(crate::Router::in_memory(nodes)).map(Self::at)
     }
 
-    /// Connects as `builder` describes.
+    /// Connects to a cluster with the settings of `builder`.
     ///
     /// # Errors
     /// Like [`connect`](Self::connect).
@@ -91,13 +89,13 @@ impl Router {
         Self(Arc::new(home))
     }
 
-    /// Locks `key`, and waits for it if it is taken. Returns a builder; its
-    /// [`lock`](Acquire::lock) makes the call.
+    /// Returns a builder that acquires the lock on `key`, waiting if it is held. Call
+    /// [`lock`](Acquire::lock) to run it.
     pub fn acquire(&self, key: impl IntoKey) -> Acquire {
         Acquire::new(&self.0, self.0.router.acquire(key))
     }
 
-    /// Locks `key` if it is free: a single attempt.
+    /// Returns a builder that makes a single attempt to acquire the lock on `key`.
     #[doc(alias = "try_lock")]
     pub fn try_acquire(&self, key: impl IntoKey) -> Acquire {
         Acquire::new(&self.0, self.0.router.try_acquire(key))
@@ -146,8 +144,8 @@ impl Router {
         settle(self.with(key, work))
     }
 
-    /// Locks each of `keys` for itself. Returns a builder that is iterated for one
-    /// result per key, as they arrive.
+    /// Locks each of `keys` independently. Iterate over the returned builder to get one result per
+    /// key, in order of completion.
     ///
     /// ```
     /// # fn main() -> Result<(), ringlock::Error> {
@@ -167,14 +165,14 @@ impl Router {
         AcquireMany::new(&self.0, self.0.router.acquire_many(keys))
     }
 
-    /// Locks all of `keys`, across nodes and modes, or none. Returns a builder; its
-    /// [`lock`](AcquireAll::lock) makes the call.
+    /// Returns a builder that locks either all of `keys` or none, whatever their nodes and modes.
+    /// Call [`lock`](AcquireAll::lock) to run it.
     pub fn acquire_all(&self, keys: impl IntoIterator<Item = impl IntoKey>) -> AcquireAll {
         AcquireAll::new(&self.0, self.0.router.acquire_all(keys))
     }
 
-    /// The semaphore `key`: up to a number of callers hold a permit of it at the same
-    /// time. Contacts no server.
+    /// Returns a handle to the semaphore `key`, which admits a configured number of concurrent
+    /// holders. Contacts no server.
     ///
     /// ```
     /// # fn main() -> Result<(), ringlock::Error> {
@@ -189,7 +187,7 @@ impl Router {
         Permits::new(&self.0, self.0.router.permits(key))
     }
 
-    /// The nodes of `key`, and how many must agree on it. Contacts no server.
+    /// Returns the nodes that store the lock on `key`, and their quorum size. Contacts no server.
     ///
     /// # Errors
     /// Like [`ringlock::Router::route`](crate::Router::route).
@@ -197,7 +195,7 @@ impl Router {
         self.0.router.route(key)
     }
 
-    /// Who holds `key`; `None`: it is free. Takes nothing.
+    /// Returns the holder of `key`, or `None` if the key is free. Does not acquire the lock.
     ///
     /// # Errors
     /// Like [`ringlock::Router::inspect`](crate::Router::inspect).
@@ -207,7 +205,7 @@ impl Router {
         self.0.run(async move { router.inspect(key).await })?
     }
 
-    /// Counters of the router's past calls and current state.
+    /// Returns a snapshot of the router's counters and gauges.
     pub fn stats(&self) -> Stats {
         self.0.router.stats()
     }

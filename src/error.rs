@@ -23,17 +23,17 @@ use crate::proto::node::message::ViewId;
 /// A result whose error is ringlock's [`Error`] by default.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Why a call failed.
+/// The error type of ringlock's operations.
 ///
 /// To tell a busy key from an outage, call [`is_contention`](Self::is_contention) and
 /// [`is_transient`](Self::is_transient) instead of matching variants. They work for every call,
 /// whether it waits or not.
 ///
-/// `{}` states what failed. Where another error is the cause, it is the
-/// [`source`](std::error::Error::source), and its text is not repeated:
-/// `anyhow`, `eyre` and other code that walks the chain show each text once. `{:#}`
-/// writes both in one line. The causes of several nodes do not form a chain: the
-/// text contains all of them.
+/// `{}` prints what failed. An underlying error is available as the
+/// [`source`](std::error::Error::source) and is not repeated in the message, so reporters that walk
+/// the chain, such as `anyhow` and `eyre`, print each message once. `{:#}` prints the error and its
+/// source on one line. Failures of several nodes do not form a chain, so the message lists them
+/// all.
 ///
 /// An outage is never reported as [`Contended`](Self::Contended), nor as success.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -45,27 +45,26 @@ pub enum Error {
     Contended {
         /// The key to lock.
         key: Key,
-        /// Its holder, where that could be read.
+        /// The current holder, if known.
         holder: Option<Holder>,
-        /// Upper bound of how long the lock lasts unless it is extended; `None`: that
-        /// is not known, or the lock never expires, which
-        /// [`Holder::never_expires`] reports.
+        /// An upper bound on the lock's remaining time, unless it is extended. `None` if the time
+        /// is unknown or the lock has no expiry; [`Holder::never_expires`] tells which.
         remaining: Option<Duration>,
     },
-    /// The cluster has no shared leases.
+    /// Shared leases are not enabled in this cluster.
     #[error(
         "{key}: this cluster has no shared leases: set router.shared_leases = true before its first start or, once no process is of a version that lacks them, use `ringlock plan shared-leases on`"
     )]
     NotShared {
-        /// The key to read.
+        /// The key for which a shared lease was requested.
         key: Key,
     },
-    /// Readers may share the lease, so that it cannot be handed over.
+    /// The lease cannot be handed over, because other readers may share it.
     #[error(
         "{key}: a shared lease cannot be handed over: the successor can acquire one of its own"
     )]
     Unadoptable {
-        /// The key that is read.
+        /// The key of the shared lease.
         key: Key,
     },
     /// Other clients hold too many permits of the semaphore. Wait, or give up.
@@ -77,15 +76,14 @@ pub enum Error {
     Exhausted {
         /// The semaphore.
         key: Key,
-        /// How many permits it has.
+        /// The semaphore's total number of permits.
         permits: u16,
-        /// One of the holders, where that could be read. `ringlock locks` lists all.
+        /// One of the holders, if known. `ringlock locks` lists them all.
         holder: Option<Holder>,
-        /// How long it is until the first permit ends, unless it is extended; `None`:
-        /// that is not known.
+        /// The time until the first permit expires unless it is extended, or `None` if unknown.
         remaining: Option<Duration>,
     },
-    /// The cluster has no number of permits for this semaphore.
+    /// No permit limit is configured for this semaphore.
     #[error(
         "{key}: no number of permits is set for it: add `[[permits]]` with prefix and permits before the first start, or use `ringlock plan permits PREFIX N` on a running cluster"
     )]
@@ -93,33 +91,33 @@ pub enum Error {
         /// The semaphore.
         key: Key,
     },
-    /// More permits than the semaphore has, or none.
+    /// The call requested zero permits, or more than the semaphore has.
     #[error(
         "{key}: {weight} permits cannot be taken at once: it has {permits}; ask for 1 to {permits}"
     )]
     Weight {
         /// The semaphore.
         key: Key,
-        /// The number that was asked for.
+        /// The requested number of permits.
         weight: u16,
-        /// How many permits it has.
+        /// The semaphore's total number of permits.
         permits: u16,
     },
-    /// Too few nodes could grant it, for other reasons than a holder. A retry may
-    /// help; the causes state what would.
+    /// Too few nodes granted the request, for a reason other than contention. A retry may succeed;
+    /// `causes` explains each node's failure.
     #[error("{key}: {}: {}", Needed(*needed), Causes(causes))]
     NoQuorum {
         /// The key to lock.
         key: Key,
-        /// Nodes that had granted it when it was clear that too few would.
+        /// The number of nodes that had granted the request when a quorum became impossible.
         granted: usize,
-        /// Nodes that must grant it.
+        /// The quorum size.
         needed: usize,
-        /// The answers of the other nodes.
+        /// Why the other nodes did not grant the request.
         causes: Vec<NodeCause>,
     },
-    /// No majority of the cluster confirms the view that this router knows, so
-    /// that the nodes it reaches may be outdated.
+    /// Too few nodes have recently confirmed this router's view of the membership, so the key may
+    /// have moved to other nodes.
     #[error(
         "{key}: fewer than {needed} nodes of the cluster confirm the view: {}",
         Causes(causes)
@@ -127,27 +125,27 @@ pub enum Error {
     Unconfirmed {
         /// The key to lock.
         key: Key,
-        /// Nodes that must confirm the view.
+        /// The number of nodes that must confirm the view.
         needed: usize,
-        /// What is known of the other nodes.
+        /// Why the other nodes did not confirm the view.
         causes: Vec<NodeCause>,
     },
-    /// The nodes granted it, but only after its validity had ended. The ttl is too
-    /// short for this network, or the machine was suspended.
+    /// The lease had already expired when the grant arrived. The TTL is too short for this network,
+    /// or the machine was suspended.
     #[error(
         "{key}: granted only after its validity ({ttl:?} less drift) had ended; use a longer ttl"
     )]
     TooSlow {
         /// The key to lock.
         key: Key,
-        /// The requested ttl.
+        /// The requested TTL.
         ttl: Duration,
     },
-    /// The maximum wait, or number of attempts, is used up.
+    /// The call reached its maximum wait or its maximum number of attempts.
     #[error(fmt = gave_up)]
     TimedOut {
-        /// Attempts that were made; none where the whole time was spent in the queue
-        /// behind other callers of this process.
+        /// The number of attempts. Zero if the call spent the whole time queued behind other
+        /// callers in this process.
         attempts: u32,
         /// Total time spent.
         waited: Duration,
@@ -155,86 +153,85 @@ pub enum Error {
         #[source]
         last: Box<Error>,
     },
-    /// The lease is over.
+    /// The lease has ended, and the caller no longer holds the lock.
     #[error("the lease of {key} is lost: {reason}")]
     Lost {
-        /// What was locked.
+        /// The key that was locked.
         key: Key,
-        /// Why it is over.
+        /// Why the lease ended.
         reason: Loss,
     },
-    /// The work under the lock returned an error: the [`source`](std::error::Error::source),
-    /// which can be downcast to its type. See [`Router::run`](crate::Router::run).
+    /// The closure passed to [`Router::run`](crate::Router::run) returned an error. That error is
+    /// the [`source`](std::error::Error::source), and can be downcast to its original type.
     #[error(fmt = work_failed)]
     Work {
-        /// The error of the work.
+        /// The closure's error.
         #[source]
         error: Arc<Box<dyn std::error::Error + Send + Sync>>,
-        /// Why the lease was over before the work was.
+        /// Why the lease ended, if it ended before the closure finished.
         lost: Option<Loss>,
     },
-    /// The nodes serve a view that this router does not know and cannot reach.
+    /// The nodes serve a different view of the membership, and this router cannot switch to it.
     #[error(
         "node {node} serves view {serving}, this router knows {known}; restart it with the cluster's current configuration"
     )]
     StaleView {
-        /// A node that serves it.
+        /// A node that serves the other view.
         node: Arc<str>,
-        /// The view that it serves.
+        /// The view that `node` serves.
         serving: ViewId,
         /// The view that this router knows.
         known: ViewId,
     },
-    /// The nodes serve another topology than the configuration describes, and
-    /// `router.on_mismatch` is set to refuse that.
+    /// The cluster's topology differs from the configuration, and `router.on_mismatch` makes that
+    /// an error.
     #[error(
         "the nodes serve another topology (view {serving}) than configured: {differences}; configure all routers alike"
     )]
     TopologyMismatch {
-        /// The view that is served.
+        /// The cluster's current view.
         serving: ViewId,
-        /// All differences.
+        /// A description of every difference.
         differences: String,
     },
-    /// The cluster keeps keys less safely than configured: with fewer replicas, or without
-    /// the zones and hosts that keep them apart.
+    /// The cluster is less fault-tolerant than configured: it has fewer replicas, or lacks the zone
+    /// and host labels that spread replicas across failure domains.
     #[error("the cluster is less safe than configured (view {serving}): {differences}; {remedy}")]
     LessSafe {
-        /// The view that is served.
+        /// The cluster's current view.
         serving: ViewId,
-        /// What it lacks.
+        /// A description of what the cluster lacks.
         differences: String,
-        /// The commands that change it.
+        /// The CLI commands that bring the cluster in line with the configuration.
         remedy: String,
     },
-    /// The cluster has no view yet, or all nodes lost it, and it may not be given
-    /// one.
+    /// The cluster is new or all its nodes lost their state, and this router is not allowed to
+    /// initialize it.
     #[error("the cluster is not initialised: {detail}")]
     Uninitialised {
-        /// The obstacle, and what to do.
+        /// What prevents the initialization, and how to proceed.
         detail: String,
     },
-    /// Some nodes cannot be reached, and the others serve no view: whether there
-    /// is a cluster is not known. It passes when they answer.
+    /// Some nodes are unreachable and the rest serve no view, so the router cannot tell whether a
+    /// cluster exists. The error clears once the nodes are reachable.
     #[error("{}: {}", Reached(*answered), Causes(causes))]
     Unreachable {
-        /// Nodes that answered; they serve no view.
+        /// The number of nodes that responded. None of them serves a view.
         answered: usize,
-        /// Why each of the other nodes does not answer.
+        /// Why each of the other nodes is unreachable.
         causes: Vec<NodeCause>,
     },
-    /// No node serves a view, all answer, and this one refuses to be
-    /// initialised.
+    /// All nodes are reachable and none serves a view, but this node rejected the initialization.
     #[error(fmt = refuses_init)]
     InitRefused(#[source] NodeCause),
-    /// Two names refer to one server, which would vote twice.
+    /// Two nodes refer to the same server, which would count twice toward a quorum.
     #[error(
         "nodes {first} and {second} are one server (same run_id): give each node its own server"
     )]
     SameServer {
-        /// One of the names.
+        /// The name of one node.
         first: Arc<str>,
-        /// The other.
+        /// The name of the other node.
         second: Arc<str>,
     },
     /// Two of the configured nodes belong to different clusters.
@@ -244,33 +241,33 @@ pub enum Error {
     TwoClusters {
         /// A node of one cluster.
         first: Arc<str>,
-        /// A node of the other.
+        /// A node of the other cluster.
         second: Arc<str>,
     },
-    /// A node that must not be used.
+    /// A node's server cannot be used, for example because it is a replica or rejects the login.
     #[error(fmt = unusable)]
     Node(#[source] NodeCause),
     /// The key is invalid.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// The key was named before in the same call, and a lock is not re-entrant.
+    /// The same key appears twice in one call. Locks are not reentrant.
     #[error("{key} is named twice in one call: a lock is not re-entrant")]
     Duplicate {
-        /// What was named twice.
+        /// The duplicate key.
         key: Key,
     },
-    /// A call for all of no keys: its lock would guard nothing.
+    /// A multi-key acquire was given no keys, so it would protect nothing.
     #[error("no keys are given: name at least one key")]
     NoKeys,
-    /// More keys than one call takes.
+    /// The call exceeds the maximum number of keys.
     #[error("{given} keys are too many for one call: give at most {most} at a time")]
     TooManyKeys {
-        /// Keys that were given.
+        /// The number of keys passed.
         given: usize,
-        /// Keys that one call takes.
+        /// The maximum number of keys per call.
         most: usize,
     },
-    /// The ttl is invalid.
+    /// The TTL is invalid.
     #[error(transparent)]
     Ttl(#[from] TtlError),
     /// `max_hold` would end the lease before it could be used.
@@ -279,25 +276,23 @@ pub enum Error {
         /// The limit that was refused.
         max_hold: Duration,
     },
-    /// The text to adopt is no lease that was handed over.
+    /// The string passed to `adopt` is not a serialized lease.
     #[error(transparent)]
     HandedOver(#[from] HandedOverError),
-    /// The configuration contradicts itself.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The router was shut down, or the runtime that created it has ended or is
-    /// stopped: its tasks run there. Create the router on a runtime that outlives
-    /// its use.
+    /// The router was shut down, or the runtime that runs its background tasks has stopped. Create
+    /// the router on a runtime that outlives every use of it.
     #[error(
         "the router is closed: it was shut down, or the runtime that created it has ended; create it on a runtime that outlives it"
     )]
     Closed,
-    /// The system refuses a [`blocking`](crate::blocking) router its thread or the thread
-    /// its runtime.
+    /// A [`blocking`](crate::blocking) router could not create its background thread or runtime.
     #[error(fmt = no_thread)]
     Thread(#[source] Arc<std::io::Error>),
-    /// The router belongs to another process, which this one was forked from. Its
-    /// leases and connections belong to that process too.
+    /// The router was used in a forked child. The router, its leases and its connections belong to
+    /// the parent process.
     #[error(
         "the router belongs to the process that this one was forked from: create one after the fork"
     )]
@@ -310,7 +305,7 @@ impl From<TopologyError> for Error {
     }
 }
 
-// Errors do not change: a panic leaves none half-written, whatever cause it holds.
+// Errors are immutable, so a panic cannot leave one in an inconsistent state, whatever its source.
 impl UnwindSafe for Error {}
 impl RefUnwindSafe for Error {}
 impl UnwindSafe for ConfigError {}
@@ -401,8 +396,8 @@ mod tests {
         digest: 7,
     };
 
-    /// One of each variant, and whether it has a source. A missing variant does not
-    /// compile.
+    /// Returns an error of each variant, and whether it has a source. Omitting a variant is a
+    /// compile error.
     #[expect(clippy::too_many_lines, reason = "a table")]
     fn all() -> Vec<(Error, bool)> {
         let key = || Key::new("k").unwrap();
@@ -595,7 +590,7 @@ mod tests {
         errors
     }
 
-    /// Each text of a chain appears once, and all of them in one line with `{:#}`.
+    /// Asserts that each message of the chain appears once, and that `{:#}` prints them all.
     fn check(error: &dyn std::error::Error, has_source: bool) {
         assert_eq!(error.source().is_some(), has_source, "{error:?}");
         let whole = format!("{error:#}");

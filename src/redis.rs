@@ -72,8 +72,9 @@ pub trait Fenced {
     /// Returns the same commands, to be run unless the resource `key` has been used with a higher
     /// token. An equal token is accepted.
     ///
-    /// `fence` is a [`Fence`], or a reference to a guard, a term or a permit. Of several permits
-    /// the lowest one's counts. The commands need not touch `key`: it names what the lock guards.
+    /// `fence` is a [`Fence`], or a reference to a guard, a term or a permit. A guard with several
+    /// permits uses the token of the lowest one. `key` names the resource that the lock protects;
+    /// the commands need not access it.
     fn fenced(&self, key: impl AsRef<[u8]>, fence: impl Into<Fence>) -> FencedWrite<'_>;
 }
 
@@ -155,8 +156,8 @@ impl FencedWrite<'_> {
     /// fence. A transaction takes two round trips, and anything else one.
     ///
     /// # Errors
-    /// One for which [`is_late`] is true if a later holder has used the resource. Otherwise those
-    /// of [`Pipeline::query`] and [`Cmd::query`].
+    /// If a later holder has used the resource, returns an error for which [`is_late`] is true.
+    /// Otherwise returns the errors of [`Pipeline::query`] and [`Cmd::query`].
     pub fn query<T: FromRedisValue>(self, connection: &mut dyn ConnectionLike) -> RedisResult<T> {
         let (call, mut form) = (self.call?, CallForm::default());
         let mut reply = loop {

@@ -1,7 +1,8 @@
-//! Methods and constants by the names that they had in 0.1.
+//! Deprecated aliases for the methods and constants of version 0.1.
 //!
-//! Types, fields and methods of traits cannot be here: they stand beside the present ones.
-//! The next major version drops whatever `grep -rn 'since = "0.2.0"'` lists, and this file.
+//! Deprecated types, fields and trait methods cannot be defined here, and are next to their
+//! replacements. The next major version removes this file and everything that
+//! `grep -rn 'since = "0.2.0"'` lists.
 
 use std::task::{Context, Poll};
 
@@ -28,7 +29,7 @@ impl Watchers {
 }
 
 impl<K> Outcomes<K> {
-    /// The next result, as a stream polls for it.
+    /// Polls for the next result.
     #[deprecated(
         since = "0.2.0",
         note = "it is a `futures_core::Stream`: `Pin::new(&mut outcomes).poll_next(context)`"

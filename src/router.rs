@@ -1,4 +1,4 @@
-//! The router: the nodes of a cluster, and the calls that lock keys on them.
+//! The router: the client of a cluster, and the entry point for every kind of lock.
 
 pub(crate) mod builder;
 
@@ -35,51 +35,53 @@ use crate::telemetry::stats::Stats;
 /// Routes locks to the nodes of one cluster. Start with [`scope`](Self::scope), or see
 /// [which call to use](crate#which-call-to-use).
 ///
-/// A clone is another handle to the same router. The router's tasks end, and
-/// its connections close, when the last handle and the last guard are gone.
+/// Cloning is cheap and returns another handle to the same router. The router's background tasks
+/// stop, and its connections close, when the last handle and the last guard are dropped.
 ///
-/// The tasks run on the runtime that made the router. If that runtime ends before
-/// the router, or the router is [shut down](Self::graceful_shutdown), every call fails at
-/// once with [`Error::Closed`]. A router in a `static` outlives the runtime of the
-/// `#[tokio::test]` that made it, so give each test a separate router.
+/// The background tasks run on the runtime that created the router. If that runtime stops, or the
+/// router is [shut down](Self::graceful_shutdown), every call fails immediately with
+/// [`Error::Closed`]. A router in a `static` outlives the runtime of the `#[tokio::test]` that
+/// created it, so give each test a separate router.
 ///
-/// A forked child must make a new router: calls on its parent's router fail with
-/// [`Error::Forked`], and dropping that router, or a guard, does nothing.
+/// A forked child must create a new router. Calls on the parent's router fail with
+/// [`Error::Forked`], and dropping that router or one of its guards does nothing.
 #[derive(Clone)]
 #[doc(alias("LockManager", "mutex", "Redlock", "client"))]
 pub struct Router {
     leases: Arc<Leases>,
 }
 
-/// The nodes of a key; see [`Router::route`].
+/// The nodes that store a key's lock, returned by [`Router::route`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Route {
-    /// The first node clockwise of the key.
+    /// The first node clockwise of the key on the consistent-hash ring.
     pub owner: Arc<str>,
-    /// The owner and the successors that hold the key with it.
+    /// The nodes that store the lock: the owner and, in quorum mode, its successors.
     pub replicas: Vec<Arc<str>>,
-    /// How many of them must agree.
+    /// The number of `replicas` that must grant the lock.
     pub quorum: usize,
-    /// All nodes in the order in which they succeed the owner.
+    /// All nodes in ring order, starting with the owner.
     pub successors: Vec<Arc<str>>,
-    /// The view from which this is computed.
+    /// The view (version of the cluster's membership) that the route was computed from.
     pub view: ViewId,
 }
 
 impl Router {
-    /// Connects to a cluster: to the nodes of a [`Config`](crate::Config), or to those at some addresses,
-    /// such as `"redis://127.0.0.1:6379"` (see [`IntoConfig`]).
+    /// Connects to a cluster, given a [`Config`](crate::Config) or server URLs such as
+    /// `"redis://127.0.0.1:6379"` (see [`IntoConfig`]).
     ///
-    /// It finds the view that the nodes serve. A new
-    /// cluster is initialised as [`Init`](crate::Init) specifies. With the default,
-    /// its first start waits for up to `max_ttl`, until locks have expired that its
-    /// servers may have forgotten. Servers that have run for longer, and were never
-    /// flushed nor a replica, have forgotten none. A cluster in which most nodes lost
-    /// their data waits for `max_ttl + view_lease` (`max_ttl` with one node), once all nodes
-    /// answer.
-    /// [`RouterBuilder::on_progress`] reports what the call waits for. Without it, and
-    /// without a subscriber for `tracing`, a line on the standard error does.
+    /// The router reads the cluster's *view*, the membership and settings stored on the nodes. If a
+    /// server may have lost locks, the call waits for those locks to expire:
+    ///
+    /// - A new cluster is initialized as [`Init`](crate::Init) specifies. By default this takes up
+    ///   to `max_ttl`. There is no wait if every server has been up for longer than that, and has
+    ///   never been flushed or been a replica.
+    /// - If a majority of the nodes lost their data, the call waits for `max_ttl + view_lease`
+    ///   (`max_ttl` with one node), starting when all nodes are reachable.
+    ///
+    /// [`RouterBuilder::on_progress`] reports the reason for a wait. With neither that callback nor
+    /// a `tracing` subscriber, the router prints the reason to standard error.
     ///
     /// Must be called within a tokio runtime with timers and I/O enabled; the
     /// router's tasks run there.
@@ -90,17 +92,19 @@ impl Router {
     /// [`Error::Unreachable`], [`Error::InitRefused`], [`Error::Uninitialised`].
     ///
     /// # Cancel safety
-    /// A dropped call leaves only state that the next call continues from.
+    /// Cancel safe. The next call resumes from any state that a dropped call left on the servers.
     pub async fn connect(config: impl IntoConfig) -> Result<Self, Error> {
         RouterBuilder::from(config.into_config()?).connect().await
     }
 
-    /// A router over `nodes` embedded in-memory nodes, named `node-1` and up, for
-    /// experiments and tests. Only this router sees its locks. Fences are not above those of an
-    /// earlier run, so a test must also reset the resources that have stored one.
+    /// Creates a router with `nodes` in-memory nodes, for experiments and tests.
+    ///
+    /// The nodes are named `node-1`, `node-2` and so on, and only this router sees their locks.
+    /// Fencing tokens do not increase from one run to the next, so a test must also reset any
+    /// resource that has stored one.
     ///
     /// # Errors
-    /// [`Error::Config`]: no nodes, or more than a ring takes.
+    /// [`Error::Config`] if `nodes` is zero or exceeds the maximum size of a ring.
     pub async fn in_memory(nodes: usize) -> Result<Self, Error> {
         if nodes > MAX_MEMBERS {
             let too_many = RingError::TooManyMembers { members: nodes };
@@ -113,10 +117,11 @@ impl Router {
             .await
     }
 
-    /// Locks `key`, and waits for it if it is taken. Returns a builder that is also
-    /// the future. A key is text, bytes or an integer (see [`IntoKey`]);
-    /// [`Key::display`](crate::Key::display) makes one of anything that can be
-    /// displayed. What cannot be a key is an error of the call, [`Error::Key`].
+    /// Acquires the lock on `key`, waiting if it is held. Returns a builder that can be awaited.
+    ///
+    /// A key is a string, bytes or an integer (see [`IntoKey`]).
+    /// [`Key::display`](crate::Key::display) creates a key from any `Display` value. An invalid key
+    /// makes the call fail with [`Error::Key`].
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), ringlock::Error> {
@@ -131,13 +136,13 @@ impl Router {
         Acquire::new(Arc::clone(&self.leases), key, false)
     }
 
-    /// Locks `key` if it is free: a single attempt.
+    /// Makes a single attempt to acquire the lock on `key`, without waiting for its holder.
     ///
-    /// If this process itself holds the key, no server is contacted. A node has 5 %
-    /// of the ttl to answer, at least 50 ms and at most 1 s, unless
-    /// `router.node_timeout` is configured. If nodes are silent while the cluster's
-    /// membership changes, it takes up to three times as long. A process that has
-    /// repeatedly held a key leaves it to others first: see `router.max_local_handoffs`.
+    /// If this process already holds the key, no server is contacted. The timeout for each node is
+    /// `router.node_timeout`, by default 5% of the TTL, clamped to between 50 ms and 1 s. If nodes
+    /// are unresponsive during a membership change, the call can take three times as long. A
+    /// process that has held a key many times in a row yields it to other processes first: see
+    /// `router.max_local_handoffs`.
     #[doc(alias = "try_lock")]
     pub fn try_acquire(&self, key: impl IntoKey) -> Acquire {
         Acquire::new(Arc::clone(&self.leases), key, true)
@@ -242,10 +247,10 @@ impl Router {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Work`]: the error of `work`. [`Error::Lost`]: the work is done, but its lease
-    /// was over before, so that others may have worked at the same time;
-    /// [`with`](Self::with) returns the output in that case. Otherwise the errors of
-    /// [`acquire`](Self::acquire): `work` has not run.
+    /// - The errors of [`acquire`](Self::acquire): `work` has not run.
+    /// - [`Error::Work`]: `work` returned an error.
+    /// - [`Error::Lost`]: `work` finished, but the lease ended first, so another holder may have
+    ///   worked at the same time. Use [`with`](Self::with) to get the output in that case.
     ///
     /// # Cancel safety
     /// Like [`Acquire::with`].
@@ -257,8 +262,10 @@ impl Router {
         self.acquire(key).run(work).await
     }
 
-    /// Locks each of `keys` for itself. Returns a builder that gives one result per
-    /// key, with the key as it was given, as they arrive or all at the end.
+    /// Locks each of `keys` independently.
+    ///
+    /// Returns a builder that yields one result per key, paired with the caller's original key. The
+    /// results can be streamed as they arrive or collected at the end.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), ringlock::Error> {
@@ -279,8 +286,10 @@ impl Router {
         AcquireMany::new(Arc::clone(&self.leases), keys.into_iter().collect())
     }
 
-    /// Locks all of `keys`, across nodes and modes, or none. Returns a builder that
-    /// is also the future. A key that is named twice is locked once.
+    /// Locks either all of `keys` or none of them. Returns a builder that can be awaited.
+    ///
+    /// The keys may be on different nodes, and may mix sharded and quorum mode. A duplicate key is
+    /// locked once.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), ringlock::Error> {
@@ -294,8 +303,8 @@ impl Router {
         AcquireAll::new(Arc::clone(&self.leases), keys)
     }
 
-    /// The semaphore `key`: up to a number of callers hold a permit of it at the same
-    /// time. Contacts no server.
+    /// Returns a handle to the semaphore `key`, which admits a configured number of concurrent
+    /// holders. Contacts no server.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), ringlock::Error> {
@@ -310,7 +319,7 @@ impl Router {
         Permits::new(&self.leases, key)
     }
 
-    /// The nodes of `key`, and how many must agree on it. Contacts no server.
+    /// Returns the nodes that store the lock on `key`, and their quorum size. Contacts no server.
     ///
     /// # Errors
     /// [`Error::Key`], [`Error::Forked`].
@@ -335,29 +344,31 @@ impl Router {
         })
     }
 
-    /// Takes over a lease that its holder has [handed over](Guard::hand_over), in this
-    /// process or another, under a higher fence. Returns the same builder as
-    /// [`try_acquire`](Self::try_acquire): the lease has the settings that are set here,
-    /// and none of the holder's before.
+    /// Takes over a lease that was [handed over](Guard::hand_over) by this process or another. The
+    /// adopted lease gets a higher fencing token.
     ///
-    /// Of several adopters at most one gets the lease. Of two it is one, if all nodes
-    /// answer. An adoption is a single attempt. With [`wait`](Acquire::wait) it tries again
-    /// while too few nodes answer.
+    /// Returns the same builder as [`try_acquire`](Self::try_acquire). The lease uses that
+    /// builder's settings, and inherits none from the previous holder.
+    ///
+    /// If several callers adopt the same lease, at most one succeeds. Of two callers exactly one
+    /// succeeds, provided that all nodes respond. The call makes a single attempt by default. With
+    /// [`wait`](Acquire::wait), it retries while too few nodes respond.
     ///
     /// # Errors
-    /// [`Error::Lost`]: another client has the key, or the lease ended before it was
-    /// adopted. [`Error::HandedOver`]: the text is something else. Otherwise like
-    /// [`try_acquire`](Self::try_acquire). After [`Error::NoQuorum`] the text can be used
-    /// again, for as long as the lease lasts.
+    /// - [`Error::Lost`]: another client holds the key, or the lease ended before it was adopted.
+    /// - [`Error::HandedOver`]: `text` is not a serialized lease.
+    /// - The other errors of [`try_acquire`](Self::try_acquire). After [`Error::NoQuorum`], `text`
+    ///   can be used again until the lease expires.
     pub fn adopt(&self, text: &str) -> Acquire {
         Acquire::adopt(Arc::clone(&self.leases), text)
     }
 
-    /// Who holds `key`, for how long, and what for; `None`: it is free. Takes nothing.
+    /// Returns the holder of `key`, its note and the remaining TTL, or `None` if the key is free.
+    /// Does not acquire the lock.
     ///
-    /// Where several nodes hold the key, it reports what most of them have, and which
-    /// disagree. The answer is for people: it may be out of date when it arrives. Only
-    /// an acquire tells whether the key is free.
+    /// In quorum mode, the result reports what most nodes store and lists the nodes that disagree.
+    /// Use it for display only, because it may already be stale when it arrives. The only reliable
+    /// test of whether a key is free is to acquire it.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), ringlock::Error> {
@@ -369,7 +380,7 @@ impl Router {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Key`]; [`Error::NoQuorum`] where too few nodes answer; [`Error::Closed`],
+    /// [`Error::NoQuorum`] if too few nodes respond. Also [`Error::Key`], [`Error::Closed`] and
     /// [`Error::Forked`].
     ///
     /// # Cancel safety
@@ -379,15 +390,16 @@ impl Router {
         self.leases.inspect(&key).await
     }
 
-    /// The holders of `key`, one after the other: a stream whose items are those of
-    /// [`inspect`](Self::inspect), now and whenever the holder has changed. It is for
-    /// display. An item that reports a free key is no permission to use what the key
-    /// guards.
+    /// Returns a stream of the successive holders of `key`.
     ///
-    /// The nodes notify of the end of a lock. That a free key was taken is noticed within
-    /// a second. Holders that had the key for less than 50 ms may be left out, and
-    /// successive holders of one label and note are one. An outage is reported once, as an
-    /// error, and the stream goes on.
+    /// The stream yields the result of [`inspect`](Self::inspect) immediately, and again whenever
+    /// the holder changes. Use it for display only: seeing a free key does not permit access to the
+    /// resource that the key protects.
+    ///
+    /// The nodes push a notification when a lock ends. A new lock on a free key is detected within
+    /// a second. A holder that keeps the key for less than 50 ms may be missed, and consecutive
+    /// holders with the same label and note are reported as one. An outage yields a single error,
+    /// and the stream continues.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), ringlock::Error> {
@@ -407,8 +419,10 @@ impl Router {
         Holders::new(Arc::clone(&self.leases), key)
     }
 
-    /// The election of this name: of the processes that campaign in it, one at a time is
-    /// the leader. Its name is a lock key. See the guide's chapter on
+    /// Returns a handle to the leader election `name`, in which one campaigning process at a time
+    /// is the leader.
+    ///
+    /// `name` is an ordinary lock key. See the guide's chapter on
     /// [elections](crate::guide::elections).
     ///
     /// ```
@@ -432,32 +446,34 @@ impl Router {
         Arc::clone(&self.leases.nodes().view)
     }
 
-    /// Changes the cluster's membership; see [`rebalancer`](crate::rebalancer).
+    /// Returns a handle for changing the cluster's membership; see
+    /// [`rebalancer`](crate::rebalancer).
     pub fn rebalancer(&self) -> Rebalancer {
         Rebalancer::new(Arc::clone(&self.leases))
     }
 
-    /// Counters of the router's past calls and current state. The feature `metrics`
-    /// reports the same and more: see
-    /// [`guide::observability`](crate::guide::observability).
+    /// Returns a snapshot of the router's counters and gauges. The `metrics` feature exports these
+    /// and more: see [`guide::observability`](crate::guide::observability).
     pub fn stats(&self) -> Stats {
         self.leases.counters().snapshot()
     }
 
-    /// The keys that calls of this router most often found taken in the last one to
-    /// two minutes, the hottest first: at most 128.
+    /// Returns up to 128 keys that this router most often found locked in the last one to two
+    /// minutes, most contended first.
     ///
-    /// A key with more than a 128th of all such calls in a minute is always among
-    /// them. Only calls that do not get a key at once are counted, so other calls
-    /// have no cost. Contacts no server; `ringlock status --hot` shows the keys for
-    /// which other processes contend.
+    /// A key that accounts for more than 1/128 of a minute's contended calls is always listed. Only
+    /// calls that do not get their key immediately are counted, so uncontended calls have no
+    /// overhead. Contacts no server; `ringlock status --hot` shows the keys that other processes
+    /// contend for.
     pub fn hot_keys(&self) -> Vec<HotKey> {
         self.leases.counters().hot.list()
     }
 
-    /// Waits until every key that this router has given back is free, for two seconds at
-    /// most; false if one may still be locked. A node that cannot be reached is not waited
-    /// for where the others suffice. The router stays open.
+    /// Waits up to two seconds for this router's pending releases to complete. Returns false if a
+    /// released key may still be locked.
+    ///
+    /// The call does not wait for an unreachable node if the other nodes suffice to free the key.
+    /// The router stays open.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -468,9 +484,9 @@ impl Router {
     /// Closes the router, waits up to `timeout` for its holders to finish, and releases every key.
     /// Call it last, before the process exits.
     ///
-    /// From the start, waiting and later acquires on all handles fail with [`Error::Closed`].
-    /// A call that is waiting for a server's reply may still be granted. Held leases are still renewed, and
-    /// the call returns as soon as the last one is released or lost.
+    /// Waiting and later acquires on all handles fail immediately with [`Error::Closed`]. A call
+    /// that is waiting for a server's reply may still be granted. Held leases are still renewed,
+    /// and the shutdown returns as soon as the last one is released or lost.
     ///
     /// A lease that is still held at the timeout is revoked: it ends with
     /// [`Loss::Shutdown`](crate::Loss::Shutdown), and its key is released.
@@ -518,9 +534,10 @@ impl Router {
         self.leases.lifecycle().check_origin()
     }
 
-    /// Whether every call fails with [`Error::Closed`] or [`Error::Forked`]: the
-    /// router was shut down, the runtime that made it has ended, or it belongs to
-    /// the process from which this one was forked. In that case make a new router.
+    /// Returns true if every call fails with [`Error::Closed`] or [`Error::Forked`].
+    ///
+    /// This is the case after a shutdown, after the router's runtime has stopped, and in a forked
+    /// child. Create a new router to continue.
     pub fn is_closed(&self) -> bool {
         self.leases.lifecycle().check().is_err()
     }

@@ -1,4 +1,4 @@
-//! The settings of a blocking call, and the call.
+//! Builders for blocking acquires.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,8 +12,7 @@ use crate::error::Error;
 use crate::lease::scoped::{Fallible, WithError, flatten, settle};
 use crate::proto::lease::IntoKey;
 
-/// A blocking acquire that has not started. Set what differs from the defaults, then
-/// [`lock`](Self::lock).
+/// A builder for a blocking acquire. Set any options, then call [`lock`](Self::lock).
 #[must_use = "an acquire does nothing until it locks"]
 #[derive(Debug)]
 pub struct Acquire {
@@ -21,8 +20,8 @@ pub struct Acquire {
     home: Arc<Home>,
 }
 
-/// A blocking acquire of many keys as one that has not started. Set what differs from
-/// the defaults, then [`lock`](Self::lock).
+/// A builder for a blocking, all-or-nothing acquire of several keys. Set any options, then call
+/// [`lock`](Self::lock).
 #[must_use = "an acquire does nothing until it locks"]
 #[derive(Debug)]
 pub struct AcquireAll {
@@ -30,8 +29,8 @@ pub struct AcquireAll {
     home: Arc<Home>,
 }
 
-/// A blocking acquire of many keys, each for itself, that has not started. Set what
-/// differs from the defaults, then iterate over the results.
+/// A builder for a blocking acquire of several independent keys. Set any options, then iterate over
+/// the results.
 #[must_use = "an acquire does nothing until it is iterated"]
 #[derive(Debug)]
 pub struct AcquireMany<K> {
@@ -39,7 +38,7 @@ pub struct AcquireMany<K> {
     home: Arc<Home>,
 }
 
-/// Defines how each of these begins.
+/// Defines the constructor of each builder.
 macro_rules! calls {
     ($([$($generic:ident)?] $owner:ident;)*) => {$(
         impl$(<$generic>)? $owner$(<$generic>)? {
@@ -112,7 +111,7 @@ settings! {
 }
 
 impl Acquire {
-    /// Locks the key, and waits for it if it is taken.
+    /// Acquires the lock, blocking while another caller holds it.
     ///
     /// # Errors
     /// Like [`ringlock::Acquire`](crate::Acquire).
@@ -156,7 +155,7 @@ impl Acquire {
 }
 
 impl AcquireAll {
-    /// Locks all keys, and waits for those that are taken.
+    /// Acquires all keys, blocking while other callers hold any of them.
     ///
     /// # Errors
     /// Like [`ringlock::AcquireAll`](crate::AcquireAll).
@@ -211,10 +210,10 @@ impl<K: IntoKey + Clone + Send + 'static> IntoIterator for AcquireMany<K> {
     }
 }
 
-/// The results of an [`AcquireMany`], as they arrive.
+/// An iterator over the results of an [`AcquireMany`], in order of completion.
 ///
-/// It makes progress only in [`next`](Iterator::next). A caller that works long on one
-/// lease sets [`keep_alive`](AcquireMany::keep_alive).
+/// The acquires make progress only during [`next`](Iterator::next). Set
+/// [`keep_alive`](AcquireMany::keep_alive) if processing one result can take a long time.
 #[must_use = "an acquire does nothing until it is iterated"]
 pub struct Outcomes<K> {
     /// `None` once the router is closed.

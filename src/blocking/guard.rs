@@ -17,17 +17,17 @@ use crate::proto::lease::{Fence, Key};
 #[must_use = "a guard that is dropped releases its lease"]
 pub struct Guard(Held<crate::Guard>);
 
-/// Leases that are held as one. It derefs to the async
-/// [`ringlock::GuardSet`](crate::GuardSet), which has the methods that do not wait, such
-/// as `fence` and `remaining`.
+/// Leases on several keys, held together. Derefs to the async
+/// [`ringlock::GuardSet`](crate::GuardSet) for the non-blocking methods, such as `fence` and
+/// `remaining`.
 ///
 /// Dropping the set releases all leases in the background.
 #[must_use = "a set of guards that is dropped releases its leases"]
 pub struct GuardSet(Held<crate::GuardSet>);
 
-/// A guard that a call in progress shares.
+/// An async guard, shared with any call that is running on the background thread.
 pub(super) struct Held<G> {
-    /// Dropped first: the last `home` waits for the release.
+    /// Must be dropped first: dropping the last `home` waits for the release that this starts.
     pub(super) guard: Arc<G>,
     pub(super) home: Arc<Home>,
 }
@@ -48,13 +48,13 @@ impl<G> Held<G> {
         self.home.run(call(Arc::clone(&self.guard)))
     }
 
-    /// Makes the last call.
+    /// Runs a call that consumes the guard.
     pub(super) fn end<T, F>(self, call: impl FnOnce(G) -> F) -> Result<T, Error>
     where
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
-        // Earlier calls have dropped their share before they returned.
+        // Every earlier call dropped its clone of the `Arc` before returning.
         let guard = Arc::into_inner(self.guard).ok_or(Error::Closed)?;
         self.home.run(call(guard))
     }
@@ -65,14 +65,14 @@ impl Guard {
         Self(Held::new(home, guard))
     }
 
-    /// Waits until the lease is over, and returns the reason; see
+    /// Blocks until the lease ends, and returns the reason; see
     /// [`ringlock::Guard::lost`](crate::Guard::lost).
     pub fn lost(&self) -> Loss {
         let lost = self.0.home.run(self.0.guard.lost());
         lost.unwrap_or(Loss::Forked)
     }
 
-    /// Extends the lease by its ttl, from now.
+    /// Extends the lease to one full TTL from now.
     ///
     /// # Errors
     /// Like [`ringlock::Guard::extend`](crate::Guard::extend).
@@ -89,7 +89,7 @@ impl Guard {
             .run(move |guard| async move { guard.extend_to(ttl).await })?
     }
 
-    /// Goes on as a reader.
+    /// Downgrades the exclusive lease to a shared (read) lease.
     ///
     /// # Errors
     /// Like [`ringlock::Guard::downgrade`](crate::Guard::downgrade).
@@ -114,7 +114,7 @@ impl Guard {
         self.0.end(crate::Guard::release)?
     }
 
-    /// Releases the lease, and returns its key if it was over before, and why.
+    /// Releases the lease. Returns its key and the reason if the lease was already lost.
     pub(super) fn give_back(self) -> Option<(Key, Loss)> {
         let key = self.key().clone();
         let ended = self.0.end(crate::Guard::give_back).and_then(|ended| ended);
@@ -128,7 +128,7 @@ impl GuardSet {
         Self(Held::new(home, guards))
     }
 
-    /// Waits until one of the leases is over, and returns its key and the reason; see
+    /// Blocks until one of the leases ends, and returns its key and the reason; see
     /// [`ringlock::GuardSet::lost`](crate::GuardSet::lost).
     ///
     /// # Errors
@@ -137,7 +137,7 @@ impl GuardSet {
         self.0.home.run(self.0.guard.lost())
     }
 
-    /// Extends every lease by its ttl, from now.
+    /// Extends every lease to one full TTL from now.
     ///
     /// # Errors
     /// Like [`ringlock::GuardSet::extend`](crate::GuardSet::extend).
@@ -153,7 +153,7 @@ impl GuardSet {
         self.0.end(crate::GuardSet::release)?
     }
 
-    /// Releases all leases, and returns one that was over before, and why.
+    /// Releases all leases. If any was already lost, returns the key and the reason for one.
     pub(super) fn give_back(self) -> Option<(Key, Loss)> {
         let key = self.keys().next().cloned();
         match self.0.end(crate::GuardSet::give_back) {

@@ -1,4 +1,4 @@
-//! The thread of a blocking router.
+//! The background thread and runtime of a blocking router.
 
 use std::fmt;
 use std::sync::{Arc, mpsc};
@@ -10,8 +10,7 @@ use tokio::sync::oneshot;
 use crate::error::Error;
 use crate::router::Router;
 
-/// An async router, and the thread with the runtime of its tasks. The thread ends with
-/// the value.
+/// An async router and the background thread that runs its tasks. The thread stops on drop.
 pub(super) struct Home {
     pub(super) router: Router,
     thread: Thread,
@@ -19,7 +18,7 @@ pub(super) struct Home {
 
 struct Thread {
     runtime: Handle,
-    /// Dropping it ends the thread.
+    /// Dropping this sender stops the thread.
     end: Option<oneshot::Sender<()>>,
 }
 
@@ -35,8 +34,8 @@ impl Home {
 
     /// Runs `work` on the thread, and waits for its output.
     ///
-    /// The calling thread only waits for a message. So it may belong to any runtime: no
-    /// part of `work` depends on it.
+    /// The calling thread only waits on a channel and runs no part of `work`, so it may belong to
+    /// any runtime.
     pub(super) fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -68,14 +67,15 @@ impl Thread {
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, Error> {
-        // Code that the router itself calls, such as what provides a password, would
-        // wait for its own thread.
+        // A call from one of the router's callbacks, such as a password provider, would deadlock
+        // waiting for its own thread.
         if Handle::try_current().is_ok_and(|runtime| runtime.id() == self.runtime.id()) {
             return Err(Error::Closed);
         }
         let (sender, receiver) = mpsc::sync_channel(1);
         self.runtime.spawn(async move {
-            // The future is dropped before its output is passed on.
+            // Drop the future before sending its output, so that the caller finds the future's
+            // references to a guard gone.
             let output = work.await;
             let _ = sender.send(output);
         });
@@ -86,7 +86,8 @@ impl Thread {
 impl Drop for Home {
     fn drop(&mut self) {
         if self.router.check_origin().is_err() {
-            // The thread is the parent's, and the lock of its queue may be held there.
+            // The thread exists only in the parent. Waking it could deadlock, because its queue may
+            // have been locked at the time of the fork.
             std::mem::forget(self.thread.end.take());
             return;
         }

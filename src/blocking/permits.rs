@@ -1,4 +1,4 @@
-//! Permits of a semaphore by blocking calls.
+//! The blocking semaphore API.
 
 use std::fmt;
 use std::ops::Deref;
@@ -18,8 +18,7 @@ pub struct Permits {
     home: Arc<Home>,
 }
 
-/// A blocking acquire of a permit that has not started. Set what differs from the
-/// defaults, then [`lock`](Self::lock).
+/// A builder for a blocking acquire of a permit. Set any options, then call [`lock`](Self::lock).
 #[must_use = "an acquire does nothing until it locks"]
 #[derive(Debug)]
 pub struct AcquirePermit {
@@ -40,7 +39,8 @@ impl Permits {
         Self { permits, home }
     }
 
-    /// How many permits there are; see [`ringlock::Permits::limit`](crate::Permits::limit).
+    /// Returns the total number of permits; see
+    /// [`ringlock::Permits::limit`](crate::Permits::limit).
     ///
     /// # Errors
     /// Like that method.
@@ -48,13 +48,13 @@ impl Permits {
         self.permits.limit()
     }
 
-    /// Takes a permit, and waits for one if all are in use. Returns a builder; its
-    /// [`lock`](AcquirePermit::lock) makes the call.
+    /// Returns a builder that acquires a permit, waiting if all are in use. Call
+    /// [`lock`](AcquirePermit::lock) to run it.
     pub fn acquire(&self) -> AcquirePermit {
         AcquirePermit::new(&self.home, self.permits.acquire())
     }
 
-    /// Takes a permit if one is free.
+    /// Returns a builder that acquires a permit only if one is free.
     pub fn try_acquire(&self) -> AcquirePermit {
         AcquirePermit::new(&self.home, self.permits.try_acquire())
     }
@@ -89,7 +89,7 @@ impl Permits {
 }
 
 impl AcquirePermit {
-    /// Takes the permit, and waits for one if all are in use.
+    /// Acquires the permit, blocking while all are in use.
     ///
     /// # Errors
     /// Like [`ringlock::AcquirePermit`](crate::AcquirePermit).
@@ -133,14 +133,14 @@ impl AcquirePermit {
 }
 
 impl PermitGuard {
-    /// Waits until the permit is over, and returns the reason; see
+    /// Blocks until the permit's lease ends, and returns the reason; see
     /// [`ringlock::PermitGuard::lost`](crate::PermitGuard::lost).
     pub fn lost(&self) -> Loss {
         let lost = self.0.home.run(self.0.guard.lost());
         lost.unwrap_or(Loss::Forked)
     }
 
-    /// Extends the permit by its ttl, from now.
+    /// Extends the permit to one full TTL from now.
     ///
     /// # Errors
     /// Like [`ringlock::PermitGuard::extend`](crate::PermitGuard::extend).
@@ -156,7 +156,7 @@ impl PermitGuard {
         self.0.end(crate::PermitGuard::release)?
     }
 
-    /// Releases the permit, and returns its key if it was over before, and why.
+    /// Releases the permit. Returns its key and the reason if the permit was already lost.
     fn give_back(self) -> Option<(Key, Loss)> {
         let key = self.key().clone();
         let ended = self.0.end(crate::PermitGuard::give_back);
@@ -172,7 +172,7 @@ impl Deref for PermitGuard {
     }
 }
 
-/// Of several permits, that of the lowest.
+/// If the guard holds several permits, returns the fencing token of the lowest one.
 impl From<&PermitGuard> for Fence {
     fn from(permit: &PermitGuard) -> Self {
         permit.fence()

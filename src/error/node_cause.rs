@@ -1,4 +1,4 @@
-//! Why single nodes did not do what a call needed.
+//! The per-node causes of a failed call.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,18 +9,18 @@ use crate::proto::lease::Holder;
 use crate::proto::node::message::{NodeError, NodeErrorKind, ViewId};
 use crate::proto::operation::machine::Refusal;
 
-/// One node's answer, or why it gave none. As text and as an error it is the cause
-/// alone.
+/// A node's name and the reason that a request to it failed. The `Display` and `Error`
+/// implementations report only the cause, without the name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeCause {
     /// Name of the node.
     pub node: Arc<str>,
-    /// Its answer or failure.
+    /// The node's refusal or failure.
     pub cause: Cause,
 }
 
 impl NodeCause {
-    /// Whether it may pass without manual intervention.
+    /// Returns true if the failure may clear without manual intervention.
     pub(super) fn may_pass(&self) -> bool {
         let Cause::Failed(error) = &self.cause else {
             return true;
@@ -48,36 +48,36 @@ impl fmt::Display for NodeCause {
 impl std::error::Error for NodeCause {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match &self.cause {
-            // The cause is displayed as that error itself.
+            // `Display` already prints `error`, so skip it in the chain.
             Cause::Failed(error) => error.source(),
             _ => None,
         }
     }
 }
 
-/// Why a node did not grant.
+/// The reason that a node did not grant a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Cause {
-    /// Another holder has the key there.
+    /// Another client holds the key on this node.
     Held(Option<Holder>),
-    /// It no longer has the lease, and no other client has the key there.
+    /// The lease's entry is missing from the node, and no other client holds the key there.
     Gone,
-    /// It serves another view.
+    /// The node serves a different view than the request specified.
     OtherView(ViewId),
-    /// It serves no view: it is new, is sealed, or lost its data.
+    /// The node serves no view, because it is new, is sealed or lost its data.
     NoView,
-    /// It was sealed for a planned restart, and returns by itself with its locks.
+    /// The node is sealed for a planned restart. It rejoins automatically with its locks intact.
     Sealed,
-    /// It lost its data, and grants nothing until the locks that were on it have
-    /// expired; then it returns by itself.
+    /// The node lost its data, and grants nothing until the lost locks have expired. It then
+    /// rejoins automatically.
     Quarantined {
-        /// How long that takes; zero where the vote is due.
+        /// The time left in quarantine. Zero if only the vote to readmit the node is pending.
         remaining: Duration,
     },
-    /// It lost its data, and cannot be readmitted by a vote.
+    /// The node lost its data, and the other nodes cannot vote to readmit it.
     KeptOut(KeptOut),
-    /// It gave no answer.
+    /// The request failed, for example with a timeout, a connection error or an error reply.
     Failed(NodeError),
 }
 
@@ -122,35 +122,35 @@ impl fmt::Display for Cause {
     }
 }
 
-/// Why no vote readmits a node that lost its data, and what does.
+/// Why a node that lost its data cannot be readmitted by a vote, and how it will recover.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum KeptOut {
-    /// Too few of the nodes that kept their data answer; when they do, it is
-    /// readmitted.
+    /// Too few of the nodes that kept their data are reachable. The node is readmitted once enough
+    /// of them respond.
     TooFewAnswer,
-    /// Most nodes lost their data. The cluster is started again, unattended.
+    /// A majority of the nodes lost their data. The cluster is being reinitialized automatically.
     StartsAnew {
-        /// How long that takes if nothing interferes, where it is known.
+        /// The expected time until the cluster serves again, if known.
         remaining: Option<Duration>,
     },
-    /// Most nodes lost their data. The cluster is started again, unattended,
-    /// when these nodes answer too.
+    /// A majority of the nodes lost their data. The cluster is reinitialized automatically once the
+    /// listed nodes are reachable too.
     Awaits {
-        /// Their names.
+        /// The names of the unreachable nodes.
         nodes: Vec<String>,
     },
-    /// A server answers, and refuses what would let the cluster serve again, such as one that
-    /// accepts no writes at the moment.
+    /// A server is reachable but rejects a request that recovery needs, for example because it
+    /// currently accepts no writes.
     Refused {
-        /// The name of its node.
+        /// The name of the server's node.
         node: Arc<str>,
-        /// What it says.
+        /// The server's error.
         error: NodeError,
     },
-    /// Most nodes lost their data, and only an operator can decide what to do.
+    /// A majority of the nodes lost their data, and recovery needs an operator.
     NeedsForce {
-        /// The reason, and the command that continues.
+        /// The reason, and the command or step that recovers the cluster.
         reason: String,
     },
 }

@@ -1,4 +1,4 @@
-//! Parts of the errors' texts.
+//! `Display` helpers for error messages.
 
 use std::fmt;
 use std::time::Duration;
@@ -53,7 +53,7 @@ impl fmt::Display for Needed {
     }
 }
 
-/// The number of nodes that answered in a search for the cluster.
+/// The number of nodes that responded during cluster discovery.
 pub(super) struct Reached(pub(super) usize);
 
 impl fmt::Display for Reached {
@@ -67,7 +67,7 @@ impl fmt::Display for Reached {
     }
 }
 
-/// The work of a call before it gave up.
+/// The number of attempts and the time that a call spent before it gave up.
 pub(super) struct Effort(pub(super) u32, pub(super) Duration);
 
 impl fmt::Display for Effort {
@@ -84,7 +84,7 @@ impl fmt::Display for Effort {
     }
 }
 
-/// A span in whole milliseconds, for display.
+/// Truncates a duration to whole milliseconds, for display.
 pub(crate) fn whole_millis(span: Duration) -> Duration {
     Duration::from_millis(u64::try_from(span.as_millis()).unwrap_or(u64::MAX))
 }

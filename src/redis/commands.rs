@@ -1,26 +1,27 @@
-//! What a script must know of a command: its keys, and whether it can run it.
+//! Finds the keys of a Redis command, and checks that a Lua script can run it.
 
 use redis::{Arg, Cmd, ErrorKind, RedisError, RedisResult};
 
-/// The most parts of a command. Lua passes at most 7,997 values to a function.
+/// The maximum length of a command, including its name. Lua passes at most 7,997 values to a
+/// function.
 const MAX_PARTS: usize = 7_900;
 
 /// A command that a script can run.
 #[derive(Clone, Debug)]
 pub(super) struct Command<'a> {
-    /// In upper case.
+    /// The command name in uppercase.
     pub(super) name: String,
     /// The name as it was given, and the arguments.
     pub(super) parts: Vec<&'a [u8]>,
 }
 
-/// Returns the error of a fenced write that is not sent.
+/// Creates the error for a fenced write that is rejected before it is sent.
 pub(super) fn refused(reason: String) -> RedisError {
     (ErrorKind::Client, "not in a fenced write", reason).into()
 }
 
 impl<'a> Command<'a> {
-    /// Refuses a command that a script cannot run.
+    /// Parses `command`. Fails if a script cannot run it.
     pub(super) fn new(command: &'a Cmd) -> RedisResult<Self> {
         let parts = command.args_iter().map(|part| match part {
             Arg::Simple(bytes) => Ok(bytes),
@@ -165,8 +166,8 @@ fn is_one_of(part: &[u8], words: &[&str]) -> bool {
         .any(|word| part.eq_ignore_ascii_case(word.as_bytes()))
 }
 
-/// Returns the number of keys that the argument `at` announces, as a server reads it when it looks for
-/// keys: like C's `atoi`, so `1.0` is 1. A count beyond the last argument announces none.
+/// Returns the key count in argument `at`, or 0 if it exceeds the remaining arguments. The count is
+/// parsed like C's `atoi`, as the server does when it extracts keys, so `1.0` is 1.
 fn count(arguments: &[&[u8]], at: usize) -> usize {
     let text = arguments
         .get(at)
@@ -194,7 +195,7 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// What a server reports of a command.
+    /// A command's name, arity and flags, as reported by `COMMAND`.
     type Report = (String, i64, BTreeSet<String>);
 
     pub(in crate::redis) fn commands(server: &RedisServer) -> Vec<Report> {
@@ -234,7 +235,7 @@ pub(super) mod tests {
         }
     }
 
-    /// Numbers for arguments: where one is a count of keys, so many follow.
+    /// The arguments are small numbers, so that they are also valid as a key count.
     #[test]
     fn keys_are_those_that_servers_find() {
         let digits = ["2", "3", "4", "5", "6", "7", "8", "9"];
@@ -252,7 +253,7 @@ pub(super) mod tests {
                 let found = match found {
                     Ok(found) => found,
                     Err(error) if error.to_string().contains("no key") => BTreeSet::new(),
-                    // Not a command of this form.
+                    // The command does not accept these arguments.
                     Err(_) => return false,
                 };
                 let own: BTreeSet<_> = Command::from_parts(bytes)
@@ -265,7 +266,8 @@ pub(super) mod tests {
                 true
             };
             for (name, arity, _) in commands(&server) {
-                // Two are traps for browsers, and names with a dot are those of modules.
+                // `POST` and `Host:` only exist to reject HTTP requests. Names with a dot belong to
+                // modules.
                 let is_none = ["post", "host:"].contains(&&*name) || name.contains('.');
                 let is_own = !is_none && refusal(&[name.as_bytes()]).is_none();
                 let arguments = match usize::try_from(arity) {

@@ -1,7 +1,7 @@
-//! The commands that every supported server has and treats alike.
+//! A table of the commands that behave the same on every supported server.
 //!
-//! The script must know whether the server would accept a command before it runs any. For a
-//! command that is listed here it need not ask with `COMMAND INFO`, which is slow and needs a right.
+//! Before the script runs any command, it must know that the server would accept them all. For the
+//! commands listed here it can skip `COMMAND INFO`, which is slow and needs an ACL permission.
 
 use std::ops::RangeInclusive;
 
@@ -10,13 +10,13 @@ use super::commands::Command;
 /// What a command may do to the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Effect {
-    /// It changes nothing.
+    /// The command is read-only.
     Read,
-    /// It needs memory, and deletes no key.
+    /// The command may allocate memory, and never deletes a key.
     Add,
-    /// It needs memory, and may delete a key.
+    /// The command may allocate memory, and may delete a key.
     Store,
-    /// It needs no memory, and may delete a key or has another side effect.
+    /// The command needs no memory, but may delete a key or have another side effect.
     Remove,
 }
 
@@ -63,7 +63,7 @@ pub(super) fn conflicts_with_migration(command: &Command<'_>) -> bool {
     }
 }
 
-/// Returns the effect of a command, and how many parts it may have with its name.
+/// Returns the effect of a command and its allowed arity, counting the name.
 fn signature(name: &str) -> Option<(Effect, RangeInclusive<usize>)> {
     use Effect::{Add, Read, Remove, Store};
     const ANY: usize = usize::MAX;

@@ -31,7 +31,7 @@ impl FenceKeys {
         };
         if hash_tag(&usual) == hash_tag(resource).or(Some(resource)) {
             return Self {
-                // It begins and ends like the fence key, so the same ACL patterns match it.
+                // Same prefix and suffix as the fence key, so the same ACL patterns match.
                 scratch: [&usual, &b"?"[..], ending].concat(),
                 primary: usual,
                 secondary: None,
@@ -72,7 +72,7 @@ fn in_slot(mut key: Vec<u8>, slot: u16) -> Vec<u8> {
         }
         suffixes
     });
-    // A CRC is linear: that of the whole is the XOR of those of the padded key and of the suffix.
+    // CRCs are linear: crc(key + suffix) = crc(zero-padded key) XOR crc(suffix).
     let difference = hash_slot(&[&key[..], &[0; 4]].concat()) ^ slot;
     key.extend(SUFFIXES[usize::from(difference)]);
     key

@@ -1,4 +1,4 @@
-//! Lock nodes that a client of the crate `redis` describes.
+//! Creates node configurations from clients of the `redis` crate.
 
 use redis::{Client, ConnectionAddr, ConnectionInfo};
 
@@ -9,7 +9,7 @@ use crate::router::RouterBuilder;
 const UNREADABLE: &str = "cannot be taken from this client, because the certificates in a client cannot be read: add the node with its rediss:// url, and set `ca`, `certificate` and `key` of TlsConfig";
 const INSECURE: &str = "cannot be taken from this client, which accepts any certificate, and ringlock verifies them: add the node with its rediss:// url, and set `ca` of TlsConfig to the server's authority";
 
-/// The server of the client, with its database and login, as if its URL had been given.
+/// Uses the client's server, database and credentials, as if its URL had been passed.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -34,8 +34,8 @@ impl IntoConfig for Client {
 }
 
 impl RouterBuilder {
-    /// Adds a node of weight 1: the server that `client` is for, with its database and login.
-    /// ringlock opens and checks its own connections to it.
+    /// Adds a node of weight 1 with the server, database and credentials of `client`. ringlock
+    /// opens and verifies its own connections to the server.
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -53,11 +53,11 @@ impl RouterBuilder {
 }
 
 impl NodeConfig {
-    /// A node of weight 1: the server that `connection` names, with its database and login.
+    /// Creates a node of weight 1 with the server, database and credentials of `connection`.
     ///
     /// # Errors
-    /// [`ConfigError::Url`] if the connection has certificates of its own, which cannot be read,
-    /// or accepts any of the server.
+    /// [`ConfigError::Url`] if `connection` has custom TLS certificates, which ringlock cannot read
+    /// from it, or disables certificate verification.
     pub fn from_connection(
         name: impl Into<String>,
         connection: &ConnectionInfo,

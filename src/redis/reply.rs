@@ -1,4 +1,4 @@
-//! Turning the script's reply into what the commands would have received without a fence.
+//! Converts the script's reply into the replies that the unfenced commands would have received.
 
 use redis::{
     ConnectionLike, ErrorKind, RedisError, RedisResult, ServerErrorKind, Value, from_redis_value,
@@ -8,7 +8,7 @@ use redis::{
 use super::commands::Command;
 use super::resp3;
 
-/// Returns an error reply as an error. Errors inside a list stay where they are.
+/// Converts a top-level error reply into `Err`. Errors nested in an array are left in place.
 pub(super) fn checked(reply: RedisResult<Value>) -> RedisResult<Value> {
     match reply? {
         Value::ServerError(error) => Err(error.into()),
@@ -16,11 +16,11 @@ pub(super) fn checked(reply: RedisResult<Value>) -> RedisResult<Value> {
     }
 }
 
-/// Returns the script's reply, from those to the requests of a transaction. It is nil if a watched
-/// key has changed.
+/// Extracts the script's reply from the replies of a transaction. Returns nil if a watched key has
+/// changed.
 pub(super) fn from_transaction(replies: RedisResult<Vec<Value>>) -> RedisResult<Value> {
     let reply = match &mut replies?[..] {
-        // The user may not send MULTI, so the script has run by itself.
+        // The ACL denies MULTI, so the script ran outside a transaction.
         [reply] | [Value::ServerError(_), reply, _] => std::mem::take(reply),
         [_, Value::ServerError(error), _] => return Err(not_queued(error.clone().into())),
         [_, _, Value::Array(replies)] => replies.pop().ok_or_else(unexpected)?,
@@ -48,7 +48,7 @@ fn unexpected() -> RedisError {
     (kind, "not the reply to a fenced write").into()
 }
 
-/// Says what to change where the script as a whole is refused.
+/// Adds a suggested fix to an error that rejects the whole script.
 fn with_advice(error: RedisError) -> RedisError {
     let detail = error.detail().unwrap_or_default().to_owned();
     let advice = match error.kind() {
@@ -71,8 +71,8 @@ fn with_advice(error: RedisError) -> RedisError {
     (error.kind(), advice, detail).into()
 }
 
-/// A connection that has the commands' replies already. The `redis` crate reads them from it, and
-/// so applies its own rules for ignored replies and errors.
+/// A fake connection that replays the commands' replies. Reading them through the `redis` crate
+/// applies that crate's own rules for ignored replies and errors.
 pub(super) struct Replay {
     /// `None` if a watched key has changed.
     replies: Option<Vec<Value>>,
@@ -102,7 +102,7 @@ impl Replay {
     }
 }
 
-/// The script returns the error of a command as text.
+/// Converts a command's error, which the script returns as a string, back into an error reply.
 fn restore_error(reply: &mut Value) -> RedisResult<()> {
     let Value::BulkString(text) = reply else {
         return Err(unexpected());
@@ -113,7 +113,8 @@ fn restore_error(reply: &mut Value) -> RedisResult<()> {
     Ok(())
 }
 
-/// The script returns the result of an increment as text if Lua would round it.
+/// Restores the integer result of an increment, which the script returns as a string if Lua would
+/// round it.
 fn restore_integer(command: &Command<'_>, reply: &mut Value) {
     if let Value::BulkString(digits) = reply
         && matches!(
@@ -132,7 +133,8 @@ impl ConnectionLike for Replay {
         reply.ok_or_else(unexpected)
     }
 
-    /// A transaction skips the replies to `MULTI` and to what it queues, and expects that to `EXEC`.
+    /// For a transaction (`skip > 0`), the caller skips the replies to `MULTI` and the queued
+    /// commands, and expects only the reply to `EXEC`.
     fn req_packed_commands(&mut self, _: &[u8], skip: usize, _: usize) -> RedisResult<Vec<Value>> {
         match (skip, self.replies.take()) {
             (0, replies) => replies.ok_or_else(unexpected),

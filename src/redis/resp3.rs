@@ -1,4 +1,4 @@
-//! Giving a reply the form that it has in RESP3.
+//! Converts RESP2 replies to their RESP3 form.
 //!
 //! A script cannot tell which protocol its caller speaks, and Lua would reorder the entries of a
 //! map. So the script reads replies as RESP2, and they are converted here.
@@ -15,11 +15,11 @@ enum Shape {
     Double,
     Text,
     Set,
-    /// Keys and values in turn. These fields have a shape of their own.
+    /// Alternating keys and values, which become a map. The listed fields have their own shape.
     Map(&'static [(&'static str, Shape)]),
     /// A list of key-value pairs, which becomes a map.
     Entries,
-    /// Members and values of this shape in turn, which become pairs.
+    /// Alternating members and values of the given shape, which become pairs.
     Pairs(&'static Shape),
     Each(&'static Shape),
     /// A list whose second element has this shape.

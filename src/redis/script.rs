@@ -20,15 +20,16 @@ static SHA: LazyLock<String> = LazyLock::new(|| Script::new(SOURCE).get_hash().i
 /// repeated in another form.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CallForm {
-    /// `EVAL` instead of `EVALSHA`: the server lacks the script, or the user the right.
+    /// Use `EVAL`, because the script is not cached or the ACL denies `EVALSHA`.
     sends_source: bool,
-    /// Only the fence key is declared. A user needs read and write access to every declared key,
-    /// but to any other only what the command needs.
+    /// Declare only the fence key. The ACL requires read and write access to every declared key,
+    /// but for an undeclared key only the access that the command needs.
     hides_keys: bool,
 }
 
 impl CallForm {
-    /// Changes the form if `reply` refuses the present one. Returns true if it has changed.
+    /// Switches to a fallback form if `reply` rejects the current one. Returns true if the call
+    /// should be retried.
     pub(super) fn adapt(&mut self, reply: &RedisResult<Value>) -> bool {
         let Err(error) = reply else {
             return false;

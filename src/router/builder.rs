@@ -1,4 +1,4 @@
-//! Building a router in code, and making its nodes.
+//! The builder that configures a router in code and creates its nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::proto::lease::Ttl;
 use crate::proto::membership::topology::Override;
 use crate::router::Router;
 
-/// A router that is not connected yet.
+/// A builder for configuring and connecting a [`Router`].
 #[derive(Debug, Default)]
 #[must_use = "a builder does nothing until it connects"]
 pub struct RouterBuilder {
@@ -44,7 +44,7 @@ impl From<Config> for RouterBuilder {
 }
 
 impl Router {
-    /// A router built in code.
+    /// Returns a builder for configuring a router in code.
     pub fn builder() -> RouterBuilder {
         RouterBuilder::default()
     }
@@ -80,21 +80,23 @@ impl RouterBuilder {
         self
     }
 
-    /// Adds a node that the caller implements and that is not a member of a new
-    /// cluster. It may become one by a change of membership.
+    /// Adds a custom node that is not part of the initial cluster. A membership change can add it
+    /// later.
     #[doc(hidden)]
     pub fn spare_node(mut self, name: impl Into<String>, node: Arc<dyn Node>) -> Self {
         self.given.push((name.into(), node));
         self
     }
 
-    /// Replicas of a key: 1 (sharded mode, the default), 3 or 5 (quorum mode).
+    /// Sets the number of nodes that store each lock: 1 for sharded mode (the default), or an odd
+    /// number from 3 to 9 for quorum mode.
     pub fn replicas(mut self, replicas: usize) -> Self {
         self.config.router.replicas = replicas;
         self
     }
 
-    /// Replicas of the keys that begin with `prefix`; the longest match applies.
+    /// Sets the number of replicas for keys that start with `prefix`. The longest matching prefix
+    /// applies.
     pub fn override_replicas(mut self, prefix: impl Into<String>, replicas: usize) -> Self {
         self.config.overrides.push(Override {
             prefix: prefix.into(),
@@ -103,42 +105,42 @@ impl RouterBuilder {
         self
     }
 
-    /// The permits of each semaphore whose key begins with `prefix`; the longest match
-    /// applies.
+    /// Sets the number of permits for each semaphore whose key starts with `prefix`. The longest
+    /// matching prefix applies.
     pub fn permits(mut self, prefix: impl Into<String>, permits: u16) -> Self {
         self.config = self.config.permits(prefix, permits);
         self
     }
 
-    /// The ttl of a lease without an explicit one.
+    /// Sets the default TTL of a lease.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.config.router.ttl = ttl;
         self
     }
 
-    /// How long a lease stays with the process after its caller, for the next one:
-    /// see the guide's chapter on [retained leases](crate::guide::retention).
+    /// Sets how long the process may keep a released lease for reuse by its next caller. See the
+    /// guide's chapter on [retained leases](crate::guide::retention).
     pub fn retain(mut self, time: Duration) -> Self {
         self.config.router.retain = time;
         self
     }
 
-    /// Lets readers share keys, by [`Acquire::shared`](crate::Acquire::shared). A cluster
-    /// keeps what it was first started with: see the guide's chapter on
-    /// [kinds of locks](crate::guide::kinds).
+    /// Enables read locks ([`Acquire::shared`](crate::Acquire::shared)) in a new cluster. An
+    /// existing cluster keeps its stored setting: see the guide's chapter on [kinds of
+    /// locks](crate::guide::kinds).
     pub fn shared_leases(mut self) -> Self {
         self.config.router.shared_leases = true;
         self
     }
 
-    /// How long a node may be silent while it owes an answer; the default is 5 % of the
-    /// ttl, at least 50 ms and at most 1 s.
+    /// Sets how long a node with pending requests may go without replying. The default is 5% of the
+    /// TTL, clamped to between 50 ms and 1 s.
     pub fn node_timeout(mut self, node_timeout: Duration) -> Self {
         self.config.router.node_timeout = Some(node_timeout);
         self
     }
 
-    /// What to do with nodes that have no state.
+    /// Sets whether and how the router initializes a cluster whose nodes have no ringlock state.
     pub fn init(mut self, init: Init) -> Self {
         self.config.router.init = init;
         self
@@ -157,9 +159,10 @@ impl RouterBuilder {
         self
     }
 
-    /// Calls `hear` with what [`connect`](Self::connect) waits for: nodes that do
-    /// not answer, and at a first start the end of all earlier locks. `hear` runs
-    /// during the connect, and must return quickly.
+    /// Sets a callback that reports why [`connect`](Self::connect) is waiting: for unreachable
+    /// nodes or, in a new cluster, for earlier locks to expire.
+    ///
+    /// The callback runs inside `connect` and must return quickly.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), ringlock::Error> {
@@ -175,7 +178,7 @@ impl RouterBuilder {
         self
     }
 
-    /// Connects; see [`Router::connect`].
+    /// Connects to the cluster; see [`Router::connect`].
     ///
     /// # Errors
     /// Like [`Router::connect`].
@@ -225,7 +228,7 @@ async fn establish(
     mut options: ConnectOptions,
     registry: Arc<NodeRegistry>,
 ) -> Result<Router, Error> {
-    // Until a router owns the nodes, they are closed on every way out.
+    // Close the nodes if this future fails or is dropped before a router owns them.
     let closing = Closing(Some(Arc::clone(&registry)));
     let (view, handles) = connect::establish(&mut options, &registry).await?;
     let reserved = config
