@@ -1,12 +1,13 @@
-//! Changing the nodes of a cluster under load, without two holders of a key ever
-//! overlapping.
+//! Online membership changes that preserve mutual exclusion.
 //!
-//! A [`Plan`] is made first. It can be read, kept and compared; the cluster is
-//! unchanged at that point. [`Rebalancer::apply`] then moves the cluster from one
-//! stable view over a joint one to the next. The process that does this may die at
-//! any point: the nodes keep what was decided. [`resume`](Rebalancer::resume)
-//! continues from there, or [`abort`](Rebalancer::abort) takes it back. Several
-//! processes may do this at once: they vote, and the losers follow.
+//! First create a [`Plan`], which can be reviewed, saved and compared without affecting the
+//! cluster. [`Rebalancer::apply`] then moves the cluster from the old stable view to the new one
+//! through a *joint* view, in which a lock needs a quorum under both the old and the new topology.
+//!
+//! The nodes store each decided step, so the coordinating process may crash at any point.
+//! [`resume`](Rebalancer::resume) continues an interrupted change, and [`abort`](Rebalancer::abort)
+//! rolls it back. Concurrent coordinators are safe: the nodes vote on each step, and every
+//! coordinator follows the result.
 //!
 //! The guide's chapter on [membership](crate::guide::membership) has a runbook.
 
@@ -53,7 +54,7 @@ use crate::rebalancer::executor::Executor;
 /// How long nodes may block a change before the call gives up.
 const DEFAULT_PATIENCE: Duration = Duration::from_secs(30);
 
-/// Plans changes of membership and carries them out; see the [module](self).
+/// Plans and applies membership changes; see the [module documentation](self).
 #[derive(Clone, Debug)]
 pub struct Rebalancer {
     leases: Arc<Leases>,
@@ -62,34 +63,34 @@ pub struct Rebalancer {
     risks: force::Risks,
 }
 
-/// How far a change has come.
+/// A progress report for a membership change.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Progress {
     /// The current phase.
     pub phase: Phase,
-    /// The view in force.
+    /// The cluster's current view.
     pub view: ViewId,
     /// Time since the call started.
     pub elapsed: Duration,
-    /// The minimum time that the phase still takes.
+    /// The minimum time left in this phase, if known.
     pub remaining: Option<Duration>,
 }
 
-/// What a change is doing.
+/// The phase of a membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Phase {
-    /// Every node is asked for its identity, and the first view is put to the vote.
+    /// The coordinator verifies each node's identity and proposes the first view.
     Beginning,
     /// Nodes that lost their data are kept out until all earlier locks on them have
     /// expired.
     Quarantine,
-    /// The joint view is in force: earlier leases expire or are carried over.
+    /// The joint view is active. Existing leases expire or are carried over to their new nodes.
     Joint,
     /// The next view is decided and distributed.
     Settling,
-    /// Nodes are back, and leases that are kept alive are extended on them.
+    /// The nodes have rejoined, and keep-alive is restoring the entries of held leases on them.
     Renewing,
     /// These nodes block the change.
     Blocked(Vec<(String, Obstacle)>),
@@ -103,13 +104,13 @@ pub enum Phase {
 pub struct Report {
     /// The view when the call started.
     pub from: ViewId,
-    /// The view in force now.
+    /// The view when the call finished.
     pub to: ViewId,
     /// How long the change took.
     pub elapsed: Duration,
-    /// Nodes that left, and whether they know it. A node that knows it may be
-    /// switched off. A node that does not must not come back unwiped with clients
-    /// that know of no newer view.
+    /// The removed nodes, each with whether it acknowledged its removal. A node that did can be
+    /// shut down. A node that did not must be wiped before it comes back, if any client may still
+    /// use an older view.
     pub retired: Vec<(String, bool)>,
 }
 
@@ -123,32 +124,28 @@ impl Rebalancer {
         }
     }
 
-    /// How long nodes may block a change before a call gives up. The default is
-    /// half a minute.
+    /// Sets how long nodes may block a change before the call fails. The default is 30 seconds.
     #[must_use]
     pub fn patience(mut self, patience: Duration) -> Self {
         self.patience = Some(patience);
         self
     }
 
-    /// Declares these nodes unreachable for all clients, in addition to the plan's;
-    /// see [`Plan::fenced`].
+    /// Declares that no client can reach these nodes, in addition to the nodes in [`Plan::fenced`].
     #[must_use]
     pub fn fenced(mut self, nodes: impl IntoIterator<Item = String>) -> Self {
         self.fenced.extend(nodes);
         self
     }
 
-    /// Plans `changes`, and changes nothing. New nodes are asked for their
-    /// identity.
+    /// Creates a plan for `changes` without modifying the cluster. Contacts each new node to verify
+    /// its identity.
     ///
     /// # Errors
     /// [`RebalanceError::UnknownNode`], [`NameTaken`](RebalanceError::NameTaken),
-    /// [`Newcomer`](RebalanceError::Newcomer),
-    /// [`NothingToDo`](RebalanceError::NothingToDo),
-    /// [`UnderWay`](RebalanceError::UnderWay), and
-    /// [`Cluster`](RebalanceError::Cluster): the planned topology contradicts
-    /// itself.
+    /// [`Newcomer`](RebalanceError::Newcomer), [`NothingToDo`](RebalanceError::NothingToDo),
+    /// [`UnderWay`](RebalanceError::UnderWay), or [`Cluster`](RebalanceError::Cluster) if the
+    /// planned topology is invalid.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -182,9 +179,8 @@ impl Rebalancer {
         Ok(plan)
     }
 
-    /// Checks whether a node may join, or be reached at another address, in
-    /// addition to the `known` nodes, which will be introduced too. Returns the
-    /// node's own report.
+    /// Checks that a node may join or move to a new address, and returns its status. `known` lists
+    /// the nodes of the same plan that have already been checked.
     async fn check<'p>(
         &self,
         view_nodes: &ViewNodes,
@@ -235,8 +231,8 @@ impl Rebalancer {
         }
     }
 
-    /// The view of which a node is a member. A node that serves a view without
-    /// being named in it was retired.
+    /// Returns the view that the node serves as a member, if any. A node that serves a view without
+    /// being listed in it has been retired, and is free to join.
     async fn foreign(&self, handle: &NodeHandle, status: &NodeStatus) -> Option<ViewId> {
         let serving = status.serving?;
         let deadline = clock::now() + STEP_TIMEOUT;
@@ -254,22 +250,20 @@ impl Rebalancer {
         is_named.then_some(serving)
     }
 
-    /// Makes the change that `plan` describes. It takes as long as
-    /// [`Plan::duration`] states; `progress` is called every half second.
+    /// Applies `plan`, calling `progress` every half second. [`Plan::duration`] gives the expected
+    /// duration.
     ///
     /// # Errors
-    /// [`RebalanceError::Outdated`]: nothing was done.
-    /// [`Aborted`](RebalanceError::Aborted): the change was taken back during the
-    /// call, and nothing of it is left.
-    /// [`Superseded`](RebalanceError::Superseded),
-    /// [`Blocked`](RebalanceError::Blocked),
-    /// [`TooFewVotes`](RebalanceError::TooFewVotes) and
-    /// [`Cluster`](RebalanceError::Cluster): what was done so far stays.
+    /// - [`RebalanceError::Outdated`]: nothing was changed.
+    /// - [`Aborted`](RebalanceError::Aborted): the change was fully rolled back during the call.
+    /// - [`Superseded`](RebalanceError::Superseded), [`Blocked`](RebalanceError::Blocked),
+    ///   [`TooFewVotes`](RebalanceError::TooFewVotes) and [`Cluster`](RebalanceError::Cluster): the
+    ///   completed steps remain in effect.
     ///
     /// # Cancel safety
-    /// May be dropped at any point: the cluster then stays as it is, fully usable.
-    /// [`resume`](Self::resume) or [`abort`](Self::abort) continue from there, or
-    /// the same plan if not even the joint view was decided.
+    /// The future may be dropped at any point, and the cluster stays fully usable. Continue with
+    /// [`resume`](Self::resume) or [`abort`](Self::abort). If the joint view was not decided yet,
+    /// apply the same plan again.
     pub async fn apply(
         &self,
         plan: &Plan,
@@ -301,7 +295,7 @@ impl Rebalancer {
         executor.run(progress).await
     }
 
-    /// Finishes a change that is half done, by any process.
+    /// Completes the change in progress, whichever process started it.
     ///
     /// # Errors
     /// [`RebalanceError::NothingUnderWay`], and the errors of
@@ -322,14 +316,13 @@ impl Rebalancer {
             .await
     }
 
-    /// Takes back a change that is half done, by any process. This needs no waiting
-    /// time.
+    /// Rolls back the change in progress, whichever process started it. A rollback does not wait
+    /// for leases to expire.
     ///
     /// # Errors
-    /// [`RebalanceError::NothingUnderWay`], and the errors of
-    /// [`apply`](Self::apply).
-    /// [`Superseded`](RebalanceError::Superseded): the change was finished before
-    /// it could be taken back, or another change has started since.
+    /// [`RebalanceError::NothingUnderWay`], and the errors of [`apply`](Self::apply).
+    /// [`Superseded`](RebalanceError::Superseded) means that the change completed before it could
+    /// be rolled back, or that another change has started since.
     ///
     /// # Cancel safety
     /// Like [`apply`](Self::apply).
@@ -351,10 +344,12 @@ impl Rebalancer {
         .await
     }
 
-    /// Takes back a change that is half done, like [`abort`](Self::abort). If there
-    /// is none, it decides the same topology once more, so that no plan for the
-    /// view in force can start. An [`apply`](Self::apply) that still waits for its
-    /// new nodes is not visible to other processes: this call stops it.
+    /// Rolls back the change in progress, like [`abort`](Self::abort), or invalidates all existing
+    /// plans if there is none.
+    ///
+    /// Plans are invalidated by moving to a new epoch with the same topology. This also stops an
+    /// [`apply`](Self::apply) that is still waiting for its new nodes, and that other processes
+    /// therefore cannot see yet.
     ///
     /// # Errors
     /// The errors of [`abort`](Self::abort), except
@@ -381,7 +376,7 @@ impl Rebalancer {
         .await
     }
 
-    /// The nodes of the newest view that any of them knows.
+    /// Polls the cluster for a newer view, and returns the nodes of the newest one.
     async fn refreshed(&self) -> Result<Arc<ViewNodes>, RebalanceError> {
         self.leases.lifecycle().check()?;
         let view_nodes = self.leases.nodes();

@@ -1,9 +1,8 @@
-//! Lets the process that carries out a change learn which process took it back.
+//! Tells the coordinator of a change which process rolled it back.
 //!
-//! Neither ballots nor views name their authors. The process that aborts therefore
-//! holds, for a few seconds, an ordinary lock under one of ringlock's own names,
-//! and the process that is stopped reads its holder. The note is only advice: the
-//! vote is what stops a change.
+//! Ballots and views do not record their author. The aborting process therefore holds an ordinary
+//! lock on a well-known key for a few seconds, and the interrupted coordinator reads the holder's
+//! label. This note is informational only: the vote is what stops the change.
 
 use std::mem::ManuallyDrop;
 use std::sync::Arc;
@@ -15,21 +14,20 @@ use crate::error::Error;
 use crate::lease::guard::Guard;
 use crate::lease::leases::Leases;
 
-/// The key of the note. One name is enough: it is read at once.
+/// The lock key of the note. One key suffices, because the note is read right after the abort.
 const KEY: &str = "ringlock/abort";
 
-/// How long the note stays at most; the process that is stopped checks every half
-/// second.
+/// The maximum TTL of the note. The interrupted coordinator polls every half second.
 const STAYS: Duration = Duration::from_secs(3);
 
-/// How long it may take to leave or read the note: it must not hold up the abort.
+/// The timeout for writing or reading the note, which must not hold up the abort.
 const LIMIT: Duration = Duration::from_secs(1);
 
-/// A note that was left; it expires automatically.
+/// A written note, which expires automatically.
 pub(crate) struct Note(Option<Guard>);
 
 impl Note {
-    /// Leaves the note, if that is possible.
+    /// Writes the note, ignoring failures.
     pub(crate) async fn leave(leases: &Arc<Leases>) -> Self {
         let ttl = STAYS.min(leases.membership.max_ttl());
         let lock = Acquire::new(Arc::clone(leases), KEY, true)
@@ -41,8 +39,8 @@ impl Note {
 }
 
 impl Drop for Note {
-    /// The note outlives the call that left it. If the process ends first, the
-    /// entry's ttl ends it.
+    /// Delays the release, so that the note outlives the abort call. If the process exits first,
+    /// the note expires with its TTL.
     fn drop(&mut self) {
         if let (Some(guard), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
             let guard = ManuallyDrop::new(guard);
@@ -54,7 +52,7 @@ impl Drop for Note {
     }
 }
 
-/// The label of the router that left a note in the last few seconds.
+/// Returns the label of the router that wrote a note in the last few seconds, if any.
 pub(crate) async fn author(leases: &Arc<Leases>) -> Option<String> {
     let ttl = STAYS.min(leases.membership.max_ttl());
     let lock = Acquire::new(Arc::clone(leases), KEY, true)

@@ -1,4 +1,4 @@
-//! The possible changes of a cluster.
+//! The kinds of topology change.
 
 use std::time::Duration;
 
@@ -7,78 +7,79 @@ use crate::config::{NodeConfig, OnDataLoss};
 use crate::proto::look::trimmed;
 use crate::proto::membership::topology::{Node, Override, PermitLimit, Topology};
 
-/// One change of a cluster's topology. One plan may contain several changes, and
-/// takes no longer than for one.
+/// A change to a cluster's topology. A plan with several changes takes no longer than a plan with
+/// one.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Change {
-    /// A node joins. If the node that replaced it took over its place on the ring,
-    /// it gets the place that its replacement would have.
+    /// Adds a node. If the node was replaced earlier and the replacement still occupies its ring
+    /// position, the node takes the replacement's unused position instead.
     Add(NodeConfig),
-    /// A node leaves. It need not be reachable.
+    /// Removes a node, which need not be reachable.
     Remove {
-        /// Its name.
+        /// The node's name.
         node: String,
     },
-    /// A node leaves and another takes its place on the ring: only the keys of the
-    /// node that leaves move.
+    /// Replaces a node with a new one at the same ring position, so that only the replaced node's
+    /// keys move.
     Replace {
         /// The name of the node that leaves. It need not be reachable.
         node: String,
         /// The node that joins, under a different name.
         by: NodeConfig,
     },
-    /// A node gets another share of the keys.
+    /// Changes a node's share of the keys.
     Reweight {
-        /// Its name.
+        /// The node's name.
         node: String,
-        /// Its share, relative to the other nodes'.
+        /// The new weight, relative to the other nodes.
         weight: u32,
     },
-    /// The address of a node changes. It must be the same server with its data.
+    /// Changes a node's address. The new address must lead to the same server, with its data
+    /// intact.
     Move {
-        /// Its name.
+        /// The node's name.
         node: String,
         /// The new address.
         url: String,
     },
-    /// A node's labels change.
+    /// Changes a node's zone and host labels.
     Relabel {
-        /// Its name.
+        /// The node's name.
         node: String,
-        /// Its failure domain, or none.
+        /// The node's failure domain, or `None` to clear the label.
         zone: Option<String>,
-        /// Its machine, or none.
+        /// The node's machine, or `None` to clear the label.
         host: Option<String>,
     },
-    /// The number of replicas changes for some keys.
+    /// Changes the default number of replicas, or the number for a key prefix.
     Replicas {
-        /// The keys that begin with this; `None`: all keys without an override.
+        /// The key prefix, or `None` for all keys without an override.
         prefix: Option<String>,
-        /// The number; `None` removes the override.
+        /// The new number of replicas, or `None` to remove the override.
         replicas: Option<usize>,
     },
-    /// The number of permits of semaphores changes. Permits above a lower number are not
-    /// granted any more; those that are held stay with their holders.
+    /// Changes the permit limit of semaphores. After a decrease, permits above the new limit are no
+    /// longer granted, but their current holders keep them.
     Permits {
-        /// The semaphores whose keys begin with this.
+        /// The key prefix of the semaphores.
         prefix: String,
-        /// The number of each; `None`: they no longer have any.
+        /// The number of permits per semaphore, or `None` to remove the entry for this prefix.
         permits: Option<u16>,
     },
-    /// The longest ttl changes.
+    /// Changes the maximum TTL.
     MaxTtl(Duration),
-    /// The time for which a router may rely on a confirmed view changes.
+    /// Changes how long a router may rely on a confirmed view.
     ViewLease(Duration),
-    /// Whether readers may share keys. Routers that are too old for it stop working.
+    /// Enables or disables shared leases. Enabling them stops routers of versions that lack them.
     SharedLeases(bool),
-    /// Whether the cluster continues at once after a data loss. Routers that have not chosen to
-    /// continue stop working when it does.
+    /// Changes whether the cluster continues immediately after a data loss. Switching to continue
+    /// stops the routers that have not opted in.
     OnDataLoss(OnDataLoss),
 }
 
 impl Change {
-    /// The node that needs to be reached by a URL for this change.
+    /// Returns the node whose new URL this change introduces, if any.
     pub(super) fn introduces(&self) -> Option<NodeConfig> {
         match self {
             Self::Add(node) | Self::Replace { by: node, .. } => Some(node.clone()),
@@ -87,7 +88,7 @@ impl Change {
         }
     }
 
-    /// Makes the change; `address` returns the address of a node by its name.
+    /// Applies the change to `topology`. `address` maps a node's name to its address.
     pub(super) fn apply(
         &self,
         topology: &mut Topology,
@@ -102,8 +103,7 @@ impl Change {
                 let left = leave(topology, node)?;
                 join(topology, by, address(&by.name))?;
                 if let Some(joined) = topology.nodes.last_mut() {
-                    // A node without an explicit share keeps that of its
-                    // predecessor.
+                    // A node with the default weight inherits the weight of the node it replaces.
                     if by.weight == 1 {
                         joined.weight = left.weight;
                     }
@@ -154,14 +154,14 @@ fn join(topology: &mut Topology, node: &NodeConfig, address: String) -> Result<(
     Ok(())
 }
 
-/// The anchor of a node whose own place on the ring was taken over by a replacement
-/// while it was away: the place that the replacement would have.
+/// Returns an anchor for a returning node whose ring position is occupied by its replacement: the
+/// replacement's own, unused position. Returns `None` if the node's position is free.
 fn free_anchor(topology: &Topology, node: &NodeConfig) -> Option<String> {
     let usurper = |place: &str| {
         let mut nodes = topology.nodes.iter();
         nodes.find(|other| other.anchor.as_deref() == Some(place))
     };
-    // Each step leads to another node: no two nodes share a place.
+    // The loop terminates because no two nodes share a position.
     let mut last = usurper(&node.name)?;
     while let Some(next) = usurper(&last.name) {
         last = next;

@@ -1,4 +1,4 @@
-//! The errors of planning and making changes.
+//! The error type of membership changes.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use crate::proto::membership::topology::TopologyError;
 use crate::proto::membership::transition::Obstacle;
 use crate::proto::node::message::ViewId;
 
-/// Why a change was not planned or not made.
+/// An error from planning or applying a membership change.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RebalanceError {
@@ -20,30 +20,30 @@ pub enum RebalanceError {
     /// The cluster has no node of this name.
     #[error("the cluster has no node {name}: see `ringlock status` for their names")]
     UnknownNode {
-        /// The name.
+        /// The unknown name.
         name: String,
     },
-    /// A seal names no node.
+    /// A seal was requested for an empty list of nodes.
     #[error("nothing was sealed: no node was named")]
     NoNodes,
     /// The cluster has a node of this name already.
     #[error("the cluster already has a node {name}: give the new node another name")]
     NameTaken {
-        /// The name.
+        /// The duplicate name.
         name: String,
     },
     /// A node cannot join.
     #[error("node {name} cannot join: {reason}")]
     Newcomer {
-        /// The node.
+        /// The node's name.
         name: String,
-        /// Why not, and what to do.
+        /// Why the node cannot join, and how to fix that.
         reason: String,
     },
     /// The changes have no effect.
     #[error("the cluster already has this topology: there is nothing to do")]
     NothingToDo,
-    /// Another change is half done.
+    /// Another change is in progress.
     #[error(
         "a change is under way in view {view}: finish it with `resume`, or take it back with `abort`"
     )]
@@ -51,10 +51,10 @@ pub enum RebalanceError {
         /// The joint view.
         view: ViewId,
     },
-    /// No change is half done.
+    /// No change is in progress.
     #[error("no change is under way: view {view} is stable")]
     NothingUnderWay {
-        /// The view.
+        /// The cluster's current, stable view.
         view: ViewId,
     },
     /// The plan was made for an earlier view.
@@ -62,67 +62,68 @@ pub enum RebalanceError {
     Outdated {
         /// The view from which the plan starts.
         planned: ViewId,
-        /// The view in force.
+        /// The cluster's current view.
         current: ViewId,
     },
-    /// Another process has changed the cluster in between.
+    /// Another process changed the cluster first.
     #[error("another change was decided first, view {view} is in force: make a new plan")]
     Superseded {
-        /// The view in force.
+        /// The cluster's current view.
         view: ViewId,
     },
-    /// The change was taken back while it was carried out. Nothing of it is left,
-    /// and it is not started again.
+    /// The change was fully rolled back while it was being applied, and is not retried.
     #[error("the change was taken back{}: view {view} is in force; make a new plan if it is still wanted", Author(by.as_deref()))]
     Aborted {
-        /// The view that shows it.
+        /// The view in which the rollback was detected.
         view: ViewId,
-        /// The label of the router that did it, if it could be read.
+        /// The label of the router that rolled the change back, if known.
         by: Option<String>,
     },
-    /// [`Rebalancer::force`](crate::rebalancer::Rebalancer::force): enough nodes keep their data to vote. Nothing was
-    /// done.
+    /// [`Rebalancer::force`](crate::rebalancer::Rebalancer::force) is unnecessary, because enough
+    /// nodes still have their data to vote on a normal change. Nothing was changed.
     #[error(
         "nothing was done: {voters} nodes can vote, {needed} must: force is not needed, because a plan makes the same change while locks stay available"
     )]
     VotePossible {
-        /// Nodes that can vote.
+        /// The number of nodes that can vote.
         voters: usize,
-        /// Nodes that must vote.
+        /// The number of votes required.
         needed: usize,
     },
-    /// [`Rebalancer::force`](crate::rebalancer::Rebalancer::force): nodes that the caller wants to abandon answer.
-    /// Nothing was done.
+    /// [`Rebalancer::force`](crate::rebalancer::Rebalancer::force) was asked to abandon nodes that
+    /// still respond. Nothing was changed.
     #[error("nothing was done: {} {} although abandoned: clients that hold locks there would conflict with clients that lock elsewhere", nodes.join(", "), answer(nodes.len()))]
     StillAnswering {
-        /// Their names.
+        /// The names of the nodes that still respond.
         nodes: Vec<String>,
     },
-    /// Nodes block the change or the seal. What was done so far stays; `resume` continues a
-    /// change.
+    /// Some nodes block the change or the seal. The completed steps remain in effect, and `resume`
+    /// continues a change.
     #[error("{} the operation: {}", blocking(nodes.len()), obstacles(nodes))]
     Blocked {
-        /// The nodes, and why.
+        /// The blocking nodes, each with the reason.
         nodes: Vec<(String, Obstacle)>,
     },
-    /// [`Rebalancer::prepare_restart`](crate::rebalancer::Rebalancer::prepare_restart): its timeout has passed. The server must not stop.
+    /// [`Rebalancer::prepare_restart`](crate::rebalancer::Rebalancer::prepare_restart) timed out.
+    /// Do not stop the server.
     #[error("timed out before the seal: {}", obstacles(nodes))]
     SealTimedOut {
         /// The nodes that the seal waited for, and why.
         nodes: Vec<(String, SealBlocker)>,
     },
-    /// Too few nodes vote. What was done so far stays; `resume` continues. Without `causes`, a
-    /// seal was refused because too few nodes would be left to vote.
+    /// Too few nodes voted. The completed steps remain in effect, and `resume` continues the
+    /// change. If `causes` is empty, a seal was refused because it would leave too few voters.
     #[error("{}", too_few_votes(*voted, *needed, causes))]
     TooFewVotes {
-        /// Nodes that voted.
+        /// The number of nodes that voted.
         voted: usize,
-        /// Nodes that must vote.
+        /// The number of votes required.
         needed: usize,
-        /// The answers of the others.
+        /// Why the other nodes did not vote.
         causes: Vec<NodeCause>,
     },
-    /// [`Rebalancer::raise_fences`](crate::rebalancer::Rebalancer::raise_fences): a guard refuses the fence. Nothing was done.
+    /// A safety check in [`Rebalancer::raise_fences`](crate::rebalancer::Rebalancer::raise_fences)
+    /// rejected the fencing token. Nothing was changed.
     #[error(transparent)]
     RaiseRefused(#[from] RaiseRefusal),
     /// [`Rebalancer::raise_fences`](crate::rebalancer::Rebalancer::raise_fences): the epoch is high enough, but some members do not serve
@@ -137,10 +138,10 @@ pub enum RebalanceError {
         /// The members that do not serve it, and why.
         nodes: Vec<(String, Obstacle)>,
     },
-    /// The text is not a plan.
+    /// The text could not be parsed as a plan.
     #[error("not a plan: {detail}")]
     Unreadable {
-        /// What is wrong with it.
+        /// The parse error.
         detail: String,
     },
 }

@@ -1,4 +1,4 @@
-//! Operations that a server which can evict locks is unfit for.
+//! Rejects operations that are unsafe on a server that can evict locks.
 
 use std::sync::Arc;
 
@@ -25,8 +25,8 @@ pub(super) fn refuse_evicting<'a>(
     }))
 }
 
-/// Refuses to stop ignoring evictions where they may go on. The cluster would then serve nothing,
-/// and so could not decide to change back.
+/// Rejects a change from `on_data_loss = "continue"` to `"wait"` while a server can evict. Ongoing
+/// evictions would stop the cluster from serving, and so also from voting to change back.
 pub(super) fn check_change(view_nodes: &ViewNodes, to: &Topology) -> Result<(), Error> {
     if to.on_data_loss() == OnDataLoss::Continue
         || view_nodes.view.on_data_loss() == OnDataLoss::Wait

@@ -1,5 +1,4 @@
-//! Carrying out a change: check the cluster, execute the [`Transition`]'s next
-//! step, repeat.
+//! The coordinator's loop: poll the cluster, execute the [`Transition`]'s next step, repeat.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,10 +23,10 @@ use crate::rebalancer::{
     DEFAULT_PATIENCE, Phase, Progress, RebalanceError, Rebalancer, Report, abort_note,
 };
 
-/// Time between two checks when there is nothing else to do.
+/// The poll interval while the change is waiting or blocked.
 pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
-/// The same when a node is expected to follow immediately.
+/// The poll interval while a node is expected to catch up immediately.
 const LOOK_SOON: Duration = Duration::from_millis(20);
 
 /// A change in progress.
@@ -35,17 +34,17 @@ pub(crate) struct Executor<'a> {
     rebalancer: &'a Rebalancer,
     transition: Transition,
     goal: Goal,
-    /// Members of earlier views that later views do not name.
+    /// The members that have been removed since the change started.
     former: Vec<Former>,
     begun: Instant,
-    /// The view in force when the change started.
+    /// The cluster's view when the change started.
     from: Arc<View>,
     blocked_since: Option<Instant>,
-    /// Members that must serve the view in the end, including silent ones.
+    /// The members that must serve the final view, even if they are unreachable now.
     awaited: BTreeSet<String>,
-    /// Whether it also outdates plans.
+    /// Whether the executor also invalidates existing plans.
     is_outdating: bool,
-    /// Whether it only cancels the seals of the awaited members.
+    /// Whether the executor only cancels the seals of the awaited members.
     is_unsealing: bool,
 }
 
@@ -86,7 +85,7 @@ impl<'a> Executor<'a> {
         self.awaiting(nodes)
     }
 
-    /// Outdates every plan for the view in force.
+    /// Makes the executor invalidate every plan for the current view.
     pub(crate) fn outdating(mut self) -> Self {
         self.transition = self.transition.with_plans_outdated();
         self.is_outdating = true;
@@ -139,9 +138,9 @@ impl<'a> Executor<'a> {
         }
     }
 
-    /// Whether the passage to take back has ended otherwise: it was finished, or
-    /// another has started since. A passage that starts while plans are outdated is
-    /// also taken back; one that starts afterwards is not.
+    /// Returns true if an abort is too late, because its joint phase has completed or another one
+    /// has started. A joint phase that races with the invalidation of plans is rolled back too, but
+    /// one that starts afterward is not.
     fn is_overtaken(&self) -> bool {
         let (view, from) = (self.transition.view(), &self.from);
         let has_other_end = match (view.next(), from.next()) {
@@ -152,7 +151,7 @@ impl<'a> Executor<'a> {
         self.goal == Goal::Abort && (view.topology() != from.topology() || has_other_end)
     }
 
-    /// Why the change does not continue.
+    /// Returns the error for a change that was rolled back or superseded.
     async fn stopped(&self) -> RebalanceError {
         match self.transition.taken_back() {
             Some(view) => RebalanceError::Aborted {
@@ -165,7 +164,7 @@ impl<'a> Executor<'a> {
         }
     }
 
-    /// The members, and the nodes that the goal names.
+    /// Returns handles for the current members and for the nodes that are joining.
     fn everybody(&self) -> Result<Vec<NodeHandle>, RebalanceError> {
         let registry = self.rebalancer.leases.membership.registry();
         let view = Arc::clone(self.transition.view());
@@ -182,7 +181,7 @@ impl<'a> Executor<'a> {
             .collect()
     }
 
-    /// Goes on in `view`. `before` are the nodes of the last check.
+    /// Switches to `view` and sends it to the nodes. `before` are the nodes of the last poll.
     fn follow(&mut self, view: View, before: &[NodeHandle]) -> Result<(), RebalanceError> {
         let membership = &self.rebalancer.leases.membership;
         self.former
@@ -197,7 +196,7 @@ impl<'a> Executor<'a> {
         Ok(())
     }
 
-    /// Puts a view to the vote, and returns the pause before the next check.
+    /// Runs a vote on `proposal`, and returns the delay before the next poll.
     async fn propose(
         &mut self,
         proposal: &View,
@@ -217,7 +216,7 @@ impl<'a> Executor<'a> {
         }
     }
 
-    /// Awaited members that do not serve the view.
+    /// Returns the awaited members that do not serve the view.
     fn missing(&self) -> Vec<(String, Obstacle)> {
         if self.awaited.is_empty() {
             return Vec::new();
@@ -227,7 +226,8 @@ impl<'a> Executor<'a> {
         missing
     }
 
-    /// Retries a step that nodes block, until the patience is used up.
+    /// Returns the delay before retrying a blocked step, or `error` once the change has been
+    /// blocked for longer than its timeout.
     fn persist(&mut self, error: RebalanceError) -> Result<Duration, RebalanceError> {
         let now = clock::now();
         let since = *self.blocked_since.get_or_insert(now);
@@ -242,8 +242,7 @@ impl<'a> Executor<'a> {
         Ok(if is_soon { LOOK_SOON } else { LOOK_AGAIN })
     }
 
-    /// Notifies the nodes that are no longer members, and reports which of them
-    /// know it.
+    /// Sends the final view to the removed nodes, and reports which of them acknowledged it.
     async fn report(self) -> Report {
         let view = self.transition.view();
         let answers = send_all(driver::referrals(view, &self.former)).await;
@@ -261,7 +260,8 @@ impl<'a> Executor<'a> {
     }
 }
 
-/// How far a change is that has `begun` in the view `from`, ahead of `step` in `view`.
+/// Returns the progress of a change that started at `begun` in view `from`, and is about to execute
+/// `step` in `view`.
 fn progress_at((from, begun): (ViewId, Instant), view: &View, step: &Move) -> Progress {
     let now = clock::now();
     let (phase, remaining) = match step {

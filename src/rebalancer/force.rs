@@ -1,5 +1,5 @@
-//! Continuing without permanently lost nodes, when too few are left to decide
-//! anything.
+//! Forced reconfiguration: drops permanently lost nodes when too few remain to vote (F1 to F3 in
+//! `docs/PROTOCOL.md`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,56 +29,56 @@ pub(super) struct Risks {
     answering: bool,
 }
 
-/// The effect of a [`Rebalancer::force`].
+/// A preview of what [`Rebalancer::force`] would do.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct ForceOutlook {
-    /// The view in force.
+    /// The cluster's current view.
     pub view: ViewId,
-    /// Nodes that stop serving, and are readmitted together. Until then a key can be
-    /// locked only where a client still reaches an abandoned node.
+    /// The remaining nodes, which stop serving and are then readmitted together. In the meantime,
+    /// only a client that still reaches an abandoned node can acquire a lock.
     pub stopped: Vec<String>,
-    /// Nodes that are given up.
+    /// The nodes that are permanently removed.
     pub abandoned: Vec<String>,
-    /// How long these nodes grant nothing, counted from the start: the longest
-    /// `max_ttl` and `view_lease` of the view, plus the possible clock drift.
+    /// How long the remaining nodes grant nothing, from the start of the call: the view's longest
+    /// `max_ttl` plus `view_lease`, plus a margin for clock drift.
     pub wait: Duration,
-    /// What moves from node to node, for each number of replicas.
+    /// The keys that move between nodes, for each replica count.
     pub moves: Vec<Moves>,
 }
 
-/// The findings before anything is changed.
+/// The result of the checks that run before anything is changed.
 struct Assessment {
     before: Arc<View>,
     goal: Goal,
     /// Members that are not abandoned.
     left: Vec<NodeHandle>,
-    /// Abandoned nodes that answer nevertheless.
+    /// Abandoned nodes that still respond.
     answering: Vec<NodeHandle>,
     abandoned: BTreeSet<String>,
 }
 
 impl Rebalancer {
-    /// Accepts, for [`force`](Self::force), that the nodes grant nothing for a while
-    /// although a vote is possible and a plan would be enough.
+    /// Allows [`force`](Self::force) even if enough nodes remain to vote on a normal plan. Unlike a
+    /// plan, forcing makes all locks unavailable for a while.
     #[must_use]
     pub fn force_although_a_vote_is_possible(mut self) -> Self {
         self.risks.vote = true;
         self
     }
 
-    /// Accepts, for [`force`](Self::force), that nodes which the call abandons
-    /// answer: clients that reach them may lock there what other clients lock
-    /// elsewhere. Abandoned nodes that answer get a request to stop serving; the
-    /// call does not wait for its success.
+    /// Allows [`force`](Self::force) even if abandoned nodes still respond. A client that reaches
+    /// those nodes may then acquire a lock that another client holds on the remaining nodes.
+    ///
+    /// The call asks the abandoned nodes to stop serving, but continues even if they do not.
     #[must_use]
     pub fn force_although_abandoned_nodes_answer(mut self) -> Self {
         self.risks.answering = true;
         self
     }
 
-    /// What [`force`](Self::force) would do with the same arguments. Changes
-    /// nothing.
+    /// Returns what [`force`](Self::force) would do with the same arguments, without changing
+    /// anything.
     ///
     /// # Errors
     /// The errors with which [`force`](Self::force) refuses to start.
@@ -104,33 +104,31 @@ impl Rebalancer {
         })
     }
 
-    /// **Dangerous.** Continues without the nodes `abandoned`, although too few are
-    /// left to vote. Every other node must answer, and none of the abandoned nodes
-    /// may answer.
+    /// **Dangerous.** Removes the `abandoned` nodes without a vote, for use when too few nodes
+    /// remain to hold one. Every other node must be reachable, and every abandoned node
+    /// unreachable.
     ///
-    /// The caller thereby promises that no abandoned node ever serves any client
-    /// again with its current data: each is destroyed, or emptied before it starts.
-    /// If one does, two holders may have one lock, and fences may decrease. The
-    /// nodes that are left grant nothing until all leases have expired: see
-    /// [`force_outlook`](Self::force_outlook).
+    /// The caller must guarantee that no abandoned node ever serves a client again with its current
+    /// data: destroy each server, or wipe it before it restarts. Otherwise two clients may hold the
+    /// same lock, and fencing tokens may decrease. The remaining nodes grant nothing until all
+    /// leases have expired: see [`force_outlook`](Self::force_outlook).
     ///
-    /// `changes` are made in the same step: a cluster with fewer nodes may need
-    /// fewer replicas. A new default number also replaces each override that exceeds the nodes.
+    /// `changes` are applied in the same step, because a smaller cluster may need fewer replicas. A
+    /// new default replica count also replaces every override that exceeds the number of nodes.
     ///
     /// # Errors
-    /// [`RebalanceError::VotePossible`] and
-    /// [`StillAnswering`](RebalanceError::StillAnswering): nothing was done.
-    /// [`Blocked`](RebalanceError::Blocked): a node that is not abandoned does not
-    /// answer, or in the end no node took the view: call it again.
-    /// [`Superseded`](RebalanceError::Superseded): another process did the same at
-    /// the same time, or a node serves a view that cannot be read.
-    /// [`UnknownNode`](RebalanceError::UnknownNode), and
-    /// [`Cluster`](RebalanceError::Cluster): the nodes that are left do not make a
-    /// valid cluster.
+    /// - [`RebalanceError::VotePossible`] and [`StillAnswering`](RebalanceError::StillAnswering):
+    ///   nothing was changed.
+    /// - [`Blocked`](RebalanceError::Blocked): a remaining node is unreachable or rejects a
+    ///   request, or no node adopted the new view. Retry the call.
+    /// - [`Superseded`](RebalanceError::Superseded): another process forced a change concurrently,
+    ///   or a node serves an unreadable view.
+    /// - [`UnknownNode`](RebalanceError::UnknownNode): a named node is not a member.
+    /// - [`Cluster`](RebalanceError::Cluster): the remaining nodes do not form a valid cluster.
     ///
     /// # Cancel safety
-    /// May be dropped at any point. The nodes that are left then grant nothing
-    /// until it is called again.
+    /// The future may be dropped at any point, but the remaining nodes then grant nothing until
+    /// `force` is called again.
     pub async fn force(
         &self,
         abandoned: impl IntoIterator<Item = String>,
@@ -191,7 +189,7 @@ impl Rebalancer {
         })
     }
 
-    /// Checks every member, and refuses a case that must not be forced.
+    /// Polls every member, and fails if forcing is unnecessary or unsafe (F3).
     async fn assessment(
         &self,
         abandoned: impl IntoIterator<Item = String>,
@@ -239,18 +237,21 @@ impl Rebalancer {
     }
 }
 
-/// Makes abandoned nodes that answer stop serving, as far as they comply.
+/// Tries to quarantine the abandoned nodes that still respond.
 async fn stop_abandoned(answering: &[NodeHandle]) {
     let snapshot = ClusterSnapshot::of(answering).await;
     let stop = |(handle, status): (&NodeHandle, &NodeStatus)| {
         (handle.clone(), quarantine(status, fresh_nonce()))
     };
-    // The caller has accepted that a node does not stop.
+    // The caller has accepted the risk that a node keeps serving.
     let _ = send_all(snapshot.answers().map(stop)).await;
 }
 
-/// Returns the topology without the nodes that are given up. A change in progress is completed,
-/// unless that leaves no valid cluster, and either only joining nodes are given up or no new node is left.
+/// Returns the topology without the abandoned nodes.
+///
+/// During a membership change, the result is based on the new topology. If that result is invalid,
+/// the old topology is used instead, provided that none of the old topology's nodes or all of the
+/// new topology's nodes are abandoned.
 fn remainder(
     before: &View,
     abandoned: &BTreeSet<String>,
@@ -278,7 +279,7 @@ fn remainder(
                 }
             }
         }
-        // Finds contradictions before anything is changed.
+        // Validate the topology before anything is changed.
         let names = topology.nodes.iter().map(|node| node.name.clone());
         let nonces: Nonces = names.map(|name| (name, fresh_nonce())).collect();
         View::stable(1, topology.clone(), &nonces)?;
@@ -298,7 +299,7 @@ fn sets_default_replicas(change: &Change) -> bool {
     matches!(change, Change::Replicas { prefix: None, .. })
 }
 
-/// Refuses to continue unless all of `left`, the nodes that are not abandoned, have answered.
+/// Fails unless every remaining node in `left` has responded.
 fn check_heard(left: &[NodeHandle], snapshot: &ClusterSnapshot<'_>) -> Result<(), RebalanceError> {
     let nodes: Vec<_> = left
         .iter()
