@@ -7,9 +7,9 @@ use std::time::Duration;
 /// Jitter”, 2015).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Backoff {
-    /// Bound of the first wait.
+    /// The upper bound of the first delay.
     pub base: Duration,
-    /// Bound that no wait exceeds.
+    /// The upper bound of every delay.
     pub cap: Duration,
 }
 
@@ -20,7 +20,8 @@ impl Backoff {
         cap: Duration::from_millis(256),
     };
 
-    /// For a key of which several clients took a part, and released it.
+    /// For a split vote, in which several clients each acquired and released a minority of the
+    /// replicas.
     pub const SPLIT: Self = Self {
         base: Duration::from_millis(4),
         cap: Duration::from_millis(64),
@@ -38,13 +39,13 @@ impl Backoff {
         cap: Duration::from_secs(2),
     };
 
-    /// The wait after `attempts` failures, the first being 1; `random` is uniform
-    /// over all of `u32`.
+    /// Returns the delay after `attempts` failures, counted from 1. `random` must be uniform over
+    /// `u32`.
     pub fn wait(&self, attempts: u32, random: u32) -> Duration {
         let doublings = attempts.saturating_sub(1).min(16);
         let bound = self.base.saturating_mul(1 << doublings).min(self.cap);
         let share = bound.as_secs_f64() * (f64::from(random) / f64::from(u32::MAX));
-        // A fraction of the longest duration may be rounded up beyond it.
+        // Near `Duration::MAX`, floating-point rounding can overflow.
         Duration::try_from_secs_f64(share).unwrap_or(bound)
     }
 }

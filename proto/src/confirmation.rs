@@ -1,9 +1,9 @@
-//! Which nodes of a view have confirmed it, and when: every answer to a request
-//! under exactly this view does, as of the time at which the request was sent.
+//! Tracks when each node last confirmed a view. A reply under exactly this view confirms it as of
+//! the time at which the request was sent.
 //!
-//! A lease needs a confirmation by half of the nodes that is younger than the view lease
-//! (PROTOCOL G6): no majority can then have decided and adopted another view. The router, the model checker and the simulation use the same
-//! record.
+//! Granting or extending a lease requires confirmations from at least half of the nodes within
+//! `view_lease` (G6). Any half intersects every majority, so no majority had adopted another view
+//! at that time. The router, the model checker and the simulation share this code.
 
 use std::hash::{Hash, Hasher};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +15,7 @@ use crate::membership::view::View;
 use crate::quorum::Placement;
 use crate::time::Instant;
 
-/// Smaller advances are not recorded: all threads share the recorded times.
+/// The smallest advance that is recorded. Limits writes to timestamps that all threads share.
 const GRAIN: Duration = Duration::from_millis(1);
 
 /// When each node of one view last confirmed it.
@@ -29,7 +29,7 @@ pub struct Confirmations {
 }
 
 impl Confirmations {
-    /// No confirmation of a view with this many nodes.
+    /// Creates an empty record for a view with this many nodes.
     pub fn new(nodes: usize) -> Self {
         Self {
             seen_at: (0..nodes).map(|_| AtomicU64::new(0)).collect(),
@@ -37,8 +37,7 @@ impl Confirmations {
         }
     }
 
-    /// `node` has answered a request that was sent at `sent_at`, under exactly this
-    /// view.
+    /// Records that `node` replied, under exactly this view, to a request sent at `sent_at`.
     #[inline]
     pub fn saw(&self, node: NodeIndex, sent_at: Instant) {
         if sent_at > self.seen_at(node) + GRAIN {
@@ -46,7 +45,7 @@ impl Confirmations {
         }
     }
 
-    /// The latest instant at which half of the nodes are known to have served `view`. It is
+    /// Returns the latest instant at which half of the nodes are known to have served `view`. It is
     /// computed again only if the last result is before `good_enough`.
     #[inline]
     fn confirmed_at(&self, view: &View, good_enough: Instant) -> Instant {
@@ -59,22 +58,22 @@ impl Confirmations {
         Instant::from_nanos(confirmed)
     }
 
-    /// The confirmation that decides about an operation that started at `t0`: any
-    /// later one counts the same.
+    /// Returns the confirmation time for an operation that started at `t0`. A cached time is used
+    /// if it satisfies G6, because a later one would not change the outcome.
     #[inline]
     pub fn for_operation(&self, view: &View, t0: Instant) -> Instant {
         self.confirmed_at(view, t0 - view.view_lease() + Duration::from_nanos(1))
     }
 
-    /// Whether every node has answered under the view since `since`.
+    /// Returns true if every node has answered under the view since `since`.
     pub fn has_all(&self, since: Instant) -> bool {
         let mut nodes = (0..self.seen_at.len()).map(|node| NodeIndex::new(node as u16));
         nodes.all(|node| self.seen_at(node) >= since)
     }
 
-    /// Nodes outside `placement` that need a STATUS request so that an operation
-    /// started at `t0` can be confirmed. None while half of the view lease is left:
-    /// ordinary answers then mostly renew it in time.
+    /// Returns the nodes outside `placement` to probe with STATUS for an operation started at `t0`
+    /// (G3). The list is empty while half of the view lease remains, because ordinary replies
+    /// usually renew the confirmation in time.
     #[inline]
     pub fn probes(&self, view: &View, placement: &Placement, t0: Instant) -> Vec<NodeIndex> {
         let fresh_since = t0 - view.view_lease() / 2;
@@ -84,7 +83,7 @@ impl Confirmations {
         }
     }
 
-    /// Nodes outside `placement` that have not answered since `fresh_since`.
+    /// Returns the nodes outside `placement` that have not replied since `fresh_since`.
     #[cold]
     fn unseen_since(&self, fresh_since: Instant, placement: &Placement) -> Vec<NodeIndex> {
         let nodes = (0..self.seen_at.len()).map(|node| NodeIndex::new(node as u16));
@@ -93,7 +92,7 @@ impl Confirmations {
             .collect()
     }
 
-    /// When `node` last confirmed the view; the beginning of time if it never did.
+    /// Returns when `node` last confirmed the view, or the clock's origin if it never did.
     #[inline]
     pub fn seen_at(&self, node: NodeIndex) -> Instant {
         Instant::from_nanos(self.seen_at[node.get()].load(Ordering::Relaxed))

@@ -1,8 +1,8 @@
-//! What an operation does to its lease: the driver takes an event, records in the [`Tenure`]
-//! what the machine makes of it, and names what to send and when to wake.
+//! Connects an operation to its lease. The driver passes each event to the operation's state
+//! machine, records the result in the [`Tenure`], and queues the requests and timers that follow.
 //!
-//! The router, the simulation and the model checker all run this driver. They differ in how
-//! they carry out an [`Action`].
+//! The router, the simulation and the model checker all run this driver. They differ only in how
+//! they execute an [`Action`].
 
 use ringlock_ring::NodeIndex;
 
@@ -16,36 +16,36 @@ use crate::operation::running::{Outcome, Running};
 use crate::quorum::VoterSet;
 use crate::time::{Instant, drift};
 
-/// One operation of a lease, up to its last answer: that may come after the outcome, and
-/// after the end of the lease.
+/// Drives one operation until its last reply, which may arrive after the outcome and after the
+/// lease has ended.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Driver {
     machine: Running,
     outbox: Outbox,
 }
 
-/// What the process knows at an event.
+/// The context in which an event is processed.
 #[derive(Debug)]
 pub struct Moment<'a, V> {
     /// The view in which the operation runs.
     pub at: &'a V,
-    /// One reading of the clock.
+    /// The current time.
     pub now: Instant,
     /// As in [`Machine::on`].
     pub confirmed_at: Instant,
-    /// Whether the lease is a reader's by now.
+    /// Whether the lease is currently shared, possibly after a downgrade.
     pub is_shared: bool,
-    /// Uniform in [0, 1): it spreads renewals.
+    /// The jitter for renewals, uniform in [0, 1).
     pub random: f64,
 }
 
-/// What a driver asks of its process. Nodes are those of the operation's view.
+/// An action for the driver's caller to execute. Node indexes refer to the operation's view.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Send the request, and feed the answer, or the lack of one, back under this step.
+    /// Send the request, and report its reply or error to the driver with this step.
     Ask(NodeIndex, Step, Request),
-    /// The node is [owed a release](crate::operation::release::OwedRelease), behind this
-    /// request if there is one.
+    /// Send the node a [release with retries](crate::operation::release::OwedRelease), preceded by
+    /// this request if there is one.
     Release(NodeIndex, Option<Request>),
     /// Wake the lease at this time, although it is not kept alive.
     Wake(Instant),
@@ -55,17 +55,17 @@ pub enum Action {
     End(Ending),
 }
 
-/// The actions that are not taken yet, in their order: a release follows every request that
-/// may make its entry (PROTOCOL C8).
+/// The pending actions, in execution order. A release comes after every request that may create its
+/// entry (C8).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Outbox {
     main: VoterSet,
     write_back: VoterSet,
     heal: VoterSet,
     probe: Vec<NodeIndex>,
-    /// Where an attempt that has failed is taken back.
+    /// The voters on which a failed attempt must be rolled back.
     undo: VoterSet,
-    /// Where an entry may be left of a lease that is over.
+    /// The voters that may still have an entry of a lease that has ended.
     release: VoterSet,
     wake: Option<Instant>,
     confirm: Option<Instant>,
@@ -73,27 +73,27 @@ struct Outbox {
 }
 
 impl Driver {
-    /// An operation that begins with [`Event::Start`].
+    /// Creates a driver. The first event must be [`Event::Start`].
     #[inline]
     pub fn new(machine: Running) -> Self {
         let outbox = Outbox::default();
         Self { machine, outbox }
     }
 
-    /// Its machine.
+    /// Returns the operation's state machine.
     #[inline]
     pub fn machine(&self) -> &Running {
         &self.machine
     }
 
-    /// Whether it extends its lease, which is granted then.
+    /// Returns true if the operation is an extend, which implies that the lease was granted.
     #[inline]
     pub fn is_extend(&self) -> bool {
         matches!(self.machine, Running::Extend(_))
     }
 
-    /// Takes one event, after which [`Self::poll`] has what follows from it. Returns the
-    /// outcome, once; `lease` has recorded it by then.
+    /// Processes one event, and queues the resulting actions for [`Self::poll`]. Returns the
+    /// outcome once, after recording it in `lease`.
     #[inline]
     pub fn on<V: InView + Clone>(
         &mut self,
@@ -103,7 +103,7 @@ impl Driver {
     ) -> Option<Outcome> {
         let mut reached = None;
         match &mut event {
-            // Before the grant, the attempt itself releases what it has made.
+            // Before the grant, the attempt releases its own entries.
             Event::Answered { from, step, answer } if lease.fence().is_some() => {
                 self.end(lease, None, moment.now);
                 self.look_after(lease, (*from, *step, answer), moment.now);
@@ -123,7 +123,7 @@ impl Driver {
         let mut effects = self.machine.on(moment.now, moment.confirmed_at, event);
         self.outbox.add(&mut effects);
         if lease.ended() == Some(Loss::HandedOver) {
-            // Only the one who adopts it may make entries now (H1).
+            // H1: after a handover, only the adopting process may create entries.
             self.outbox.heal = VoterSet::NONE;
         }
         let is_unconfirmed = self.record(lease, moment, &effects);
@@ -140,7 +140,7 @@ impl Driver {
         effects.outcome
     }
 
-    /// The next action. They must be carried out in this order.
+    /// Returns the next action. Actions must be executed in the order returned.
     #[inline]
     pub fn poll(&mut self) -> Option<Action> {
         let Self { machine, outbox } = self;
@@ -172,7 +172,7 @@ impl Driver {
         }
     }
 
-    /// Sees to it that no entry outlives the lease for long (B5, B12).
+    /// Schedules the release of an entry that would otherwise outlive its lease (B5, B12).
     fn look_after<V: InView + Clone>(
         &mut self,
         lease: &Tenure<V>,
@@ -189,8 +189,8 @@ impl Driver {
                 self.outbox.release = self.outbox.release.with(voter);
             }
         } else if !self.is_extend() && lease.terms().keep_alive.is_none() {
-            // The entry of a late grant ends as much later than the lease, and nothing else
-            // would wake the lease at its lapse.
+            // B12: an entry that was created late also expires late. Without keep-alive, no other
+            // timer would release it when the lease expires.
             let took = now.saturating_since(self.machine.started_at());
             if took > drift(lease.terms().ttl.get()) && leaves_entry(Loss::Expired) {
                 self.outbox.wake = Some(lease.valid_until());
@@ -198,8 +198,8 @@ impl Driver {
         }
     }
 
-    /// Records what the machine has learned, with or without a caller that waits. Returns true
-    /// if a node was found to have an entry that does not vouch yet.
+    /// Records the effects in the lease, whether or not a caller is waiting. Returns true if they
+    /// reveal an entry that does not vouch yet.
     #[inline]
     fn record<V: InView + Clone>(
         &mut self,
@@ -250,8 +250,8 @@ impl Outbox {
     }
 }
 
-/// An extend that began before its lease became a reader's may arrive after that. It then
-/// finds readers, of whom the lease is one: that is no loss.
+/// Converts LOST to a transient error if the key is held by readers. An exclusive EXTEND can arrive
+/// after its lease was downgraded (W5). The lease is then one of those readers, and is not lost.
 fn excuse_readers(answer: &mut Answer) {
     if let Ok(Reply::Lost(Some(rival))) = answer
         && rival.holder.as_ref().is_some_and(Holder::is_shared)

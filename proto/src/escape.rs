@@ -1,11 +1,11 @@
-//! Text from outside, made safe to display in errors, logs and tables.
+//! Escapes untrusted text for display in errors, logs and tables.
 
 use std::fmt::Write;
 
-/// The first characters of `text`, up to `most` bytes of output and a mark where
-/// more follows. Characters that a terminal or a log would interpret instead of
-/// show (control characters, escape sequences, marks that change the direction of
-/// the text) are escaped.
+/// Returns `text` for display, truncated with an ellipsis once the output reaches `most` bytes.
+///
+/// Escapes the characters that a terminal or log would interpret: control characters, escape
+/// sequences and bidirectional marks.
 pub fn shown(text: &[u8], most: usize) -> String {
     // Each input byte that is shown produces at least one byte of output.
     let cut = &text[..text.len().min(most.saturating_add(1))];
@@ -16,7 +16,7 @@ pub fn shown(text: &[u8], most: usize) -> String {
             break;
         }
         match char {
-            // As it is, also a quote or a backslash.
+            // Printable ASCII is unchanged, including quotes and backslashes.
             ' '..='~' => out.push(char),
             // Writing to a `String` does not fail.
             _ => drop(write!(out, "{}", char.escape_debug())),
@@ -25,7 +25,7 @@ pub fn shown(text: &[u8], most: usize) -> String {
     out
 }
 
-/// The text as one word of a shell.
+/// Returns `text` as a single shell word, quoted if necessary.
 pub fn shell_word(text: &str) -> String {
     let is_plain = |char: char| char.is_ascii_alphanumeric() || "/:._-@,+%=".contains(char);
     match text.chars().all(is_plain) {

@@ -1,10 +1,10 @@
-//! Numbers of 128 bits as hex digits, without a loop over the digits: tokens and
-//! view ids are written for every request.
+//! Formats 128-bit numbers as hex without a per-digit loop, because tokens and view IDs are
+//! formatted for every request.
 
 /// The number of digits.
 pub(crate) const DIGITS: usize = 32;
 
-/// The lower-case digits of `number`.
+/// Returns the lower-case digits of `number`.
 pub(crate) fn digits(number: u128) -> [u8; DIGITS] {
     let mut digits = [0; DIGITS];
     for (part, out) in digits.chunks_exact_mut(8).enumerate() {
@@ -14,7 +14,7 @@ pub(crate) fn digits(number: u128) -> [u8; DIGITS] {
     digits
 }
 
-/// The digits of a number of 32 bits, one in each byte.
+/// Returns the eight hex digits of `number`, one per byte.
 fn of_eight(number: u32) -> u64 {
     // Each step halves the width of the parts, down to one digit in each byte.
     let halves = u64::from(number);

@@ -1,4 +1,4 @@
-//! The parts of a lease: the key, the token that proves it, the fence.
+//! The components of a lease: its key, its holder's token, and its fencing token.
 
 mod fence;
 mod handed_over;
@@ -38,11 +38,11 @@ use crate::hex;
 /// The longest key, in bytes.
 pub const MAX_KEY_BYTES: usize = 1024;
 
-/// How far above every known epoch a view starts that was forced: above every epoch that
-/// nodes which cannot be asked may have decided.
+/// The number of epochs that a forced view adds to the highest known epoch, to cover views that
+/// unreachable nodes may have decided (F2).
 pub const EPOCH_LEAP: u32 = 1024;
 
-/// Name of a thing to lock: 1 to 1,024 bytes of any value.
+/// The name of a resource to lock: 1 to 1,024 arbitrary bytes.
 ///
 /// The keys of a semaphore's permits are separate from all other keys.
 #[derive(Clone)]
@@ -59,7 +59,7 @@ enum KeyBytes {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyError {
-    /// No bytes at all.
+    /// The key is empty.
     #[error("a lock key must not be empty: name the resource to lock")]
     Empty,
     /// More than [`MAX_KEY_BYTES`].
@@ -81,7 +81,7 @@ pub enum KeyError {
 }
 
 impl Key {
-    /// Checks and copies `bytes`.
+    /// Creates a key from a copy of `bytes`.
     ///
     /// # Errors
     /// [`KeyError::Empty`] and [`KeyError::TooLong`].
@@ -97,7 +97,7 @@ impl Key {
         }
     }
 
-    /// The key that `id` is displayed as.
+    /// Creates a key from the `Display` output of `id`.
     ///
     /// # Errors
     /// The errors of [`Key::new`].
@@ -105,7 +105,7 @@ impl Key {
         Self::new(id.to_string())
     }
 
-    /// The key's bytes.
+    /// Returns the key's bytes.
     #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         match &self.0 {
@@ -161,7 +161,7 @@ impl fmt::Display for Key {
     }
 }
 
-/// As it is displayed: bytes that are not printable ASCII are escaped.
+/// Serializes the key in its `Display` form, which escapes bytes that are not printable ASCII.
 impl Serialize for Key {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
@@ -174,19 +174,19 @@ impl fmt::Debug for Key {
     }
 }
 
-/// Names a router whose leases may outlast their callers, to those who recall one.
-/// Two routers may share a name: a recall then reaches both.
+/// Identifies a router that retains idle leases, so that other clients can recall them (I4). If two
+/// routers share an ID, a recall reaches both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RecallId(NonZeroU32);
 
 /// Digits of a displayed [`RecallId`].
 const RECALL_DIGITS: usize = 8;
 
-/// Separates it from what the holder says about itself, which has no tabs.
+/// Separates the recall ID from the holder's label and note, which contain no tabs.
 const RECALL_MARK: u8 = b'\t';
 
 impl RecallId {
-    /// The name that these random bits make.
+    /// Creates an ID from random bits.
     pub fn of_random(random: u64) -> Self {
         Self(NonZeroU32::new(random as u32).unwrap_or(NonZeroU32::MIN))
     }
@@ -196,14 +196,14 @@ impl RecallId {
         std::array::from_fn(|at| digits[hex::DIGITS - RECALL_DIGITS + at])
     }
 
-    /// Takes the name off the end of a stored text.
+    /// Splits the recall ID, if any, off the end of a stored label.
     fn split(label: &[u8]) -> (&[u8], Option<Self>) {
         let read = || {
             let (rest, digits) = label.split_last_chunk::<RECALL_DIGITS>()?;
             let (mark, label) = rest.split_last()?;
             let number = u32::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?;
             let id = Self(NonZeroU32::new(number)?);
-            // One spelling: it names a channel.
+            // Accept only the canonical spelling, because the ID is part of a Pub/Sub channel name.
             (*mark == RECALL_MARK && id.digits() == *digits).then_some((label, Some(id)))
         };
         read().unwrap_or((label, None))
@@ -219,17 +219,16 @@ impl fmt::Display for RecallId {
 /// Length of the random part of a stored token: 128 bits in hex.
 const RANDOM_LEN: usize = hex::DIGITS;
 
-/// Identifies an entry's maker: 128 random bits, fresh for every attempt, and what the
-/// holder says about itself.
+/// Identifies the owner of an entry: 128 random bits, unique to each attempt, and the holder's
+/// label.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Token {
-    /// Not a `u128`, whose alignment would take 8 bytes more of every request.
+    /// Not a `u128`, whose alignment would add 8 bytes to every request.
     random: [u64; 2],
     label: Arc<TokenLabel>,
 }
 
-/// What tokens say about their holder. Those of a router mostly say the same, and share
-/// it.
+/// The holder metadata in a token. Most tokens of a router share one instance.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TokenLabel {
     text: HolderText,
@@ -238,10 +237,11 @@ pub struct TokenLabel {
 }
 
 impl TokenLabel {
-    /// For exclusive leases. `text` is the holder's label, or what [`with_note`] makes of a
-    /// label and a note. What exceeds [`MAX_LABEL_BYTES`] and [`MAX_NOTE_BYTES`] is cut
-    /// off. A lease that may outlast its caller is recalled from the router of the name
-    /// `recall`.
+    /// Creates the metadata for exclusive leases.
+    ///
+    /// `text` is the holder's label, or the result of [`with_note`]. It is truncated to
+    /// [`MAX_LABEL_BYTES`] and [`MAX_NOTE_BYTES`]. `recall` identifies the router if the lease may
+    /// be retained after its caller finishes.
     pub fn new(text: Option<Arc<str>>, recall: Option<RecallId>) -> Self {
         Self {
             text: HolderText::new(text),
@@ -252,8 +252,7 @@ impl TokenLabel {
 }
 
 impl Hash for Token {
-    /// The random bits alone distinguish a token from all others; the mode states what its
-    /// holder has made of it.
+    /// Hashes the random bits, which identify the holder, and the mode.
     #[inline]
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write_u128(self.random() ^ self.mode().mark());
@@ -261,12 +260,12 @@ impl Hash for Token {
 }
 
 impl Token {
-    /// The longest stored token, in bytes: its random part, label, note and router, each
-    /// with what separates it.
+    /// The maximum length of a stored token in bytes: the random part, label, note and recall ID,
+    /// with their separators.
     pub const MAX_STORED: usize =
         RANDOM_LEN + 1 + MAX_LABEL_BYTES + 1 + MAX_NOTE_BYTES + 1 + RECALL_DIGITS;
 
-    /// The token that is stored like this; `None`: no router of ours has stored it.
+    /// Parses a stored token. Returns `None` if the value is not in ringlock's format.
     pub fn of_stored(stored: &[u8]) -> Option<Self> {
         let (random, rest) = stored.split_at_checked(RANDOM_LEN)?;
         let random = u128::from_str_radix(std::str::from_utf8(random).ok()?, 16).ok()?;
@@ -276,33 +275,32 @@ impl Token {
         (token.stored() == stored).then_some(token)
     }
 
-    /// The random bits, which tell the token from all others.
+    /// Returns the random bits that identify the token.
     #[inline]
     pub fn random(&self) -> u128 {
         let [high, low] = self.random;
         u128::from(high) << 64 | u128::from(low)
     }
 
-    /// A token of these random bits; they must come from a generator that is
-    /// unpredictable.
+    /// Creates a token. `random` must come from an unpredictable generator.
     #[inline]
     pub fn labelled(random: u128, label: Arc<TokenLabel>) -> Self {
         let random = [(random >> 64) as u64, random as u64];
         Self { random, label }
     }
 
-    /// The same with the label that [`TokenLabel::new`] makes of `text`.
+    /// Creates a token whose label is built from `text` by [`TokenLabel::new`].
     pub fn new(random: u128, text: Option<Arc<str>>) -> Self {
         Self::recallable(random, text, None)
     }
 
-    /// The same for a lease that may outlast its caller: others recall it from the
-    /// router of this name.
+    /// Creates a token for a lease that may be retained. Other clients recall the lease from the
+    /// router `recall`.
     pub fn recallable(random: u128, text: Option<Arc<str>>, recall: Option<RecallId>) -> Self {
         Self::labelled(random, Arc::new(TokenLabel::new(text, recall)))
     }
 
-    /// The token of the same holder in another mode.
+    /// Returns the token of the same holder in another mode.
     #[must_use]
     pub fn in_mode(&self, mode: Mode) -> Self {
         let label = TokenLabel {
@@ -316,19 +314,19 @@ impl Token {
         }
     }
 
-    /// How its holder shares the key.
+    /// Returns the lock mode.
     #[inline]
     pub fn mode(&self) -> Mode {
         self.label.mode
     }
 
-    /// Whether both are tokens of one holder, in whatever modes.
+    /// Returns true if both tokens belong to the same holder, regardless of mode.
     #[inline]
     pub fn is_of_holder(&self, other: &Self) -> bool {
         self.random == other.random
     }
 
-    /// What the token was made with: the holder's label and note.
+    /// Returns the holder's label and note.
     #[inline]
     pub fn text(&self) -> Option<&str> {
         self.label.text.get()
@@ -350,7 +348,7 @@ impl Token {
         }
     }
 
-    /// The length of that value.
+    /// Returns the length of the value that is stored under the key.
     #[inline]
     pub fn stored_len(&self) -> usize {
         let (text, recall) = (self.text(), self.label.recall);
@@ -358,14 +356,14 @@ impl Token {
         RANDOM_LEN + space + text.map_or(0, str::len) + recall.map_or(0, |_| 1 + RECALL_DIGITS)
     }
 
-    /// That value.
+    /// Returns the value that is stored under the key.
     pub fn stored(&self) -> Vec<u8> {
         let mut stored = Vec::with_capacity(self.stored_len());
         self.append_stored(&mut stored);
         stored
     }
 
-    /// The holder that other clients read from this token.
+    /// Returns the holder that other clients read from this token.
     pub fn holder(&self) -> Holder {
         Holder::of_stored(&self.stored())
     }
@@ -418,7 +416,7 @@ impl Holder {
         }
     }
 
-    /// The readers of a key, who have no common name.
+    /// Creates a holder that represents all readers of a key. It has no label.
     pub fn readers() -> Self {
         Self {
             shared: true,
@@ -426,24 +424,23 @@ impl Holder {
         }
     }
 
-    /// Whether readers share the key, or a writer that waits for them has reserved it.
+    /// Returns true if readers share the key, or a writer that waits for them has reserved it.
     pub fn is_shared(&self) -> bool {
         self.shared
     }
 
-    /// The holder's label for itself, `host:pid` by convention; characters that are
-    /// unsafe to display are escaped.
+    /// Returns the holder's label, `host:pid` by convention. Characters that are unsafe to display
+    /// are escaped.
     pub fn label(&self) -> Option<&str> {
         self.text.label()
     }
 
-    /// What the holder noted about this lock, in the same form; see
-    /// `Acquire::note`.
+    /// Returns the holder's note for this lock, escaped like the label. See `Acquire::note`.
     pub fn note(&self) -> Option<&str> {
         self.text.note()
     }
 
-    /// The same holder, for an entry that has no expiry.
+    /// Marks the holder's entry as having no expiry.
     pub(crate) fn for_ever(self) -> Self {
         Self {
             endless: true,
@@ -451,28 +448,28 @@ impl Holder {
         }
     }
 
-    /// Whether its entry was found without an expiry, which no holder of this crate
-    /// creates: the cause is another program's `SET` without `PX`, or a `PERSIST`.
-    /// The entry stays until its holder extends or releases it, or an operator
-    /// deletes it: `ringlock release KEY --force`.
+    /// Returns true if the entry has no expiry.
+    ///
+    /// ringlock never creates such an entry. The cause is another program's `SET` without `PX`, or
+    /// a `PERSIST`. The entry does not expire until its holder extends it. The holder can also
+    /// release it, or an operator can run `ringlock release KEY --force`.
     pub fn never_expires(&self) -> bool {
         self.endless
     }
 
-    /// Whether the lock may be idle: its process keeps it for a while after its caller,
-    /// and releases it when another process asks for the key. See
-    /// `router.retain`.
+    /// Returns true if the lock may be idle: the holding process retains it briefly after use, and
+    /// releases it when another process requests the key. See `router.retain`.
     pub fn may_be_idle(&self) -> bool {
         self.recall.is_some()
     }
 
-    /// The router to recall the lock from, if it may be idle.
+    /// Returns the router to recall the lock from, if it may be idle.
     #[doc(hidden)]
     pub fn recall_id(&self) -> Option<RecallId> {
         self.recall
     }
 
-    /// Whether the value is not in the format that ringlock writes: another kind of
+    /// Returns true if the value is not in the format that ringlock writes: another kind of
     /// client holds the key.
     pub fn is_foreign(&self) -> bool {
         self.foreign
@@ -518,7 +515,7 @@ mod tests {
             assert_eq!((holder.label(), holder.recall_id()), (label, Some(id)));
             assert!(holder.may_be_idle() && !holder.is_foreign());
         }
-        // Labels that only look like one.
+        // Labels that only resemble a recall ID.
         for label in [
             "000000ab",
             "x 000000ab",

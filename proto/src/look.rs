@@ -1,18 +1,19 @@
-//! Texts as people see them.
+//! Normalizes strings that look alike.
 
-/// Whether a character takes no room, or the room of a space: copied texts contain them.
+/// Returns true for whitespace and invisible characters, which often appear in pasted text.
 pub fn is_unseen(char: char) -> bool {
     matches!(char, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2064}' | '\u{feff}')
         || char.is_whitespace()
 }
 
-/// A label without what cannot be seen around it; `None` if nothing is left.
+/// Trims whitespace and invisible characters from a label. Returns `None` if nothing remains.
 pub fn trimmed(label: Option<&str>) -> Option<String> {
     let label = label?.trim_matches(is_unseen);
     (!label.is_empty()).then(|| label.into())
 }
 
-/// The same for all texts that people take for one, if they take no notice of capitals.
+/// Normalizes `text` for comparison: removes invisible characters, converts whitespace to spaces,
+/// lowercases, and trims.
 pub fn look(text: &str) -> String {
     let seen = text.chars().filter_map(|char| match char {
         char if char.is_whitespace() => Some(' '),

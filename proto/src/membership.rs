@@ -1,5 +1,4 @@
-//! Which nodes there are, and how that changes: views, the vote on the next view,
-//! the coordinator's steps, and the start of a cluster.
+//! Cluster membership: views, Paxos on the next view, membership changes, and bootstrap.
 
 pub mod bootstrap;
 pub mod change_order;

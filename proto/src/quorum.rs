@@ -1,4 +1,4 @@
-//! Who must agree: the placement of a key and the count of its votes.
+//! The replica groups of a key, and quorum counting over them.
 
 use std::fmt;
 
@@ -9,28 +9,28 @@ use crate::node::message::FenceCounterId;
 /// Maximum number of replicas of a key.
 pub const MAX_REPLICAS: usize = 9;
 
-/// Voters of a placement: two groups while a change is in progress.
+/// The maximum number of voters in a placement, which has two groups during a membership change.
 const MAX_SEATS: usize = 2 * MAX_REPLICAS;
 
-/// The size of a majority of `n`.
+/// Returns the size of a majority of `n`.
 #[inline]
 pub const fn majority(n: usize) -> usize {
     n / 2 + 1
 }
 
-/// The fewest of `n` nodes that meet every majority: half of them, rounded up.
+/// Returns the smallest number of `n` nodes that intersects every majority: half, rounded up.
 #[inline]
 pub const fn blocking(n: usize) -> usize {
     n - majority(n) + 1
 }
 
-/// A position in one placement. Nodes are seated in this order: the old group,
-/// then those only in the new one; the owner has the first voter.
+/// A node's index within a placement. The old group comes first, starting with the key's owner,
+/// followed by the nodes that are only in the new group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Voter(u8);
 
 impl Voter {
-    /// The voter's number, from 0.
+    /// Returns the voter's number, from 0.
     #[inline]
     pub const fn get(self) -> usize {
         self.0 as usize
@@ -45,63 +45,63 @@ impl VoterSet {
     /// No voter.
     pub const NONE: Self = Self(0);
 
-    /// The owner, who has the first voter.
+    /// The set that contains only the key's owner, the first voter.
     pub const OWNER: Self = Self(1);
 
-    /// The set with `voter` in it.
+    /// Returns the set with `voter` in it.
     #[must_use]
     #[inline]
     pub const fn with(self, voter: Voter) -> Self {
         Self(self.0 | 1 << voter.0)
     }
 
-    /// The set without `voter`.
+    /// Returns the set without `voter`.
     #[must_use]
     #[inline]
     pub const fn without(self, voter: Voter) -> Self {
         Self(self.0 & !(1 << voter.0))
     }
 
-    /// The voters of both.
+    /// Returns the voters that are in either set.
     #[must_use]
     #[inline]
     pub const fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// The voters that both have.
+    /// Returns the voters that are in both sets.
     #[must_use]
     #[inline]
     pub const fn intersection(self, other: Self) -> Self {
         Self(self.0 & other.0)
     }
 
-    /// The voters of `self` that are not in `other`.
+    /// Returns the voters of `self` that are not in `other`.
     #[must_use]
     #[inline]
     pub const fn minus(self, other: Self) -> Self {
         Self(self.0 & !other.0)
     }
 
-    /// Whether `voter` is one of them.
+    /// Returns true if the set contains `voter`.
     #[inline]
     pub const fn contains(self, voter: Voter) -> bool {
         self.0 & 1 << voter.0 != 0
     }
 
-    /// The number of voters.
+    /// Returns the number of voters.
     #[inline]
     pub const fn len(self) -> usize {
         self.0.count_ones() as usize
     }
 
-    /// Whether the set is empty.
+    /// Returns true if the set is empty.
     #[inline]
     pub const fn is_empty(self) -> bool {
         self.0 == 0
     }
 
-    /// Whether a majority of `group` is in the set.
+    /// Returns true if a majority of `group` is in the set.
     #[inline]
     pub const fn has_majority_of(self, group: Self) -> bool {
         let own = self.intersection(group);
@@ -117,7 +117,7 @@ impl VoterSet {
         Some(first)
     }
 
-    /// The voters in their order.
+    /// Returns the voters in ascending order.
     #[inline]
     pub fn iter(self) -> impl Iterator<Item = Voter> {
         let mut left = self.0;
@@ -142,10 +142,10 @@ impl fmt::Debug for VoterSet {
     }
 }
 
-/// Result of a count.
+/// The result of counting votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verdict {
-    /// Open: outstanding answers decide.
+    /// The result depends on outstanding replies.
     Pending,
     /// A majority of every group.
     Won,
@@ -164,7 +164,8 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// One group: the owner, then its successors. At most [`MAX_REPLICAS`].
+    /// Creates a placement with one group of at most [`MAX_REPLICAS`] nodes: the owner, then its
+    /// successors.
     #[inline]
     pub fn stable(slot: FenceCounterId, group: &[NodeIndex]) -> Self {
         let &[owner] = group else {
@@ -179,7 +180,7 @@ impl Placement {
         }
     }
 
-    /// Two groups, old and new; equal sets are merged into one.
+    /// Creates a placement with an old and a new group. Equal groups are merged into one.
     pub fn joint(slot: FenceCounterId, old: &[NodeIndex], new: &[NodeIndex]) -> Self {
         let mut placement = Self {
             slot,
@@ -206,13 +207,13 @@ impl Placement {
         placement
     }
 
-    /// The counter slot of the key.
+    /// Returns the ID of the key's fence counter.
     #[inline]
     pub const fn slot(&self) -> FenceCounterId {
         self.slot
     }
 
-    /// The groups, old before new.
+    /// Returns the groups, old before new.
     #[inline]
     pub fn groups(&self) -> impl Iterator<Item = VoterSet> + '_ {
         self.groups
@@ -221,25 +222,25 @@ impl Placement {
             .filter(|group| !group.is_empty())
     }
 
-    /// Every voter.
+    /// Returns the voters of all groups.
     #[inline]
     pub const fn voters(&self) -> VoterSet {
         self.groups[0].union(self.groups[1])
     }
 
-    /// The node on `voter`.
+    /// Returns the node that `voter` refers to.
     #[inline]
     pub const fn node(&self, voter: Voter) -> NodeIndex {
         self.nodes[voter.get()]
     }
 
-    /// The nodes, the owner first.
+    /// Returns the nodes, the owner first.
     #[inline]
     pub fn nodes(&self) -> &[NodeIndex] {
         &self.nodes[..self.voters().len()]
     }
 
-    /// The voter of `node`.
+    /// Returns the voter for `node`, or `None` if the node is not in the placement.
     #[inline]
     pub fn voter(&self, node: NodeIndex) -> Option<Voter> {
         self.nodes()
@@ -248,7 +249,7 @@ impl Placement {
             .map(|voter| Voter(voter as u8))
     }
 
-    /// The verdict with `yes` for and `no` against.
+    /// Returns the result of the votes `yes` and `no`.
     #[inline]
     pub fn verdict(&self, yes: VoterSet, no: VoterSet) -> Verdict {
         let mut verdict = Verdict::Won;
@@ -263,13 +264,13 @@ impl Placement {
         verdict
     }
 
-    /// Whether `yes` has a majority of every group.
+    /// Returns true if `yes` has a majority of every group.
     #[inline]
     pub fn has_quorum(&self, yes: VoterSet) -> bool {
         self.verdict(yes, VoterSet::NONE) == Verdict::Won
     }
 
-    /// Whether some group cannot reach a majority without `no`.
+    /// Returns true if some group cannot reach a majority without `no`.
     #[inline]
     pub fn is_blocked_by(&self, no: VoterSet) -> bool {
         self.verdict(VoterSet::NONE, no) == Verdict::Lost

@@ -3,9 +3,8 @@
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
-/// A reading of a clock that only moves forward and also runs while the
-/// machine is suspended. On Linux it is `CLOCK_BOOTTIME`, except that it follows fast
-/// corrections of the time later.
+/// A reading of a monotonic clock that keeps running while the machine is suspended. On Linux this
+/// is `CLOCK_BOOTTIME`, with fast time corrections spread over a longer period.
 ///
 /// Nanoseconds since an origin that the clock defines; two readings compare only
 /// within one process. Arithmetic saturates.
@@ -16,19 +15,19 @@ impl Instant {
     /// Later than any other reading.
     pub const MAX: Self = Self(u64::MAX);
 
-    /// The reading that lies `nanos` nanoseconds after the clock's origin.
+    /// Creates an instant `nanos` nanoseconds after the clock's origin.
     #[inline]
     pub const fn from_nanos(nanos: u64) -> Self {
         Self(nanos)
     }
 
-    /// Nanoseconds since the clock's origin.
+    /// Returns the nanoseconds since the clock's origin.
     #[inline]
     pub const fn as_nanos(self) -> u64 {
         self.0
     }
 
-    /// Time from `earlier` to `self`, zero where `earlier` is the later one.
+    /// Returns the time from `earlier` to `self`, or zero if `earlier` is later.
     #[inline]
     pub const fn saturating_since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
@@ -58,49 +57,50 @@ fn nanos(span: Duration) -> u64 {
     u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// What the fixed part of [`drift`] allows for: the granularity of a server's
-/// expiry (1 ms) and of the caller's timer (1 ms).
+/// The fixed part of [`drift`]: 1 ms for the granularity of server expiry, and 1 ms for the
+/// caller's timer.
 const DRIFT_FLOOR: Duration = Duration::from_millis(2);
 
-/// How far two clocks may diverge over `span`: 1 % of it and 2 ms, the allowance
-/// of the Redlock text and of every client that follows it.
+/// Returns how far two clocks may diverge over `span`: 1% plus 2 ms, the customary Redlock
+/// allowance.
 #[inline]
 pub fn drift(span: Duration) -> Duration {
     span / 100 + DRIFT_FLOOR
 }
 
-/// The part of a span that a server's clock gains or loses in it, at most, while a service
-/// corrects the time. Linux corrects no clock faster than by a tenth; chrony's default is
-/// 8.3 %.
+/// The reciprocal of the maximum rate at which a time service slews a server's clock. Linux allows
+/// at most 10%, and chrony's default is 8.3%.
 pub(crate) const MOST_CORRECTED: u32 = 10;
 
-/// How long a server keeps the entries of a lease of `ttl`, by its own clock: they outlast
-/// the lease although that clock is being corrected.
+/// Returns the server-side expiry for a lease of `ttl`. The extra 10% lets the entries outlast the
+/// lease even while the server's clock is being slewed (N18).
 #[inline]
 pub fn kept_for(ttl: Duration) -> Duration {
     ttl.saturating_add(ttl / MOST_CORRECTED)
 }
 
-/// What is left of a ttl while a server keeps the entry for `kept`.
+/// Converts an entry's remaining server-side expiry to the remaining TTL, by removing the slew
+/// margin.
 #[inline]
 pub fn left_of_ttl(kept: Duration) -> Duration {
     kept - kept / (MOST_CORRECTED + 1)
 }
 
-/// How much a server's clock may gain on a client's over `span` before the entries of a lease
-/// may end ahead of it.
+/// Returns how much a server's clock may gain on a client's over `span` before entries could expire
+/// earlier than their lease.
 #[inline]
 pub fn server_drift(span: Duration) -> Duration {
     span / MOST_CORRECTED + drift(span)
 }
 
-/// The part of a span by a server's clock that has passed by every client's.
+/// Returns the minimum time that has passed on every client's clock when a server has measured
+/// `span`.
 pub fn certainly_passed(span: Duration) -> Duration {
     let uncorrected = left_of_ttl(span);
     uncorrected.saturating_sub(drift(uncorrected))
 }
 
-/// The instant up to which a lease requested at `t0` may be relied upon: the
+/// Returns the instant up to which a lease requested at `t0` may be relied upon: the
 /// server's entry, created no earlier than `t0`, outlives it even where the
 /// clocks differ by [`drift`].
 #[inline]
@@ -108,14 +108,14 @@ pub fn valid_until(t0: Instant, ttl: Duration) -> Instant {
     t0 + ttl.saturating_sub(drift(ttl))
 }
 
-/// The end of a lease whose entries were asked for with `grace` on top of its ttl, and have
-/// proved `end`. The drift that `end` allows for has its share of the grace.
+/// Returns the expiry of a lease whose entries are valid until `end` and include `grace` in their
+/// TTL. Only 99% of `grace` is subtracted, because `end` already allows for its drift.
 pub fn less_grace(end: Instant, grace: Duration) -> Instant {
     end - (grace - grace / 100)
 }
 
-/// How long to wait by the local clock to be sure that `span` has passed by every
-/// clock: the span, twice its drift, and a margin for timers.
+/// Returns how long to wait on the local clock so that `span` has passed on every clock: `span`
+/// plus twice its drift allowance, which includes a margin for timers.
 pub fn outwait(span: Duration) -> Duration {
     span.saturating_add(2 * drift(span))
 }

@@ -1,4 +1,4 @@
-//! The number that orders the holders of a key.
+//! Fencing tokens, which order the successive holders of a key.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -7,18 +7,18 @@ use std::str::FromStr;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Bits of a fence that count within one epoch.
+/// The number of low bits of a fence that hold the per-epoch counter.
 pub const COUNTER_BITS: u32 = 44;
 
-/// The first counter that is refused. Lua numbers are doubles, exact to 2^53.
+/// The exclusive upper bound of a counter. Lua numbers are doubles, which are exact up to 2^53.
 pub const COUNTER_LIMIT: u64 = 1 << COUNTER_BITS;
 
-/// The count from which on the cluster should move to its next epoch, where the counts
-/// start again. What is left lasts for weeks: a cluster that cannot vote has time.
+/// The counter value at which the cluster should move to the next epoch, which resets the counters
+/// (B16). The remaining range lasts for weeks, in case the cluster cannot vote right away.
 pub const RENEWED_AT: u64 = COUNTER_LIMIT / 4;
 
-/// The first epoch that is refused, so that a fence fits 63 bits and thus the
-/// signed 64-bit columns of databases.
+/// The exclusive upper bound of an epoch, chosen so that a fence fits in a signed 64-bit database
+/// column.
 pub const EPOCH_LIMIT: u32 = 1 << (63 - COUNTER_BITS);
 
 /// A fencing token: a number that grows with every grant of a key. The guarded resource keeps
@@ -31,37 +31,36 @@ pub const EPOCH_LIMIT: u32 = 1 << (63 - COUNTER_BITS);
 pub struct Fence(NonZeroU64);
 
 impl Fence {
-    /// Joins the two parts; `None` where one of them is beyond its limit, or both
-    /// are zero.
+    /// Creates a fence. Returns `None` if either part is out of range, or if both are zero.
     pub fn new(epoch: u32, counter: u64) -> Option<Self> {
         let is_in_bounds = epoch < EPOCH_LIMIT && counter < COUNTER_LIMIT;
         let number = NonZeroU64::new(u64::from(epoch) << COUNTER_BITS | counter);
         number.filter(|_| is_in_bounds).map(Self)
     }
 
-    /// The fence as the number to hand to the resource; below 2^63.
+    /// Returns the number to pass to the protected resource. It is below 2^63.
     pub const fn get(self) -> u64 {
         self.0.get()
     }
 
-    /// The epoch of the view that granted it.
+    /// Returns the epoch of the view under which the fence was granted.
     pub const fn epoch(self) -> u32 {
         (self.get() >> COUNTER_BITS) as u32
     }
 
-    /// The count within that epoch.
+    /// Returns the counter value within the epoch.
     pub const fn counter(self) -> u64 {
         self.get() & (COUNTER_LIMIT - 1)
     }
 }
 
-/// The most fences of one block.
+/// The maximum number of fences in a block.
 pub const MAX_BLOCK: u16 = 4096;
 
-/// The fences of one lease: consecutive numbers, handed out in ascending order to the
-/// callers of one process that hold the lease one after the other.
+/// The consecutive fences of one lease. Callers in one process that reuse the lease receive them in
+/// ascending order (I1).
 ///
-/// A lease has one fence, unless its ACQUIRE took several counts.
+/// A lease has one fence unless its ACQUIRE reserved several.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct FenceBlock {
     last: Fence,
@@ -70,13 +69,14 @@ pub struct FenceBlock {
 }
 
 impl FenceBlock {
-    /// The block of `count` fences up to `last`; `None` where there are not as many.
+    /// Creates the block of `count` fences that ends at `last`. Returns `None` if `count` is zero
+    /// or exceeds the counter of `last`.
     pub fn new(last: Fence, count: u16) -> Option<Self> {
         let spare = count.checked_sub(1)?;
         (last.counter() > spare.into()).then_some(Self { last, spare })
     }
 
-    /// The fence of the present holder.
+    /// Returns the fence of the current holder.
     pub fn current(self) -> Fence {
         // The counter is above `spare`, so that the number stays above zero and in
         // its epoch.
@@ -84,12 +84,12 @@ impl FenceBlock {
         NonZeroU64::new(number).map_or(self.last, Fence)
     }
 
-    /// The highest fence. Every later lease of the key has higher ones.
+    /// Returns the highest fence. Every later lease of the key has higher ones.
     pub fn last(self) -> Fence {
         self.last
     }
 
-    /// The block with the next holder's fence as the current one; `None` after the
+    /// Returns the block with the next holder's fence as the current one; `None` after the
     /// last.
     #[must_use]
     pub fn next(self) -> Option<Self> {
@@ -146,21 +146,21 @@ impl FromStr for Fence {
     fn from_str(text: &str) -> Result<Self, FenceError> {
         let number: u64 = text.parse().map_err(|_| FenceError)?;
         let fence = Self::try_from(number)?;
-        // One spelling: a store that compares texts must not see two.
+        // Accept only the canonical spelling, because a store may compare fences as strings.
         (fence.to_string() == text)
             .then_some(fence)
             .ok_or(FenceError)
     }
 }
 
-/// As a number.
+/// Serializes the fence as a number.
 impl Serialize for Fence {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.get().serialize(serializer)
     }
 }
 
-/// From a number.
+/// Deserializes a fence from a number.
 impl<'de> Deserialize<'de> for Fence {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let number = u64::deserialize(deserializer)?;

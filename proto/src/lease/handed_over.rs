@@ -1,4 +1,4 @@
-//! A lease as text, on its way from one process to another.
+//! Serializes a lease so that it can be handed over to another process.
 
 use std::fmt::{self, Write};
 use std::str::FromStr;
@@ -8,29 +8,29 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::lease::{Key, MAX_KEY_BYTES, Token};
 use crate::look::is_unseen;
 
-/// What every such text begins with. The number is that of its form.
+/// The prefix of a serialized lease, including the format version.
 const BEGINNING: &str = "ringlock-lease:1:";
 
-/// The longest text, in bytes: the longest key and token in hex.
+/// The maximum length of a serialized lease in bytes. Fits the longest key and token in hex.
 const MAX_TEXT: usize = 4096;
 
-/// What an adopter needs of a lease that its holder has handed over.
+/// The data that a process needs to adopt a lease that was handed over.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HandedOver {
-    /// What is locked.
+    /// The locked key.
     pub key: Key,
     /// The token whose entries are taken over.
     pub token: Token,
 }
 
-/// Why a text is no lease that was handed over.
+/// An error from parsing a serialized lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HandedOverError {
-    /// It was made by a version that writes another form.
+    /// The string has an unsupported format version.
     #[error("the text has a form that this version of ringlock does not read: upgrade it")]
     Form,
-    /// It is something else, or not all of it arrived.
+    /// The string is not a serialized lease, or is incomplete.
     #[error(
         "the text is no lease that was handed over, or a part of it is missing: pass on all that Guard::hand_over returned"
     )]
@@ -50,7 +50,7 @@ impl FromStr for HandedOver {
 
     fn from_str(text: &str) -> Result<Self, HandedOverError> {
         use HandedOverError::{Form, Malformed};
-        // A file or a pipe adds a line end.
+        // Files and pipes often add a trailing newline.
         let text = text.trim_matches(is_unseen);
         let Some(rest) = text.strip_prefix(BEGINNING) else {
             let is_ours = text.starts_with("ringlock-lease:");
@@ -68,7 +68,7 @@ impl FromStr for HandedOver {
     }
 }
 
-/// Detects a text of which a part is missing.
+/// Returns the checksum that detects a truncated string.
 fn check(content: &str) -> u64 {
     xxh3_64(content.as_bytes())
 }

@@ -1,5 +1,5 @@
-//! What a holder says about itself: a label, and a note for this lock. Both are one
-//! string, so that a lock without a note needs no room for one.
+//! A holder's label and per-lock note. They share one string, so a lock without a note uses no
+//! space for it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,18 +15,17 @@ pub const MAX_NOTE_BYTES: usize = 512;
 /// The longest label as displayed, in bytes: every byte of it may be escaped.
 const MAX_SHOWN_LABEL: usize = 8 * MAX_LABEL_BYTES;
 
-/// The same for a note. Of one that is mostly escaped, the end is cut off.
+/// The longest note as displayed, in bytes. A note with many escapes is truncated.
 const MAX_SHOWN_NOTE: usize = 2 * MAX_NOTE_BYTES;
 
-/// Stands between label and note, neither of which has control characters.
+/// Separates the label from the note. Neither contains control characters.
 const NOTE_MARK: char = '\n';
 
 /// A label, or a label and a note.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct HolderText(Option<Arc<str>>);
 
-/// The text of a token with this label and this note: see
-/// [`Token::new`](crate::lease::Token::new).
+/// Joins a label and a note into the text for [`Token::new`](crate::lease::Token::new).
 pub fn with_note(label: Option<&str>, note: &str) -> Option<Arc<str>> {
     let label = label.unwrap_or_default();
     match note {
@@ -36,7 +35,7 @@ pub fn with_note(label: Option<&str>, note: &str) -> Option<Arc<str>> {
 }
 
 impl HolderText {
-    /// What exceeds [`MAX_LABEL_BYTES`] and [`MAX_NOTE_BYTES`] is cut off.
+    /// Creates the text, truncated to [`MAX_LABEL_BYTES`] and [`MAX_NOTE_BYTES`].
     #[inline]
     pub(crate) fn new(text: Option<Arc<str>>) -> Self {
         let text = text.filter(|text| !text.is_empty());
@@ -46,7 +45,7 @@ impl HolderText {
         }
     }
 
-    /// The text that was stored, in a form that is safe to display.
+    /// Parses stored text and escapes it for display.
     pub(crate) fn of_stored(stored: &[u8]) -> Self {
         let mut parts = stored.splitn(2, |&byte| byte == NOTE_MARK as u8);
         let mut part = |most: usize, most_shown| {
@@ -60,7 +59,7 @@ impl HolderText {
         ))
     }
 
-    /// The whole text, as it is stored.
+    /// Returns the whole text, as it is stored.
     #[inline]
     pub(crate) fn get(&self) -> Option<&str> {
         self.0.as_deref()
@@ -84,14 +83,14 @@ impl HolderText {
     }
 }
 
-/// Cuts label and note to their lengths.
+/// Truncates the label and the note to their maximum lengths.
 fn cut(text: Arc<str>) -> Option<Arc<str>> {
     let (label, note) = text.split_once(NOTE_MARK).unwrap_or((&text, ""));
     if label.len() <= MAX_LABEL_BYTES && note.len() <= MAX_NOTE_BYTES {
         return Some(text);
     }
-    // A cut inside a character leaves nothing, which is safe: the caller that gives a text
-    // cuts it itself.
+    // A part is dropped if its limit falls inside a character. This is only a fallback, because
+    // callers truncate their own text.
     let part = |part: &str, most: usize| match part.len() <= most {
         true => Some(part.to_owned()),
         false => part.get(..most).map(Into::into),

@@ -1,13 +1,13 @@
 //! Keys that need no allocation.
 
-/// The longest one: with its length it fills four words.
+/// The maximum length of an inline key. With the length byte, it fills four 64-bit words.
 const MAX_LEN: usize = 31;
 
-/// The bytes of a short key; those behind its end are zero.
+/// A short key, padded with zeros.
 ///
-/// The length comes last, and has values to spare that tell other kinds of keys apart. So
-/// the bytes begin at a word: a key is copied and compared as words are, several times in
-/// each acquire.
+/// The length comes last, and its unused values provide the niche for the enclosing enum's
+/// discriminant. The bytes are thus word-aligned, which speeds up the several copies and
+/// comparisons in each acquire.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(C)]
 pub(super) struct InlineKey {
@@ -36,7 +36,7 @@ impl Len {
 }
 
 impl InlineKey {
-    /// `None`: the key is too long, or empty.
+    /// Creates an inline key. Returns `None` if `key` is empty or too long.
     #[inline]
     pub(super) fn new(key: &[u8]) -> Option<Self> {
         let len = *Len::ALL.get(key.len().checked_sub(1)?)?;

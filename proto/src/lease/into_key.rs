@@ -1,16 +1,16 @@
-//! What names a thing to lock.
+//! Conversions to lock keys.
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
 use crate::lease::{Key, KeyError};
 
-/// What an acquire takes as its key: text, bytes, a [`Key`], or an integer, which
-/// is the key of its decimal digits. [`Key::display`] makes a key of anything else
-/// that can be displayed.
+/// A value that can be used as a lock key: a string, bytes, a [`Key`], or an integer, which is
+/// converted to its decimal digits. Use [`Key::display`] for any other type that implements
+/// `Display`.
 ///
-/// With the feature `uuid` it also takes a UUID. Its key is the 16 bytes, with and
-/// without `&`; `Key::display(id)` is the key of its text.
+/// With the `uuid` feature, a UUID is accepted too. Its key is its 16 bytes, whether it is passed
+/// by value or by reference. Use `Key::display(id)` to lock its text form instead.
 ///
 /// ```
 /// # use ringlock_proto::lease::{IntoKey, Key};
@@ -25,7 +25,7 @@ use crate::lease::{Key, KeyError};
     note = "of a borrowed integer, take a copy: `ids.iter().copied()`"
 )]
 pub trait IntoKey {
-    /// The key, or why it cannot be one.
+    /// Converts the value to a key.
     ///
     /// # Errors
     /// The errors of [`Key::new`].
@@ -33,7 +33,8 @@ pub trait IntoKey {
 }
 
 impl IntoKey for Key {
-    /// Of a permit, it is the key of the same bytes: permits are taken as such.
+    /// Converts a permit's key to an ordinary key with the same bytes, so that permits can be
+    /// acquired only through their semaphore. Other keys are unchanged.
     fn into_key(self) -> Result<Key, KeyError> {
         match self.as_permit() {
             None => Ok(self),
@@ -90,7 +91,7 @@ of_digits!(
     u8, u16, u32, u64, u128, usize, i8, i16, i32, i64, i128, isize
 );
 
-/// `&Uuid` is a key by its bytes already: both must name the same lock.
+/// Uses the UUID's bytes, so that `Uuid` and `&Uuid` name the same lock.
 #[cfg(feature = "uuid")]
 impl IntoKey for uuid::Uuid {
     fn into_key(self) -> Result<Key, KeyError> {

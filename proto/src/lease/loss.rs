@@ -1,31 +1,30 @@
-//! Why a lease is over.
+//! The reasons why a lease ends.
 
 use std::fmt;
 
 use serde::Serialize;
 
-/// Why a lease is over.
+/// The reason why a lease ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Loss {
-    /// Its validity ran out before it was extended.
+    /// The lease expired before it was extended.
     Expired,
     /// Another holder has the key.
     TakenOver,
-    /// Its entries are gone from so many nodes that others may have held the
-    /// key: they were released by force or deleted by hand, or a server's clock
-    /// was stepped.
+    /// The lease's entries are missing on so many nodes that another client may have held the key.
+    /// They were force-released, deleted, flushed or evicted, or a server's clock jumped.
     Gone,
-    /// It was held for `max_hold`.
+    /// The lease was held for `max_hold`.
     MaxHold,
-    /// It was released.
+    /// The lease was released.
     Released,
-    /// It was handed over, for another process to adopt.
+    /// The lease was handed over for another process to adopt.
     HandedOver,
-    /// It is the lease of the process that this one was forked from.
+    /// The lease belongs to the parent of this forked process.
     Forked,
-    /// It was still held when the timeout of a graceful shutdown ran out.
+    /// The lease was still held when a graceful shutdown timed out.
     Shutdown,
 }
 

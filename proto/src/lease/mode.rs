@@ -2,29 +2,27 @@
 
 use crate::lease::Ttl;
 
-/// How a lease shares its key with others. A token has it, so that every request of a
-/// lease states it.
+/// The lock mode of a lease. It is part of the token, so every request carries it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mode {
     /// No other lease of the key is valid at the same time.
     #[default]
     Exclusive,
-    /// The same, asked for by a caller that has met readers and waits for their end:
-    /// where it meets them again, no further reader is admitted for so long. Such an
-    /// attempt renews what an earlier one has left.
+    /// Exclusive, requested by a writer that is waiting for readers. If readers still hold the key,
+    /// the node admits no new reader for this long. Later attempts renew the intent (W2).
     Intent(Ttl),
     /// Other shared leases of the key may be valid at the same time.
     Shared,
 }
 
 impl Mode {
-    /// Whether the lease is one of readers.
+    /// Returns true for a shared (read) lease.
     #[inline]
     pub fn is_shared(self) -> bool {
         self == Self::Shared
     }
 
-    /// Bits of a hash that tell the modes of one token apart.
+    /// Returns the bits that distinguish the modes in a token's hash.
     #[inline]
     pub(super) fn mark(self) -> u128 {
         match self {

@@ -1,13 +1,13 @@
 //! Permits: the numbered locks of one semaphore.
 //!
-//! The permits of the semaphore K are K#0, K#1 and so on. Each is an exclusive lock
-//! like any other. What K routes, routes them all.
+//! The permits of the semaphore K are K#0, K#1 and so on. Each is an ordinary exclusive lock, and
+//! all are placed on the replicas of K (O11).
 
 use std::sync::Arc;
 
 use super::{Key, KeyBytes};
 
-/// The most permits of one semaphore: a node that grants one looks at all of them.
+/// The maximum number of permits per semaphore. A node may scan all of them to grant one.
 pub const MAX_PERMITS: u16 = 1024;
 
 /// Separates the key of a semaphore from the number of a permit.
@@ -16,19 +16,19 @@ const MARK: u8 = b'#';
 /// Which permit of a semaphore a key names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Permit {
-    /// The one of this number, from 0.
+    /// The permit with this zero-based number.
     Number(u16),
-    /// Those that the node chooses.
+    /// Any permits, chosen by the node.
     Any,
 }
 
-/// The name of a permit.
+/// The key of a permit.
 ///
-/// It is a kind of its own: a key of a caller may have the same bytes, and up to
-/// [`MAX_KEY_BYTES`](super::MAX_KEY_BYTES) of any value, so that no spelling is free
-/// for permits. Nodes store the two kinds under different prefixes.
+/// This is a separate kind of key because a caller's key can be any bytes up to
+/// [`MAX_KEY_BYTES`](super::MAX_KEY_BYTES), which leaves no names to reserve for permits. Nodes
+/// store the two kinds under different prefixes.
 pub(super) struct PermitKey {
-    /// The semaphore's key, the mark, and the number.
+    /// The semaphore's key, `#`, and the permit number.
     pub(super) name: Vec<u8>,
     /// The length of the semaphore's key.
     route: usize,
@@ -37,8 +37,7 @@ pub(super) struct PermitKey {
 
 #[doc(hidden)]
 impl Key {
-    /// The key of a permit of this semaphore; of the same semaphore, if this is the key
-    /// of a permit itself.
+    /// Returns the key of a permit of this semaphore. If `self` is a permit, its semaphore is used.
     #[must_use]
     pub fn permit(&self, permit: Permit) -> Self {
         let mut name = self.permit_prefix();
@@ -53,23 +52,23 @@ impl Key {
         })))
     }
 
-    /// What the names of the permits of this semaphore begin with; the number follows.
+    /// Returns the part of this semaphore's permit names that precedes the number.
     pub fn permit_prefix(&self) -> Vec<u8> {
         [self.route(), &[MARK]].concat()
     }
 
-    /// Reads the key of a numbered permit from its name; `None`: it is the name of none.
+    /// Parses the name of a numbered permit. Returns `None` if `name` is not one.
     pub fn of_permit(name: &[u8]) -> Option<Self> {
         let mark = name.iter().rposition(|&byte| byte == MARK)?;
         let number: u16 = std::str::from_utf8(&name[mark + 1..]).ok()?.parse().ok()?;
         let key = Self::new(&name[..mark]).ok()?;
         let key = key.permit(Permit::Number(number));
-        // One spelling: no sign, no leading zero.
+        // Accept only the canonical spelling, without a sign or leading zeros.
         (number < MAX_PERMITS && key.as_bytes() == name).then_some(key)
     }
 
-    /// The bytes that the ring places the key by, and that overrides go by: those of the
-    /// semaphore, for a permit.
+    /// Returns the bytes used for ring placement and prefix overrides. For a permit, these are the
+    /// semaphore's key.
     #[inline]
     pub fn route(&self) -> &[u8] {
         match &self.0 {
@@ -78,7 +77,7 @@ impl Key {
         }
     }
 
-    /// Which permit of a semaphore it names, if any.
+    /// Returns the permit that this key names, if any.
     #[inline]
     pub fn as_permit(&self) -> Option<Permit> {
         match &self.0 {

@@ -4,7 +4,7 @@ use redis::{FromRedisValue, ParsingError, RedisWrite, ToRedisArgs, ToSingleRedis
 
 use super::{Fence, Key};
 
-/// As its decimal digits.
+/// Writes the fence in decimal.
 impl ToRedisArgs for Fence {
     fn write_redis_args<W: ?Sized + RedisWrite>(&self, out: &mut W) {
         self.get().write_redis_args(out);
@@ -13,7 +13,7 @@ impl ToRedisArgs for Fence {
 
 impl ToSingleRedisArg for Fence {}
 
-/// From a number, or its decimal digits.
+/// Reads a fence from an integer or a decimal string.
 impl FromRedisValue for Fence {
     fn from_redis_value(value: Value) -> Result<Self, ParsingError> {
         let number = u64::from_redis_value(value)?;
@@ -21,7 +21,7 @@ impl FromRedisValue for Fence {
     }
 }
 
-/// As its bytes.
+/// Writes the key's bytes.
 impl ToRedisArgs for Key {
     fn write_redis_args<W: ?Sized + RedisWrite>(&self, out: &mut W) {
         out.write_arg(self.as_bytes());

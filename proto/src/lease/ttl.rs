@@ -1,15 +1,15 @@
-//! How long a lease lasts, and the entries that servers keep for it.
+//! The time to live (TTL) of a lease and its entries.
 
 use std::time::Duration;
 
 use crate::time::{Instant, MOST_CORRECTED, drift};
 
-/// Minimum that must remain of a ttl after drift is subtracted: with less, a
-/// lease would be over before its caller could use it.
+/// The minimum validity after subtracting clock drift. A shorter lease would expire before its
+/// caller could use it.
 const LEAST_VALIDITY: Duration = Duration::from_millis(10);
 
-/// How long an entry lives on the server without being extended, in whole
-/// milliseconds: at least its own drift and 10 ms.
+/// The time to live of an entry, in whole milliseconds. It must cover its drift allowance plus 10
+/// ms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ttl {
     millis: u32,
@@ -20,22 +20,22 @@ pub struct Ttl {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TtlError {
-    /// Too little would remain of it after drift.
+    /// Too little of the TTL would remain after subtracting clock drift.
     #[error(
         "a ttl of {ttl:?} is too short: drift alone takes {drift:?} of it and 10ms must remain; give at least 13ms"
     )]
     TooShort {
-        /// The ttl that was refused.
+        /// The TTL that was refused.
         ttl: Duration,
-        /// The clock drift allowed for over that ttl.
+        /// The clock drift allowed for over that TTL.
         drift: Duration,
     },
-    /// Above the time that the cluster waits at a change.
+    /// The TTL exceeds `max_ttl`, the time that a membership change waits for leases to expire.
     #[error(
         "a ttl of {ttl:?} is above max_ttl = {max:?}: shorten it and extend the lease, or raise max_ttl for the whole cluster"
     )]
     TooLong {
-        /// The ttl that was refused.
+        /// The TTL that was refused.
         ttl: Duration,
         /// The cluster's max_ttl.
         max: Duration,
@@ -43,8 +43,8 @@ pub enum TtlError {
 }
 
 impl Ttl {
-    /// What [`valid_until`](crate::time::valid_until) returns for it, by one product: a lease
-    /// that changes hands without a request needs little more.
+    /// Returns the same result as [`valid_until`](crate::time::valid_until) with a single
+    /// multiplication. This matters when a lease is reused locally, which does little other work.
     #[inline]
     pub fn valid_until(self, t0: Instant) -> Instant {
         let millis = u64::from(self.millis);
@@ -71,7 +71,7 @@ impl Ttl {
         }
     }
 
-    /// The ttl, capped at `max` where the cluster's limit has become shorter.
+    /// Returns the TTL, capped at `max` where the cluster's limit has become shorter.
     #[must_use]
     pub fn at_most(self, max: Duration) -> Self {
         let max = u32::try_from(max.as_millis()).unwrap_or(u32::MAX);
@@ -81,8 +81,8 @@ impl Ttl {
         }
     }
 
-    /// The same for an entry that outlasts its lease by far: a server need not keep it for
-    /// longer by its own clock, whatever corrects that clock.
+    /// Marks the TTL as already much longer than its lease, so that no margin for server clock
+    /// corrections is added (N18).
     #[must_use]
     pub const fn outlasting(self) -> Self {
         Self {
@@ -91,8 +91,8 @@ impl Ttl {
         }
     }
 
-    /// How many milliseconds a server keeps the entry by its own clock, which may be
-    /// corrected meanwhile.
+    /// Returns the expiry to set on the server in milliseconds, including any margin for clock
+    /// corrections (N18).
     #[inline]
     pub fn kept_millis(self) -> u64 {
         let corrected = match self.outlasts {
@@ -102,12 +102,12 @@ impl Ttl {
         u64::from(self.millis) + u64::from(corrected)
     }
 
-    /// The ttl in milliseconds.
+    /// Returns the TTL in milliseconds.
     pub const fn as_millis(self) -> u32 {
         self.millis
     }
 
-    /// The ttl as a span of time.
+    /// Returns the TTL as a `Duration`.
     pub const fn get(self) -> Duration {
         Duration::from_millis(self.millis as u64)
     }

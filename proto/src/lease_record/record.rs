@@ -365,7 +365,7 @@ mod tests {
         record
     }
 
-    /// The names of the nodes that may have entries.
+    /// Returns the names of the nodes that may have entries.
     fn entries(record: &Record, now: Instant) -> Vec<String> {
         let names = record.entries(now);
         let mut names: Vec<String> = names

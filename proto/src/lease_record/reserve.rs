@@ -103,7 +103,7 @@ mod tests {
             let end = reserve.end_of_grant(t0, ttl, valid_until(t0, entries.get()));
             let exact = valid_until(t0, ttl.get());
             assert!(end <= exact && end + second > exact, "{at_least} {grace}");
-            // The longest ttl has shrunk: the grace stays, and the lease is shorter.
+            // The longest TTL has shrunk: the grace stays, and the lease is shorter.
             let max = entries.get() - second;
             let entries = reserve.first_ttl(ttl, max);
             assert_eq!(entries.get(), max);

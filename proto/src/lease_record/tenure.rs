@@ -339,7 +339,7 @@ impl<V: InView + Clone> Tenure<V> {
         is_new.then(|| on_grid(now, CONFIRMATION_DELAY))
     }
 
-    /// Returns the ttl of the confirmation that is due at `now`, if one is still needed. It is
+    /// Returns the TTL of the confirmation that is due at `now`, if one is still needed. It is
     /// the time that the lease has left, so the extend does not move `valid_until`.
     pub fn take_confirmation(&mut self, now: Instant) -> Option<Ttl> {
         self.awaits_confirmation = false;

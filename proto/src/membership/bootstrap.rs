@@ -1,5 +1,5 @@
-//! Giving a cluster a view without a vote: at its first start, after most members lost their
-//! data, and by `force` (PROTOCOL §7).
+//! Installs a view without Paxos: at a cluster's first start, after a majority of the members lost
+//! their data, or through `force` (PROTOCOL §7).
 //!
 //! The procedure has three steps:
 //!
@@ -7,9 +7,9 @@
 //! 2. Wait until every server has granted nothing for as long as any earlier lease can last.
 //! 3. Send a view that lists the nonces of step 1.
 //!
-//! All progress is stored on the servers: each knows since when it is quarantined, its
-//! nonce carries the [`Requirements`], and it stores the latest known view. Any process can
-//! therefore continue after another one has exited, and the strictest requirements apply whichever process finishes.
+//! All progress is stored on the servers: the start of each quarantine, the [`Requirements`] in
+//! each nonce, and the latest known view. Any process can therefore continue after another one
+//! exits, and the strictest requirements apply no matter which process finishes.
 //!
 //! The process whose nonce is on the first server is the *leader*; the others follow, and take
 //! over when the leader is late or knows less. Leadership only avoids wasted work. At most one
@@ -79,7 +79,7 @@ pub struct Bootstrap {
     /// The goal's requirements merged with every record seen so far. A server that loses its
     /// record does not lower them.
     merged: Requirements,
-    /// In the same order in every process.
+    /// The servers, in the same order in every process.
     servers: Vec<Server>,
     /// How late a leader may be before this process takes over.
     takeover_delay: Duration,
@@ -89,7 +89,7 @@ pub struct Bootstrap {
     is_outdated: bool,
     /// Whether the goal's view has been replaced by [a later one](Self::learn).
     has_later_view: bool,
-    /// The epoch by the calendar, or the servers whose clocks disagree about it.
+    /// The time-derived epoch, and the servers whose clocks disagree about it.
     calendar: (u32, Vec<usize>),
     /// The ballot with which surviving members are asked what they have accepted.
     ballot: Ballot,
@@ -102,11 +102,14 @@ pub struct Bootstrap {
 }
 
 impl Bootstrap {
-    /// Begins a bootstrap of `servers`: node names with the statuses that led to `goal`. The
-    /// servers must include every node of the goal's topology, and after a joint view those of
-    /// both its topologies: a late ADOPT could otherwise complete the change (T6).
+    /// Creates a bootstrap of `servers`, given as node names with the statuses that led to `goal`.
     ///
-    /// `takeover_delay` should differ between processes, by a factor of up to two, and `proposer` must be unique.
+    /// The servers must include every node of the goal's topology. After a joint view, they must
+    /// include both of its topologies, because a late ADOPT could otherwise complete the change
+    /// (T6).
+    ///
+    /// `takeover_delay` should differ between processes by a factor of up to two, and `proposer`
+    /// must be unique.
     pub fn new(
         goal: Goal,
         servers: impl IntoIterator<Item = (String, NodeStatus)>,
@@ -258,7 +261,7 @@ impl Bootstrap {
         }
     }
 
-    /// Returns the next step. `fresh` returns a text that was never used before.
+    /// Returns the next step. `fresh` must return a string that has never been used.
     ///
     /// # Errors
     /// [`TopologyError`]: the topology is invalid, or the epochs are exhausted.
@@ -320,8 +323,8 @@ impl Bootstrap {
         known.members().next().map(|member| member.name.as_str())
     }
 
-    /// Returns the requests by which the servers that `view` leaves out refer clients to it, as
-    /// retired nodes do (P10). Send them once its members serve it.
+    /// Returns ADOPT requests for the servers that are not members of `view`, so that they redirect
+    /// clients as retired nodes do (P10). Send the requests once the members serve the view.
     pub fn referrals(&self, view: &View) -> Vec<(usize, Request)> {
         let servers = self.servers.iter().enumerate();
         let left_out = servers.filter(|(_, server)| view.index_of(&server.name).is_none());
@@ -352,7 +355,8 @@ impl Bootstrap {
         })
     }
 
-    /// Returns true if nothing was locked before, on the operator's word.
+    /// Returns true if the wait is skipped because the operator asserts that nothing was ever
+    /// locked.
     pub fn is_waived(&self) -> bool {
         self.is_first() && self.goal.is_unused
     }
@@ -403,7 +407,8 @@ impl Bootstrap {
             let server = self.servers.iter().position(has_record).unwrap_or(0);
             return wait.or(Some(Step::Stop(StopReason::LargerCluster(server))));
         }
-        // T4: only the calendar keeps the fences above those of a forgotten cluster.
+        // T4: only the time-derived epoch keeps fences above those of a cluster that left no
+        // record.
         let (_, wrong_clocks) = &self.calendar;
         if self.is_first() && !is_waived && !wrong_clocks.is_empty() {
             if self.needs_history() {

@@ -104,8 +104,10 @@ fn interim(from: &Topology, to: &Topology, other_logins: &[String]) -> Topology 
     with_compatible_labels(file.canonical(), from, to)
 }
 
-/// A prefix sorts before the longer ones that inherit from it. An entry that has no effect is
-/// listed only if the old file has it too, which saves an edit.
+/// Adds overrides with the lower replica count of both topologies.
+///
+/// Sorted order handles each prefix before the longer ones that inherit from it. A redundant entry
+/// is listed only if the old file has it too, which saves an edit.
 fn add_lower_overrides(file: &mut Topology, from: &Topology, to: &Topology) {
     let both = from.overrides.iter().chain(&to.overrides);
     for prefix in both.map(|it| &it.prefix).collect::<BTreeSet<_>>() {

@@ -1,4 +1,4 @@
-//! A cluster's name, and the key prefix that a topology records behind it.
+//! A cluster's name, and the key prefix that a topology stores after the name.
 
 use std::ops::Range;
 
@@ -14,10 +14,11 @@ const LONGEST_PREFIX: usize = 256;
 
 #[doc(hidden)]
 impl Topology {
-    /// The prefix of the keys' names on the servers, as the cluster's first router
-    /// had it; two routers with different prefixes do not exclude each other. It is
-    /// escaped, and a long one ends in its digest. `None`: an earlier version of
-    /// ringlock did not record it.
+    /// Returns the Redis key prefix that the cluster's first router used. Routers with different
+    /// prefixes do not exclude each other.
+    ///
+    /// The prefix is escaped, and a long one is truncated and ends in its digest. Returns `None` if
+    /// the cluster was created by an earlier version that did not record the prefix.
     pub fn key_prefix(&self) -> Option<&str> {
         self.cluster
             .split_once(PREFIX_MARK)
@@ -63,7 +64,7 @@ impl Topology {
         self.name_offset()..self.cluster.find(PREFIX_MARK).unwrap_or(self.cluster.len())
     }
 
-    /// Whether both use the same key names on the servers, as far as recorded.
+    /// Returns true unless both topologies record a key prefix and the prefixes differ.
     pub(super) fn shares_key_prefix(&self, other: &Self) -> bool {
         match (self.key_prefix(), other.key_prefix()) {
             (Some(own), Some(others)) => own == others,

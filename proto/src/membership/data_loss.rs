@@ -18,8 +18,8 @@ pub enum OnDataLoss {
 }
 
 impl OnDataLoss {
-    /// Returns true if a process with this setting may use a cluster with the `served` one (A3). A process
-    /// that would continue loses nothing in a cluster that waits.
+    /// Returns true if a process with this setting may use a cluster with the `served` one (A3). A
+    /// process that would continue loses nothing in a cluster that waits.
     pub fn accepts(self, served: Self) -> bool {
         self == Self::Continue || served == Self::Wait
     }

@@ -86,7 +86,7 @@ pub fn supersedes(current: &View, earlier: &View) -> bool {
     })
 }
 
-/// What a process has seen that speaks for the alias of a node.
+/// The evidence that a process has for trusting a node's alias.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AliasEvidence {
     /// Nothing.

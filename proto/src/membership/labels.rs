@@ -1,15 +1,15 @@
-//! Names and labels of nodes as people see them.
+//! Rejects node names, zones and hosts that are easily confused.
 //!
-//! Two hosts that only look alike are one machine to whoever wrote them, and two to the
-//! ring: replicas of a key would share it. What is in force stays as it is, because all
-//! routers place keys by the same bytes.
+//! If two host labels only look alike, the operator means one machine but the ring sees two, and
+//! may place two replicas of a key on it. Labels that the cluster already uses are left unchanged,
+//! because all routers must place keys by the same bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::look::{look, trimmed};
 use crate::membership::topology::{Layout, Node, Topology, TopologyError};
 
-/// A kind of text, and how a node has it.
+/// The name of a label, and a function that reads the label from a node.
 type Kind = (&'static str, fn(&Node) -> Option<&str>);
 
 const KINDS: [Kind; 3] = [
@@ -20,17 +20,17 @@ const KINDS: [Kind; 3] = [
 
 #[doc(hidden)]
 impl Topology {
-    /// Whether a new cluster can have this topology.
+    /// Checks that this topology is valid for a new cluster.
     ///
     /// # Errors
-    /// [`TopologyError`]: the first contradiction.
+    /// Returns the first [`TopologyError`] found.
     pub fn check_new(&self) -> Result<(), TopologyError> {
         self.check_labels(None)?;
         Layout::new(self.clone()).map(drop)
     }
 
-    /// Refuses names with spaces around them, and names, zones or hosts that look alike.
-    /// What `served` has already is accepted.
+    /// Rejects names with surrounding whitespace, and names, zones or hosts that look alike. Values
+    /// that `served` already has are accepted.
     ///
     /// # Errors
     /// [`TopologyError::Blank`], [`TopologyError::Lookalikes`].

@@ -9,8 +9,8 @@ use crate::membership::data_loss::OnDataLoss;
 use crate::membership::topology::Topology;
 use crate::membership::view::View;
 
-/// Returns true unless every topology of `view` continues. The waits last through a change of
-/// the setting, because an abort may restore the old one.
+/// Returns true if any topology of `view` has `on_data_loss = "wait"`. The waits still apply while
+/// the setting is being changed, because an abort may restore the old value.
 pub fn waits_after_loss(view: &View) -> bool {
     let mut topologies = std::iter::once(view.topology()).chain(view.next());
     topologies.any(|topology| topology.on_data_loss() == OnDataLoss::Wait)
@@ -22,7 +22,8 @@ pub fn exclusion_wait(view: &View) -> Duration {
     wait_of(view, view.longest_ttl() + view.longest_view_lease())
 }
 
-/// Returns how long a lock can last that a server of `view` may have lost.
+/// Returns the maximum lifetime of a lock that a server of `view` may have lost, or zero if the
+/// cluster does not wait after a data loss.
 pub fn expiry_wait(view: &View) -> Duration {
     wait_of(view, view.longest_ttl())
 }

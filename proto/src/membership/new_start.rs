@@ -1,9 +1,9 @@
-//! When a cluster needs a [bootstrap](crate::membership::bootstrap), and at which epoch it may
-//! start.
+//! Decides when a cluster needs a [bootstrap](crate::membership::bootstrap), and at which epoch it
+//! may start.
 //!
-//! Only a majority that kept its data can vote lost members back in. Protected resources
-//! remember earlier fences, so a view that no vote decides is above every known epoch, and at
-//! least at the [calendar's](calendar_epoch).
+//! Readmitting members through Paxos requires a majority that kept its data. Protected resources
+//! remember earlier fences, so a bootstrapped view needs an epoch above every known one, and at
+//! least the [time-derived epoch](calendar_epoch) (T4).
 
 use std::fmt;
 use std::time::Duration;
@@ -14,42 +14,41 @@ use crate::membership::view::View;
 use crate::node::message::{NodeState, NodeStatus, Nonce};
 use crate::quorum::majority;
 
-/// How far above every known epoch a new start begins: above those that lost members may
-/// have decided unseen. It is small, so that the calendar soon catches up.
+/// The number of epochs that a bootstrap adds to the highest known epoch, to cover views that lost
+/// members may have decided unobserved. It is small so that the time-derived epoch soon catches up.
 pub const START_LEAP: u32 = 16;
 
-/// The time from the beginning of 1970 to that of 2020.
+/// The start of 2020 as Unix time.
 const CALENDAR_BEGIN: Duration = Duration::from_secs((50 * 365 + 12) * 86_400);
 
-/// The least epoch of a start at this time since the beginning of 1970: the hours since that
-/// of 2020.
+/// Returns the minimum epoch for a bootstrap at the Unix time `time`: the number of hours since the
+/// start of 2020.
 ///
-/// A start that nobody remembers an earlier one at is above it nevertheless, if it is in a
-/// later hour. The hours last until 2079.
+/// A cluster that is recreated in a later hour thus starts at a higher epoch than before, even if
+/// no record of the earlier cluster remains. The result is capped at seven eighths of the epoch
+/// range, which is reached in 2072.
 pub fn calendar_epoch(time: Duration) -> u32 {
     let hours = time.saturating_sub(CALENDAR_BEGIN).as_secs() / 3600;
-    // Epochs above it remain for changes.
+    // The top eighth of the range is reserved for membership changes.
     hours.min(u64::from(EPOCH_LIMIT / 8 * 7)) as u32
 }
 
-/// Whether the members of a view can still decide which view follows, and what
-/// happens to the cluster where they cannot.
+/// Whether a view's members can still decide the next view, and how the cluster recovers if not.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum VoteOutlook {
-    /// As far as is known, so few have lost their data that the others can vote
-    /// them in again.
+    /// As far as is known, a majority has kept its data and can readmit the other members.
     Votes,
-    /// Most have lost their data, and every member answers: the cluster can be
-    /// started again. That rolls back a change in progress.
+    /// No majority has kept its data, and every member replies, so the cluster can be bootstrapped.
+    /// This rolls back any change in progress.
     StartsAnew,
-    /// Most have lost their data, and these members do not answer.
+    /// No majority has kept its data, and the bootstrap must wait for these unresponsive members.
     Awaits(Vec<String>),
-    /// Most have lost their data, and the cluster may continue elsewhere: an
-    /// operator must decide.
+    /// No majority has kept its data, and the cluster may be running elsewhere. An operator must
+    /// decide.
     NeedsForce(RestartObstacle),
 }
 
-/// Why a cluster is not started again without an operator.
+/// The reason why a cluster cannot be bootstrapped automatically.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum RestartObstacle {
     /// This member serves a view under another nonce than the listed one.
@@ -69,7 +68,7 @@ impl fmt::Display for RestartObstacle {
     }
 }
 
-/// The prospect of a cluster with `view`; `status` gives the state of its members.
+/// Returns how the cluster of `view` can recover. `status` returns a member's status by name.
 pub fn vote_outlook<'s>(
     view: &View,
     status: impl Fn(&str) -> Option<&'s NodeStatus>,
@@ -88,8 +87,8 @@ pub fn vote_outlook<'s>(
         return VoteOutlook::Votes;
     }
     let names = || view.members().map(|node| node.name.as_str());
-    // Where no member of the view is left, an older view still served is an old
-    // backup; where some are left, it may be another cluster.
+    // T6: if every acceptor is lost, a server with an older view was restored from a backup. If
+    // some remain, that server may belong to another cluster.
     let is_any_left = view
         .deciders()
         .any(|node| !is_lost(&view.member(node).name, view.nonce(node)));
@@ -152,11 +151,13 @@ mod tests {
         }
     }
 
-    /// The meaning of each letter, for each node by position: `s`erves, serves an
-    /// `o`lder view, is `h`eld in quarantine under the nonce that is listed or
-    /// under an`x`other, is `w`iped, has `r`estarted with its data, serves
-    /// under another nonce a later view (`f`) or an ear`l`ier one, `-` does not
-    /// answer.
+    /// Builds the statuses from one letter per node:
+    ///
+    /// - `s`, `o`: serves the view, or an older one
+    /// - `h`, `x`: quarantined under the listed nonce, or another one
+    /// - `w`, `r`: wiped, or restarted with its data
+    /// - `f`, `l`: serves a later view, or an earlier one, under another nonce
+    /// - `-`: does not reply
     fn seen(view: &View, requests: &str) -> BTreeMap<String, NodeStatus> {
         let one = |(node, request): (&crate::membership::topology::Node, char)| {
             let listed = format!("nonce of {}", node.name);
@@ -202,7 +203,7 @@ mod tests {
             (&one, "f", foreign("a")),
             (&three, "sss", VoteOutlook::Votes),
             (&three, "wss", VoteOutlook::Votes),
-            // A node that the others can help can vote.
+            // A node that only needs an ADOPT can still vote.
             (&three, "who", VoteOutlook::Votes),
             (&three, "w--", VoteOutlook::Votes),
             (&three, "wws", VoteOutlook::StartsAnew),

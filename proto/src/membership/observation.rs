@@ -9,16 +9,16 @@ use crate::time::Instant;
 /// What was observed of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct NodeObservation {
-    /// Its last answer; `None` where it gave none.
+    /// The latest STATUS reply, or `None` if the node did not reply.
     pub(super) status: Option<NodeStatus>,
-    /// The nonce of its quarantine, and since when this was observed.
+    /// The node's quarantine nonce, and when that nonce was first observed.
     pub(super) quarantined: Option<(Nonce, Instant)>,
-    /// The highest epoch that it was observed to serve as a member.
+    /// The highest epoch that the node was seen to serve as a member.
     pub(super) reached: u32,
     /// The placeholder that the view lists for the node, and when a majority was first seen to
     /// serve a view with that placeholder.
     pub(super) excluded: Option<(Nonce, Instant)>,
-    /// Since when its clock is known not to have been stepped ahead.
+    /// The time since which the node's clock is known not to have jumped forward.
     pub(super) watched_since: Option<Instant>,
     /// Whether `watched_since` is the time of a step, instead of the first reading.
     pub(super) was_stepped: bool,
@@ -26,13 +26,12 @@ pub(super) struct NodeObservation {
     pub(super) served_at: Option<Instant>,
     /// The incarnation that was last seen sealed.
     pub(super) sealed_incarnation: Option<Incarnation>,
-    /// Since that answer it has not carried out a request.
+    /// Whether the node has refused a request since its latest STATUS reply.
     pub(super) has_refused: bool,
 }
 
 impl NodeObservation {
-    /// It answered STATUS, or gave no answer; received at `now`. The view lists it with
-    /// the nonce `listed`.
+    /// Records a STATUS reply, or its absence, at `now`. `listed` is the node's nonce in the view.
     pub(super) fn saw(&mut self, now: Instant, listed: Option<&Nonce>, status: Option<NodeStatus>) {
         if let Some(status) = &status {
             let has_seal = status.nonce.as_deref().is_some_and(is_sealed);

@@ -1,4 +1,4 @@
-//! What keeps a node from doing its part in a transition.
+//! The reasons why a node can block a membership change.
 
 use std::fmt;
 
@@ -7,13 +7,13 @@ use crate::node::message::ViewId;
 /// Why a node blocks a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Obstacle {
-    /// It does not answer.
+    /// The node does not reply.
     Silent,
-    /// It serves another cluster, or an earlier view of this one.
+    /// The node serves another cluster, or an outdated view of this one.
     Foreign(ViewId),
-    /// It does not serve the view yet.
+    /// The node does not serve the view yet.
     Behind,
-    /// It answers, but stores nothing.
+    /// The node replies but rejects writes.
     Refuses,
 }
 

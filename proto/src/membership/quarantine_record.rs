@@ -1,10 +1,10 @@
 //! What a process knows about a cluster, stored in the nonce of a quarantine.
 //!
-//! A server that lost its data knows nothing about its cluster, and the process that
-//! quarantines the server may exit. That process stores its view on the server, if it knows one.
-//! The record has what no view says: the progress of the wait, and whether the bootstrap is a
-//! first start or a `force` (PROTOCOL T2). Because the record is part of the
-//! nonce, one compare-and-set writes both, and routers of earlier versions ignore it:
+//! A server that lost its data knows nothing about its cluster, and the process that quarantines it
+//! may exit. That process stores its view on the server, if it has one. The record adds the
+//! progress of the wait, and whether the bootstrap is a first start or a `force` (T2). Because the
+//! record is part of the nonce, one compare-and-set writes both, and routers of earlier versions
+//! ignore it:
 //!
 //! ```text
 //! RANDOM~EPOCH~WAIT_MS~MEMBERS~NODE~SKIPPED_MS[~force][-new]
@@ -18,7 +18,7 @@ use crate::membership::loss_waits::restart_wait;
 use crate::membership::view::View;
 use crate::node::message::{NodeStatus, Nonce};
 
-/// Ends the nonces of a process that remembers no cluster, in every version.
+/// The nonce suffix used by a process that knows no earlier cluster. The same in every version.
 const NEW_CLUSTER: &str = "-new";
 
 const FORCED: &str = "force";

@@ -1,9 +1,9 @@
 //! Raising a cluster above a fence that a resource has stored.
 //!
-//! After a data loss that no server and no process remembers, the first epoch is the
-//! [calendar's](calendar_epoch). Fences go down if the lost cluster was ahead of the calendar.
-//! Only the protected resources still know the old fences, so an operator names the highest
-//! one, and the cluster votes on the same topology and nonces under a higher epoch (rule P6).
+//! After a data loss that leaves no record in any server or process, the first epoch is [derived
+//! from the current time](calendar_epoch). Fences decrease if the lost cluster had a higher epoch.
+//! Only the protected resources still know the old fences, so an operator supplies the highest one,
+//! and the cluster decides the same topology and nonces under a higher epoch (P6).
 //!
 //! Epochs never go down and their range is finite, so a mistyped fence does permanent damage.
 //! The guards here refuse fences that are unlikely to be real.
@@ -17,12 +17,12 @@ use crate::membership::new_start::calendar_epoch;
 /// membership changes and readmissions.
 pub const MAX_RAISED_EPOCH: u32 = EPOCH_LIMIT / 8 * 7 - 1;
 
-/// How many epochs the calendar gains in 365 days.
+/// The increase of the time-derived epoch over 365 days.
 const EPOCHS_PER_YEAR: u32 = 365 * 24;
 
 const SECONDS_PER_EPOCH: u64 = 3600;
 
-/// How far ahead of the calendar a raise may move the epoch.
+/// How far a raise may move the epoch beyond the time-derived epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RaiseLimit {
     /// Up to one year.
@@ -49,7 +49,7 @@ pub enum RaiseRefusal {
     FarAhead {
         /// The fence.
         fence: Fence,
-        /// How many whole days the calendar needs to reach the new epoch.
+        /// The number of whole days until the time-derived epoch reaches the new epoch.
         days: u32,
     },
     /// The new epoch would exceed [`MAX_RAISED_EPOCH`].
@@ -98,9 +98,9 @@ pub fn target_epoch(
     Ok(Some(target))
 }
 
-/// Returns the time at which the calendar passes `epoch`, or `None` if it has by `now`. From
-/// then on, a cluster that is created again starts above every fence of `epoch`. Both times
-/// count from the Unix epoch.
+/// Returns when the time-derived epoch will exceed `epoch`, or `None` if it already does at `now`.
+/// From then on, a recreated cluster starts above every fence of `epoch`. Both times are Unix
+/// times.
 pub fn ahead_of_calendar_until(epoch: u32, now: Duration) -> Option<Duration> {
     let lead = epoch.checked_sub(calendar_epoch(now))?;
     let hour = now.as_secs() / SECONDS_PER_EPOCH + u64::from(lead) + 1;

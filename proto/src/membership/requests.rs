@@ -1,4 +1,4 @@
-//! A coordinator's requests to nodes in addition to its votes.
+//! Builds a coordinator's requests, other than those of Paxos.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use crate::membership::seal::sealed;
 use crate::membership::view::View;
 use crate::node::message::{NodeStatus, Nonce, Request};
 
-/// Makes a node in the state `status` stop serving, and take `nonce`.
+/// Returns a QUARANTINE that stores `nonce`, provided that the node is still in the state `status`.
 pub fn quarantine(status: &NodeStatus, nonce: Nonce) -> Request {
     Request::Quarantine {
         expected_nonce: status.nonce.clone(),
@@ -28,8 +28,8 @@ pub(super) fn quarantine_with_view(status: &NodeStatus, nonce: Nonce, view: &Vie
     }
 }
 
-/// Seals a node that is in the state `status`; `None`: it serves nothing. `fresh` was never
-/// used.
+/// Returns a SEAL for a node in the state `status`, or `None` if the node serves no view. `fresh`
+/// must never have been used.
 pub fn seal(status: &NodeStatus, fresh: &str) -> Option<Request> {
     let (expected, view) = (status.nonce.as_ref()?, status.served()?);
     Some(Request::Seal {
@@ -39,12 +39,12 @@ pub fn seal(status: &NodeStatus, fresh: &str) -> Option<Request> {
     })
 }
 
-/// Makes `node` serve the view.
+/// Returns the ADOPT that makes `node` serve `view`.
 pub fn adopt(view: &View, node: NodeIndex) -> Request {
     adopt_under(view, view.nonce(node))
 }
 
-/// Makes the node under this nonce serve the view, whether or not it is a member.
+/// Returns the ADOPT that makes the node with `nonce` serve `view`, even if it is not a member.
 pub fn adopt_under(view: &View, nonce: &Nonce) -> Request {
     Request::Adopt {
         view: view.id(),

@@ -1,38 +1,37 @@
-//! What a node's nonce tells of its data.
+//! Nonces that prove that a node kept its entries across a planned restart (M7, M8).
 //!
-//! Before a planned restart a node is *sealed*: it takes a nonce that names the one before,
-//! `BEFORE>FRESH-sealed`, and grants nothing under it. So whatever copy of its data has such
-//! a nonce, also one that was saved early or that a replica received late, has every entry
-//! that was made under `BEFORE`. When the node is back, it gets `BEFORE>FRESH`, under which
-//! it is readmitted without a wait.
+//! Before the restart, the node is *sealed*: it stops granting locks and stores the nonce
+//! `BEFORE>FRESH-sealed`, which embeds its previous nonce. Any copy of the data with this nonce,
+//! whether a snapshot or a replica, therefore has every entry created under `BEFORE`. After the
+//! restart, the node gets the nonce `BEFORE>FRESH` and is readmitted without a wait.
 //!
-//! That holds once. The view then lists the new nonce, and a copy that was sealed under
-//! `BEFORE` says nothing of what was granted since.
+//! The proof works only once. After the view lists the new nonce, a copy that was sealed under
+//! `BEFORE` may lack later grants.
 //!
-//! The texts are nonces like any other to routers that do not know this: they compare them,
-//! and let such a node wait.
+//! Routers that predate seals compare these nonces as opaque strings, and apply the normal wait
+//! (M11).
 
 use crate::node::message::{Ballot, Nonce};
 
-/// Between two nonces of one node, the older one first.
+/// Separates the successive nonces of a node, oldest first.
 const THEN: char = '>';
 
-/// The end of the nonce of a node that is sealed.
+/// The suffix of a sealed node's nonce.
 const SEALED: &str = "-sealed";
 
-/// How many earlier nonces a text names at most. A lease must be extended once within so
-/// many planned restarts of a node.
+/// The maximum number of earlier nonces that a nonce embeds. A lease must be extended at least once
+/// within this many planned restarts of a node.
 const EARLIER: usize = 3;
 
-/// The nonce that seals a node whose nonce is `own`. `fresh` was never used.
+/// Returns the nonce that seals a node whose nonce is `own`. `fresh` must never have been used.
 pub fn sealed(own: &str, fresh: &str) -> Nonce {
     let mut line: Vec<&str> = own.rsplit(THEN).take(EARLIER).collect();
     line.reverse();
     format!("{}{THEN}{fresh}{SEALED}", line.join(">")).into()
 }
 
-/// The next nonce of a node that has the nonce `own`, has served nothing under it, and is
-/// [whole](is_whole).
+/// Returns the next nonce for a node that has served nothing under `own` and [has all its
+/// entries](is_whole).
 pub fn unsealed(own: &str, fresh: &str) -> Nonce {
     match own.rsplit_once(THEN) {
         Some((before, _)) => format!("{before}{THEN}{fresh}").into(),
@@ -40,7 +39,7 @@ pub fn unsealed(own: &str, fresh: &str) -> Nonce {
     }
 }
 
-/// Whether a node with this nonce is sealed, unless it serves.
+/// Returns true if `nonce` is a seal. A node with such a nonce is sealed unless it serves a view.
 pub fn is_sealed(nonce: &str) -> bool {
     has_lineage(nonce) && nonce.ends_with(SEALED)
 }
@@ -56,13 +55,13 @@ pub fn has_lineage(nonce: &str) -> bool {
     nonce.contains(THEN)
 }
 
-/// Whether a node that serves nothing under `nonce` has every entry that it made as a member
-/// with the nonce `listed`.
+/// Returns true if a non-serving node with `nonce` has every entry that it created as a member
+/// under `listed`.
 pub fn is_whole(nonce: &str, listed: &str) -> bool {
     nonce.rsplit(THEN).nth(1) == Some(latest(listed))
 }
 
-/// Whether a node that was a member under both nonces has kept its entries in between.
+/// Returns true if a node that was a member under both nonces has kept its entries in between.
 pub fn is_unbroken(one: &str, other: &str) -> bool {
     let follows = |nonce: &str, before: &str| {
         let mut earlier = nonce.rsplit(THEN).skip(1);

@@ -48,9 +48,11 @@ pub enum SealBlocker {
     NotServing,
     /// The member accepts no writes, or has not carried out a request of the seal.
     Refuses,
-    /// The member has returned, and settles for this much longer.
+    /// The member was recently readmitted. Leases need this much longer to restore their entries on
+    /// it (M6).
     Settling(Duration),
-    /// The member may have been unreachable or sealed just now, and is watched for this much longer.
+    /// The member may have been unreachable or sealed just now, and is watched for this much
+    /// longer.
     Watched(Duration),
 }
 
@@ -76,7 +78,7 @@ pub enum SealStep {
     Unseal,
     /// Run this round.
     Seal(SealRound),
-    /// The nodes are sealed, the earliest of them since this long.
+    /// The nodes are sealed. The value is the age of the oldest seal.
     Done(Duration),
 }
 
@@ -144,8 +146,9 @@ pub fn next_seal_step(
     }
 }
 
-/// Returns how much longer a node that is back from a seal must serve before the next one. Its leases
-/// were not renewed during the seal, and the [`restart_budget`] assumes that they have been since.
+/// Returns how much longer a node that is back from a seal must serve before the next one. Its
+/// leases were not renewed during the seal, and the [`restart_budget`] assumes that they have been
+/// since.
 fn time_to_renew(view: &View, nonce: &str, served_for: Option<Duration>) -> Duration {
     let served_for = served_for.filter(|_| has_lineage(nonce));
     served_for.map_or(Duration::ZERO, |it| {
@@ -166,10 +169,10 @@ fn has_seal(status: &NodeStatus, listed: &str) -> bool {
         && status.nonce.as_deref().is_some_and(is_seal_of_member)
 }
 
-/// For how long a caller has seen each member answer.
+/// Tracks how long a caller has seen each member respond.
 ///
-/// A member that was unreachable or refused writes has not restarted, so it stores nothing about that, and yet it
-/// lacks the entries of leases. Each is restored by its next renewal.
+/// A member that was unreachable or rejected writes lacks the entries of some leases, but has not
+/// restarted and stores no record of the outage. Each lease's next renewal restores its entry.
 #[derive(Clone, Debug, Default)]
 pub struct AnswerWatch {
     /// When the watch of each member ends; `None` while the member does not answer.
@@ -177,10 +180,12 @@ pub struct AnswerWatch {
 }
 
 impl AnswerWatch {
-    /// Records whether the member `name` has answered and accepted writes at `now`, and returns
-    /// how much longer it must. That is one renewal of the longest lease; after an outage that the
-    /// caller has seen, it is the whole life of every lease. A node that is to be sealed is watched
-    /// only after such an outage, which has used up a part of its leases' time.
+    /// Records whether the member `name` replied and accepted writes at `now`, and returns how much
+    /// longer it must keep doing so.
+    ///
+    /// The period is half of `max_ttl`, which covers one renewal of every lease, or all of
+    /// `max_ttl` after an observed outage. A node that is about to be sealed must wait only after
+    /// such an outage, which has used up part of its leases' validity.
     pub fn observe(
         &mut self,
         now: Instant,
@@ -251,7 +256,7 @@ impl SealRound {
         true
     }
 
-    /// Returns for how long those of the nodes have been sealed that were sealed before the round.
+    /// Returns the age of the oldest seal that the target nodes had before this round.
     pub fn sealed_for(&self) -> Duration {
         self.sealed_for
     }
@@ -280,9 +285,9 @@ pub fn blocks_keys(view: &View, targets: &[NodeIndex]) -> bool {
     })
 }
 
-/// Returns how long after a seal the server must answer again, so that no lease of `ttl` expires
-/// that is kept alive. Such a lease is extended after a third of its ttl, so only two thirds
-/// may be left.
+/// Returns the time within which a sealed server must respond again, so that no lease with `ttl`
+/// and keep-alive expires. Such a lease is renewed after a third of its TTL, so as little as two
+/// thirds may remain.
 pub fn restart_budget(ttl: Duration) -> Duration {
     (ttl * 2 / 3).saturating_sub(drift(ttl) + RETURN_MARGIN)
 }

@@ -1,7 +1,7 @@
-//! How long a node that has returned takes until leases count on it (PROTOCOL M6).
+//! Computes how long a readmitted node *settles*: the time until it vouches for all leases (M6).
 //!
-//! The node has no entry of the leases that were granted or extended while it was away. Until
-//! their holders have extended them twice, the loss of another node may end them.
+//! The node has no entries for leases that were granted or extended in its absence. Until their
+//! holders have extended them twice, losing another node may end those leases.
 
 use std::time::Duration;
 
@@ -9,11 +9,12 @@ use crate::membership::quarantine_record::QuarantineRecord;
 use crate::membership::seal::{has_lineage, oldest};
 use crate::membership::view::View;
 
-/// Returns the longest time until every lease that is kept alive counts on a serving node.
-/// `None` if the node has settled.
+/// Returns the maximum time until a serving node vouches for every lease with keep-alive, or `None`
+/// if the node has settled.
 ///
-/// `served_for` is the time since the node was admitted under `nonce`, and `others` are those of
-/// the serving members. `None` stands for a node that was admitted before such times were stored.
+/// `served_for` is the time since the node was admitted under `nonce`, and `others` has the same
+/// value for each serving member. `None` means that the node was admitted by a version that did not
+/// store this time.
 pub fn time_to_settle(
     view: &View,
     nonce: &str,

@@ -1,4 +1,4 @@
-//! Where a cluster keeps keys less safely than a configuration asks for.
+//! Detects when a cluster provides less fault tolerance than a configuration requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,24 +8,25 @@ use crate::look::trimmed;
 use crate::membership::topology::{Node, Topology};
 use crate::quorum::majority;
 
-/// What a served topology lacks of the configured safety, and the changes that bring it:
-/// replicas, and the zones and hosts that keep replicas apart.
+/// The ways in which the cluster's topology is less safe than the configured one, and how to fix
+/// them. Covers replica counts, and the zones and hosts that keep replicas apart.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shortfall {
-    /// Each as a sentence without its full stop.
+    /// The deficiencies, each as a sentence without a final period.
     lacks: Vec<String>,
-    /// In the words of `ringlock plan`.
+    /// The changes that fix them, as arguments of `ringlock plan`.
     changes: Vec<String>,
-    /// The configured nodes that must join for that.
+    /// The configured nodes that those changes add.
     newcomers: Vec<String>,
-    /// Those of them that do not answer.
+    /// The subset of `newcomers` that is unreachable.
     away: Vec<String>,
-    /// What the configuration says once it is as the cluster.
+    /// The settings that would make the configuration match the cluster.
     served: Vec<String>,
 }
 
 impl Shortfall {
-    /// `None`: `served` keeps every key at least as safely as `configured`.
+    /// Compares the topologies. Returns `None` if `served` is at least as safe as `configured` for
+    /// every key.
     pub fn of(served: &Topology, configured: &Topology) -> Option<Self> {
         let mut found = Self {
             lacks: Vec::new(),
@@ -117,7 +118,7 @@ impl Shortfall {
         }
     }
 
-    /// The same, where these nodes do not answer: none of them can join.
+    /// Records which nodes are unreachable and therefore cannot join.
     #[must_use]
     pub fn without(mut self, silent: impl Fn(&str) -> bool) -> Self {
         let away = self.newcomers.iter().filter(|name| silent(name));
@@ -125,8 +126,8 @@ impl Shortfall {
         self
     }
 
-    /// What to do about it. The cluster may have been changed since the configuration was
-    /// written.
+    /// Returns advice for the operator. It covers changing either the cluster or the configuration,
+    /// because the configuration may be the outdated one.
     pub fn remedy(&self) -> String {
         let (changes, served) = (self.changes.join(" --and "), self.served.join(", "));
         if self.away.is_empty() {
@@ -181,7 +182,7 @@ fn exceeding(labels: Vec<&str>, limit: usize) -> Option<(&str, usize)> {
 
 #[doc(hidden)]
 impl Topology {
-    /// Whether any key has several replicas.
+    /// Returns true if any key has several replicas.
     pub fn has_quorums(&self) -> bool {
         let mut overridden = self.overrides.iter().map(|other| other.replicas);
         self.replicas > 1 || overridden.any(|replicas| replicas > 1)
@@ -196,7 +197,7 @@ impl fmt::Display for Shortfall {
 
 #[doc(hidden)]
 impl Node {
-    /// The change that adds it, in the words of `ringlock plan`.
+    /// Returns the `ringlock plan` arguments that add this node.
     pub fn addition(&self) -> String {
         let mut words = vec![
             "add".into(),
@@ -207,7 +208,8 @@ impl Node {
         if self.weight != 1 {
             words.push(format!("--weight={}", self.weight));
         }
-        // The slot of a tag may move before the node joins: `plan` finds its host.
+        // In Redis Cluster, the tag's hash slot may move before the node joins, so `plan` looks up
+        // the host.
         let host = self.host.as_ref();
         let host = host.filter(|_| !self.address.contains("+cluster://"));
         for (label, value) in [("zone", self.zone.as_ref()), ("host", host)] {

@@ -1,4 +1,4 @@
-//! Why a coordinator does not continue its transition: it was taken back.
+//! Detects that a membership change was rolled back, so that its coordinator stops (P7).
 
 use crate::membership::topology::Topology;
 use crate::membership::view::View;
@@ -7,19 +7,19 @@ use crate::node::message::ViewId;
 /// Why a transition is not continued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum TransitionStop {
-    /// It was taken back, or its plan outdated, as this view shows.
+    /// This view shows that the change was rolled back or its plan was invalidated.
     TakenBack(ViewId),
-    /// It may have been taken back, by a view that was not seen.
+    /// The change may have been rolled back by a view that the coordinator missed.
     Unseen,
 }
 
 impl TransitionStop {
-    /// Whether `newer` shows that the transition from one topology to another was
-    /// taken back since the `known` view, or that it may have been. A transition
-    /// that began and was taken back between two observations leaves no trace but
-    /// two epochs. A single epoch is the return of a node under a new nonce, or it
-    /// outdates plans; the latter changes no nonce, and neither does a transition
-    /// that was taken back.
+    /// Returns a reason to stop if the change between `from` and `to` was, or may have been, rolled
+    /// back between the views `known` and `newer`.
+    ///
+    /// A change that starts and is rolled back between two observations leaves no trace except a
+    /// gap of two epochs. A step of one epoch is either a readmission, which changes a nonce, or an
+    /// invalidation of plans. Neither an invalidation nor a rollback changes any nonce.
     pub(crate) fn by(from: &Topology, to: &Topology, known: &View, newer: &View) -> Option<Self> {
         if known.topology() != from || newer.topology() != from || from == to {
             return None;
@@ -36,7 +36,7 @@ impl TransitionStop {
         }
     }
 
-    /// The view that proves it.
+    /// Returns the view that proves the rollback, if there is one.
     pub(crate) fn taken_back(self) -> Option<ViewId> {
         match self {
             Self::TakenBack(view) => Some(view),

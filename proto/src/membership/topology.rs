@@ -1,4 +1,4 @@
-//! Topology: which nodes there are, and how keys are spread over them.
+//! A cluster's topology: its nodes, and how keys are distributed over them.
 
 use std::collections::BTreeSet;
 use std::collections::btree_map::{BTreeMap, Entry};
@@ -19,7 +19,7 @@ use crate::quorum::MAX_REPLICAS;
 pub struct Node {
     /// Identity of the node.
     pub name: String,
-    /// Where it is reached, without credentials.
+    /// The node's address, without credentials.
     pub address: String,
     /// Share of the keys, relative to the other nodes'.
     pub weight: u32,
@@ -29,8 +29,8 @@ pub struct Node {
     /// Machine; two nodes of one replica set never share it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
-    /// The node whose points on the ring it has taken over: the anchor of the node
-    /// that it replaced. Its own points where there is none.
+    /// The name from which the node's ring points are derived, if not its own. A replacement node
+    /// uses the anchor of the node that it replaced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub anchor: Option<String>,
 }
@@ -39,9 +39,9 @@ pub struct Node {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Override {
-    /// Keys that begin with this; the longest match counts.
+    /// The key prefix. The longest matching prefix applies.
     pub prefix: String,
-    /// Their replicas.
+    /// The replica count for matching keys.
     pub replicas: usize,
 }
 
@@ -49,58 +49,56 @@ pub struct Override {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PermitLimit {
-    /// Semaphores whose keys begin with this; the longest match counts.
+    /// The prefix of the semaphores' keys. The longest matching prefix applies.
     pub prefix: String,
-    /// The permits of each of them, from 1 to [`MAX_PERMITS`].
+    /// The number of permits per semaphore, from 1 to [`MAX_PERMITS`].
     pub permits: u16,
 }
 
-/// What all routers of a cluster must agree on.
+/// The nodes and settings that all routers of a cluster must agree on.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Topology {
-    /// Name of the cluster, drawn at random at its first start, then a slash and
-    /// the prefix of its keys: see [`key_prefix`](Self::key_prefix). It
-    /// detects servers that are now in use by another cluster. A mark before the name records
-    /// [`on_data_loss`](Self::on_data_loss).
+    /// The cluster's name, followed by a slash and the [`key_prefix`](Self::key_prefix). The name
+    /// is generated randomly at the first start, and detects servers that another cluster now uses.
+    /// A marker before the name records [`on_data_loss`](Self::on_data_loss).
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub cluster: String,
-    /// The members, in the order of their names' bytes.
+    /// The members, sorted bytewise by name.
     pub nodes: Vec<Node>,
     /// How nodes and keys are placed on the ring.
     #[serde(with = "format_word")]
     pub format: Format,
-    /// Points of a node per unit of weight.
+    /// The number of virtual nodes (ring points) per unit of weight.
     pub vnodes: u32,
     /// Replicas of a key: 1 (sharded) or odd (quorum).
     pub replicas: usize,
-    /// Exceptions by prefix, in the order of the prefixes' bytes.
+    /// Replica counts for specific key prefixes, sorted bytewise by prefix.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub overrides: Vec<Override>,
-    /// The permits of semaphores by prefix, in the order of the prefixes' bytes. Absent
-    /// where there are none: see [`form`](Self::form).
+    /// Semaphore permit limits, sorted bytewise by prefix. Not serialized if empty; see
+    /// [`form`](Self::form).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub permits: Vec<PermitLimit>,
-    /// Whether readers may share keys: a router that does not know them would take their
-    /// keys for damaged. Absent where they may not: see [`form`](Self::form).
+    /// Whether shared (read) leases are allowed. A router that predates them would treat their keys
+    /// as corrupt. Not serialized if false; see [`form`](Self::form).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shared_leases: bool,
-    /// The longest ttl, in milliseconds; a change of membership waits for it.
+    /// The maximum TTL in milliseconds. A membership change waits at least this long.
     pub max_ttl_ms: u64,
-    /// How long a client may rely on a view after a majority confirmed it, in
+    /// How long a client may rely on a view after at least half of the members confirmed it, in
     /// milliseconds.
     pub view_lease_ms: u64,
 }
 
-/// Precedes the name of a cluster that continues, in [`Topology::cluster`]. Programs construct
-/// and destructure topologies, so a new field would stop them from compiling.
+/// The marker for `on_data_loss = "continue"` at the start of [`Topology::cluster`]. A new field
+/// would break applications that construct or destructure topologies.
 const CONTINUE_MARK: &str = "continue!";
 
-/// The longest text of a topology that is displayed to people, in bytes.
+/// The maximum length in bytes of a name, address or label in a topology.
 pub const MAX_TEXT: usize = 512;
 
-/// The longest max_ttl and view_lease: every change of membership waits for
-/// both.
+/// The upper limit for `max_ttl` and `view_lease`, because membership changes wait for both.
 pub const LONGEST_SPAN: Duration = Duration::from_secs(24 * 3600);
 
 /// Why a topology is invalid.
@@ -110,7 +108,7 @@ pub enum TopologyError {
     /// The ring cannot be built.
     #[error(transparent)]
     Ring(#[from] RingError),
-    /// An even number tolerates as many failures as one less.
+    /// The replica count is even, which tolerates no more failures than one replica fewer.
     #[error("replicas = {replicas} is not 1 or an odd number: an even set tolerates no more failures than one node less; use {}", replicas.saturating_sub(1).max(1))]
     EvenReplicas {
         /// The number that was refused.
@@ -149,12 +147,12 @@ pub enum TopologyError {
         /// The number that was refused.
         permits: u16,
     },
-    /// A text that is displayed and logged is too long or has control characters.
+    /// A name, address or label is too long or contains control characters.
     #[error("{what} {text:?} is longer than {MAX_TEXT} bytes or contains control characters")]
     Text {
-        /// What the text is.
+        /// The name of the field.
         what: &'static str,
-        /// Its beginning.
+        /// The start of the value.
         text: String,
     },
     /// The name of a new node has spaces or invisible characters around it.
@@ -164,41 +162,40 @@ pub enum TopologyError {
     Blank {
         /// The name.
         name: String,
-        /// The same without them.
+        /// The trimmed name.
         written: String,
     },
-    /// Two new names, zones or hosts differ only by capitals, spaces or invisible
-    /// characters.
+    /// Two new names, zones or hosts differ only in case, whitespace or invisible characters.
     #[error(
         "{what} {:?} of node {} and {what} {:?} of node {} look alike: write both alike, or make them differ",
         texts[0], nodes[0], texts[1], nodes[1]
     )]
     Lookalikes {
-        /// What they are.
+        /// The name of the field.
         what: &'static str,
         /// Both spellings.
         texts: [String; 2],
         /// The nodes that have them.
         nodes: [String; 2],
     },
-    /// A span longer than any cluster may have: every change of membership waits for it.
+    /// `max_ttl` or `view_lease` is too long. Membership changes wait for both.
     #[error("{what} = {span:?} is more than {LONGEST_SPAN:?}")]
     Span {
-        /// Name of the span.
+        /// The name of the setting.
         what: &'static str,
-        /// Its length.
+        /// The rejected value.
         span: Duration,
     },
-    /// The view document has the form of another version of ringlock.
+    /// The view document has a format version that this version of ringlock cannot read.
     #[error(
         "view {view}: its document has form {form}, and this version of ringlock reads form {known}: upgrade the older one, this program or the one that wrote the view"
     )]
     Form {
         /// The view.
         view: ViewId,
-        /// The form of the document.
+        /// The document's format version.
         form: u32,
-        /// The form that this version reads.
+        /// The newest supported format version.
         known: u32,
     },
     /// The view document does not match its id.
@@ -221,18 +218,17 @@ impl Topology {
         }
     }
 
-    /// The longest ttl.
+    /// Returns the maximum TTL.
     pub fn max_ttl(&self) -> Duration {
         Duration::from_millis(self.max_ttl_ms)
     }
 
-    /// How long a confirmation of the view is valid.
+    /// Returns how long a confirmation of the view is valid.
     pub fn view_lease(&self) -> Duration {
         Duration::from_millis(self.view_lease_ms)
     }
 
-    /// Replicas of the keys that begin with `text`: by the longest matching
-    /// override.
+    /// Returns the replica count for the key or prefix `text`, using the longest matching override.
     pub fn replicas_of(&self, text: impl AsRef<[u8]>) -> usize {
         let text = text.as_ref();
         self.overrides
@@ -242,8 +238,8 @@ impl Topology {
             .map_or(self.replicas, |exception| exception.replicas)
     }
 
-    /// The permits of the semaphore `text`, by the longest matching prefix; `None`: no
-    /// prefix matches.
+    /// Returns the permit limit of the semaphore `text` from the longest matching prefix, or `None`
+    /// if no prefix matches.
     pub fn permits_of(&self, text: impl AsRef<[u8]>) -> Option<u16> {
         let text = text.as_ref();
         self.permits
@@ -257,8 +253,7 @@ impl Topology {
 // Applications see this type in `ringlock::rebalancer`, and do not need these functions.
 #[doc(hidden)]
 impl Topology {
-    /// Sorts nodes and overrides into their canonical order: two topologies with
-    /// the same meaning are then equal.
+    /// Sorts nodes, overrides and permit limits, so that equivalent topologies compare equal.
     pub fn canonical(mut self) -> Self {
         self.nodes
             .sort_by(|a, b| a.name.as_bytes().cmp(b.name.as_bytes()));
@@ -269,9 +264,9 @@ impl Topology {
         self
     }
 
-    /// Whether both place and name every key in the same way and have the same waits.
-    /// Addresses are ignored, because a node may be reachable at different ones, and so are
-    /// spaces around labels.
+    /// Returns true if both topologies place and name every key identically and have the same
+    /// settings. Ignores the cluster's name, whitespace around labels, and addresses, because a
+    /// node may be reachable at several.
     pub fn agrees_with(&self, other: &Self) -> bool {
         let anonymous = |topology: &Self| {
             let mut topology = topology.clone().canonical();
@@ -304,7 +299,7 @@ impl Topology {
         }
     }
 
-    /// The oldest form of a document that can express it.
+    /// Returns the oldest document format version that can represent this topology.
     pub fn form(&self) -> u32 {
         if self.on_data_loss() == OnDataLoss::Continue {
             3
@@ -315,7 +310,7 @@ impl Topology {
         }
     }
 
-    /// The replica sets of the keys with this many replicas.
+    /// Returns the replica sets of the keys with this many replicas.
     ///
     /// # Errors
     /// [`TopologyError::Ring`].
@@ -394,7 +389,7 @@ impl Layout {
         })
     }
 
-    /// The position of `key`, and its number of replicas.
+    /// Returns the position of `key`, and its number of replicas.
     pub(crate) fn position(&self, key: &Key) -> RingPosition {
         let replicas = self.topology.replicas_of(key.route());
         let position = self.ring.position(key.route());
@@ -405,12 +400,12 @@ impl Layout {
         }
     }
 
-    /// The nodes that hold the keys at this spot, the owner first.
+    /// Returns the replica set at `position`, owner first.
     pub(crate) fn set(&self, position: &RingPosition) -> &[NodeIndex] {
         self.sets[&position.replicas].of_segment(position.segment)
     }
 
-    /// The replica sets of every number of replicas.
+    /// Returns the replica sets for each replica count in use.
     pub(crate) fn tables(&self) -> impl Iterator<Item = &ReplicaSets> {
         self.sets.values()
     }
@@ -424,14 +419,14 @@ pub(crate) struct RingPosition {
     pub(crate) segment: Segment,
 }
 
-/// The first prefix that is empty, longer than any key, or the same as one before it.
+/// Returns the first prefix that is empty, longer than any key, or the same as one before it.
 fn first_bad<'t>(mut prefixes: impl Iterator<Item = &'t str>) -> Option<String> {
     let mut known = BTreeSet::new();
     let is_bad = |prefix: &str| prefix.is_empty() || prefix.len() > MAX_KEY_BYTES;
     prefixes.find_map(|prefix| (is_bad(prefix) || !known.insert(prefix)).then(|| beginning(prefix)))
 }
 
-/// As much of a text as an error quotes.
+/// Truncates `text` for quoting in an error.
 fn beginning(text: &str) -> String {
     text.chars().take(64).collect()
 }
@@ -488,7 +483,7 @@ fn check_replicas(replicas: usize) -> Result<(), TopologyError> {
     }
 }
 
-/// The ring format as a word.
+/// Serializes the ring format by name.
 mod format_word {
     use ringlock_ring::Format;
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
@@ -510,7 +505,7 @@ mod format_word {
 
 #[cfg(test)]
 impl Topology {
-    /// A topology of in-memory nodes, for tests.
+    /// Returns a topology of in-memory nodes, for tests.
     pub(crate) fn sample(names: &[&str], replicas: usize) -> Self {
         let node = |&name: &&str| Node {
             name: name.into(),

@@ -1,4 +1,4 @@
-//! How one topology differs from another, in words.
+//! Human-readable differences between two topologies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,8 +36,7 @@ const PASSAGE: Sides = Sides {
 
 #[doc(hidden)]
 impl Topology {
-    /// All changes that a passage from this topology to `next` makes, each as a
-    /// sentence without its full stop.
+    /// Describes each change from this topology to `next`, as a sentence without a final period.
     pub fn changes_to(&self, next: &Self) -> Vec<String> {
         PASSAGE.compare(self, next)
     }
@@ -45,13 +44,13 @@ impl Topology {
 
 #[doc(hidden)]
 impl Topology {
-    /// The changes of numbers of permits among these.
+    /// Describes only the changes to permit limits.
     pub fn permits_to(&self, next: &Self) -> Vec<String> {
         PASSAGE.permits(self, next)
     }
 }
 
-/// All differences of the configured topology from the `served` one.
+/// Describes how the `configured` topology differs from the `served` one.
 pub fn differences(served: &Topology, configured: &Topology) -> Vec<String> {
     CONFIGURED.compare(served, configured)
 }
@@ -82,8 +81,8 @@ impl Sides {
         found.chain(self.key_prefix(old, new)).collect()
     }
 
-    /// Unlike the other settings, routers do not take over the served prefix: each
-    /// router keeps its configured one.
+    /// Describes a difference in key prefixes. Unlike with other settings, a router that has a
+    /// non-default prefix keeps it instead of adopting the cluster's (C12).
     fn key_prefix(&self, old: &Topology, new: &Topology) -> Option<String> {
         let quoted = |prefix| format!("\"{prefix}\"");
         let (before, after) = (old.key_prefix()?, new.key_prefix()?);
@@ -111,7 +110,8 @@ impl Sides {
     }
 
     fn node(&self, old: &Node, new: &Node) -> Vec<String> {
-        // A label in force may have spaces around it, which a configured one never has.
+        // A label stored in the cluster may have surrounding whitespace. A configured one never
+        // does.
         let label = |label: &Option<String>| {
             let label = match self.with_addresses {
                 true => label.clone(),
@@ -181,8 +181,7 @@ impl Sides {
     }
 }
 
-/// The database that an address names; `None`: there is no address, or one that
-/// cannot name a database.
+/// Returns the database in `address`, or `None` if the address is missing or cannot specify one.
 fn database(address: &str) -> Option<&str> {
     let (scheme, place) = address.split_once("://")?;
     let named = match scheme {

@@ -252,7 +252,7 @@ impl Transition {
             >= needed
     }
 
-    // Starts the waits of P3 and P4 when their conditions first hold.
+    /// Starts the waits of P3 and P4 when their conditions first hold.
     fn note_change(&mut self, now: Instant) {
         let since = self.view.since();
         if self.known_at.is_none() && self.has_majority_reached(since) {
@@ -562,7 +562,7 @@ mod tests {
         }
     }
 
-    /// The default nonce of a member in the tests.
+    /// Returns the default nonce of a member in the tests.
     fn nonce(name: &str) -> Nonce {
         format!("nonce of {name}").into()
     }
@@ -644,7 +644,7 @@ mod tests {
             self.coordinator.saw(self.now, name, None);
         }
 
-        /// The node serves this epoch under the nonce that the view lists.
+        /// Reports that the node serves this epoch under the nonce that the view lists.
         fn serves(&mut self, name: &str, epoch: u32) {
             let view = self.coordinator.view();
             let view_id = match view.id() {

@@ -1,4 +1,4 @@
-//! A view: a topology in force, or the transition from one to the next.
+//! Views: numbered versions of the cluster's configuration, either stable or joint.
 
 mod document;
 
@@ -24,14 +24,14 @@ use crate::quorum::{Placement, blocking, majority};
 /// counters rarely differ. Costs a node some 60 bytes each.
 const QUORUM_SLOTS: usize = 4096;
 
-/// Maximum number of arcs of a joint view's slots: rings of two formats have no
-/// arcs in common, and there would be too many pairs of them.
+/// The maximum number of arcs in a joint view's fence counter IDs. Rings of different formats share
+/// no arcs, so a counter for every pair of arcs would be too many.
 const JOINT_ARCS: u64 = 1 << 16;
 
-/// The newest form of the document. A reader refuses a newer one than it knows. A
-/// document has the oldest form that can express it, so that routers of earlier versions
-/// read it: 2 where semaphores have permits or readers may share keys, 3 where the cluster
-/// continues after a data loss.
+/// The newest format version of the view document. Newer versions are rejected.
+///
+/// Each document uses the oldest version that can represent it, so that older routers can read it.
+/// Version 2 adds semaphores and shared leases, and version 3 adds `on_data_loss = "continue"`.
 pub const DOCUMENT_FORM: u32 = 3;
 
 /// The nonce of every member, by name.
@@ -58,18 +58,18 @@ struct Member {
 #[derive(Clone)]
 struct Next {
     layout: Layout,
-    /// Its nodes, as members of the view.
+    /// The member index in the view of each node of the new topology.
     voters: Vec<NodeIndex>,
     since: u32,
 }
 
 impl View {
-    /// The view's id.
+    /// Returns the view's id.
     pub fn id(&self) -> ViewId {
         self.id
     }
 
-    /// Name of the cluster.
+    /// Returns the cluster's name, including any recorded key prefix.
     pub fn cluster(&self) -> &str {
         let topology = self.topology();
         &topology.cluster[topology.name_offset()..]
@@ -80,12 +80,12 @@ impl View {
         &self.layout.topology
     }
 
-    /// The new topology of a joint view.
+    /// Returns the new topology of a joint view.
     pub fn next(&self) -> Option<&Topology> {
         self.next.as_ref().map(|next| &next.layout.topology)
     }
 
-    /// The nodes of both topologies: those of the old one, then those that are
+    /// Returns the nodes of both topologies: those of the old one, then those that are
     /// only in the new one.
     pub fn members(&self) -> impl ExactSizeIterator<Item = &Node> {
         self.members.iter().map(|member| &member.node)
@@ -95,19 +95,19 @@ impl View {
 // Applications see this type in `ringlock::rebalancer`, and do not need these functions.
 #[doc(hidden)]
 impl View {
-    /// Puts a topology in force as `epoch`, its nodes under these nonces.
+    /// Creates a stable view of `topology`, with one nonce per node.
     ///
     /// # Errors
-    /// [`TopologyError`]: the topology contradicts itself.
+    /// Returns [`TopologyError`] if the topology, epoch or nonces are invalid.
     pub fn stable(epoch: u32, topology: Topology, nonces: &Nonces) -> Result<Self, TopologyError> {
         Self::write(epoch, topology.canonical(), None, nonces)
     }
 
-    /// Puts the transition between two topologies in force as `epoch`. `since` is
-    /// the first epoch of the unbroken run that leads to `to`.
+    /// Creates a joint view of two topologies. `since` is the first epoch of the joint phase, the
+    /// uninterrupted sequence of joint views that lead to `to`.
     ///
     /// # Errors
-    /// [`TopologyError`]: a topology contradicts itself.
+    /// Returns [`TopologyError`] if a topology, an epoch or the nonces are invalid.
     pub fn joint(
         epoch: u32,
         from: Topology,
@@ -153,12 +153,14 @@ impl View {
     /// Reads the document of view `id`.
     ///
     /// # Errors
-    /// [`TopologyError::Document`]: it is not the one that `id` identifies.
+    /// Returns [`TopologyError::Document`] if the document is malformed or does not match `id`, and
+    /// other variants for an unsupported format version or an invalid topology.
     pub fn read(id: ViewId, text: &str) -> Result<Self, TopologyError> {
         if xxh3_128(text.as_bytes()) != id.digest {
             return Err(damaged(id, &"the digest differs"));
         }
-        // The form is checked first: extra fields of another form are no damage.
+        // Check the format version first, so that a newer version's fields are not reported as
+        // corruption.
         let Form { ringlock: form } =
             serde_json::from_str(text).map_err(|error| damaged(id, &error))?;
         if !(1..=DOCUMENT_FORM).contains(&form) {
@@ -231,34 +233,34 @@ impl View {
         }
     }
 
-    /// Its canonical document.
+    /// Returns the view's canonical document.
     pub fn document(&self) -> &Arc<str> {
         &self.document
     }
 
-    /// The first epoch of the unbroken run that leads to [`next`](Self::next); the
-    /// view's epoch where it has no next topology.
+    /// Returns the first epoch of the joint phase that leads to [`next`](Self::next), or the view's
+    /// own epoch if the view is stable.
     pub fn since(&self) -> u32 {
         self.next.as_ref().map_or(self.id.epoch, |next| next.since)
     }
 
-    /// The member at index `node`.
+    /// Returns the member at index `node`.
     pub fn member(&self, node: NodeIndex) -> &Node {
         &self.members[node.get()].node
     }
 
-    /// The index of the member with this name.
+    /// Returns the index of the member with this name.
     pub fn index_of(&self, name: &str) -> Option<NodeIndex> {
         let position = self.members().position(|node| node.name == name);
         position.map(|index| NodeIndex::new(index as u16))
     }
 
-    /// The nonce under which `node` is a member.
+    /// Returns the nonce under which `node` is a member.
     pub fn nonce(&self, node: NodeIndex) -> &Nonce {
         &self.members[node.get()].nonce
     }
 
-    /// The nonces of all members.
+    /// Returns the nonces of all members.
     pub fn nonces(&self) -> Nonces {
         let pair = |member: &Member| (member.node.name.clone(), Arc::clone(&member.nonce));
         self.members.iter().map(pair).collect()
@@ -269,22 +271,22 @@ impl View {
         (0..self.len()).map(|node| NodeIndex::new(node as u16))
     }
 
-    /// The number of members.
+    /// Returns the number of members.
     pub fn len(&self) -> usize {
         self.members.len()
     }
 
-    /// Whether it has no members; always false.
+    /// Returns false, because a view always has members.
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()
     }
 
-    /// The nodes that decide which view follows: those of the old topology.
+    /// Returns the Paxos acceptors for the next view: the nodes of the current (old) topology (V1).
     pub fn deciders(&self) -> impl ExactSizeIterator<Item = NodeIndex> {
         (0..self.layout.topology.nodes.len()).map(|index| NodeIndex::new(index as u16))
     }
 
-    /// Whether `is_in` holds for a majority of the nodes of each topology.
+    /// Returns true if `is_in` holds for a majority of the nodes of each topology.
     pub fn has_majority(&self, is_in: impl Fn(NodeIndex) -> bool) -> bool {
         let has_most = |group: &mut dyn Iterator<Item = NodeIndex>, n: usize| {
             group.filter(|&node| is_in(node)).count() >= majority(n)
@@ -296,8 +298,9 @@ impl View {
                 .is_none_or(|next| has_most(&mut next.voters.iter().copied(), next.voters.len()))
     }
 
-    /// The latest instant, by `seen_at` in nanoseconds, at which no majority of either
-    /// topology can have left the view: so many of its members served it.
+    /// Returns the latest time since which at least half of each topology's members were seen to
+    /// serve the view. No majority can have left the view before then (G6). Times are in
+    /// nanoseconds.
     pub fn confirmed_at(&self, seen_at: impl Fn(NodeIndex) -> u64) -> u64 {
         let enough_since = |seen: &mut Vec<u64>| {
             seen.sort_unstable_by(|a, b| b.cmp(a));
@@ -311,50 +314,53 @@ impl View {
         new.map_or(old, |new| new.min(old))
     }
 
-    /// Whether the members for which `answers` is true can confirm the view.
+    /// Returns true if the members for which `answers` is true can confirm the view.
     pub fn is_confirmed_by(&self, answers: impl Fn(NodeIndex) -> bool) -> bool {
         self.confirmed_at(|node| u64::from(answers(node))) > 0
     }
 
-    /// How many members of its larger topology confirm it.
+    /// Returns how many members of the larger topology are needed to confirm the view.
     pub fn confirming(&self) -> usize {
         let new = self.next.as_ref().map_or(0, |next| next.voters.len());
         blocking(self.deciders().len().max(new))
     }
 
-    /// The size of the larger of its majorities.
+    /// Returns the size of a majority of the larger topology.
     pub fn majority(&self) -> usize {
         let new = self.next.as_ref().map_or(0, |next| next.voters.len());
         majority(self.deciders().len().max(new))
     }
 
-    /// The longest ttl that it grants: in a joint view the shorter of both, so
-    /// that a wait by either topology covers it.
+    /// Returns the maximum TTL that may be granted. A joint view uses the shorter of its two
+    /// limits, so that a wait based on either topology covers every lease (V4).
     pub fn max_ttl(&self) -> Duration {
         self.least(Topology::max_ttl)
     }
 
-    /// Whether readers may share keys: in a joint view, if they may in both.
+    /// Returns true if shared leases are allowed. In a joint view, both topologies must allow them.
     pub fn has_shared_leases(&self) -> bool {
         self.topology().shared_leases && self.next().is_none_or(|next| next.shared_leases)
     }
 
-    /// How long a confirmation of it is valid.
+    /// Returns how long a confirmation of the view is valid; in a joint view, the shorter of both
+    /// values.
     pub fn view_lease(&self) -> Duration {
         self.least(Topology::view_lease)
     }
 
-    /// Whether any key has several replicas.
+    /// Returns true if any key has several replicas in the current (old) topology.
     pub fn has_quorums(&self) -> bool {
         self.topology().has_quorums()
     }
 
-    /// The longest ttl that may have been granted before it.
+    /// Returns the longest `max_ttl` of the view's topologies. Waits use it to cover earlier leases
+    /// (V4).
     pub fn longest_ttl(&self) -> Duration {
         self.most(Topology::max_ttl)
     }
 
-    /// The longest time for which a client may have relied on a view before it.
+    /// Returns the longest `view_lease` of the view's topologies. Waits use it to cover clients
+    /// that rely on an earlier view (V4).
     pub fn longest_view_lease(&self) -> Duration {
         self.most(Topology::view_lease)
     }
@@ -369,20 +375,22 @@ impl View {
         self.next().map_or(old, |next| of(next).max(old))
     }
 
-    /// The ring that routes its keys; in a joint view the old one of the two.
+    /// Returns the hash ring, which in a joint view is the old one.
     pub fn ring(&self) -> &Ring {
         &self.layout.ring
     }
 
-    /// Replicas of each key, by the longest matching override; in a joint view by
-    /// the old topology.
+    /// Returns the replica count of `key` in the current (old) topology, using the longest matching
+    /// override.
     pub fn replicas(&self, key: &Key) -> usize {
         self.layout.position(key).replicas
     }
 
-    /// How many permits the semaphore `key` has. In a joint view the fewer of both:
-    /// a permit that is taken away is not granted any more, and a new one not yet.
-    /// `None`: it has no limit, in one of them.
+    /// Returns the number of permits of the semaphore `key`, or `None` if a topology does not
+    /// define it.
+    ///
+    /// A joint view uses the lower number: removed permits are no longer granted, and added ones
+    /// are not granted yet (Q1).
     pub fn permits(&self, key: &Key) -> Option<u16> {
         let old = self.topology().permits_of(key.route())?;
         match self.next() {
@@ -391,7 +399,7 @@ impl View {
         }
     }
 
-    /// The nodes that hold `key`.
+    /// Returns the nodes that hold `key`.
     pub fn place(&self, key: &Key) -> Placement {
         let position = self.layout.position(key);
         let set = self.layout.set(&position);
@@ -416,8 +424,8 @@ impl View {
         QUORUM_SLOTS.div_ceil(self.layout.ring.segments())
     }
 
-    /// Whether the nodes that do not satisfy `is_reached` are too few to hold any
-    /// key among themselves, by the old topology.
+    /// Returns true if the nodes that fail `is_reached` have no quorum for any key in the old
+    /// topology (P4).
     pub fn is_cut_off(&self, is_reached: impl Fn(NodeIndex) -> bool) -> bool {
         let is_blocked = |set: &[NodeIndex]| {
             let unreached = set.iter().filter(|&&node| !is_reached(node)).count();
@@ -428,8 +436,9 @@ impl View {
 }
 
 impl Next {
-    /// Keys that keep their only owner keep its single counter; keys of one arc of
-    /// each ring share a replica set, and so a counter.
+    /// Returns the joint placement of `key`. A key whose single replica does not change keeps the
+    /// shared single-replica counter. Other keys share a counter if they lie on the same arc in
+    /// both rings, and so have the same replicas.
     fn place(
         &self,
         key: &Key,
@@ -460,8 +469,8 @@ impl Next {
     }
 }
 
-/// The voter of `node` among the members. For a node of both topologies, the new
-/// one's address is used.
+/// Inserts `node` into `nodes` and returns its index. A node that is in both topologies gets the
+/// address from the new one.
 fn voter(nodes: &mut Vec<Node>, node: &Node) -> NodeIndex {
     let found = nodes.iter().position(|other| other.name == node.name);
     let index = found.unwrap_or(nodes.len());
@@ -472,7 +481,8 @@ fn voter(nodes: &mut Vec<Node>, node: &Node) -> NodeIndex {
     NodeIndex::new(index as u16)
 }
 
-/// A multiplicative hash: the position's high bits chose the arc.
+/// Returns the part of an arc that `position` belongs to. Uses a multiplicative hash, because the
+/// position's high bits have already selected the arc.
 fn part_of(position: u64, parts: usize) -> u16 {
     let spread = position.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 40;
     (spread as usize % parts) as u16
@@ -839,7 +849,7 @@ mod tests {
                 (read.topology(), read.next()),
                 (view.topology(), view.next())
             );
-            // No other form passes for it.
+            // The same document is rejected under any other format version.
             let other = view.document().replacen(
                 &start,
                 &start.replace(&form.to_string(), &(3 - form).to_string()),

@@ -18,7 +18,7 @@
 //!
 //! # Invariants
 //!
-//! Requests may arrive late or more than once. In any order:
+//! Requests may arrive late. In whatever order they are executed:
 //!
 //! - A node grants, extends and votes only under exactly the view that it serves (N1, N11).
 //! - Under one nonce, the epoch only increases (N12).
@@ -547,7 +547,7 @@ mod tests {
         )
     }
 
-    /// A node that serves [`VIEW`] under the nonce `n`, incarnation `run-1`.
+    /// Returns a node that serves [`VIEW`] under the nonce `n`, incarnation `run-1`.
     fn serving() -> LockTable {
         let mut table = LockTable::new("run-1");
         assert_eq!(quarantine(&mut table, "n"), Reply::Done);

@@ -20,10 +20,10 @@ pub use self::swap::Swap;
 use crate::hex;
 use crate::lease::{Holder, Key, Token, Ttl};
 
-/// Names one view: its epoch and a digest of its canonical document.
+/// Identifies a view by its epoch and the digest of its canonical document.
 ///
-/// Packed to words: requests and answers, which are moved often, would otherwise be
-/// aligned to the 16 bytes of the digest.
+/// Packed to 8-byte alignment. Requests and replies are moved often, and would otherwise inherit
+/// the digest's 16-byte alignment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(Rust, packed(8))]
 pub struct ViewId {
@@ -60,7 +60,7 @@ impl FromStr for ViewId {
 }
 
 impl ViewId {
-    /// Whether `text` is this id as it is displayed.
+    /// Returns true if `text` equals the `Display` form of this ID.
     pub fn is(self, text: &[u8]) -> bool {
         let Some((head, digest)) = text.split_last_chunk() else {
             return false;
@@ -72,14 +72,14 @@ impl ViewId {
     }
 }
 
-/// As it is displayed.
+/// Serializes the ID in its `Display` form.
 impl Serialize for ViewId {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
     }
 }
 
-/// Whether `text` is `number` in decimal digits.
+/// Returns true if `text` is `number` in decimal digits.
 fn is_decimal(number: u32, text: &[u8]) -> bool {
     let mut rest = number;
     let are_digits = text.iter().rev().all(|&digit| {
@@ -91,19 +91,19 @@ fn is_decimal(number: u32, text: &[u8]) -> bool {
     are_digits && rest == 0 && !text.is_empty() && !has_leading_zero
 }
 
-/// Number of one attempt to decide the next view; the higher ballot wins.
+/// A Paxos ballot number, ordered by round and then by proposer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ballot {
-    /// Above every round that the proposer knows of.
+    /// The round, chosen higher than every round that the proposer has seen.
     pub round: u32,
-    /// Random: no two proposers share a ballot.
+    /// A random proposer ID, so that no two proposers share a ballot.
     pub proposer: u64,
 }
 
 impl fmt::Display for Ballot {
-    /// Of fixed width, since servers compare ballots as text. Digits only, since
-    /// every collation sorts those alike: a server may inherit a Danish collation
-    /// from its environment, and there aa sorts after z.
+    /// Formats the ballot with a fixed width, because servers compare ballots as strings. It uses
+    /// decimal digits, which sort the same in every locale. Hex would not: a server may inherit a
+    /// Danish collation, in which `aa` sorts after `z`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:010}.{:020}", self.round, self.proposer)
     }
@@ -136,19 +136,19 @@ pub struct Accepted {
     pub ballot: Ballot,
     /// The view.
     pub view: ViewId,
-    /// Its canonical document.
+    /// The view's canonical document.
     pub document: Arc<str>,
 }
 
-/// Which of a node's fence counters serves a key.
+/// Identifies the fence counter that a node uses for a key (O6).
 ///
-/// Keys of one slot share a replica set, so that the counters of its members
-/// stay in step and a quorum agrees on a fence without a second round. Keys with
-/// a single owner do not need this: they all share [`FenceCounterId::SINGLE`].
+/// Keys that share a counter also share a replica set, so the replicas' counters stay in step and a
+/// quorum usually agrees on a fence without a write-back. Keys with a single replica need no
+/// agreement, and all use [`FenceCounterId::SINGLE`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FenceCounterId {
-    /// Replicas of the slot's keys; in a joint view the old number in the high
-    /// half, the new one in the low.
+    /// The keys' replica count. In a joint view, the high four bits hold the old count and the low
+    /// four bits the new one.
     pub replicas: u8,
     /// Arc of the ring that the keys lie on.
     pub arc: u32,
@@ -157,7 +157,7 @@ pub struct FenceCounterId {
 }
 
 impl FenceCounterId {
-    /// The slot of every key with a single owner.
+    /// The counter shared by all keys with a single replica.
     pub const SINGLE: Self = Self {
         replicas: 1,
         arc: 0,
@@ -171,78 +171,78 @@ impl fmt::Display for FenceCounterId {
     }
 }
 
-/// What an EXTEND does where the key is free.
+/// The behavior of EXTEND and SWAP if the entry is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum IfMissing {
-    /// Create the entry again: a replica that missed it is healed.
+    /// Create the entry, which heals a replica that lacks it.
     Recreate,
-    /// Reply that it is lost: nothing yet proves that no other client held the
-    /// key in the interval.
+    /// Reply LOST, because nothing proves yet that no other client held the key in between.
     Report,
 }
 
-/// Random mark of a node's stay in the cluster: drawn again whenever the node
-/// may have lost its data, and listed in the view that admits it.
+/// A random identifier for one period of a node's membership. A node gets a new nonce whenever it
+/// may have lost data, and the view that admits the node lists that nonce.
 pub type Nonce = Arc<str>;
 
-/// Mark of a server's data set: its `run_id` and `master_replid`, and how many
-/// keys it has evicted, if any. Another incarnation may have lost entries.
+/// Identifies a server's data set by its `run_id`, its `master_replid` and its number of evicted
+/// keys, if any. A change of incarnation means that entries may have been lost.
 pub type Incarnation = Arc<str>;
 
-/// One atomic step at one node.
+/// A request that a node executes atomically.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Request {
     /// Take `key` if it is free, under exactly this view.
     Acquire {
         /// The view by which the client chose this node.
         view: ViewId,
-        /// What to lock.
+        /// The key to lock.
         key: Key,
-        /// Proof of the holder.
+        /// The holder's token.
         token: Token,
-        /// Life of the entry.
+        /// The TTL of the entry.
         ttl: Ttl,
-        /// Counter that serves the key.
+        /// The key's fence counter.
         slot: FenceCounterId,
-        /// Least counter to answer.
+        /// The minimum counter value to return.
         floor: u64,
-        /// How many counts to take, at least 1; the answer is the highest of them.
+        /// The amount to add to the counter, at least 1. The reply has the new value.
         count: u16,
     },
     /// Take permits of a semaphore that are free, under exactly this view.
     AcquireAny(Box<AcquireAny>),
-    /// Take the place of the entry of another token, which its holder has handed over.
+    /// Replace the token of an entry that its holder has handed over.
     Swap(Box<Swap>),
-    /// Extend the life of an entry of `token`, never shorten it.
+    /// Raise the TTL of the entry of `token`. Never shortens it.
     Extend {
         /// The view by which the client chose this node.
         view: ViewId,
-        /// What is locked.
+        /// The locked key.
         key: Key,
-        /// Proof of the holder.
+        /// The holder's token.
         token: Token,
-        /// Least life left of the entry afterwards.
+        /// The entry's minimum remaining TTL after the request.
         ttl: Ttl,
-        /// Counter that serves the key.
+        /// The key's fence counter.
         slot: FenceCounterId,
-        /// Least counter afterwards; with [`IfMissing::Report`] the fence write-back.
+        /// The counter's minimum value after the request. With [`IfMissing::Report`], this
+        /// implements the fence write-back.
         floor: u64,
-        /// What to do where the key is free.
+        /// The behavior if the entry is missing.
         if_missing: IfMissing,
     },
     /// Delete `key` if `token` holds it, whatever view is served. For
     /// [`Permit::Any`](crate::lease::Permit::Any): every permit that `token` holds.
     Release {
-        /// What is locked.
+        /// The locked key.
         key: Key,
-        /// Proof of the holder.
+        /// The holder's token.
         token: Token,
     },
     /// Report who holds `key`, under exactly this view.
     Inspect {
         /// The view by which the client chose this node.
         view: ViewId,
-        /// What may be locked.
+        /// The key to inspect.
         key: Key,
     },
     /// Report the node's status and the view that it serves.
@@ -253,40 +253,40 @@ pub enum Request {
     PriorState,
     /// Stop serving and take a new nonce, if nonce and view are as expected.
     Quarantine {
-        /// The nonce that must be there now; `None`: no state at all.
+        /// The expected current nonce, or `None` if the node must have no state.
         expected_nonce: Option<Nonce>,
-        /// The view that must be served now; `None`: none.
+        /// The expected current view, or `None` if the node must serve none.
         expected_view: Option<ViewId>,
-        /// The nonce to take.
+        /// The new nonce.
         nonce: Nonce,
     },
     /// [`Quarantine`](Self::Quarantine), and store this view's document unless the node has
     /// that of a later view. The node then leads other processes to its cluster.
     QuarantineWithView {
-        /// The nonce that must be there now; `None`: no state at all.
+        /// The expected current nonce, or `None` if the node must have no state.
         expected_nonce: Option<Nonce>,
-        /// The view that must be served now; `None`: none.
+        /// The expected current view, or `None` if the node must serve none.
         expected_view: Option<ViewId>,
-        /// The nonce to take.
+        /// The new nonce.
         nonce: Nonce,
         /// The epoch of the view to store.
         epoch: u32,
-        /// Its document.
+        /// The view's document.
         document: Arc<str>,
     },
-    /// Stop serving before a planned restart, and take a nonce that names the one before,
-    /// if the node serves `view` under `expected` as its present incarnation. If `nonce`
-    /// [has a ballot](crate::membership::seal::seal_ballot), that must be the last one promised.
+    /// Stop serving before a planned restart, and store a nonce that embeds the previous one. The
+    /// node must serve `view` under the nonce `expected` in its current incarnation. If `nonce`
+    /// [has a ballot](crate::membership::seal::seal_ballot), that must be the last ballot promised.
     Seal {
         /// The view that must be served.
         view: ViewId,
-        /// The nonce that must be there now.
+        /// The expected current nonce.
         expected: Nonce,
-        /// The nonce to take.
+        /// The new nonce.
         nonce: Nonce,
     },
-    /// Promise to accept no view under a lower ballot as the one that follows
-    /// `view`, if the node serves `view` (phase 1 of Paxos, “Paxos Made Simple”, 2001).
+    /// Paxos phase 1: promise to reject lower ballots for the successor of `view`. The node must
+    /// serve `view`.
     Prepare {
         /// The view that must be served.
         view: ViewId,
@@ -302,20 +302,21 @@ pub enum Request {
         ballot: Ballot,
         /// The view to accept.
         next: ViewId,
-        /// Its canonical document.
+        /// The view's canonical document.
         document: Arc<str>,
     },
     /// Serve a decided view, if the node is still under this nonce.
     Adopt {
         /// The view to serve.
         view: ViewId,
-        /// Its canonical document.
+        /// The view's canonical document.
         document: Arc<str>,
         /// The nonce that the document lists for this node.
         nonce: Nonce,
     },
-    /// Carry the state over to the server's new incarnation: the operator
-    /// vouches that the node keeps its data through a restart.
+    /// Stamp the state with the server's new incarnation. Sent only if the data is known to be
+    /// intact: the operator has declared the node durable (C9), or only its replication ID changed
+    /// (C13).
     Restamp {
         /// The incarnation that is stamped now.
         expected: Incarnation,
@@ -323,7 +324,7 @@ pub enum Request {
 }
 
 impl Request {
-    /// The lock key of the request, if it has one.
+    /// Returns the lock key of the request, if it has one.
     pub fn key(&self) -> Option<&Key> {
         match self {
             Self::Acquire { key, .. }
@@ -336,7 +337,7 @@ impl Request {
         }
     }
 
-    /// The token that asks for a lock or for permits.
+    /// Returns the token, if the request acquires a lock or permits.
     #[inline]
     pub fn acquirer(&self) -> Option<&Token> {
         match self {
@@ -353,20 +354,19 @@ impl Request {
 pub struct CurrentHolder {
     /// Holder of the key, if the node reported it.
     pub holder: Option<Holder>,
-    /// Remaining life of the entry; `None` where it never expires (no client of
-    /// this crate creates such an entry; [`Holder::never_expires`] reports it) or
-    /// the node did not report it.
+    /// The entry's remaining TTL. `None` if the node did not report it, or if the entry never
+    /// expires (see [`Holder::never_expires`]; this crate creates no such entry).
     pub remaining: Option<Duration>,
 }
 
 impl CurrentHolder {
-    /// Nothing is known of it.
+    /// A holder about which nothing is known.
     pub const UNKNOWN: Self = Self {
         holder: None,
         remaining: None,
     };
 
-    /// A holder whose entry lasts for `remaining`; `None`: it never expires.
+    /// Creates a holder whose entry expires after `remaining`, or never if that is `None`.
     pub fn new(holder: Holder, remaining: Option<Duration>) -> Self {
         let holder = match remaining {
             Some(_) => holder,
@@ -382,9 +382,9 @@ impl CurrentHolder {
 /// A node's reply to a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Reply {
-    /// ACQUIRE, SWAP: granted, with this count.
+    /// ACQUIRE, SWAP: granted.
     Granted {
-        /// The highest count that this grant took.
+        /// The highest counter value allocated to this grant.
         counter: u64,
     },
     /// ACQUIRE: held by another client.
@@ -393,19 +393,19 @@ pub enum Reply {
     Permits {
         /// The numbers of the permits, ascending.
         numbers: Arc<[u16]>,
-        /// The count that this grant took.
+        /// The counter value allocated to this grant.
         counter: u64,
     },
     /// ACQUIRE_ANY: other clients hold too many of the permits that were asked for.
     Full(Box<InUse>),
     /// EXTEND: the token still holds the entry.
     Kept {
-        /// The slot's counter now.
+        /// The current value of the fence counter.
         counter: u64,
     },
     /// EXTEND: the entry was gone and is created again.
     Made {
-        /// The slot's counter now.
+        /// The current value of the fence counter.
         counter: u64,
     },
     /// SWAP, EXTEND: gone, or held by another client.
@@ -416,7 +416,7 @@ pub enum Reply {
     Missing,
     /// RELEASE: held by another client, and left unchanged.
     Foreign,
-    /// INSPECT: the key's holder; `None`: it is free.
+    /// INSPECT: the key's holder, or `None` if the key is free.
     Holder(Option<CurrentHolder>),
     /// The node serves another view, or none; nothing was done.
     Stale(Option<ViewId>),
@@ -440,9 +440,9 @@ pub enum Reply {
 /// State of a node, and the view that it serves.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct NodeStatus {
-    /// The view that it serves.
+    /// The stored ID of the view being served. Valid only if `stamped` equals `incarnation`.
     pub serving: Option<ViewId>,
-    /// Its nonce; `None`: it has no state at all.
+    /// The node's nonce, or `None` if the node has no state.
     pub nonce: Option<Nonce>,
     /// The incarnation that the state was stamped with.
     pub stamped: Option<Incarnation>,
@@ -453,18 +453,17 @@ pub struct NodeStatus {
 /// What a node remembers from before it was quarantined.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PriorState {
-    /// The highest epoch that it has served; 0 where it remembers none.
+    /// The highest epoch that the node has served, or 0 if it has no record of one.
     pub epoch: u32,
-    /// How long it has been quarantined, by its own clock and across all nonces:
-    /// it has granted nothing since. `None` where it is not quarantined, or does
-    /// not remember the start.
+    /// How long the node has been quarantined and has granted nothing, by its own clock and across
+    /// nonce changes. `None` if the node is not quarantined or has not stored the start time.
     pub quarantined_for: Option<Duration>,
 }
 
 /// A node's stage in its life cycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum NodeState {
-    /// No state, or that of another incarnation: its entries may be lost.
+    /// The node has no state, or state from another incarnation. It may have lost entries.
     Absent,
     /// Marked with a nonce, waiting to be admitted.
     Quarantined,
@@ -473,7 +472,7 @@ pub enum NodeState {
 }
 
 impl NodeStatus {
-    /// The view that it serves with intact data.
+    /// Returns the view that the node serves, if its data is intact.
     pub fn served(&self) -> Option<ViewId> {
         match self.standing() {
             NodeState::Serving(view) => Some(view),
@@ -481,7 +480,7 @@ impl NodeStatus {
         }
     }
 
-    /// The node's stage.
+    /// Returns the node's lifecycle state (O8).
     pub fn standing(&self) -> NodeState {
         match (&self.nonce, self.serving) {
             (Some(_), _) if self.stamped.as_ref() != Some(&self.incarnation) => NodeState::Absent,
@@ -492,7 +491,7 @@ impl NodeStatus {
     }
 }
 
-/// A node's answer, or why there is none.
+/// A node's reply, or the error that prevented one.
 pub type Answer = Result<Reply, NodeError>;
 
 #[cfg(test)]

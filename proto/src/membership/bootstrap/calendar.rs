@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use crate::membership::new_start::calendar_epoch;
 
-/// Clocks that differ by more than this disagree. The calendar advances once per hour.
+/// Clocks that differ by more than this disagree. The time-derived epoch advances once per hour.
 const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(3600);
 
-/// Returns the calendar's epoch by this process's clock, if most clocks agree with that clock.
+/// Returns the epoch derived from this process's clock, if a majority of the clocks agree with it.
 ///
-/// Otherwise also returns the indexes of the servers that disagree, and the epoch is that of
-/// the slowest clock: a clock that is far ahead would use up epochs for good.
+/// Otherwise returns the epoch of the slowest clock, and the indexes of the servers that disagree.
+/// A clock that is far ahead would permanently use up epochs.
 pub(super) fn agreed_epoch(own: Duration, servers: &[Option<Duration>]) -> (u32, Vec<usize>) {
     let disagrees = |&server: &usize| {
         servers[server].is_some_and(|clock| clock.abs_diff(own) > MAX_CLOCK_DIFFERENCE)

@@ -1,4 +1,4 @@
-//! What a bootstrap is to achieve, by what the process knows.
+//! The target topology and requirements of a bootstrap, derived from what the process knows.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ pub struct Goal {
 }
 
 impl Goal {
-    /// A first start by a process that knows no view.
+    /// Creates the goal for a first start by a process that knows no view.
     pub fn first(topology: Topology, names_all_nodes: bool, is_unused: bool) -> Self {
         let requirements = Requirements {
             wait: match topology.on_data_loss() {
@@ -50,8 +50,9 @@ impl Goal {
         topology.max_ttl() + view_lease_among(topology.nodes.len(), topology.view_lease())
     }
 
-    /// A restart of the cluster of `view`, most of whose members lost their data. `min_wait` is
-    /// [that](Self::wait_for) of the configuration, which may be newer than the view.
+    /// Creates the goal for restarting the cluster of `view` after a majority lost its data.
+    /// `min_wait` is the [wait](Self::wait_for) for the configuration, which may be newer than the
+    /// view.
     pub fn restart(view: &View, min_wait: Duration) -> Self {
         let mut requirements = Requirements::from_view(view);
         requirements.wait = restart_wait(view, min_wait);
@@ -59,8 +60,8 @@ impl Goal {
         Self::after(view, view.topology().clone().unnamed(), requirements)
     }
 
-    /// Restarts the cluster with the `configured` setting if that is the stricter one (A3). A view
-    /// that continues may come from a snapshot that is older than a change to waiting.
+    /// Applies the `configured` value of `on_data_loss` if it is stricter (A3). A view with
+    /// `"continue"` may come from a snapshot that predates a change to `"wait"`.
     pub fn keep_waiting(&mut self, configured: &Topology) {
         if !configured
             .on_data_loss()
@@ -107,8 +108,9 @@ impl Goal {
         self.topology = self.topology.clone().canonical();
     }
 
-    /// A restart with the `configured` topology, where servers have only stored `view`. A
-    /// stored view may come from a snapshot that is older than the configuration (T5).
+    /// Creates the goal for a restart with the `configured` topology, when the servers have stored
+    /// `view` but do not serve it. The view may come from a snapshot that predates the
+    /// configuration (T5).
     ///
     /// Returns `None` if the configuration may be the outdated one and could do harm: it leaves
     /// out a member, has fewer replicas or more permits, locks other keys, or has another
@@ -134,7 +136,8 @@ impl Goal {
         is_harmless.then(|| Self::after(view, configured, requirements))
     }
 
-    /// An operator's decision to continue the cluster of `view` with `topology`.
+    /// Creates the goal for an operator's `force`, which continues the cluster of `view` with
+    /// `topology`.
     pub fn force(view: &View, topology: Topology) -> Self {
         let requirements = Requirements {
             epoch: view.id().epoch,
@@ -145,8 +148,9 @@ impl Goal {
         Self::after(view, topology, requirements)
     }
 
-    /// The rest of an interrupted `force` of the cluster of `view`, by a process whose
-    /// `configured` nodes are the remaining ones. The servers' records have the wait.
+    /// Creates the goal for finishing an interrupted `force` of the cluster of `view`. The
+    /// `configured` nodes must be the remaining ones. The wait comes from the servers' quarantine
+    /// records.
     pub fn finish_force(view: &View, configured: Topology) -> Self {
         let stored = view.topology();
         let topology = Topology {
@@ -187,7 +191,7 @@ pub fn diverges(view: &View, configured: &[(&str, &str)]) -> bool {
     view.members().any(is_unlisted) && configured.iter().any(is_stranger)
 }
 
-/// Returns true if no semaphore of `stored` has more permits in `configured`, or none at all.
+/// Returns true if every semaphore of `stored` also exists in `configured`, with no more permits.
 fn keeps_permit_limits(stored: &Topology, configured: &Topology) -> bool {
     let mut limits = stored.permits.iter().chain(&configured.permits);
     limits.all(|limit| {

@@ -40,7 +40,7 @@ pub(super) struct Server {
     pub(super) is_vote_checked: bool,
     /// Whether `status` has this process's nonce.
     is_own: bool,
-    /// The history of the present quarantine, and when it was received.
+    /// The history of the current quarantine, and when it was received.
     history: Option<(Instant, History)>,
     /// A time since which the server is known to be quarantined, and how much counted before.
     /// Survives this process's own quarantines, so that its own clock keeps counting.
@@ -138,7 +138,7 @@ impl Server {
                 ..Self::new(std::mem::take(&mut self.name), report.status, now)
             };
         } else if let Some(history) = report.history.filter(|_| self.needs_history()) {
-            // That successor began with a bootstrap.
+            // T9: the server that replaced this one was bootstrapped, which skipped epochs.
             let leap = if was_stopped(&self.status) {
                 START_LEAP
             } else {
@@ -157,8 +157,8 @@ impl Server {
         }
     }
 
-    /// This process has quarantined the server. The next observation shows whether the server
-    /// was still the same incarnation.
+    /// Records that this process has quarantined the server. The next observation shows whether the
+    /// incarnation was still the same.
     pub(super) fn on_quarantined(&mut self, now: Instant, nonce: &Nonce) {
         if self.must_restart_wait || !self.is_quarantined() {
             self.idle = None;
@@ -181,13 +181,13 @@ impl Server {
     }
 }
 
-/// Returns when a server became idle that had been idle for `counted` at `at`, in nanoseconds. That
-/// may be before this process's clock began.
+/// Returns `at - counted`, the start of a server's idle period, in nanoseconds. The result is
+/// negative if the period began before the origin of this process's clock.
 pub(super) fn idle_start(&(at, counted): &(Instant, Duration)) -> i128 {
     i128::from(at.as_nanos()) - counted.as_nanos() as i128
 }
 
-/// Returns when such a server will have been idle for `wait`.
+/// Returns when a server that had been idle for `counted` at `at` will have been idle for `wait`.
 pub(super) fn end_of_wait((at, counted): (Instant, Duration), wait: Duration) -> Instant {
     wait.checked_sub(counted)
         .map_or(Instant::default(), |left| at + left)

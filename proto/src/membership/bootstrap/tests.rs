@@ -20,7 +20,7 @@ fn secs(secs: u64) -> Duration {
     Duration::from_secs(secs)
 }
 
-/// A topology with a `view_lease` of 10 s.
+/// Returns a topology with a `view_lease` of 10 s.
 fn topology(nodes: usize, max_ttl: u64) -> Topology {
     let mut topology = Topology::sample(&NAMES[..nodes], 1).unnamed();
     topology.max_ttl_ms = max_ttl * 1000;
@@ -243,7 +243,7 @@ fn most_clocks_must_agree_with_this_process_at_a_first_start() {
     assert_eq!(epoch(&[TODAY, TODAY, fast], false), Ok(today));
     assert_eq!(epoch(&[slow, TODAY, slow], false), Err(vec![0, 2]));
     assert_eq!(epoch(&[fast], false), Err(vec![0]));
-    // On the operator's word there are no earlier fences to stay above.
+    // The operator asserts that there are no earlier fences to stay above.
     assert_eq!(epoch(&[slow], true), Ok(calendar_epoch(slow)));
     assert_eq!(epoch(&[fast], true), Ok(today));
 }

@@ -105,7 +105,7 @@ fn by_prefix(
     changed.map(edit).collect()
 }
 
-/// TOML reads the escapes of a JSON string, unlike those of `{:?}`.
+/// Quotes `text` for TOML, which accepts JSON's string escapes but not those of `{:?}`.
 fn quoted(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }

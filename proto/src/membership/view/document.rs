@@ -32,7 +32,7 @@ pub(super) struct ChangeRecord<'a> {
 }
 
 impl Document<'_> {
-    /// The oldest form that can express its topologies.
+    /// Returns the oldest format version that can represent the document's topologies.
     pub(super) fn form(&self) -> u32 {
         let next = self.joint.as_ref().map_or(0, |change| change.to.form());
         self.stable.form().max(next)

@@ -112,7 +112,7 @@ mod tests {
             Self(table)
         }
 
-        /// An ACQUIRE_ANY of the token `of` for `secs` seconds.
+        /// Executes an ACQUIRE_ANY with the token `of` for `secs` seconds.
         fn ask(&mut self, now: u64, of: u128, secs: u64, which: (Permit, u16, u16)) -> Reply {
             let (permit, first, weight) = which;
             let ttl = Duration::from_secs(secs);

@@ -1,9 +1,9 @@
-//! Why a node gave no answer.
+//! Errors of requests to a node.
 
 use std::fmt;
 use std::sync::Arc;
 
-/// The kind of failure of a node; decides what can be done about it.
+/// The category of a node error, which determines how to handle it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum NodeErrorKind {
@@ -14,9 +14,9 @@ pub enum NodeErrorKind {
     /// The node accepts no further requests: too many are queued for it, or its
     /// server is out of memory or at its client limit.
     Overloaded,
-    /// The server answers, but serves nothing at the moment: it loads its data, a
-    /// slow script occupies it, too few of its replicas are connected, or it
-    /// cannot persist. This can pass without a change to the router.
+    /// The server is reachable but temporarily unavailable: it is loading data, is busy with a slow
+    /// script, has too few connected replicas, or cannot persist. This can resolve without any
+    /// change to the router.
     NotReady,
     /// The server refused the credentials or a command.
     Denied,
@@ -27,8 +27,8 @@ pub enum NodeErrorKind {
     /// that stayed open: it was a replica for a time, or evicted keys. It is
     /// admitted again after `max_ttl + view_lease`; no action is needed.
     LostData,
-    /// The server's wall clock was stepped forward, so that locks may have ended
-    /// early: for a while it is not asked for any.
+    /// The server's wall clock jumped forward, so locks may have expired early. The router
+    /// temporarily acquires no locks on this server.
     ClockStepped,
     /// The key holds a value that is not a lock.
     WrongType,
@@ -40,7 +40,7 @@ pub enum NodeErrorKind {
     Evicting,
 }
 
-/// Why a node gave no answer.
+/// The error of a request to a node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeError {
     kind: NodeErrorKind,
@@ -49,7 +49,7 @@ pub struct NodeError {
 }
 
 impl NodeErrorKind {
-    /// Its place among the values of the metric of node errors.
+    /// Returns this kind's index among the label values of the node error metric.
     pub fn metric_index(self) -> usize {
         match self {
             Self::Unreachable => 0,
@@ -67,7 +67,7 @@ impl NodeErrorKind {
         }
     }
 
-    /// Whether the server answered that it does not carry out the request.
+    /// Returns true if the server replied but refused to execute the request.
     pub fn is_refusal(self) -> bool {
         match self {
             Self::Overloaded
@@ -85,7 +85,7 @@ impl NodeErrorKind {
         }
     }
 
-    /// Whether it may pass without manual intervention.
+    /// Returns true if the error may resolve without manual intervention.
     pub fn is_transient(self) -> bool {
         match self {
             Self::Unreachable
@@ -103,7 +103,7 @@ impl NodeErrorKind {
 }
 
 impl NodeError {
-    /// An error of this kind; `message` states what happened and what to do.
+    /// Creates an error. `message` should say what happened and what to do about it.
     pub fn new(kind: NodeErrorKind, message: impl Into<Arc<str>>) -> Self {
         Self {
             kind,
@@ -112,7 +112,7 @@ impl NodeError {
         }
     }
 
-    /// The same error for a request that was never sent and so has no effect.
+    /// Marks the request as never sent, which means that it had no effect.
     #[must_use]
     pub fn unsent(self) -> Self {
         Self {
@@ -121,12 +121,12 @@ impl NodeError {
         }
     }
 
-    /// Whether the request was never sent, so that there is nothing to undo.
+    /// Returns true if the request was never sent, so that there is nothing to undo.
     pub fn is_unsent(&self) -> bool {
         self.is_unsent
     }
 
-    /// The server at the node's address is another member of the cluster.
+    /// Creates the error for a node whose address leads to a different member of the cluster.
     pub fn another_member() -> Self {
         Self::new(
             NodeErrorKind::Unsuitable,
@@ -134,7 +134,7 @@ impl NodeError {
         )
     }
 
-    /// The kind of failure.
+    /// Returns the kind of failure.
     pub fn kind(&self) -> NodeErrorKind {
         self.kind
     }

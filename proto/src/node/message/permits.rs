@@ -1,4 +1,4 @@
-//! What a node is asked for permits of a semaphore, and what it answers if too few are free.
+//! The request for semaphore permits, and the reply if too few are free.
 
 use super::{CurrentHolder, FenceCounterId, ViewId};
 use crate::lease::{Key, Permit, Token, Ttl};
@@ -13,29 +13,29 @@ pub struct AcquireAny {
     /// How many permits the semaphore has under this view; at most
     /// [`MAX_PERMITS`](crate::lease::MAX_PERMITS).
     pub limit: u16,
-    /// The first permit to look at, where the others follow in a circle: the one to
-    /// take, if it is given.
+    /// The permit at which the search starts, wrapping around at `limit`. If the key names a
+    /// specific permit, this is its number.
     pub first: u16,
     /// How many permits to take: all or none.
     pub weight: u16,
-    /// Proof of the holder.
+    /// The holder's token.
     pub token: Token,
-    /// Life of the entries.
+    /// The TTL of the entries.
     pub ttl: Ttl,
-    /// Counter that serves the semaphore.
+    /// The semaphore's fence counter.
     pub slot: FenceCounterId,
-    /// Least counter to answer.
+    /// The minimum counter value to return.
     pub floor: u64,
 }
 
 impl AcquireAny {
-    /// The numbers of all permits in the order in which they are looked at.
+    /// Returns all permit numbers in search order.
     pub fn circle(&self) -> impl Iterator<Item = u16> + use<> {
         let (first, limit) = (u32::from(self.first), u32::from(self.limit));
         (first..first + limit).map(move |number| (number % limit) as u16)
     }
 
-    /// How many permits may be taken, from [`first`](Self::first) on.
+    /// Returns the number of candidate permits, starting at [`first`](Self::first).
     pub fn tries(&self) -> u16 {
         match self.key.as_permit() {
             Some(Permit::Number(only)) => u16::from(only < self.limit),
@@ -43,7 +43,7 @@ impl AcquireAny {
         }
     }
 
-    /// Whether the permit of this number may be taken.
+    /// Returns true if the permit of this number may be taken.
     pub fn may_take(&self, number: u16) -> bool {
         match self.key.as_permit() {
             Some(Permit::Number(only)) => number == only,
@@ -52,12 +52,11 @@ impl AcquireAny {
     }
 }
 
-/// The permits of a semaphore that did not grant the one that was asked for.
+/// The state of a semaphore that could not grant the requested permits.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct InUse {
     /// The numbers of the permits that nobody holds, ascending.
     pub free: Vec<u16>,
-    /// Another client that holds one, and how long it is until the first of all such
-    /// entries ends.
+    /// One of the other holders, and the time until the earliest of their entries expires.
     pub rival: CurrentHolder,
 }

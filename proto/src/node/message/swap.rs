@@ -1,4 +1,4 @@
-//! How a node is asked to replace a holder.
+//! The request that replaces a lock's holder.
 
 use super::{FenceCounterId, IfMissing, ViewId};
 use crate::lease::{Key, Token, Ttl};
@@ -8,20 +8,20 @@ use crate::lease::{Key, Token, Ttl};
 pub struct Swap {
     /// The view by which the client chose this node.
     pub view: ViewId,
-    /// What is locked.
+    /// The locked key.
     pub key: Key,
-    /// Proof of the holder before.
+    /// The previous holder's token.
     pub from: Token,
-    /// Proof of the new holder.
+    /// The new holder's token.
     pub token: Token,
-    /// Life of the new entry.
+    /// The TTL of the new entry.
     pub ttl: Ttl,
-    /// Counter that serves the key.
+    /// The key's fence counter.
     pub slot: FenceCounterId,
-    /// Least counter to answer.
+    /// The minimum counter value to return.
     pub floor: u64,
-    /// How many counts to take, as in an ACQUIRE.
+    /// The amount to add to the counter, as in ACQUIRE.
     pub count: u16,
-    /// What to do where the key is free.
+    /// The behavior if the entry is missing.
     pub if_missing: IfMissing,
 }
