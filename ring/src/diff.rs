@@ -1,4 +1,4 @@
-//! What moves between two rings.
+//! Computes which keys move between two rings.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,7 +8,7 @@ use crate::index::{KeyRange, Segment};
 use crate::replicas::ReplicaSets;
 use crate::ring::Ring;
 
-/// What moves when one assignment of replica sets follows another: the plan of a rebalancing.
+/// The difference between two assignments of replica sets: a rebalancing plan.
 ///
 /// Widths are exact, in positions out of 2⁶⁴; [`fraction`] converts them to shares of the keys.
 /// [`Display`](fmt::Display) prints the plan.
@@ -21,7 +21,7 @@ pub struct RingDiff {
     set_moves: Vec<SetMove>,
 }
 
-/// A range of positions whose owner or replica set changes. It is maximal: its neighbours differ in
+/// A range of positions whose owner or replica set changes. It is maximal: its neighbors differ in
 /// the old or in the new replica set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ChangedRange {
@@ -42,7 +42,7 @@ pub struct OwnerMove {
     pub to: String,
     /// How many positions pass, out of 2⁶⁴.
     pub width: u128,
-    /// The number of [ranges](RingDiff::ranges) that they are on.
+    /// The number of [ranges](RingDiff::ranges) that contain these positions.
     pub ranges: usize,
 }
 
@@ -55,11 +55,11 @@ pub struct SetMove {
     pub joined: Vec<String>,
     /// How many positions change in this way, out of 2⁶⁴.
     pub width: u128,
-    /// The number of [ranges](RingDiff::ranges) that they are on.
+    /// The number of [ranges](RingDiff::ranges) that contain these positions.
     pub ranges: usize,
 }
 
-/// A width as a share of the ring, from 0 to 1.
+/// Converts a width to a fraction of the ring, from 0 to 1.
 #[must_use]
 pub fn fraction(width: u128) -> f64 {
     width as f64 / (1u128 << 64) as f64
@@ -126,65 +126,66 @@ impl RingDiff {
         })
     }
 
-    /// The older assignment.
+    /// Returns the older assignment.
     #[must_use]
     pub fn before(&self) -> &ReplicaSets {
         &self.old
     }
 
-    /// The newer assignment.
+    /// Returns the newer assignment.
     #[must_use]
     pub fn after(&self) -> &ReplicaSets {
         &self.new
     }
 
-    /// Whether every key keeps its owner and its replica set.
+    /// Returns true if every key keeps its owner and its replica set.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.ranges.is_empty()
     }
 
-    /// The ranges whose owner or replica set changes, clockwise from the one that holds or follows
-    /// position 0.
+    /// Returns the ranges whose owner or replica set changes, clockwise from the one that holds or
+    /// follows position 0.
     #[must_use]
     pub fn ranges(&self) -> &[ChangedRange] {
         &self.ranges
     }
 
-    /// The owner moves, by pair of names, sorted.
+    /// Returns the owner moves, by pair of names, sorted.
     #[must_use]
     pub fn owner_moves(&self) -> &[OwnerMove] {
         &self.owner_moves
     }
 
-    /// The changes of replica sets, by the members that leave and join, sorted. A set that only
-    /// changes its order or its owner is not among them.
+    /// Returns the changes of replica sets, by the members that leave and join, sorted. A set that
+    /// only changes its order or its owner is not among them.
     #[must_use]
     pub fn set_moves(&self) -> &[SetMove] {
         &self.set_moves
     }
 
-    /// On how many positions the owner changes.
+    /// Returns the number of positions whose owner changes.
     #[must_use]
     pub fn owner_width(&self) -> u128 {
         self.owner_moves.iter().map(|moved| moved.width).sum()
     }
 
-    /// On how many positions the owner had to change, given both rings' shares: what the members
-    /// gained, together.
+    /// Returns the minimum number of positions that must change owner, given both rings' shares.
+    /// This is the sum of the members' gains.
     #[must_use]
     pub fn owner_minimum(&self) -> u128 {
         let [old, new] = [&self.old, &self.new].map(ReplicaSets::ring);
         gained(old, &old.shares(), new, &new.shares())
     }
 
-    /// On how many positions the replica set changes.
+    /// Returns the number of positions whose replica set changes.
     #[must_use]
     pub fn set_width(&self) -> u128 {
         self.set_moves.iter().map(|moved| moved.width).sum()
     }
 
-    /// How many seats get a new member: positions, times the members that join their set.
+    /// Returns the number of replica assignments that move: each position counts once per member
+    /// that joins its replica set.
     #[must_use]
     pub fn seat_width(&self) -> u128 {
         self.set_moves
@@ -193,7 +194,8 @@ impl RingDiff {
             .sum()
     }
 
-    /// How many seats had to get a new member, given both assignments' [loads](ReplicaSets::loads).
+    /// Returns the minimum number of replica assignments that must move, given the old and new
+    /// [loads](ReplicaSets::loads).
     #[must_use]
     pub fn seat_minimum(&self) -> u128 {
         gained(
@@ -205,7 +207,8 @@ impl RingDiff {
     }
 }
 
-/// The plan, for people: shares of the keys by pair of owners, and by exchange of replicas.
+/// Formats the plan as the share of keys that moves for each pair of owners and each replica
+/// change.
 impl fmt::Display for RingDiff {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let percent = |width| 100.0 * fraction(width);
@@ -261,8 +264,8 @@ impl Tally {
     }
 }
 
-/// The changed ranges, each maximal. Between two neighbouring points of either ring nothing
-/// changes, so one look-up in each ring applies to all positions there.
+/// Returns the changed ranges, each maximal. Between two neighboring points of either ring nothing
+/// changes, so one lookup in each ring applies to all positions there.
 fn changed_ranges(old: &ReplicaSets, new: &ReplicaSets) -> Vec<ChangedRange> {
     let mut cuts = [old.ring().points(), new.ring().points()].concat();
     cuts.sort_unstable();
@@ -302,14 +305,14 @@ fn changed_ranges(old: &ReplicaSets, new: &ReplicaSets) -> Vec<ChangedRange> {
     ranges
 }
 
-/// Whether the owner or the set differs; the order of the rest does not matter.
+/// Returns true if the owner or the set differs; the order of the rest does not matter.
 fn changes(before: &[&str], after: &[&str]) -> bool {
     before[0] != after[0]
         || before.len() != after.len()
         || before.iter().any(|name| !after.contains(name))
 }
 
-/// The names of a replica set, the owner first.
+/// Returns the names of a replica set, the owner first.
 fn names(sets: &ReplicaSets, segment: Segment) -> Vec<&str> {
     sets.of_segment(segment)
         .iter()
@@ -317,7 +320,7 @@ fn names(sets: &ReplicaSets, segment: Segment) -> Vec<&str> {
         .collect()
 }
 
-/// Those of `names` that are not among `others`, sorted.
+/// Returns the `names` that are not in `others`, sorted.
 fn less<'a>(names: &[&'a str], others: &[&str]) -> Vec<&'a str> {
     let mut rest: Vec<_> = names
         .iter()
@@ -328,7 +331,7 @@ fn less<'a>(names: &[&'a str], others: &[&str]) -> Vec<&'a str> {
     rest
 }
 
-/// By how much the widths of the members grew, over all members that grew.
+/// Returns the total width gained by the members whose width increased.
 fn gained(old: &Ring, before: &[u128], new: &Ring, after: &[u128]) -> u128 {
     let gains = new.members().iter().zip(after).map(|(member, &after)| {
         let before = old

@@ -1,4 +1,4 @@
-//! Everything that can be wrong with a ring, with what to do about it.
+//! Ring errors. Each message says how to fix the problem.
 
 use crate::format::Format;
 use crate::member::{MAX_MEMBERS, MAX_POINTS};
@@ -11,7 +11,7 @@ pub enum RingError {
     #[error("a ring needs at least one member: add one")]
     NoMembers,
 
-    /// Two members have one name.
+    /// Two members have the same name.
     #[error("two members are named {name:?}: give every member a different name")]
     DuplicateName {
         /// The name given twice.
@@ -31,7 +31,7 @@ pub enum RingError {
         second: String,
     },
 
-    /// A member's name is empty.
+    /// A member's name or anchor is empty.
     #[error("a member has an empty name: the name decides its place in the ring, so give it one")]
     EmptyName,
 
@@ -42,7 +42,7 @@ pub enum RingError {
         name: String,
     },
 
-    /// A ring was asked for with no points per member.
+    /// The number of virtual nodes is zero.
     #[error("vnodes is 0: give it 1 or more (160 is usual)")]
     ZeroVnodes,
 
@@ -87,7 +87,7 @@ pub enum RingError {
         format: Format,
     },
 
-    /// Members of one host are labelled with different zones, or only some of them with one.
+    /// Members of one host are labeled with different zones, or only some of them with one.
     #[error(
         "host {host:?} is labelled with more than one zone: give all members of a host the same zone, or none"
     )]
@@ -96,7 +96,7 @@ pub enum RingError {
         host: String,
     },
 
-    /// Replica sets of no members were asked for.
+    /// The requested replica count is zero.
     #[error("a replica set needs at least one member: ask for 1 or more replicas")]
     ReplicasZero,
 
@@ -129,7 +129,7 @@ pub enum RingError {
     ZoneRule {
         /// The size of a replica set.
         replicas: usize,
-        /// How many of a set may share a zone: the replicas less a quorum.
+        /// The maximum number of replicas per zone: the replica count minus a quorum.
         limit: usize,
         /// The largest set that the rule allows on these members.
         reachable: usize,

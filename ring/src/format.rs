@@ -1,7 +1,7 @@
-//! The formats: where a member's points lie, and where a key does.
+//! Ring formats: the hash functions that place members and keys on the ring.
 //!
-//! Each is frozen. `tests/golden` holds the results of other programs, or of independent
-//! derivations.
+//! A format never changes. `tests/golden` holds reference results from other programs or from
+//! independent derivations.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,14 +10,14 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::member::Member;
 
-/// Points per unit of weight by default: shares then deviate by about 8 % (1/√160).
+/// The default number of virtual nodes (points) per unit of weight. Shares then deviate by about 8%
+/// (1/√160).
 pub const DEFAULT_VNODES: u32 = 160;
 
 /// How members and keys are placed on the ring.
 ///
-/// In all of them a key's owner is the member of the first point at or after the key's position,
-/// wrapping to the smallest, and points that fall together are ordered by the members' names,
-/// bytewise.
+/// In every format, a key belongs to the member with the first point at or after the key's
+/// position, wrapping around at the end. Colliding points are ordered bytewise by member name.
 ///
 /// | format | points of a member | position of a key |
 /// |---|---|---|
@@ -42,8 +42,8 @@ pub enum Format {
     /// (Such code compares all 128 bits; the first 64 give the same order, except with a
     /// probability of about 2⁻⁵⁰.)
     Md5,
-    /// CRC-32 with its linearity mixed out. Raw, it balances badly: at 100 members the largest
-    /// share is 2.28 times the mean, against 1.17.
+    /// CRC-32 followed by a mixing step. Plain CRC-32 is linear and balances poorly: with 100
+    /// members, the largest share is 2.28 times the mean, compared with 1.17 after mixing.
     Crc32,
     /// Weighted ketama as in libmemcached (`MEMCACHED_BEHAVIOR_KETAMA_WEIGHTED`) and twemproxy
     /// (`distribution: ketama`, `hash: md5`), with their rounding in single precision: a member has
@@ -51,11 +51,12 @@ pub enum Format {
     /// say, 25 equal members. Where the name ends in the port `:11211`, only the host before it is
     /// hashed. A change of members shifts all their counts.
     Ketama,
-    /// nginx's `hash … consistent`, as of `ngx_http_upstream_hash_module.c`: 160 points per unit of
-    /// weight. The name is split at its port as nginx splits a server's; without one the port is
-    /// empty, and a leading `unix:` is not hashed. Of points that fall together only the first is
-    /// kept, by name here, by place in the configuration there; list the servers in the order of
-    /// their names where that matters.
+    /// nginx's `hash … consistent`, as implemented in `ngx_http_upstream_hash_module.c`, with 160
+    /// points per unit of weight.
+    ///
+    /// The name is split into host and port as in nginx. A missing port is empty, and a leading
+    /// `unix:` is not hashed. If points collide, only the first is kept: by name here, but by
+    /// configuration order in nginx. List nginx's servers in name order if that matters.
     Nginx,
 }
 
@@ -69,7 +70,8 @@ impl Format {
         Self::Nginx,
     ];
 
-    /// Its name in configurations, as [`Display`](fmt::Display) and [`FromStr`] use it.
+    /// Returns the format's name in configurations, as used by [`Display`](fmt::Display) and
+    /// [`FromStr`].
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -81,13 +83,13 @@ impl Format {
         }
     }
 
-    /// Whether the format fixes the number of points, so that vnodes cannot be set.
+    /// Returns true if the format fixes the number of points, so that vnodes cannot be set.
     #[must_use]
     pub const fn has_fixed_vnodes(self) -> bool {
         matches!(self, Self::Ketama | Self::Nginx)
     }
 
-    /// Where `key` lies.
+    /// Returns the position of `key` on the ring.
     #[inline]
     pub(crate) fn position(self, key: &[u8]) -> u64 {
         match self {
@@ -99,7 +101,7 @@ impl Format {
         }
     }
 
-    /// How many points each of `members` has, in their order.
+    /// Returns how many points each of `members` has, in their order.
     pub(crate) fn point_counts(self, members: &[Member], vnodes: u32) -> Vec<u64> {
         let weights = members.iter().map(|member| u64::from(member.weight()));
         match self {
@@ -173,9 +175,11 @@ pub struct ParseFormatError {
     given: String,
 }
 
-/// How many digests ketama makes for a member. Every step is in single precision, and in the order
-/// of libmemcached's `update_continuum`: it decides between 39 and 40. (The 1e-10 that is added
-/// there at the end is lost in the rounding wherever the result is not 0 anyway.)
+/// Returns the number of ketama digests for a member.
+///
+/// The calculation uses single precision in the same order as libmemcached's `update_continuum`,
+/// because rounding decides between 39 and 40. The 1e-10 that libmemcached adds is omitted, since
+/// it is rounded away for every nonzero result.
 fn ketama_digests(weight: u64, total: u64, members: usize) -> u64 {
     let share = weight as f32 / total as f32;
     (share * 160.0 / 4.0 * members as f32).floor() as u64
@@ -194,7 +198,7 @@ fn nginx_host_and_port(name: &str) -> (&str, &str) {
     }
 }
 
-/// A 32-bit position among 64-bit ones.
+/// Scales a 32-bit position to 64 bits.
 fn upper_half(position: u32) -> u64 {
     u64::from(position) << 32
 }
@@ -215,14 +219,15 @@ fn crc32_state(parts: &[&[u8]]) -> crc32fast::Hasher {
     state
 }
 
-/// The CRC-32 of what `state` has seen and then `word`, little-endian.
+/// Returns the CRC-32 of what `state` has seen and then `word`, little-endian.
 fn crc32_then(state: &crc32fast::Hasher, word: u32) -> u32 {
     let mut state = state.clone();
     state.update(&word.to_le_bytes());
     state.finalize()
 }
 
-/// The finaliser of MurmurHash3 for 64 bits: a bijection that spreads every bit over all of them.
+/// Applies MurmurHash3's 64-bit finalizer, a bijection in which every input bit affects all output
+/// bits.
 fn fmix64(crc: u32) -> u64 {
     let mut k = u64::from(crc);
     k = (k ^ (k >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);

@@ -1,14 +1,15 @@
-//! The points of a ring in order, and the first one at or after a position in O(1).
+//! The sorted points of a ring, with an O(1) lookup of the first point at or after a position.
 
 use crate::member::NodeIndex;
 
-/// An arc of the ring between two neighbouring points: the positions that share one owner and one
-/// walk clockwise.
+/// An arc of the ring between two adjacent points. All its positions have the same owner and
+/// successors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Segment(u32);
 
 impl Segment {
-    /// The index of the arc, from 0 to [`Ring::segments`](crate::Ring::segments) less one.
+    /// Returns the arc's zero-based index, which is less than
+    /// [`Ring::segments`](crate::Ring::segments).
     #[inline]
     #[must_use]
     pub const fn get(self) -> usize {
@@ -22,12 +23,12 @@ impl Segment {
 pub struct KeyRange {
     /// The position just before the first of the range.
     pub after: u64,
-    /// The last position of the range. Equal to `after`, it means the whole ring.
+    /// The last position of the range. If it equals `after`, the range is the whole ring.
     pub until: u64,
 }
 
 impl KeyRange {
-    /// How many of the 2⁶⁴ positions it holds.
+    /// Returns the number of positions in the range, out of 2⁶⁴.
     #[must_use]
     pub const fn width(self) -> u128 {
         match self.until.wrapping_sub(self.after) {
@@ -36,10 +37,10 @@ impl KeyRange {
         }
     }
 
-    /// Whether `position` lies in it.
+    /// Returns true if the range contains `position`.
     #[must_use]
     pub const fn contains(self, position: u64) -> bool {
-        // Both distances count from the first position of the range, so that the wrap falls out.
+        // Measuring both distances from the start of the range handles wraparound.
         let first = self.after.wrapping_add(1);
         position.wrapping_sub(first) <= self.until.wrapping_sub(first)
     }
@@ -61,7 +62,7 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    /// Indexes at least one and fewer than 2³² points, sorted.
+    /// Creates an index. `points` must be sorted and nonempty, with fewer than 2³² elements.
     pub(crate) fn new(points: &[(u64, NodeIndex)]) -> Self {
         debug_assert!(!points.is_empty() && points.is_sorted());
         let bits = points.len().next_power_of_two().ilog2().max(1);
@@ -81,15 +82,15 @@ impl Index {
         }
     }
 
-    /// The segment that `position` lies in: its end is the first point at or after it, wrapping to
-    /// the smallest.
+    /// Returns the segment that `position` lies in: its end is the first point at or after it,
+    /// wrapping to the smallest.
     #[inline]
     pub(crate) fn find(&self, position: u64) -> Segment {
         let start = self.buckets[(position >> self.shift) as usize] as usize;
         // Counting, unlike searching, has no branch to mispredict: it takes half the time.
         let window = &self.positions[start..start + WINDOW];
         let mut end = start + window.iter().filter(|&&point| point < position).count();
-        // More rarely remain. No sentinel is before any position, so a sentinel ends the search.
+        // Rarely, the point lies beyond the window. The `u64::MAX` sentinels bound this loop.
         while self.positions[end] < position {
             end += 1;
         }
@@ -108,8 +109,8 @@ impl Index {
         &self.owners
     }
 
-    /// Every segment with its owner and range, except for the empty ones that end where their
-    /// predecessor does.
+    /// Returns every nonempty segment with its owner and range. Colliding points produce empty
+    /// segments.
     pub(crate) fn arcs(&self) -> impl Iterator<Item = (Segment, NodeIndex, KeyRange)> {
         let starts = self.positions().iter().cycle().skip(self.len() - 1);
         let arcs = starts.zip(self.positions()).zip(&self.owners).enumerate();

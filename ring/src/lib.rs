@@ -1,10 +1,10 @@
-//! Consistent-hash rings: which node owns a key, which nodes follow it, and what a change of
-//! members moves.
+//! Consistent hashing: finds a key's owner and replicas, and computes which keys move when the
+//! membership changes.
 //!
-//! A [`Ring`] places every member at many points of a circle of 2⁶⁴ positions. A key belongs to the
-//! member of the first point at or after the key's own position (its *owner*); the walk clockwise
-//! from there gives its *successors*, and the first `n` of them make its *replica set*. When a
-//! member joins or leaves, only the keys that it gains or gives up move.
+//! A [`Ring`] places each member at many points (*virtual nodes*) on a circle of 2⁶⁴ positions. A
+//! key's *owner* is the member with the first point at or after the key's position. Walking
+//! clockwise from there yields its *successors*, and the first `n` form its *replica set*. When a
+//! member joins or leaves, only the keys that it gains or loses move.
 //!
 //! ```
 //! use ringlock_ring::{Member, Ring, RingDiff};
@@ -26,13 +26,13 @@
 //! # Ok::<(), ringlock_ring::RingError>(())
 //! ```
 //!
-//! # What holds
+//! # Guarantees
 //!
 //! - **Pure.** No I/O, clock or randomness: the same members in any order give the same ring in
 //!   every process, on every platform and in every version. A format is a frozen byte layout; a
 //!   changed byte would be a new [`Format`].
 //! - **Minimal.** In the native formats a change moves only the changed member's share.
-//!   ([`Format::Ketama`] renormalises weights and so moves a little more, as the programs it agrees
+//!   ([`Format::Ketama`] renormalizes weights and so moves a little more, as the programs it agrees
 //!   with do.)
 //! - **Strict.** A requirement that cannot be met (too few members, hosts or zones) is a
 //!   [`RingError`] that states what to do, never a silent relaxation.

@@ -1,16 +1,16 @@
 //! The members of a ring, and how they are referred to.
 
-/// The most members a ring takes: as many as a [`NodeIndex`] can tell apart.
+/// The maximum number of members in a ring, limited by the range of [`NodeIndex`].
 pub const MAX_MEMBERS: usize = 1 << 16;
 
-/// The most points a ring takes, over all members: 4 194 304, or about 60 MB.
+/// The maximum total number of points in a ring: 4,194,304, or about 60 MB.
 pub const MAX_POINTS: usize = 1 << 22;
 
 /// A node of the ring: a name, the size of its share, and the failure domains it belongs to.
 ///
-/// The name is the identity. It decides where the member's points lie, so that a node may change
-/// its address without moving a key, and a renamed node is a new one; unless it takes over the
-/// points of another, as its [anchor](Self::with_anchor).
+/// The name identifies the member and determines its points, so a node can change its address
+/// without moving any key. A renamed node gets new points, unless it uses the old name as its
+/// [anchor](Self::with_anchor).
 ///
 /// ```
 /// use ringlock_ring::Member;
@@ -28,7 +28,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// A member of weight 1, without a zone or a host.
+    /// Creates a member with weight 1 and no zone or host.
     pub fn new(name: impl Into<String>) -> Self {
         Self {
             name: name.into().into_boxed_str(),
@@ -45,8 +45,8 @@ impl Member {
         Self { weight, ..self }
     }
 
-    /// Sets the zone: members of one zone may be lost together, so no replica set puts a quorum
-    /// into one.
+    /// Sets the zone. Members of a zone may fail together, so every replica set of more than one
+    /// member keeps a quorum outside any single zone.
     #[must_use]
     pub fn with_zone(self, zone: impl Into<String>) -> Self {
         Self {
@@ -55,7 +55,7 @@ impl Member {
         }
     }
 
-    /// Sets the host: members of one host never meet in one replica set.
+    /// Sets the host. A replica set never contains two members on the same host.
     #[must_use]
     pub fn with_host(self, host: impl Into<String>) -> Self {
         Self {
@@ -64,8 +64,9 @@ impl Member {
         }
     }
 
-    /// Sets the anchor: the name from which its points are made, instead of its own. A member that
-    /// replaces another takes over its keys, and moves no others, if it takes over its anchor.
+    /// Sets the anchor, which is hashed instead of the member's name to derive its points. A
+    /// replacement that uses its predecessor's anchor takes over that member's keys and moves no
+    /// others.
     #[must_use]
     pub fn with_anchor(self, anchor: impl Into<String>) -> Self {
         Self {
@@ -74,31 +75,31 @@ impl Member {
         }
     }
 
-    /// The name, unique within a ring.
+    /// Returns the name, unique within a ring.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The weight; 1 unless set.
+    /// Returns the weight; 1 unless set.
     #[must_use]
     pub fn weight(&self) -> u32 {
         self.weight
     }
 
-    /// The zone, if set. A member without one counts against no zone's limit.
+    /// Returns the zone, if set. A member without one counts against no zone's limit.
     #[must_use]
     pub fn zone(&self) -> Option<&str> {
         self.zone.as_deref()
     }
 
-    /// The anchor: the name unless set. Unique within a ring.
+    /// Returns the anchor, which defaults to the name and is unique within a ring.
     #[must_use]
     pub fn anchor(&self) -> &str {
         self.anchor.as_deref().unwrap_or(&self.name)
     }
 
-    /// The host, if set. A member without one is a host of its own.
+    /// Returns the host, if set. A member without one is a host of its own.
     #[must_use]
     pub fn host(&self) -> Option<&str> {
         self.host.as_deref()
@@ -112,13 +113,13 @@ impl Member {
 pub struct NodeIndex(u16);
 
 impl NodeIndex {
-    /// The member at `index`.
+    /// Creates an index.
     #[must_use]
     pub const fn new(index: u16) -> Self {
         Self(index)
     }
 
-    /// The index, for use with a slice.
+    /// Returns the index, for use with a slice.
     #[inline]
     #[must_use]
     pub const fn get(self) -> usize {

@@ -27,7 +27,8 @@ pub struct ReplicaSets {
 }
 
 impl Ring {
-    /// The replica sets of `n` members for every segment, under the rules for hosts and zones.
+    /// Returns the replica sets of `n` members for every segment, under the rules for hosts and
+    /// zones.
     ///
     /// # Errors
     ///
@@ -53,42 +54,42 @@ impl ReplicaSets {
         })
     }
 
-    /// The ring.
+    /// Returns the ring.
     #[must_use]
     pub fn ring(&self) -> &Ring {
         &self.ring
     }
 
-    /// The members of each set.
+    /// Returns the number of members in each set.
     #[must_use]
     pub fn replicas(&self) -> usize {
         self.replicas
     }
 
-    /// The replica set of `key`, the owner first.
+    /// Returns the replica set of `key`, the owner first.
     #[inline]
     #[must_use]
     pub fn of(&self, key: &[u8]) -> &[NodeIndex] {
         self.of_segment(self.ring.segment(key))
     }
 
-    /// The replica set of each key in `segment`, the owner first.
+    /// Returns the replica set of each key in `segment`, the owner first.
     ///
     /// # Panics
     ///
-    /// If `segment` is of another, larger ring.
+    /// Panics if `segment` is out of range because it belongs to a larger ring.
     #[inline]
     #[must_use]
     pub fn of_segment(&self, segment: Segment) -> &[NodeIndex] {
         &self.rows[segment.get() * self.replicas..][..self.replicas]
     }
 
-    /// The replica set of every segment, in order; many are equal.
+    /// Returns the replica set of every segment, in order; many are equal.
     pub fn sets(&self) -> impl ExactSizeIterator<Item = &[NodeIndex]> {
         self.rows.chunks_exact(self.replicas)
     }
 
-    /// On how many of the 2⁶⁴ positions each member is in the replica set, in the order of
+    /// Returns the number of positions that each member replicates, in the order of
     /// [`Ring::members`]. The sum is `replicas · 2⁶⁴`.
     #[must_use]
     pub fn loads(&self) -> Vec<u128> {
@@ -111,9 +112,10 @@ impl fmt::Debug for ReplicaSets {
     }
 }
 
-/// The rows of a ring without labels. From the second on, the members that follow a point are its
-/// owner, and then those that follow the next point less that owner: one walk and then a step per
-/// point, from the last to the first.
+/// Builds the replica sets of a ring without host or zone constraints.
+///
+/// A point's set is its owner, followed by the next point's set without that owner. So one walk is
+/// enough, followed by one step per point from last to first.
 fn plain_rows(ring: &Ring, replicas: usize) -> Vec<NodeIndex> {
     let owners = ring.owners();
     let mut rows = vec![NodeIndex::new(0); owners.len() * replicas];
@@ -134,7 +136,7 @@ fn plain_rows(ring: &Ring, replicas: usize) -> Vec<NodeIndex> {
     rows
 }
 
-/// The rows of a ring with labels: a walk from every point.
+/// Builds the replica sets under host and zone constraints, by walking clockwise from every point.
 fn ruled_rows(ring: &Ring, rules: &Rules) -> Vec<NodeIndex> {
     let owners = ring.owners();
     let mut rows = Vec::with_capacity(owners.len() * rules.replicas);
@@ -152,25 +154,23 @@ fn ruled_rows(ring: &Ring, rules: &Rules) -> Vec<NodeIndex> {
     rows
 }
 
-/// The rules for one size of set on one ring's members.
+/// The host and zone constraints for one ring and replica count.
 struct Rules {
     replicas: usize,
     /// How many members of a set may share a zone.
     zone_limit: usize,
-    /// By member: its host, numbered over the whole ring; a member without the label has one of its
-    /// own.
+    /// The host ID of each member. A member without a host label has a unique ID.
     hosts: Vec<usize>,
-    /// By member: its zone, numbered likewise.
+    /// The zone ID of each member.
     zones: Vec<Option<usize>>,
 }
 
 impl Rules {
-    /// The rules, once it is certain that a walk from any point can meet them.
+    /// Creates the constraints, and checks that a walk from any point can satisfy them.
     ///
-    /// Every host lies within one zone (the builder of the ring ensures it), so what the rules
-    /// allow is a laminar matroid: a walk that takes every member it may take ends with a set as
-    /// large as any, wherever it starts. So only the size of the largest set has to be checked:
-    /// each zone contributes its hosts, up to the limit.
+    /// The ring builder ensures that each host lies in one zone, so the allowed sets form a laminar
+    /// matroid: a greedy walk finds a set of maximum size wherever it starts. Only that size needs
+    /// checking. Each zone contributes its hosts, up to the limit.
     fn new(ring: &Ring, replicas: usize) -> Result<Self, RingError> {
         if replicas == 0 {
             return Err(RingError::ReplicasZero);
@@ -195,8 +195,8 @@ impl Rules {
             .for_each(|zone| *per_zone.entry(*zone).or_default() += 1);
         let limit = rules.zone_limit;
         let reachable = match limit {
-            // Of two replicas neither may be lost: no walk can even start from an owner with a
-            // zone.
+            // Two replicas tolerate no failure, so no member with a zone can be in a set, even as
+            // the owner.
             0 if rules.zones.iter().any(Option::is_some) => 0,
             _ => per_zone
                 .into_iter()
@@ -236,13 +236,13 @@ impl Rules {
         }
     }
 
-    /// Whether no member carries a label that could exclude it.
+    /// Returns true if no member carries a label that could exclude it.
     fn are_void(&self) -> bool {
         let distinct: BTreeSet<_> = self.hosts.iter().collect();
         distinct.len() == self.hosts.len() && self.zones.iter().all(Option::is_none)
     }
 
-    /// Whether `member` may join `set`. One that is in it already shares its own host.
+    /// Returns true if `member` may join `set`. The host check also rejects duplicates.
     fn admit(&self, set: &[NodeIndex], member: NodeIndex) -> bool {
         let host = self.hosts[member.get()];
         let zone = self.zones[member.get()];

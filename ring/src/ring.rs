@@ -37,7 +37,7 @@ struct Inner {
 }
 
 impl Ring {
-    /// Starts a ring of format [`Format::Xxh3`] with [`DEFAULT_VNODES`], without members.
+    /// Creates a builder with [`Format::Xxh3`], [`DEFAULT_VNODES`] and no members.
     pub fn builder() -> RingBuilder {
         RingBuilder {
             format: Format::default(),
@@ -46,23 +46,23 @@ impl Ring {
         }
     }
 
-    /// The members, sorted by name bytes: the order in which they were given changes nothing.
+    /// Returns the members, sorted bytewise by name regardless of insertion order.
     #[must_use]
     pub fn members(&self) -> &[Member] {
         &self.inner.members
     }
 
-    /// The member at `index`.
+    /// Returns the member at `index`.
     ///
     /// # Panics
     ///
-    /// If `index` is of another, larger ring.
+    /// Panics if `index` is out of range because it belongs to a larger ring.
     #[must_use]
     pub fn member(&self, index: NodeIndex) -> &Member {
         &self.inner.members[index.get()]
     }
 
-    /// The index of the member called `name`.
+    /// Returns the index of the member called `name`.
     #[must_use]
     pub fn index_of(&self, name: &str) -> Option<NodeIndex> {
         let found = self
@@ -71,19 +71,19 @@ impl Ring {
         found.ok().map(|index| NodeIndex::new(index as u16))
     }
 
-    /// The format.
+    /// Returns the format.
     #[must_use]
     pub fn format(&self) -> Format {
         self.inner.format
     }
 
-    /// Points per unit of weight, as given to the builder.
+    /// Returns the number of virtual nodes (points) per unit of weight.
     #[must_use]
     pub fn vnodes(&self) -> u32 {
         self.inner.vnodes
     }
 
-    /// The number of members.
+    /// Returns the number of members.
     #[expect(
         clippy::len_without_is_empty,
         reason = "a ring has at least one member"
@@ -93,63 +93,64 @@ impl Ring {
         self.inner.members.len()
     }
 
-    /// The number of segments, which is the number of points.
+    /// Returns the number of segments, which is the number of points.
     #[must_use]
     pub fn segments(&self) -> usize {
         self.inner.index.len()
     }
 
-    /// Where `key` lies on the ring.
+    /// Returns the position of `key` on the ring.
     #[inline]
     #[must_use]
     pub fn position(&self, key: &[u8]) -> u64 {
         self.inner.format.position(key)
     }
 
-    /// The segment `key` lies in.
+    /// Returns the segment `key` lies in.
     #[inline]
     #[must_use]
     pub fn segment(&self, key: &[u8]) -> Segment {
         self.segment_at(self.position(key))
     }
 
-    /// The segment `position` lies in: the one that ends with the first point at or after it.
+    /// Returns the segment `position` lies in: the one that ends with the first point at or after
+    /// it.
     #[inline]
     #[must_use]
     pub fn segment_at(&self, position: u64) -> Segment {
         self.inner.index.find(position)
     }
 
-    /// The member that owns `key`.
+    /// Returns the member that owns `key`.
     #[inline]
     #[must_use]
     pub fn owner(&self, key: &[u8]) -> NodeIndex {
         self.owner_of(self.segment(key))
     }
 
-    /// The member that owns `segment`.
+    /// Returns the member that owns `segment`.
     ///
     /// # Panics
     ///
-    /// If `segment` is of another, larger ring.
+    /// Panics if `segment` is out of range because it belongs to a larger ring.
     #[inline]
     #[must_use]
     pub fn owner_of(&self, segment: Segment) -> NodeIndex {
         self.inner.index.owners()[segment.get()]
     }
 
-    /// The members clockwise from `key`: its owner, then every other member once, in the order of
-    /// their nearest points.
+    /// Returns the members clockwise from `key`: its owner, then every other member once, in the
+    /// order of their nearest points.
     pub fn successors(&self, key: &[u8]) -> Successors<'_> {
         self.successors_of(self.segment(key))
     }
 
-    /// The members clockwise from `segment`, as [`successors`](Self::successors) gives them for
-    /// each key in it.
+    /// Returns the members clockwise from `segment`, as [`successors`](Self::successors) gives them
+    /// for each key in it.
     ///
     /// # Panics
     ///
-    /// If `segment` is of another, larger ring.
+    /// Panics if `segment` is out of range because it belongs to a larger ring.
     pub fn successors_of(&self, segment: Segment) -> Successors<'_> {
         let (before, from) = self.inner.index.owners().split_at(segment.get());
         Successors {
@@ -159,8 +160,8 @@ impl Ring {
         }
     }
 
-    /// How many of the 2⁶⁴ positions each member owns, in the order of [`members`](Self::members).
-    /// The sum is 2⁶⁴.
+    /// Returns how many of the 2⁶⁴ positions each member owns, in the order of
+    /// [`members`](Self::members). The sum is 2⁶⁴.
     #[must_use]
     pub fn shares(&self) -> Vec<u128> {
         let mut shares = vec![0; self.len()];
@@ -169,9 +170,9 @@ impl Ring {
         shares
     }
 
-    /// A fingerprint of everything that routing depends on: two rings with one digest route every
-    /// key alike, to the same owner and the same replica sets. It is stable over processes,
-    /// platforms and versions of this crate.
+    /// Returns a fingerprint of everything that routing depends on. Rings with equal digests give
+    /// every key the same owner and replica sets. The digest is stable across processes, platforms
+    /// and versions of this crate.
     ///
     /// It is XXH3-64 of the format's name, the members (name, zone, host) and the points (position,
     /// owner's index), each number little-endian and each text preceded by its length. It protects
@@ -181,17 +182,17 @@ impl Ring {
         self.inner.digest
     }
 
-    /// Every segment that is not empty, with its owner and range, clockwise from the first point.
+    /// Returns every nonempty segment with its owner and range, clockwise from the first point.
     pub fn arcs(&self) -> impl Iterator<Item = (Segment, NodeIndex, KeyRange)> {
         self.inner.index.arcs()
     }
 
-    /// The owner of every segment, in order.
+    /// Returns the owner of every segment, in order.
     pub(crate) fn owners(&self) -> &[NodeIndex] {
         self.inner.index.owners()
     }
 
-    /// The position of every point, in order.
+    /// Returns the position of every point, in order.
     pub(crate) fn points(&self) -> &[u64] {
         self.inner.index.positions()
     }
@@ -252,8 +253,9 @@ impl RingBuilder {
         Self { format, ..self }
     }
 
-    /// Sets the points per unit of weight; [`DEFAULT_VNODES`] unless set. More make shares more
-    /// even: the standard deviation of a member's share is about 1/√vnodes of it.
+    /// Sets the number of virtual nodes (points) per unit of weight. The default is
+    /// [`DEFAULT_VNODES`]. More points balance keys better: a share's relative standard deviation
+    /// is about 1/√vnodes.
     pub fn vnodes(self, vnodes: u32) -> Self {
         Self { vnodes, ..self }
     }
@@ -306,7 +308,7 @@ impl RingBuilder {
 
         let digest = digest(format, &members, &points);
         let members = members.into_boxed_slice();
-        // The index gets a point: no format leaves the heaviest member without any.
+        // `points` is not empty: every format gives the heaviest member at least one point.
         let index = Index::new(&points);
         let ring = Ring {
             inner: Arc::new(Inner {
@@ -327,7 +329,7 @@ impl RingBuilder {
     }
 }
 
-/// Checks the members one by one and against their neighbours in the order of names.
+/// Checks the members one by one and against their neighbors in the order of names.
 fn check_members(members: &[Member]) -> Result<(), RingError> {
     if members.is_empty() {
         return Err(RingError::NoMembers);
