@@ -1,10 +1,10 @@
-// The programs of the chapters are tested where the crate has the features that they use.
+// Run the chapters' doctests only when the features that they use are enabled.
 #![cfg(any(
     not(doctest),
     all(feature = "metrics", feature = "redis-1", feature = "test-util")
 ))]
-// The chapters are Markdown files, which are read in the repository too: there, a link to
-// a chapter leads to its file. The definitions of `links.md` come first, and so count here.
+// The chapters are also read as plain Markdown, so each defines its links as file paths. For
+// rustdoc, `links.md` overrides those: it is included first, and the first definition wins.
 #![doc = include_str!("guide/links.md")]
 #![doc = include_str!("../docs/guide/README.md")]
 
@@ -28,7 +28,7 @@ macro_rules! chapters {
 }
 
 chapters! {
-    alternatives assumptions benchmarks compatibility configuration elections fencing
+    alternatives assumptions benchmarks compatibility concepts configuration elections fencing
     five_minutes kinds kubernetes locking membership observability one_server program retention
     servers
 }
@@ -37,12 +37,12 @@ chapters! {
 mod tests {
     use super::PAGES;
 
-    /// The text of a page, without its blocks of code.
+    /// Returns the text of a page without its code blocks.
     fn prose(page: &str) -> String {
         page.split("\n```").step_by(2).collect()
     }
 
-    /// The anchor of a heading, as rustdoc and the repository's pages make it.
+    /// Returns the anchor that rustdoc and GitHub generate for a heading.
     fn anchor(heading: &str) -> String {
         let heading = heading.trim_start_matches('#').trim().to_lowercase();
         let chars = heading.chars().filter_map(|char| match char {
@@ -52,7 +52,7 @@ mod tests {
         chars.collect()
     }
 
-    /// rustdoc has the definitions of `links.md` and checks them. In the repository each
+    /// rustdoc checks only the link definitions in `links.md`. Read as plain Markdown, each
     /// page needs its own.
     #[test]
     fn links_work_in_the_repository_too() {
