@@ -38,7 +38,7 @@ pub(crate) struct AliasedNode {
     basis: Mutex<Option<Basis>>,
 }
 
-/// What the present choice of an address is based on.
+/// The observations behind the current choice of address.
 #[derive(Debug, PartialEq)]
 struct Basis {
     view: ViewId,

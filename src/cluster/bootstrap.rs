@@ -1,4 +1,4 @@
-//! Drives a [`Bootstrap`]: gives a cluster a view without a vote.
+//! Drives a [`Bootstrap`], which initializes a cluster's view without a vote.
 //!
 //! Every decision is made in [`proto::membership::bootstrap`](crate::proto::membership::bootstrap).
 //! This module asks the servers, sends the requests, sleeps, and reports progress.
@@ -53,7 +53,7 @@ pub(crate) enum Outcome {
     NeedsOperator(RestartObstacle),
 }
 
-/// Who waits for a bootstrap.
+/// Describes who is waiting for a bootstrap.
 pub(crate) struct Audience<'a> {
     /// Receives the remaining time.
     pub(crate) listener: &'a Listener,
@@ -77,7 +77,8 @@ pub(crate) async fn run(
     let (now, proposer) = (clock::now(), random::unique_id());
     let first_reports = reports(servers, statuses.clone(), vec![None; servers.len()]);
     let mut bootstrap = Bootstrap::new(goal, names.zip(statuses), now, takeover_delay, proposer);
-    // The caller has just asked. No view is sent before a later observation with histories.
+    // Reuse the caller's fresh statuses. No view is sent before a later poll that also reads each
+    // server's history.
     bootstrap.observe(now, now, clock::wall(), first_reports);
     check_for_failover(&mut bootstrap, servers, Stop::All).await;
     let mut is_failover_checked = false;
@@ -158,7 +159,7 @@ async fn send(
     Ok(())
 }
 
-/// Tells `listener` how much of the wait is left, and returns that. `None` if nothing is left.
+/// Reports the remaining wait to `listener` and returns it. Returns `None` if no wait remains.
 fn announce_wait(bootstrap: &Bootstrap, listener: &Listener, now: Instant) -> Option<Duration> {
     let remaining = bootstrap
         .due()
@@ -231,7 +232,8 @@ fn reports(
     reports.collect()
 }
 
-/// Returns the latest view that `nodes` serve or have stored, or one that does not answer.
+/// Returns the latest view that `nodes` serve or have stored. The inner error names a node that did
+/// not respond.
 async fn ask_joining(
     nodes: &[Node],
     registry: &NodeRegistry,
@@ -257,9 +259,10 @@ async fn ask_joining(
     Ok(Ok(latest))
 }
 
-/// Sleeps `until` then, or until it has stopped a former primary (T9). One that was silent at the
-/// start may answer now, and Sentinel hides it before the wait is over by making it a replica.
-/// Followers watch too, because the leader may have died.
+/// Sleeps until `until`, returning early after stopping a former primary (T9).
+///
+/// A former primary that was unreachable at first may respond now, and must be found before
+/// Sentinel demotes it to a replica. Followers watch too, because the leader may have crashed.
 async fn watch_for_failover(bootstrap: &mut Bootstrap, servers: &[NodeHandle], until: Instant) {
     while clock::now() < until {
         let next_check = until.min(clock::now() + POLL_INTERVAL);
@@ -270,7 +273,7 @@ async fn watch_for_failover(bootstrap: &mut Bootstrap, servers: &[NodeHandle], u
     }
 }
 
-/// Returns true if a former primary was serving.
+/// Stops former primaries, and reports them to `bootstrap`. Returns true if one was serving.
 async fn check_for_failover(bootstrap: &mut Bootstrap, servers: &[NodeHandle], stop: Stop) -> bool {
     let stopped = stop_former_primaries(servers, stop).await;
     if stopped.was_serving {
@@ -285,7 +288,7 @@ async fn check_for_failover(bootstrap: &mut Bootstrap, servers: &[NodeHandle], s
     stopped.was_serving
 }
 
-/// Sends the new view to the node `name`. Returns true if that has adopted it.
+/// Sends the new view to the node `name`. Returns true if the node adopted it.
 async fn adopts(view: &View, name: &str, servers: &[NodeHandle]) -> bool {
     let server = servers.iter().find(|server| *server.name == *name);
     let Some((server, node)) = server.zip(view.index_of(name)) else {
@@ -315,7 +318,7 @@ async fn hand_out(
         let referrals: Vec<_> = referrals
             .map(|(at, it)| (servers[at].clone(), it))
             .collect();
-        // A server that misses its referral stays quarantined, which is as safe.
+        // A non-member that misses the new view stays quarantined, which is equally safe.
         send_all(referrals).await;
         return Ok(Outcome::Started(Box::new(view)));
     }

@@ -86,7 +86,7 @@ pub(crate) async fn compare(
             differences,
         });
     }
-    // A program that asks for a quorum relies on it.
+    // Even `OnMismatch::Follow` must not silently give less fault tolerance than configured.
     let served = view.next().unwrap_or(view.topology());
     let Some(shortfall) = Shortfall::of(served, &options.topology) else {
         return Ok(());
@@ -133,7 +133,7 @@ pub(crate) fn report(options: &ConnectOptions, view: &View, seeds: &[NodeHandle]
     if options.init != Init::Never && options.has_adopted_prefix {
         events::adopted_key_prefix(view.id(), view.topology().key_prefix().unwrap_or_default());
     }
-    // D12: on empty servers this process would create a cluster that continues.
+    // D12: on empty servers, this process would create a cluster with `on_data_loss = "continue"`.
     if options.init != Init::Never && options.topology.on_data_loss() != view.on_data_loss() {
         events::would_continue(view.id());
     }

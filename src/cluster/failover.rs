@@ -16,24 +16,24 @@ use crate::runtime::random::fresh_nonce;
 /// How long a node may take to find its former primaries.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Which former primaries get a quarantine.
+/// Selects the former primaries to quarantine.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stop {
-    /// All that have state. That also interrupts a bootstrap on one of them.
+    /// Every former primary that has ringlock state. This also interrupts a bootstrap on one.
     All,
-    /// Those that serve. Processes that poll would otherwise take each other's quarantines for
-    /// changes, and restart the wait again and again.
+    /// Only former primaries that serve a view. Polling processes would otherwise mistake each
+    /// other's quarantines for changes, and keep restarting the wait.
     Serving,
 }
 
 /// What the former primaries knew when they were stopped.
 pub(crate) struct Stopped {
-    /// Whether any may have granted locks until now.
+    /// Whether any former primary may have granted locks until now.
     pub(crate) was_serving: bool,
     /// The shortest time in quarantine among those that served until they were stopped, by this
     /// process or another.
     pub(crate) quarantined_for: Option<Duration>,
-    /// The latest view among them. A replica that lagged has been promoted without it.
+    /// The latest view on any former primary. A lagging replica may have been promoted without it.
     pub(crate) view: Option<View>,
 }
 
@@ -70,7 +70,7 @@ pub(crate) async fn stop_former_primaries(members: &[NodeHandle], which: Stop) -
         send_all(stopped.map(|(server, _)| (server.clone(), Request::PriorState))).await;
     let quarantined_for = histories.into_iter().map(|answer| match answer {
         Ok(Reply::PriorState(prior)) => prior.quarantined_for.unwrap_or_default(),
-        // It was stopped, and may have served until a moment ago.
+        // The time is unknown, so assume that the server has only just stopped serving.
         _ => Duration::ZERO,
     });
     Stopped {

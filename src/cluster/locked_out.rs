@@ -1,4 +1,4 @@
-//! A change of membership to a node that refuses this router's user.
+//! Rolls back a membership change whose new node denies this router's user (PROTOCOL P5).
 
 use std::sync::Arc;
 
@@ -12,9 +12,11 @@ use crate::proto::membership::view::View;
 use crate::runtime::random;
 use crate::telemetry::events;
 
-/// Takes such a change back, once a lock of this router has needed the node: its leases could
-/// not move there, and would be lost. Any process may take a change back at any time. Returns
-/// the view that was decided.
+/// Proposes a rollback if a joining node has denied one of this router's lock requests, and returns
+/// the decided view, if any.
+///
+/// The router's leases could not move to that node and would be lost. Any process may roll back a
+/// change at any time.
 pub(crate) async fn take_back(view_nodes: &ViewNodes) -> Result<Option<View>, Error> {
     let Some(cause) = view_nodes.locked_out_by.get() else {
         return Ok(None);

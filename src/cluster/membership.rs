@@ -17,11 +17,10 @@ use crate::telemetry::stats::Counters;
 
 /// The current view of a router and its nodes. Views are switched only here.
 ///
-/// Dropping it ends the reconciler and closes every node.
+/// Dropping the `Membership` aborts the reconciler and closes every node.
 pub(crate) struct Membership {
     registry: Arc<NodeRegistry>,
-    /// Read by every call, on every thread: readers share no memory that they
-    /// write.
+    /// Read by every call on every thread. `ArcSwap` keeps readers from contending on a cache line.
     current: ArcSwap<ViewNodes>,
     /// Held while the view is switched.
     switching: Mutex<()>,
@@ -33,8 +32,8 @@ pub(crate) struct Membership {
 }
 
 impl Membership {
-    /// Starts with `nodes`. `on_change` is called after each switch to a newer
-    /// view, and must not block.
+    /// Creates a membership with `nodes` as its current view. `on_change` is called after each
+    /// switch to a newer view, and must not block.
     pub(crate) fn new(
         nodes: ViewNodes,
         registry: Arc<NodeRegistry>,
@@ -54,12 +53,12 @@ impl Membership {
         })
     }
 
-    /// The nodes of the current view.
+    /// Returns the nodes of the current view.
     pub(crate) fn current(&self) -> Arc<ViewNodes> {
         self.current.load_full()
     }
 
-    /// Reads something of the nodes of the current view.
+    /// Calls `read` with the nodes of the current view, without cloning the `Arc`.
     pub(crate) fn read<T>(&self, read: impl FnOnce(&ViewNodes) -> T) -> T {
         read(&self.current.load())
     }
@@ -72,7 +71,7 @@ impl Membership {
         self.read(|nodes| nodes.view.max_ttl())
     }
 
-    /// Takes ownership of the reconciler's task, which ends together with this.
+    /// Takes ownership of the reconciler task, in order to abort it on drop.
     pub(crate) fn own(&self, reconciler: JoinHandle<()>) {
         *self.reconciler.lock() = Some(reconciler);
     }
@@ -90,7 +89,7 @@ impl Membership {
         self.registry.retire(&view);
         self.current
             .store(nodes.followed_by(Arc::new(view), handles));
-        // Those that it wakes find the new view.
+        // Notify after the store, so that the woken waiters see the new view.
         nodes.left.notify_waiters();
         drop(switching);
         (self.on_change)();
@@ -101,7 +100,7 @@ impl Drop for Membership {
     fn drop(&mut self) {
         let task = self.reconciler.get_mut().take();
         if self.origin.is_elsewhere() {
-            // All of it is a copy of the parent's, including the sockets.
+            // In a forked child, leak everything: the task and the sockets belong to the parent.
             let nodes = self.current.load_full();
             std::mem::forget((Arc::clone(&self.registry), nodes, task));
             return;

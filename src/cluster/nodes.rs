@@ -1,4 +1,4 @@
-//! The nodes of one view, and what is known of them.
+//! The nodes of one view, and the router's knowledge of their state.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -22,11 +22,10 @@ use crate::proto::quorum::{Placement, majority};
 use crate::proto::time::Instant;
 use crate::telemetry::metrics::NodeMeter;
 
-/// How long to wait for a refresh of the cluster state: as long as the slowest
-/// takes.
+/// The timeout for a refresh of the cluster state, long enough for the slowest refresh.
 const LOOK_LIMIT: Duration = Duration::from_secs(2);
 
-/// A name and the node behind it.
+/// A node with its name and metrics.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeHandle {
     pub(crate) name: Arc<str>,
@@ -35,7 +34,7 @@ pub(crate) struct NodeHandle {
 }
 
 impl NodeHandle {
-    /// Sends a request about a lease, and counts it.
+    /// Sends a lock request, and counts it in the node's metrics.
     #[inline]
     pub(crate) fn ask(&self, request: Request, deadline: Instant, reply: ReplyTo) {
         self.meter.asked(&request);
@@ -53,7 +52,7 @@ pub(crate) struct ViewNodes {
     pub(crate) returning: Mutex<Vec<Returning>>,
     /// Why a vote cannot readmit nodes, as of the last refresh.
     outlook: Mutex<Option<Outlook>>,
-    /// Nodes that answer, and whose servers refuse what would let the cluster serve again.
+    /// Reachable nodes that rejected a request needed for recovery, with their errors.
     refusing: Mutex<Vec<(NodeIndex, NodeError)>>,
     /// A node of the next topology that refuses this router's user.
     pub(crate) locked_out_by: OnceLock<NodeCause>,
@@ -62,12 +61,12 @@ pub(crate) struct ViewNodes {
     /// Wakes the waiters of all keys under this view when there is a next view.
     pub(crate) left: Notify,
     pub(crate) refresh: Arc<RefreshSignal>,
-    /// As configured; `None`: derived from the ttl.
+    /// The configured node timeout, or `None` to derive it from the TTL.
     node_timeout: Option<Duration>,
 }
 
 impl ViewNodes {
-    /// `handles` must be in the view's order.
+    /// Creates the state for `view`. `handles` must be in the view's order.
     pub(crate) fn new(
         view: Arc<View>,
         handles: Vec<NodeHandle>,
@@ -102,7 +101,8 @@ impl ViewNodes {
         }
     }
 
-    /// The nodes of the same router under `view`, which follows this one's view.
+    /// Creates the nodes of the next view, and links them as the successor of `self`. Returns the
+    /// existing successor if there is one.
     pub(crate) fn followed_by(&self, view: Arc<View>, handles: Vec<NodeHandle>) -> Arc<Self> {
         let next = self.next.get_or_init(|| {
             let next = Self::new(view, handles, Arc::clone(&self.refresh));
@@ -111,7 +111,7 @@ impl ViewNodes {
         Arc::clone(next)
     }
 
-    /// The nodes of the newest view, if that is not this one.
+    /// Returns the nodes of the newest view, or `None` if this view is the newest.
     pub(crate) fn newest(&self) -> Option<&Arc<Self>> {
         let mut newest = self.next.get()?;
         while let Some(next) = newest.next.get() {
@@ -120,9 +120,8 @@ impl ViewNodes {
         Some(newest)
     }
 
-    /// Handles an answer that a node serves another view, or none: refreshes the
-    /// cluster state, unless a newer view is known already. True if a repeated
-    /// operation may succeed now.
+    /// Handles a STALE reply by refreshing the cluster state, unless a newer view is already known.
+    /// Returns true if a retry may now succeed.
     pub(crate) async fn catch_up(&self, deadline: Option<Instant>) -> Result<bool, Error> {
         if self.newest().is_some() {
             return Ok(true);
@@ -149,8 +148,8 @@ impl ViewNodes {
         *self.outlook.lock() = outlook;
     }
 
-    /// Records that `node` did not carry out what would let the cluster serve again. What it
-    /// left unanswered shows nothing.
+    /// Records that `node` rejected a request needed for recovery. Ignores requests that were not
+    /// sent or got no reply.
     pub(crate) fn refuses(&self, node: NodeIndex, error: NodeError) {
         if !error.kind().is_refusal() || error.is_unsent() {
             return;
@@ -160,15 +159,15 @@ impl ViewNodes {
         refusing.push((node, error));
     }
 
-    /// Records which nodes lost their data, and when each may be readmitted. Nothing is asked
-    /// of them before.
+    /// Records which nodes await readmission, and until when. Clears their recorded rejections,
+    /// because they get no recovery requests until then.
     pub(crate) fn expect_back(&self, returning: Vec<Returning>) {
         let is_back = |node| returning.iter().any(|back| back.node == node);
         self.refusing.lock().retain(|(node, _)| !is_back(*node));
         *self.returning.lock() = returning;
     }
 
-    /// The first refusal by one of these nodes that keeps the cluster from serving.
+    /// Returns the first rejected recovery request among the nodes that match the predicate.
     fn refused(&self, is_meant: impl Fn(NodeIndex) -> bool) -> Option<Cause> {
         let refusing = self.refusing.lock();
         let (node, error) = refusing.iter().find(|(node, _)| is_meant(*node))?;
@@ -178,8 +177,8 @@ impl ViewNodes {
         }))
     }
 
-    /// Records what an answer of `from` shows of that node, whatever it means for the
-    /// operation. The operation began at `t0`, and the answer `took` so long, if that is known.
+    /// Updates the view confirmations and metrics from a reply of `from`, and wakes the reconciler
+    /// if needed. `t0` is the start of the operation, and `took` the round-trip time, if known.
     pub(crate) fn heard(
         &self,
         from: NodeIndex,
@@ -216,30 +215,31 @@ impl ViewNodes {
         self.handle(from).meter.answered(answer, took);
     }
 
-    /// Whether `node` is only in the topology that the joint view leads to.
+    /// Returns true if `node` is joining: it is only in the new topology of a joint view.
     fn joins(&self, node: NodeIndex) -> bool {
         node.get() >= self.view.deciders().len()
     }
 
-    /// Whether a node that serves `serving` is behind the newest known view: it has
-    /// received that view since, or will.
+    /// Returns true if the router has moved on to a view at least as new as `serving`. No refresh
+    /// is needed then, because the node has received that view or soon will.
     fn is_past(&self, serving: Option<ViewId>) -> bool {
         let newest = self.newest().map(|newest| newest.view.id().epoch);
-        // A cluster that was started twice has two views of one epoch.
+        // Compare strictly: a cluster that was bootstrapped twice can have two views of one epoch.
         let newest = newest.filter(|&newest| newest > self.view.id().epoch);
         newest.is_some_and(|newest| serving.is_some_and(|view| view.epoch <= newest))
     }
 
-    /// Returns true unless `node` is known to wait for its readmission, and still does although it
-    /// serves `serving`.
+    /// Returns true if a STALE reply from `node` warrants a refresh: the node serves a newer view,
+    /// or is not yet known to await readmission.
     pub(crate) fn is_news(&self, node: NodeIndex, serving: Option<ViewId>) -> bool {
         serving.is_some_and(|view| view.epoch > self.view.id().epoch)
             || self.returning.lock().iter().all(|other| other.node != node)
     }
 
-    /// How long a node may take to answer about a lease of `ttl`: as configured,
-    /// and at most half of the ttl. Without a setting it is 5 % of the ttl, within
-    /// bounds (redsync's rule; the floor keeps short leases usable).
+    /// Returns the node timeout for a lease of `ttl`.
+    ///
+    /// A configured timeout is capped at half the TTL. The default is 5% of the TTL, as in redsync,
+    /// clamped to between 50 ms and 1 s. The lower bound keeps short leases usable.
     #[inline]
     pub(crate) fn node_timeout(&self, ttl: Ttl) -> Duration {
         match self.node_timeout {
@@ -248,15 +248,17 @@ impl ViewNodes {
         }
     }
 
-    /// When to stop waiting for a node that is asked at `now`, if it is silent.
+    /// Returns the deadline for a request sent at `now` to a node that stays silent.
     #[inline]
     pub(crate) fn deadline(&self, ttl: Ttl, now: Instant, limit: Option<Instant>) -> Instant {
         let own = now + self.node_timeout(ttl);
         limit.map_or(own, |limit| own.min(limit))
     }
 
-    /// The same for one that answers others meanwhile. An answer that comes later than half of
-    /// the ttl is worth little, and who has set no `limit` does not mean to wait.
+    /// Returns the timeout for a request to a node that may be busy replying to other requests.
+    ///
+    /// A busy node has until `limit`, or twice the node timeout if the caller does not want to
+    /// wait. Both are capped at half the TTL, because a later grant is of little use.
     #[inline]
     pub(crate) fn patience(&self, ttl: Ttl, now: Instant, limit: Option<Instant>) -> Patience {
         let silence = self.node_timeout(ttl);
@@ -294,7 +296,7 @@ impl ViewNodes {
         refused.flatten().unwrap_or(cause)
     }
 
-    /// What a node that lost its data waits for.
+    /// Returns why a node that serves no view has not been readmitted yet, if known.
     fn expected(&self, node: NodeIndex) -> Option<Cause> {
         if let Some(outlook) = &*self.outlook.lock() {
             return Some(Cause::KeptOut(outlook.with_remaining()));
@@ -309,7 +311,7 @@ impl ViewNodes {
         })
     }
 
-    /// The error for an operation on `key` that too few nodes answered.
+    /// Creates the error for an operation on `key` that did not reach a quorum.
     pub(crate) fn no_quorum(
         &self,
         key: &Key,
@@ -335,9 +337,9 @@ impl ViewNodes {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Returning {
     pub(crate) node: NodeIndex,
-    /// When it is readmitted at the latest.
+    /// The latest expected time of the readmission.
     pub(crate) due: Instant,
-    /// Whether it was sealed, and has lost no data.
+    /// Whether the node was sealed, and so lost no data.
     pub(crate) is_sealed: bool,
 }
 
@@ -345,7 +347,7 @@ pub(crate) struct Returning {
 #[derive(Clone, Debug)]
 pub(crate) struct Outlook {
     pub(crate) why: KeptOut,
-    /// When the cluster is started again, if that is known.
+    /// When the bootstrap is expected to finish, if known.
     pub(crate) due: Option<Instant>,
 }
 
@@ -377,7 +379,8 @@ impl fmt::Debug for ViewNodes {
     }
 }
 
-/// Each request needs it, and the division of a [`Duration`] is slow.
+/// Returns half of `ttl`. This runs for every request, so it avoids the slow division of a
+/// [`Duration`].
 fn half(ttl: Ttl) -> Duration {
     Duration::from_micros(500 * u64::from(ttl.as_millis()))
 }

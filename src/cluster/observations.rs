@@ -34,7 +34,7 @@ pub(crate) fn record(
         }
         handle.meter.seen(status.as_ref(), view.id());
     }
-    // A call waits for a readmission that has no wait of its own, instead of failing at once.
+    // Omit readmissions without a quarantine wait, so that calls wait for them instead of failing.
     let is_delayed =
         |(name, _): &(&str, _)| waits_after_loss(view) || transition.keeps_entries(name);
     let returning = transition
@@ -50,7 +50,7 @@ pub(crate) fn record(
     view_nodes.expect_back(returning.collect());
 }
 
-/// Announces the wait of each member that is not in `announced`, and updates that list.
+/// Logs the readmission wait of each member that is not in `announced`, and updates that list.
 pub(crate) fn announce_waits(transition: &Transition, announced: &mut Vec<String>) {
     let (now, known) = (clock::now(), std::mem::take(announced));
     for (name, at) in transition.returning() {

@@ -1,4 +1,4 @@
-//! What a router's configuration says about its cluster.
+//! The part of a router's configuration that controls connecting and bootstrapping.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,11 +14,11 @@ use crate::proto::membership::view::View;
 pub(crate) struct ConnectOptions {
     pub(crate) topology: Topology,
     pub(crate) init: Init,
-    /// `None`: the nodes are only addresses to ask, and any topology is accepted.
+    /// `None` if the configured nodes are only seed addresses, and any topology is accepted.
     pub(crate) on_mismatch: Option<OnMismatch>,
     /// How long to wait for nodes that do not answer.
     pub(crate) tolerance: Duration,
-    /// Receives what the connect waits for.
+    /// Receives progress reports while connecting.
     pub(crate) listener: Listener,
     /// Whether the key prefix is the cluster's instead of the configured one.
     pub(crate) has_adopted_prefix: bool,

@@ -1,4 +1,4 @@
-//! When a router looks at its cluster, and when it proposes a view.
+//! The reconciler's timing: poll intervals, backoff and proposal jitter.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,33 +17,32 @@ use crate::proto::membership::transition::Transition;
 use crate::proto::membership::view::View;
 use crate::proto::time::Instant;
 
-/// The shortest time between two checks, however often one is requested. After
-/// fruitless checks it is doubled for each of them.
+/// The minimum interval between two checks. It doubles after each requested check that makes no
+/// progress.
 pub(crate) const PACE: Duration = Duration::from_millis(20);
 
-/// Doublings of the pace, at most: to about two thirds of a second.
+/// The maximum number of times that the interval doubles, which caps it at 640 ms.
 pub(crate) const SLOWEST: u32 = 5;
 
-/// How long a router waits before it proposes a view, at most: another router may be
-/// quicker.
+/// The maximum random delay before a proposal, so that routers rarely propose at the same time.
 pub(crate) const STAND_BY: Duration = Duration::from_secs(1);
 
-/// The same for a view that readmits a sealed node, or starts the wait of a lost one, and for any
-/// view of a cluster that continues after a data loss.
+/// The maximum delay before an urgent proposal: readmitting a sealed node, excluding a node that
+/// lost its data (which starts its wait), or any proposal with `on_data_loss = "continue"`.
 const BRIEF_STAND_BY: Duration = Duration::from_millis(50);
 
-/// A router's turn to propose a view that is due.
+/// A timer that delays a proposal by a random time.
 #[derive(Debug, Default)]
 pub(crate) struct Turn(Option<Instant>);
 
 impl Turn {
-    /// There is nothing to propose.
+    /// Resets the timer, because there is nothing to propose.
     pub(crate) fn pass(&mut self) {
         self.0 = None;
     }
 
-    /// Until when another router may be quicker to propose a view, within `stand_by`;
-    /// `None`: it is due.
+    /// Starts the timer with a random delay up to the given maximum, unless it is already running.
+    /// Returns its deadline, or `None` once it has expired and the router should propose.
     pub(crate) fn stands_by(&mut self, now: Instant, stand_by: Duration) -> Option<Instant> {
         let at = || now + stand_by.mul_f64(rand::random());
         let due = *self.0.get_or_insert_with(at);
@@ -52,7 +51,7 @@ impl Turn {
     }
 }
 
-/// How long to stand by before `next` is proposed as the view after `view`.
+/// Returns the maximum random delay before proposing `next` as the successor of `view`.
 pub(crate) fn stand_by(view: &View, next: &View) -> Duration {
     let is_sealed = |index: usize| {
         let node = NodeIndex::new(index as u16);
@@ -67,8 +66,8 @@ pub(crate) fn stand_by(view: &View, next: &View) -> Duration {
     }
 }
 
-/// When to check without a request: before the confirmation of the view expires, at
-/// a random time that differs between routers.
+/// Returns the time of the next periodic check: after 40% to 50% of `view_lease`, well before the
+/// view's confirmation expires. The jitter spreads out the checks of different routers.
 pub(crate) fn idle_until(view_nodes: &ViewNodes) -> Instant {
     let half = view_nodes.view.view_lease() / 2;
     clock::now() + half - half.mul_f64(rand::random::<f64>() / 5.0)

@@ -1,4 +1,4 @@
-//! What a connect waits for, and who is told.
+//! Progress reports while a router connects.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,29 +9,28 @@ use crate::error::{Causes, NodeCause, whole_millis};
 use crate::telemetry::events::{self, Plain};
 use crate::telemetry::notice;
 
-/// What [`Router::connect`](crate::Router::connect) waits for.
+/// The reason that [`Router::connect`](crate::Router::connect) is waiting.
 ///
-/// Reported on every change, and about every half second in between. Its `Display`
-/// is a line for people.
+/// Reported on every change, and about every half second in between. `Display` prints a one-line,
+/// human-readable message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ConnectProgress {
-    /// No node serves a view. To start the cluster every node is needed, and these
-    /// do not answer.
+    /// No node serves a view. Initializing the cluster needs every node, and some are unreachable.
     Unreachable {
-        /// What is known of each.
+        /// The unreachable nodes and their errors.
         causes: Vec<NodeCause>,
     },
-    /// The nodes are new, but do not all show that they have forgotten no lock. Reported
-    /// once, before [`Waiting`](Self::Waiting).
+    /// The cluster is new, but some servers cannot prove that they have not recently lost locks.
+    /// Reported once, before [`Waiting`](Self::Waiting).
     FirstStart {
-        /// How long the wait is. [`Init::Now`](crate::Init::Now) omits it.
+        /// The length of the wait. [`Init::Now`](crate::Init::Now) skips it.
         wait: Duration,
     },
-    /// Every node is kept from granting until all earlier locks have expired. Then
-    /// the cluster gets its view.
+    /// The nodes are quarantined until all earlier locks have expired. The cluster is then
+    /// initialized.
     Waiting {
-        /// How long that takes, if nothing interrupts it.
+        /// The time left, unless the wait has to restart.
         remaining: Duration,
     },
 }
@@ -59,11 +58,11 @@ impl fmt::Display for ConnectProgress {
 /// The callback that receives each stage.
 type ProgressCallback = dyn Fn(&ConnectProgress) + Send + Sync;
 
-/// Receives what the start waits for.
+/// Forwards the progress of a connect or bootstrap to the callback, the log or standard error.
 #[derive(Clone, Default)]
 pub(crate) struct Listener {
     hear: Option<Arc<ProgressCallback>>,
-    /// The beginning of a wait is reported once, however many tries the start takes.
+    /// Whether the start of the wait has been reported, so that retries do not report it again.
     is_told: Arc<AtomicBool>,
 }
 
@@ -89,13 +88,13 @@ impl Listener {
         }
     }
 
-    /// The start waits for that long.
+    /// Reports the remaining wait.
     pub(crate) fn waits(&self, remaining: Duration) {
         self.report(&ConnectProgress::Waiting { remaining });
     }
 
-    /// A wait begins, before the first view of a cluster or the next one after the loss of
-    /// most data.
+    /// Reports the start of a wait, once. `is_first` is true for a new cluster, and false for one
+    /// in which a majority lost its data.
     pub(crate) fn begins(&self, wait: Duration, is_first: bool) {
         if wait.is_zero() || self.is_told.swap(true, Ordering::Relaxed) {
             return;
@@ -111,7 +110,7 @@ impl Listener {
         }
     }
 
-    /// The connect has waited for these nodes for some time.
+    /// Logs that connecting is held up by unreachable nodes.
     pub(crate) fn awaits(&self, causes: &[NodeCause]) {
         let causes = Causes(causes);
         events::nodes_awaited(&causes);

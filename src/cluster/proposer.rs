@@ -1,4 +1,4 @@
-//! Puts a view to the vote.
+//! The Paxos proposer, which runs the vote on a cluster's next view.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,11 +19,11 @@ use crate::proto::node::message::Ballot;
 use crate::proto::operation::machine::Refusal;
 use crate::runtime::random;
 
-/// Ballots of one vote, at most: a proposer that is outbid this often is not
-/// needed.
+/// The maximum number of ballots per vote. A proposer that is preempted this often leaves the
+/// decision to its competitors.
 const MAX_BALLOTS: u32 = 32;
 
-/// The pause between two ballots, so that one of several proposers gets through.
+/// The backoff after a preempted ballot, which lets one of the competing proposers finish.
 const OUTBID: Backoff = Backoff {
     base: Duration::from_millis(10),
     cap: Duration::from_millis(500),
@@ -31,7 +31,7 @@ const OUTBID: Backoff = Backoff {
 
 /// The result of a vote.
 pub(crate) enum Vote {
-    /// This view follows. It may differ from the one that was proposed.
+    /// This view was decided. It may differ from the proposal.
     Decided(Box<View>),
     /// A later view is served already, or another proposer is about to decide.
     Overtaken,
@@ -42,9 +42,9 @@ pub(crate) enum Vote {
     },
 }
 
-/// Lets the nodes of `view` decide on `proposal` as the next view.
+/// Proposes `proposal` as the successor of `view`, retrying with higher ballots if preempted.
 ///
-/// Cancel safe: any process may resume what was started.
+/// Cancel safe: any process can finish an interrupted vote.
 pub(crate) async fn decide(
     view: &View,
     handles: &[NodeHandle],
@@ -80,7 +80,7 @@ pub(crate) async fn decide(
     Ok(Vote::Overtaken)
 }
 
-/// Carries out one ballot.
+/// Runs the prepare and accept phases of one ballot.
 async fn poll(mut decision: BallotRun, handles: &[NodeHandle]) -> BallotOutcome {
     let mut call = decision.start();
     while let Some(request) = call.ask.take() {
@@ -101,7 +101,7 @@ async fn poll(mut decision: BallotRun, handles: &[NodeHandle]) -> BallotOutcome 
             }
         }
     }
-    // The last answer gives a ruling, if no earlier one does.
+    // Only a fallback: a ballot has an outcome by its last reply at the latest.
     BallotOutcome::TooFew {
         voted: 0,
         refusals: Vec::new(),

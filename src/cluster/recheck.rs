@@ -18,9 +18,9 @@ pub(crate) enum Found<'a> {
     Current(Box<ClusterSnapshot<'a>>),
 }
 
-/// Asks the members. Where a server is not the listed one, asks again over a new connection or
-/// at the view's address (C11). `is_starting` says that a bootstrap runs, which has read the stored
-/// views already.
+/// Polls the members. If a server is not the one that the view lists, polls again over a new
+/// connection or at the view's address (C11). `is_starting` is true while a bootstrap runs, which
+/// has already read the stored views.
 pub(crate) async fn check_members<'a>(
     view_nodes: &'a ViewNodes,
     registry: &NodeRegistry,

@@ -1,7 +1,59 @@
-//! One task per router that checks the state of the cluster: when an answer shows
-//! that the router or a node is behind, and periodically while the router is idle.
-//! It follows the cluster to newer views, brings nodes up to the view, readmits nodes
-//! that lost their data, and moves the cluster to its next epoch before counts run out.
+//! The reconciler: one background task per router that keeps the router and the nodes on the same
+//! *view*, the cluster's membership document, versioned by its epoch.
+//!
+//! The task follows the cluster to newer views, sends the view to lagging nodes, readmits nodes
+//! that lost their data, and starts a new epoch before the fence counters run out. There is no
+//! leader: every router does this work, and a Paxos vote among the nodes resolves conflicting
+//! proposals. Labels such as M2 refer to the rules in `docs/PROTOCOL.md`.
+//!
+//! # When the task polls
+//!
+//! A *check* polls the members' status and takes the next step. It runs when:
+//!
+//! - a caller requests it through [`RefreshSignal`], typically after a STALE reply;
+//! - a node reconnects, which may mean a restart or a failover;
+//! - a step scheduled by the previous check is due, or a bootstrap ends;
+//! - about half of `view_lease` has passed, unless lock traffic has confirmed every member.
+//!
+//! # States
+//!
+//! Each check derives the cluster's state from the replies. The first matching row applies.
+//!
+//! | state | action | rules |
+//! |---|---|---|
+//! | a node has a newer view | switch to that view | G10, B6 |
+//! | the cluster was recreated, but not at a higher epoch | propose a higher epoch | V5 |
+//! | a joining node denies this router's user | roll back the change | P5 |
+//! | a majority lost its data, and all members respond | bootstrap, if allowed | B8, T6 |
+//! | any other | execute the next step of the [`Transition`] | M1, M2, V3, B16 |
+//!
+//! In the last row, a member that lost its data goes through these steps:
+//!
+//! 1. It is quarantined under a fresh nonce, and grants nothing (M1).
+//! 2. A vote excludes it from the view, in case its previous server still has clients (M2).
+//! 3. The task waits `max_ttl + view_lease` plus a drift margin, so every lost lock has expired.
+//! 4. A second vote readmits it, in a new epoch whose fencing tokens exceed all earlier ones.
+//!
+//! A sealed node that restarts with its data normally skips steps 2 and 3 (M8, M9). With
+//! `on_data_loss = "continue"`, the wait is zero (A1).
+//!
+//! # Invariants
+//!
+//! - The router's epoch never decreases (G10). [`Membership`] enforces this, because the rebalancer
+//!   switches views too.
+//! - The task sends a view to the nodes only after a vote or a bootstrap has produced it (N12).
+//! - The task never starts or completes a topology change on its own. It can only roll one back, or
+//!   finish another proposer's vote (V2).
+//! - At most one check and one bootstrap run at a time.
+//! - A newer view is published before the callers that wait for the check are woken.
+//! - No strong reference to [`Membership`] is held across an `await`, so dropping the router aborts
+//!   the task. That is safe at any point: the nodes store every vote and quarantine.
+//!
+//! # Lock order
+//!
+//! No mutex is held across an `await`. A view switch locks `Membership::switching` and then the
+//! [`NodeRegistry`]. `Reconciler::due` and the mutexes in [`ViewNodes`] are leaf locks: no other
+//! lock is taken while one of them is held.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -39,44 +91,49 @@ use crate::proto::time::Instant;
 use crate::runtime::task;
 use crate::telemetry::events;
 
-/// How soon starting the cluster again is retried after an error, if a caller waits.
-/// Otherwise it is retried at the next check.
+/// The minimum delay before a failed bootstrap is retried. The retry needs a check, so it happens
+/// this soon only if a caller requests one.
 const START_AGAIN: Duration = Duration::from_secs(2);
 
-/// How long one check goes on with a readmission that has no wait.
+/// How long a single check keeps driving a readmission that has no quarantine wait (A1).
 const READMISSION_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The task's state.
+/// The state of the reconciler task.
 struct Reconciler {
     refresh: Arc<RefreshSignal>,
     registry: Arc<NodeRegistry>,
     options: ConnectOptions,
     membership: Weak<Membership>,
-    /// When to propose a view that is due, unless another router has done so.
+    /// The random delay before a proposal, which lets another router propose first.
     turn: Turn,
-    /// Starts a cluster again after most members lost their data.
+    /// The running bootstrap, if any, after a majority of the members lost their data.
     start: JoinSet<Result<Outcome, Error>>,
-    /// The next start is not before this time, because the last one failed.
+    /// The earliest time for the next bootstrap, set when one fails.
     start_at: Instant,
-    /// The view whose cluster may still run elsewhere, and why.
+    /// A view that must not be bootstrapped because its cluster may still run elsewhere (T6), and
+    /// the reason.
     doubtful: Option<(ViewId, RestartObstacle)>,
-    /// When the start is due, as far as is known.
+    /// When the bootstrap's wait is expected to end. Written by the bootstrap task, and used only
+    /// in error reports.
     due: Arc<Mutex<Option<Instant>>>,
-    /// The nodes whose wait has been announced.
+    /// The nodes whose readmission wait has already been logged.
     announced: Vec<String>,
 }
 
-/// Starts the task on the current runtime. It ends together with `membership`.
+/// Spawns the reconciler on the current runtime. The task is aborted when `membership` is dropped.
 pub(crate) fn start(membership: &Arc<Membership>, options: ConnectOptions) {
     let reconciler = Reconciler::new(membership, options);
     let refresh = Arc::clone(&reconciler.refresh);
+    // However the task ends, close the signal so that no caller waits for a check forever.
     membership.own(task::spawn(reconciler.run(), move || refresh.close()));
 }
 
-/// What to do after a check.
+/// The result of a check.
 #[derive(Default)]
 struct NextStep {
+    /// Whether a node adopted the view or a bootstrap ended, so that a retry may now succeed.
     has_helped: bool,
+    /// A newer view to switch to, and its members.
     newer: Option<(View, Vec<NodeHandle>)>,
     /// When to check again, if that is sooner than usual.
     due: Option<Instant>,
@@ -98,11 +155,13 @@ impl Reconciler {
         }
     }
 
-    /// Checks whenever that is due or requested, until the router is gone.
+    /// Runs checks as they become due or are requested, until the router is dropped.
     async fn run(mut self) {
         let Some(view_nodes) = self.view_nodes() else {
             return;
         };
+        // One transition lasts across all checks. Its waits count from this process's first
+        // observation (V4), so recreating it would restart them.
         let mut transition = Transition::new(Goal::Keep, Arc::clone(&view_nodes.view));
         let mut due = idle_until(&view_nodes);
         let (mut fruitless, mut looked_at, mut has_next_step) = (0, clock::now(), false);
@@ -116,14 +175,16 @@ impl Reconciler {
             let is_wanted = tokio::select! {
                 Some(started) = self.start.join_next() => {
                     if !self.has_news(started) {
-                        // The connections that the bootstrap has made are no news either.
+                        // Ignore the reconnects that the failed bootstrap caused, which would
+                        // otherwise trigger another check immediately.
                         looked_at = clock::now();
                         continue;
                     }
                     true
                 }
                 is_wanted = self.refresh.wanted(due) => is_wanted,
-                // A bootstrap does its own polling.
+                // A reconnect may mean a restart or a failover (C4). A running bootstrap polls the
+                // nodes itself.
                 () = node_returns, if self.start.is_empty() => true,
             };
             let Some(view_nodes) = self.view_nodes() else {
@@ -134,19 +195,27 @@ impl Reconciler {
                 continue;
             }
             transition.moved(Arc::clone(&view_nodes.view));
+            // B16: a counter that reaches 2^44 no longer fits in a fencing token, and acquires
+            // would fail. A new epoch resets the counters.
             transition.renew(self.refresh.worn_epoch());
+            // Number the check before polling. A caller that requests a refresh after this point
+            // must wait for the next check, because these replies may predate its request.
             self.refresh.begin();
             looked_at = clock::now();
             let checked = self.check(&view_nodes, &mut transition).await;
-            // Callers that expect a node back ask for no refresh, and would never see the error.
+            // Callers request no refresh for a node that is listed as awaiting readmission. Clear
+            // the list on an error, or they would never see that error.
             let checked = checked.inspect_err(|_| view_nodes.expect_back(Vec::new()));
             let error = checked.as_ref().err().cloned();
             let next_step = checked.unwrap_or_default();
             let is_fruitful = next_step.has_helped || next_step.newer.is_some();
+            // Back off while requested checks achieve nothing. Otherwise, during an outage, failing
+            // calls would make every router poll every node at the maximum rate.
             fruitless = match is_wanted && !is_fruitful {
                 true => SLOWEST.min(fruitless + 1),
                 false => 0,
             };
+            // Switch views before waking the callers, or they would retry under the stale view.
             if let Some((view, handles)) = next_step.newer {
                 self.move_up(view, handles);
             }
@@ -163,18 +232,22 @@ impl Reconciler {
             let node_returns = any_returns(sealed, &transition, looked_at);
             drop(view_nodes);
             clock::sleep_until(looked_at + PACE).await;
-            // Nothing that is due waits for the longer pause after fruitless checks.
+            // Cut the backoff short when a step is due or a sealed node reconnects. A sealed node
+            // extends no lease until it is readmitted (M7), so a delay could cost leases.
             let next = due.min(looked_at + PACE * (1 << fruitless));
             clock::within(Some(next), node_returns).await;
         }
     }
 
-    /// Returns true if a check that nobody has requested would find nothing new.
+    /// Returns true if the periodic check can be skipped, because a bootstrap is running or recent
+    /// replies show that the cluster is healthy.
     fn skips_idle_check(&self, view_nodes: &ViewNodes) -> bool {
         if !self.start.is_empty() {
-            // The bootstrap checks whenever something is due.
+            // The bootstrap polls the nodes itself.
             return true;
         }
+        // G6: grants need a recently confirmed view, and replies to lock requests confirm it too.
+        // Require every member, or a data loss on a node without traffic would go unnoticed.
         let since = clock::now() - view_nodes.view.view_lease() / 2;
         let is_healthy = self.refresh.worn_epoch() != view_nodes.view.id().epoch
             && view_nodes.confirmations.has_all(since)
@@ -186,7 +259,8 @@ impl Reconciler {
         is_healthy
     }
 
-    /// Handles the end of a try to start the cluster again; false: it has changed nothing.
+    /// Handles the result of a bootstrap. Returns true if the cluster should be checked again
+    /// immediately, or false if the bootstrap failed.
     fn has_news(&mut self, started: Result<Result<Outcome, Error>, JoinError>) -> bool {
         match started {
             Ok(Ok(Outcome::Started(view))) => {
@@ -198,6 +272,8 @@ impl Reconciler {
                 return self.has_news(Ok(Err(Error::InitRefused(cause))));
             }
             Ok(Ok(Outcome::NeedsOperator(obstacle))) => {
+                // T6: a bootstrap could create a second cluster that grants the same keys. Remember
+                // the obstacle, so that later checks of this view do not try again.
                 self.doubtful = self.view_nodes().map(|nodes| (nodes.view.id(), obstacle));
             }
             Ok(Err(error)) => {
@@ -228,8 +304,11 @@ impl Reconciler {
             .map(|membership| membership.current())
     }
 
-    /// Checks the cluster. One that continues after a data loss readmits a node within moments, so
-    /// the check includes those steps, and a call that tries only once finds the new view.
+    /// Runs one check.
+    ///
+    /// With `on_data_loss = "continue"`, the steps of a readmission are only milliseconds apart
+    /// (A1). The check then waits for them, so that even a single-attempt acquire finds the new
+    /// view.
     async fn check(
         &mut self,
         view_nodes: &ViewNodes,
@@ -247,6 +326,7 @@ impl Reconciler {
         }
     }
 
+    /// Polls the members once, and takes the action for the cluster's state (see the module docs).
     async fn look(
         &mut self,
         view_nodes: &ViewNodes,
@@ -259,27 +339,39 @@ impl Reconciler {
             Found::Later(view) => return self.follow(*view),
             Found::Current(snapshot) => snapshot,
         };
+        // O3: a newer view exists in a format that this version cannot read. Fail instead of
+        // repairing the cluster according to an outdated view.
         snapshot.check_form(Some(known))?;
+        // V5: following this view would make fencing tokens decrease, and ignoring it would leave
+        // this router unable to lock.
         if let Some(other) = snapshot.started_apart(&view_nodes.view).await {
             return self.raise(other, known).await;
         }
+        // D12: every member of this router's view may have been retired since. Look for a newer
+        // view first, or a bootstrap could create a second cluster on the retired servers.
         if let Some(newer) = ask_other_nodes(&view_nodes.view, &snapshot, &self.registry).await {
             return self.follow(newer);
         }
         observations::record(view_nodes, transition, &snapshot);
+        // P5: this router's leases cannot move to a joining node that denies its user, and would be
+        // lost if the change completed.
         if let Some(view) = locked_out::take_back(view_nodes).await? {
             return self.hand_out(view_nodes, view);
         }
         match self.consider(view_nodes, &snapshot) {
-            // The process that starts the cluster again needs every node to itself.
+            // T1: the bootstrap needs its own nonce on every member. Quarantining a member here
+            // could replace that nonce and make the bootstrap repeat its work.
             VoteOutlook::StartsAnew if self.options.init != Init::Never => {
                 Ok(self.await_brief_start(&view_nodes.view).await)
             }
-            // Its record would make other processes trust a view that may be outdated (T5).
+            // T5: no node serves this view, so it may come from an old snapshot. A quarantine would
+            // record the view on the server (T2), and other processes would then trust it.
             _ if self.options.accepts_stored_view && snapshot.newest().is_none() => {
                 Ok(NextStep::default())
             }
             _ => {
+                // T9: stop former primaries first. A later bootstrap counts the time in quarantine
+                // toward its wait, which is only safe if they granted nothing during that time.
                 if let Some(later) = before_quarantine(view_nodes, &snapshot).await {
                     return self.follow(later);
                 }
@@ -289,8 +381,8 @@ impl Reconciler {
         }
     }
 
-    /// Waits for a bootstrap that has no wait of its own, so that a call which tries only once
-    /// finds the new view.
+    /// Waits briefly for a bootstrap that has no quarantine wait (A1), so that even a
+    /// single-attempt acquire finds the new view. Otherwise returns immediately.
     async fn await_brief_start(&mut self, view: &View) -> NextStep {
         let mut next_step = NextStep::default();
         if !waits_after_loss(view) {
@@ -301,6 +393,8 @@ impl Reconciler {
         next_step
     }
 
+    /// Returns the step that switches to `view`. Fails if a member's URL is invalid, or if this
+    /// router must reject the view's key prefix (C12) or `on_data_loss` setting (A3).
     fn follow(&self, view: View) -> Result<NextStep, Error> {
         let handles = self.registry.members(&view)?;
         Ok(NextStep {
@@ -309,23 +403,27 @@ impl Reconciler {
         })
     }
 
-    /// Follows a view that was decided here, and gives it to the nodes.
+    /// Sends a view that this router's vote has decided to the nodes (V3), and returns the step
+    /// that switches to it.
     fn hand_out(&self, view_nodes: &ViewNodes, view: View) -> Result<NextStep, Error> {
         let next_step = self.follow(view)?;
         if let Some((view, handles)) = &next_step.newer {
+            // P10: removed nodes get the view too, so that they can redirect outdated clients.
             let former = driver::left_out(&view_nodes.view, view_nodes.handles(), view);
             driver::spread(view, handles, &former);
         }
         Ok(next_step)
     }
 
-    /// Determines what happens to a cluster that cannot vote, and starts it again
-    /// if that is due.
+    /// Returns whether the cluster can recover by a vote. If it cannot vote, records the reason for
+    /// callers' errors, and starts a bootstrap if one is needed and allowed.
     fn consider(&mut self, view_nodes: &ViewNodes, snapshot: &ClusterSnapshot<'_>) -> VoteOutlook {
         let vote_outlook = vote_outlook(&view_nodes.view, |name| snapshot.status(name));
         let why = match &vote_outlook {
             VoteOutlook::Votes if snapshot.can_vote(&view_nodes.view) => None,
             VoteOutlook::Votes => Some(KeptOut::TooFewAnswer),
+            // T6: an unreachable member may still grant locks or know a newer view, so a bootstrap
+            // must wait for it.
             VoteOutlook::Awaits(nodes) => Some(KeptOut::Awaits {
                 nodes: nodes.clone(),
             }),
@@ -346,9 +444,10 @@ impl Reconciler {
         vote_outlook
     }
 
-    /// Most nodes have lost their data, and all answer: the cluster gets a view
-    /// again. Its epoch is above the one that this router knew, so that fences keep
-    /// growing.
+    /// Spawns a bootstrap, unless one is running or has just failed.
+    ///
+    /// Called when a majority lost its data and all members respond (B8). The new epoch is above
+    /// this router's, so that fencing tokens keep increasing (T4).
     fn start_again(&mut self, view_nodes: &ViewNodes) {
         if !self.start.is_empty() || clock::now() < self.start_at {
             return;
@@ -363,6 +462,8 @@ impl Reconciler {
         let goal = self.options.restart_goal(&view_nodes.view, false);
         let (view, handles) = (Arc::clone(&view_nodes.view), view_nodes.handles().to_vec());
         let registry = Arc::clone(&self.registry);
+        // The wait can last `max_ttl + view_lease` (T3). Use a separate task, so that callers still
+        // get the results of checks in the meantime.
         self.start.spawn(async move {
             let audience = Audience {
                 listener: &listener,
@@ -372,7 +473,8 @@ impl Reconciler {
         });
     }
 
-    /// Does what keeps every member in its place.
+    /// Executes the transition's next step: quarantines a node, sends the view to a lagging node,
+    /// waits, or proposes the next view.
     async fn attend(
         &mut self,
         view_nodes: &ViewNodes,
@@ -383,15 +485,20 @@ impl Reconciler {
         for (node, error) in stepped.failed {
             view_nodes.refuses(node, error);
         }
+        // Another router may have made the proposal. Reset the timer, or the next proposal would
+        // find it expired and skip its jitter.
         if !matches!(stepped.next, Some(Move::Propose(_))) {
             self.turn.pass();
         }
         let (mut next_step, now) = (NextStep::default(), clock::now());
         next_step.has_helped = stepped.is_adopted;
         match stepped.next {
+            // A request changed a node's state, so poll again before choosing the next step.
             None => next_step.due = Some(now + PACE),
             Some(Move::Wait { until, .. }) => next_step.due = Some(until),
             Some(Move::Propose(view)) => {
+                // M2: all routers reach this step at about the same time. Without jitter, their
+                // ballots would keep preempting each other.
                 next_step.due = self.turn.stands_by(now, stand_by(&view_nodes.view, &view));
                 if next_step.due.is_none() {
                     return self.propose(view_nodes, *view).await;
@@ -402,8 +509,11 @@ impl Reconciler {
         Ok(next_step)
     }
 
-    /// A process that did not remember the cluster has started it, as `other`, below the
-    /// view that this router knows: moves it above, so that fences keep growing.
+    /// Proposes an epoch above `known` for the view `other`, so that fencing tokens keep increasing
+    /// (V5).
+    ///
+    /// A process that did not know the earlier cluster has bootstrapped `other`, at an epoch no
+    /// higher than `known`.
     async fn raise(&mut self, other: View, known: ViewId) -> Result<NextStep, Error> {
         if let Some(due) = self.turn.stands_by(clock::now(), stand_by(&other, &other)) {
             return Ok(NextStep {
@@ -413,7 +523,8 @@ impl Reconciler {
         }
         let members = self.registry.members(&other)?;
         if other.next().is_some() {
-            // The change ends soon, and another epoch would take it back.
+            // P6 applies only to stable views. Proposing a stable view now would roll back the
+            // membership change (P5), so fail until that change has ended.
             return Err(Error::StaleView {
                 node: Arc::clone(&members[0].name),
                 serving: other.id(),
@@ -422,16 +533,19 @@ impl Reconciler {
         }
         let (epoch, topology) = (known.epoch + START_LEAP, other.topology().clone());
         let raised = View::stable(epoch, topology, &other.nonces())?;
+        // V1: the nodes vote under the view that they serve. The router never locks under `other`.
         let other = ViewNodes::new(Arc::new(other), members, Arc::clone(&self.refresh));
         self.propose(&other, raised).await
     }
 
-    /// Puts a view with the same topology to the vote: it readmits nodes, or moves the cluster
-    /// to a higher epoch.
+    /// Runs a vote on a view with an unchanged topology, which excludes or readmits nodes, or only
+    /// raises the epoch.
     async fn propose(&self, view_nodes: &ViewNodes, view: View) -> Result<NextStep, Error> {
         let before = &view_nodes.view;
         match proposer::decide(before, view_nodes.handles(), &view).await? {
             Vote::Decided(view) => {
+                // V2: the decided view may be another proposer's. Sending this router's proposal
+                // instead would create two views with the same epoch (S3).
                 driver::log_decided(before, &view);
                 self.hand_out(view_nodes, *view)
             }

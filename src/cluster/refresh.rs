@@ -8,12 +8,13 @@ use crate::clock;
 use crate::error::Error;
 use crate::proto::time::Instant;
 
-/// The interface of the rest of the router to the [reconciler](crate::cluster::reconciler).
+/// The channel through which callers request a check from the
+/// [reconciler](crate::cluster::reconciler) and receive its result.
 #[derive(Debug)]
 pub(crate) struct RefreshSignal {
     wanted: Notify,
     begun: AtomicU64,
-    /// The last epoch whose counts are running out.
+    /// The highest epoch whose fence counters are known to be nearly exhausted.
     worn: AtomicU32,
     over: watch::Sender<RefreshOutcome>,
 }
@@ -22,10 +23,9 @@ pub(crate) struct RefreshSignal {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RefreshOutcome {
     number: u64,
-    /// Whether a node was brought up to the view: it may now grant what it refused
-    /// before.
+    /// Whether a lagging node adopted the view, and may now grant a request that it rejected.
     pub(crate) has_helped: bool,
-    /// Why the cluster cannot be followed.
+    /// The error that keeps the router from following the cluster, if any.
     pub(crate) error: Option<Error>,
 }
 
@@ -46,14 +46,15 @@ impl RefreshSignal {
         self.wanted.notify_one();
     }
 
-    /// The counts of this epoch are running out: the cluster must move to the next.
+    /// Records that the fence counters of `epoch` are nearly exhausted, and wakes the reconciler to
+    /// start the next epoch (B16).
     pub(crate) fn renew(&self, epoch: u32) {
         if self.worn.fetch_max(epoch, Ordering::Relaxed) < epoch {
             self.wake();
         }
     }
 
-    /// The last epoch that must be renewed.
+    /// Returns the highest epoch whose fence counters are nearly exhausted, or 0 if none.
     pub(crate) fn worn_epoch(&self) -> u32 {
         self.worn.load(Ordering::Relaxed)
     }
@@ -69,18 +70,18 @@ impl RefreshSignal {
         Some(look.clone())
     }
 
-    /// Waits until a refresh is requested, up to `due`; false: none is.
+    /// Waits for a refresh request. Returns false if none arrives by `due`.
     pub(crate) async fn wanted(&self, due: Instant) -> bool {
         let wanted = self.wanted.notified();
         clock::within(Some(due), wanted).await.is_some()
     }
 
-    /// A refresh starts.
+    /// Records the start of a refresh.
     pub(crate) fn begin(&self) {
         self.begun.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// No further refresh happens: current and later waiters get [`Error::Closed`].
+    /// Closes the signal. Current and future waiters get [`Error::Closed`].
     pub(crate) fn close(&self) {
         self.over.send_replace(RefreshOutcome {
             number: u64::MAX,
@@ -89,7 +90,7 @@ impl RefreshSignal {
         });
     }
 
-    /// The refresh that started last is over.
+    /// Publishes the result of the current refresh, and wakes its waiters.
     pub(crate) fn finish(&self, has_helped: bool, error: Option<Error>) {
         self.over.send_replace(RefreshOutcome {
             number: self.begun.load(Ordering::Acquire),

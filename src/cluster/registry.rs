@@ -1,5 +1,5 @@
-//! The nodes of a router, by name. A node is made when a view first names it, and
-//! dropped when no view names it anymore.
+//! A router's nodes by name. A node is created when the configuration or a view first lists it, and
+//! dropped when neither does.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,7 +17,7 @@ use crate::proto::membership::cluster_name::encode_key_prefix;
 use crate::proto::membership::view::View;
 use crate::telemetry::metrics::NodeMeter;
 
-/// Nodes by name, and the configuration to make more.
+/// The nodes by name, and the configuration for creating more.
 pub(crate) struct NodeRegistry(Mutex<Contents>);
 
 struct Contents {
@@ -28,8 +28,8 @@ struct Contents {
 }
 
 impl Contents {
-    /// Refuses a cluster that a process which did not remember it has recreated with another
-    /// key prefix: that process and this router would not exclude each other (C12).
+    /// Rejects a cluster that was recreated with a different key prefix by a process unaware of the
+    /// old one. That process and this router would not exclude each other (C12).
     fn check_key_prefix(&mut self, view: &View) -> Result<(), ConfigError> {
         let Some(served) = view.topology().key_prefix() else {
             return Ok(());
@@ -52,14 +52,14 @@ struct KnownNode {
     meter: NodeMeter,
     /// The node's address in the newest view; `None` before a view has named it.
     address: Option<String>,
-    /// Provided by the caller: never made again or dropped.
+    /// Whether the caller provided the node. Such a node is never recreated or dropped.
     is_given: bool,
     /// The same as `node`, if the configured address differs from the view's.
     aliased: Option<Arc<AliasedNode>>,
 }
 
 impl NodeRegistry {
-    /// The nodes of `config`, and those that the caller provides.
+    /// Creates a registry with the nodes of `config` and the caller's `given` nodes.
     pub(crate) fn new(
         config: &Config,
         given: Vec<(String, Arc<dyn Node>)>,
@@ -92,8 +92,8 @@ impl NodeRegistry {
         })))
     }
 
-    /// Gives configured nodes the names by which their cluster knows them: pairs of the
-    /// configured and the served name.
+    /// Renames configured nodes to match the cluster. `names` contains pairs of the configured name
+    /// and the cluster's name.
     pub(crate) fn rename(&self, names: &[(Arc<str>, String)]) -> Result<(), ConfigError> {
         let mut contents = self.0.lock();
         let Contents { config, known, .. } = &mut *contents;
@@ -104,7 +104,7 @@ impl NodeRegistry {
             let configured = config.nodes.iter_mut().find(|node| *node.name == **own);
             if let Some(configured) = configured {
                 configured.name.clone_from(served);
-                // A connection reports events and metrics by its node's name.
+                // Recreate the node, because its connection labels events and metrics by name.
                 if !node.is_given {
                     let configured = configured.clone();
                     node.node.close();
@@ -164,7 +164,7 @@ impl NodeRegistry {
         Ok(try_join_all(checks).await?.contains(&true))
     }
 
-    /// The nodes that the configuration names.
+    /// Returns the nodes that the configuration lists.
     pub(crate) fn seeds(&self) -> Vec<NodeHandle> {
         let contents = self.0.lock();
         let Contents { config, known, .. } = &*contents;
@@ -186,11 +186,11 @@ impl NodeRegistry {
         })
     }
 
-    /// The members of `view`, in its order. A member that the configuration names
-    /// is reached by its configured url, until a view reports that it has moved or
-    /// [`verify_aliases`](Self::verify_aliases) finds the url outdated.
-    /// Any other member is reached at the address in the view, as the user of the
-    /// first configured node.
+    /// Returns the members of `view`, in the view's order.
+    ///
+    /// A configured member is reached at its configured URL, until a view changes its address or
+    /// [`verify_aliases`](Self::verify_aliases) finds the URL outdated. Any other member is reached
+    /// at the view's address, with the credentials of the first configured node that has any.
     pub(crate) fn members(&self, view: &View) -> Result<Vec<NodeHandle>, ConfigError> {
         self.check_on_data_loss(view.on_data_loss())?;
         self.members_to_ask(view)
@@ -205,8 +205,7 @@ impl NodeRegistry {
             .collect()
     }
 
-    /// The node of this name, reached at `address` unless a better address is
-    /// known.
+    /// Returns the node `name`. Creates it at `address` if it is unknown or has moved.
     pub(crate) fn member(&self, name: &str, address: &str) -> Result<NodeHandle, ConfigError> {
         let mut contents = self.0.lock();
         let Contents {
@@ -238,7 +237,7 @@ impl NodeRegistry {
         Ok(handle)
     }
 
-    /// Adds a node that will become a member, reached by `url`.
+    /// Registers a node that is about to join or move, at its configured URL.
     pub(crate) fn introduce(&self, node: &NodeConfig) -> Result<NodeHandle, ConfigError> {
         let mut contents = self.0.lock();
         let Contents {
@@ -251,7 +250,7 @@ impl NodeRegistry {
         }
         let mut node = node.clone();
         if node.username.is_none() && node.password.is_none() {
-            // Uses the url that the operator gave, which may name no user.
+            // The operator's URL may lack credentials, so fill them in from the configuration.
             let reached = config.reach_at(&node.name, &node.url);
             node.url = reached.url;
             (node.username, node.password) = (reached.username, reached.password);
@@ -316,7 +315,7 @@ impl fmt::Debug for NodeRegistry {
     }
 }
 
-/// Makes the node that a URL describes.
+/// Creates a Redis or in-memory node, depending on the URL.
 fn make(config: &Config, node: &NodeConfig) -> Result<Arc<dyn Node>, ConfigError> {
     let problem = |problem: String| ConfigError::Url {
         node: node.name.clone(),

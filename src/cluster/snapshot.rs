@@ -1,5 +1,4 @@
-//! Reading the state of a cluster: what its nodes report about themselves, and
-//! which view they serve.
+//! Polls the status of a cluster's nodes, and determines which view they serve.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,11 +26,11 @@ use crate::telemetry::events;
 /// How long a node may take to report its status.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How much longer than the majority the other nodes may take when a working
-/// cluster is checked: a node that hangs must not delay the others' answers.
+/// How long to wait for the remaining nodes once a majority has replied. This keeps a hung node
+/// from delaying the check of a working cluster.
 const GRACE: Duration = Duration::from_millis(250);
 
-/// Sends the same request to every node, in parallel.
+/// Sends `request(index)` to every node, in parallel.
 pub(crate) async fn ask_all(
     handles: &[NodeHandle],
     request: impl Fn(usize) -> Request,
@@ -47,8 +46,8 @@ pub(crate) async fn send_all(
     gather(requests.into_iter().collect(), |_| STEP_TIMEOUT).await
 }
 
-/// Sends each node its request. Once a majority has answered, the others have as long left
-/// as the shortest `grace` of an answer.
+/// Sends each node its request. Once a majority has replied, waits for the rest no longer than the
+/// smallest `grace` of any reply.
 async fn gather(
     requests: Vec<(NodeHandle, Request)>,
     grace: impl Fn(&Answer) -> Duration,
@@ -76,7 +75,7 @@ async fn gather(
     answers
 }
 
-/// The view that a node serves by its answer.
+/// Returns the served view from a STATUS reply.
 fn served(answer: &Answer) -> Option<ViewId> {
     match answer {
         Ok(Reply::Status(status)) => status.served(),
@@ -84,10 +83,10 @@ fn served(answer: &Answer) -> Option<ViewId> {
     }
 }
 
-/// The reports of all nodes about themselves.
+/// The results of one STATUS poll of a set of nodes.
 pub(crate) struct ClusterSnapshot<'p> {
     handles: &'p [NodeHandle],
-    /// When they were asked.
+    /// When the poll started.
     pub(crate) asked_at: Instant,
     pub(crate) statuses: Vec<Option<NodeStatus>>,
     silent: Vec<NodeCause>,
@@ -96,18 +95,18 @@ pub(crate) struct ClusterSnapshot<'p> {
 }
 
 impl<'p> ClusterSnapshot<'p> {
-    /// Asks all nodes, and gives each the full time.
+    /// Polls all nodes, and waits the full timeout for each.
     pub(crate) async fn of(handles: &'p [NodeHandle]) -> Self {
         Self::within(handles, |_| STEP_TIMEOUT).await
     }
 
-    /// Asks all nodes, and waits for a majority.
+    /// Polls all nodes, but waits only briefly once a majority has replied.
     pub(crate) async fn of_most(handles: &'p [NodeHandle]) -> Self {
         Self::within(handles, |_| GRACE).await
     }
 
-    /// Asks all nodes. Where one of them serves a view, a majority is enough: only the start
-    /// of a new cluster needs every node.
+    /// Polls all nodes. If any serves a view, a majority of replies suffices, because only a
+    /// bootstrap needs every node.
     pub(crate) async fn of_seeds(handles: &'p [NodeHandle]) -> Self {
         Self::within(handles, |answer| match served(answer) {
             Some(_) => GRACE,
@@ -116,9 +115,9 @@ impl<'p> ClusterSnapshot<'p> {
         .await
     }
 
-    /// Asks all nodes for a [successor](Self::successor) of `known`. Where a majority has
-    /// answered and a node serves a newer view, nothing waits for the others: leases that
-    /// must be extended in that view may be about to lapse.
+    /// Polls all nodes for a [successor](Self::successor) of `known`. Returns as soon as a majority
+    /// has replied and any node serves a newer view, because leases that must be extended in that
+    /// view may be about to expire.
     pub(crate) async fn since(handles: &'p [NodeHandle], known: &View) -> Self {
         let epoch = known.id().epoch;
         Self::within(handles, |answer| match served(answer) {
@@ -158,7 +157,7 @@ impl<'p> ClusterSnapshot<'p> {
         snapshot
     }
 
-    /// Refuses servers that must not be used, and one server under two names, which
+    /// Fails if a server is unsuitable or denies access, or if two nodes are the same server, which
     /// would vote twice.
     pub(crate) fn check(&self) -> Result<&Self, Error> {
         let is_unfit = |cause: &NodeCause| {
@@ -185,8 +184,8 @@ impl<'p> ClusterSnapshot<'p> {
         Ok(self)
     }
 
-    /// Refuses a server that serves `view` as another member than the expected one:
-    /// it would grant what the expected member may have granted.
+    /// Fails if a server serves `view` as a different member than expected. It could grant a key
+    /// that the expected member has already granted (C10).
     pub(crate) fn recognise(&self, view: &View) -> Result<&Self, Error> {
         let is_other = |(handle, status): &(&NodeHandle, &NodeStatus)| {
             let listed = view.index_of(&handle.name).map(|node| view.nonce(node));
@@ -201,13 +200,13 @@ impl<'p> ClusterSnapshot<'p> {
         }
     }
 
-    /// The nodes that answered, with their answers.
+    /// Returns the nodes that replied, with their statuses.
     pub(crate) fn answers(&self) -> impl Iterator<Item = (&'p NodeHandle, &NodeStatus)> {
         let pairs = self.handles.iter().zip(&self.statuses);
         pairs.filter_map(|(handle, status)| Some((handle, status.as_ref()?)))
     }
 
-    /// Whether these nodes, and no others, were asked.
+    /// Returns true if the snapshot polled exactly `nodes`.
     pub(crate) fn is_of(&self, nodes: &[NodeHandle]) -> bool {
         let was_asked = |node: &NodeHandle| {
             let mut asked = self.handles.iter();
@@ -216,8 +215,8 @@ impl<'p> ClusterSnapshot<'p> {
         nodes.len() == self.handles.len() && nodes.iter().all(was_asked)
     }
 
-    /// The nodes that `view` knows by another name, as their nonces show: pairs of the
-    /// configured and the served name.
+    /// Returns the nodes that `view` lists under a different name, identified by nonce, as pairs of
+    /// the configured name and the view's name.
     pub(crate) fn names_in(&self, view: &View) -> Vec<(Arc<str>, String)> {
         let strangers = self
             .answers()
@@ -234,24 +233,24 @@ impl<'p> ClusterSnapshot<'p> {
         names
     }
 
-    /// The newest view that any node serves.
+    /// Returns the ID of the newest view that any node serves.
     pub(crate) fn newest(&self) -> Option<ViewId> {
         let served = self.answers().filter_map(|(_, status)| status.served());
         served.max()
     }
 
-    /// The status of every node, if all answered.
+    /// Returns the status of every node, or `None` if any did not reply.
     pub(crate) fn complete(&self) -> Option<Vec<NodeStatus>> {
         self.statuses.iter().cloned().collect()
     }
 
-    /// Whether enough nodes answer to decide which view follows `view`.
+    /// Returns true if enough acceptors replied to decide the successor of `view`.
     pub(crate) fn can_vote(&self, view: &View) -> bool {
         self.voters(view) >= majority(view.deciders().len())
     }
 
-    /// How many nodes could decide which view follows `view`: those that keep their promises,
-    /// even if they are behind.
+    /// Returns the number of acceptors that can vote on the successor of `view`: those that replied
+    /// and still have their Paxos state, even if they serve an older view.
     pub(crate) fn voters(&self, view: &View) -> usize {
         let can_vote = |&node: &NodeIndex| {
             let status = self.status(&view.member(node).name);
@@ -260,18 +259,18 @@ impl<'p> ClusterSnapshot<'p> {
         view.deciders().filter(can_vote).count()
     }
 
-    /// The nodes that did not answer, and why.
+    /// Returns the nodes that reported no status, with their errors.
     pub(crate) fn silent(&self) -> &[NodeCause] {
         &self.silent
     }
 
-    /// The status that the node of this name reported.
+    /// Returns the status of the node `name`, if it replied.
     pub(crate) fn status(&self, name: &str) -> Option<&NodeStatus> {
         let mut answers = self.answers();
         answers.find_map(|(handle, status)| (&*handle.name == name).then_some(status))
     }
 
-    /// Every view that is served, the newest first.
+    /// Returns the IDs of all served views, newest first.
     fn served(&self) -> Vec<ViewId> {
         let mut views: Vec<ViewId> = self
             .answers()
@@ -282,9 +281,10 @@ impl<'p> ClusterSnapshot<'p> {
         views
     }
 
-    /// The newest view after `known`, if any node serves one. A view of another
-    /// cluster does not count, since a server may have been reused elsewhere. It
-    /// does count if most of the nodes serve it: then the cluster was given up.
+    /// Returns the newest served view after `known`, if any.
+    ///
+    /// A view of another cluster is ignored, because its server may have been reused. If a majority
+    /// of the nodes belongs to that cluster, however, it has replaced the known one (B6).
     pub(crate) async fn successor(&self, known: &View) -> Option<View> {
         for id in self.served() {
             if id.epoch <= known.id().epoch {
@@ -374,8 +374,9 @@ impl<'p> ClusterSnapshot<'p> {
         Ok(stored.filter(|stored| stored.id().epoch > known.id().epoch))
     }
 
-    /// The view of a cluster that most of the nodes belong to, started by a process that did
-    /// not remember `known`: its epoch is not above that of `known`, nor are its fences.
+    /// Returns the view of a cluster that was recreated on a majority of the nodes by a process
+    /// unaware of `known`. Its epoch, and so its fencing tokens, are not above those of `known`
+    /// (V5).
     pub(crate) async fn started_apart(&self, known: &View) -> Option<View> {
         for id in self.served() {
             if id == known.id() {
@@ -409,8 +410,8 @@ impl<'p> ClusterSnapshot<'p> {
         None
     }
 
-    /// Whether most of the nodes belong to the cluster of `view`: they serve it, or are about
-    /// to. The nodes that only join in `known` do not count, because a bootstrap leaves them out.
+    /// Returns true if a majority of the nodes serve `view` or are about to. Nodes that are still
+    /// joining in `known` do not count, because a bootstrap leaves them out.
     fn is_mostly_of(&self, view: &View, known: &View) -> bool {
         let belongs = |(handle, status): &(&NodeHandle, &NodeStatus)| {
             let node = view.index_of(&handle.name);
@@ -428,7 +429,7 @@ impl<'p> ClusterSnapshot<'p> {
         members.count() >= majority(counted)
     }
 
-    /// The newest view that any node serves.
+    /// Fetches the newest view that any node serves.
     ///
     /// # Errors
     /// [`Error::TwoClusters`]; [`TopologyError::Form`] if the newest view cannot be
@@ -441,7 +442,7 @@ impl<'p> ClusterSnapshot<'p> {
         let serving = |id| (self.answers()).filter(move |(_, it)| it.served() == Some(id));
         let has_member =
             |view: &View| serving(view.id()).any(|(_, it)| identify(view, it).is_some());
-        // A retired node goes on serving the view that it left in.
+        // A retired node keeps serving the view that removed it.
         let is_left_behind = |view: &View| {
             let is_successor = |it: &View| it.cluster() != view.cluster() && supersedes(it, view);
             !has_member(view) && views.iter().any(|it| has_member(it) && is_successor(it))
@@ -472,8 +473,8 @@ impl<'p> ClusterSnapshot<'p> {
         }
     }
 
-    /// Reads the document of `view` from a node that serves it. `None`: no node
-    /// returned it; check again.
+    /// Fetches the document of `view` from a node that serves it. Returns `None` if no node
+    /// supplied a readable one, in which case the caller should poll again.
     async fn fetch(&self, view: ViewId) -> Option<View> {
         let deadline = clock::now() + STEP_TIMEOUT;
         for (handle, status) in self.answers() {
