@@ -1,4 +1,4 @@
-//! A change of membership as data that can be reviewed before anything is changed.
+//! Plans: serializable descriptions of a membership change, for review before it is applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -18,15 +18,14 @@ use crate::proto::node::message::ViewId;
 use crate::proto::quorum::majority;
 use crate::proto::time::outwait;
 
-/// The newest version of a plan's format. A reader refuses a newer one. A plan has the
-/// version of the view documents that it leads to.
+/// The newest supported format version of a plan. A plan has the same format version as the view
+/// documents that it produces.
 const PLAN_FORM: u32 = DOCUMENT_FORM;
 
-/// The maximum number of bytes of a parse error that are shown: it may quote the
-/// plan.
+/// The maximum length of a displayed parse error, in bytes. The error may quote the plan.
 const MAX_DETAIL: usize = 300;
 
-/// The part that plans of all versions have.
+/// The version field, which plans of every format version have.
 #[derive(Deserialize)]
 struct Form {
     ringlock_plan: u32,
@@ -35,20 +34,19 @@ struct Form {
 /// Shares are rounded to trillionths.
 const SHARE_GRAIN: f64 = 1e12;
 
-/// A planned change of membership: the topology in force, the new topology, and
-/// what moves between them.
+/// A planned membership change: the current topology, the new topology, and the keys that move.
 ///
-/// A plan is made for one view, and is refused once the cluster has another. Its
-/// text format is JSON.
+/// A plan is tied to one view, and is rejected once the cluster has moved on. It serializes to
+/// JSON.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Plan {
     ringlock_plan: u32,
-    /// The view from which it starts.
+    /// The view that the plan was created for.
     #[serde(with = "view_text")]
     pub parent: ViewId,
-    /// The topology in force.
+    /// The topology before the change.
     pub from: Topology,
     /// The new topology.
     pub to: Topology,
@@ -58,35 +56,34 @@ pub struct Plan {
     /// Retired nodes that join again, each with the view from which it was retired.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) retired: BTreeMap<String, String>,
-    /// What it moves, for each number of replicas in use.
+    /// The keys that move, for the default replica count and for each override.
     pub moves: Vec<Moves>,
 }
 
-/// What a plan moves of the keys with one number of replicas.
+/// How a plan redistributes the keys that share one replica setting.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Moves {
-    /// The keys that begin with this; empty for all keys without an override.
+    /// The key prefix, or an empty string for all keys without an override.
     pub prefix: String,
-    /// Their replicas: now, and after the change.
+    /// The number of replicas before and after the change.
     pub replicas: (usize, usize),
     /// The share of keys whose owner changes, from 0 to 1.
     pub owners: f64,
-    /// The minimum share that the change of weights requires.
+    /// The theoretical minimum of `owners` for this change of weights.
     pub owners_minimum: f64,
-    /// The share of keys whose replica set changes: their locks need the agreement
-    /// of both sets during the change.
+    /// The share of keys whose replica set changes. During the change, locking such a key needs a
+    /// quorum of both sets.
     pub sets: f64,
-    /// Owners by pair: from, to, share of the keys.
+    /// The changes of owner, as (old owner, new owner, share of keys).
     pub by_owner: Vec<(String, String, f64)>,
-    /// Replicas by exchange: the nodes that leave a set, the nodes that join it,
-    /// share of the keys.
+    /// The changes of replica set, as (nodes that leave, nodes that join, share of keys).
     pub by_set: Vec<(Vec<String>, Vec<String>, f64)>,
 }
 
-/// The replicas of a key that moves, by name: now, and after the change. The owner
-/// comes first.
+/// The names of a moving key's replicas before and after the change. Each list starts with the
+/// owner.
 pub type Detour = (Vec<String>, Vec<String>);
 
 impl Plan {
@@ -108,9 +105,8 @@ impl Plan {
         })
     }
 
-    /// Declares that no client reaches these nodes anymore: they are switched off,
-    /// or isolated from every client. The change then need not wait until no client
-    /// relies on them.
+    /// Declares that no client can reach these nodes, because they are shut down or isolated. The
+    /// change can then skip waiting `view_lease` for clients that might still use them.
     #[must_use]
     pub fn fenced(mut self, nodes: impl IntoIterator<Item = String>) -> Self {
         self.fenced.extend(nodes);
@@ -129,11 +125,11 @@ impl Plan {
         Self::from_json(&text)
     }
 
-    /// Reads a plan.
+    /// Parses a plan from JSON.
     ///
     /// # Errors
-    /// [`RebalanceError::Unreadable`]: the text is not a plan, or the plan was
-    /// altered: its topologies do not lead to the moves that it lists.
+    /// [`RebalanceError::Unreadable`] if the text is not a plan, or was edited so that its moves no
+    /// longer match its topologies.
     pub fn from_json(text: &str) -> Result<Self, RebalanceError> {
         let text = text.trim_start_matches('\u{feff}');
         let unreadable = |detail: String| RebalanceError::Unreadable { detail };
@@ -143,7 +139,7 @@ impl Plan {
             let remedy = "it is not JSON: save a plan with `--out`, or print it with `--json`";
             return Err(unreadable(remedy.into()));
         }
-        // The format first: extra fields of another format are no error.
+        // Check the version first, so that a newer format is not reported as an unknown field.
         let Form {
             ringlock_plan: form,
         } = serde_json::from_str(text).map_err(quoted)?;
@@ -163,37 +159,37 @@ impl Plan {
         Ok(plan)
     }
 
-    /// Writes the plan as JSON.
+    /// Serializes the plan to JSON.
     pub fn to_json(&self) -> String {
-        // It cannot fail: all of its map keys are strings.
+        // Serialization cannot fail, because all map keys are strings.
         serde_json::to_string_pretty(self).unwrap_or_default()
     }
 
-    /// Nodes that join.
+    /// Returns the names of the nodes that join.
     pub fn newcomers(&self) -> impl Iterator<Item = &str> {
         only_in(&self.to, &self.from)
     }
 
-    /// Nodes that leave.
+    /// Returns the names of the nodes that leave.
     pub fn leavers(&self) -> impl Iterator<Item = &str> {
         only_in(&self.from, &self.to)
     }
 
-    /// How many of the nodes in force must answer for the change to be made. All
-    /// nodes that join must answer, too.
+    /// Returns how many of the current nodes must be reachable to apply the plan. Every joining
+    /// node must be reachable too.
     pub fn needs(&self) -> usize {
         majority(self.from.nodes.len())
     }
 
-    /// How long it takes: the shortest time, if every node answers, and the
-    /// longest, if as many nodes are silent as the change tolerates.
+    /// Returns the minimum and maximum duration of the change. The minimum applies if every node
+    /// responds, and the maximum if as many nodes are down as the change tolerates.
     pub fn duration(&self) -> (Duration, Duration) {
         let ttl = self.from.max_ttl().max(self.to.max_ttl());
         let lease = self.from.view_lease().max(self.to.view_lease());
         (outwait(ttl), outwait(ttl + lease))
     }
 
-    /// The replicas of `key` if it moves; `None` if it stays.
+    /// Returns the old and new replicas of `key`, or `None` if the key does not move.
     ///
     /// # Errors
     /// [`TopologyError`]: the plan was tampered with.
@@ -209,7 +205,7 @@ impl Plan {
     }
 }
 
-/// A view needs nonces; their values do not matter here.
+/// Returns dummy nonces for building a view of `topology`.
 fn nonces(topology: &Topology) -> Nonces {
     let nonce = |node: &Node| (node.name.clone(), "plan".into());
     topology.nodes.iter().map(nonce).collect()
@@ -221,7 +217,7 @@ fn only_in<'t>(one: &'t Topology, other: &'t Topology) -> impl Iterator<Item = &
     names.filter(move |name| !is_in_other(name))
 }
 
-/// What a change moves, if its new topology is valid.
+/// Validates the new topology, and returns the keys that move.
 fn consequences(from: &Topology, to: &Topology) -> Result<Vec<Moves>, ConfigError> {
     bounded("router.max_ttl", to.max_ttl())?;
     bounded("router.view_lease", to.view_lease())?;
@@ -230,8 +226,8 @@ fn consequences(from: &Topology, to: &Topology) -> Result<Vec<Moves>, ConfigErro
     Ok(moves(from, to)?)
 }
 
-/// What moves from node to node. The list is empty if the ring's format changes:
-/// every key may then move anywhere.
+/// Computes the keys that move between nodes. Returns an empty list if the ring format changes,
+/// because any key may then move anywhere.
 pub(super) fn moves(from: &Topology, to: &Topology) -> Result<Vec<Moves>, TopologyError> {
     if from.format != to.format {
         return Ok(Vec::new());
@@ -265,7 +261,7 @@ pub(super) fn moves(from: &Topology, to: &Topology) -> Result<Vec<Moves>, Topolo
     prefixes.iter().map(of_prefix).collect()
 }
 
-/// The limits of `to` that are lower than in `from`.
+/// Returns the permit limits that are lower in `to` than in `from`.
 fn lowered<'a>(from: &Topology, to: &'a Topology) -> impl Iterator<Item = &'a PermitLimit> {
     to.permits.iter().filter(|new| {
         let mut before = from.permits.iter();
@@ -273,7 +269,7 @@ fn lowered<'a>(from: &Topology, to: &'a Topology) -> impl Iterator<Item = &'a Pe
     })
 }
 
-/// A share rounded so that writing and reading it again does not change it.
+/// Converts a ring width to a share of the keys, rounded so that it survives a JSON round trip.
 fn share(width: u128) -> f64 {
     (fraction(width) * SHARE_GRAIN).round() / SHARE_GRAIN
 }
@@ -344,7 +340,7 @@ impl fmt::Display for Plan {
     }
 }
 
-/// A view's id as text.
+/// Serializes a view ID as a string.
 mod view_text {
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
 

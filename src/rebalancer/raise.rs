@@ -1,4 +1,4 @@
-//! Raising a cluster's fences above one that a resource has stored.
+//! Raises a cluster's fencing tokens above a token that a resource has stored.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::rebalancer::executor::{Executor, too_few_votes};
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 impl Rebalancer {
-    /// Moves the cluster to an epoch in which every new fence is higher than `above`.
+    /// Moves the cluster to an epoch in which every new fencing token is higher than `above`.
     ///
     /// Call it after a total data loss, with the highest fence that any protected resource has
     /// stored; see [fencing](crate::guide::fencing). **It cannot be undone.** Locks stay
@@ -74,8 +74,8 @@ impl Rebalancer {
         }
     }
 
-    /// Puts `raised` to the vote, and distributes the view that is decided, which may be
-    /// another process's proposal. The inner error is one that another vote may not have.
+    /// Proposes `raised` and distributes the decided view, which may be another process's proposal.
+    /// The inner error is retryable, and the outer one is not.
     async fn decide_raise(
         &self,
         view_nodes: &ViewNodes,
@@ -106,7 +106,7 @@ fn raised_view(
     if view.next().is_some() {
         return Err(RebalanceError::UnderWay { view: view.id() });
     }
-    // The earliest clock counts, so that one fast clock cannot lift the limit.
+    // Use the earliest clock, so that one fast clock cannot lift the limit.
     let handles = view_nodes.handles().iter();
     let clocks = handles.filter_map(|handle| handle.node.wall_clock());
     let now = clocks.fold(clock::wall(), Duration::min);

@@ -1,4 +1,4 @@
-//! Readmitting nodes that lost their data, and waiting for it.
+//! Explicit readmission of nodes that lost their data.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,23 +11,23 @@ use crate::proto::membership::view::View;
 use crate::rebalancer::executor::{Executor, LOOK_AGAIN};
 
 impl Rebalancer {
-    /// Waits until the members that lost their data are readmitted, and readmits
-    /// them. Every router does that while it lives. This call is for deployments in
-    /// which every process lives for less than `max_ttl + view_lease`, so that each
-    /// process would start the wait again.
+    /// Readmits the members that lost their data, after waiting out their quarantine.
     ///
-    /// Every one of `nodes` must serve the view in the end; `progress` reports the
-    /// remaining time. Without names, every member that answers must serve it.
+    /// Every running router does this automatically. Use this call if all your processes exit
+    /// within `max_ttl + view_lease`, so that each would restart the wait and none would finish it.
     ///
-    /// Where members were readmitted during the call, and keys have several replicas, it
-    /// waits for another `max_ttl`: then the leases that are kept alive are on these nodes
-    /// too, and the next server may be restarted.
+    /// The call succeeds once all of `nodes` serve the view or, if `nodes` is empty, once every
+    /// reachable member does. `progress` reports the remaining time.
+    ///
+    /// In quorum mode, the call waits another `max_ttl` after a readmission. By then keep-alive has
+    /// restored held leases on the readmitted nodes, and the next server can safely be restarted.
     ///
     /// # Errors
-    /// [`RebalanceError::UnknownNode`]. [`Blocked`](RebalanceError::Blocked): one
-    /// of the named nodes does not answer.
-    /// [`TooFewVotes`](RebalanceError::TooFewVotes): too few members keep their
-    /// data to vote. [`Cluster`](RebalanceError::Cluster).
+    /// - [`RebalanceError::UnknownNode`]: a named node is not a member.
+    /// - [`Blocked`](RebalanceError::Blocked): a named node is unreachable.
+    /// - [`TooFewVotes`](RebalanceError::TooFewVotes): too few members still have their data to
+    ///   vote.
+    /// - [`Cluster`](RebalanceError::Cluster): another cluster operation failed.
     ///
     /// # Cancel safety
     /// May be dropped at any point; the next call starts the wait again.
@@ -53,7 +53,7 @@ impl Rebalancer {
         Ok(report)
     }
 
-    /// Waits until the leases that are kept alive count on the nodes that are back.
+    /// Waits `max_ttl`, so that keep-alive restores held leases on the readmitted nodes (M6).
     async fn renewed(
         &self,
         view: &View,
@@ -80,8 +80,8 @@ impl Rebalancer {
     }
 }
 
-/// Whether members of `before` were readmitted since, on which leases must be extended.
-/// Where all have new nonces, the cluster was started again, and no lease is older.
+/// Returns true if members were readmitted since `before`, and quorum leases must be restored on
+/// them. If every nonce has changed, the cluster was bootstrapped and no earlier lease survives.
 fn are_back(before: &View, view: &View) -> bool {
     let (old, new) = (before.nonces(), view.nonces());
     let stayed = new

@@ -41,16 +41,15 @@ const PREEMPTED: Backoff = Backoff {
     cap: Duration::from_millis(500),
 };
 
-/// How much time a seal leaves for the restart.
+/// The result of a seal: the sealed nodes, and the time available for the restart.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Sealed {
     /// The sealed nodes: the named ones, and any others on the same servers.
     pub nodes: Vec<String>,
-    /// The server must answer again within this time, or leases on it expire although they are
-    /// kept alive. It is computed for the router's default ttl, and is about two thirds of it,
-    /// less 2 s in a Redis Cluster.
-    /// `None` if every key has a quorum without the sealed nodes.
+    /// The maximum downtime of the server before leases on it expire despite keep-alive. This is
+    /// about two thirds of the router's default TTL, minus 2 s in a Redis Cluster. `None` if every
+    /// key has a quorum without the sealed nodes.
     pub budget: Option<Duration>,
     /// The server must stop or fail over within this time, or a router that has run since the
     /// seal cancels it.
@@ -58,7 +57,7 @@ pub struct Sealed {
 }
 
 impl Rebalancer {
-    /// [`prepare_restart`](Self::prepare_restart) without a timeout and without the report.
+    /// Seals nodes like [`prepare_restart`](Self::prepare_restart), without a timeout or a report.
     ///
     /// # Errors
     /// As [`prepare_restart`](Self::prepare_restart).
@@ -74,30 +73,37 @@ impl Rebalancer {
         self.take_turn(nodes, None, progress).await.map(drop)
     }
 
-    /// Seals nodes, and returns once their server may restart or fail over without costing a
-    /// lease on any other node.
+    /// Seals nodes for a planned restart. Returns once their server can restart or fail over
+    /// without causing the loss of a lease on any other node.
     ///
-    /// The call waits until every other member serves and has settled. Concurrent calls, from any
-    /// processes, take turns, and a repeated call finds its nodes sealed and succeeds. With
-    /// several replicas, it first watches the members for half of `max_ttl`. A node that is
-    /// back from a seal must have served for as long. Other nodes
-    /// on the same primary of a Redis Cluster are sealed too.
+    /// The call waits until every other member is serving and has settled, meaning that keep-alive
+    /// has had time to restore held leases on it. In quorum mode, the call first monitors the
+    /// members for half of `max_ttl`. A node that has returned from a seal must have served for
+    /// that long too.
+    ///
+    /// Concurrent calls take turns, even across processes. A repeated call finds its nodes already
+    /// sealed and succeeds. Other nodes on the same Redis Cluster primary are sealed as well.
     ///
     /// A sealed node grants and extends nothing. When its server is back with its data, or a
     /// replica has taken its place, any router that has run since before the seal readmits it at once.
     /// Without such a router the node waits for `max_ttl`, and without its data for
     /// `max_ttl + view_lease`.
     ///
-    /// `timeout` limits the whole wait; a member that hangs may add a few seconds. Without one,
-    /// the call gives up only when the cluster has
-    /// been unable to make progress for the [patience](Self::patience).
+    /// `timeout` limits the total wait, although a hung member may add a few seconds. Without a
+    /// timeout, the call fails only after the cluster has made no progress for the time set with
+    /// [`patience`](Self::patience).
     ///
     /// # Errors
-    /// Do not stop the server after any of them. [`RebalanceError::UnknownNode`] and
-    /// [`NoNodes`](RebalanceError::NoNodes). [`TooFewVotes`](RebalanceError::TooFewVotes): the other nodes are no majority, as in every
-    /// cluster of one or two nodes. [`SealTimedOut`](RebalanceError::SealTimedOut).
-    /// [`Blocked`](RebalanceError::Blocked): the patience is used up.
-    /// [`Cluster`](RebalanceError::Cluster): a server refuses the user.
+    /// Do not stop the server after any error.
+    ///
+    /// - [`RebalanceError::UnknownNode`] and [`NoNodes`](RebalanceError::NoNodes): `nodes` is
+    ///   invalid.
+    /// - [`TooFewVotes`](RebalanceError::TooFewVotes): the other nodes are not a majority, as in
+    ///   every cluster of one or two nodes.
+    /// - [`SealTimedOut`](RebalanceError::SealTimedOut): `timeout` has elapsed.
+    /// - [`Blocked`](RebalanceError::Blocked): the cluster made no progress for too long.
+    /// - [`Cluster`](RebalanceError::Cluster): a server denies the user, or a server to be sealed
+    ///   can evict locks.
     ///
     /// # Cancel safety
     /// A dropped call may or may not have sealed a node. It may be repeated.
@@ -153,7 +159,7 @@ impl Rebalancer {
                             if leaves_time_to_stop(view, age) {
                                 return Ok(self.sealed(view, &targets, age));
                             }
-                            // This process was paused.
+                            // This process was paused, and the seal expires too soon to be used.
                             continue;
                         };
                         failed_rounds += 1;
@@ -201,10 +207,11 @@ impl Rebalancer {
     /// nodes serve.
     ///
     /// # Errors
-    /// [`RebalanceError::UnknownNode`]. [`Blocked`](RebalanceError::Blocked): a node does not
-    /// answer. [`TooFewVotes`](RebalanceError::TooFewVotes): the other members that answer are no
-    /// majority, and the seals stay.
-    /// [`Cluster`](RebalanceError::Cluster).
+    /// - [`RebalanceError::UnknownNode`]: a named node is not a member.
+    /// - [`Blocked`](RebalanceError::Blocked): a node is unreachable.
+    /// - [`TooFewVotes`](RebalanceError::TooFewVotes): the other reachable members are not a
+    ///   majority. The seals remain.
+    /// - [`Cluster`](RebalanceError::Cluster): another cluster operation failed.
     ///
     /// # Cancel safety
     /// May be dropped at any point, and repeated.
@@ -230,7 +237,7 @@ impl Rebalancer {
             .await
     }
 
-    /// The nodes of the view, which must include these.
+    /// Refreshes the view and returns its nodes. Fails unless all of `names` are members.
     async fn with_members(
         &self,
         names: &BTreeSet<String>,
@@ -244,7 +251,7 @@ impl Rebalancer {
     }
 }
 
-/// Adds the nodes that stop with the `named` ones, because they are slots of the same server.
+/// Returns `named` plus the nodes that would stop with them, as hash slots of the same server.
 fn with_cohosted(named: &BTreeSet<String>, snapshot: &ClusterSnapshot<'_>) -> BTreeSet<String> {
     // The incarnations of such nodes end with the same replication id.
     fn server(status: &NodeStatus) -> Option<&str> {
@@ -278,7 +285,8 @@ fn targets(view: &View, names: &BTreeSet<String>) -> Result<Vec<NodeIndex>, Reba
     })
 }
 
-/// Adds to each status for how long the member has served or has been sealed.
+/// Returns each member's status, how long it has been serving or sealed, and whether it accepts
+/// writes.
 async fn reports(
     handles: &[NodeHandle],
     snapshot: &ClusterSnapshot<'_>,
@@ -316,8 +324,8 @@ async fn check_rights(view_nodes: &ViewNodes, targets: &[NodeIndex]) -> Result<(
     })
 }
 
-/// Runs a round. Returns the name of a node at which it failed, and then raises `next_round`
-/// above the ballots that it met.
+/// Runs one round of the seal protocol. On failure, returns the name of a failing node, and raises
+/// `next_round` above any competing ballot.
 async fn run_round(
     mut round: SealRound,
     view_nodes: &ViewNodes,
@@ -357,14 +365,15 @@ struct SealWait {
     began: Instant,
     deadline: Option<Instant>,
     patience: Option<Duration>,
-    /// Since when nothing has been expected to end the wait.
+    /// When the wait became stuck, meaning that it is not expected to end by itself.
     stuck_since: Option<Instant>,
-    /// The latest view, and since when it is known.
+    /// The latest view, and when this call first saw it.
     view: Option<(ViewId, Instant)>,
 }
 
 impl SealWait {
-    /// A timeout replaces the default patience: another caller's server may be down for long.
+    /// Starts the wait. An explicit timeout disables the default limit on being stuck, because
+    /// another caller's server may be down for a long time.
     fn new(timeout: Option<Duration>, patience: Option<Duration>) -> Self {
         let began = clock::now();
         Self {
@@ -376,8 +385,8 @@ impl SealWait {
         }
     }
 
-    /// Fails if a limit is reached. `is_stuck` says that even members that answer do not recover
-    /// by a vote.
+    /// Fails if the call has timed out or been stuck for too long. `is_stuck` is true if a vote
+    /// cannot recover even the reachable members.
     fn check(
         &mut self,
         view: &View,
@@ -390,7 +399,7 @@ impl SealWait {
         }
         let known = self.view.filter(|(id, _)| *id == view.id());
         let (_, view_since) = *self.view.insert(known.unwrap_or((view.id(), now)));
-        // Every wait that ends by itself is over by then, or has led to another view.
+        // By this time, every quarantine or seal should have ended or produced a new view.
         let is_overdue =
             now >= view_since + outwait(view.longest_ttl() + view.longest_view_lease());
         let is_out = |(_, why): &(_, SealBlocker)| {
