@@ -1,4 +1,4 @@
-//! The configuration: a TOML file, or the same built in code.
+//! Router configuration, loaded from a TOML file or built in code.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -47,10 +47,9 @@ pub use crate::proto::membership::data_loss::OnDataLoss;
 
 /// All settings of a router.
 ///
-/// It is serialized in the form in which it is read, and never with a password: `***`
-/// stands for one that is part of a URL or comes from code. The name of an environment
-/// variable and the path of a `password_file` are written as they are. Servers refuse
-/// the login of a configuration that was read from such a text.
+/// A `Config` serializes to the format that it is parsed from, with passwords redacted: a password
+/// in a URL or from code becomes `***`. Environment variable names and the `password_file` path are
+/// kept. A configuration parsed from redacted output therefore fails to authenticate.
 ///
 /// ```
 /// let config: ringlock::Config = r#"
@@ -73,104 +72,102 @@ pub use crate::proto::membership::data_loss::OnDataLoss;
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Config {
-    /// How locks are taken.
+    /// The settings for locking and connecting.
     #[serde(default)]
     pub router: RouterConfig,
-    /// How keys are spread over the nodes.
+    /// The settings of the consistent-hash ring.
     #[serde(default)]
     pub ring: RingConfig,
     /// The nodes.
     #[serde(default, rename = "node")]
     pub nodes: Vec<NodeConfig>,
-    /// Replicas by prefix of the key.
+    /// Replica counts for specific key prefixes.
     #[serde(default, rename = "override")]
     pub overrides: Vec<Override>,
-    /// Permits of semaphores by prefix of the key. All routers of a cluster agree on
-    /// them.
+    /// The permit limits of semaphores, by key prefix. This is a cluster-wide setting.
     #[serde(default)]
     pub permits: Vec<PermitLimit>,
-    /// How long leases stay with the process after their callers, by prefix of the key.
+    /// Lease retention times for specific key prefixes.
     #[serde(default)]
     pub retain: Vec<RetainConfig>,
     /// Certificates for `rediss://` nodes.
     #[serde(default)]
     pub tls: TlsConfig,
-    /// Whether the nodes are only the ones to ask, and whatever their cluster serves is
-    /// right.
+    /// Whether `nodes` are only seed addresses, and any topology of their cluster is accepted.
     #[serde(skip)]
     pub(crate) only_seeds: bool,
-    /// Whether a router connects with a view that the servers have only stored.
+    /// Whether the router may connect with a view that is stored on the servers but not served.
     #[serde(skip)]
     pub(crate) accepts_stored_view: bool,
-    /// The file that it was read from.
+    /// The file that the configuration was loaded from.
     #[serde(skip)]
     pub(crate) origin: Origin,
 }
 
-/// How locks are taken.
+/// The settings for locking and connecting: the `[router]` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
 pub struct RouterConfig {
-    /// Replicas of a key: 1 is sharded mode, 3 or 5 quorum mode.
+    /// The number of nodes that store each lock: 1 for sharded mode, or an odd number from 3 to 9
+    /// for quorum mode.
     pub replicas: usize,
-    /// The ttl of a lease without an explicit one.
+    /// The default TTL of a lease.
     #[serde(with = "duration")]
     pub ttl: Duration,
-    /// The longest ttl. All routers of a cluster agree on it, and a change of
-    /// membership waits for that long.
+    /// The maximum TTL of a lease. This is a cluster-wide setting, and a membership change waits
+    /// this long for existing leases.
     #[serde(with = "duration")]
     pub max_ttl: Duration,
-    /// How long a router relies on a view that a majority has confirmed; all
-    /// routers of a cluster agree on it.
+    /// How long a router may rely on its view of the membership after at least half of the nodes
+    /// have confirmed it. This is a cluster-wide setting.
     #[serde(with = "duration")]
     pub view_lease: Duration,
-    /// How long an acquire without an explicit wait keeps trying; `0s`: once.
+    /// How long an acquire keeps retrying by default. `0s` means a single attempt.
     #[serde(with = "duration")]
     pub wait: Duration,
-    /// How long a lease is kept alive, at most.
+    /// The maximum time for which keep-alive renews a lease.
     #[serde(with = "duration")]
     pub max_hold: Duration,
-    /// The number of consecutive grants of one key that a router's callers may have
-    /// while other processes wait, at most 16. After that the router leaves the key
-    /// to those for a moment. Zero counts as one.
+    /// How many times in a row this router's callers may acquire a key while other processes wait
+    /// for it. The router then briefly yields the key. The maximum is 16, and 0 is treated as 1.
     #[serde(alias = "hand_overs")]
     pub max_local_handoffs: u32,
-    /// The former name of `max_local_handoffs`, for code. The lower of both counts.
+    /// The former name of `max_local_handoffs` in code. The lower of the two values applies.
     #[deprecated(since = "0.2.0", note = "set `max_local_handoffs`")]
     #[serde(skip)]
     pub hand_overs: u32,
-    /// How long a lease stays with the process after its caller, for the next caller of
-    /// the process, which then needs no request; `0s`: not at all. Together with the
-    /// ttl it is at most `max_ttl`. See the guide's chapter on [retained
-    /// leases](crate::guide::retention).
+    /// How long the process may keep a released lease, so that its next caller can reuse the lease
+    /// without a round trip. `0s` disables retention. `retain + ttl` must not exceed `max_ttl`. See
+    /// the guide's chapter on [retained leases](crate::guide::retention).
     #[serde(with = "duration")]
     pub retain: Duration,
-    /// Whether readers may share keys. All routers of a cluster agree on it, and those of
-    /// versions before [`Acquire::shared`](crate::Acquire::shared) cannot work there.
+    /// Whether shared (read) leases are enabled. This is a cluster-wide setting. Versions of
+    /// ringlock without [`Acquire::shared`](crate::Acquire::shared) cannot use such a cluster.
     pub shared_leases: bool,
-    /// How long a node may be silent while it owes an answer about a lease, from 1ms to
-    /// half of `ttl`. For a lease with a shorter ttl, half of that ttl is the limit. The
-    /// default is 5 % of the lease's ttl, at least 50ms and at most 1s.
+    /// How long a node with pending lock requests may go without replying. Must be between 1 ms and
+    /// half of `ttl`, and is also capped at half of each lease's own TTL. The default is 5% of the
+    /// lease's TTL, clamped to between 50 ms and 1 s.
     ///
-    /// A node that answers other requests is busy, not silent: callers with a `wait` go on
-    /// waiting for it, up to half of the ttl.
+    /// A node that is still replying to other requests counts as busy. Callers with a `wait` keep
+    /// waiting for a busy node, for up to half the TTL.
     #[serde(with = "duration::option", skip_serializing_if = "Option::is_none")]
     pub node_timeout: Option<Duration>,
-    /// How long [`connect`](crate::Router::connect) waits for enough nodes, without
-    /// the wait of a first start, and without time in which this process does not run.
-    /// An attempt to connect to one node has nine tenths of it, and at least two seconds.
+    /// How long [`connect`](crate::Router::connect) waits for enough nodes to respond. This
+    /// excludes the wait to initialize a cluster, and any time in which this process is stalled. A
+    /// connection attempt to one node gets 90% of this timeout, and at least two seconds.
     #[serde(with = "duration")]
     pub connect_timeout: Duration,
-    /// The prefix of a key's name on the server; `""` shares keys with other
-    /// Redlock clients. A cluster keeps the prefix that it was created with. A router with the
-    /// default adopts the cluster's prefix, and a router with any other one keeps its own.
+    /// The prefix added to each lock's Redis key. Use `""` to share locks with other Redlock
+    /// clients.
+    ///
+    /// A cluster keeps the prefix that it was created with. A router with the default prefix adopts
+    /// the cluster's, and a router with any other prefix keeps its own.
     pub key_prefix: String,
-    /// The prefix of the names under which ringlock keeps its own state on the
-    /// server; a `!` follows it. Clusters that share servers need different
-    /// namespaces.
+    /// The prefix of the Redis keys that hold ringlock's internal state, followed by `!`. Clusters
+    /// that share servers need different namespaces.
     pub namespace: String,
-    /// What to do with nodes that have no state.
+    /// Whether and how to initialize a cluster whose nodes have no ringlock state.
     pub init: Init,
     /// Whether a server that may have lost locks waits for them to expire, which is the default.
     /// A cluster keeps the setting that it was created with, and a router with the default refuses
@@ -211,20 +208,19 @@ impl Default for RouterConfig {
     }
 }
 
-/// The maximum number of consecutive grants: more would gain little, and keep
-/// others waiting longer.
+/// The upper limit of `max_local_handoffs`. More handoffs would gain little, and make other
+/// processes wait longer.
 const MAX_LOCAL_HANDOFFS: u32 = 16;
 
-/// The shortest `max_hold`: a shorter lease would be over before its caller could
-/// use it.
+/// The minimum `max_hold`. A shorter lease would end before its caller could use it.
 pub(crate) const LEAST_HOLD: Duration = Duration::from_millis(10);
 
 /// The shortest node timeout.
 const LEAST_NODE_TIMEOUT: Duration = Duration::from_millis(1);
 
 impl RouterConfig {
-    /// `max_local_handoffs`, under whichever name it was set; a number that is too high
-    /// under either comes first.
+    /// Returns the lower of `max_local_handoffs` and its deprecated alias. If either is out of
+    /// range, returns that value instead, so that validation rejects it.
     #[expect(deprecated, reason = "code for 0.1 sets the former name")]
     pub(crate) fn local_handoffs(&self) -> u32 {
         let (own, former) = (self.max_local_handoffs, self.hand_overs);
@@ -234,49 +230,46 @@ impl RouterConfig {
         }
     }
 
-    /// The prefix of the names of ringlock's own state.
+    /// Returns the prefix of ringlock's internal Redis keys.
     fn own_state(&self) -> String {
         format!("{}!", self.namespace)
     }
 
-    /// The prefix that keys must not have, because their names on the server would
-    /// be names of ringlock's own state. `None` if the key prefix rules that out.
+    /// Returns the prefix of the lock keys that would collide with ringlock's internal keys, or
+    /// `None` if `key_prefix` makes a collision impossible.
     pub(crate) fn reserved_keys(&self) -> Option<String> {
         let own = self.own_state();
         own.strip_prefix(&self.key_prefix).map(Into::into)
     }
 }
 
-/// What to do if no node of the cluster has any state: it is new, or all nodes lost
-/// their data.
+/// The policy for a cluster without any state, because it is new or all nodes lost their data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Init {
-    /// Initialise it, and wait before the first grant until locks have expired that its servers
-    /// may have forgotten: for up to `max_ttl`, plus `view_lease` with several nodes.
+    /// Initialize the cluster once any locks that its servers may have lost have expired. This
+    /// takes up to `max_ttl`, plus `view_lease` if there are several nodes.
     #[default]
     Wait,
-    /// Initialise it at once: the operator guarantees that nothing was locked.
+    /// Initialize the cluster immediately. The operator guarantees that nothing was locked.
     Now,
     /// Refuse to connect.
     Never,
 }
 
-/// What to do if the cluster serves another topology than a router's configuration
-/// describes. After a change of membership this is the case until the
-/// configurations are updated.
+/// The policy for a cluster whose topology differs from the router's configuration. Such a mismatch
+/// is normal after a membership change, until the configuration is updated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OnMismatch {
-    /// Use the served topology, and log the difference: the configured nodes are
-    /// only the ones to ask.
+    /// Use the cluster's topology and log the difference. The configured nodes only serve as seeds.
     #[default]
     Follow,
     /// Refuse to connect.
     Refuse,
 }
 
-/// How keys are spread over the nodes.
+/// The settings of the consistent-hash ring that assigns keys to nodes: the `[ring]` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
@@ -284,7 +277,7 @@ pub struct RingConfig {
     /// The ring's format: `xxh3`, `md5`, `crc32`, `ketama` or `nginx`.
     #[serde(deserialize_with = "format", serialize_with = "format_name")]
     pub format: Format,
-    /// Points on the ring per unit of weight.
+    /// The number of virtual nodes (points on the ring) per unit of weight.
     pub vnodes: u32,
 }
 
@@ -297,7 +290,7 @@ impl Default for RingConfig {
     }
 }
 
-/// Certificates for `rediss://` nodes; PEM files.
+/// The TLS settings for `rediss://` nodes. Certificates and keys are PEM files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
@@ -311,13 +304,13 @@ pub struct TlsConfig {
     /// The private key of the client's certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<PathBuf>,
-    /// A name that the servers' certificates may have instead of the host in the url.
+    /// A server name to accept in certificates, as an alternative to the host in the URL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
 }
 
-/// An error of a configuration. Like [`Error`](crate::Error), `{:#}` shows the
-/// reason in the same line.
+/// An invalid or unreadable configuration. As with [`Error`](crate::Error), `{:#}` prints the
+/// source on the same line.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
@@ -330,20 +323,20 @@ pub enum ConfigError {
         #[source]
         error: Arc<std::io::Error>,
     },
-    /// The text is not a configuration.
+    /// The text is invalid TOML, or has an unknown, missing or malformed setting.
     #[error("{}line {line}: {message}", origin(path.as_deref()))]
     Syntax {
         /// The file, if the text is from one.
         path: Option<PathBuf>,
-        /// The line, from 1.
+        /// The line number, starting at 1.
         line: usize,
         /// The problem in that line.
         message: String,
     },
-    /// The nodes, the ring and the replicas do not fit together.
+    /// The nodes, ring settings and replica counts do not form a valid topology.
     #[error(transparent)]
     Topology(#[from] TopologyError),
-    /// A default ttl that no lease can have.
+    /// The default TTL is out of range.
     #[error(fmt = ttl_unfit)]
     Ttl(#[source] TtlError),
     /// A setting is out of range.
@@ -351,16 +344,16 @@ pub enum ConfigError {
     Setting {
         /// The setting's name.
         setting: &'static str,
-        /// Its value.
+        /// The rejected value.
         value: String,
-        /// What it must be.
+        /// The requirement that the value must meet.
         remedy: &'static str,
     },
     /// A node's URL is invalid. The URL itself is not shown: it may contain a
     /// password.
     #[error("node {node}: its url {problem}")]
     Url {
-        /// The node.
+        /// The node's name.
         node: String,
         /// The problem, and what to write instead.
         problem: String,
@@ -382,8 +375,8 @@ fn origin(path: Option<&Path>) -> String {
 }
 
 impl Config {
-    /// Takes the cluster as it is served: the nodes are only those to ask, and no difference
-    /// between what they serve and this configuration is an error or a warning.
+    /// Treats the configured nodes as seeds only, and accepts the cluster's stored topology. A
+    /// difference from the configured topology then causes no mismatch error or warning.
     #[must_use]
     pub fn as_served(mut self) -> Self {
         self.only_seeds = true;
@@ -399,7 +392,7 @@ impl Config {
         self
     }
 
-    /// The topology that the configuration describes.
+    /// Returns the topology that the configuration describes.
     pub(crate) fn topology(&self, address: impl Fn(&NodeConfig) -> String) -> Topology {
         let nodes = self.nodes.iter().map(|node| Node {
             name: node.name.clone(),
@@ -426,10 +419,10 @@ impl Config {
         .canonical()
     }
 
-    /// Finds contradictions, before any server is contacted.
+    /// Validates the configuration without contacting any server.
     ///
     /// # Errors
-    /// [`ConfigError`]: the first contradiction.
+    /// Returns a [`ConfigError`] for the first problem found.
     pub fn check(&self) -> Result<(), ConfigError> {
         let RouterConfig {
             ttl,
@@ -487,8 +480,8 @@ impl Config {
                 remedy: "must not begin with the namespace followed by !: those keys are ringlock's own state",
             });
         }
-        // A trial view: it checks every rule of a view where the rule is defined. Labels are
-        // as they are written: a cluster that was started with them runs on.
+        // Build a throwaway view to reuse its validation. Labels are left untrimmed, so that a
+        // cluster that was created with such labels keeps working.
         let mut topology = self.topology(|_| String::new());
         for node in &mut topology.nodes {
             if let Some(written) = self.named(&node.name) {
@@ -502,7 +495,7 @@ impl Config {
     }
 }
 
-/// Refuses a max_ttl or view_lease out of range.
+/// Checks that a `max_ttl` or `view_lease` is between 100 ms and 24 hours.
 pub(crate) fn bounded(setting: &'static str, value: Duration) -> Result<(), ConfigError> {
     if (Duration::from_millis(100)..=LONGEST_SPAN).contains(&value) {
         return Ok(());
@@ -514,8 +507,8 @@ pub(crate) fn bounded(setting: &'static str, value: Duration) -> Result<(), Conf
     })
 }
 
-/// The first name that occurs twice, so that this clear error is reported before
-/// any other.
+/// Returns the first duplicate name. Duplicates are checked first, because they give the clearest
+/// error.
 pub(crate) fn first_duplicate<'a>(names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let mut seen = BTreeMap::new();
     names
@@ -523,7 +516,7 @@ pub(crate) fn first_duplicate<'a>(names: impl Iterator<Item = &'a str>) -> Optio
         .find(|name| seen.insert(*name, ()).is_some())
 }
 
-/// Earlier versions refuse a file with a setting that they do not know.
+/// Used to omit default values when serializing, because earlier versions reject unknown settings.
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
@@ -553,7 +546,7 @@ mod tests {
         }
     }
 
-    /// The file of the guide's chapter, with what it says of absent settings.
+    /// Returns the sample file from the guide, including its documented defaults.
     fn documented() -> String {
         let chapter = include_str!("../docs/guide/configuration.md");
         let file = chapter
@@ -567,7 +560,7 @@ mod tests {
     #[test]
     fn the_defaults_are_the_documented_ones() {
         let text = documented();
-        // What follows has no default.
+        // The remaining sections have no defaults.
         let (text, _) = text.split_once("[[override]]").unwrap();
         let mut config: Config = text.parse().unwrap();
         let bare: Config = "[[node]]\nname = \"a\"\nurl = \"memory://a\""
@@ -629,7 +622,7 @@ mod tests {
         assert!(error(&format!("{nodes}weight = 0")).contains("weight"));
     }
 
-    /// Such a cluster is accepted where it runs: see `Topology::check_labels`.
+    /// An existing cluster with untrimmed labels is still accepted: see `Topology::check_labels`.
     #[test]
     fn labels_have_no_spaces_around_them() {
         let text = "[[node]]\nname = \"a\"\nurl = \"memory://\"\nhost = \"rack7 \"\nzone = \" \"\n";

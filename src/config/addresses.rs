@@ -1,24 +1,24 @@
-//! A configuration made of addresses alone.
+//! Builds a configuration from a list of URLs.
 
 use crate::config::{Config, ConfigError, NodeConfig, OnDataLoss, substitute};
 
-/// What people put around a value.
+/// The quote characters that are stripped from a URL.
 const QUOTES: [char; 6] = ['"', '\'', '“', '”', '‘', '’'];
 
-/// What [`Router::connect`](crate::Router::connect) takes: a [`Config`], the addresses of
-/// nodes, as one text or as several, or a `&redis::Client`.
+/// A value that [`Router::connect`](crate::Router::connect) accepts: a [`Config`], node URLs in one
+/// string or several, or a `&redis::Client`.
 ///
-/// Addresses only say where the cluster is: its nodes keep their names and settings. Empty
-/// servers become a new cluster, with the defaults and with their addresses as names. So list
-/// **all** nodes, or set [`Init::Never`](crate::Init::Never) on the resulting [`Config`]: a
-/// server that restarted empty cannot show that it belongs to a larger cluster.
+/// For an existing cluster the URLs are only seeds, and the nodes keep their names and settings.
+/// Empty servers become a new cluster with default settings, and are named after their addresses.
+/// So list **all** nodes, or set [`Init::Never`](crate::Init::Never) on the resulting [`Config`]: a
+/// server that restarted empty has no record that it belongs to a larger cluster.
 ///
 /// An address may end in `?on_data_loss=continue`, which sets [`OnDataLoss::Continue`].
 pub trait IntoConfig {
-    /// The configuration.
+    /// Converts the value into a configuration.
     ///
     /// # Errors
-    /// [`ConfigError::Url`]: a text that is no address.
+    /// [`ConfigError::Url`] if a URL is invalid.
     fn into_config(self) -> Result<Config, ConfigError>;
 }
 
@@ -66,7 +66,8 @@ impl<T: AsRef<str>> IntoConfig for Vec<T> {
 }
 
 impl Config {
-    /// The nodes at a list of addresses, which `named_by` gave. Whatever they serve is right.
+    /// Creates a configuration from a list of seed URLs, accepting any topology. `named_by`
+    /// describes the source of the list in error messages.
     #[doc(hidden)]
     pub fn of_addresses(list: &str, named_by: &str) -> Result<Self, ConfigError> {
         let mut config = Self::default().as_served();
@@ -116,7 +117,7 @@ fn take_on_data_loss(url: &str, setting: &mut Option<OnDataLoss>) -> Result<Stri
     })
 }
 
-/// The name of a node of which only the address is known: the address without its scheme.
+/// Derives a node's name from its URL: the address without the scheme or credentials.
 fn name(url: &str) -> Result<String, String> {
     let url = substitute(url, |name| std::env::var(name).ok())?;
     #[cfg(feature = "redis")]
@@ -128,9 +129,8 @@ fn name(url: &str) -> Result<String, String> {
     name.ok_or_else(|| "has no scheme".into())
 }
 
-/// Splits a list of URLs, at commas, semicolons, spaces or line ends. URLs may have these
-/// themselves, above all the commas of sentinel services and of Redis Clusters: what has no
-/// scheme belongs to the URL before it.
+/// Splits a list of URLs at commas, semicolons and whitespace. A part without a scheme belongs to
+/// the previous URL, because URLs can contain separators, as Sentinel and Redis Cluster URLs do.
 fn split(urls: &str) -> Vec<String> {
     let is_separator = |char: char| char.is_whitespace() || matches!(char, ',' | ';');
     let mut split: Vec<String> = Vec::new();
@@ -148,7 +148,7 @@ fn split(urls: &str) -> Vec<String> {
         rest = tail.trim_start_matches(is_separator);
         between = &tail[..tail.len() - rest.len()];
     }
-    // Some readers of environment files leave the quotes.
+    // Some `.env` parsers leave the quotes in place.
     let bare = |url: String| url.trim_matches(QUOTES).to_owned();
     split
         .into_iter()

@@ -1,5 +1,5 @@
-//! How a member of a cluster is reached. Views contain addresses but no
-//! credentials, because they are readable on the servers.
+//! Chooses the URL and credentials for a member. Views contain addresses but no credentials,
+//! because anyone with access to a server can read them.
 
 #[cfg(feature = "redis")]
 use std::fmt;
@@ -9,23 +9,22 @@ use std::path::PathBuf;
 use crate::config::{Config, NodeConfig};
 
 impl Config {
-    /// The node of this name as this configuration has it. If it does not name the
-    /// node, the node at `address` as in [`reach_at`](Self::reach_at).
+    /// Returns the configuration of the node `name`. If the node is not configured, falls back to
+    /// [`reach_at`](Self::reach_at) with `address`.
     #[doc(hidden)]
     pub fn reach(&self, name: &str, address: &str) -> NodeConfig {
         let own = self.named(name).cloned();
         own.unwrap_or_else(|| self.reach_at(name, address))
     }
 
-    /// The node of this name at `address`, even if the configuration has another
-    /// address for it: with its configured user if the configuration names it,
-    /// otherwise with the user of the first configured node. An address that
-    /// contains a user is not changed.
+    /// Returns a configuration for the node `name` at `address`, ignoring any configured address.
     ///
-    /// Environment variables are replaced when a login is copied. If the URL with
-    /// the login names a variable that is not set, that URL is returned instead of
-    /// `address`: the user of the URL then gets that error, and is not logged in as
-    /// the default user.
+    /// Credentials in `address` are kept. Otherwise a configured node uses its own credentials, and
+    /// any other node uses those of the first configured node that has any.
+    ///
+    /// Environment variables are expanded when credentials are copied. If the source URL refers to
+    /// an unset variable, that URL is returned instead of `address`. Connecting then reports the
+    /// missing variable, rather than silently using the default user.
     #[doc(hidden)]
     pub fn reach_at(&self, name: &str, address: &str) -> NodeConfig {
         let own = self.named(name);
@@ -43,8 +42,8 @@ impl Config {
         self.nodes.iter().find(|node| node.name == name)
     }
 
-    /// Where the login of this node may be written by now, if the configuration came from a
-    /// file that did not name the node.
+    /// Returns a handle for reloading the credentials of `name`, if the configuration came from a
+    /// file that did not list that node.
     #[cfg(feature = "redis")]
     pub(crate) fn later_login(&self, name: &str) -> Option<LaterLogin> {
         let file = self.origin.path().filter(|_| self.named(name).is_none())?;
@@ -55,8 +54,8 @@ impl Config {
     }
 }
 
-/// The place of the login of a node that joined after the configuration was read. Processes
-/// that run need no restart for it.
+/// The file in which to look up the credentials of a node that joined after the configuration was
+/// loaded, so that running processes need no restart.
 #[cfg(feature = "redis")]
 #[derive(Clone, Debug)]
 pub(crate) struct LaterLogin {
@@ -66,8 +65,8 @@ pub(crate) struct LaterLogin {
 
 #[cfg(feature = "redis")]
 impl LaterLogin {
-    /// The node as the file has it at the moment. A file that cannot be used does not name it:
-    /// somebody may be writing it.
+    /// Reloads the file and returns the node's entry. An unreadable or invalid file gives `None`,
+    /// because it may be in the middle of an update.
     pub(crate) fn look(&self) -> Option<NodeConfig> {
         let config = self.file.is_file().then(|| Config::load(&self.file));
         config?.ok()?.named(&self.node).cloned()
@@ -81,8 +80,8 @@ impl fmt::Display for LaterLogin {
     }
 }
 
-/// Gives `node` the login of `by`. True: there was a login to copy, or nothing
-/// needs to change.
+/// Copies the credentials of `by` to `node`. Returns true if `by` had any, or if the URL of `node`
+/// already contains credentials.
 #[cfg(feature = "redis")]
 fn log_in(node: &mut NodeConfig, by: &NodeConfig) -> bool {
     use crate::config::node_url::NodeUrl;

@@ -1,5 +1,4 @@
-//! Durations as text: `10s`, `250ms`, `1h 30m`. The configuration file and the options of
-//! the program are read here.
+//! Parses durations such as `10s`, `250ms` and `1h 30m`, for the configuration file and the CLI.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,13 +6,13 @@ use std::time::Duration;
 use serde::de::{Error, Visitor};
 use serde::{Deserializer, Serializer};
 
-/// Reads a duration.
+/// Parses a duration.
 ///
-/// Texts that people read in two ways are refused: a number without a unit, a number in two
-/// pieces, and units in capitals, of which `M` is a month.
+/// Ambiguous input is rejected: a nonzero number without a unit, two numbers with no unit between
+/// them, and uppercase units (`M` would mean months).
 ///
 /// # Errors
-/// What to write instead.
+/// Returns a message that suggests a correction.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let text = text.trim();
     if text.bytes().all(|byte| byte == b'0') && !text.is_empty() {
@@ -48,8 +47,8 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Whether a number is followed by another one without a unit between them. Thousands may
-/// be set apart.
+/// Returns true if two numbers follow each other without a unit. A space is allowed as a thousands
+/// separator.
 fn is_in_pieces(text: &str) -> bool {
     let digits = |word: &str| word.bytes().take_while(u8::is_ascii_digit).count();
     let words: Vec<&str> = text.split_whitespace().collect();
@@ -67,7 +66,7 @@ pub(super) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Duratio
     input.deserialize_any(Text)
 }
 
-/// A text, or a number, which is refused with the units that it could have.
+/// A visitor for duration strings. It also takes bare numbers, in order to suggest a unit.
 struct Text;
 
 impl Visitor<'_> for Text {
@@ -94,7 +93,7 @@ impl Visitor<'_> for Text {
     }
 }
 
-/// A duration that may be absent.
+/// Serde support for `Option<Duration>`.
 pub(super) mod option {
     use std::time::Duration;
 

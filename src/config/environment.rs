@@ -1,12 +1,12 @@
-//! Values from environment variables.
+//! Expands environment variables in node URLs.
 
 use std::fmt::Write;
 use std::net::Ipv6Addr;
 
 /// Replaces every `${NAME}` in a node's url by the result of `lookup` for `NAME`.
 ///
-/// A variable of the login or of a field of the query is the user or the password itself,
-/// whatever characters it has. Anywhere else it is a piece of the url, or all of it.
+/// A value in the credentials or in a query parameter is percent-encoded, so it may contain any
+/// character. Elsewhere the value is inserted as URL syntax, and may be the whole URL.
 pub(crate) fn substitute(
     url: &str,
     lookup: impl Fn(&str) -> Option<String>,
@@ -24,7 +24,7 @@ pub(crate) fn substitute(
         }
         let value = lookup(name)
             .ok_or_else(|| format!("names the environment variable {name}, which is not set"))?;
-        // Files and `echo` end in one, and no password does.
+        // Strip the trailing newline that files and `echo` add. No password ends in one.
         let value = value.trim_end_matches(['\r', '\n']);
         out.push_str(before);
         let at = url.len() - rest.len() + before.len();
@@ -41,13 +41,14 @@ pub(crate) fn substitute(
     Ok(out + rest)
 }
 
-/// What the text at some place of a url is.
+/// The URL component in which a variable appears.
 enum Part {
-    /// Before the `@`. Where it has no `:`, a variable may be user and password.
+    /// The credentials before the `@`. If they contain no `:`, one variable may supply
+    /// `user:password`.
     Login {
         is_whole: bool,
     },
-    /// The value of a field of the query.
+    /// The value of a query parameter.
     Field,
     Other,
 }
@@ -76,7 +77,7 @@ impl Part {
     }
 }
 
-/// Appends a value in the form that is read as that value.
+/// Appends `value` percent-encoded. Colons are kept if `has_colon` is true.
 fn escape(out: &mut String, value: &str, has_colon: bool) {
     for byte in value.bytes() {
         match byte {
@@ -87,7 +88,7 @@ fn escape(out: &mut String, value: &str, has_colon: bool) {
     }
 }
 
-/// Whether this is an IPv6 address without the brackets that it has in a url.
+/// Returns true if `value` is an IPv6 address without the brackets that a URL requires.
 fn is_bare_ipv6(value: &str) -> bool {
     let address = value.split('%').next().unwrap_or_default();
     address.parse::<Ipv6Addr>().is_ok()

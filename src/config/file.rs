@@ -21,7 +21,7 @@ const LISTS: [&str; 4] = ["node", "override", "permits", "retain"];
 impl Config {
     /// Reads a TOML file, in UTF-8 or UTF-16, of at most 16 MiB.
     ///
-    /// A router reads it again for the login of a node that joins the cluster later.
+    /// A router rereads the file to find the credentials of a node that joins the cluster later.
     ///
     /// # Errors
     /// [`ConfigError`] with the file, the line and the problem there.
@@ -56,7 +56,7 @@ impl FromStr for Config {
     }
 }
 
-/// Makes the single section `[name]` the first of a list, as `[[name]]` is.
+/// Converts a table `[name]` into a one-element array, as if it were written `[[name]]`.
 fn list(file: &mut DeTable<'_>, name: &str) {
     let Some(section) = file
         .get_mut(name)

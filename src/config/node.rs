@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use crate::config::Password;
 use crate::config::shown_url::without_passwords;
 
-/// One node.
+/// The configuration of one node: a `[[node]]` section.
 ///
 /// ```
 /// # use ringlock::{NodeConfig, Password};
@@ -20,16 +20,17 @@ use crate::config::shown_url::without_passwords;
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct NodeConfig {
-    /// Identity of the node: it determines the place on the ring.
+    /// The node's unique name, which determines its position on the ring.
     pub name: String,
-    /// `redis://`, `rediss://`, `redis+sentinel://`, `redis+cluster://`, `unix://` or
-    /// `memory://`, or the same with `valkey`; `${NAME}` stands for the environment variable `NAME`.
+    /// The server's URL. The scheme is `redis://`, `rediss://`, `redis+sentinel://`,
+    /// `redis+cluster://`, `unix://` or `memory://`, and `valkey` may replace `redis`. `${NAME}`
+    /// expands to the environment variable `NAME`.
     #[serde(serialize_with = "shown")]
     pub url: String,
-    /// The user of `password`; `None`: the default user.
+    /// The ACL user for `password`, or `None` for the default user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub username: Option<String>,
-    /// A password that may change, instead of one in the URL. In a file:
+    /// A password that can be rotated, as an alternative to one in the URL. In TOML, write
     /// `password_file = "/run/secrets/redis"`.
     #[serde(
         default,
@@ -37,28 +38,27 @@ pub struct NodeConfig {
         skip_serializing_if = "Option::is_none"
     )]
     pub password: Option<Password>,
-    /// Share of the keys, relative to the other nodes'.
+    /// The node's share of the keys, relative to the other nodes.
     #[serde(default = "one")]
     pub weight: u32,
-    /// Failure domain: most of a key's replicas are outside any single one.
+    /// The node's failure domain. A majority of each key's replicas is outside any single zone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// Machine: no two replicas of a key share one.
+    /// The node's machine. No two replicas of a key are placed on the same host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
-    /// The node whose place on the ring it has, because it replaced that node.
+    /// The name of the node that this one replaced, and whose ring position it inherits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub anchor: Option<String>,
-    /// The operator's guarantee that the server keeps every write through a restart
-    /// (`appendonly yes`, `appendfsync always`), and that no replica takes its place:
-    /// a promoted one lacks the last writes, and after a restart of its own nothing
-    /// shows that it was one.
+    /// The operator's guarantee that the server keeps every write across a restart
+    /// (`appendonly yes`, `appendfsync always`) and never fails over to a replica. A promoted
+    /// replica may lack the latest writes, and the promotion is undetectable once it has restarted.
     #[serde(default)]
     pub durable: bool,
 }
 
 impl NodeConfig {
-    /// A node of weight 1 without labels.
+    /// Creates a node with weight 1 and no zone or host label.
     pub fn new(name: impl Into<String>, url: impl Into<String>) -> Self {
         let (name, url) = (name.into(), url.into());
         Self {
@@ -76,7 +76,7 @@ impl NodeConfig {
 }
 
 impl fmt::Debug for NodeConfig {
-    /// Shows no password.
+    /// Redacts passwords.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             name,

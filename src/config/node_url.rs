@@ -1,9 +1,8 @@
-//! The URL of a node. It is parsed and printed only here.
+//! All parsing and formatting of node URLs.
 //!
-//! Printed without its logins it is the address in views and messages, in the form
-//! that 0.1 wrote: `redis://`, `rediss://`, `unix://`, `redis+sentinel://` and
-//! `redis+cluster://`, independent of the scheme in the input. The printed text, with or without
-//! logins, parses to the same URL again.
+//! A URL formatted without credentials is the node's address in views and messages. As in version
+//! 0.1, its scheme is normalized to `redis://`, `rediss://`, `unix://`, `redis+sentinel://` or
+//! `redis+cluster://`. Formatting and parsing round-trip, with or without credentials.
 
 mod authority;
 mod query;
@@ -22,11 +21,11 @@ const PORT: u16 = 6379;
 /// The default port of a sentinel.
 const SENTINEL_PORT: u16 = 26379;
 
-/// The maximum number of sentinels of a service, and of a Redis Cluster's servers in a
-/// URL: each is asked only if those before it have not answered.
+/// The maximum number of sentinels or Redis Cluster seeds in a URL. Each is tried only if the
+/// earlier ones have not responded.
 pub(crate) const MAX_LOCATORS: usize = 9;
 
-/// The longest hash tag: it is part of every key's name on the server.
+/// The maximum length of a hash tag, which is part of every Redis key.
 const MAX_TAG: usize = 32;
 
 const HELP: &str = "write redis://[user:password@]host[:port][/db], rediss://…, unix:///path[?user=…&pass=…&db=…], redis+sentinel://…, redis+cluster://… or memory://";
@@ -35,7 +34,7 @@ const SENTINEL_HELP: &str = "write redis+sentinel://[user:password@]host[:port],
 
 const UNESCAPED: &str = "has a / or a ? in its user or password: write %2F or %3F, or take the password from a variable, redis://user:${NAME}@host";
 
-/// A parsed URL of a node that is a server.
+/// The parsed URL of a Redis node.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct NodeUrl {
     pub(crate) place: Place,
@@ -51,16 +50,15 @@ pub(crate) enum Place {
         is_tls: bool,
     },
     Socket(PathBuf),
-    /// The location that the sentinels report.
+    /// The primary of a Sentinel service.
     Service {
         name: String,
         sentinels: Vec<Endpoint>,
-        /// The login at the sentinels.
+        /// The credentials for the sentinels.
         login: Option<Login>,
         is_tls: bool,
     },
-    /// The primary of the hash slot that the keys with this tag have in a Redis
-    /// Cluster, as one of its servers reports.
+    /// The Redis Cluster primary that owns the hash slot of `tag`, discovered through `seeds`.
     Slot {
         tag: String,
         seeds: Vec<Endpoint>,
@@ -68,7 +66,7 @@ pub(crate) enum Place {
     },
 }
 
-/// What the scheme says of the place.
+/// The kind of deployment that a URL scheme selects.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Server,
@@ -77,11 +75,11 @@ enum Kind {
 }
 
 impl NodeUrl {
-    /// Parses a URL of one of the schemes that a server may have.
+    /// Parses a URL with any supported scheme except `memory://`.
     ///
     /// # Errors
-    /// The problem, as the tail of a sentence about the URL. No part of the URL is
-    /// shown, because it may contain a password.
+    /// Returns a phrase that completes the sentence "its url …". The phrase does not quote the URL,
+    /// which may contain a password.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let text = unquoted(text);
         let (scheme, rest) = match text.split_once("://") {
@@ -207,7 +205,8 @@ impl NodeUrl {
         })
     }
 
-    /// Copies the logins that `other` has and this one lacks. True: there was one.
+    /// Fills in missing server and Sentinel credentials from `other`. Returns true if any were
+    /// copied.
     pub(crate) fn log_in_as(&mut self, other: &Self) -> bool {
         let mut is_changed = false;
         let mut take = |own: &mut Option<Login>, other: &Option<Login>| {
@@ -225,7 +224,7 @@ impl NodeUrl {
         is_changed
     }
 
-    /// The whole URL. It contains passwords: do not show it.
+    /// Returns the full URL, including passwords. Never log or display it.
     pub(crate) fn with_logins(&self) -> String {
         self.print(true)
     }
@@ -286,7 +285,7 @@ impl NodeUrl {
 }
 
 impl fmt::Display for NodeUrl {
-    /// The address: without user and password.
+    /// Formats the address without credentials.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.print(false))
     }
@@ -298,8 +297,7 @@ impl fmt::Debug for NodeUrl {
     }
 }
 
-/// A url without the spaces and quotes around it, which some readers of environment files
-/// leave.
+/// Strips surrounding whitespace and quotes, which some `.env` parsers leave in place.
 fn unquoted(text: &str) -> &str {
     let text = text.trim_ascii();
     let quoted = ['"', '\''].into_iter().find_map(|quote| {
@@ -309,7 +307,8 @@ fn unquoted(text: &str) -> &str {
     quoted.unwrap_or(text).trim_ascii()
 }
 
-/// Other clients refuse such a url too: whether the server speaks TLS is not known.
+/// Returns the error for a URL without a scheme. Other clients reject this too, because the URL
+/// does not say whether to use TLS.
 fn no_scheme(text: &str) -> String {
     if text.starts_with('$') {
         return "names an environment variable without braces: write ${NAME}".into();
@@ -333,7 +332,7 @@ fn parts(rest: &str) -> Result<[&str; 3], String> {
     }
 }
 
-/// Why there is no host in a url.
+/// Returns the error for a missing or malformed host.
 fn no_host(host: &str) -> String {
     if host.contains([',', ';', ' ']) {
         return "names several hosts: give each node a url of its own, redis://…,redis://…".into();
@@ -344,7 +343,7 @@ fn no_host(host: &str) -> String {
     format!("names no host, or a port that is none: {HELP}")
 }
 
-/// Parses the servers that know where the node is; `None`: one of them is malformed.
+/// Parses a list of sentinels or Redis Cluster seeds. Returns `None` if one is malformed.
 fn locators(hosts: &str, port: u16, what: &str) -> Result<Option<Vec<Endpoint>>, String> {
     let count = hosts.split(',').count();
     if count > MAX_LOCATORS {
@@ -362,7 +361,7 @@ fn unknown_scheme(scheme: &str) -> String {
     if let Some(mark) = scheme.chars().next().filter(char::is_ascii_punctuation) {
         return format!("begins with {mark:?}, which is no part of it: {HELP}");
     }
-    // Shown only if it can be a scheme: it may be a password.
+    // Echo the text only if it looks like a scheme, because it could be a password.
     let is_word = |byte: u8| byte.is_ascii_lowercase() || byte == b'+';
     if scheme.bytes().all(is_word) && scheme.len() < 16 {
         return format!("has the unknown scheme {scheme:?}: {HELP}");
@@ -399,7 +398,7 @@ fn socket_path(_: &str) -> Result<PathBuf, String> {
     )
 }
 
-/// A path in URL form: unchanged except for characters with another meaning there.
+/// Formats a socket path for a URL, percent-encoding only the bytes that would be misread.
 fn printed(path: &Path) -> String {
     let mut text = String::new();
     let encode = |text: &mut String, bytes: &[u8]| {
@@ -532,7 +531,7 @@ mod tests {
         assert_eq!(foreign_fields(url), ["timeout", "ssl_cert_reqs"]);
         let url = "unix:///s?db=5&timeout=5s&timeout=6s";
         assert_eq!(parse(url).to_string(), "unix:///s?db=5");
-        // These would lead elsewhere.
+        // Ignoring these parameters would select the wrong data or user.
         for field in ["tag=a", "db=5", "database=5", "Auth=x", "username=me"] {
             let url = format!("redis://h?{field}");
             assert!(NodeUrl::parse(&url).is_err(), "{field}");
@@ -670,10 +669,11 @@ mod tests {
     }
 
     proptest! {
-        /// That of the crate `url`, whose IDNA tables no server's name needs.
+        /// Compares with the `url` crate, which the parser avoids because server names do not need
+        /// its IDNA tables.
         #[test]
         fn an_authority_is_read_as_the_standard_says(text in r"[a1:@%.\[\]<_+-]{0,12}") {
-            // The standard has no zones.
+            // The URL standard does not support IPv6 zone IDs.
             let host = split_login(&text).1;
             prop_assume!(!(host.starts_with('[') && host.contains('%')));
             let standard = url::Url::parse(&format!("redis://{text}")).ok().and_then(|url| {
@@ -683,7 +683,7 @@ mod tests {
                 };
                 let port = url.port().unwrap_or(PORT);
                 let own = super::login(&format!("{}:{}", url.username(), url.password().unwrap_or("")));
-                // No name of a server has an escape in it.
+                // Server names never contain percent escapes.
                 (!host.contains('%') && host != "::").then_some((own, Endpoint { host, port }))
             });
             let (own, host) = split_login(&text);

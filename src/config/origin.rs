@@ -1,9 +1,9 @@
-//! The file of a configuration, which may have changed since it was read.
+//! Remembers the path of a configuration file, for reloading.
 
 use std::path::{Path, PathBuf, absolute};
 
-/// The file that a configuration was read from, if it can be read again. It is no part of
-/// what the configuration says: two that differ in nothing else are equal.
+/// The file that a configuration was loaded from, if it can be reread. All values compare equal, so
+/// that the path does not affect the equality of configurations.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Origin(
     #[cfg_attr(
@@ -14,7 +14,8 @@ pub(crate) struct Origin(
 );
 
 impl Origin {
-    /// A pipe is no such file, and the process may change its folder.
+    /// Records `path` if it is a regular file, since a pipe cannot be reread. The path is made
+    /// absolute, because the working directory may change.
     pub(crate) fn of(path: &Path) -> Self {
         let path = path.is_file().then(|| absolute(path).ok());
         Self(path.flatten())

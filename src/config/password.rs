@@ -14,12 +14,11 @@ use crate::config::shown_url::HIDDEN;
 #[cfg(feature = "redis")]
 use crate::config::text_file;
 
-/// A password that may change while a router runs. It is read again for every
-/// connection, also for the next one after a server refused it.
+/// A password that can be rotated while a router runs. It is reread for every connection attempt,
+/// including the retry after a failed login.
 ///
-/// Open connections are not affected. No connection is ever refused if the server
-/// is given the new password and keeps the old one until the file is updated (`ACL
-/// SETUSER ringlock >NEW`, and later `<OLD`).
+/// Rotation does not affect open connections. To avoid failed logins, add the new password on the
+/// server (`ACL SETUSER ringlock >NEW`), update the file, and then remove the old one (`<OLD`).
 ///
 /// ```
 /// use std::sync::{Arc, Mutex};
@@ -49,25 +48,26 @@ type Problem = Box<dyn std::error::Error + Send + Sync>;
 type Provider = dyn Fn() -> Result<String, Problem> + Send + Sync;
 
 impl Password {
-    /// The password in a file, without the line end and the spaces around it.
+    /// Creates a password that is read from a file, ignoring surrounding whitespace and newlines.
     pub fn file(path: impl Into<PathBuf>) -> Self {
         Self(Source::File(path.into()))
     }
 
-    /// The return value of `provide`. It is called within the runtime and must not
-    /// block: let it return a value that other code has fetched. Its errors are
-    /// shown, and must not contain secrets.
+    /// Creates a password that is supplied by a callback.
+    ///
+    /// `provide` runs on the async runtime and must not block, so return a value that other code
+    /// has already fetched. Its errors appear in messages, and must not contain secrets.
     pub fn from_fn(provide: impl Fn() -> Result<String, Problem> + Send + Sync + 'static) -> Self {
         Self(Source::Code(Arc::new(provide)))
     }
 
-    /// A password that never changes.
+    /// Creates a fixed password.
     #[cfg(feature = "redis")]
     pub(crate) fn written(password: impl Into<String>) -> Self {
         Self(Source::Written(password.into()))
     }
 
-    /// The current password, or why there is none.
+    /// Returns the current password, or a message that explains why it is unavailable.
     #[cfg(feature = "redis")]
     pub(crate) fn get(&self) -> Result<String, String> {
         match &self.0 {
@@ -79,9 +79,9 @@ impl Password {
         }
     }
 
-    /// The logins that `user` and the password may stand for, the likeliest first: the server
-    /// decides. A file may end in a space. A url may have a variable with a value that was
-    /// escaped for it.
+    /// Returns the credentials to try, most likely first. There can be two candidates: whitespace
+    /// in a file may be part of the password, and a variable in a URL may already be
+    /// percent-encoded.
     #[cfg(feature = "redis")]
     pub(crate) fn logins(&self, user: Option<&str>) -> Result<Vec<Login>, String> {
         let password = self.get()?;
@@ -107,7 +107,7 @@ impl Password {
         Ok(logins)
     }
 
-    /// Where to look if a server refuses it.
+    /// Describes the source of the credentials, for the error after a failed login.
     #[cfg(feature = "redis")]
     pub(crate) fn whence(&self) -> String {
         match &self.0 {
@@ -120,7 +120,7 @@ impl Password {
 
 #[cfg(feature = "redis")]
 fn read(path: &std::path::Path) -> Result<String, String> {
-    /// A longer text is not a password.
+    /// The maximum size of a password file, in bytes.
     const LONGEST: u64 = 64 * 1024;
     let about = |problem: &dyn fmt::Display| {
         let path = path.display();
@@ -135,14 +135,14 @@ fn read(path: &std::path::Path) -> Result<String, String> {
 }
 
 impl<'de> Deserialize<'de> for Password {
-    /// From the path of a file.
+    /// Deserializes the path of a password file.
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
         PathBuf::deserialize(input).map(Self::file)
     }
 }
 
 impl Serialize for Password {
-    /// As the path of its file; `***` if it has none.
+    /// Serializes the path of the password file, or `***` for any other source.
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         match &self.0 {
             Source::File(path) => path.serialize(out),
@@ -152,7 +152,7 @@ impl Serialize for Password {
 }
 
 impl PartialEq for Password {
-    /// Whether both have the same source, or the same text.
+    /// Returns true for the same path, the same callback or the same fixed password.
     fn eq(&self, other: &Self) -> bool {
         match (&self.0, &other.0) {
             #[cfg(feature = "redis")]

@@ -1,4 +1,4 @@
-//! How long leases stay with their process after their callers.
+//! The settings for lease retention: how long a process keeps a released lease for reuse.
 
 use std::time::Duration;
 
@@ -7,38 +7,40 @@ use serde::{Deserialize, Serialize};
 use crate::config::{Config, ConfigError, duration};
 use crate::proto::lease::Key;
 
-/// How long the leases of some keys stay with the process after their callers, instead
-/// of [`RouterConfig::retain`](crate::RouterConfig::retain).
+/// The lease retention time for a key prefix, overriding
+/// [`RouterConfig::retain`](crate::RouterConfig::retain).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct RetainConfig {
-    /// The beginning of the keys; the longest match applies.
+    /// The key prefix. The longest matching prefix applies.
     pub prefix: String,
-    /// How long; `0s`: not at all.
+    /// How long the process may keep a released lease for reuse. `0s` disables retention.
     #[serde(with = "duration")]
     pub time: Duration,
 }
 
 impl RetainConfig {
-    /// For the keys that begin with `prefix`.
+    /// Creates a rule for the keys that start with `prefix`.
     pub fn new(prefix: impl Into<String>, time: Duration) -> Self {
         let prefix = prefix.into();
         Self { prefix, time }
     }
 }
 
-/// How long the lease of each key stays with its process.
+/// The validated rules that map a key to its retention time.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RetainRules {
     by_default: Duration,
-    /// The longest prefix first.
+    /// Sorted by prefix length, longest first.
     by_prefix: Vec<RetainConfig>,
 }
 
 impl RetainRules {
+    /// Builds the rules from `config`.
+    ///
     /// # Errors
-    /// A lease could not have the default ttl and stay as long.
+    /// Fails if a retention time plus the default TTL exceeds `max_ttl`.
     pub(crate) fn of(config: &Config) -> Result<Self, ConfigError> {
         let router = &config.router;
         let most = router.max_ttl.saturating_sub(router.ttl);

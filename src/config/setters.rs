@@ -1,4 +1,4 @@
-//! Settings one after the other, for a configuration that is made in code.
+//! Chainable setters for building a configuration in code.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::config::{
 };
 use crate::proto::membership::topology::{Override, PermitLimit};
 
-/// Defines methods that set a field and return the rest unchanged.
+/// Defines methods that set one field and return `self`.
 macro_rules! setters {
     ($($owner:ident { $($field:ident: $type:ty = $value:expr;)* })*) => {$(
         impl $owner {$(
@@ -87,8 +87,8 @@ impl Config {
         self
     }
 
-    /// Sets how many permits each semaphore has whose key begins with `prefix`; the
-    /// longest match applies.
+    /// Sets the number of permits for each semaphore whose key starts with `prefix`. The longest
+    /// matching prefix applies.
     #[must_use]
     pub fn permits(mut self, prefix: impl Into<String>, permits: u16) -> Self {
         let prefix = prefix.into();

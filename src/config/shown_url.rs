@@ -1,6 +1,6 @@
-//! The URL of a node without its passwords.
+//! Redacts the passwords in node URLs.
 
-/// What stands for a password.
+/// The placeholder for a redacted password.
 pub(super) const HIDDEN: &str = "***";
 
 /// The fields of a URL's query, and whether they are secrets.
@@ -14,9 +14,8 @@ const FIELDS: [(&str, bool); 7] = [
     ("tag", false),
 ];
 
-/// `url` with [`HIDDEN`] for each password. A reference to an environment variable is
-/// no secret and stays. Of a malformed URL nothing is shown: any part of it may be the
-/// password.
+/// Returns `url` with each password replaced by [`HIDDEN`]. References to environment variables are
+/// kept. A malformed URL is redacted entirely, because any part of it may be the password.
 pub(super) fn without_passwords(url: &str) -> String {
     let shown = match is_reference(url) {
         true => Some(url.into()),
@@ -32,7 +31,7 @@ fn hide(url: &str) -> Option<String> {
     if !scheme.bytes().all(is_word) || url.contains('#') {
         return None;
     }
-    // A password may have an unescaped `/` or `@` in it. A path has no login before it.
+    // A password may contain an unescaped `/` or `@`. A socket path has no credentials before it.
     let (login, place) = match rest.rsplit_once('@') {
         Some((login, place)) if !rest.starts_with('/') => (Some(login), place),
         _ => (None, rest),
@@ -66,7 +65,8 @@ fn hidden(secret: &str) -> &str {
     }
 }
 
-/// Whether each host's port is one: `redis://user:password` lacks its host.
+/// Returns true if every port is numeric or a variable. This catches `redis://user:password`, where
+/// the missing host makes the password look like a port.
 fn has_ports(place: &str) -> bool {
     let hosts = place.split('/').next().unwrap_or_default();
     hosts.split(',').all(|host| {
@@ -76,7 +76,7 @@ fn has_ports(place: &str) -> bool {
     })
 }
 
-/// Whether `text` is `${NAME}`.
+/// Returns true if `text` has the form `${NAME}`.
 fn is_reference(text: &str) -> bool {
     let name = text
         .strip_prefix("${")

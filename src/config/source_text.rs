@@ -1,4 +1,4 @@
-//! Appending the text of an error's source to the line of the error itself.
+//! Formats an error and its source on one line.
 
 use std::fmt;
 

@@ -1,15 +1,15 @@
-//! Text files as people save them: with or without a byte order mark, in UTF-8 or in the
-//! UTF-16 of Windows, with any line ends.
+//! Reads text files in UTF-8 or UTF-16, with or without a byte order mark (BOM), and with any line
+//! endings.
 
 use std::io::{self, ErrorKind, Read};
 
-/// The longest file that describes a cluster: enough for some ten thousand nodes.
+/// The maximum size of a configuration or plan file, enough for tens of thousands of nodes.
 pub(crate) const LONGEST: u64 = 16 << 20;
 
 /// Reads all of `source`, which may have at most `longest` bytes.
 pub(crate) fn read(source: impl Read, longest: u64) -> io::Result<String> {
     let mut bytes = Vec::new();
-    // One byte more shows that there is more.
+    // Read one extra byte to detect an oversized file.
     source.take(longest + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > longest {
         let problem = match longest >> 20 {
@@ -21,13 +21,12 @@ pub(crate) fn read(source: impl Read, longest: u64) -> io::Result<String> {
     decode(bytes).map_err(|problem| io::Error::new(ErrorKind::InvalidData, problem))
 }
 
-/// The text of these bytes.
+/// Detects the encoding of `bytes` and decodes them.
 pub(crate) fn decode(mut bytes: Vec<u8>) -> Result<String, String> {
     let text = match bytes[..] {
         [0xff, 0xfe, ..] => wide(&bytes[2..], u16::from_le_bytes),
         [0xfe, 0xff, ..] => wide(&bytes[2..], u16::from_be_bytes),
-        // Without a mark. Such a file begins with a character of ASCII, and no text has a
-        // zero byte.
+        // UTF-16 without a BOM: the first character is ASCII, and UTF-8 text has no NUL bytes.
         [1..=255, 0, ..] => wide(&bytes, u16::from_le_bytes),
         [0, 1..=255, ..] => wide(&bytes, u16::from_be_bytes),
         _ => {
@@ -41,7 +40,7 @@ pub(crate) fn decode(mut bytes: Vec<u8>) -> Result<String, String> {
             })
         }
     }?;
-    // The line ends of old Macs.
+    // Convert classic Mac OS line endings (CR only).
     Ok(match text.contains('\r') && !text.contains('\n') {
         true => text.replace('\r', "\n"),
         false => text,
@@ -61,7 +60,7 @@ fn wide(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
 pub(crate) mod tests {
     use super::*;
 
-    /// `text` as different programs save it.
+    /// Returns `text` in each supported encoding and line-ending style.
     pub(crate) fn saved(text: &str) -> Vec<(&'static str, Vec<u8>)> {
         let wide = |text: &str, bytes: fn(u16) -> [u8; 2]| {
             let units = text.encode_utf16().map(bytes);

@@ -6,14 +6,14 @@ use crate::proto::membership::topology_diff::differences;
 
 #[doc(hidden)]
 impl Config {
-    /// The topology that the configuration describes, in canonical order. Addresses
-    /// are left empty: a node may be reached at different ones.
+    /// Returns the configured topology in canonical order. Addresses are left empty, because
+    /// clients may reach the same node at different addresses.
     pub fn layout(&self) -> Topology {
         self.topology(|_| String::new())
     }
 
-    /// All differences from `served`, each as a sentence without its full stop.
-    /// Empty if both place every key alike and use the same times.
+    /// Returns the differences from `served`, each as a sentence without a final period. The list
+    /// is empty if both topologies place every key identically and have the same time limits.
     pub fn differences(&self, served: &Topology) -> Vec<String> {
         differences(served, &self.layout())
     }
@@ -94,8 +94,7 @@ mod tests {
             let shares = !expected.contains("key_prefix");
             assert_eq!(served.agrees_with(&configured), shares, "{expected}");
         }
-        // A topology that an earlier version put into force has no prefix to
-        // compare.
+        // A topology stored by an earlier version has no prefix to compare.
         let mut old = served;
         old.cluster = "c0ffee".into();
         assert!(differences(&old, &cluster("shop:", "")).is_empty());

@@ -1,7 +1,7 @@
-//! What is wrong in a line of the configuration, and how to write it.
+//! Turns TOML errors into messages that suggest a fix.
 //!
-//! The parser's errors speak of types and tokens. Here they become the setting, and a line
-//! that could stand in its place. A value is repeated only where it cannot be a password.
+//! The parser reports types and tokens. This module names the setting instead, and suggests a
+//! replacement line. A value is echoed only if it cannot be a password.
 
 use serde_json::Value;
 use toml::de::Error;
@@ -12,22 +12,22 @@ use crate::config::{ConfigError, parse_duration};
 use crate::proto::escape::shown;
 use crate::proto::look::is_unseen;
 
-/// The quotes of text processors and of other languages.
+/// Quote characters from word processors and other languages, which TOML does not accept.
 const CURLED: [char; 10] = ['“', '”', '„', '‟', '‘', '’', '‚', '«', '»', '`'];
 
-/// How alike two names are, from 0 to 1, if one of them may be a slip for the other.
+/// The minimum similarity, from 0 to 1, at which a name counts as a typo of another.
 const ALIKE: f64 = 0.85;
 
-/// The longest name or value that is repeated.
+/// The maximum length of a name or value that is echoed.
 const LONGEST: usize = 64;
 
-/// The text is no TOML.
+/// Creates the error for invalid TOML.
 pub(super) fn on_syntax(text: &str, error: &Error) -> ConfigError {
     let spot = Spot::of(text, error);
     spot.error(spot.syntax(&sections(), error.message()))
 }
 
-/// The text is TOML, and no configuration.
+/// Creates the error for valid TOML that is not a valid configuration.
 pub(super) fn on_setting(text: &str, error: &Error) -> ConfigError {
     let spot = Spot::of(text, error);
     let (sections, problem) = (sections(), error.message());
@@ -37,7 +37,7 @@ pub(super) fn on_setting(text: &str, error: &Error) -> ConfigError {
     })
 }
 
-/// The line of an error, as a setting.
+/// The line that caused an error, split into section, key and value.
 struct Spot<'t> {
     number: usize,
     line: &'t str,
@@ -127,7 +127,7 @@ impl<'t> Spot<'t> {
         }
     }
 
-    /// What is wrong with a section as a whole.
+    /// Describes an error in a section as a whole.
     fn section(&self, sections: &[Section], name: &str, problem: &str) -> String {
         let Some(section) = sections.iter().find(|section| section.name == name) else {
             let (first, _) = name.split_once('.').unwrap_or((name, ""));
@@ -155,7 +155,7 @@ impl<'t> Spot<'t> {
         }
     }
 
-    /// What is wrong with a setting.
+    /// Describes an error in one setting.
     fn setting(&self, sections: &[Section], problem: &str) -> String {
         let Some(example) = self.example(sections) else {
             return self.unknown(sections);
@@ -171,7 +171,8 @@ impl<'t> Spot<'t> {
                 self.section
             );
         }
-        // These texts of serde repeat the value, whatever it is.
+        // Serde's "invalid …" messages echo the value, which may be a password. Show only the
+        // others.
         if !problem.starts_with("invalid ") {
             return format!("`{name}`: {problem}");
         }
@@ -188,7 +189,7 @@ impl<'t> Spot<'t> {
         own.settings.get(self.key)
     }
 
-    /// What to write instead of a name that the section does not have.
+    /// Suggests a fix for an unknown setting name.
     fn unknown(&self, sections: &[Section]) -> String {
         let name = shown(self.key.as_bytes(), LONGEST);
         let own = sections.iter().find(|own| own.name == self.section);
@@ -231,8 +232,8 @@ impl<'t> Spot<'t> {
         }
     }
 
-    /// The setting as it could be written: with the value that it has, if that is clear and no
-    /// secret.
+    /// Returns a corrected line. It keeps the user's value if that is unambiguous and not a secret,
+    /// and uses `example` otherwise.
     fn advice(&self, example: &Value) -> String {
         let value = bare(self.value);
         let corrected = match example {
@@ -260,7 +261,7 @@ impl<'t> Spot<'t> {
                 (is_plain && is_public && is_fit).then(|| format!("{value:?}"))
             }
         };
-        // The same again would be no advice.
+        // Do not suggest the line that the user already wrote.
         let is_new = |corrected: &String| corrected != self.value || !self.line.contains('=');
         let corrected = corrected.filter(is_new);
         let value = corrected.unwrap_or_else(|| example.to_string());
@@ -268,7 +269,7 @@ impl<'t> Spot<'t> {
     }
 }
 
-/// The name in a line that begins a section.
+/// Returns the section name if `line` is a section header.
 fn header(line: &str) -> Option<&str> {
     let name = line
         .trim()
@@ -278,7 +279,7 @@ fn header(line: &str) -> Option<&str> {
     name.map(|name| name.trim().trim_matches(['"', '\'']))
 }
 
-/// A value without its quotes, or without what follows it.
+/// Strips quotes, a trailing comment and trailing separators from a value.
 fn bare(value: &str) -> &str {
     let is_quote = |char: char| CURLED.contains(&char) || char == '"' || char == '\'';
     let text = match value.strip_prefix(is_quote) {
@@ -288,13 +289,13 @@ fn bare(value: &str) -> &str {
     text.unwrap_or_default().trim().trim_end_matches([',', ';'])
 }
 
-/// A name as one recognises it: `max-ttl`, `maxTtl` and `MAX_TTL` are the same.
+/// Normalizes a name, so that `max-ttl`, `maxTtl` and `MAX_TTL` compare equal.
 fn plain(name: &str) -> String {
     let letters = name.chars().filter(|char| char.is_alphanumeric());
     letters.flat_map(char::to_lowercase).collect()
 }
 
-/// What has the name that is most like `name`, if any is alike.
+/// Returns the item whose name is most similar to `name`, if any is similar enough.
 fn nearest<'n, T>(name: &str, all: impl Iterator<Item = (&'n str, T)>) -> Option<T> {
     let rated = all.map(|(known, it)| (strsim::jaro_winkler(&plain(name), &plain(known)), it));
     let best = rated.max_by(|(one, _), (other, _)| one.total_cmp(other))?;

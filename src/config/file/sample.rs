@@ -1,4 +1,4 @@
-//! Every setting of the file with an example.
+//! An example value for every setting, used in error messages.
 
 use std::time::Duration;
 
@@ -13,15 +13,15 @@ use crate::proto::membership::topology::{Override, PermitLimit};
 /// A section of the file.
 pub(super) struct Section {
     pub(super) name: String,
-    /// Whether there may be several.
+    /// Whether the section may be repeated.
     pub(super) is_list: bool,
-    /// An example for each setting, by its name. A text, a number or a truth value is written
-    /// in TOML as in JSON.
+    /// An example value for each setting, by name. Strings, numbers and booleans have the same
+    /// syntax in JSON and TOML.
     pub(super) settings: Map<String, Value>,
 }
 
 impl Section {
-    /// The line that begins it.
+    /// Returns the section's header line.
     pub(super) fn header(&self) -> String {
         match self.is_list {
             true => format!("[[{}]]", self.name),
@@ -96,7 +96,7 @@ mod tests {
         assert_eq!(sections.len(), 7);
         for section in sections {
             let text = format!("{}\nnone = 1", section.header());
-            // It lists the settings that there are.
+            // The error message lists all known settings.
             let error = toml::from_str::<Config>(&text).unwrap_err().to_string();
             let (_, known) = error.split_once("expected ").unwrap();
             let known = known.split('`').skip(1).step_by(2);

@@ -1,4 +1,4 @@
-//! The parts of a URL that name a server and a user.
+//! The authority of a URL: credentials, host and port.
 
 use std::fmt;
 use std::net::Ipv6Addr;
@@ -8,15 +8,15 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode
 /// A host and a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Endpoint {
-    /// A name or an address; IPv6 without brackets, with its zone behind a `%`.
+    /// A hostname or IP address. An IPv6 address has no brackets, and may have a zone ID after `%`.
     pub(crate) host: String,
     pub(crate) port: u16,
 }
 
-/// The login at a server.
+/// The credentials for a server.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Login {
-    /// `None`: the default user.
+    /// The ACL user, or `None` for the default user.
     pub(crate) user: Option<String>,
     /// May be empty: `redis://me@host` names a user without a password.
     pub(crate) password: String,
@@ -41,8 +41,8 @@ impl fmt::Display for Endpoint {
 }
 
 impl Login {
-    /// `None` if neither is given: an empty user is the default user, and an empty
-    /// password of that user is none.
+    /// Creates credentials, or returns `None` if both parts are missing or empty. An empty user
+    /// means the default user.
     pub(super) fn of(user: Option<String>, password: Option<String>) -> Option<Self> {
         let user = user.filter(|user| !user.is_empty());
         let password = password.unwrap_or_default();
@@ -61,8 +61,8 @@ impl Login {
     }
 }
 
-/// The login before the last `@` of an authority, and what follows it: an `@` in a
-/// password need not be escaped.
+/// Splits an authority into credentials and hosts at the last `@`, so that an `@` in a password
+/// need not be escaped.
 pub(super) fn split_login(authority: &str) -> (Option<&str>, &str) {
     match authority.rsplit_once('@') {
         Some((login, rest)) => (Some(login), rest),
@@ -95,8 +95,8 @@ pub(super) fn endpoint(text: &str, default: u16) -> Option<Endpoint> {
     (!is_none).then_some(Endpoint { host, port })
 }
 
-/// Parses an address and its zone, the interface that a link-local address is on: `%25eth0`
-/// by RFC 6874, or `%eth0` as programs print it.
+/// Parses an IPv6 address with an optional zone ID (the interface of a link-local address), written
+/// as `%25eth0` (RFC 6874) or `%eth0`.
 fn ipv6(text: &str) -> Option<String> {
     let Some((address, zone)) = text.split_once('%') else {
         return Some(text.parse::<Ipv6Addr>().ok()?.to_string());

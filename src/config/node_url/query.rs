@@ -1,7 +1,7 @@
 //! The query of a node's URL.
 
-/// Whether a field of a query is for other clients only, such as a timeout. One that may be
-/// a login, or that chooses the data, is not: what was meant would be lost.
+/// Returns true if a query parameter is meant for other clients, such as a timeout, and can be
+/// ignored. Parameters that may carry credentials or select the data must not be ignored.
 fn is_foreign(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let chooses = ["protocol", "tag", "db", "database"].contains(&&*name);
@@ -9,7 +9,7 @@ fn is_foreign(name: &str) -> bool {
     !chooses && !logins.any(|login| name.contains(login))
 }
 
-/// The fields of a URL that ringlock does not read, of one that can be parsed.
+/// Returns the names of the query parameters that ringlock ignores in a valid URL.
 pub(crate) fn foreign_fields(url: &str) -> Vec<&str> {
     let (_, query) = url.split_once('?').unwrap_or_default();
     let names = query.split('&').filter_map(|field| field.split_once('='));
@@ -23,7 +23,7 @@ pub(crate) fn foreign_fields(url: &str) -> Vec<&str> {
 pub(super) struct Fields<'a>(Vec<(&'a str, &'a str)>);
 
 impl<'a> Fields<'a> {
-    /// A field that is neither `known` nor foreign is refused, not ignored.
+    /// Parses a query. Rejects any parameter that is neither `known` nor safe to ignore.
     pub(super) fn of(query: &'a str, known: &[&str], help: &str) -> Result<Self, String> {
         let mut fields = Vec::new();
         for field in query.split('&').filter(|field| !field.is_empty()) {
@@ -57,8 +57,8 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Other clients have this field in their URLs; ringlock chooses the protocol
-/// itself.
+/// Validates the `protocol` parameter, which is accepted for compatibility with other clients.
+/// ringlock chooses the protocol itself.
 pub(super) fn check_protocol(fields: &Fields<'_>) -> Result<(), String> {
     match fields.get("protocol") {
         None | Some("2" | "resp2" | "3" | "resp3") => Ok(()),
@@ -66,7 +66,7 @@ pub(super) fn check_protocol(fields: &Fields<'_>) -> Result<(), String> {
     }
 }
 
-/// Whether `text` is a name without characters that have a meaning in a URL or a tag.
+/// Returns true if `text` is non-empty and has no character that is special in a URL or hash tag.
 pub(super) fn is_word(text: &str) -> bool {
     let is_part = |char: char| char.is_ascii_alphanumeric() || "._-".contains(char);
     !text.is_empty() && text.chars().all(is_part)
