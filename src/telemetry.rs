@@ -1,4 +1,4 @@
-//! What is reported: events, metrics, and counters of a router.
+//! A router's telemetry: `tracing` events, metrics and statistics.
 
 pub(crate) mod events;
 #[cfg(feature = "metrics")]

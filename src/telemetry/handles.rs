@@ -1,17 +1,16 @@
-//! Handles of single metrics, registered with the recorders that are installed when
-//! they are made. `no_handles.rs` takes their place without the feature `metrics`.
+//! Metric handles, each registered with the recorders that are installed when it is created.
+//! `no_handles.rs` replaces this module without the `metrics` feature.
 //!
-//! Each version of the crate `metrics` has a recorder of its own, and an exporter installs
-//! that of the version it was built with. Every handle reports to both versions that
-//! exporters are built with. Without a recorder a report costs a branch.
+//! Each version of the `metrics` crate has its own global recorder, and an exporter installs only
+//! the one for its version. Every handle therefore reports to both supported versions. Without a
+//! recorder, an update costs one branch.
 
 use std::fmt;
 use std::time::Duration;
 
 use crate::telemetry::metric_names::Metric;
 
-/// Whether anything is reported: measurements made only for metrics are otherwise
-/// skipped.
+/// Whether metrics are compiled in. If not, measurements that only metrics need are skipped.
 pub(crate) const ARE_ON: bool = true;
 
 macro_rules! handle {
@@ -55,15 +54,15 @@ macro_rules! handle {
 }
 
 handle!(
-    /// A number that only increases.
+    /// A counter.
     Count, Counter, register_counter
 );
 handle!(
-    /// A number that increases and decreases.
+    /// A gauge.
     Level, Gauge, register_gauge
 );
 handle!(
-    /// A distribution of values.
+    /// A histogram.
     Spread, Histogram, register_histogram
 );
 
@@ -104,7 +103,7 @@ impl Spread {
     }
 }
 
-/// The calls of one version of the crate `metrics`.
+/// Defines the registration functions for one version of the `metrics` crate.
 macro_rules! version {
     ($version:ident, $metrics:ident) => {
         mod $version {

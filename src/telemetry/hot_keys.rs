@@ -11,12 +11,11 @@ use crate::clock;
 use crate::proto::lease::Key;
 use crate::proto::time::Instant;
 
-/// Number of keys counted at a time: of `n` occasions, every key with more than an
-/// `n`/128th is among them. With the longest keys they take a quarter of a
-/// mebibyte.
+/// The capacity of a sketch. Any key with more than 1/128 of the recorded events is guaranteed to
+/// be tracked. With keys of maximum length, the two sketches use 256 KiB.
 const KEYS: usize = 128;
 
-/// Length of a counting span; the last complete span is kept.
+/// The length of a counting window. The previous window is kept too.
 const SPAN: Duration = Duration::from_secs(60);
 
 /// A key that callers of this router contended for; see
@@ -24,18 +23,17 @@ const SPAN: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct HotKey {
-    /// The key to lock.
+    /// The contended key.
     pub key: Key,
-    /// How often a call found it taken: it was queued behind another call of this
-    /// router, or made an attempt that other holders blocked. This is an upper
-    /// bound.
+    /// How often a call found the key locked, either queuing behind another call of this router or
+    /// being rejected because of another holder. This may be an overestimate.
     pub times: u64,
-    /// By how much `times` may be too high, since the key took the place of
-    /// others.
+    /// The maximum overestimate in `times`. A newly tracked key inherits the count of the key that
+    /// it displaces.
     pub excess: u64,
 }
 
-/// The occasions of the last one or two spans.
+/// The contention counts of the current and the previous window.
 #[derive(Debug, Default)]
 pub(crate) struct HotKeys(Mutex<Spans>);
 
@@ -56,7 +54,7 @@ struct Tally {
 }
 
 impl HotKeys {
-    /// A call found `key` taken.
+    /// Records that a call found `key` locked.
     pub(crate) fn note(&self, key: &Key) {
         let now = clock::now();
         let mut spans = self.0.lock();
@@ -64,7 +62,7 @@ impl HotKeys {
         spans.now.note(key);
     }
 
-    /// The keys, the most contended first.
+    /// Returns the tracked keys, most contended first.
     pub(crate) fn list(&self) -> Vec<HotKey> {
         let now = clock::now();
         let mut spans = self.0.lock();
@@ -89,13 +87,13 @@ impl HotKeys {
 }
 
 impl Spans {
-    /// Starts a new span if the current one is over.
+    /// Starts a new window if the current one has ended.
     fn turn(&mut self, now: Instant) {
         if now < self.ends {
             return;
         }
         let last = std::mem::take(&mut self.now);
-        // A span that ended longer ago is dropped.
+        // Discard a window that ended more than one window length ago.
         self.before = match now < self.ends + SPAN {
             true => last,
             false => Sketch::default(),
@@ -141,7 +139,7 @@ mod tests {
                 sketch.note(&key(format!("{round}/{other}")));
                 total += 1;
             }
-            // A little more than a 128th of all.
+            // Slightly more than 1/128 of all events.
             for _ in 0..10 {
                 sketch.note(&key("hot"));
                 total += 1;

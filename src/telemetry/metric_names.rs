@@ -1,5 +1,5 @@
-//! The metrics by name: the one list that is registered, described and, in
-//! [`guide::observability`](crate::guide::observability), documented.
+//! The definitions of all metrics. Registration, descriptions and the table in
+//! [`guide::observability`](crate::guide::observability) all follow this list.
 
 /// The type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,20 +107,19 @@ metrics! {
         "how late the process did what was due: more than some hundredths mean too little processor time";
 }
 
-/// The buckets of spans of time, from a round trip to a long hold, in seconds.
+/// Histogram buckets for durations in seconds, ranging from a round trip to a long hold.
 #[cfg(feature = "metrics")]
 const SECONDS: &[f64] = &[
     0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
     5.0, 10.0, 60.0, 600.0,
 ];
 
-/// The buckets of numbers of requests.
+/// Histogram buckets for batch sizes.
 #[cfg(feature = "metrics")]
 const REQUESTS: &[f64] = &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0];
 
-/// The name of each histogram that routers report, and buckets that fit its values. An
-/// exporter for Prometheus needs them: see
-/// [`guide::observability`](crate::guide::observability).
+/// Returns the name and recommended buckets of each histogram that routers report. A Prometheus
+/// exporter needs these: see [`guide::observability`](crate::guide::observability).
 #[cfg(feature = "metrics")]
 pub fn histogram_buckets() -> impl Iterator<Item = (&'static str, &'static [f64])> {
     let histograms = ALL.iter().filter(|metric| metric.kind == Kind::Histogram);
@@ -131,7 +130,7 @@ pub fn histogram_buckets() -> impl Iterator<Item = (&'static str, &'static [f64]
 }
 
 impl Metric {
-    /// Whether its unit is seconds, by its name.
+    /// Returns true if the metric's name marks its unit as seconds.
     #[cfg(feature = "metrics")]
     pub(crate) fn is_in_seconds(&self) -> bool {
         self.name.ends_with("_seconds")

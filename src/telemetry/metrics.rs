@@ -10,8 +10,8 @@ use crate::proto::node::message::{Answer, NodeState, NodeStatus, Request, ViewId
 use crate::telemetry::handles::{ARE_ON, Count, Level, Spread, describe};
 use crate::telemetry::metric_names::{self, Metric};
 
-/// One handle per value of the last of `metric`'s labels; `node` is the value of
-/// the label before it, if there is one.
+/// Registers one handle for each value of the last label of `metric`. `node` is the value of the
+/// `node` label, if the metric has one.
 fn each<T: fmt::Debug, const N: usize>(
     metric: &Metric,
     node: Option<&str>,
@@ -25,7 +25,7 @@ fn each<T: fmt::Debug, const N: usize>(
     })
 }
 
-/// A router's metrics in addition to its counts.
+/// The router metrics that have no counterpart in `Stats`.
 #[derive(Debug)]
 pub(crate) struct RouterMeter {
     acquires: [Count; 6],
@@ -49,24 +49,24 @@ impl Default for RouterMeter {
 }
 
 impl RouterMeter {
-    /// The router uses this view from now on.
+    /// Records a switch to `view`.
     pub(crate) fn moved(&self, view: ViewId, is_joint: bool) {
         self.epoch.set(view.epoch);
         self.joint.set(u32::from(is_joint));
     }
 
-    /// A call has ended.
+    /// Records the outcome of an acquire call.
     pub(crate) fn ended(&self, outcome: Outcome) {
         self.acquires[outcome as usize].add_one();
     }
 
-    /// A call was granted after this time.
+    /// Records how long a successful call waited.
     pub(crate) fn waited(&self, span: Duration) {
         self.wait.note_span(span);
     }
 }
 
-/// How a call ends, with the names of [`metric::ACQUIRES`].
+/// The outcome of an acquire call, in the order of the label values of [`metric_names::ACQUIRES`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Granted,
@@ -78,14 +78,14 @@ pub(crate) enum Outcome {
 }
 
 impl Outcome {
-    /// Name of the outcome.
+    /// Returns the outcome's label value.
     pub(crate) fn word(self) -> &'static str {
         let (_, words) = metric_names::ACQUIRES.labels[0];
         words[self as usize]
     }
 
-    /// The outcome of a failed call. An outage never counts as contended, however
-    /// long the call waited.
+    /// Classifies a failed call. An outage never counts as contention, however long the call
+    /// waited.
     pub(crate) fn of(error: &Error) -> Self {
         match error {
             Error::Contended { .. } | Error::Exhausted { .. } => Self::Contended,
@@ -111,7 +111,7 @@ struct NodeParts {
 }
 
 impl NodeMeter {
-    /// The meter of the node of this name.
+    /// Registers the metrics of the named node.
     pub(crate) fn of(node: &str) -> Self {
         let parts = || {
             Arc::new(NodeParts {
@@ -130,7 +130,7 @@ impl NodeMeter {
         if ARE_ON { self.parts.as_deref() } else { None }
     }
 
-    /// A request is passed to the node.
+    /// Counts a lock request that is submitted to the node.
     pub(crate) fn asked(&self, request: &Request) {
         let Some(parts) = self.parts() else { return };
         let at = match request {
@@ -142,7 +142,7 @@ impl NodeMeter {
         parts.requests[at].add_one();
     }
 
-    /// The node answered or failed, after the time `took` where that is known.
+    /// Records the round-trip time of a reply, if known, or counts an error.
     pub(crate) fn answered(&self, answer: &Answer, took: Option<Duration>) {
         let Some(parts) = self.parts() else { return };
         match answer {
@@ -155,7 +155,7 @@ impl NodeMeter {
         }
     }
 
-    /// The node was checked, and reported this status.
+    /// Sets the node's state gauge from a status poll. `None` means that the node did not reply.
     pub(crate) fn seen(&self, status: Option<&NodeStatus>, view: ViewId) {
         self.is_in(match status.map(NodeStatus::standing) {
             Some(NodeState::Serving(served)) if served == view => Some(0),
@@ -166,12 +166,12 @@ impl NodeMeter {
         });
     }
 
-    /// The node has recently answered under the router's view.
+    /// Marks the node as serving, because it recently replied under the router's view.
     pub(crate) fn serves(&self) {
         self.is_in(Some(0));
     }
 
-    /// The node is no longer a member.
+    /// Clears the state gauge of a node that is no longer a member.
     pub(crate) fn left(&self) {
         self.is_in(None);
     }
@@ -203,7 +203,7 @@ pub(crate) struct PipelineMeter {
 
 #[cfg(feature = "redis")]
 impl PipelineMeter {
-    /// The meter of the node of this name.
+    /// Registers the connection metrics of the named node.
     pub(crate) fn of(node: &str) -> Self {
         let labels = [("node", node)];
         Self {

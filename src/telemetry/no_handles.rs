@@ -1,11 +1,10 @@
-//! The handles of `handles.rs` without the feature `metrics`: they take no room and
-//! compile to nothing.
+//! Zero-sized, no-op replacements for `handles.rs`, used without the `metrics` feature.
 
 use std::time::Duration;
 
 use crate::telemetry::metric_names::Metric;
 
-/// Whether anything is reported.
+/// Whether metrics are compiled in.
 pub(crate) const ARE_ON: bool = false;
 
 macro_rules! handle {

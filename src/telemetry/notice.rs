@@ -1,4 +1,4 @@
-//! Notices that a person must see although the program has no subscriber for `tracing`.
+//! Notices that the user must see even if the program has no `tracing` subscriber.
 
 use std::fmt;
 use std::io::{self, Write as _};
@@ -7,8 +7,8 @@ use std::time::Duration;
 use tracing::dispatcher;
 use tracing::subscriber::NoSubscriber;
 
-/// Writes `notice` to the standard error if the program has no subscriber, which would
-/// otherwise have the event. A subscriber that filters it out does so on purpose.
+/// Writes `notice` to standard error if there is no `tracing` subscriber. A subscriber receives the
+/// corresponding event instead, and may deliberately filter it out.
 pub(crate) fn unless_heard(notice: &impl fmt::Display) {
     if dispatcher::get_default(|subscriber| subscriber.is::<NoSubscriber>()) {
         // There is nowhere left to report this failure.
@@ -16,10 +16,10 @@ pub(crate) fn unless_heard(notice: &impl fmt::Display) {
     }
 }
 
-/// How long a program may be silent while a person waits for it.
+/// The shortest wait that gets a notice.
 const MOMENT: Duration = Duration::from_secs(1);
 
-/// The same for a wait that begins, unless it is over in a moment.
+/// Prints the notice for a wait of at least a second, if there is no `tracing` subscriber.
 pub(crate) fn of_wait(wait: Duration, notice: &impl fmt::Display) {
     if wait >= MOMENT {
         unless_heard(notice);

@@ -15,7 +15,7 @@ use crate::telemetry::metric_names;
 use crate::telemetry::metric_names::Metric;
 use crate::telemetry::metrics::{Outcome, RouterMeter};
 
-/// A router's counts since its creation; see [`Router::stats`](crate::Router::stats).
+/// A router's statistics since its creation; see [`Router::stats`](crate::Router::stats).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Stats {
@@ -25,14 +25,14 @@ pub struct Stats {
     pub granted: u64,
     /// Attempts that found the key held.
     pub contended: u64,
-    /// Attempts that failed for lack of nodes.
+    /// Attempts that failed because too few nodes were available.
     pub failed: u64,
-    /// Grants whose fence took a second round.
+    /// Grants that needed a second round trip for the replicas to agree on the fencing token.
     pub write_backs: u64,
-    /// Leases handed over to the next caller of the process, without a request. They
-    /// are not among the granted ones.
+    /// Retained leases that the next caller in the process reused without a request. These are not
+    /// included in `granted`.
     pub reused: u64,
-    /// Leases without a caller that another process recalled.
+    /// Idle retained leases that were released at another process's request.
     pub recalled: u64,
     /// Extends that succeeded, including those that only confirm a lease on its replicas.
     pub extended: u64,
@@ -47,15 +47,15 @@ pub struct Stats {
     /// Leases that are held now. An expired one counts until its guard is checked
     /// or dropped.
     pub held: u64,
-    /// Calls that wait now: behind others of this router, or for a holder.
+    /// Calls that are waiting now, either queued in this router or for another holder.
     pub waiting: u64,
-    /// How late this process did what was due, at most, in the last five seconds; in
-    /// milliseconds. Where this is more than some tens, the process gets too little processor
-    /// time, or something blocks the runtime of the router.
+    /// The maximum scheduling latency of this process in the last five seconds, in milliseconds.
+    /// More than a few tens means that the process is short of CPU, or that something is blocking
+    /// the router's runtime.
     pub late_ms: u64,
 }
 
-/// The live counts, and what is reported in addition to them.
+/// A router's live counters, hot keys and metrics.
 #[derive(Debug)]
 pub(crate) struct Counters {
     pub(crate) attempts: Counter,
@@ -75,7 +75,7 @@ pub(crate) struct Counters {
     max_hold: Counter,
     pub(crate) released_in_time: Counter,
     pub(crate) released_too_late: Counter,
-    /// Of the releases in time, those whose entries the nodes no longer had.
+    /// Releases that were on time but found their entries missing from the nodes.
     pub(crate) gone: Counter,
     pub(crate) release_failures: Counter,
     pub(crate) held: LiveCount,
@@ -121,7 +121,7 @@ impl Default for Counters {
 }
 
 impl Counters {
-    /// A lease was lost while it was held.
+    /// Counts a lease that was lost while held.
     pub(crate) fn lost(&self, loss: Loss) {
         match loss {
             Loss::Expired => self.expired.add_one(),
@@ -161,11 +161,11 @@ impl Counters {
     }
 }
 
-/// A call in progress. It is counted when it is dropped; as abandoned, unless its
-/// result was recorded.
+/// Records the outcome of an acquire call on drop. The call counts as abandoned unless a result was
+/// set.
 #[derive(Debug, Default)]
 pub(crate) struct CallMetrics {
-    /// `None` if nothing is reported.
+    /// `None` if metrics are disabled.
     call: Option<(Arc<Counters>, Outcome)>,
 }
 
@@ -176,7 +176,7 @@ impl CallMetrics {
         }
     }
 
-    /// The call was granted, after this time.
+    /// Records that the call succeeded, and how long it waited.
     pub(crate) fn granted(&mut self, waited: impl FnOnce() -> Duration) {
         if let Some((counters, outcome)) = &mut self.call {
             *outcome = Outcome::Granted;
@@ -184,7 +184,7 @@ impl CallMetrics {
         }
     }
 
-    /// The call failed.
+    /// Records that the call failed, and returns `error`.
     #[cold]
     pub(crate) fn failed(&mut self, error: Error) -> Error {
         if let Some((_, outcome)) = &mut self.call {
@@ -202,7 +202,7 @@ impl Drop for CallMetrics {
     }
 }
 
-/// One count, and the metric that it is reported as.
+/// A striped counter that also updates a metric.
 #[derive(Debug, Default)]
 pub(crate) struct Counter {
     stripes: Striped<AtomicU64>,
@@ -230,7 +230,7 @@ impl Counter {
     }
 }
 
-/// The current number of things that arrive and leave.
+/// A gauge, computed as the difference between a count of increments and a count of decrements.
 #[derive(Debug, Default)]
 pub(crate) struct LiveCount {
     came: Counter,
@@ -256,21 +256,20 @@ impl LiveCount {
         self.metric.take_one();
     }
 
-    /// Counts one until the presence is dropped.
+    /// Increments the gauge until the returned guard is dropped.
     pub(crate) fn enter(&self) -> LiveGuard<'_> {
         self.came();
         LiveGuard(self)
     }
 
     pub(crate) fn level(&self) -> u64 {
-        // Each one arrives before it leaves: in this read order, no departure is seen
-        // without its arrival.
+        // Read the decrements first, so that none is seen without its earlier increment.
         let went = self.went.sum();
         self.came.sum().saturating_sub(went)
     }
 }
 
-/// One item of a [`LiveCount`].
+/// Decrements a [`LiveCount`] on drop.
 #[derive(Debug)]
 pub(crate) struct LiveGuard<'a>(&'a LiveCount);
 

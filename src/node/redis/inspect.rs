@@ -1,8 +1,7 @@
-//! Inspection of a server without taking part in its locks, for operators.
+//! Server inspection for operator tools, independent of any router.
 //!
-//! It uses a connection of its own, with one question at a time. No rule of the
-//! protocol depends on what is reported here. Every server can be inspected,
-//! including one that must not hold locks.
+//! An inspector has its own connection, and makes one round trip at a time. No protocol rule
+//! depends on its results. It works on any server, including one that is unsuitable for locks.
 
 use std::fmt;
 use std::sync::Arc;
@@ -40,29 +39,30 @@ pub use self::server::{Credentials, Server};
 #[doc(hidden)]
 pub use crate::node::redis::connection::server_info::EVICTION_CHOICES;
 
-/// How long each answer may take.
+/// The timeout for each request.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 
-/// How often the server is asked for its time. The quickest answer counts,
-/// because it gives the tightest bound.
+/// The number of TIME samples. The one with the shortest round trip is used, because it gives the
+/// tightest bound on the clock offset.
 const CLOCK_READINGS: usize = 3;
 
-/// Keys that are read in one question.
+/// The number of keys that are read per round trip.
 const KEYS_AT_ONCE: usize = 256;
 
-/// How long a router may take to release what it keeps without a caller, and how often that
-/// is looked for. A lease that a caller holds stays.
+/// The timeout and poll interval for a router to release a recalled idle lease. The router does not
+/// release a lease that a caller is using.
 const RECALL_LIMIT: Duration = Duration::from_millis(200);
 const RECALL_POLL: Duration = Duration::from_millis(5);
 
-/// The mark of the one script that is called here, one call at a time.
+/// The mark that scripts echo in their reply. A constant suffices, because calls do not overlap.
 const MARK: u32 = 0;
 
-/// Bytes of a value that are read. A longer one is no lock, not even another program's.
+/// The maximum number of bytes read from a value. A value of this length or more is not treated as
+/// a lock, not even another client's.
 const LONGEST_VALUE: usize = 4096;
 const _: () = assert!(LONGEST_VALUE > 2 * Token::MAX_STORED);
 
-/// The keys of a database by the section `keyspace` of INFO, which leaves out empty ones.
+/// Returns the key count of `database` from `INFO keyspace`, which omits empty databases.
 fn keys_in(database: u64, keyspace: &str) -> u64 {
     let start = format!("db{database}:keys=");
     let mut lines = keyspace.lines();
@@ -77,18 +77,18 @@ pub type Look<'a> = Inspector<'a>;
 
 /// An open connection to a [`Server`].
 ///
-/// Every call may be dropped. After a call that was dropped or that failed, the
-/// connection is gone, and every further call fails.
+/// Any call may be canceled. A canceled call, a timeout or an I/O error closes the connection, and
+/// all later calls fail.
 pub struct Inspector<'a> {
     server: &'a Server,
     exchange: Option<Exchange<'a>>,
 }
 
 impl Inspector<'_> {
-    /// What the server reports about itself.
+    /// Returns the server's INFO fields, clock offset, round-trip time and key count.
     ///
     /// # Errors
-    /// [`NodeError`]: the server gave no answer, or not to this user.
+    /// [`NodeError`] if the server does not respond or denies the user.
     ///
     /// # Cancel safety
     /// A dropped call changes nothing on the server.
@@ -107,7 +107,7 @@ impl Inspector<'_> {
                 clock_ahead_us = micros(server) - micros(before + took / 2);
             }
         }
-        // DBSIZE would need a right that no router has.
+        // DBSIZE would need an ACL permission that routers do not have.
         let question: [&[u8]; 2] = [b"INFO", b"keyspace"];
         let answer = self.ask(|out| command(out, &question), 1).await?;
         let keyspace = Replies::of(&answer).bulk().map(String::from_utf8_lossy);
@@ -120,7 +120,7 @@ impl Inspector<'_> {
         })
     }
 
-    /// The status of the node, and the document of the view that it serves.
+    /// Returns the node's status and its stored view document.
     ///
     /// # Errors
     /// As [`facts`](Self::facts).
@@ -162,8 +162,8 @@ impl Inspector<'_> {
         Ok((status, document))
     }
 
-    /// For how long the node has served without a break, by the server's clock. `None`: it
-    /// does not serve, or a version that does not record it has admitted it.
+    /// Returns how long the node has been serving continuously, by the server's clock. Returns
+    /// `None` if it is not serving, or was admitted by a version that does not record the time.
     ///
     /// # Errors
     /// As [`facts`](Self::facts).
@@ -174,7 +174,7 @@ impl Inspector<'_> {
         self.age_of(StoredTime::Admission).await
     }
 
-    /// For how long a node that is quarantined or sealed has been so, by the server's clock.
+    /// Returns how long the node has been quarantined or sealed, by the server's clock.
     ///
     /// # Errors
     /// As [`facts`](Self::facts).
@@ -191,7 +191,7 @@ impl Inspector<'_> {
             .await
     }
 
-    /// What is stored under each of `keys`, in their order.
+    /// Returns the state of each of `keys`, in the same order.
     ///
     /// # Errors
     /// As [`facts`](Self::facts).
@@ -224,8 +224,8 @@ impl Inspector<'_> {
         Ok(all)
     }
 
-    /// The fence counters of `slots` under `view`, in their order; 0 where
-    /// nothing was granted yet. `None`: another view, or none, is served.
+    /// Returns the values of the given fence counters in the same order, with 0 for an unused
+    /// counter. Returns `None` if the node does not serve `view`.
     ///
     /// # Errors
     /// As [`facts`](Self::facts).
@@ -243,8 +243,8 @@ impl Inspector<'_> {
             let fields: Vec<String> = slots.iter().map(ToString::to_string).collect();
             let mut read = vec![&b"HMGET"[..], &counters];
             read.extend(fields.iter().map(String::as_bytes));
-            // The order matters: views only move up, so a view that is still
-            // served was served when the counters were read.
+            // Read the view after the counters. Epochs only increase, so a view that is still
+            // served was also served when the counters were read.
             let write = |out: &mut Vec<u8>| {
                 command(out, &read);
                 command(out, &[b"GET", &id]);
@@ -260,12 +260,12 @@ impl Inspector<'_> {
         Ok(Some(all))
     }
 
-    /// RELEASE of `key` in the name of the holder that was found: a newer lease
-    /// is left alone. A router that may keep it without a caller is asked for it first.
+    /// Force-releases `key` with the token of `found`, so that a newer lease is unaffected. If the
+    /// holder's router may retain the lease for reuse, the lease is recalled first.
     ///
     /// # Errors
-    /// As [`facts`](Self::facts); also where such a router cannot be asked, because its next
-    /// caller would get the lease that another client has by then.
+    /// As [`facts`](Self::facts). Also fails if the recall cannot be published, because that router
+    /// could then reuse the lease while another client holds the key.
     ///
     /// # Cancel safety
     /// A dropped call may or may not release.
@@ -286,7 +286,7 @@ impl Inspector<'_> {
                 let script = Script::Ask.source().as_bytes();
                 let mut write = vec![&b"EVAL"[..], script, b"3", &id, &counters, &name];
                 write.extend([&b""[..], b"release", &found.value]);
-                // A release has no ttl, slot, floor, count and intent.
+                // The TTL, counter, floor, count and intent arguments are unused in a release.
                 write.extend([&b"0"[..]; 5]);
                 write.push(mark.as_bytes());
                 write
@@ -300,8 +300,8 @@ impl Inspector<'_> {
         released.unwrap_or_else(|| Err(unexpected_of(&answer, "RELEASE")))
     }
 
-    /// Has the router `owner` release `key` if it keeps it without a caller, or else at the
-    /// end of its caller.
+    /// Asks the router `owner` to release `key`: immediately if the lease is idle, or else when its
+    /// current caller finishes. Waits briefly for the release.
     async fn recall(&mut self, owner: RecallId, key: &Key, found: &Entry) -> Result<(), NodeError> {
         let channel = self.server.state(&format!("r:{owner}"));
         let recall: [&[u8]; 3] = [b"PUBLISH", &channel, key.as_bytes()];
@@ -310,7 +310,7 @@ impl Inspector<'_> {
             return Err(unexpected_of(&answer, "PUBLISH"));
         };
         let until = clock::now() + RECALL_LIMIT;
-        // The router of a dead process does not listen.
+        // Without a subscriber, as after a crash of the owner, there is nothing to wait for.
         while listeners > 0 && clock::now() < until {
             match &*self.find(std::slice::from_ref(key)).await? {
                 [Found::Held(entry)] if entry.is_of_lease(found) => {}
@@ -321,7 +321,7 @@ impl Inspector<'_> {
         Ok(())
     }
 
-    /// Has the server load ringlock's scripts, as every router does.
+    /// Loads ringlock's Lua scripts into the server, as every router does.
     ///
     /// # Errors
     /// As [`facts`](Self::facts).
@@ -334,12 +334,12 @@ impl Inspector<'_> {
             .map(|_| ())
     }
 
-    /// Has the server carry out ringlock's own writes, on names in ringlock's
-    /// namespace that nothing else uses, and deletes them again.
+    /// Tests that the server accepts ringlock's writes, using scratch keys in ringlock's namespace
+    /// that are deleted afterward.
     ///
     /// # Errors
-    /// As [`facts`](Self::facts); also where the server takes no writes, or
-    /// none from this user.
+    /// As [`facts`](Self::facts). Also fails if the server rejects writes, in general or from this
+    /// user.
     ///
     /// # Cancel safety
     /// A dropped call may leave three small keys, `NAMESPACE!try!id` and so on,
@@ -369,8 +369,8 @@ impl Inspector<'_> {
         }
     }
 
-    /// Why the server accepts no writes at the moment. `None`: it does, or the user must not
-    /// write. Nothing is written.
+    /// Returns the reason that the server currently rejects writes, without writing anything.
+    /// Returns `None` if the server accepts writes, or if the user has no write permission.
     ///
     /// # Errors
     /// As [`facts`](Self::facts).
@@ -383,7 +383,7 @@ impl Inspector<'_> {
             .await
     }
 
-    /// Why the user may not lock keys with the configured prefix. Nothing is written.
+    /// Returns the error if the user may not lock keys with the configured prefix. Writes nothing.
     ///
     /// # Errors
     /// As [`facts`](Self::facts).
@@ -396,10 +396,10 @@ impl Inspector<'_> {
             .await
     }
 
-    /// A setting of the server; `None`: the server has none of that name.
+    /// Returns a server setting from `CONFIG GET`, or `None` if there is no such setting.
     ///
     /// # Errors
-    /// As [`facts`](Self::facts); many servers let few users read settings.
+    /// As [`facts`](Self::facts). Many servers restrict access to `CONFIG GET`.
     ///
     /// # Cancel safety
     /// A dropped call changes nothing on the server.
@@ -427,7 +427,7 @@ impl Inspector<'_> {
             .await
     }
 
-    /// Asks on the connection, and keeps it if the answer arrived.
+    /// Runs a request with a timeout. The connection is kept only if the request succeeds.
     async fn with<T>(
         &mut self,
         question: impl AsyncFnOnce(&mut Exchange<'_>) -> Result<T, NodeError>,
@@ -448,24 +448,24 @@ impl fmt::Debug for Inspector<'_> {
     }
 }
 
-/// What is stored under a key.
+/// The state of a key on one server.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Found {
-    /// Nothing.
+    /// The key does not exist.
     Free,
-    /// An entry.
+    /// The key holds an exclusive lock.
     Held(Entry),
-    /// The entries of readers who share it, at most [`MAX_READERS`]; none where a writer
-    /// that waited for them comes next.
+    /// The key holds a shared lock, and these are up to [`MAX_READERS`] of its readers. The list is
+    /// empty if the readers have left and the key is reserved for a waiting writer.
     Shared(Vec<Entry>),
-    /// Something that is no lock.
+    /// The key holds a value that is not a lock.
     NoLock,
-    /// Ringlock's own state.
+    /// The key is part of ringlock's internal state.
     State,
 }
 
-/// An entry of a holder, as one node has it.
+/// One holder's lock entry on one node.
 #[derive(Clone)]
 pub struct Entry {
     value: Vec<u8>,
@@ -474,30 +474,30 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// The holder of the entry.
+    /// Returns the holder of the entry.
     pub fn holder(&self) -> Holder {
         Holder::of_stored(&self.value)
     }
 
-    /// How long the entry lasts unless it is extended; `None`: it never
-    /// expires, which no router of ours creates.
+    /// Returns the entry's remaining TTL, or `None` if it has no expiry. ringlock never creates an
+    /// entry without one.
     pub fn remaining(&self) -> Option<Duration> {
         self.remaining
     }
 
-    /// Whether its holder shares the key with others.
+    /// Returns true if the entry belongs to a shared lease.
     pub fn is_shared(&self) -> bool {
         self.is_shared
     }
 
-    /// Whether both are entries of one lease.
+    /// Returns true if both entries belong to the same lease.
     pub fn is_of_lease(&self, other: &Self) -> bool {
         self.value == other.value
     }
 }
 
 impl fmt::Debug for Entry {
-    /// Shows no token: knowing the token is enough to release the lock.
+    /// Omits the token, because anyone who knows it can release the lock.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Entry")
             .field("holder", &self.holder())
@@ -510,7 +510,7 @@ fn unexpected_of(answers: &[u8], what: &str) -> NodeError {
     ErrorReply::first(answers).map_or_else(|| misfit(what), |error| error.explain())
 }
 
-/// A text; the inner `None` is nil.
+/// Parses a UTF-8 bulk string. Returns `Some(None)` for nil, and `None` for any other reply.
 fn text(values: &mut Replies<'_>) -> Option<Option<Arc<str>>> {
     match values.next()? {
         Value::Nil => Some(None),
@@ -525,7 +525,7 @@ fn micros(span: Duration) -> i64 {
     i64::try_from(span.as_micros()).unwrap_or(i64::MAX)
 }
 
-/// The `len` counters, and the view that is served.
+/// Parses `len` counters, followed by the ID of the served view.
 fn counts(answers: &[u8], len: usize) -> Option<(Vec<u64>, Option<Arc<str>>)> {
     let mut values = Replies::of(answers);
     values.list(len)?;
@@ -534,7 +534,7 @@ fn counts(answers: &[u8], len: usize) -> Option<(Vec<u64>, Option<Arc<str>>)> {
     Some((counts, text(&mut values)?))
 }
 
-/// Reads whole replies as if each were the answer to each question.
+/// Feeds complete replies to the inspector's parsers, for fuzzing.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn fuzz(replies: &[u8]) {
     let _ = (

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::node::redis::connection::server_info::Identity;
 use crate::proto::node::message::{Incarnation, NodeError};
 
-/// What a server reports about itself.
+/// A server's INFO fields, clock offset, round-trip time and key count.
 #[derive(Clone, Debug)]
 pub struct Facts {
     pub(crate) identity: Identity,
@@ -15,12 +15,12 @@ pub struct Facts {
 }
 
 impl Facts {
-    /// The value of a field of INFO.
+    /// Returns the value of an INFO field.
     pub fn info(&self, name: &str) -> Option<&str> {
         self.identity.fact(name)
     }
 
-    /// `Redis` or `Valkey`.
+    /// Returns `Redis` or `Valkey`.
     pub fn family(&self) -> &'static str {
         match self.info("valkey_version") {
             Some(_) => "Valkey",
@@ -28,18 +28,19 @@ impl Facts {
         }
     }
 
-    /// The version, in the family's own numbering.
+    /// Returns the Valkey version of a Valkey server, and the Redis version otherwise.
     pub fn version(&self) -> &str {
         let version = self.info("valkey_version").or(self.info("redis_version"));
         version.unwrap_or("unknown")
     }
 
-    /// How it runs: `standalone`, `cluster` or `sentinel`.
+    /// Returns the server's mode: `standalone`, `cluster` or `sentinel`.
     pub fn mode(&self) -> Option<&str> {
         self.identity.mode()
     }
 
-    /// The incarnation of the server's data set.
+    /// Returns the incarnation, which identifies the server's data set and changes on a restart or
+    /// failover.
     ///
     /// # Errors
     /// [`Protocol`](crate::NodeErrorKind::Protocol): the server reports none.
@@ -47,18 +48,18 @@ impl Facts {
         self.identity.incarnation().map(Into::into)
     }
 
-    /// The time between a question and its answer.
+    /// Returns the shortest measured round-trip time.
     pub fn round_trip(&self) -> Duration {
         self.round_trip
     }
 
-    /// By how many microseconds the server's wall clock is ahead of this
-    /// machine's, to within half of [`round_trip`](Self::round_trip).
+    /// Returns how many microseconds the server's wall clock is ahead of this machine's, accurate
+    /// to half of [`round_trip`](Self::round_trip).
     pub fn clock_ahead_us(&self) -> i64 {
         self.clock_ahead_us
     }
 
-    /// The number of keys in the database, of any kind.
+    /// Returns the total number of keys in the database.
     pub fn dbsize(&self) -> u64 {
         self.dbsize
     }
@@ -68,7 +69,7 @@ impl Facts {
         self.identity.can_evict()
     }
 
-    /// Whether such a server may hold locks.
+    /// Checks that the server is suitable for storing locks.
     ///
     /// # Errors
     /// [`Unsuitable`](crate::NodeErrorKind::Unsuitable), with what to change.
@@ -76,7 +77,7 @@ impl Facts {
         self.identity.check()
     }
 
-    /// The same, rule by rule: each rule's name and its outcome.
+    /// Returns the name and result of each individual suitability check.
     pub fn checks(&self) -> [(&'static str, Result<(), NodeError>); 4] {
         let identity = &self.identity;
         [
@@ -87,11 +88,11 @@ impl Facts {
         ]
     }
 
-    /// Whether the operator's assurance that the server keeps every write
-    /// through a restart can be true, as far as the server's report shows.
+    /// Checks that the server's INFO is consistent with `durable = true`, the operator's guarantee
+    /// that every write survives a restart.
     ///
     /// # Errors
-    /// The reason why it cannot.
+    /// Returns the reason that the server cannot be durable.
     pub fn check_durable(&self) -> Result<(), &'static str> {
         self.identity.check_durable()
     }

@@ -1,5 +1,5 @@
-//! What a server has done so far, and a sample of what is locked on it. Callers
-//! read both twice and compare.
+//! A server's cumulative activity counters, and samples of its locked keys. Callers compare two
+//! successive readings.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -11,34 +11,33 @@ use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::lease::Key;
 use crate::proto::node::message::{FenceCounterId, NodeError, ViewId};
 
-/// Fence counters that are read at most: a megabyte. A view has a few thousand,
-/// except while a change of membership is in progress.
+/// The maximum number of fence counters to read, about a megabyte. A view has a few thousand,
+/// except during a membership change.
 const MOST_COUNTERS: i64 = 30_000;
 
-/// Rounds of one sample, in which the server scans twenty thousand names.
+/// The maximum number of SCAN calls per sample, which covers about 20,000 keys.
 const SAMPLE_ROUNDS: usize = 20;
 
-/// A server's activity up to now.
+/// A snapshot of a server's activity counters.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Pulse {
-    /// The fence counters under the requested view, which count every attempt
-    /// at a key, granted or not; `None`: another view is served, or none, or
-    /// there are too many counters.
+    /// The fence counters, which count every acquire attempt, granted or not. `None` if the node
+    /// does not serve the requested view, or has too many counters.
     pub counters: Option<BTreeMap<FenceCounterId, u64>>,
-    /// Commands that the server has carried out since it started.
+    /// The number of commands processed since the server started.
     pub commands: Option<u64>,
-    /// Seconds of processor time that it has used since then.
+    /// The CPU time used since the server started, in seconds.
     pub cpu_seconds: Option<f64>,
-    /// Keys with an expiry in the database: the locks, and the short-lived notes of
-    /// routers that wait. Those of other programs count too.
+    /// The number of keys with an expiry: locks, short-lived waiter hints, and any such keys of
+    /// other applications.
     pub expiring: Option<u64>,
-    /// Keys whose changes the server reports to clients: those that routers wait
-    /// for. Keys that other programs track count too.
+    /// The number of keys under client tracking: those that routers wait for, and any that other
+    /// applications track.
     pub watched: Option<u64>,
 }
 
-/// Where the next sample continues.
+/// The SCAN cursor at which the next sample continues.
 #[derive(Clone, Debug)]
 pub struct Cursor(Vec<u8>);
 
@@ -97,8 +96,8 @@ impl Inspector<'_> {
         read().ok_or_else(|| unexpected_of(&answers, "INFO, HGETALL and GET"))
     }
 
-    /// About `most` of the keys that are locked, from where the last sample
-    /// ended. The server is asked in a few rounds.
+    /// Returns roughly `most` locked keys, starting at `from`, and the cursor for the next sample.
+    /// Makes at most 20 SCAN calls.
     ///
     /// # Errors
     /// As [`facts`](Self::facts).
@@ -125,15 +124,14 @@ impl Inspector<'_> {
     }
 }
 
-/// The value of a field of INFO.
+/// Parses the value of an INFO field.
 fn fact<T: FromStr>(info: &str, name: &str) -> Option<T> {
     let lines = info.lines().filter_map(|line| line.split_once(':'));
     let mut values = lines.filter(|(known, _)| *known == name);
     values.next()?.1.trim().parse().ok()
 }
 
-/// How many keys of the database expire, by the section `keyspace` of INFO. It
-/// does not list empty databases.
+/// Returns the number of keys with an expiry from `INFO keyspace`, which omits empty databases.
 fn expiring(keyspace: &str, database: u64) -> Option<u64> {
     let Some(counts) = fact::<String>(keyspace, &format!("db{database}")) else {
         return Some(0);
@@ -142,7 +140,7 @@ fn expiring(keyspace: &str, database: u64) -> Option<u64> {
     counts.find(|(name, _)| *name == "expires")?.1.parse().ok()
 }
 
-/// The fields of the counters, and their values.
+/// Parses the HGETALL reply for the fence counters.
 fn counted(values: &mut Replies<'_>) -> Option<BTreeMap<FenceCounterId, u64>> {
     let Value::List(len) = values.next()? else {
         return None;

@@ -1,4 +1,4 @@
-//! The readers of a key, as a server has them.
+//! Lists the holders of a shared lock on one server.
 
 use std::time::Duration;
 
@@ -11,11 +11,12 @@ use crate::proto::lease::{Holder, Key};
 use crate::proto::node::message::NodeError;
 use crate::proto::time::left_of_ttl;
 
-/// The readers that are read of a key.
+/// The maximum number of readers that are listed per key.
 pub const MAX_READERS: usize = 1000;
 
 impl Inspector<'_> {
-    /// Looks for readers under those of `keys` that hold no string.
+    /// Rereads the keys that hold no exclusive lock as sorted sets, and updates `all` with their
+    /// readers.
     pub(super) async fn find_readers(
         &mut self,
         keys: &[Key],
@@ -24,14 +25,14 @@ impl Inspector<'_> {
         let others = all.iter().enumerate();
         let others = others.filter(|(_, found)| matches!(found, Found::NoLock));
         let others: Vec<usize> = others.map(|(index, _)| index).collect();
-        // Behind the last reader there may be the intent of a writer.
+        // Fetch one extra member, which may be a writer's intent.
         let last = MAX_READERS.to_string();
         for others in others.chunks(KEYS_AT_ONCE) {
             let write = |out: &mut Vec<u8>| {
                 command(out, &[b"TIME"]);
                 for &index in others {
                     let name = self.server.name(&keys[index]);
-                    // The latest ends first: what has expired is left over from before.
+                    // Latest expiry first, so that expired members cannot crowd out live ones.
                     let range: [&[u8]; 4] = [b"ZRANGE", &name, b"0", last.as_bytes()];
                     command(out, &[&range[..], &[b"REV", b"WITHSCORES"]].concat());
                 }
@@ -48,7 +49,7 @@ impl Inspector<'_> {
     }
 }
 
-/// The reply of TIME, in milliseconds.
+/// Parses a TIME reply into milliseconds.
 pub(super) fn time(values: &mut Replies<'_>) -> Option<u64> {
     values.list(2)?;
     let mut number = || {
@@ -61,7 +62,7 @@ pub(super) fn time(values: &mut Replies<'_>) -> Option<u64> {
     secs.checked_mul(1000)?.checked_add(micros / 1000)
 }
 
-/// The reply of ZRANGE … WITHSCORES.
+/// Parses a `ZRANGE … WITHSCORES` reply into the readers that are live at `now`.
 pub(super) fn found(values: &mut Replies<'_>, now: u64) -> Option<Found> {
     let len = match values.next()? {
         Value::List(len) => len,
@@ -89,7 +90,7 @@ pub(super) fn found(values: &mut Replies<'_>, now: u64) -> Option<Found> {
     ))
 }
 
-/// The end of a hold, in milliseconds of the server's clock.
+/// Parses a score, which is a reader's expiry in milliseconds of the server's clock.
 fn score(text: &[u8]) -> Option<u64> {
     let end: f64 = std::str::from_utf8(text).ok()?.parse().ok()?;
     Some(end as u64)

@@ -1,4 +1,4 @@
-//! Which keys are locked on a server.
+//! Lists the locked keys on a server with SCAN.
 
 use std::collections::BTreeSet;
 
@@ -8,18 +8,17 @@ use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::lease::Key;
 use crate::proto::node::message::NodeError;
 
-/// Names that the server scans in one round: some hundred microseconds, in
-/// which it serves no other client.
+/// The COUNT of each SCAN call. One call blocks the server for a few hundred microseconds.
 const SCAN_COUNT: &[u8] = b"1000";
 
-/// The most rounds of one call: a million names.
+/// The maximum number of SCAN commands per call, which covers about a million keys.
 pub const MAX_SCAN_ROUNDS: usize = 1000;
 
-/// The types of the values of locks.
+/// The Redis types of exclusive and shared locks.
 pub(super) const LOCKS: &[u8] = b"string";
 const READERS: &[u8] = b"zset";
 
-/// Values of every type.
+/// No type filter.
 const ANY: &[u8] = b"";
 
 /// The result of a scan of a server.
@@ -28,36 +27,35 @@ const ANY: &[u8] = b"";
 pub struct Scan {
     /// The keys, sorted.
     pub keys: Vec<Key>,
-    /// Whether there may be more.
+    /// Whether the list may be incomplete.
     pub is_cut: bool,
     search: Search,
 }
 
 impl Scan {
-    /// Whether the server has names that were not looked at. See
-    /// [`Inspector::continue_scan`].
+    /// Returns true if the scan stopped at its round limit, and [`Inspector::continue_scan`] can
+    /// resume it.
     pub fn is_unfinished(&self) -> bool {
         !self.search.types.is_empty()
     }
 }
 
-/// What is searched for, and how far the search has come.
+/// The filter and position of a scan.
 #[derive(Clone, Debug)]
 struct Search {
     pattern: Vec<u8>,
-    /// The types of value that are still searched for, the present one first.
+    /// The Redis types that remain to be scanned, starting with the current one.
     types: &'static [&'static [u8]],
     cursor: Vec<u8>,
     most: usize,
 }
 
 impl Inspector<'_> {
-    /// Up to `most` locked keys that begin with `prefix`. Where locks have a `key_prefix`,
-    /// keys are among them in whose place is something else.
+    /// Returns up to `most` locked keys that start with `prefix`. With a non-empty `key_prefix`,
+    /// the result also includes keys under that prefix whose values are not locks.
     ///
-    /// The server is asked in at most [`MAX_SCAN_ROUNDS`] rounds;
-    /// [`continue_scan`](Self::continue_scan) asks further. Keys that are created or
-    /// deleted during the scan may be seen or not.
+    /// Sends at most [`MAX_SCAN_ROUNDS`] SCAN commands; use [`continue_scan`](Self::continue_scan)
+    /// to resume. Keys that are created or deleted during the scan may or may not be returned.
     ///
     /// # Errors
     /// As [`facts`](Self::facts).
@@ -66,8 +64,8 @@ impl Inspector<'_> {
     /// A dropped call changes nothing on the server.
     pub async fn scan(&mut self, prefix: &[u8], most: usize) -> Result<Scan, NodeError> {
         let own = self.server.key_prefix();
-        // What begins with a prefix of its own is a lock, or in the place of one. Types would
-        // take a search each, and one of a million names takes a second.
+        // Any key under the key prefix is a lock or blocks one, so skip the type filter. Each type
+        // would need its own pass, at about a second per million keys.
         let types: &[&[u8]] = match own.is_empty() {
             true => &[LOCKS, READERS],
             false => &[ANY],
@@ -75,7 +73,7 @@ impl Inspector<'_> {
         self.scan_names(pattern(own, prefix), types, most).await
     }
 
-    /// The same for the permits of semaphores whose keys begin with `prefix`.
+    /// Returns up to `most` held permits of the semaphores whose keys start with `prefix`.
     ///
     /// # Errors
     /// As [`facts`](Self::facts).
@@ -87,7 +85,7 @@ impl Inspector<'_> {
         self.scan_names(pattern, &[LOCKS], most).await
     }
 
-    /// Goes on where an unfinished scan has stopped, for as many rounds.
+    /// Resumes an unfinished scan, with the same limit on SCAN commands.
     ///
     /// # Errors
     /// As [`facts`](Self::facts).
@@ -114,7 +112,7 @@ impl Inspector<'_> {
         }
         let is_cut = keys.len() > search.most || !search.types.is_empty();
         if keys.len() > search.most {
-            // Enough was found: the rest is not asked for.
+            // Enough keys were found, so mark the scan as finished.
             search.types = &[];
         }
         let keys = keys.into_iter().take(search.most).collect();
@@ -146,7 +144,7 @@ impl Inspector<'_> {
         self.continue_scan(begun).await
     }
 
-    /// One round of a scan for names with this type of value.
+    /// Sends one SCAN command for keys of type `kind`, and returns the raw reply.
     pub(super) async fn page(
         &mut self,
         cursor: &[u8],
@@ -162,7 +160,7 @@ impl Inspector<'_> {
     }
 }
 
-/// The pattern of names of this kind whose keys begin with `prefix`.
+/// Returns the MATCH pattern for Redis keys that start with `kind` followed by `prefix`.
 pub(super) fn pattern(kind: &[u8], prefix: &[u8]) -> Vec<u8> {
     [&escaped(kind), &*escaped(prefix), b"*"].concat()
 }
@@ -179,7 +177,7 @@ fn escaped(text: &[u8]) -> Vec<u8> {
     pattern
 }
 
-/// The next cursor, and the names.
+/// Parses a SCAN reply into the next cursor and the key names.
 pub(super) fn page(answer: &[u8]) -> Option<(&[u8], Vec<&[u8]>)> {
     let mut values = Replies::of(answer);
     values.list(2)?;

@@ -22,7 +22,7 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// A password and its user; without a user, the default user.
+    /// Creates credentials. A `user` of `None` means the default user.
     pub fn new(user: Option<&str>, password: Option<&str>) -> Self {
         Self {
             user: user.map(Into::into),
@@ -30,10 +30,10 @@ impl Credentials {
         }
     }
 
-    /// The credentials in a node URL.
+    /// Extracts the credentials from a node URL.
     ///
     /// # Errors
-    /// What is wrong with the URL, as the tail of a sentence about it.
+    /// Returns a phrase that completes the sentence "its url …".
     pub fn of_url(url: &str) -> Result<Self, String> {
         let address = Address::parse(url, &RedisOptions::default())?;
         Ok(Self {
@@ -61,12 +61,12 @@ pub struct Server {
 }
 
 impl Server {
-    /// The server at `url`. Of the options, the names, the certificates, the
-    /// login and `connect_timeout` are used.
+    /// Creates a handle for the server at `url`. Uses the key prefix, namespace, TLS settings,
+    /// credentials and `connect_timeout` of `options`.
     ///
     /// # Errors
-    /// What is wrong with the URL, as the tail of a sentence about it. The URL
-    /// itself is not shown, because it may hold a password.
+    /// Returns a phrase that completes the sentence "its url …". The phrase does not quote the URL,
+    /// which may contain a password.
     pub fn new(url: &str, options: &RedisOptions) -> Result<Self, String> {
         let address = Address::of_node(url, options)?;
         let options = options.clone().named_at(&address);
@@ -78,8 +78,8 @@ impl Server {
         })
     }
 
-    /// The server at `address`, a URL without credentials as views store it,
-    /// with these credentials.
+    /// Creates a handle from `credentials` and an address as views store it: a URL without
+    /// credentials.
     ///
     /// # Errors
     /// As [`new`](Self::new).
@@ -94,8 +94,8 @@ impl Server {
         Ok(server)
     }
 
-    /// The server that a configuration has as `node`; `None` for `memory://`,
-    /// which lives in the process that made it and cannot be inspected.
+    /// Creates a handle for a configured node. Returns `None` for a `memory://` node, which exists
+    /// only inside its own process and cannot be inspected.
     ///
     /// # Errors
     /// [`ConfigError::Url`].
@@ -112,7 +112,7 @@ impl Server {
         Self::new(&url, &options).map(Some).map_err(problem)
     }
 
-    /// The address, without credentials.
+    /// Returns the address, without credentials.
     pub fn address(&self) -> String {
         self.address.to_string()
     }
@@ -135,11 +135,11 @@ impl Server {
         })
     }
 
-    /// Whether the server pushes changes of keys to a connection (RESP3 client
-    /// tracking). Without that, the waiters for a key poll.
+    /// Checks that the server supports RESP3 client tracking. Without it, waiters fall back to
+    /// polling.
     ///
     /// # Errors
-    /// The reason why not.
+    /// Returns the reason that tracking is unavailable.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -174,8 +174,8 @@ impl Server {
         permit_names(&self.namespace)
     }
 
-    /// The key whose name on the server is `name`; `None`: the name is
-    /// ringlock's own state, or no key that could be locked.
+    /// Converts the Redis key `name` to a lock key. Returns `None` if it is ringlock's internal
+    /// state or not a valid lock key.
     pub(crate) fn key(&self, name: &[u8]) -> Option<Key> {
         if let Some(permit) = name.strip_prefix(&*self.permit_prefix()) {
             return Key::of_permit(permit);
@@ -184,7 +184,7 @@ impl Server {
         Key::new(key).ok().filter(|_| !self.is_state(name))
     }
 
-    /// Whether `name` belongs to ringlock's own state.
+    /// Returns true if the Redis key `name` is part of ringlock's internal state.
     pub(crate) fn is_state(&self, name: &[u8]) -> bool {
         name.starts_with(&self.state("")) && !name.starts_with(&self.permit_prefix())
     }

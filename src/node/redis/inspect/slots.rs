@@ -1,20 +1,19 @@
-//! Where nodes are that are hash slots of a Redis Cluster.
+//! Locates the servers of nodes that are hash slots of a Redis Cluster.
 
 use super::{Inspector, Server};
 use crate::config::node_url::Endpoint;
 use crate::proto::node::message::NodeError;
 
 impl Inspector<'_> {
-    /// The host and port of the node's server, if other servers report where it is:
-    /// sentinels, or those of a Redis Cluster.
+    /// Returns the server's `host:port` if it was discovered through Sentinel or Redis Cluster.
     pub fn place(&self) -> Option<String> {
         let exchange = self.exchange.as_ref()?;
         let server = exchange.server.as_ref()?;
         exchange.is_located().then(|| server.to_string())
     }
 
-    /// The primary of each of these nodes, which are tags of this server's Redis
-    /// Cluster, as host and port.
+    /// Returns the `host:port` of the primary of each of `nodes`, which must be hash tags in this
+    /// server's Redis Cluster.
     ///
     /// # Errors
     /// As [`facts`](Self::facts).
