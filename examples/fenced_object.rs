@@ -1,13 +1,14 @@
-//! A report in S3, Google Cloud Storage or Azure that several writers share, safe even from one
-//! that resumes after its lease was over. The object's first line is the highest fence that has
-//! used it, and a writer replaces only the version whose fence it has compared with its own.
+//! Uses fencing tokens to protect an object in S3, Google Cloud Storage or Azure from a writer that
+//! resumes after its lease has expired. The object's first line stores the highest token that has
+//! accessed it. A writer checks that token, then replaces the same version with a conditional
+//! write.
 //!
 //! ```sh
 //! cargo run --example fenced_object --features object_store
 //! ```
 //!
-//! The store is one in memory. `AmazonS3Builder` and its siblings of the crate `object_store`
-//! make stores that take the same calls. Your own project needs, beside ringlock:
+//! The example uses an in-memory store. `AmazonS3Builder` and the other builders of the
+//! `object_store` crate create stores with the same API. Besides ringlock, your project needs:
 //!
 //! ```sh
 //! cargo add object_store
@@ -39,7 +40,7 @@ async fn main() -> Result<(), Error> {
     let seen = report(slow.fence()).read().await?;
     slow.lost().await;
 
-    // Meanwhile another one has the lock, and writes.
+    // Meanwhile, a second writer acquires the lock and writes.
     router
         .scope("reports/march", async |lease| {
             let report = report(lease.fence());
@@ -48,7 +49,7 @@ async fn main() -> Result<(), Error> {
         })
         .await?;
 
-    // The first one resumes.
+    // The first writer resumes with a stale token.
     if let Err(late) = report(slow.fence()).write(&format!("{seen}draft")).await {
         println!("refused: {late}");
     }
@@ -57,7 +58,7 @@ async fn main() -> Result<(), Error> {
     Ok(())
 }
 
-/// An object, as the holder of `fence` uses it.
+/// An object that is accessed with the fencing token `fence`.
 pub(crate) struct FencedObject<'a> {
     pub(crate) store: &'a dyn ObjectStore,
     pub(crate) path: &'a Path,
@@ -65,7 +66,7 @@ pub(crate) struct FencedObject<'a> {
 }
 
 impl FencedObject<'_> {
-    /// Returns the text, and raises the fence so that no earlier holder can change it any more.
+    /// Returns the text, and stores this token so that no earlier holder can write afterward.
     pub(crate) async fn read(&self) -> Result<String, Error> {
         loop {
             let (text, version) = self.load().await?;
@@ -81,7 +82,8 @@ impl FencedObject<'_> {
         Ok(())
     }
 
-    /// Returns the text, and the condition that it is unchanged. Fails if the fence is stale.
+    /// Returns the text and the precondition for replacing this version. Fails if the token is
+    /// stale.
     pub(crate) async fn load(&self) -> Result<(String, PutMode), Error> {
         let found = match self.store.get(self.path).await {
             Err(StoreError::NotFound { .. }) => return Ok((String::new(), PutMode::Create)),
@@ -99,9 +101,9 @@ impl FencedObject<'_> {
         Ok((text.into(), PutMode::Update(version)))
     }
 
-    /// Returns false if somebody has written since `version` was loaded.
+    /// Writes `text` conditionally. Returns false if the object changed since `version` was loaded.
     pub(crate) async fn replace(&self, version: PutMode, text: &str) -> Result<bool, Error> {
-        // In the content and not in the metadata: an ETag is a hash of the content only.
+        // Store the token in the content, because an ETag does not cover the metadata.
         let content = format!("{}\n{text}", self.fence);
         match self
             .store

@@ -1,13 +1,15 @@
-//! Two writers read, change and write an order in Redis. One of them sleeps past its lease between
-//! its read and its write. Redis refuses that write, because the other one has read since.
+//! Two writers do a read-modify-write on an order in Redis. One sleeps past the end of its lease
+//! between the read and the write. Redis rejects that write, because the other writer has since
+//! read the order with a higher fencing token.
 //!
 //! ```sh
 //! redis-server --port 7009 --save '' --daemonize yes
 //! cargo run --example fenced_redis
 //! ```
 //!
-//! To use another server, pass its URL after `--`. The example makes that server a cluster of one
-//! node, so it must not be a node of a larger cluster. Your own project needs, beside ringlock:
+//! To use another server, pass its URL after `--`. The example initializes that server as a
+//! single-node cluster, so it must not belong to a larger one. Besides ringlock, your project
+//! needs:
 //!
 //! ```sh
 //! cargo add redis --features tokio-comp
@@ -27,7 +29,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let client = redis::Client::open(url.unwrap_or("redis://127.0.0.1:7009".into()))?;
     let data = client.get_multiplexed_async_connection().await?;
 
-    // The lock is on the same server. `Now`: nothing is locked there yet.
+    // The lock is on the same server. `Init::Now` is safe because nothing is locked there yet.
     let router = Router::builder().client("a", &client)?.init(Init::Now);
     let router = router.connect().await?;
     tokio::try_join!(
@@ -52,7 +54,7 @@ async fn write(
     let read = read.fenced("order:42", &lease).query_async(&mut data);
     let version = read.await.map(Option::<u64>::unwrap_or_default)? + 1;
 
-    // A process that is suspended, or waits for a disk, does not notice it.
+    // Simulate a pause that the process cannot notice, such as a suspend or a slow disk.
     tokio::time::sleep(pause).await;
 
     let mut order = redis::pipe();

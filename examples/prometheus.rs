@@ -1,4 +1,4 @@
-//! Metrics for Prometheus, and callers that make them move: for a first look at the dashboard
+//! Exports Prometheus metrics and generates lock traffic, for trying out the dashboard
 //! `dashboards/ringlock.json`.
 //!
 //! ```sh
@@ -9,7 +9,7 @@
 //!
 //! `--nodes` must list all nodes of the cluster.
 //!
-//! Your own project needs ringlock's feature `metrics`, and beside ringlock:
+//! Your project needs ringlock's `metrics` feature and these dependencies:
 //!
 //! ```sh
 //! cargo add axum
@@ -28,11 +28,11 @@ use tokio::net::TcpListener;
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut prometheus = PrometheusBuilder::new();
-    // The quantiles of several processes do not add up; buckets do.
+    // Use buckets, which unlike quantiles can be aggregated across processes.
     for (metric, buckets) in ringlock::histogram_buckets() {
         prometheus = prometheus.set_buckets_for_metric(Matcher::Full(metric.into()), buckets)?;
     }
-    // Before the router connects, which registers its metrics then.
+    // Install the recorder first: the router registers its metrics when it connects.
     let metrics = prometheus.install_recorder()?;
 
     let servers = env::args().skip_while(|flag| flag != "--nodes").nth(1);
@@ -44,7 +44,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         tokio::spawn(call(router.clone(), caller));
     }
 
-    // The recorder collects every value until the next scrape or upkeep.
+    // The recorder buffers every sample until the next scrape or upkeep.
     let recorder = metrics.clone();
     tokio::spawn(async move {
         loop {
@@ -60,8 +60,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Takes a lock and works under it, again and again. In every fourth turn all callers want
-/// the same key.
+/// Acquires locks and simulates work in a loop. Every fourth iteration uses a key that all callers
+/// contend for.
 async fn call(router: Router, caller: u64) {
     for turn in caller.. {
         let key = match turn % 4 {
@@ -75,7 +75,7 @@ async fn call(router: Router, caller: u64) {
             tokio::time::sleep(Duration::from_millis(1 + turn % 5)).await;
             Ok(())
         });
-        // The metrics report how it ended.
+        // The metrics record the outcome.
         let _: ringlock::Result<()> = work.await;
     }
 }

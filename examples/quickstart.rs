@@ -1,13 +1,13 @@
-//! A tour of locks: where they live, who gets them, and what happens when things go wrong.
+//! A tour of ringlock: key placement, contention, fencing tokens and node failures.
 //!
 //! ```sh
 //! cargo run --example quickstart
 //! cargo run --example quickstart -- --nodes redis://127.0.0.1:7001,redis://127.0.0.1:7002,…
 //! ```
 //!
-//! It makes five nodes in memory, or uses the three or more servers that `--nodes` names: list
-//! all nodes of the cluster.
-//! Your own project needs `cargo add tokio --features full` beside ringlock.
+//! The example uses five in-memory nodes, or the three or more servers given with `--nodes`, which
+//! must list all nodes of the cluster. Besides ringlock, your project needs
+//! `cargo add tokio --features full`.
 
 use std::error::Error;
 use std::time::Duration;
@@ -59,7 +59,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let short = Duration::from_millis(50);
     let slow = router.acquire("orders/43").ttl(short).await?;
     println!("   its lease is lost: {}", slow.lost().await);
-    // What the lock guards remembers the highest fence that has written.
+    // The protected resource stores the highest fencing token that has written to it.
     let newest = router.acquire("orders/43").await?.fence();
     println!("   {newest} has written, so it refuses {}", slow.fence());
     assert!(slow.fence() < newest);

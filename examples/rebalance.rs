@@ -1,10 +1,10 @@
-//! Nodes join and leave while locks are held, all in memory.
+//! Adds a node to an in-memory cluster while 1,000 locks are held.
 //!
 //! ```sh
 //! cargo run --example rebalance
 //! ```
 //!
-//! Your own project needs `cargo add tokio --features full` beside ringlock.
+//! Besides ringlock, your project needs `cargo add tokio --features full`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +17,12 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     for name in ["a", "b", "c"] {
         builder = builder.memory_node(MemoryNode::new(name));
     }
-    // The node that joins later. Of a real node the URL is enough.
+    // The node that joins later. A real node needs no registration, only its URL in the plan.
     let spare = MemoryNode::new("d");
     let router = builder
         .spare_node("d", Arc::new(spare))
         .configure(|config| {
-            // A change waits for these: short here, so that the example is
-            // quick.
+            // These determine how long a change takes, so keep them short for the example.
             config.router.max_ttl = Duration::from_secs(1);
             config.router.view_lease = Duration::from_millis(500);
         })

@@ -1,5 +1,5 @@
-//! A web service that works under locks. A request for an order that another one works on is
-//! answered with 409, and any request while the locks' servers are down with 503.
+//! A web service that locks an order while processing it. The service responds with 409 if another
+//! request holds the order's lock, and with 503 if the lock servers are down.
 //!
 //! ```sh
 //! for port in 7001 7002 7003 7004 7005; do redis-server --port $port --save '' --daemonize yes; done
@@ -7,7 +7,7 @@
 //! curl -i -X POST http://127.0.0.1:8080/orders/42/invoice
 //! ```
 //!
-//! Your own project needs a `ringlock.toml`, and beside ringlock:
+//! Besides ringlock, your project needs a `ringlock.toml` and these dependencies:
 //!
 //! ```sh
 //! cargo add axum serde_json thiserror
@@ -39,7 +39,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let listener = TcpListener::bind(address).await?;
     println!("listening on http://{}", listener.local_addr()?);
 
-    // Asked to end, it finishes the requests that it has, and each releases its lock.
+    // On SIGTERM or SIGINT, finish the requests in flight. Each releases its own lock.
     let mut terminated = signal(SignalKind::terminate())?;
     let mut interrupted = signal(SignalKind::interrupt())?;
     let asked_to_end = async move {
@@ -58,7 +58,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Writes the invoice of an order, if nobody else works on the order.
+/// Writes an order's invoice, unless another request holds the order's lock.
 async fn invoice(State(router): State<Router>, Path(order): Path<String>) -> Response {
     let written = router
         .try_acquire(format!("orders/{order}"))
@@ -94,8 +94,8 @@ enum AppError {
     Store(#[from] std::io::Error),
 }
 
-/// Stands for the work. The store should refuse a fence that is lower than the highest it has
-/// seen for the order: it comes from a request whose lock was over.
+/// A placeholder for the real work. The store should reject a fencing token lower than the highest
+/// it has seen for the order, because such a token belongs to a lease that has ended.
 async fn write_invoice(order: &str, fence: Fence) -> std::io::Result<String> {
     tokio::time::sleep(Duration::from_millis(300)).await;
     Ok(format!("invoice of order {order}, with fence {fence}"))

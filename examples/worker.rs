@@ -1,13 +1,12 @@
-//! A worker that runs once, however many of it are started: the others wait, and one of them
-//! takes over when it ends, dies or is cut off.
+//! A singleton worker: only one instance is active at a time. The others stand by, and one takes
+//! over when the active instance exits, crashes or loses its connection.
 //!
 //! ```sh
 //! for port in 7001 7002 7003 7004 7005; do redis-server --port $port --save '' --daemonize yes; done
 //! cargo run --example worker -- examples/ringlock.toml   # in two terminals; then stop the first
 //! ```
 //!
-//! Your own project needs a `ringlock.toml`, and beside ringlock
-//! `cargo add tokio --features full`.
+//! Besides ringlock, your project needs a `ringlock.toml` and `cargo add tokio --features full`.
 
 use std::env;
 use std::time::Duration;
@@ -17,8 +16,8 @@ use tokio::signal::unix::{SignalKind, signal};
 
 const KEY: &str = "workers/newsletter";
 
-/// What a worker has sent when it loses its lease gets this long to arrive, before the next
-/// worker begins.
+/// The grace period after a lost lease, which lets the worker's in-flight requests arrive before
+/// the next worker starts.
 const MARGIN: Duration = Duration::from_secs(1);
 
 #[tokio::main]
@@ -32,13 +31,13 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         _ = terminated.recv() => println!("stopped: terminated"),
         _ = interrupted.recv() => println!("stopped: interrupted"),
     }
-    // Waits until the servers have the release, so that the next worker can start at once.
+    // Wait for the release to reach the servers, so that the next worker can start immediately.
     router.graceful_shutdown(MARGIN).await;
     Ok(())
 }
 
-/// Works whenever this process has the lock, until all is done. An outage of the servers
-/// ends the lease, and is waited for.
+/// Works whenever this process holds the lock, until the job is done. If a server outage ends the
+/// lease, waits to acquire the lock again.
 async fn take_turns(router: &Router) -> Result<(), Error> {
     loop {
         if let Ok(Some(held)) = router.inspect(KEY).await {
@@ -60,8 +59,8 @@ async fn take_turns(router: &Router) -> Result<(), Error> {
     }
 }
 
-/// Stands for the work. What it writes to should refuse a fence that is lower than the
-/// highest it has seen: a process that was suspended learns too late that its lease is lost.
+/// A placeholder for the real work. The storage should reject a fencing token lower than the
+/// highest it has seen, because a suspended process learns too late that it lost its lease.
 async fn send_newsletter(fence: Fence) {
     for letter in 1..=1000 {
         println!("letter {letter}, with fence {fence}");

@@ -18,14 +18,13 @@ pub(crate) use allowance::Allowance;
 /// runtime's timers stop while the machine is suspended.
 const LONGEST_SLEEP: Duration = Duration::from_secs(1);
 
-/// The current time.
+/// Returns the current time of the monotonic clock that measures leases.
 pub(crate) fn now() -> Instant {
     paused::now().unwrap_or_else(real)
 }
 
-/// A clock that also runs while the machine is suspended: a lease that lapsed
-/// during a suspend must not look valid afterwards. On Linux `CLOCK_MONOTONIC`
-/// stops during a suspend; on macOS it does not.
+/// Reads a clock that keeps running during a suspend, so that a lease that expired meanwhile does
+/// not look valid afterward. `CLOCK_MONOTONIC` stops during a suspend on Linux, but not on macOS.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 fn real() -> Instant {
     static CORRECTIONS: corrections::Corrections = corrections::Corrections::new();
@@ -34,10 +33,11 @@ fn real() -> Instant {
     Instant::from_nanos(CORRECTIONS.less_withheld(now, corrected_by))
 }
 
-/// By how many nanoseconds corrections have moved the system's clocks since its start.
+/// Returns the total clock slew since boot in nanoseconds: `CLOCK_MONOTONIC` minus
+/// `CLOCK_MONOTONIC_RAW`.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 fn corrected_by() -> i64 {
-    /// What three readings take at most, unless they are interrupted.
+    /// The maximum time for three uninterrupted clock reads, in nanoseconds.
     const QUICK: u64 = 2_000;
     const TRIES: usize = 8;
 
@@ -60,7 +60,8 @@ fn corrected_by() -> i64 {
     sum
 }
 
-/// Other systems correct their clocks by far less than [`drift`](crate::proto::time::drift).
+/// Reads the monotonic clock directly. These systems slew it by far less than
+/// [`drift`](crate::proto::time::drift) allows.
 #[cfg(all(unix, not(any(target_os = "linux", target_os = "android"))))]
 fn real() -> Instant {
     Instant::from_nanos(nanos(clock_gettime(ClockId::Monotonic)))
@@ -85,13 +86,13 @@ fn nanos(Timespec { tv_sec, tv_nsec }: Timespec) -> u64 {
     tv_sec.cast_unsigned() * 1_000_000_000 + tv_nsec.cast_unsigned()
 }
 
-/// The wall clock's time since the beginning of 1970. It is never for measuring a lease.
+/// Returns the wall-clock time since the Unix epoch. Never use it to measure a lease.
 pub(crate) fn wall() -> Duration {
     std::time::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
-/// The instant at which `remaining` will have passed, by the clock of timers. It is read
-/// first, so that the result is not late.
+/// Converts `remaining` to a deadline on tokio's clock. That clock is read before `remaining` is
+/// called, so the deadline can be early but never late.
 pub(crate) fn deadline(remaining: impl FnOnce() -> Duration) -> std::time::Instant {
     let now = tokio::time::Instant::now().into_std();
     now + remaining()
@@ -108,7 +109,7 @@ pub(crate) async fn sleep_until(deadline: Instant) {
     }
 }
 
-/// Runs `future` up to `deadline`, if there is one.
+/// Runs `future` with an optional deadline. Returns `None` on timeout.
 pub(crate) async fn within<F: Future>(deadline: Option<Instant>, future: F) -> Option<F::Output> {
     let Some(deadline) = deadline else {
         return Some(future.await);

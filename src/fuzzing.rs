@@ -20,7 +20,7 @@ use crate::proto::membership::view::View;
 use crate::proto::node::message::ViewId;
 use crate::rebalancer::Plan;
 
-/// A target: its name, which is also that of its corpus, and its function.
+/// A fuzz target's name, which is also the name of its corpus, and its function.
 pub type Target = (&'static str, fn(&[u8]));
 
 /// Every target.
@@ -57,7 +57,7 @@ pub fn run(name: &str, bytes: &[u8]) {
 /// tests nothing new.
 const MANY_POINTS: u64 = 1 << 14;
 
-/// A configuration: read, checked, refused with a line; never a panic.
+/// Fuzzes configuration parsing and validation. A parse error must name its line.
 fn config(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
@@ -80,7 +80,7 @@ fn config(bytes: &[u8]) {
     }
 }
 
-/// A view's document, as a server may return it: the first byte is the epoch.
+/// Fuzzes the parsing of view documents. The first input byte is the epoch.
 fn view(bytes: &[u8]) {
     let Some((&epoch, text)) = bytes.split_first() else {
         return;
@@ -126,7 +126,7 @@ fn view(bytes: &[u8]) {
         let placement = view.place(&key);
         assert!(placement.nodes().iter().all(|node| node.get() < view.len()));
     }
-    // Writing the view again gives a document that reads the same.
+    // The view must survive a serialization round trip.
     let nonces = view.nonces();
     let again = match view.next() {
         None => View::stable(id.epoch, view.topology().clone(), &nonces),
@@ -147,8 +147,8 @@ fn view(bytes: &[u8]) {
     );
 }
 
-/// Whether a document asks for more points than are worth building here. The ring's
-/// own tests cover the limit itself.
+/// Returns true if a document describes a ring too large to be worth building here. The ring's own
+/// tests cover the size limit.
 fn is_large(text: &str) -> bool {
     let most = |name: &str| {
         let values = text.split(name).skip(1).map(|rest| {
@@ -163,7 +163,7 @@ fn is_large(text: &str) -> bool {
     most("vnodes").saturating_mul(most("weight")) > MANY_POINTS
 }
 
-/// The text of a plan file.
+/// Fuzzes the parsing of plan files.
 fn plan(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
@@ -181,8 +181,7 @@ fn plan(bytes: &[u8]) {
     }
 }
 
-/// The text of a lease that was handed over, as it is and as the content of one whose
-/// checksum is right.
+/// Fuzzes the parsing of serialized leases, with the raw input and with a valid checksum added.
 fn leases(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;

@@ -1,7 +1,7 @@
-//! Limits for what a server owes. Time in which this process does not run is no silence of
-//! the server, and does not count.
+//! Timeouts for server replies that exclude the time in which this process is stalled, so that a
+//! paused client does not blame the server.
 //!
-//! Never for a lease or for a caller's `wait`: those end by the clock.
+//! Never use these for a lease or a caller's `wait`, which must end in real time.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -9,11 +9,12 @@ use std::time::Duration;
 use crate::clock;
 use crate::proto::time::Instant;
 
-/// How often a wait looks at whether this process runs. It may be late by as much again, so
-/// a standstill uses up two of these, and a wait ends however late the process is.
+/// The interval at which a timeout checks for a stall. Only a delay beyond one further interval is
+/// discounted. Each stall therefore consumes two intervals, and the timeout always expires
+/// eventually.
 const BEAT: Duration = Duration::from_millis(50);
 
-/// The time that a server has left.
+/// A timeout whose deadline is postponed when this process stalls.
 #[derive(Debug)]
 pub(crate) struct Allowance {
     end: Instant,
@@ -24,7 +25,7 @@ impl Allowance {
         Self::until(clock::now() + span)
     }
 
-    /// It ends at `end` if this process is never late.
+    /// Creates a timeout that expires at `end` if this process never stalls.
     pub(crate) fn until(end: Instant) -> Self {
         Self { end }
     }
@@ -33,12 +34,12 @@ impl Allowance {
         clock::now() >= self.end
     }
 
-    /// Leaves `span` at most.
+    /// Shortens the remaining time to at most `span`.
     pub(crate) fn cut_to(&mut self, span: Duration) {
         self.end = self.end.min(clock::now() + span);
     }
 
-    /// Runs `future` until the allowance is spent.
+    /// Runs `future`, and returns `None` if the timeout expires first.
     pub(crate) async fn limit<F: Future>(&mut self, future: F) -> Option<F::Output> {
         let mut future = pin!(future);
         loop {
@@ -51,7 +52,8 @@ impl Allowance {
         }
     }
 
-    /// Runs `future` to its end, at the cost of the allowance.
+    /// Runs `future` to completion, even past the deadline, and counts its time against the
+    /// timeout.
     pub(crate) async fn spend<F: Future>(&mut self, future: F) -> F::Output {
         let mut future = pin!(future);
         match self.limit(&mut future).await {

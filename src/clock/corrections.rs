@@ -1,27 +1,26 @@
-//! The process's clock while a service corrects the time.
+//! Limits the effect of clock slewing, for example by an NTP daemon, on the lease clock.
 //!
-//! Linux corrects `CLOCK_BOOTTIME` together with the wall clock. For minutes it may run a
-//! tenth too fast or too slow, and leases and waits would with it. `CLOCK_MONOTONIC_RAW` is
-//! never corrected, but over days it strays, and it stands still while the machine is
-//! suspended. So leases follow the first of these clocks, though no correction that is
-//! faster than a share of what [`drift`](crate::proto::time::drift) allows for: the rest is
-//! withheld, and followed later.
+//! Linux slews `CLOCK_BOOTTIME` together with the wall clock. It can run 10% fast or slow for
+//! minutes, which would distort leases and waits. `CLOCK_MONOTONIC_RAW` is never slewed, but it
+//! drifts over days and stops during a suspend. The lease clock therefore follows `CLOCK_BOOTTIME`,
+//! but limits the slew to half the rate that [`drift`](crate::proto::time::drift) allows. The
+//! excess is withheld and applied later.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-/// How long a reading of all clocks is good for: what a correction adds in this time does
-/// not matter. In between, one clock is read.
+/// The interval between slew measurements, in nanoseconds. The slew within one interval is
+/// negligible, so only `CLOCK_BOOTTIME` is read in between.
 const READ_EVERY: u64 = 1_000_000;
 
-/// The part of the time by which a correction is followed: half of what clocks may differ by.
+/// The divisor for the maximum slew rate: 1/200, or half the allowed drift of 1%.
 const FOLLOWED: u64 = 200;
 
-/// What the process's clock has not followed of the corrections. Times are in nanoseconds.
+/// The slew that has not been applied to the lease clock yet. Times are in nanoseconds.
 #[derive(Debug)]
 pub(super) struct Corrections {
-    /// Two's complement: it may be below zero.
+    /// A signed value, stored in two's complement.
     withheld: AtomicU64,
     read_again_at: AtomicU64,
     last: Mutex<Option<Reading>>,
@@ -42,8 +41,8 @@ impl Corrections {
         }
     }
 
-    /// The process's time when `CLOCK_BOOTTIME` is at `now`. `sum` reads all corrections
-    /// since the machine's start.
+    /// Converts the `CLOCK_BOOTTIME` reading `now` to the lease clock. `sum` returns the total slew
+    /// since boot.
     #[inline]
     pub(super) fn less_withheld(&self, now: u64, sum: impl FnOnce() -> i64) -> u64 {
         if now >= self.read_again_at.load(Ordering::Relaxed) {
@@ -54,7 +53,7 @@ impl Corrections {
 
     #[cold]
     fn read(&self, now: u64, sum: impl FnOnce() -> i64) {
-        // Another thread reads them at this moment.
+        // Skip the measurement if another thread is making it.
         let Some(mut last) = self.last.try_lock() else {
             return;
         };
@@ -78,9 +77,8 @@ mod tests {
     const MS: u64 = 1_000_000;
     const SECOND: u64 = 1_000 * MS;
 
-    /// Runs for this long while the system's clocks gain `ppm`, from `since` with `sum`
-    /// gained. Returns what is gained at the end. `check` gets the time that has passed,
-    /// the system's clock and the process's.
+    /// Simulates a slew of `ppm` for `length`, starting at `since` with a total slew of `sum`, and
+    /// returns the new total. `check` receives the true time, the system clock and the lease clock.
     fn run(
         own: &Corrections,
         (since, sum): (u64, i64),
@@ -114,7 +112,7 @@ mod tests {
                     assert!(apart <= passed / 180 + MS, "{ppm}: {apart} after {passed}");
                 },
             );
-            // The machine is suspended for an hour, and corrects nothing any more.
+            // The machine is suspended for an hour, and the slewing has stopped.
             let since = since + 3_630 * SECOND;
             run(&own, (since, gained), (SECOND, 0), |_, system, own| {
                 assert_eq!(own, system);

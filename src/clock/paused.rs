@@ -1,8 +1,7 @@
-//! The clock of a runtime that a test has paused by `tokio::time::pause`: leases on
-//! in-memory nodes follow it.
+//! Makes leases on in-memory nodes follow tokio's clock when a test calls `tokio::time::pause`.
 //!
-//! This takes the feature `test-util`. A server has a clock of its own, so a runtime that
-//! has connected to one keeps real time.
+//! Requires the `test-util` feature. A Redis server has its own clock, so a runtime that is
+//! connected to one keeps using real time.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,16 +13,16 @@ use crate::proto::time::Instant;
 /// Whether this process has ever had an in-memory node.
 static HAS_MEMORY_NODES: AtomicBool = AtomicBool::new(false);
 
-/// The runtimes of nodes that are servers, once per node.
+/// The runtimes that have Redis nodes, with one entry per node.
 #[cfg(feature = "redis")]
 static REAL: parking_lot::Mutex<Vec<Id>> = parking_lot::Mutex::new(Vec::new());
 
-/// Has leases follow paused clocks from now on.
+/// Makes leases follow paused clocks from now on.
 pub(crate) fn follow() {
     HAS_MEMORY_NODES.store(true, Ordering::Relaxed);
 }
 
-/// A runtime keeps real time while it has one of these.
+/// A guard that keeps a runtime's leases on real time until it is dropped.
 #[cfg(feature = "redis")]
 #[derive(Debug)]
 pub(crate) struct RealTime(Option<Id>);
@@ -52,7 +51,7 @@ impl Drop for RealTime {
     }
 }
 
-/// The time of the current runtime if that is not the real time.
+/// Returns the current runtime's simulated time, or `None` if the runtime uses real time.
 #[inline]
 pub(super) fn now() -> Option<Instant> {
     match can_pause() && HAS_MEMORY_NODES.load(Ordering::Relaxed) {
@@ -63,7 +62,7 @@ pub(super) fn now() -> Option<Instant> {
 
 #[cold]
 fn shifted() -> Option<Instant> {
-    /// One moment by the clock of timers and by that of leases.
+    /// The same instant on the timer clock and on the lease clock, for converting between them.
     static ORIGIN: OnceLock<(std::time::Instant, Instant)> = OnceLock::new();
 
     let runtime = Handle::try_current().ok()?.id();
@@ -90,7 +89,7 @@ fn is_real(_: Id) -> bool {
     false
 }
 
-/// Without this feature a program reads no second clock.
+/// Returns true with the `test-util` feature. Other builds avoid the extra clock reads.
 #[inline]
 fn can_pause() -> bool {
     cfg!(feature = "test-util")

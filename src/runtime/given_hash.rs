@@ -1,9 +1,9 @@
-//! A hasher for keys that bring their own hash.
+//! A pass-through hasher for keys that are already hashed.
 
 use std::hash::Hasher;
 
-/// Returns the number that the key writes: a hash that was computed before, or
-/// random bits. It has no secret: keys that others choose need a seeded hash.
+/// A hasher that returns the number written to it, which must be a precomputed hash or random bits.
+/// It has no seed, so untrusted keys must be hashed with a seeded function first.
 #[derive(Default)]
 pub(crate) struct GivenHash(u64);
 

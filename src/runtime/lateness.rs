@@ -1,5 +1,5 @@
-//! How late this process does what is due. Where it gets too little processor time, it
-//! would otherwise take its own delay for a server's.
+//! Tracks the scheduling latency of this process, so that a CPU-starved client does not mistake its
+//! own delay for a slow server.
 
 use std::time::Duration;
 
@@ -8,16 +8,16 @@ use parking_lot::Mutex;
 use crate::clock;
 use crate::proto::time::Instant;
 
-/// For how many seconds a delay describes the process, the present one included.
+/// The length of the sliding window in seconds, including the current second.
 const RECENT: usize = 5;
 
-/// As long as the shortest wait for a node: a smaller delay explains no error.
+/// The smallest delay that can explain a timeout: the lower bound of the default node timeout.
 const NOTABLE: Duration = Duration::from_millis(50);
 
 static WORST: Mutex<Worst> = Mutex::new(Worst::NONE);
 
-/// Each of the last seconds, and its longest delay. With only the longest of all, a shorter one
-/// that came later would be forgotten with it.
+/// The maximum delay for each second of the window. With a single maximum, a later and smaller
+/// delay would be lost when that maximum expired.
 #[derive(Debug)]
 struct Worst([(usize, Duration); RECENT]);
 
@@ -40,17 +40,17 @@ fn second(at: Instant) -> usize {
     Duration::from_nanos(at.as_nanos()).as_secs() as usize
 }
 
-/// Something that was due was done this much later, at `now`.
+/// Records that a task ran `delay` late at `now`.
 pub(crate) fn note(delay: Duration, now: Instant) {
     WORST.lock().note(delay, now);
 }
 
-/// The longest delay of the last seconds.
+/// Returns the maximum delay of the last five seconds.
 pub(crate) fn recent() -> Duration {
     WORST.lock().recent(clock::now())
 }
 
-/// The same if it may be why an answer is missing.
+/// Returns the recent maximum delay if it is long enough to explain a timeout.
 pub(crate) fn notable() -> Option<Duration> {
     Some(recent()).filter(|&delay| delay >= NOTABLE)
 }

@@ -1,5 +1,5 @@
-//! Whether a router can still work: it can be shut down, lose the runtime of its
-//! tasks, or be a copy in a forked child.
+//! Tracks whether a router is usable. It stops being usable after a shutdown, when its runtime
+//! stops, and in a forked child.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -13,24 +13,24 @@ use crate::runtime::origin::ProcessOrigin;
 /// The router is open.
 const OPEN: u8 = 0;
 
-/// The router was shut down: nothing new starts; leases continue.
+/// The router was shut down. New operations fail, but held leases continue.
 const SHUT: u8 = 1;
 
-/// The tasks are gone: nothing is sent, answered or extended anymore.
+/// The background tasks have stopped, so no request or renewal can complete.
 const DEAD: u8 = 2;
 
 /// The state that a router's handles and leases share.
 #[derive(Debug)]
 pub(crate) struct Lifecycle {
     pub(crate) origin: ProcessOrigin,
-    /// The runtime of its tasks.
+    /// The runtime of the router's background tasks.
     runtime: Option<Id>,
-    /// Only increases.
+    /// One of the states above. The value only increases.
     state: AtomicU8,
 }
 
 impl Default for Lifecycle {
-    /// A lifecycle that starts in this process and runtime.
+    /// Creates an open lifecycle that is bound to the current process and runtime.
     fn default() -> Self {
         Self {
             origin: ProcessOrigin::here(),
@@ -41,12 +41,12 @@ impl Default for Lifecycle {
 }
 
 impl Lifecycle {
-    /// Whether new operations may start.
+    /// Fails unless new operations may start.
     pub(crate) fn check(&self) -> Result<(), Error> {
         self.check_below(SHUT)
     }
 
-    /// Whether held leases can still be extended.
+    /// Fails unless held leases can still be extended.
     pub(crate) fn check_tasks(&self) -> Result<(), Error> {
         self.check_below(DEAD)
     }
@@ -60,7 +60,7 @@ impl Lifecycle {
         Ok(())
     }
 
-    /// Whether this is the process that made the router.
+    /// Fails in a forked child of the process that created the router.
     pub(crate) fn check_origin(&self) -> Result<(), Error> {
         match self.origin.is_elsewhere() {
             true => Err(Error::Forked),
@@ -84,17 +84,17 @@ impl Lifecycle {
         self.state.fetch_max(DEAD, Ordering::AcqRel);
     }
 
-    /// Whether the caller runs on another runtime than the router's tasks. The
-    /// tasks' runtime may have stopped, so such a caller checks the time itself.
+    /// Returns true if the caller is on a different runtime than the router's tasks. Their runtime
+    /// may have stopped, so such a caller needs its own timeout.
     pub(crate) fn is_guest(&self) -> bool {
         Handle::try_current().is_ok_and(|runtime| Some(runtime.id()) != self.runtime)
     }
 
-    /// The output of `work`, which waits for the router's tasks. A guest waits until
-    /// `limit` at most; then the result is `None`.
+    /// Awaits `work`, which depends on the router's tasks. On a different runtime, gives up at
+    /// `limit` and returns `None`.
     pub(crate) async fn answered<F: Future>(&self, work: F, limit: Instant) -> Option<F::Output> {
         if self.is_guest() {
-            // Boxed: most callers need no separate timer.
+            // Boxed to keep the future small, because most callers need no timer.
             Box::pin(clock::within(Some(limit), work)).await
         } else {
             Some(work.await)

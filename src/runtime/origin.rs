@@ -1,5 +1,5 @@
-//! The process that made an object. A forked child has a copy of everything that
-//! its parent had, including connections and locked mutexes.
+//! Fork detection. A forked child inherits a copy of all its parent's state, including connections
+//! and locked mutexes.
 
 #[cfg(unix)]
 use forkguard::atfork::Guard;
@@ -7,24 +7,23 @@ use forkguard::atfork::Guard;
 #[cfg(windows)]
 use forkguard::noop::Guard;
 
-/// The process in which an object was made.
+/// Identifies the process that created an object.
 ///
-/// A fork handler of the C library detects a fork, so a check costs one load.
-/// Comparing process numbers is not enough: a child may have its parent's number in
-/// a new namespace. A child made by the raw system call, without the C library, is
-/// not detected.
+/// A fork handler in the C library detects forks, so a check costs one load. Comparing PIDs is not
+/// enough, because a child in a new PID namespace can have its parent's PID. A child created by the
+/// raw system call, bypassing the C library, is not detected.
 #[derive(Clone, Debug)]
 pub(crate) struct ProcessOrigin(Mark);
 
 #[derive(Clone, Debug)]
 enum Mark {
     Handler(Guard),
-    /// Used if the C library accepts no handler: the process number.
+    /// The PID, as a fallback if the fork handler cannot be registered.
     Number(u32),
 }
 
 impl ProcessOrigin {
-    /// This process.
+    /// Returns the identity of the current process.
     pub(crate) fn here() -> Self {
         Self(match Guard::try_new() {
             Ok(handler) => Mark::Handler(handler),
@@ -32,8 +31,7 @@ impl ProcessOrigin {
         })
     }
 
-    /// Whether this process was forked from the one that made the object, and only
-    /// has a copy of it.
+    /// Returns true if the current process is a forked child of the one that created the object.
     pub(crate) fn is_elsewhere(&self) -> bool {
         match &self.0 {
             Mark::Handler(handler) => handler.clone().detected_fork(),

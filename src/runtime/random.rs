@@ -1,16 +1,15 @@
-//! The source of everything that must be unique: tokens, nonces, ballots, the names
-//! of clusters and of in-memory incarnations. Jitter does not use it.
+//! Randomness for values that must be unique: tokens, nonces, ballots, cluster names and the
+//! incarnations of in-memory nodes. Jitter does not use this module.
 //!
-//! Every draw asks the kernel. A generator in this process's memory is copied
-//! together with the process: by `fork`, and by a snapshot of a process or of a
-//! virtual machine that is started twice. Both copies then draw the same token. A
-//! node takes the second acquire with it for a repetition of the first and grants
-//! the key twice. The kernel's generator is not copied by `fork`, whatever process
-//! number the child has, and is seeded again when a snapshot is started.
+//! All bits come from the kernel (PROTOCOL B15). A user-space generator is duplicated by `fork`,
+//! and by restoring a process or VM snapshot twice. Both copies would then generate the same token,
+//! and a node would treat the second acquire as a retry of the first and grant the key twice. The
+//! kernel's generator is not copied by `fork`, whatever the child's PID, and is reseeded when a
+//! snapshot is restored.
 //!
-//! A draw is a system call of 0.2 to 0.7 µs, unless the C library has a shorter way.
-//! That is a fifth of what an acquire and its release cost a busy client. So a router
-//! draws the bits of several tokens at a time: see [`TokenBits`].
+//! The system call takes 0.2 to 0.7 µs unless the C library has a fast path. That is a fifth of a
+//! busy client's cost for an acquire and release, so a router fetches the bits for several tokens
+//! at once: see [`TokenBits`].
 
 use std::time::Duration;
 
@@ -24,7 +23,7 @@ use crate::proto::node::message::Nonce;
 use crate::proto::time::Instant;
 use crate::runtime::stripes::Striped;
 
-/// 128 bits that no other draw returns.
+/// Returns 128 fresh random bits.
 pub(crate) fn unique() -> u128 {
     let [number] = draw();
     number
@@ -43,18 +42,18 @@ fn draw<const N: usize>() -> [u128; N] {
     }
 }
 
-/// How many tokens one draw is for. The kernel returns 256 bytes without interruption.
+/// The number of tokens per system call. The kernel returns up to 256 bytes without interruption.
 const SUPPLY: usize = 16;
 
-/// How old bits may be when a token takes them.
+/// The maximum age of buffered random bits.
 ///
-/// Two copies of a snapshot share what was drawn before it, as they share every attempt
-/// that was under way. This adds no more than the attempts of a millisecond. Their
-/// requests go to connections that at least one of the copies has lost.
+/// Two copies of a snapshot share the buffered bits, just as they share every attempt in flight.
+/// The buffer adds at most one millisecond of attempts, whose requests go to connections that at
+/// least one copy has lost.
 const FRESH: Duration = Duration::from_millis(1);
 
-/// The random bits of one router's tokens. A forked child does not use its copy: the
-/// router refuses to work there.
+/// A buffer of random bits for one router's tokens. A forked child never uses its copy, because the
+/// router rejects all calls there.
 #[derive(Debug, Default)]
 pub(crate) struct TokenBits(Striped<Mutex<Supply>>);
 
@@ -66,7 +65,7 @@ struct Supply {
 }
 
 impl TokenBits {
-    /// 128 bits for a token that is used at `now`. No other draw returns them.
+    /// Returns 128 unused random bits for a token that is created at `now`.
     pub(crate) fn next(&self, now: Instant) -> u128 {
         self.0.own().lock().next(now, draw)
     }
@@ -82,14 +81,13 @@ impl Supply {
     }
 }
 
-/// 64 bits that no other draw returns.
+/// Returns 64 fresh random bits.
 pub(crate) fn unique_id() -> u64 {
     unique() as u64
 }
 
-/// The fallback if the kernel returns nothing (a sandbox may forbid the call): a
-/// value that a copy of this process would also draw, mixed with data that differs
-/// between the copies.
+/// Mixes a user-space random value with the PID and the time, which differ between copies of a
+/// process. This is the fallback if the system call fails, for example in a sandbox.
 fn distinguished(drawn: u128) -> u128 {
     let mut text = drawn.to_ne_bytes().to_vec();
     text.extend(std::process::id().to_ne_bytes());
@@ -124,7 +122,7 @@ mod tests {
         };
         let first: HashSet<_> = (0..SUPPLY as u64).map(|at| next(at).1).collect();
         assert_eq!(first.len(), SUPPLY);
-        // The next draw is for the first token after those, and lasts a millisecond.
+        // The next token refills the buffer, which is then valid for a millisecond.
         for (micros, draw) in [(20, 2), (1020, 2), (1021, 3), (5000, 4)] {
             assert_eq!(next(micros).0, draw, "at {micros}");
         }

@@ -1,27 +1,26 @@
-//! Memory that many threads write, in parts: threads that write at the same time seldom
-//! touch the same part.
+//! Striped storage, which reduces contention by spreading threads over several copies of a value.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The number of parts.
+/// The number of stripes.
 const STRIPES: usize = 8;
 
-/// One part for each of several threads.
+/// A fixed set of values, of which each thread uses one.
 #[derive(Debug, Default)]
 pub(crate) struct Striped<T>([Stripe<T>; STRIPES]);
 
-/// Aligned to the span that processors fetch at a time, so that parts do not share it.
+/// One stripe, aligned to a cache line to avoid false sharing.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 struct Stripe<T>(T);
 
 impl<T> Striped<T> {
-    /// Parts that are made one by one.
+    /// Creates each stripe by calling `part`.
     pub(crate) fn of(mut part: impl FnMut() -> T) -> Self {
         Self(std::array::from_fn(|_| Stripe(part())))
     }
 
-    /// The part of the current thread. Threads are assigned to parts in turn.
+    /// Returns the current thread's stripe. Threads are assigned round-robin.
     pub(crate) fn own(&self) -> &T {
         static THREADS: AtomicUsize = AtomicUsize::new(0);
         thread_local! {
@@ -30,7 +29,7 @@ impl<T> Striped<T> {
         &self.0[STRIPE.with(|stripe| *stripe)].0
     }
 
-    /// All parts.
+    /// Returns an iterator over all stripes.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         self.0.iter().map(|stripe| &stripe.0)
     }

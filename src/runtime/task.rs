@@ -1,5 +1,5 @@
-//! Futures bound to their process: tasks that notify their waiters when they end,
-//! and calls that a forked child does not run.
+//! Fork-aware futures: background tasks that report when they end, and calls that do not run in a
+//! forked child.
 
 use std::fmt;
 use std::pin::Pin;
@@ -26,7 +26,7 @@ pub(crate) fn spawn(
     })
 }
 
-/// Has `waker` wake the task that polls with `context`.
+/// Stores the waker of `context` in `waker`, avoiding a clone if it is unchanged.
 pub(crate) fn keep_waker(waker: &mut Option<Waker>, context: &Context<'_>) {
     match waker {
         Some(waker) => waker.clone_from(context.waker()),
@@ -70,9 +70,10 @@ impl Drop for Task {
     }
 }
 
-/// A future of the process that made it. In a forked child it returns `elsewhere`
-/// at once: the event that it waits for happens in the parent, and the locks that
-/// it takes may be held by threads that the child does not have.
+/// A future that runs only in the process that created it.
+///
+/// In a forked child it immediately returns a fallback value. The awaited event happens in the
+/// parent, and the future's mutexes may be held by threads that do not exist in the child.
 pub(crate) struct SameProcess<F: Future> {
     origin: ProcessOrigin,
     work: Option<F>,
@@ -127,7 +128,7 @@ mod tests {
 
     use super::*;
 
-    /// Waiters for a task are notified of every kind of end.
+    /// The callback runs exactly once, however the task ends.
     #[test]
     fn the_end_of_a_task_is_reported_once() {
         type Work = fn() -> Boxed<()>;
