@@ -189,9 +189,10 @@ impl Router {
     /// # Errors
     /// - The errors of [`Acquire`], converted: `work` has not run.
     /// - The error of `work`, unchanged, even if the lease was lost too.
-    /// - [`Error::Lost`], converted: `work` returned `Ok`, but the lease had ended before, so
-    ///   another holder may have worked at the same time. A lock that was deleted on the server can
-    ///   go unnoticed, for example if the release gets no answer: see [the guide](crate::guide::locking).
+    /// - [`Error::Lost`], converted: `work` returned `Ok`, but the lease ended first, so another
+    ///   holder may have worked at the same time. A lock that was deleted on the server can go
+    ///   unnoticed, for example if the release gets no reply: see [the
+    ///   guide](crate::guide::locking).
     ///
     /// # Cancel safety
     /// Dropping the future drops `work` and releases the lock.
@@ -441,7 +442,7 @@ impl Router {
         Election::new(Arc::clone(&self.leases), name)
     }
 
-    /// Returns the cluster's nodes and settings, as far as this router knows them. Contacts no server.
+    /// Returns the cluster's nodes and settings, as last seen by this router. Contacts no server.
     pub fn view(&self) -> Arc<View> {
         Arc::clone(&self.leases.nodes().view)
     }
@@ -495,9 +496,9 @@ impl Router {
     /// revoke nothing, pass [`Duration::MAX`] and bound the call with a timer of your own.
     ///
     /// The replies to the releases may take two seconds beyond `timeout`. Keys that
-    /// [`at_least`](Acquire::at_least) or [`grace`](Acquire::grace) keep locked are not waited
-    /// for, and do not count against `all_released`. If the process exits before that time is over, they stay locked for their
-    /// whole TTL.
+    /// [`at_least`](Acquire::at_least) or [`grace`](Acquire::grace) keep locked are not waited for,
+    /// and do not count against `all_released`. If the process exits before that time is over, they
+    /// stay locked for their whole TTL.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> ringlock::Result<()> {

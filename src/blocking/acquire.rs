@@ -132,8 +132,7 @@ impl Acquire {
         flatten(self.with(work))
     }
 
-    /// Runs `work` under the lease on the calling thread, keeps the lease alive, and
-    /// releases it afterwards.
+    /// Runs `work` on the calling thread while the lease is renewed, then releases the lease.
     ///
     /// # Errors
     /// Like [`ringlock::Acquire::with`](crate::Acquire::with).
@@ -176,8 +175,7 @@ impl AcquireAll {
         flatten(self.with(work))
     }
 
-    /// Runs `work` under all leases on the calling thread, keeps them alive, and releases
-    /// them afterwards.
+    /// Runs `work` on the calling thread while all leases are renewed, then releases them.
     ///
     /// # Errors
     /// Like [`ringlock::AcquireAll::with`](crate::AcquireAll::with).

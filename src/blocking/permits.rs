@@ -110,8 +110,7 @@ impl AcquirePermit {
         flatten(self.with(work))
     }
 
-    /// Runs `work` under the permit on the calling thread, keeps the permit alive, and
-    /// releases it afterwards.
+    /// Runs `work` on the calling thread while the permit is renewed, then releases the permit.
     ///
     /// # Errors
     /// Like [`ringlock::AcquirePermit::with`](crate::AcquirePermit::with).

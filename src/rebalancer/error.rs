@@ -126,8 +126,8 @@ pub enum RebalanceError {
     /// rejected the fencing token. Nothing was changed.
     #[error(transparent)]
     RaiseRefused(#[from] RaiseRefusal),
-    /// [`Rebalancer::raise_fences`](crate::rebalancer::Rebalancer::raise_fences): the epoch is high enough, but some members do not serve
-    /// it. Repeat the call when they are back.
+    /// [`Rebalancer::raise_fences`](crate::rebalancer::Rebalancer::raise_fences) reached a high
+    /// enough epoch, but some members do not serve it. Repeat the call when they are back.
     #[error(
         "view {view} is high enough, but nodes that do not serve it may still grant lower fences: {}",
         obstacles(nodes)

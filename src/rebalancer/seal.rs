@@ -85,9 +85,9 @@ impl Rebalancer {
     /// sealed and succeeds. Other nodes on the same Redis Cluster primary are sealed as well.
     ///
     /// A sealed node grants and extends nothing. When its server is back with its data, or a
-    /// replica has taken its place, any router that has run since before the seal readmits it at once.
-    /// Without such a router the node waits for `max_ttl`, and without its data for
-    /// `max_ttl + view_lease`.
+    /// replica has taken over, any router that has been running since before the seal readmits the
+    /// node immediately. Without such a router the node waits for `max_ttl`. If it lost its data,
+    /// it waits for `max_ttl + view_lease`.
     ///
     /// `timeout` limits the total wait, although a hung member may add a few seconds. Without a
     /// timeout, the call fails only after the cluster has made no progress for the time set with
