@@ -76,7 +76,7 @@ async fn invoice(State(router): State<Router>, Path(order): Path<String>) -> Res
             (StatusCode::CONFLICT, Json(busy)).into_response()
         }
         Err(AppError::Lock(error)) if error.is_transient() => {
-            eprintln!("{error:#}"); // it may name servers, and is not for clients
+            eprintln!("{error:#}"); // the error may name servers, so do not send it to clients
             (StatusCode::SERVICE_UNAVAILABLE, [(RETRY_AFTER, "1")]).into_response()
         }
         Err(error) => {

@@ -52,7 +52,7 @@ async fn take_turns(router: &Router) -> Result<(), Error> {
             .await?;
         println!("working, with fence {}", lease.fence());
         tokio::select! {
-            biased; // a process that was suspended looks at its lease before it works on
+            biased; // after a suspend, check the lease before doing more work
             loss = lease.lost() => println!("stopped: {loss}"),
             () = send_newsletter(lease.fence()) => return Ok(()),
         }
