@@ -348,9 +348,9 @@ impl View {
         self.least(Topology::view_lease)
     }
 
-    /// Returns true if any key has several replicas in the current (old) topology.
+    /// Returns true if any key has several replicas in either topology.
     pub fn has_quorums(&self) -> bool {
-        self.topology().has_quorums()
+        self.topology().has_quorums() || self.next().is_some_and(Topology::has_quorums)
     }
 
     /// Returns the longest `max_ttl` of the view's topologies. Waits use it to cover earlier leases
@@ -685,6 +685,16 @@ mod tests {
             (joint.view_lease(), joint.longest_view_lease()),
             (secs(1), secs(10))
         );
+    }
+
+    #[test]
+    fn a_joint_view_has_quorums_if_either_topology_does() {
+        let names = ["a", "b", "c"];
+        for (old, new) in [(1, 3), (3, 1)] {
+            let (old, new) = (topology(&names, old), topology(&names, new));
+            let joint = View::joint(2, old, new, 2, &nonces(&names)).unwrap();
+            assert!(joint.has_quorums());
+        }
     }
 
     #[test]
