@@ -28,7 +28,7 @@ pub fn shown(text: &[u8], most: usize) -> String {
 /// Returns `text` as a single shell word, quoted if necessary.
 pub fn shell_word(text: &str) -> String {
     let is_plain = |char: char| char.is_ascii_alphanumeric() || "/:._-@,+%=".contains(char);
-    match text.chars().all(is_plain) {
+    match !text.is_empty() && text.chars().all(is_plain) {
         true => text.into(),
         false => format!("'{}'", text.replace('\'', r"'\''")),
     }
@@ -58,6 +58,7 @@ mod tests {
     fn a_word_stays_one_word_in_a_shell() {
         assert_eq!(shell_word("redis://a:1/2"), "redis://a:1/2");
         assert_eq!(shell_word("unix:///s?db=2"), "'unix:///s?db=2'");
+        assert_eq!(shell_word(""), "''");
         assert_eq!(shell_word("it's"), r"'it'\''s'");
     }
 
