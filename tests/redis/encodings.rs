@@ -28,7 +28,10 @@ const AHEAD: usize = 64;
 
 /// The answers to requests that wait for the same batch: the node reads no
 /// answer to the requests in flight yet.
-async fn together(node: &RedisNode, requests: impl IntoIterator<Item = Request>) -> Vec<Answer> {
+pub(crate) async fn together(
+    node: &RedisNode,
+    requests: impl IntoIterator<Item = Request>,
+) -> Vec<Answer> {
     let requests: Vec<_> = requests.into_iter().collect();
     // Where the window has shrunk, those ahead wait too. A key is in a batch once, so the
     // batch of this one ends before the requests begin.
@@ -43,7 +46,7 @@ async fn together(node: &RedisNode, requests: impl IntoIterator<Item = Request>)
     inbox.all(LONG).await.split_off(AHEAD)
 }
 
-fn is_granted(answer: &Answer) -> bool {
+pub(crate) fn is_granted(answer: &Answer) -> bool {
     matches!(answer, Ok(Reply::Granted { .. }))
 }
 
@@ -52,14 +55,14 @@ fn is_busy(answer: &Answer) -> bool {
 }
 
 /// The commands that the server has executed since the last call.
-fn stats(server: &RedisServer) -> redis::InfoDict {
+pub(crate) fn stats(server: &RedisServer) -> redis::InfoDict {
     let mut client = server.client();
     let stats = redis::cmd("INFO").arg("commandstats").query(&mut client);
     let reset = redis::cmd("CONFIG").arg("RESETSTAT").exec(&mut client);
     reset.and(stats).unwrap()
 }
 
-fn count(stats: &redis::InfoDict, command: &str) -> usize {
+pub(crate) fn count(stats: &redis::InfoDict, command: &str) -> usize {
     let stats: Option<String> = stats.get(&format!("cmdstat_{command}"));
     let calls = stats
         .as_deref()
@@ -68,11 +71,11 @@ fn count(stats: &redis::InfoDict, command: &str) -> usize {
 }
 
 /// How many of them were `command`.
-fn calls(server: &RedisServer, command: &str) -> usize {
+pub(crate) fn calls(server: &RedisServer, command: &str) -> usize {
     count(&stats(server), command)
 }
 
-fn keys(server: &RedisServer) -> Vec<String> {
+pub(crate) fn keys(server: &RedisServer) -> Vec<String> {
     let mut keys: Vec<String> = redis::cmd("KEYS")
         .arg("ringlock:*")
         .query(&mut server.client())

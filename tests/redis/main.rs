@@ -29,5 +29,6 @@ mod slots;
 mod standstill;
 #[cfg(feature = "tls")]
 mod tls;
+mod traffic;
 mod transport;
 mod upgrade;

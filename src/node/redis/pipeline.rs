@@ -5,6 +5,7 @@ pub(crate) mod completion;
 pub(crate) mod congestion;
 pub(crate) mod connection_task;
 pub(crate) mod evictions;
+pub(crate) mod flush;
 pub(crate) mod identity_check;
 pub(crate) mod queue;
 pub(crate) mod reader;

@@ -11,8 +11,18 @@ use std::time::Duration;
 
 use crate::proto::time::Instant;
 
-/// The most batches that may be in flight at once.
+/// The largest window for a nearby server, in batches.
 pub(crate) const MOST: u32 = 16;
+
+/// The largest window for any server, in batches.
+pub(crate) const MAX_DISTANT_BATCHES: u32 = 64;
+
+/// How often a fast server completes a full batch. A window of one batch per such interval of the
+/// round trip keeps the server busy; more would only queue there.
+const BATCH_INTERVAL: Duration = Duration::from_micros(50);
+
+/// A server that has never replied faster than this is distant.
+const MIN_DISTANT_RTT: Duration = Duration::from_micros(250);
 
 /// An answer may take this many times as long as the quickest one, …
 const TIMES: u32 = 4;
@@ -56,6 +66,11 @@ pub(crate) struct Window {
     /// Answers in time since the window last changed.
     in_time: u32,
     quickest: Duration,
+    /// The shortest round trip ever. Unlike `quickest` it does not age, so that load cannot make a
+    /// nearby server look distant.
+    min_rtt: Option<Duration>,
+    /// The upper bound of `batches`, which follows from `min_rtt`.
+    limit: u32,
     /// How long it takes now until an answer is read; smoothed.
     expected: Duration,
     /// The same without the delays of this process.
@@ -71,6 +86,8 @@ impl Default for Window {
             batches: MOST,
             in_time: 0,
             quickest: Duration::MAX,
+            min_rtt: None,
+            limit: MOST,
             expected: Duration::ZERO,
             pace: Duration::ZERO,
             shrunk_at: Instant::default(),
@@ -94,9 +111,26 @@ impl Window {
         self.pace
     }
 
+    /// Returns the round-trip time if the server is distant.
+    pub(crate) fn distant_rtt(&self) -> Option<Duration> {
+        (self.min_rtt? >= MIN_DISTANT_RTT).then_some(self.quickest)
+    }
+
+    fn set_min_rtt(&mut self, rtt: Duration) {
+        let batches = rtt.div_duration_f32(BATCH_INTERVAL) as u32;
+        self.limit = batches.clamp(MOST, MAX_DISTANT_BATCHES);
+        self.batches = match self.min_rtt.replace(rtt) {
+            None => self.limit,
+            Some(_) => self.batches.min(self.limit),
+        };
+    }
+
     /// A batch has been answered at `now`.
     pub(crate) fn answered(&mut self, trip: Trip, now: Instant) {
         let whole = now.saturating_since(trip.sent_at);
+        if self.min_rtt.is_none_or(|min| whole < min) {
+            self.set_min_rtt(whole);
+        }
         // The server worked while this process did not: only a whole time shows how quick it is.
         self.quickest = self.quickest.min(whole);
         let took = whole.saturating_sub(trip.own_delay).max(self.quickest);
@@ -111,7 +145,7 @@ impl Window {
             self.in_time = 0;
         } else {
             self.in_time += 1;
-            if self.in_time >= self.batches && self.batches < MOST {
+            if self.in_time >= self.batches && self.batches < self.limit {
                 self.batches += 1;
                 self.in_time = 0;
             }
@@ -168,6 +202,21 @@ mod tests {
         last_took(&mut window, later, Duration::from_micros(100), 500);
         assert!(window.has_room(MOST as usize - 1));
         assert!(window.pace() < Duration::from_millis(5));
+    }
+
+    #[test]
+    fn one_quick_reply_proves_that_a_server_is_nearby() {
+        let (mut window, start) = (Window::default(), Instant::default());
+        let rtt = Duration::from_millis(10);
+        window.answered(Trip::new(start), start + rtt);
+        assert!(window.distant_rtt().is_some());
+        assert!(window.has_room(63) && !window.has_room(64));
+        window.answered(Trip::new(start), start + Duration::from_micros(100));
+        for _ in 0..1_000 {
+            window.answered(Trip::new(start), start + rtt);
+        }
+        assert_eq!(window.distant_rtt(), None);
+        assert!(window.has_room(15) && !window.has_room(16));
     }
 
     #[test]

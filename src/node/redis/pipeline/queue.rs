@@ -27,7 +27,7 @@ pub(crate) const MAX_BATCH: usize = 64;
 const MAX_LINE: usize = 65_536;
 
 /// Vectors that are kept for later batches: as many as are in flight at most.
-const MAX_SPARE: usize = congestion::MOST as usize;
+const MAX_SPARE: usize = congestion::MAX_DISTANT_BATCHES as usize;
 
 /// Requests that have not been sent yet.
 #[derive(Debug, Default)]

@@ -187,8 +187,9 @@ impl<'a> ConnectionReader<'a> {
     async fn pump(&mut self, mut receiver: Receiver, mut sender: Sender) -> NodeError {
         let timer = tokio::time::sleep(Duration::ZERO);
         let beat = tokio::time::sleep(Duration::ZERO);
-        tokio::pin!(timer, beat);
-        let (mut timer_at, mut beat_at) = (None, None);
+        let flush = tokio::time::sleep(Duration::ZERO);
+        tokio::pin!(timer, beat, flush);
+        let (mut timer_at, mut beat_at, mut flush_at) = (None, None, None);
         let mut backlog = Backlog::default();
         loop {
             let recheck = is_absent(&self.status).then_some(self.recheck_at);
@@ -205,6 +206,7 @@ impl<'a> ConnectionReader<'a> {
             }
             move_timer(timer.as_mut(), &mut timer_at, input.timer);
             move_timer(beat.as_mut(), &mut beat_at, input.beat);
+            move_timer(flush.as_mut(), &mut flush_at, input.flush);
             // While replies keep arriving, the timer is never polled.
             let is_late = timer_at.is_some_and(|at| clock::now() >= at);
             self.inbox.bytes.reserve(READ_SIZE);
@@ -240,6 +242,10 @@ impl<'a> ConnectionReader<'a> {
                 () = beat.as_mut(), if beat_at.is_some() => {
                     beat_at = None;
                     self.pipeline.beat();
+                }
+                () = flush.as_mut(), if flush_at.is_some() => {
+                    flush_at = None;
+                    self.pipeline.retry_flush();
                 }
             }
         }

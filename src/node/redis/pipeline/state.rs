@@ -89,6 +89,8 @@ pub(crate) struct TaskInput {
     pub(crate) timer: Option<Instant>,
     /// When to show that it runs: see [`Pipeline::beat`].
     pub(crate) beat: Option<Instant>,
+    /// When to call [`Pipeline::retry_flush`].
+    pub(crate) flush: Option<Instant>,
     /// Bytes that no caller could send at once.
     pub(crate) backlog: Option<Vec<u8>>,
     /// The pipeline is closed, and all that was queued has been sent.
@@ -190,6 +192,9 @@ impl Pipeline {
             };
             if !queue.is_empty() {
                 writer.fill(queue, &mut answers, &self.meter.batch, &self.evictions);
+                if writer.schedule_flush(queue.len()) {
+                    self.attention.notify_one();
+                }
             }
             if writer.begin_beat() {
                 self.attention.notify_one();
@@ -263,8 +268,18 @@ impl Pipeline {
             tokio::task::yield_now().await;
         }
         let mut state = self.state.lock();
+        let waiting = state.queue.len();
         if let Some(writer) = state.writer() {
-            writer.is_gathering = false;
+            writer.end_gathering(waiting);
+        }
+        self.lead(state);
+    }
+
+    /// Retries a flush that the rate limit has delayed.
+    pub(crate) fn retry_flush(&self) {
+        let mut state = self.state.lock();
+        if let Some(writer) = state.writer() {
+            writer.flush.retry_at = None;
         }
         self.lead(state);
     }
@@ -387,6 +402,7 @@ impl Pipeline {
         TaskInput {
             timer: state.timer,
             beat: state.writer().and_then(|writer| writer.beat),
+            flush: state.writer().and_then(|writer| writer.flush.retry_at),
             is_replaced: is_replaced && in_flight.is_empty(),
             is_over: state.is_closed && is_idle && backlog.is_none(),
             backlog,

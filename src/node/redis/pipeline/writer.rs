@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::clock;
 use crate::node::redis::codec::capabilities::{Capabilities, Dialect};
@@ -14,6 +15,7 @@ use crate::node::redis::connection::stream::Socket;
 use crate::node::redis::pipeline::batch::{Batch, InFlight, JoinBackoff, gather};
 use crate::node::redis::pipeline::congestion::{BEAT, Window};
 use crate::node::redis::pipeline::evictions::Evictions;
+use crate::node::redis::pipeline::flush::Flush;
 use crate::node::redis::pipeline::identity_check::{Check, Checks};
 use crate::node::redis::pipeline::queue::{MAX_BATCH, Queue};
 use crate::node::redis::pipeline::{identity_check, script_reload};
@@ -62,6 +64,7 @@ pub(crate) struct Writer {
     usual_size: f32,
     /// The node's task is about to send what waits.
     pub(crate) is_gathering: bool,
+    pub(crate) flush: Flush,
     /// What the node's task has not taken over yet, in the order of the bytes.
     pub(crate) sent: VecDeque<CommandGroup>,
     socket: Option<Arc<Socket>>,
@@ -107,6 +110,7 @@ impl Writer {
             beat: None,
             usual_size: 0.0,
             is_gathering: false,
+            flush: Flush::default(),
             sent: VecDeque::new(),
             socket,
             out: Vec::new(),
@@ -137,6 +141,7 @@ impl Writer {
             if batch.groups.is_empty() {
                 return;
             }
+            self.flush.is_granted = false;
             if is_absent(&self.status) {
                 let needs_view = |group: &CommandGroup| group.kind.view().is_some();
                 batch.turn_away(needs_view, &Ok(Reply::Stale(None)), answers);
@@ -187,8 +192,43 @@ impl Writer {
     /// full, or as large as what is in flight: with few callers, one half is in
     /// flight while the other gathers.
     fn may_send(&self, waiting: usize) -> bool {
-        let enough = self.in_flight.requests().clamp(1, MAX_BATCH);
-        waiting >= enough && self.window.has_room(self.in_flight.batches())
+        waiting >= self.min_batch() && self.window.has_room(self.in_flight.batches())
+    }
+
+    fn min_batch(&self) -> usize {
+        if self.flush.is_granted {
+            return 1;
+        }
+        self.in_flight.requests().clamp(1, MAX_BATCH)
+    }
+
+    /// Returns the round-trip time if `waiting` requests for a distant server are held back only
+    /// because they are few.
+    fn held_back_for(&self, waiting: usize) -> Option<Duration> {
+        let rtt = self.window.distant_rtt()?;
+        let are_few = (1..self.min_batch()).contains(&waiting);
+        (are_few && self.window.has_room(self.in_flight.batches())).then_some(rtt)
+    }
+
+    /// Asks the node's task to flush `waiting` requests, if they are held back. Returns true if
+    /// the task must be woken.
+    pub(crate) fn schedule_flush(&mut self, waiting: usize) -> bool {
+        let Some(rtt) = self.held_back_for(waiting).filter(|_| !self.is_gathering) else {
+            return false;
+        };
+        let now = clock::now();
+        let delay = self.flush.delay(now, rtt);
+        self.is_gathering = delay.is_zero();
+        self.is_gathering || self.flush.retry_at.replace(now + delay).is_none()
+    }
+
+    /// Ends the gathering of a batch, which now has `waiting` requests.
+    pub(crate) fn end_gathering(&mut self, waiting: usize) {
+        if std::mem::take(&mut self.is_gathering)
+            && let Some(rtt) = self.held_back_for(waiting)
+        {
+            self.flush.try_grant(clock::now(), rtt);
+        }
     }
 
     /// Answers acquires for which the server's answer would come too late. The last of them are
