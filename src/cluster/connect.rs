@@ -327,8 +327,7 @@ async fn join(
             }
             return join_by_restart(options, known, registry, !is_current).await;
         }
-        // Nodes that are behind receive the view here.
-        driver::spread(&known, &handles, &[]);
+        driver::catch_up(&known, &handles, snapshot);
         return Ok(Round::Connected(Box::new(known), handles));
     }
 }

@@ -142,3 +142,16 @@ pub(crate) fn spread(view: &View, members: &[NodeHandle], former: &[Former]) {
         handle.node.submit(request, deadline, ReplyTo::nobody());
     }
 }
+
+/// Sends a decided view to its members, except those that serve it according to `snapshot`. They
+/// would ignore it (N12), and the document grows with the cluster.
+pub(crate) fn catch_up(view: &View, members: &[NodeHandle], snapshot: &ClusterSnapshot<'_>) {
+    let deadline = clock::now() + STEP_TIMEOUT;
+    for (handle, index) in members.iter().zip(0..) {
+        let status = snapshot.status(&handle.name);
+        if status.is_none_or(|status| status.served() != Some(view.id())) {
+            let request = adopt(view, NodeIndex::new(index));
+            handle.node.submit(request, deadline, ReplyTo::nobody());
+        }
+    }
+}

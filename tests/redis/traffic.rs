@@ -1,14 +1,20 @@
 //! What operations cost in round trips, commands and bytes.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use ringlock::node::Node;
 use ringlock::node::redis::{RedisNode, RedisOptions};
+use ringlock::{Init, Router};
+use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{Inbox, acquire, now, serving};
 use ringlock_test_support::proxy::{Mode, Proxy};
 use ringlock_test_support::{PROMPTLY, RedisServer, eventually, ms};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, UnixStream};
 
-use crate::encodings::{is_granted, keys};
+use crate::encodings::{calls, count, is_granted, keys, stats};
 
 const LONG: Duration = Duration::from_secs(60);
 
@@ -50,4 +56,92 @@ async fn independent_requests_take_one_round_trip() {
 #[tokio::test]
 async fn thousands_of_requests_are_in_flight_to_a_distant_server() {
     assert_one_round_trip(2_500, 2_500).await;
+}
+
+/// What a client has sent on one connection.
+#[derive(Default)]
+struct Traffic {
+    /// How often the client began to send, at first or after a reply.
+    round_trips: AtomicUsize,
+    bytes: AtomicUsize,
+}
+
+/// Relays one connection to `server` and counts its traffic. Returns the URL to connect to.
+async fn metered(server: &RedisServer) -> (String, Arc<Traffic>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("redis://{}", listener.local_addr().unwrap());
+    let mut server = UnixStream::connect(server.socket()).await.unwrap();
+    let traffic = Arc::new(Traffic::default());
+    let counted = Arc::clone(&traffic);
+    tokio::spawn(async move {
+        let (mut client, _) = listener.accept().await.unwrap();
+        client.set_nodelay(true).unwrap();
+        let (mut request, mut reply) = (vec![0; 1 << 16], vec![0; 1 << 16]);
+        let mut has_reply = true;
+        loop {
+            let written = tokio::select! {
+                Ok(len @ 1..) = client.read(&mut request) => {
+                    let begins = std::mem::take(&mut has_reply);
+                    counted.round_trips.fetch_add(begins.into(), Ordering::Relaxed);
+                    counted.bytes.fetch_add(len, Ordering::Relaxed);
+                    server.write_all(&request[..len]).await
+                }
+                Ok(len @ 1..) = server.read(&mut reply) => {
+                    has_reply = true;
+                    client.write_all(&reply[..len]).await
+                }
+                else => return,
+            };
+            if written.is_err() {
+                return;
+            }
+        }
+    });
+    (url, traffic)
+}
+
+async fn connect(url: &str) -> Router {
+    let builder = Router::builder().init(Init::Now).node("a", url);
+    builder.connect().await.unwrap()
+}
+
+#[tokio::test]
+async fn a_connect_sends_neither_the_scripts_nor_the_view_again() {
+    for edition in Edition::ALL {
+        let server = RedisServer::start_edition(edition, &["--save", ""]);
+        drop(connect(&server.url()).await);
+        let (url, traffic) = metered(&server).await;
+        let router = connect(&url).await;
+        let _guard = router.acquire("k").await.unwrap();
+        let round_trips = traffic.round_trips.load(Ordering::Relaxed);
+        let bytes = traffic.bytes.load(Ordering::Relaxed);
+        println!("{edition:?}: {round_trips} round trips, {bytes} bytes");
+        // The TCP handshake is the seventh.
+        assert!(round_trips <= 6 && bytes < 1_800);
+    }
+}
+
+/// The server has many scripts, and some of ours, as after a router of another version.
+#[tokio::test]
+async fn missing_scripts_are_uploaded_at_connect() {
+    let server = RedisServer::start_edition(Edition::Valkey, &["--save", ""]);
+    let ours = [
+        include_str!("../../src/node/redis/codec/lua/allowed.lua"),
+        include_str!("../../src/node/redis/codec/lua/status.lua"),
+    ];
+    let others = (0..30).map(|number| format!("return {number}"));
+    for script in others.chain(ours.map(String::from)) {
+        let mut load = redis::cmd("SCRIPT");
+        load.arg("LOAD")
+            .arg(script)
+            .exec(&mut server.client())
+            .unwrap();
+    }
+    let router = connect(&server.url()).await;
+    router.acquire("k").await.unwrap().release().await.unwrap();
+    let stats = stats(&server);
+    assert_eq!(count(&stats, "multi"), 0, "a request met a missing script");
+    assert!(count(&stats, "script|load") > 10);
+    connect(&server.url()).await;
+    assert_eq!(calls(&server, "script|load"), 1);
 }

@@ -1,14 +1,46 @@
 //! The scripts, and the names under which a server knows them.
 
+use std::sync::LazyLock;
+
+use sha1_smol::Sha1;
+
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::lease::Permit;
 use crate::proto::node::message::Request;
 
-/// Asks which of the newer commands a user may use, while a connection is opened.
-pub(crate) const ALLOWED: &str = include_str!("lua/allowed.lua");
+/// The scripts of this build.
+pub(crate) static BUNDLE: LazyLock<Bundle> = LazyLock::new(Bundle::new);
 
-/// A script that every connection loads.
+/// The names of all scripts, and a probe for whether a server has them.
+#[derive(Debug)]
+pub(crate) struct Bundle {
+    pub(crate) scripts: Scripts,
+    /// The script that reports which optional commands the user may run. Its text includes a
+    /// digest of all other scripts, and it is loaded after them. So a server that has the probe
+    /// has the others too, in this version. If a flush came in between, E4 reloads them.
+    pub(crate) probe: String,
+    pub(crate) probe_sha: String,
+}
+
+impl Bundle {
+    fn new() -> Self {
+        let sha = |text: &[u8]| Sha1::from(text).digest().to_string();
+        let mut scripts = Scripts::default();
+        for script in Script::ALL {
+            scripts.loaded(script, sha(script.source().as_bytes()).as_bytes());
+        }
+        let digest = sha(&scripts.0.concat());
+        let probe = format!("{}-- {digest}\n", include_str!("lua/allowed.lua"));
+        Self {
+            scripts,
+            probe_sha: sha(probe.as_bytes()),
+            probe,
+        }
+    }
+}
+
+/// A script that carries out requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Script {
     Acquire,

@@ -10,7 +10,7 @@ use crate::clock;
 use crate::config::node_url::Endpoint;
 use crate::node::redis::codec::capabilities::{Capabilities, DeleteIf, Dialect};
 use crate::node::redis::codec::control::asked_status;
-use crate::node::redis::codec::scripts::{ALLOWED, Script, Scripts};
+use crate::node::redis::codec::scripts::{BUNDLE, Script, Scripts};
 use crate::node::redis::codec::stamp::{self, AllowedEvictions};
 use crate::node::redis::connection::address::{Address, Place};
 use crate::node::redis::connection::attempt::Attempt;
@@ -22,7 +22,7 @@ use crate::node::redis::options::permit_names;
 use crate::node::redis::options::{Encoding, RedisOptions};
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::{ErrorReply, unexpected};
-use crate::node::redis::resp::parser::{Replies, Value};
+use crate::node::redis::resp::parser::{Replies, Value, reply_len};
 use crate::proto::membership::data_loss::OnDataLoss;
 use crate::proto::membership::seal::has_lineage;
 use crate::proto::membership::transition::quarantine;
@@ -61,6 +61,15 @@ pub(crate) struct Connection {
     pub(crate) is_doubtful: bool,
 }
 
+/// What a new connection learns in the round trip after INFO.
+struct Survey {
+    /// The optional commands that the user may run. `None` if the server lacks the scripts.
+    capabilities: Option<Capabilities>,
+    /// See [`Connection::clock`].
+    clock: (Instant, Duration),
+    status: NodeStatus,
+}
+
 /// Connects to `address` and checks the server.
 pub(crate) async fn connect(
     address: &Address,
@@ -85,21 +94,24 @@ pub(crate) async fn connect(
         id: format!("{}!id", options.namespace).into_bytes(),
         member: format!("{}!m", options.namespace).into_bytes(),
         counters: format!("{}!c", options.namespace).into_bytes(),
-        scripts: Scripts::default(),
+        scripts: BUNDLE.scripts.clone(),
         capabilities: Capabilities::default(),
         incarnation: identity.incarnation()?.into_bytes(),
         literal: options.literal,
     };
     let encoding = options.encoding.unwrap_or(Encoding::Command);
-    dialect.scripts = exchange.load().await?;
-    dialect.capabilities.set_nx_get = encoding >= Encoding::Pipeline && identity.has_set_nx_get();
+    let Survey {
+        capabilities,
+        clock,
+        mut status,
+    } = exchange
+        .prepare(&dialect, &options.namespace, &identity)
+        .await?;
     if encoding >= Encoding::Command {
-        exchange
-            .probe(&options.namespace, &mut dialect.capabilities)
-            .await?;
+        // `None`: the scripts were flushed again. The connection does without optional commands.
+        dialect.capabilities = capabilities.unwrap_or_default();
     }
-    let clock = exchange.read_clock().await?;
-    let mut status = exchange.status(&dialect).await?;
+    dialect.capabilities.set_nx_get = encoding >= Encoding::Pipeline && identity.has_set_nx_get();
     let known = exchange.known_as(&dialect.member, &mut status, options.on_data_loss);
     dialect.incarnation = known.await?.into_bytes();
     if has_broken_seal(&status, &identity) {
@@ -154,6 +166,36 @@ fn check_durable(address: &Address, identity: &Identity) -> Result<(), &'static 
     identity.check_durable()
 }
 
+/// Splits `N` complete replies.
+fn split_replies<const N: usize>(mut bytes: &[u8]) -> [&[u8]; N] {
+    std::array::from_fn(|_| {
+        let (reply, rest) = bytes.split_at(reply_len(bytes).ok().flatten().unwrap_or(0));
+        bytes = rest;
+        reply
+    })
+}
+
+/// Decodes which optional commands the user may run (E5); COMMAND INFO would ignore the ACL.
+/// Returns `None` if the server lacks the probe.
+fn decode_probe(reply: &[u8]) -> Result<Option<Capabilities>, NodeError> {
+    let mut values = Replies::of(reply);
+    match values.next() {
+        Some(Value::List(3)) => {}
+        Some(Value::Error(line)) if ErrorReply::of(line).is_unloaded() => return Ok(None),
+        other => return Err(unexpected(other, "an optional command")),
+    }
+    let mut may = || values.int() == Some(1);
+    Ok(Some(Capabilities {
+        together: may(),
+        delete_if: match (may(), may()) {
+            (true, _) => Some(DeleteIf::Delifeq),
+            (_, true) => Some(DeleteIf::Delex),
+            _ => None,
+        },
+        ..Capabilities::default()
+    }))
+}
+
 impl Address {
     /// Asks where the primary is now. `None` if the address names its server itself.
     pub(crate) async fn locate(&self, attempt: &Attempt) -> Result<Option<Place>, NodeError> {
@@ -174,8 +216,11 @@ impl<'a> Exchange<'a> {
 
     /// Has the server load every script.
     pub(crate) async fn load(&mut self) -> Result<Scripts, NodeError> {
-        let load = |out: &mut Vec<u8>| Script::ALL.iter().for_each(|script| script.load(out));
-        let answers = self.ask(load, Script::ALL.len()).await?;
+        let load = |out: &mut Vec<u8>| {
+            Script::ALL.iter().for_each(|script| script.load(out));
+            command(out, &[b"SCRIPT", b"LOAD", BUNDLE.probe.as_bytes()]);
+        };
+        let answers = self.ask(load, Script::ALL.len() + 1).await?;
         let mut values = Replies::of(&answers);
         let mut scripts = Scripts::default();
         for script in Script::ALL {
@@ -187,45 +232,54 @@ impl<'a> Exchange<'a> {
         Ok(scripts)
     }
 
-    /// Asks which of the commands that not every server has the user may use. COMMAND INFO
-    /// does not reflect a user's rights; this does.
-    async fn probe(
+    /// Surveys the server, and uploads the scripts if it lacks them.
+    async fn prepare(
         &mut self,
+        dialect: &Dialect,
         namespace: &str,
-        capabilities: &mut Capabilities,
-    ) -> Result<(), NodeError> {
-        let load: [&[u8]; 3] = [b"SCRIPT", b"LOAD", ALLOWED.as_bytes()];
-        let loaded = self.ask(|out| command(out, &load), 1).await?;
-        let script = match Replies::of(&loaded).next() {
-            Some(Value::Bulk(script)) => script,
-            other => return Err(unexpected(other, "SCRIPT LOAD")),
-        };
-        let key = format!("{namespace}!probe").into_bytes();
-        let call: [&[u8]; 4] = [b"EVALSHA", script, b"1", &key];
-        let answer = self.ask(|out| command(out, &call), 1).await?;
-        let mut values = Replies::of(&answer);
-        match values.next() {
-            Some(Value::List(3)) => {}
-            // Another client has flushed the scripts: the connection does without them.
-            Some(Value::Error(line)) if ErrorReply::of(line).is_unloaded() => return Ok(()),
-            other => return Err(unexpected(other, "an optional command")),
+        identity: &Identity,
+    ) -> Result<Survey, NodeError> {
+        // Probing a freshly started server would waste a round trip, and show in its error counts.
+        if (identity.cached_scripts()).is_none_or(|count| count > Script::ALL.len()) {
+            let survey = self.survey(dialect, namespace).await?;
+            if survey.capabilities.is_some() {
+                return Ok(survey);
+            }
         }
-        let mut may = || values.int() == Some(1);
-        capabilities.together = may();
-        capabilities.delete_if = match (may(), may()) {
-            (true, _) => Some(DeleteIf::Delifeq),
-            (_, true) => Some(DeleteIf::Delex),
-            _ => None,
-        };
-        Ok(())
+        self.load().await?;
+        self.survey(dialect, namespace).await
     }
 
-    /// Asks for the server's wall clock. Returns the earliest time at which it
-    /// was read, and what it showed.
-    async fn read_clock(&mut self) -> Result<(Instant, Duration), NodeError> {
+    /// Sends the probe, TIME and STATUS in one round trip.
+    async fn survey(&mut self, dialect: &Dialect, namespace: &str) -> Result<Survey, NodeError> {
+        let key = format!("{namespace}!probe").into_bytes();
+        let write = |out: &mut Vec<u8>| {
+            // This script is tiny. Loading it refuses a user who may not load scripts now, rather
+            // than after the server's next restart.
+            Script::Status.load(out);
+            command(out, &[b"EVALSHA", BUNDLE.probe_sha.as_bytes(), b"1", &key]);
+            command(out, &[b"TIME"]);
+            dialect.control(&Request::Status, MARK, out);
+        };
         let sent_at = clock::now();
-        let answer = self.ask(|out| command(out, &[b"TIME"]), 1).await?;
-        Ok((sent_at, clock_monitor::time(&answer)?))
+        let answers = self.ask(write, 4).await?;
+        let [loaded, probed, time, status] = split_replies(&answers);
+        match Replies::of(loaded).next() {
+            Some(Value::Bulk(sha)) if sha == dialect.scripts.sha(Script::Status) => {}
+            other => return Err(unexpected(other, "SCRIPT LOAD")),
+        }
+        let capabilities = decode_probe(probed)?;
+        let clock = (sent_at, clock_monitor::time(time)?);
+        let status = if ErrorReply::first(status).is_some_and(|error| error.is_unloaded()) {
+            self.status(dialect).await?
+        } else {
+            asked_status(status, MARK, &dialect.incarnation)?
+        };
+        Ok(Survey {
+            capabilities,
+            clock,
+            status,
+        })
     }
 
     async fn status(&mut self, dialect: &Dialect) -> Result<NodeStatus, NodeError> {

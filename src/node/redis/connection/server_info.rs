@@ -79,6 +79,11 @@ impl Identity {
         self.version() >= Some(OLDEST_WITH_SET_NX_GET)
     }
 
+    /// Returns how many scripts the server has, of all its clients, if it reports that.
+    pub(crate) fn cached_scripts(&self) -> Option<usize> {
+        self.fact("number_of_cached_scripts")?.parse().ok()
+    }
+
     pub(crate) fn flushes_in_background(&self) -> bool {
         self.version()
             .is_none_or(|it| it >= OLDEST_WITH_BACKGROUND_FLUSH)
