@@ -434,3 +434,37 @@ fn start_with(certificate: &Path, key: &Path) -> (RedisServer, u16) {
     ];
     RedisServer::start_on_tls(&files)
 }
+
+/// The cache and the environment belong to the process, so the test runs itself in a child.
+#[tokio::test]
+async fn system_certificates_are_read_again_only_after_a_rejection() {
+    const STORE: &str = "RINGLOCK_TEST_SYSTEM_CA";
+    let Some(store) = std::env::var_os(STORE) else {
+        let directory = tempfile::tempdir().unwrap();
+        let store = directory.path().join("system.pem");
+        let output = std::process::Command::new(std::env::current_exe().unwrap())
+            .arg("system_certificates_are_read_again_only_after_a_rejection")
+            .envs([(STORE, &store), ("SSL_CERT_FILE", &store)])
+            .env_remove("SSL_CERT_DIR")
+            .output()
+            .unwrap();
+        let report = String::from_utf8_lossy(&output.stdout);
+        assert!(report.contains("ok. 1 passed"), "{report}");
+        return;
+    };
+    let client_of = |authority: &Authority, port| {
+        let builder = authority.trusted(builder("127.0.0.1", &[port]));
+        builder.configure(|config| config.tls.ca = None)
+    };
+    let (old, new) = (Authority::new(), Authority::new());
+    let (_old_server, old_port) = old.server(LOOPBACK, Term::Running);
+    let (_new_server, new_port) = new.server(LOOPBACK, Term::Running);
+    std::fs::copy(old.ca(), &store).unwrap();
+    client_of(&old, old_port).connect().await.unwrap();
+
+    std::fs::copy(new.ca(), &store).unwrap();
+    client_of(&old, old_port).connect().await.expect("cached");
+    client_of(&new, new_port).connect().await.expect("reread");
+    let error = refused(client_of(&old, old_port)).await;
+    assert_reported(&error, NodeErrorKind::Unsuitable, &["untrusted authority"]);
+}

@@ -16,4 +16,6 @@ pub(crate) mod server_info;
 pub(crate) mod state_age;
 pub(crate) mod stream;
 #[cfg(feature = "tls-no-provider")]
+mod system_roots;
+#[cfg(feature = "tls-no-provider")]
 pub(crate) mod tls;

@@ -53,17 +53,7 @@ impl Stream {
             #[cfg(windows)]
             Place::Unix(_) => Err(io::ErrorKind::Unsupported.into()),
             #[cfg(feature = "tls-no-provider")]
-            Place::Tls { host, port } => {
-                use crate::node::redis::connection::tls::{connector, server_name};
-                let connector = connector(&address.tls, &address.names)?;
-                let name = server_name(host)?;
-                let stream = open_tcp(host, *port, attempt).await?;
-                attempt.comes_to(
-                    "the server does not answer the TLS handshake; if it speaks no TLS on that port, write redis://",
-                );
-                let stream = connector.connect(name, stream).await?;
-                Ok(Self::Tls(Box::new(stream)))
-            }
+            Place::Tls { host, port } => open_tls(host, *port, address, attempt).await,
             #[cfg(not(feature = "tls-no-provider"))]
             Place::Tls { .. } => Err(io::Error::other("needs the feature `tls`")),
             Place::Service(_) | Place::Slot(_) => Err(io::Error::other("its primary is not known")),
@@ -101,6 +91,36 @@ pub(crate) fn remedy(error: &io::Error) -> Option<(NodeErrorKind, &'static str)>
     {
         let _ = error;
         None
+    }
+}
+
+#[cfg(feature = "tls-no-provider")]
+async fn open_tls(
+    host: &str,
+    port: u16,
+    address: &Address,
+    attempt: &Attempt,
+) -> io::Result<Stream> {
+    use crate::node::redis::connection::{system_roots, tls};
+
+    let open = || async {
+        let connector = tls::connector(&address.tls, &address.names)?;
+        let name = tls::server_name(host)?;
+        let stream = open_tcp(host, port, attempt).await?;
+        attempt.comes_to(
+            "the server does not answer the TLS handshake; if it speaks no TLS on that port, write redis://",
+        );
+        let stream = connector.connect(name, stream).await?;
+        Ok(Stream::Tls(Box::new(stream)))
+    };
+    match open().await {
+        // The CA may have been installed since the cache was filled. The retry happens here,
+        // because a router's connect treats a rejected certificate as permanent.
+        Err(error) if address.tls.ca.is_none() && tls::is_untrusted(&error) => {
+            system_roots::invalidate();
+            open().await
+        }
+        opened => opened,
     }
 }
 

@@ -21,6 +21,7 @@ use tokio_rustls::rustls::{
 };
 
 use crate::config::{TlsConfig, text_file};
+use crate::node::redis::connection::system_roots;
 use crate::proto::node::message::NodeErrorKind;
 
 /// A connector that trusts what `config` names.
@@ -55,6 +56,12 @@ pub(crate) fn connector(config: &TlsConfig, names: &[String]) -> io::Result<TlsC
     Ok(TlsConnector::from(Arc::new(
         client.map_err(io::Error::other)?,
     )))
+}
+
+/// Returns true if a handshake failed because the server's certificate was rejected.
+pub(crate) fn is_untrusted(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    matches!(cause, Some(Error::InvalidCertificate(_)))
 }
 
 /// Returns ring, whichever provider the rest of the process uses.
@@ -105,17 +112,17 @@ impl Verifier {
         let others = config.name.iter().chain(names);
         let others = others.map(|name| server_name(name));
         let named = config.ca.as_deref().map(certificates).transpose()?;
-        let mut store = RootCertStore::empty();
-        let trusted = named
-            .clone()
-            .unwrap_or_else(|| rustls_native_certs::load_native_certs().certs);
-        let (added, _) = store.add_parsable_certificates(trusted);
-        if added == 0 {
+        let store = named.clone().map_or_else(system_roots::get, |named| {
+            let mut store = RootCertStore::empty();
+            store.add_parsable_certificates(named);
+            Arc::new(store)
+        });
+        if store.is_empty() {
             return Err(io::Error::other(
                 "no certificate authority is known: name one as tls.ca",
             ));
         }
-        let usual = WebPkiServerVerifier::builder_with_provider(Arc::new(store), provider);
+        let usual = WebPkiServerVerifier::builder_with_provider(store, provider);
         Ok(Self {
             usual: usual.build().map_err(io::Error::other)?,
             named: named.unwrap_or_default(),
