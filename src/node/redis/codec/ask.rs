@@ -1,4 +1,4 @@
-//! The rare requests, all by one script: those of readers and of writers that wait for them,
+//! Encodes the rare requests, which share one script: EXTEND of readers, ACQUIRE with an intent,
 //! SWAP and INSPECT.
 
 use crate::node::redis::codec::capabilities::Dialect;
@@ -9,28 +9,28 @@ use crate::node::redis::resp::encoder::{bulk, bulk_number};
 use crate::proto::lease::{Mode, Token};
 use crate::proto::node::message::{FenceCounterId, IfMissing, Request, ViewId};
 
-/// The member of a key's readers that is the intent of writers.
+/// The member of a reader set that marks a waiting writer (W2).
 pub(crate) const INTENT: &[u8] = b"00000000000000000000000000000000 intent";
 
-/// What the script is asked about one key.
+/// The script's arguments for one key.
 struct Question<'a> {
     what: &'static [u8],
-    /// `None`: it is not needed.
+    /// `None` if the operation needs no token.
     token: Option<&'a Token>,
     /// In milliseconds.
     ttl: u64,
     slot: FenceCounterId,
     floor: u64,
     count: u16,
-    /// The token whose place it takes.
+    /// The token that a swap replaces.
     before: Option<&'a Token>,
 }
 
 impl<'a> Question<'a> {
     fn of(request: &'a Request, view: Option<ViewId>) -> Option<Self> {
-        let plain = |what: &'static [u8], token| Self {
+        let plain = |what: &'static [u8]| Self {
             what,
-            token,
+            token: None,
             ttl: 0,
             slot: FenceCounterId::SINGLE,
             floor: 0,
@@ -38,8 +38,7 @@ impl<'a> Question<'a> {
             before: None,
         };
         Some(match request {
-            Request::Release { token, .. } => plain(b"release", Some(token)),
-            _ if view.is_none() => plain(b"look", None),
+            _ if view.is_none() => plain(b"look"),
             Request::Acquire {
                 token,
                 ttl,
@@ -48,10 +47,7 @@ impl<'a> Question<'a> {
                 count,
                 ..
             } => Self {
-                what: match token.mode() {
-                    Mode::Shared => b"read",
-                    Mode::Exclusive | Mode::Intent(_) => b"write",
-                },
+                what: b"write",
                 token: Some(token),
                 ttl: ttl.kept_millis(),
                 slot: *slot,
@@ -90,7 +86,7 @@ impl<'a> Question<'a> {
                 count: swap.count,
                 before: Some(&swap.from),
             },
-            Request::Inspect { .. } => plain(b"inspect", None),
+            Request::Inspect { .. } => plain(b"inspect"),
             _ => return None,
         })
     }

@@ -1,6 +1,6 @@
-//! Replies of a server as answers. A reply that does not match its request is a
-//! [`Protocol`](crate::NodeErrorKind::Protocol) error: it is never believed and
-//! never causes a panic.
+//! Decodes the replies to lock requests. A reply that does not fit its request is a
+//! [`Protocol`](crate::NodeErrorKind::Protocol) error. It is never trusted, and never causes a
+//! panic.
 
 use smallvec::SmallVec;
 
@@ -19,17 +19,17 @@ use crate::proto::node::message::{
 /// What a reply means for one request.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ReplyAction {
-    /// Its answer.
+    /// The request is complete.
     Answer(Answer),
     /// Held by another client: ask for how long.
     AskRemaining(Holder),
-    /// The key holds no token: it is asked whether readers share it.
+    /// The key is not a string: ask whether readers hold it.
     AskReaders,
     /// The key already held the request's own token: raise the remaining time.
     Raise(u64),
     /// Answered as stale, but an entry was made: delete it at once.
     Undo(Option<ViewId>),
-    /// There is no entry of its own to release: ask what is stored instead.
+    /// The release deleted nothing: ask what the key holds.
     AskFound,
     /// Nothing was done: send it again in another form.
     Again,
@@ -37,15 +37,14 @@ pub(crate) enum ReplyAction {
 
 use ReplyAction::Answer as Is;
 
-/// Reads what a script replies for the key of one request.
+/// Decodes a script's reply for one key.
 type ReadKey = fn(&Request, &mut Replies<'_>) -> Option<Answer>;
 
-/// What the replies to a group mean, in the order of its requests. Those of small groups
-/// need no allocation.
+/// One action per request of a group, in order.
 pub(crate) type Actions = SmallVec<[ReplyAction; 4]>;
 
-/// What follows the mark in the reply of a script, a list of `len`; an error has no
-/// mark. `None`: it is the reply to something else.
+/// Checks that a script's reply is a list of `len` that starts with the mark, and returns the rest.
+/// Returns `None` for any other reply.
 pub(crate) fn marked(replies: &[u8], len: usize, nonce_echo: u32) -> Option<&[u8]> {
     let mut values = Replies::of(replies);
     values.list(len)?;
@@ -57,17 +56,29 @@ fn is_mark(value: Value<'_>, nonce_echo: u32) -> bool {
     value == Value::Bulk(itoa::Buffer::new().format(nonce_echo).as_bytes())
 }
 
+/// Decodes one action per request. Unlike collecting into an `Option`, this allocates only once.
+#[inline]
+fn for_each(
+    requests: &[PendingRequest],
+    mut read: impl FnMut(&PendingRequest) -> Option<ReplyAction>,
+) -> Option<Actions> {
+    let mut actions = Actions::with_capacity(requests.len());
+    for pending in requests {
+        actions.push(read(pending)?);
+    }
+    Some(actions)
+}
+
 /// The same error for all requests.
 fn for_all(requests: &[PendingRequest], error: &NodeError) -> Actions {
     let refused = requests.iter().map(|_| Is(Err(error.clone())));
     refused.collect()
 }
 
-/// The answers to a group's requests, in their order.
+/// Decodes the replies to a group.
 ///
 /// # Errors
-/// The replies are not to these requests: those that follow may not be to the
-/// next ones either.
+/// The replies do not fit the requests, so later ones cannot be trusted either (B10).
 pub(crate) fn decode(group: &CommandGroup, replies: &[u8]) -> Result<Actions, NodeError> {
     let requests = &group.requests;
     // Separate commands are refused one by one.
@@ -99,12 +110,16 @@ pub(crate) fn decode(group: &CommandGroup, replies: &[u8]) -> Result<Actions, No
         GroupKind::AcquireTogether(view, slots) => {
             ("ACQUIRE", set(requests, *view, slots, true, values))
         }
-        GroupKind::AcquireScript(_) => ("ACQUIRE", scripted(|_, values| acquired(values))),
+        GroupKind::AcquireScript(_) | GroupKind::AcquireShared(_) => {
+            ("ACQUIRE", scripted(|_, values| acquired(values)))
+        }
         GroupKind::AcquireAny(_) => ("ACQUIRE_ANY", scripted(|_, values| acquired_any(values))),
         GroupKind::Extend(_) => ("EXTEND", scripted(|_, values| extended(values))),
         GroupKind::Ask(Some(_)) => ("a request", scripted(asked)),
         GroupKind::Ask(None) => ("a request about readers", scripted(looked)),
-        GroupKind::ReleaseScript { with_time } => ("RELEASE", releases(group, *with_time, replies)),
+        GroupKind::ReleaseScript | GroupKind::ReleaseShared => {
+            ("RELEASE", releases(group, replies))
+        }
         GroupKind::ReleaseCommands(_) => ("RELEASE", deleted(requests, values)),
         GroupKind::Control
         | GroupKind::Found
@@ -117,7 +132,7 @@ pub(crate) fn decode(group: &CommandGroup, replies: &[u8]) -> Result<Actions, No
     read.ok_or_else(|| misfit(what))
 }
 
-/// One reply per request, or one text: the view that is served instead.
+/// Decodes a script's answer: one item per request, or the id of another view that is served.
 fn batch(
     requests: &[PendingRequest],
     mut values: Replies<'_>,
@@ -131,12 +146,9 @@ fn batch(
         answer => Is(answer),
     };
     match values.next()? {
-        Value::List(len) if len == requests.len() => {
-            let answers = requests
-                .iter()
-                .map(|pending| read(&pending.request, &mut values).map(action));
-            answers.collect()
-        }
+        Value::List(len) if len == requests.len() => for_each(requests, |pending| {
+            read(&pending.request, &mut values).map(action)
+        }),
         Value::Bulk(serving) => {
             let serving = served(serving)?;
             let stale = requests.iter().map(|_| Is(Ok(Reply::Stale(serving))));
@@ -146,9 +158,8 @@ fn batch(
     }
 }
 
-/// The replies of separate commands: what each SET found, or whether all keys could
-/// be set; each slot's count; the view served. The last decides what the others
-/// mean.
+/// Decodes an acquire by plain commands: the SETs or the MSETEX, one HINCRBY per counter, and the
+/// view id. The id decides whether the others count (E1).
 fn set(
     requests: &[PendingRequest],
     view: ViewId,
@@ -187,34 +198,31 @@ fn set(
     };
     let mut counts = counts.into_iter();
     let (mut counter, mut last) = (0, 0);
-    requests
-        .iter()
-        .map(|pending| {
-            let Request::Acquire { token, count, .. } = &pending.request else {
-                return None;
-            };
-            if counter == last {
-                (counter, last) = counts.next()?;
+    for_each(requests, |pending| {
+        let Request::Acquire { token, count, .. } = &pending.request else {
+            return None;
+        };
+        if counter == last {
+            (counter, last) = counts.next()?;
+        }
+        counter += u64::from(*count);
+        let found = match together {
+            None => values.next()?,
+            // As if each SET had found nothing.
+            Some(Value::Int(1)) => Value::Nil,
+            Some(Value::Int(0)) if is_served => return Some(ReplyAction::Again),
+            Some(Value::Int(0)) => return Some(Is(Ok(Reply::Stale(serving)))),
+            Some(Value::Error(line)) if ErrorReply::of(line).is_denial() => {
+                return Some(ReplyAction::Again);
             }
-            counter += u64::from(*count);
-            let found = match together {
-                None => values.next()?,
-                // As if each SET had found nothing.
-                Some(Value::Int(1)) => Value::Nil,
-                Some(Value::Int(0)) if is_served => return Some(ReplyAction::Again),
-                Some(Value::Int(0)) => return Some(Is(Ok(Reply::Stale(serving)))),
-                Some(Value::Error(line)) if ErrorReply::of(line).is_denial() => {
-                    return Some(ReplyAction::Again);
-                }
-                Some(error @ Value::Error(_)) => error,
-                Some(_) => return None,
-            };
-            resolve(token, counter, is_served, serving, found)
-        })
-        .collect()
+            Some(error @ Value::Error(_)) => error,
+            Some(_) => return None,
+        };
+        resolve(token, counter, is_served, serving, found)
+    })
 }
 
-/// A command on ringlock's own state failed.
+/// Fails all requests because a command on ringlock's own state has failed.
 fn damaged(requests: &[PendingRequest], line: &[u8]) -> Actions {
     for_all(requests, &ErrorReply::of(line).explain_state())
 }
@@ -238,29 +246,23 @@ fn resolve(
     })
 }
 
-/// The reply of a RELEASE by script: short if all keys held their request's token.
-fn releases(group: &CommandGroup, with_time: bool, replies: &[u8]) -> Option<Actions> {
+/// Decodes the reply of a release script.
+fn releases(group: &CommandGroup, replies: &[u8]) -> Option<Actions> {
     let requests = &group.requests;
-    let len = 2 + usize::from(with_time);
-    let answers = marked(replies, len, group.nonce_echo).map(Replies::of);
-    let are_all_ours = match answers {
-        Some(mut answers) => with_time && answers.next() == Some(Value::List(0)),
-        None => !with_time && is_mark_alone(replies, group.nonce_echo),
-    };
-    if are_all_ours {
+    if is_mark_alone(replies, group.nonce_echo) {
         return Some(requests.iter().map(|_| Is(Ok(Reply::Released))).collect());
     }
-    batch(requests, answers?, false, |_, values| released(values))
+    let answers = Replies::of(marked(replies, 2, group.nonce_echo)?);
+    batch(requests, answers, false, |_, values| released(values))
 }
 
-/// Whether each key of a RELEASE held its request's token, and is deleted.
+/// Returns true for the bare mark, by which a script reports that it released all keys.
 fn is_mark_alone(replies: &[u8], nonce_echo: u32) -> bool {
     let value = Replies::of(replies).next();
     value.is_some_and(|value| is_mark(value, nonce_echo))
 }
 
-/// The answer to a RELEASE of one key by script; `None`: it is the answer to
-/// something else.
+/// Decodes a release script's reply for one key. Returns `None` for any other reply.
 pub(crate) fn release(replies: &[u8], nonce_echo: u32) -> Option<Answer> {
     if is_mark_alone(replies, nonce_echo) {
         return Some(Ok(Reply::Released));
@@ -270,8 +272,7 @@ pub(crate) fn release(replies: &[u8], nonce_echo: u32) -> Option<Answer> {
     released(&mut values)
 }
 
-/// The replies of commands that each delete one key if it holds the request's
-/// token.
+/// Decodes the replies to DELIFEQ or DELEX.
 fn deleted(requests: &[PendingRequest], mut values: Replies<'_>) -> Option<Actions> {
     let read = |pending: &PendingRequest| {
         Some(match values.next()? {
@@ -286,7 +287,7 @@ fn deleted(requests: &[PendingRequest], mut values: Replies<'_>) -> Option<Actio
             _ => return None,
         })
     };
-    requests.iter().map(read).collect()
+    for_each(requests, read)
 }
 
 /// The answer to a release that found no entry of its own, by a GET that
@@ -301,7 +302,7 @@ pub(crate) fn not_released(token: &Token, found: Option<Value<'_>>) -> Answer {
     }
 }
 
-/// A view id in a reply; empty for none. The outer `None`: it is no id.
+/// Parses a view id, which is empty if no view is served. The outer `None` means a malformed id.
 pub(super) fn served(text: &[u8]) -> Option<Option<ViewId>> {
     if text.is_empty() {
         return Some(None);
@@ -454,15 +455,14 @@ mod tests {
 
     #[test]
     fn a_release_of_what_is_there_is_answered_by_its_mark() {
-        let decode = |with_time, replies: &str| {
+        let replies = |replies: &str| {
             let token = Token::new(1, None);
             let request = |key| Request::Release {
                 key,
                 token: token.clone(),
             };
-            decoded(GroupKind::ReleaseScript { with_time }, request, replies)
+            decoded(GroupKind::ReleaseScript, request, replies)
         };
-        let replies = |replies| decode(false, replies);
         let [all, some] = ["$1\r\n0\r\n", "*2\r\n$1\r\n0\r\n*2\r\n:1\r\n:-1\r\n"];
         let released = || Is(Ok(Reply::Released));
         assert_eq!(replies(all), [released(), released()]);
@@ -470,14 +470,7 @@ mod tests {
         for misfit in ["$1\r\n1\r\n", ":0\r\n", "$-1\r\n", "*1\r\n$1\r\n0\r\n"] {
             assert!(are_misfits(&replies(misfit)), "{misfit:?}");
         }
-        let time = "*2\r\n$1\r\n5\r\n$1\r\n7\r\n";
-        let timed = |answers| decode(true, &format!("*3\r\n$1\r\n0\r\n{answers}{time}"));
-        let missing = Is(Ok(Reply::Missing));
-        assert_eq!(timed("*2\r\n:1\r\n:0\r\n"), [released(), missing]);
-        assert_eq!(timed("*0\r\n"), [released(), released()]);
-        for misfit in [(true, all), (false, "*2\r\n$1\r\n0\r\n*0\r\n")] {
-            assert!(are_misfits(&decode(misfit.0, misfit.1)), "{misfit:?}");
-        }
+        assert!(are_misfits(&replies("*2\r\n$1\r\n0\r\n*0\r\n")));
     }
 
     #[test]

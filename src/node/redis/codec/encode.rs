@@ -1,4 +1,4 @@
-//! Requests as bytes: the Redis serialization protocol, version 2.
+//! Encodes requests as RESP commands.
 
 use crate::node::redis::codec::capabilities::{DeleteIf, Dialect};
 use crate::node::redis::codec::command_group::{CommandGroup, GroupKind, SlotCounts};
@@ -10,7 +10,7 @@ use crate::proto::lease::{Key, Token, Ttl};
 use crate::proto::node::message::{FenceCounterId, IfMissing, Request, ViewId};
 
 impl Dialect {
-    /// Appends the commands of `group` and notes how many replies they get.
+    /// Appends the commands of `group`, and records how many replies to expect.
     pub(crate) fn encode(&self, group: &mut CommandGroup, out: &mut Vec<u8>) {
         match group.script().filter(|_| group.has_text) {
             Some(script) => {
@@ -43,19 +43,12 @@ impl Dialect {
                 self.leases(Script::Extend, *view, requests, nonce_echo, out)
             }
             GroupKind::Ask(view) => self.ask(*view, requests, nonce_echo, out),
-            GroupKind::ReleaseScript { with_time } => {
-                let arguments = requests.len() + 1 + usize::from(*with_time);
-                self.begin(Script::Release, requests.len(), arguments, out);
-                self.keys(requests, out);
-                for pending in requests {
-                    if let Request::Release { token, .. } = &pending.request {
-                        stored(out, token);
-                    }
-                }
-                bulk_number(out, nonce_echo);
-                if *with_time {
-                    bulk(out, b"t");
-                }
+            GroupKind::ReleaseScript => {
+                self.releases(Script::Release, requests, nonce_echo, out);
+            }
+            GroupKind::AcquireShared(view) => self.readers(*view, requests, nonce_echo, out),
+            GroupKind::ReleaseShared => {
+                self.releases(Script::ReleaseShared, requests, nonce_echo, out);
             }
             GroupKind::ReleaseCommands(delete_if) => {
                 self.delete_each(*delete_if, requests, out);
@@ -75,7 +68,7 @@ impl Dialect {
                     .for_each(|pending| self.control(&pending.request, nonce_echo, out));
             }
             GroupKind::Recheck => self.control(&Request::Status, nonce_echo, out),
-            GroupKind::Clock => command(out, &[b"TIME"]),
+            GroupKind::Clock => out.extend_from_slice(b"*1\r\n$4\r\nTIME\r\n"),
             GroupKind::Identity { with_policy } => {
                 let asked = identity_sections(*with_policy);
                 asked.iter().for_each(|part| command(out, &[b"INFO", part]));
@@ -83,6 +76,24 @@ impl Dialect {
             }
             GroupKind::Load(script) => script.load(out),
         }
+    }
+
+    fn releases(
+        &self,
+        script: Script,
+        requests: &[PendingRequest],
+        nonce_echo: u32,
+        out: &mut Vec<u8>,
+    ) {
+        let arguments = requests.len() + 1;
+        self.begin(script, requests.len(), arguments, out);
+        self.keys(requests, out);
+        for pending in requests {
+            if let Request::Release { token, .. } = &pending.request {
+                stored(out, token);
+            }
+        }
+        bulk_number(out, nonce_echo);
     }
 
     /// Encodes what ACQUIRE and EXTEND have in common as scripts.
@@ -129,8 +140,8 @@ impl Dialect {
         bulk_number(out, nonce_echo);
     }
 
-    /// What follows the entries: the counts, which must be taken after them, and
-    /// the view served, which must be read after both (PROTOCOL E1).
+    /// Appends the counter increments and then the read of the view id. Both must follow the SETs,
+    /// in this order (E1).
     fn count(&self, requests: &[PendingRequest], slots: &mut SlotCounts, out: &mut Vec<u8>) {
         for pending in requests {
             let Request::Acquire { slot, count, .. } = &pending.request else {
@@ -143,13 +154,13 @@ impl Dialect {
             }
         }
         for &(slot, count) in slots.iter() {
-            array(out, 4);
-            bulk(out, b"HINCRBY");
+            out.extend_from_slice(b"*4\r\n$7\r\nHINCRBY\r\n");
             bulk(out, &self.counters);
             bulk_slot(out, slot);
             bulk_number(out, count);
         }
-        command(out, &[b"GET", &self.id]);
+        out.extend_from_slice(b"*2\r\n$3\r\nGET\r\n");
+        bulk(out, &self.id);
     }
 
     fn set_each(&self, requests: &[PendingRequest], out: &mut Vec<u8>) {
@@ -169,7 +180,7 @@ impl Dialect {
         }
     }
 
-    /// All keys get the first one's ttl.
+    /// Appends one MSETEX, with the ttl of the first request.
     fn set_together(&self, requests: &[PendingRequest], out: &mut Vec<u8>) {
         array(out, 2 + 2 * requests.len() + 3);
         bulk(out, b"MSETEX");
@@ -298,7 +309,7 @@ impl Dialect {
 
     pub(super) fn begin(&self, script: Script, keys: usize, arguments: usize, out: &mut Vec<u8>) {
         array(out, 3 + keys + arguments);
-        bulk(out, b"EVALSHA");
+        out.extend_from_slice(b"$7\r\nEVALSHA\r\n");
         bulk(out, self.scripts.sha(script));
         bulk_number(out, keys);
     }
@@ -329,7 +340,7 @@ pub(super) fn lease(out: &mut Vec<u8>, token: &Token, ttl: Ttl, slot: FenceCount
     bulk_number(out, floor);
 }
 
-/// Appends what to do where there is no entry.
+/// Appends the mode of an extend, which says whether a missing entry is recreated.
 fn mode(out: &mut Vec<u8>, if_missing: IfMissing) {
     bulk(
         out,
@@ -359,8 +370,8 @@ pub(super) fn stored(out: &mut Vec<u8>, token: &Token) {
 }
 
 impl Dialect {
-    /// Appends `request` together with the text of its script; `None`: it has
-    /// none.
+    /// Appends `request` with the source of its script. Returns the number of replies, or `None` if
+    /// the request uses no script.
     pub(crate) fn control_with_text(
         &self,
         request: &Request,
@@ -398,7 +409,7 @@ mod tests {
 
     /// Groups by their number in `groups`. The group that loads a script is
     /// left out: its content is the script.
-    const NAMES: [(u8, &str); 29] = [
+    const NAMES: [(u8, &str); 28] = [
         (0, "acquire-by-commands"),
         (1, "acquire-together"),
         (2, "acquire-by-script"),
@@ -418,7 +429,6 @@ mod tests {
         (17, "restamp"),
         (18, "past"),
         (19, "identity"),
-        (20, "release-by-script-with-time"),
         (21, "acquire-any"),
         (22, "release-any"),
         (23, "swap"),

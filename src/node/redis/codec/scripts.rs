@@ -1,14 +1,46 @@
-//! The scripts, and the names under which a server knows them.
+//! The Lua scripts and their SHA-1 names.
+
+use std::sync::LazyLock;
+
+use sha1_smol::Sha1;
 
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::lease::Permit;
 use crate::proto::node::message::Request;
 
-/// Asks which of the newer commands a user may use, while a connection is opened.
-pub(crate) const ALLOWED: &str = include_str!("lua/allowed.lua");
+/// The scripts of this build.
+pub(crate) static BUNDLE: LazyLock<Bundle> = LazyLock::new(Bundle::new);
 
-/// A script that every connection loads.
+/// The names of all scripts, and a probe for whether a server has them.
+#[derive(Debug)]
+pub(crate) struct Bundle {
+    pub(crate) scripts: Scripts,
+    /// The script that reports which optional commands the user may run. Its text includes a
+    /// digest of all other scripts, and it is loaded after them. So a server that has the probe
+    /// has the others too, in this version. If a flush came in between, E4 reloads them.
+    pub(crate) probe: String,
+    pub(crate) probe_sha: String,
+}
+
+impl Bundle {
+    fn new() -> Self {
+        let sha = |text: &[u8]| Sha1::from(text).digest().to_string();
+        let mut scripts = Scripts::default();
+        for script in Script::ALL {
+            scripts.loaded(script, sha(script.source().as_bytes()).as_bytes());
+        }
+        let digest = sha(&scripts.0.concat());
+        let probe = format!("{}-- {digest}\n", include_str!("lua/allowed.lua"));
+        Self {
+            scripts,
+            probe_sha: sha(probe.as_bytes()),
+            probe,
+        }
+    }
+}
+
+/// A script that carries out requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Script {
     Acquire,
@@ -24,10 +56,12 @@ pub(crate) enum Script {
     AcquireAny,
     ReleaseAny,
     Ask,
+    AcquireShared,
+    ReleaseShared,
 }
 
 impl Script {
-    pub(crate) const ALL: [Self; 13] = [
+    pub(crate) const ALL: [Self; 15] = [
         Self::Acquire,
         Self::Extend,
         Self::Release,
@@ -41,9 +75,11 @@ impl Script {
         Self::AcquireAny,
         Self::ReleaseAny,
         Self::Ask,
+        Self::AcquireShared,
+        Self::ReleaseShared,
     ];
 
-    /// The script that carries out `request`; `None`: a command does.
+    /// Returns the script for `request`, or `None` if it is a plain command.
     pub(crate) fn of(request: &Request) -> Option<Self> {
         Some(match request {
             Request::Acquire { .. } => Self::Acquire,
@@ -76,7 +112,15 @@ impl Script {
             Self::ReleaseAny => include_str!("lua/release_any.lua"),
             Self::Status => include_str!("lua/status.lua"),
             Self::PriorState => include_str!("lua/past.lua"),
-            Self::Ask => include_str!("lua/ask.lua"),
+            Self::Ask => concat!(include_str!("lua/readers.lua"), include_str!("lua/ask.lua")),
+            Self::AcquireShared => concat!(
+                include_str!("lua/readers.lua"),
+                include_str!("lua/acquire_shared.lua")
+            ),
+            Self::ReleaseShared => concat!(
+                include_str!("lua/readers.lua"),
+                include_str!("lua/release_shared.lua")
+            ),
             Self::Quarantine => include_str!("lua/quarantine.lua"),
             Self::Prepare => include_str!("lua/prepare.lua"),
             Self::Accept => include_str!("lua/accept.lua"),
@@ -85,18 +129,18 @@ impl Script {
         }
     }
 
-    /// Appends the command that loads it.
+    /// Appends SCRIPT LOAD for this script.
     pub(crate) fn load(self, out: &mut Vec<u8>) {
         command(out, &[b"SCRIPT", b"LOAD", self.source().as_bytes()]);
     }
 }
 
-/// The SHA-1 of each script, as the server returned it.
+/// The SHA-1 of each script, in hexadecimal.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Scripts([Vec<u8>; Script::ALL.len()]);
 
 impl Scripts {
-    /// The server loaded `script` under this name.
+    /// Records the SHA-1 of `script`.
     pub(crate) fn loaded(&mut self, script: Script, sha: &[u8]) {
         self.0[script as usize] = sha.to_vec();
     }
@@ -122,8 +166,7 @@ pub(crate) fn together(
     REPLIES
 }
 
-/// The reply of the script within the replies to a script with its text;
-/// `None`: these are other replies.
+/// Extracts the script's reply from the replies to [`together`]. Returns `None` for other replies.
 pub(crate) fn unpacked(replies: &[u8]) -> Option<&[u8]> {
     let mut values = Replies::of(replies);
     for _ in 1..REPLIES {

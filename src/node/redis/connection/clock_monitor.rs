@@ -22,9 +22,8 @@
 use std::time::Duration;
 
 use crate::clock;
-use crate::node::redis::codec::decode::marked;
 use crate::node::redis::resp::error_reply::unexpected;
-use crate::node::redis::resp::parser::{Replies, Value, read_text};
+use crate::node::redis::resp::parser::{Replies, read_text};
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 use crate::proto::time::{Instant, outwait, server_drift};
 
@@ -32,25 +31,21 @@ use crate::proto::time::{Instant, outwait, server_drift};
 /// which entries expire. Under load, one reading serves dozens of locks.
 pub(crate) const READ_EVERY: Duration = Duration::from_millis(1);
 
-/// What is known of one server's wall clock; it outlives the server's
-/// connections.
+/// Tracks one server's wall clock, across connections.
 #[derive(Debug, Default)]
 pub(crate) struct ClockMonitor {
-    /// The incarnation whose clock it is: another server's clock is unrelated.
+    /// The incarnation whose clock is tracked.
     incarnation: Vec<u8>,
     bounds: Option<OffsetBounds>,
-    /// The highest that the server's offset may be at the last reading, for all that its
-    /// clock may have gained since the first one.
+    /// The highest offset at the last reading that drift alone can explain.
     expected: Option<i128>,
     hold: Option<ClockHold>,
-    /// The same as `expected`, and when it was read last, of the incarnation before.
+    /// The previous incarnation's `expected`, and the time of its last reading.
     before: Option<(i128, Instant)>,
     /// Whether the incarnation may have taken over the entries of the one before.
     keeps_entries: bool,
     /// Since when no step was seen, over all incarnations.
     watched_since: Option<Instant>,
-    /// The last reading failed: what was sent after it has none.
-    is_missed: bool,
 }
 
 /// Bounds of how far the server's clock is ahead of this process's own, in
@@ -65,7 +60,7 @@ struct OffsetBounds {
 /// Why and until when a server grants nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ClockHold {
-    /// The least amount by which its clock was stepped.
+    /// A lower bound of the step.
     pub(crate) step: Duration,
     pub(crate) until: Instant,
 }
@@ -94,8 +89,8 @@ impl ClockMonitor {
         }
     }
 
-    /// The server's clock showed `server` at some time between `sent_at` and
-    /// `read_at`. No lock of the server lasts longer than `longest_ttl`.
+    /// Records that the server's clock showed `server` between `sent_at` and `read_at`. No lock
+    /// lasts longer than `longest_ttl`.
     pub(crate) fn read(
         &mut self,
         sent_at: Instant,
@@ -103,7 +98,6 @@ impl ClockMonitor {
         server: Duration,
         longest_ttl: Duration,
     ) -> Verdict {
-        self.is_missed = false;
         let ahead_of = |own: Instant| nanos(server) - i128::from(own.as_nanos());
         let new = OffsetBounds {
             least: ahead_of(read_at),
@@ -118,7 +112,7 @@ impl ClockMonitor {
             self.watched_since = Some(read_at);
         }
         let known = self.bounds.replace(new);
-        // What it gained in a longer time, it may have gained in the life of one lock.
+        // The whole gain may have happened within one lock's life, so a longer gap allows no more.
         let silence = known.map_or(Duration::ZERO, |known| read_at.saturating_since(known.at));
         let gained = gain_over(silence.min(longest_ttl));
         let most = new.most + gain_over(read_at.saturating_since(sent_at));
@@ -156,23 +150,14 @@ impl ClockMonitor {
         self.hold
     }
 
-    /// Since when the clock has not been stepped ahead, whichever server had it. `None`: it
-    /// was never read.
+    /// Returns since when no forward step was seen, across incarnations. `None` before the first
+    /// reading.
     pub(crate) fn watched_since(&self) -> Option<Instant> {
         self.watched_since
     }
 
-    /// The server did not return its time. Until it does, no lock counts.
-    pub(crate) fn missed(&mut self) {
-        self.is_missed = true;
-    }
-
-    /// Why a lock that the server grants now does not count.
+    /// Returns an error if the server's grants do not count at the moment.
     pub(crate) fn refusal(&self) -> Option<NodeError> {
-        if self.is_missed {
-            let message = "the server's clock could not be read before it granted the lock";
-            return Some(NodeError::new(NodeErrorKind::NotReady, message));
-        }
         self.hold.and_then(|hold| hold.refusal(clock::now()))
     }
 }
@@ -189,8 +174,8 @@ impl OffsetBounds {
     }
 }
 
-/// What a server's clock may gain in this time, without the constant part, which a lease
-/// allows for once.
+/// Returns how far a server's clock may drift ahead in `time`, without the constant margin, which
+/// applies once per lease.
 fn gain_over(time: Duration) -> i128 {
     nanos(server_drift(time) - server_drift(Duration::ZERO))
 }
@@ -235,18 +220,6 @@ pub(crate) fn time(reply: &[u8]) -> Result<Duration, NodeError> {
     read().ok_or_else(|| unexpected(Replies::of(reply).next(), "TIME"))
 }
 
-/// The time behind the answers to a RELEASE that asked for it; `None`: there is none.
-pub(crate) fn time_of_release(replies: &[u8], nonce_echo: u32) -> Option<Duration> {
-    let mut values = Replies::of(marked(replies, 3, nonce_echo)?);
-    let Value::List(answers) = values.next()? else {
-        return None;
-    };
-    for _ in 0..answers {
-        values.next()?;
-    }
-    time(values.rest()).ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -279,32 +252,6 @@ mod tests {
         ] {
             assert!(super::time(reply.as_bytes()).is_err(), "{reply:?}");
         }
-    }
-
-    #[test]
-    fn the_time_follows_the_answers_to_a_release() {
-        let read = |replies: &str| time_of_release(replies.as_bytes(), 0);
-        let timed = "*3\r\n$1\r\n0\r\n*2\r\n:1\r\n:0\r\n*2\r\n$1\r\n5\r\n$1\r\n7\r\n";
-        assert_eq!(read(timed), Some(Duration::from_micros(5_000_007)));
-        for reply in [
-            "$1\r\n0\r\n",
-            "*2\r\n$1\r\n0\r\n*1\r\n:1\r\n",
-            "*3\r\n$1\r\n0\r\n*1\r\n:1\r\n$-1\r\n",
-            "*3\r\n$1\r\n0\r\n*65536\r\n:1\r\n",
-            "-NOSCRIPT no\r\n",
-        ] {
-            assert_eq!(read(reply), None, "{reply:?}");
-        }
-    }
-
-    #[test]
-    fn without_a_reading_no_lock_counts() {
-        let mut clock = steady();
-        assert_eq!(clock.refusal(), None);
-        clock.missed();
-        assert!(clock.refusal().is_some());
-        clock.read(at(2), at(3), wall(2), TTL);
-        assert_eq!(clock.refusal(), None);
     }
 
     fn steady() -> ClockMonitor {

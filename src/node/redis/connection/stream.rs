@@ -53,17 +53,7 @@ impl Stream {
             #[cfg(windows)]
             Place::Unix(_) => Err(io::ErrorKind::Unsupported.into()),
             #[cfg(feature = "tls-no-provider")]
-            Place::Tls { host, port } => {
-                use crate::node::redis::connection::tls::{connector, server_name};
-                let connector = connector(&address.tls, &address.names)?;
-                let name = server_name(host)?;
-                let stream = open_tcp(host, *port, attempt).await?;
-                attempt.comes_to(
-                    "the server does not answer the TLS handshake; if it speaks no TLS on that port, write redis://",
-                );
-                let stream = connector.connect(name, stream).await?;
-                Ok(Self::Tls(Box::new(stream)))
-            }
+            Place::Tls { host, port } => open_tls(host, *port, address, attempt).await,
             #[cfg(not(feature = "tls-no-provider"))]
             Place::Tls { .. } => Err(io::Error::other("needs the feature `tls`")),
             Place::Service(_) | Place::Slot(_) => Err(io::Error::other("its primary is not known")),
@@ -92,8 +82,7 @@ impl Stream {
     }
 }
 
-/// What can be done about `error`, where that is known: as the tail of a
-/// sentence about it.
+/// Returns the kind of `error` and advice to append to its message, if known.
 pub(crate) fn remedy(error: &io::Error) -> Option<(NodeErrorKind, &'static str)> {
     #[cfg(feature = "tls-no-provider")]
     return crate::node::redis::connection::tls::remedy(error);
@@ -101,6 +90,36 @@ pub(crate) fn remedy(error: &io::Error) -> Option<(NodeErrorKind, &'static str)>
     {
         let _ = error;
         None
+    }
+}
+
+#[cfg(feature = "tls-no-provider")]
+async fn open_tls(
+    host: &str,
+    port: u16,
+    address: &Address,
+    attempt: &Attempt,
+) -> io::Result<Stream> {
+    use crate::node::redis::connection::{system_roots, tls};
+
+    let open = || async {
+        let connector = tls::connector(&address.tls, &address.names)?;
+        let name = tls::server_name(host)?;
+        let stream = open_tcp(host, port, attempt).await?;
+        attempt.comes_to(
+            "the server does not answer the TLS handshake; if it speaks no TLS on that port, write redis://",
+        );
+        let stream = connector.connect(name, stream).await?;
+        Ok(Stream::Tls(Box::new(stream)))
+    };
+    match open().await {
+        // The CA may have been installed since the cache was filled. The retry happens here,
+        // because a router's connect treats a rejected certificate as permanent.
+        Err(error) if address.tls.ca.is_none() && tls::is_untrusted(&error) => {
+            system_roots::invalidate();
+            open().await
+        }
+        opened => opened,
     }
 }
 
@@ -149,9 +168,7 @@ async fn open_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     }
 }
 
-/// The resolver's first address, then one of each protocol version alternately
-/// (RFC 8305, section 4): where one version does not work, the other comes
-/// second.
+/// Interleaves IPv4 and IPv6 addresses, starting with the resolver's first (RFC 8305, section 4).
 fn by_turns(addresses: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
     let addresses: Vec<_> = addresses.take(MAX_ADDRESSES).collect();
     let first = addresses.first().is_some_and(SocketAddr::is_ipv6);
@@ -210,7 +227,7 @@ impl AsyncWrite for Stream {
     }
 }
 
-/// A writing end for any caller that does not wait.
+/// A write half that callers share for nonblocking writes.
 #[derive(Debug)]
 pub(crate) enum Socket {
     Tcp(tcp::OwnedWriteHalf),
@@ -219,7 +236,7 @@ pub(crate) enum Socket {
 }
 
 impl Socket {
-    /// Writes what fits at once.
+    /// Writes as much as the socket accepts without blocking.
     pub(crate) fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::Tcp(writer) => writer.try_write(bytes),
@@ -248,8 +265,7 @@ pub(crate) enum Receiver {
 }
 
 impl Receiver {
-    /// Reads what has arrived, up to the spare room of `into`; 0 at the end.
-    /// Cancel safe.
+    /// Reads into the spare capacity of `into`. Returns 0 at the end of the stream. Cancel safe.
     pub(crate) async fn read(&mut self, into: &mut Vec<u8>) -> io::Result<usize> {
         match self {
             Self::Tcp(reader) => reader.read_buf(into).await,

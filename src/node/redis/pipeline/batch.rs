@@ -7,35 +7,44 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::node::redis::codec::capabilities::Capabilities;
 use crate::node::redis::codec::command_group::{CommandGroup, GroupKind, SlotCounts};
-use crate::node::redis::codec::request::{Completions, PendingRequest};
+use crate::node::redis::codec::request::Completions;
 use crate::node::redis::pipeline::congestion::Trip;
 use crate::node::redis::pipeline::queue::{MAX_BATCH, Queue};
 use crate::proto::lease::Key;
 use crate::proto::node::message::{Answer, IfMissing, NodeError, Request, ViewId};
 use crate::proto::time::Instant;
 
-/// What is sent at one time.
+/// The requests that are sent together.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
-    /// Most have one kind, or two.
+    /// Most batches have one or two groups.
     pub(crate) groups: SmallVec<[CommandGroup; 2]>,
     pub(crate) set_keys: SetKeys,
 }
 
-/// The keys that a batch acquires by commands: until these are answered, it is not
-/// known whether their entries stay.
+/// The keys that a batch acquires with plain commands. Their entries may have to be undone (E1).
 #[derive(Debug, Default)]
 pub(crate) struct SetKeys {
     keys: KeySet,
-    /// The keys are set together, and may all have to be sent again.
+    /// The keys are set by one MSETEX, and may all have to be resent (E3).
     are_together: bool,
 }
 
-/// Whether setting keys together is worth a try: where one of them is held, the
-/// try fails and costs all of them another round trip.
+impl SetKeys {
+    /// Adds a key. The batch has at most `room` more keys, including this one.
+    fn insert(&mut self, hash: u64, room: usize) {
+        if self.keys.is_empty() {
+            self.keys = KeySet::with_room(room);
+        }
+        self.keys.insert(hash);
+    }
+}
+
+/// Exponential backoff for MSETEX. One held key fails the whole command, and costs all its keys
+/// another round trip.
 #[derive(Debug, Default)]
 pub(crate) struct JoinBackoff {
-    /// Tries to skip after each try: none while all tries succeed.
+    /// How many batches skip MSETEX after each attempt.
     pause: u32,
     /// How many of these have yet to be skipped.
     left: u32,
@@ -69,11 +78,10 @@ impl JoinBackoff {
 /// The batches in flight, as far as later requests depend on them.
 #[derive(Debug, Default)]
 pub(crate) struct InFlight {
-    /// For each batch: the keys it sets, its number of requests, and its time;
-    /// the oldest first.
+    /// The keys, size and timing of each batch, oldest first.
     batches: VecDeque<(SetKeys, usize, Trip)>,
     requests: usize,
-    /// Batches whose keys are set together.
+    /// The number of batches that use MSETEX.
     together: usize,
 }
 
@@ -88,11 +96,16 @@ impl InFlight {
         self.requests
     }
 
-    /// A batch of `requests` requests is sent, which sets these keys.
+    /// Records that a batch of `requests` requests was sent.
     pub(crate) fn begin(&mut self, requests: usize, set_keys: SetKeys, now: Instant) {
         self.together += usize::from(set_keys.are_together);
         self.batches.push_back((set_keys, requests, Trip::new(now)));
         self.requests += requests;
+    }
+
+    /// Frees unused capacity.
+    pub(crate) fn shrink(&mut self) {
+        self.batches.shrink_to_fit();
     }
 
     /// See [`Trip::excuse`].
@@ -102,7 +115,7 @@ impl InFlight {
         }
     }
 
-    /// The oldest batch is answered. Returns its size and its time.
+    /// Removes the oldest batch, and returns its size and timing.
     pub(crate) fn end(&mut self) -> Option<(usize, Trip)> {
         let (set_keys, requests, trip) = self.batches.pop_front()?;
         self.together -= usize::from(set_keys.are_together);
@@ -110,15 +123,13 @@ impl InFlight {
         Some((requests, trip))
     }
 
-    /// Whether a request must not be sent before what is in flight is settled.
+    /// Returns true if `request` must wait for a batch in flight (B4).
     ///
-    /// An acquire by commands may turn out to be stale, and its entry is
-    /// then undone. An extend that found the entry before that would be
-    /// answered KEPT for an entry that is deleted afterwards. Releases and
-    /// other acquires are not affected. A request that changes the view must
-    /// not come between an acquire and its undoing. But an acquire that may
-    /// have to be sent again must not be overtaken by any request for its key,
-    /// least of all by the release that cleans up after it.
+    /// - An acquire by plain commands is undone if its view was stale. An extend or swap in between
+    ///   would succeed on an entry that is about to be deleted.
+    /// - A view change must not come between such an acquire and its undo.
+    /// - An acquire by MSETEX may be resent. No request for its key may overtake it, above all not
+    ///   its release.
     fn must_wait(&self, request: &Request, hash: Option<u64>) -> bool {
         let mut batches = self.batches.iter().map(|(set_keys, ..)| set_keys);
         match (request, hash) {
@@ -146,8 +157,9 @@ pub(crate) fn gather(
     now: Instant,
 ) -> Batch {
     let mut batch = Batch::default();
-    let mut keys = KeySet::with_room(queue.len().min(MAX_BATCH));
-    for taken in 0..MAX_BATCH {
+    let room = queue.len().min(MAX_BATCH);
+    let mut keys = KeySet::with_room(room);
+    for taken in 0..room {
         let Some(front) = queue.front() else { break };
         let request = &front.request;
         let hash = request.key().map(hash);
@@ -156,9 +168,21 @@ pub(crate) fn gather(
         if !fits || in_flight.must_wait(request, hash) {
             break;
         }
+        let kind = GroupKind::of(request, capabilities, served);
+        if let (GroupKind::AcquireCommands(..), Some(hash)) = (&kind, hash) {
+            batch.set_keys.insert(hash, room - taken);
+        }
+        // The group is chosen first, so that the large request is moved only once.
+        let mut groups = batch.groups.iter();
+        let index = groups.position(|group| group.takes(&kind, request));
+        let index = index.unwrap_or_else(|| {
+            let requests = queue.vector(room - taken);
+            batch.groups.push(CommandGroup::new(kind, requests, now));
+            batch.groups.len() - 1
+        });
+        let group = &mut batch.groups[index];
         if let Some(pending) = queue.pop() {
-            let kind = GroupKind::of(&pending.request, capabilities, served);
-            batch.add(pending, kind, hash, now, queue);
+            group.push(pending);
         }
         if is_alone {
             break;
@@ -168,36 +192,14 @@ pub(crate) fn gather(
 }
 
 impl Batch {
-    fn add(
-        &mut self,
-        pending: PendingRequest,
-        kind: GroupKind,
-        hash: Option<u64>,
-        now: Instant,
-        queue: &mut Queue,
-    ) {
-        // As if all that wait were asked in the same way.
-        let room = (1 + queue.len()).min(MAX_BATCH);
-        if let (GroupKind::AcquireCommands(..), Some(hash)) = (&kind, hash) {
-            let keys = &mut self.set_keys.keys;
-            if keys.is_empty() {
-                *keys = KeySet::with_room(room);
-            }
-            keys.insert(hash);
-        }
-        let mut groups = self.groups.iter_mut();
-        match groups.find(|group| group.takes(&kind, &pending.request)) {
-            Some(group) => group.push(pending),
-            None => {
-                let mut requests = queue.vector(room);
-                requests.push(pending);
-                self.groups.push(CommandGroup::new(kind, requests, now));
-            }
-        }
+    /// Returns false if the batch consists of plain releases.
+    pub(crate) fn relies_on_identity(&self) -> bool {
+        let mut groups = self.groups.iter();
+        groups.any(|group| group.kind.relies_on_identity())
     }
 
-    /// Prevents the batch from making entries: acquires are answered with
-    /// `refusal`, and extends keep what is there.
+    /// Prevents the batch from creating entries: acquires fail with `refusal`, and extends only
+    /// keep existing entries.
     pub(crate) fn make_none(&mut self, refusal: NodeError, answers: &mut Completions) {
         self.turn_away(CommandGroup::acquires, &Err(refusal), answers);
         let requests = self.groups.iter_mut().flat_map(|group| &mut group.requests);
@@ -225,19 +227,7 @@ impl Batch {
         });
     }
 
-    /// Asks for the server's time with the first group, ahead of what needs it. Returns
-    /// false if that group cannot return it.
-    pub(crate) fn ask_time(&mut self) -> bool {
-        let kind = self.groups.first_mut().map(|group| &mut group.kind);
-        let Some(GroupKind::ReleaseScript { with_time }) = kind else {
-            return false;
-        };
-        *with_time = true;
-        true
-    }
-
-    /// Has acquires set their keys together, where that is possible and worth a
-    /// try.
+    /// Switches acquires to MSETEX where that is possible and the backoff allows it.
     pub(crate) fn join(&mut self, join_backoff: &mut JoinBackoff) {
         for group in &mut self.groups {
             if let GroupKind::AcquireCommands(view, _) = group.kind
@@ -266,20 +256,18 @@ fn hash(key: &Key) -> u64 {
     xxh3_64(key.as_bytes()).max(KeySet::FREE + 1)
 }
 
-/// The keys of a batch by their hashes. Two keys with the same hash count as
-/// the same key: the second then goes with a later batch, which does no harm.
+/// An open-addressing set of key hashes. A collision only defers the second key to a later batch.
 #[derive(Debug, Default)]
 struct KeySet(SmallVec<[u64; KeySet::INLINE]>);
 
 impl KeySet {
-    /// The places of a few keys need no allocation.
+    /// The number of buckets that need no allocation.
     const INLINE: usize = 8;
 
-    /// Marks a place without a hash: no key has this one.
+    /// Marks an empty bucket. No key has this hash.
     const FREE: u64 = 0;
 
-    /// Room for this many keys. There are at least twice as many places, so that
-    /// a free one is near, and a power of two of them.
+    /// Creates a set for `keys` keys, with a load factor of at most one half.
     fn with_room(keys: usize) -> Self {
         Self(smallvec![Self::FREE; (2 * keys).next_power_of_two()])
     }
@@ -298,7 +286,7 @@ impl KeySet {
         std::mem::replace(&mut self.0[place], hash) == Self::FREE
     }
 
-    /// The place of `hash`, or the free place for it.
+    /// Returns the bucket that holds `hash`, or the empty one where it belongs.
     fn place(&self, hash: u64) -> usize {
         let mask = self.0.len() - 1;
         let mut place = hash as usize & mask;
@@ -312,6 +300,7 @@ impl KeySet {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::redis::codec::request::PendingRequest;
     use std::time::Duration;
 
     use crate::proto::lease::{Token, Ttl};
@@ -347,44 +336,6 @@ mod tests {
             Instant::default(),
         );
         batch.groups.iter().map(|group| group.requests.len()).sum()
-    }
-
-    /// Nothing that needs the time may go ahead of what returns it.
-    #[test]
-    fn only_the_first_group_returns_the_time() {
-        let view = ViewId {
-            epoch: 1,
-            digest: 1,
-        };
-        let ttl = Ttl::new(Duration::from_secs(1), Duration::MAX).unwrap();
-        let (slot, floor) = (FenceCounterId::SINGLE, 0);
-        let (key, token) = (Key::new("b").unwrap(), Token::new(2, None));
-        let extend = pending(Request::Extend {
-            view,
-            key: key.clone(),
-            token: token.clone(),
-            ttl,
-            slot,
-            floor,
-            if_missing: IfMissing::Recreate,
-        });
-        let acquire = pending(Request::Acquire {
-            view,
-            key,
-            token,
-            ttl,
-            slot,
-            floor,
-            count: 1,
-        });
-        let returns_time = |requests: Vec<PendingRequest>| {
-            let mut queue = queued(requests);
-            let (capabilities, in_flight) = (Capabilities::default(), InFlight::default());
-            let now = Instant::default();
-            gather(&mut queue, capabilities, None, &in_flight, now).ask_time()
-        };
-        assert!(returns_time(vec![acquire, release("a")]));
-        assert!(!returns_time(vec![extend, release("a")]));
     }
 
     #[test]

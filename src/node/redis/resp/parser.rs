@@ -6,11 +6,10 @@
 //! The redis crate's parser builds a tree of owned values from every reply.
 //! Here a batch of 64 grants is 130 replies of a few bytes, read in one pass.
 
-/// The most bytes of the replies to one group: a view of a thousand nodes takes
-/// a twentieth of it.
+/// The maximum size of the replies to one group. A view of 1,000 nodes takes 5 % of it.
 pub(crate) const MAX_REPLY: usize = 4 << 20;
 
-/// The most items of one list; a batch has about a hundred.
+/// The maximum length of a list. A batch needs about 100 items.
 const MAX_ITEMS: usize = 65_536;
 
 /// The greatest depth of nested lists.
@@ -25,11 +24,11 @@ pub(crate) enum Value<'a> {
     Bulk(&'a [u8]),
     Nil,
     List(usize),
-    /// A list that was not requested.
+    /// The head of a RESP3 push.
     Push(usize),
 }
 
-/// Bytes that are no reply.
+/// The bytes are not valid RESP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed;
 
@@ -69,17 +68,17 @@ impl<'a> Replies<'a> {
         Self(bytes)
     }
 
-    /// What has not been read.
+    /// Returns the unread bytes.
     pub(crate) fn rest(self) -> &'a [u8] {
         self.0
     }
 
-    /// The next value of replies that are known to be whole.
+    /// Returns the next value of replies that are known to be complete.
     pub(crate) fn next(&mut self) -> Option<Value<'a>> {
         self.read().ok().flatten()
     }
 
-    /// A list of exactly `len` items begins here.
+    /// Consumes the head of a list of exactly `len` items.
     pub(crate) fn list(&mut self, len: usize) -> Option<()> {
         (self.next()? == Value::List(len)).then_some(())
     }
@@ -99,13 +98,49 @@ impl<'a> Replies<'a> {
     }
 
     /// The next value; `None`: it is incomplete.
+    #[inline]
     fn read(&mut self) -> Result<Option<Value<'a>>, Malformed> {
-        // The answer to a SET that succeeds, in either version of the protocol.
-        let nil = self.0.strip_prefix(b"_\r\n");
-        if let Some(rest) = nil.or_else(|| self.0.strip_prefix(b"$-1\r\n")) {
-            self.0 = rest;
-            return Ok(Some(Value::Nil));
+        let digit = |digit: &u8| usize::from(digit - b'0');
+        // The most frequent values need no search for the end of the line.
+        let (value, rest) = match self.0 {
+            [b'_', b'\r', b'\n', rest @ ..] => (Value::Nil, rest),
+            [b':', ones @ b'0'..=b'9', b'\r', b'\n', rest @ ..] => {
+                (Value::Int(i64::from(ones - b'0')), rest)
+            }
+            [b'*', ones @ b'0'..=b'9', b'\r', b'\n', rest @ ..] => (Value::List(digit(ones)), rest),
+            [b'$', ones @ b'0'..=b'9', b'\r', b'\n', rest @ ..] => {
+                return Ok(self.read_body(rest, digit(ones))?.map(Value::Bulk));
+            }
+            [
+                b'$',
+                tens @ b'0'..=b'9',
+                ones @ b'0'..=b'9',
+                b'\r',
+                b'\n',
+                rest @ ..,
+            ] => {
+                let len = 10 * digit(tens) + digit(ones);
+                return Ok(self.read_body(rest, len)?.map(Value::Bulk));
+            }
+            _ => return self.read_any(),
+        };
+        self.0 = rest;
+        Ok(Some(value))
+    }
+
+    /// Reads a string of `len` bytes from `rest`, the bytes after its header.
+    #[inline]
+    fn read_body(&mut self, rest: &'a [u8], len: usize) -> Result<Option<&'a [u8]>, Malformed> {
+        if rest.len() < len + 2 {
+            return Ok(None);
         }
+        let (bytes, rest) = rest.split_at(len);
+        self.0 = rest.strip_prefix(b"\r\n").ok_or(Malformed)?;
+        Ok(Some(bytes))
+    }
+
+    #[inline(never)]
+    fn read_any(&mut self) -> Result<Option<Value<'a>>, Malformed> {
         let Some((&kind, rest)) = self.0.split_first() else {
             return Ok(None);
         };
@@ -125,11 +160,9 @@ impl<'a> Replies<'a> {
             b'$' | b'=' => match length(line, MAX_REPLY)? {
                 None => Value::Nil,
                 Some(len) => {
-                    if rest.len() < len + 2 {
+                    let Some(bytes) = self.read_body(rest, len)? else {
                         return Ok(None);
-                    }
-                    let (bytes, rest) = rest.split_at(len);
-                    self.0 = rest.strip_prefix(b"\r\n").ok_or(Malformed)?;
+                    };
                     let text = match kind {
                         // Verbatim text names its format first, as in `txt:`.
                         b'=' => bytes.get(4..).ok_or(Malformed)?,
@@ -150,7 +183,7 @@ impl<'a> Replies<'a> {
     }
 }
 
-/// A number of so many digits fits.
+/// A number with this many digits cannot overflow an `i64`.
 const SAFE_DIGITS: usize = 18;
 
 fn number(line: &[u8]) -> Result<i64, Malformed> {
@@ -177,7 +210,7 @@ fn number(line: &[u8]) -> Result<i64, Malformed> {
     })
 }
 
-/// A length up to `max`; `None`: there is nothing.
+/// Parses a length up to `max`. Returns `None` for nil.
 fn length(line: &[u8], max: usize) -> Result<Option<usize>, Malformed> {
     match number(line)? {
         -1 => Ok(None),
