@@ -32,8 +32,7 @@ use crate::proto::lease_record::reserve::Reserve;
 use crate::proto::time::Instant;
 use crate::telemetry::events;
 
-/// An acquire that has not started. Set what differs from the defaults, then await
-/// it.
+/// A builder for an acquire. Change any settings, then await it.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -48,8 +47,8 @@ use crate::telemetry::events;
 /// # drop(guard); Ok(()) }
 /// ```
 ///
-/// What takes a future, not something that can be awaited, takes its
-/// [`into_future`](IntoFuture::into_future): it owns what it needs, and may be spawned.
+/// If an API requires a `Future`, call [`into_future`](IntoFuture::into_future). The result borrows
+/// nothing and can be spawned.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -65,16 +64,14 @@ use crate::telemetry::events;
 /// # let _ = (spawned.await??, orders, stock, guards); Ok(()) }
 /// ```
 ///
-/// Two callers that each join several keys may wait for each other until their waits
-/// end: take keys that you need together by
-/// [`Router::acquire_all`](crate::Router::acquire_all).
+/// Two callers that each join several acquires can deadlock until they time out. To lock several
+/// keys together, use [`Router::acquire_all`](crate::Router::acquire_all).
 ///
 /// # Errors
-/// [`Error::TimedOut`] when the wait or the attempts are used up; it contains the
-/// last attempt's error. [`Router::try_acquire`](crate::Router::try_acquire) returns that error itself. Errors
-/// that waiting cannot resolve are returned at once. A caller that times out in the
-/// queue behind another caller of this process gets the error which that caller
-/// met.
+/// [`Error::TimedOut`] when the wait or the attempts are used up; it contains the last attempt's
+/// error. [`Router::try_acquire`](crate::Router::try_acquire) returns that error directly.
+/// Permanent errors are returned at once. A caller that times out behind another caller of this
+/// process gets that caller's last error.
 ///
 /// # Cancel safety
 /// Dropping it at any point leaves nothing locked: entries that it may have created
@@ -104,7 +101,7 @@ struct RareSettings {
     note: Option<Arc<str>>,
     /// The token of the lease to adopt.
     instead_of: Option<Token>,
-    /// How long the key stays locked from the grant on, and from a lapse on.
+    /// The minimum hold time, counted from the grant. `grace` counts from the lease's expiry.
     at_least: Duration,
     grace: Duration,
     /// When the wait started, if that was before this key's turn.
@@ -130,7 +127,7 @@ impl RareSettings {
         is_shared: false,
     };
 
-    /// Whether the key stays locked beyond the lease.
+    /// Returns true if the key may stay locked after the lease ends (R5).
     fn has_reserve(&self) -> bool {
         !self.at_least.is_zero() || !self.grace.is_zero()
     }
@@ -157,7 +154,7 @@ impl Acquire {
         }
     }
 
-    /// Adopts the lease that `text` describes.
+    /// Creates a call that adopts the lease serialized in `text`.
     pub(crate) fn adopt(leases: Arc<Leases>, text: &str) -> Self {
         let lease = text.parse::<HandedOver>();
         let mut acquire = Self::new(leases, "", true);
@@ -180,7 +177,7 @@ impl Acquire {
             .get_or_insert_with(|| Box::new(RareSettings::DEFAULTS))
     }
 
-    /// The limits of a call that started at `started`.
+    /// Validates the settings, and returns the limits of a call that began at `started`.
     fn limits(&self, started: Instant) -> Result<Limits, Error> {
         let rare = self.rare();
         let (ttl, node_timeout) = self.leases.membership.read(|nodes| {
@@ -207,18 +204,18 @@ impl Acquire {
         })
     }
 
-    /// Makes the guard of a lease that was won.
+    /// Creates the guard of a granted lease.
     fn guard(&self, won: Granted) -> Guard {
         Guard::new(won, Arc::clone(&self.leases))
     }
 
-    /// The settings that many keys share; the key is set later.
+    /// Creates the settings for a multi-key call. The key is set later.
     pub(crate) fn of_many(leases: Arc<Leases>) -> Self {
         Self::new(leases, "", false)
     }
 
-    /// An acquire of `key` with these settings. Each attempt takes a permit of
-    /// `pace`. The wait counts from `started`; the number of attempts does not.
+    /// Creates an acquire of `key` with these settings. Each attempt takes a permit of `pace`. A
+    /// wait counts from `started`, but an attempt limit applies to each key separately.
     pub(crate) fn one(&self, key: Key, started: Instant, pace: &Arc<Semaphore>) -> Self {
         let mut one = self.clone();
         one.key = Ok(key);
@@ -228,17 +225,15 @@ impl Acquire {
         one
     }
 
-    /// How long the lease lasts unless it is extended. The default is configured as
-    /// `router.ttl`.
+    /// Sets how long the lease lasts unless it is extended. Defaults to `router.ttl`.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
     }
 
-    /// The maximum time to keep trying. The default is configured as `router.wait`.
-    /// [`Duration::ZERO`] waits for no holder: it makes a single attempt, like
-    /// [`Router::try_acquire`](crate::Router::try_acquire). The first attempt gets 50 ms for its answers, even
-    /// if the wait is shorter.
+    /// Sets the maximum time to keep trying. Defaults to `router.wait`. [`Duration::ZERO`] makes a
+    /// single attempt, like [`Router::try_acquire`](crate::Router::try_acquire). The first attempt
+    /// gets 50 ms for its replies, even if the wait is shorter.
     pub fn wait(mut self, wait: Duration) -> Self {
         if self.patience.is_single {
             self.patience.attempts = None;
@@ -248,10 +243,10 @@ impl Acquire {
         self
     }
 
-    /// The maximum number of attempts. As in the textbook Redlock, this replaces
-    /// the deadline and the wait for a notification. Zero counts as one. Pauses
-    /// double from 8 to 256 ms, unless [`retry_delay`](Self::retry_delay) sets the
-    /// length. Each pause is a random fraction of it.
+    /// Sets the maximum number of attempts. Zero counts as one. As in textbook Redlock, this
+    /// replaces the deadline and the wait for a notification, and the call does not join the FIFO
+    /// queue of waiting processes. Each pause is a random fraction of a limit that doubles from 8
+    /// to 256 ms, unless [`retry_delay`](Self::retry_delay) sets it.
     pub fn attempts(mut self, attempts: u32) -> Self {
         self.patience.attempts = Some(attempts.max(1));
         self.patience.is_single = false;
@@ -259,9 +254,9 @@ impl Acquire {
         self
     }
 
-    /// Polls instead of waiting for a notification. `delay` is the longest pause
-    /// between two attempts; each pause is a random fraction of it. Less than 5 ms
-    /// counts as 5 ms, and no pause is shorter than a millisecond.
+    /// Polls instead of waiting for a notification in the FIFO queue of waiting processes. Each
+    /// pause between attempts is a random fraction of `delay`, and at least 1 ms. A `delay` below 5
+    /// ms counts as 5 ms.
     pub fn retry_delay(mut self, delay: Duration) -> Self {
         self.patience.retry_delay = Some(delay);
         self
@@ -276,9 +271,8 @@ impl Acquire {
         self
     }
 
-    /// Like [`keep_alive`](Self::keep_alive), with each extend `interval` after the
-    /// last. An interval that is too long counts as a third of the ttl, and none is
-    /// shorter than a millisecond.
+    /// Like [`keep_alive`](Self::keep_alive), but extends the lease every `interval`. An interval
+    /// of half the TTL or more counts as a third of the TTL. The minimum is 1 ms.
     pub fn keep_alive_every(mut self, interval: Duration) -> Self {
         self.keep_alive = Some(Some(interval));
         self
@@ -290,35 +284,33 @@ impl Acquire {
         self
     }
 
-    /// How long the lease may be kept alive, counted from the attempt that won it.
-    /// After that it is lost with [`Loss::MaxHold`](crate::Loss::MaxHold). The
-    /// default is configured as `router.max_hold`. Less than 10 ms is refused with
-    /// [`Error::MaxHold`].
+    /// Sets how long the lease may be kept alive, counted from the successful attempt. The lease
+    /// then ends with [`Loss::MaxHold`](crate::Loss::MaxHold). Defaults to `router.max_hold`. Less
+    /// than 10 ms is rejected with [`Error::MaxHold`].
     pub fn max_hold(mut self, limit: Duration) -> Self {
         self.rare_mut().max_hold = Some(limit);
         self
     }
 
-    /// How long the lease stays with the process after its caller, for the next one that
-    /// wants the key; zero: not at all. The default is configured as `router.retain`. It
-    /// is cut to what the cluster's `max_ttl` leaves in addition to the ttl. See the guide's
-    /// chapter on [retained leases](crate::guide::retention).
+    /// Sets how long the process may retain the lease for its next caller. Zero disables retention.
+    /// Defaults to `router.retain`, and is capped at the cluster's `max_ttl` minus the TTL. See the
+    /// guide's chapter on [retained leases](crate::guide::retention).
     pub fn retain(mut self, time: Duration) -> Self {
         self.rare_mut().retain = Some(time);
         self
     }
 
-    /// The label that other clients see for this holder, instead of `host:pid`. At
-    /// most 64 bytes are kept. It must not contain secrets.
+    /// Sets the label that other clients see for this holder, instead of `host:pid`. The label is
+    /// truncated to 64 bytes and must not contain secrets.
     pub fn label(mut self, label: &str) -> Self {
         self.rare_mut().label = Some(clean_label(label));
         self
     }
 
-    /// What the lock is held for, for people who wait for it: `job 17 on host x`. It is
-    /// stored with the lock. Other clients read it with the holder's label, in
-    /// [`Error::Contended`] and by `ringlock locks`. At most 512 bytes are kept, and
-    /// control characters become spaces. It must not contain secrets.
+    /// Stores a note with the lock that says why it is held, such as `job 17 on host x`. Other
+    /// clients see the note beside the holder's label, in [`Error::Contended`] and
+    /// `ringlock locks`. The note is truncated to 512 bytes, and control characters become spaces.
+    /// It must not contain secrets.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), ringlock::Error> {
@@ -334,9 +326,9 @@ impl Acquire {
         self
     }
 
-    /// How long the key stays locked from the grant on, even if the lease is released or
-    /// lapses before. For jobs that several hosts start at about the same time: the one
-    /// that was first may be done before the clock of the last one strikes.
+    /// Sets a minimum hold time: the key stays locked this long after the grant, even if the lease
+    /// is released or expires earlier. Use it for a job that is scheduled on several hosts, where
+    /// the first host may finish before the last one starts.
     ///
     /// A release before that time ends the lease for its holder, and the process frees the
     /// key when the time has passed. If the process ends before, the entries expire: after
@@ -360,21 +352,20 @@ impl Acquire {
         self
     }
 
-    /// How long nobody else gets the key after the lease has lapsed: its validity ran out,
-    /// or `max_hold` did, or its process died. A release frees the key at once. For
-    /// resources that cannot check fences: what a holder that lost its lease has already
-    /// sent gets this long to arrive.
+    /// Sets a grace period in which nobody else gets the key after the lease expires, reaches
+    /// `max_hold` or loses its process. A release still frees the key at once. Use it for resources
+    /// that cannot check fencing tokens: the former holder's in-flight writes get this long to
+    /// arrive.
     ///
-    /// The entries last for the ttl and this time, together at most the cluster's
-    /// `max_ttl`; more is refused with [`Error::Ttl`]. An extend to a longer ttl is cut to
-    /// what that leaves.
+    /// The entries last for the TTL plus the grace period. A sum above the cluster's `max_ttl` is
+    /// rejected with [`Error::Ttl`], and an extend to a longer TTL is capped to fit.
     pub fn grace(mut self, time: Duration) -> Self {
         self.rare_mut().grace = time;
         self
     }
 
-    /// Acquires the lock with these settings, runs `work` while it renews the lease, and releases it.
-    /// See [`Router::scope`](crate::Router::scope).
+    /// Acquires the lock with these settings, runs `work` while renewing the lease, and releases
+    /// the lock. See [`Router::scope`](crate::Router::scope).
     ///
     /// # Errors
     /// Like [`Router::scope`](crate::Router::scope).
@@ -401,9 +392,9 @@ impl Acquire {
     /// # let _ = doubled; Ok(()) }
     /// ```
     ///
-    /// A function does as well, and a plain closure that returns a future. Such a closure
-    /// names the type of its parameter, and its future cannot borrow the guard: take
-    /// what it needs beforehand.
+    /// `work` can also be a function, or a plain closure that returns a future. Such a closure must
+    /// annotate its parameter's type, and its future cannot borrow the guard, so copy the values
+    /// that it needs first.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), ringlock::Error> {
@@ -435,8 +426,7 @@ impl Acquire {
         let guard = self.await.map_err(WithError::NotRun)?;
         let output = work(&guard).await;
         let key = guard.key().clone();
-        // Without an answer, the local clock decides: the keeper repeats the
-        // release.
+        // If the nodes do not reply, the local clock decides and the scheduler retries the release.
         let ended = guard.give_back().await;
         let loss = ended.map_or(Some(Loss::Forked), |(_, loss)| loss);
         WithError::unless_lost(output, loss.map(|reason| (key, reason)))
@@ -470,13 +460,13 @@ impl IntoFuture for Acquire {
     }
 }
 
-/// The label in a form that can be stored and shown; `None` if nothing is left.
+/// Strips control characters from a label and truncates it. Returns `None` if nothing is left.
 pub(crate) fn clean_label(label: &str) -> Option<Arc<str>> {
     let clean = label.chars().filter(|char| !char.is_control()).collect();
     cut(clean, MAX_LABEL_BYTES)
 }
 
-/// The same for a note.
+/// Replaces a note's control characters with spaces and truncates it. Returns `None` if empty.
 fn clean_note(note: &str) -> Option<Arc<str>> {
     cut(note.replace(char::is_control, " "), MAX_NOTE_BYTES)
 }

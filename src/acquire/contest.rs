@@ -1,5 +1,29 @@
-//! How one caller gets one key: its turn in this process, then a lease that the process has
-//! kept, or attempts until its limits are reached.
+//! Runs one acquire call for one key. Rule numbers refer to `docs/PROTOCOL.md`.
+//!
+//! # States
+//!
+//! - **Queued locally**: the call waits for its *turn*, the right to compete for the key on behalf
+//!   of this router (`lease/local_queue.rs`).
+//! - **Reusing**: if the previous turn left a suitable idle lease, the call takes that lease over
+//!   and finishes without a request (I1).
+//! - **Yielding**: if this process has just held the key, the call joins the FIFO queue of waiting
+//!   processes (`fifo.rs`). Without such a queue, it may pause instead (`lease/streak.rs`).
+//! - **Attempting**: the call asks the key's nodes for a lease.
+//! - **Waiting**: after a transient failure, the call waits (`fifo.rs`, `wait.rs`) and attempts
+//!   again, until it reaches its deadline or attempt limit.
+//!
+//! # Invariants
+//!
+//! - Every attempt has a fresh token, so a late release cannot delete the entry of a later attempt
+//!   (G1). A failed or dropped attempt releases its own entries (G9).
+//! - The call keeps its turn across retries. Dropping the call passes the turn on.
+//! - Turns and queues affect only fairness and load. The nodes enforce mutual exclusion, so an
+//!   attempt without a turn is safe.
+//!
+//! # Lock order
+//!
+//! This module holds no mutex itself. A call takes its local turn first, then its place in the FIFO
+//! queue, then, for one attempt at a time, a permit of the batch's concurrency limit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,22 +51,22 @@ use crate::proto::time::Instant;
 use crate::telemetry::events;
 use crate::telemetry::stats::CallMetrics;
 
-/// How often one call restarts because the cluster has a newer view, at most. The
-/// view does not change more often than that during one call.
+/// The maximum number of times that a call restarts under a newer view (G10). The view is not
+/// expected to change more often during one call.
 pub(crate) const MAX_RESTARTS: u32 = 16;
 
-/// The longest time of an attempt, in node timeouts: two rounds, and the probes.
+/// The maximum duration of an attempt, in node timeouts: two rounds, plus the view probes.
 pub(crate) const ROUNDS: u32 = 3;
 
-/// The time in which a single attempt may still restart under a newer view, in node
-/// timeouts. Its last round comes after that.
+/// How long a single-attempt call may restart under a newer view, in node timeouts. The last round
+/// may run after that time.
 const LOOKS: u32 = 2;
 
-/// The turn of a caller in the queue of its key. `None`: it tries without one, behind a caller
-/// that is still trying, or after a holder whose lease is over.
+/// A caller's turn in the key's local queue. `None` means that the caller attempts out of turn: it
+/// bypasses a caller that is still trying, or a holder whose lease has ended.
 pub(crate) type Turn = Option<Ticket<Lease>>;
 
-/// One caller, and the key that it wants.
+/// One acquire call for one key.
 #[derive(Clone, Copy)]
 pub(crate) struct Contest<'a> {
     pub(crate) call: &'a Acquire,
@@ -51,10 +75,10 @@ pub(crate) struct Contest<'a> {
 }
 
 impl Acquire {
-    /// The whole call.
+    /// Runs the acquire call to completion and records its metrics.
     pub(super) async fn lock(self) -> Result<Guard, Error> {
-        // A task whose calls never wait, because its process has kept the keys or the nodes
-        // are in memory, would not let others run.
+        // With retained leases or in-memory nodes, a call may never wait. Without this yield point,
+        // a task that acquires in a loop would starve other tasks.
         coop::consume_budget().await;
         let mut metrics = CallMetrics::begin(self.leases.counters());
         let _active = self.leases.active_calls.enter();
@@ -75,7 +99,7 @@ impl Acquire {
         contest.begin(guard, turn, metrics)
     }
 
-    /// Begins the contest for its key.
+    /// Checks the router's state, the key and the settings, and creates the call's state.
     pub(super) fn contest(&self) -> Result<Contest<'_>, Error> {
         self.leases.lifecycle().check()?;
         let key = self.key.as_ref().map_err(|error| (**error).clone())?;
@@ -86,18 +110,18 @@ impl Acquire {
 }
 
 impl Contest<'_> {
-    /// Waits for its turn in this process.
+    /// Waits for the caller's turn in the local queue.
     pub(super) async fn turn(&self) -> Result<Turn, Error> {
         match self.join() {
             Admission::Settled(entered) => self.entered(entered),
-            // Boxed: few calls wait.
+            // Boxed to keep the future small, because few calls wait.
             Admission::Wait(wait) => {
                 self.entered(Box::pin(self.call.leases.suspended(wait.turn())).await?)
             }
         }
     }
 
-    /// Joins this process's queue for the key, where a single attempt does not wait.
+    /// Joins the key's local queue. A single attempt or an adoption only takes a free turn.
     pub(super) fn join(&self) -> Admission<Lease> {
         let queues = &self.call.leases.queues;
         match self.is_direct() {
@@ -106,13 +130,13 @@ impl Contest<'_> {
         }
     }
 
-    /// Whether it waits for no caller of this process. What it adopts is what the callers
-    /// ahead of it wait for.
+    /// Returns true if the call must not wait behind other local callers. An adoption must not,
+    /// because those callers are waiting for the very lease that it adopts.
     fn is_direct(&self) -> bool {
         self.call.patience.is_one_try() || self.call.rare().instead_of.is_some()
     }
 
-    /// The turn of a caller that has joined the queue.
+    /// Converts the local queue's result into a turn, or into the call's error.
     pub(super) fn entered(
         &self,
         entered: Result<Ticket<Lease>, Blocker<Lease>>,
@@ -124,8 +148,11 @@ impl Contest<'_> {
         self.call.leases.lifecycle().check()?;
         let now = clock::now();
         let busy = match blocker {
+            // The caller ahead does not hold the key, so only the nodes know whether it is free.
             Blocker::Contender(_) if self.is_direct() => return Ok(None),
             Blocker::Contender(met) => self.error_of(&met),
+            // B12: `check` ends an expired lease. Otherwise a guard that nobody drops would make a
+            // free key appear contended.
             Blocker::Holder(lease) if lease.check(now).is_some() => return Ok(None),
             Blocker::Holder(lease) => Error::Contended {
                 key: self.key.clone(),
@@ -136,12 +163,14 @@ impl Contest<'_> {
         Err(self.give_up(0, self.adopting(busy)))
     }
 
-    /// Takes over the lease that the turn before has left. One that does not suit is
-    /// released, ahead of the attempt that follows.
+    /// Takes over the idle lease that the previous turn left (I1). Releases an unsuitable lease, so
+    /// that it does not block the attempt that follows.
     pub(super) fn take_over(&self, turn: &mut Turn) -> Option<Guard> {
         let ticket = turn.as_mut()?;
         let idle = ticket.take_idle()?;
         let rare = self.call.rare();
+        // Queues are indexed by hash, so the lease could be another key's. A minimum hold time or
+        // grace period needs longer-lived entries (R5), and an adoption needs a SWAP (H2).
         if idle.key != *self.key || rare.has_reserve() || rare.instead_of.is_some() {
             idle.end_idle();
             return None;
@@ -156,15 +185,15 @@ impl Contest<'_> {
             Ok((lease, fence)) => Some(self.call.guard(Granted { lease, fence })),
             Err(idle) => {
                 idle.end_idle();
-                // The process has had the key for long enough: clients that cannot
-                // recall it get a chance.
+                // I4: consider yielding before the next attempt. Otherwise clients that cannot
+                // recall a lease might never find the key free.
                 ticket.streak.exhaust();
                 None
             }
         }
     }
 
-    /// Attempts to get the key from its nodes, up to the limits.
+    /// Acquires the key from its nodes, retrying within the call's limits.
     pub(super) async fn compete(&self, turn: &mut Turn) -> Result<Guard, Error> {
         let (must_queue, pause) = (self.must_queue(turn), self.pause(turn));
         // Boxed: few calls have to let other processes go first.
@@ -178,7 +207,7 @@ impl Contest<'_> {
                 events::attempts(1);
                 Ok(self.call.guard(won))
             }
-            // Boxed: a caller that gets a free key needs no room for it.
+            // Boxed, so that the retry state does not enlarge an uncontended call's future.
             Err(failed) => Box::pin(self.persist(turn, failed, waiter)).await,
         }
     }
@@ -229,13 +258,14 @@ impl Contest<'_> {
         Ok(waiter)
     }
 
-    /// Whether it will wait for readers of this process, which are known without an attempt.
+    /// Returns true if the call will wait for readers of this process. A writer can then set its
+    /// intent (W2) in the first attempt.
     fn meets_readers(&self) -> bool {
         !self.call.patience.is_one_try() && self.call.leases.shared_keys.are_read(self.key)
     }
 
-    /// How long to leave the key to other processes, if this one has reached its limit of
-    /// consecutive grants.
+    /// Returns how long to yield the key to other processes, if this process has reached its limit
+    /// of consecutive grants. The pause is the fallback for the FIFO queue.
     pub(super) fn pause(&self, turn: &mut Turn) -> Option<Duration> {
         let leases = &self.call.leases;
         let most = leases.defaults.max_local_handoffs;
@@ -248,8 +278,8 @@ impl Contest<'_> {
         Some(pause)
     }
 
-    /// A single attempt. A lease that it wins is neither kept alive nor marked as
-    /// having the turn before [`Guard::begin`].
+    /// Makes one attempt. A granted lease gets its keep-alive and its turn only later, in
+    /// [`Guard::begin`].
     pub(super) async fn attempt(
         &self,
         waits_for_readers: bool,
@@ -266,6 +296,8 @@ impl Contest<'_> {
         let outcome = match is_guest {
             false => attempt.await,
             true => {
+                // Node timeouts fire on the router's runtime. If that runtime has stopped, a caller
+                // on another one would wait forever without its own timer.
                 let limit = now + ROUNDS * lease.view_nodes.node_timeout(self.limits.ttl);
                 let attempt = Box::pin(clock::within(Some(limit), attempt));
                 attempt.await.flatten()
@@ -277,17 +309,17 @@ impl Contest<'_> {
         }
     }
 
-    /// Until when an attempt that starts at `now` waits for nodes that are busy. For a guest,
-    /// which runs on another runtime than the router, a busy node looks like a router whose
-    /// tasks have stopped: it waits for neither.
+    /// Returns until when an attempt that starts at `now` waits for busy nodes. A caller on another
+    /// runtime than the router's cannot tell a busy node from a router whose tasks have stopped, so
+    /// its limit is cut to one node timeout.
     pub(super) fn answer_by(&self, is_guest: bool, now: Instant) -> Option<Instant> {
         let limit = self.limits.answer_by()?;
         let soon = || now + self.call.leases.nodes().node_timeout(self.limits.ttl);
         Some(if is_guest { limit.min(soon()) } else { limit })
     }
 
-    /// Goes on after a first attempt that has failed, until the lease is granted or the limits
-    /// are reached. Callers behind its turn get the errors that it meets.
+    /// Retries after a failed first attempt, until the lease is granted or a limit is reached.
+    /// Records each error in the local queue, for callers that time out there.
     pub(super) async fn persist(
         &self,
         turn: &mut Turn,
@@ -300,23 +332,25 @@ impl Contest<'_> {
         let mut pacer = call.patience.pacer();
         let (mut attempts, mut restarts) = (1, 0);
         let mut waits_for_readers = self.meets_readers();
-        // The obstacle before the last attempt.
+        // The error that preceded the latest attempt.
         let mut before = self.waited_for(turn);
         // A single attempt also restarts under a newer view, but not without limit.
         let restart_by = limits
             .deadline
             .unwrap_or_else(|| limits.started + LOOKS * failed.view_nodes.node_timeout(limits.ttl));
         loop {
-            // Attempts find no nodes once the router has closed them.
+            // A closed router has closed its nodes, so further attempts could only fail.
             call.leases.lifecycle().check()?;
             let can_restart =
                 failed.is_outdated && restarts < MAX_RESTARTS && clock::now() < restart_by;
             if can_restart && failed.view_nodes.catch_up(Some(restart_by)).await? {
-                // Under another view it still counts as the same attempt.
+                // G10: restart at once, without counting an attempt. Otherwise a view change would
+                // make `try_acquire` fail on a free key.
                 restarts += 1;
             } else {
                 let until = self.next_attempt_by(attempts, &failed);
-                // What nodes that had too little time did not say is no news.
+                // If the deadline cut the attempt short, keep the previous error. Otherwise
+                // ordinary contention would be reported as an outage.
                 let error = match before.take() {
                     Some(before) if failed.is_less_specific(&limits) => before,
                     _ => failed.error,
@@ -324,8 +358,9 @@ impl Contest<'_> {
                 if let Some(ticket) = turn {
                     ticket.failed(&error);
                 }
-                // What a second attempt to adopt a lease meets may be what the first one has
-                // not given back yet.
+                // H5: a retried adoption may be blocked by entries that its previous attempt has
+                // not swapped back yet. Reporting the lease as lost would end the retries too
+                // early.
                 let may_be_own = attempts > 1 && error.is_contention();
                 let error = if may_be_own {
                     error
@@ -333,7 +368,8 @@ impl Contest<'_> {
                     self.adopting(error)
                 };
                 let (view_nodes, conflict) = (&failed.view_nodes, &failed.conflict);
-                // The first attempt that keeps further readers out needs no pause.
+                // W2: a writer that first meets readers retries at once, to set its intent. Until
+                // then, new readers are admitted and could starve the writer.
                 let is_news = conflict.are_readers()
                     && !std::mem::replace(&mut waits_for_readers, true)
                     && !call.is_shared();
@@ -362,8 +398,8 @@ impl Contest<'_> {
         }
     }
 
-    /// Until when to wait for the attempt after so many, the last of which `failed`. Outer
-    /// `None`: the limits leave none.
+    /// Returns the deadline of the wait for the next attempt: `Some(None)` if the wait is
+    /// unlimited, and `None` if the limits allow no further attempt.
     fn next_attempt_by(&self, attempts: u32, failed: &FailedAttempt) -> Option<Option<Instant>> {
         let patience = &self.call.patience;
         let deadline = self.limits.deadline;
@@ -374,15 +410,16 @@ impl Contest<'_> {
         if !is_late && !is_last {
             return Some(deadline);
         }
-        // A key that its process keeps without a caller is free soon.
+        // I4: a recall frees an idle lease at once, so even a single-attempt call retries once.
+        // Otherwise `try_acquire` would fail on a key that nobody is using.
         let is_free_soon = attempts == 1 && patience.is_one_try() && failed.conflict.may_be_idle();
         let soon = || clock::now() + failed.view_nodes.node_timeout(self.limits.ttl);
         is_free_soon.then(|| Some(soon()))
     }
 
-    /// What a caller that queued knows of the key, whatever the result of an
-    /// attempt in the last moments. A caller without a turn that waits has waited
-    /// until its deadline, behind a lease that was over by then.
+    /// Returns the error that the caller learned of in the local queue, to report if the deadline
+    /// cuts its own attempt short. A waiting caller without a turn has reached its deadline behind
+    /// a lease that had ended by then.
     fn waited_for(&self, turn: &Turn) -> Option<Error> {
         match turn {
             Some(ticket) => {
@@ -398,7 +435,7 @@ impl Contest<'_> {
         }
     }
 
-    /// The error for a caller that timed out in the queue.
+    /// Returns the error for a caller that timed out in the local queue.
     pub(super) fn error_of(&self, met: &QueueHistory) -> Error {
         let key = self.key;
         match met {
@@ -415,7 +452,7 @@ impl Contest<'_> {
         }
     }
 
-    /// What `error` means for the call: a lease to adopt is lost if others have the key.
+    /// Translates `error` if the call is an adoption: the lease is lost if others hold the key.
     fn adopting(&self, error: Error) -> Error {
         match self.call.rare().instead_of {
             Some(_) => of_adoption(error),
@@ -423,7 +460,7 @@ impl Contest<'_> {
         }
     }
 
-    /// The error of a call that ends after so many attempts, the last of which met `last`.
+    /// Returns the call's final error, given the number of attempts and the `last` error.
     pub(super) fn give_up(&self, attempts: u32, last: Error) -> Error {
         self.limits.give_up(attempts, last)
     }
@@ -448,7 +485,7 @@ impl Contest<'_> {
     }
 }
 
-/// Counts the outcome of an attempt at `lease`.
+/// Records the outcome of an attempt at `lease` in the metrics, and converts it to a result.
 pub(super) fn settle(
     lease: Arc<Lease>,
     outcome: Result<Grant, Denied>,

@@ -1,5 +1,28 @@
-//! Waiting for a rival's lease to end: by notifications of the nodes where they can
-//! send them, by polling now and then where they cannot.
+//! Decides when to retry an acquire that another holder or an outage has blocked.
+//!
+//! Waiting processes form a FIFO queue (`fifo.rs`). This module paces the head of that queue, and
+//! every waiter that competes without one. Rule numbers refer to `docs/PROTOCOL.md`.
+//!
+//! # States
+//!
+//! - **Watching**: the nodes notify the waiter when the key changes. The wait ends when a quorum
+//!   may be free, the holder's entry expires, or a periodic retry is due.
+//! - **Rereading**: a waiter that has lost a race for the key reads it again before the next
+//!   attempt, because a read is cheaper than a failed attempt. The head of a queue skips this.
+//! - **Polling**: the waiter sleeps for a random backoff. It does so if the caller set a retry
+//!   schedule, too few nodes can be watched, or the watches were lost.
+//!
+//! # Invariants
+//!
+//! - Notifications decide when to attempt, never who gets the lock (O10). Every wait between
+//!   attempts has a timer, so a lost notification only costs time.
+//! - A newer view or a shutdown interrupts a watch or a polling pause.
+//! - In a conflict, every busy voter is reachable, and every reachable voter counts as blocked. A
+//!   *voter* is a node of the key's replica set.
+//!
+//! # Lock order
+//!
+//! All state belongs to one call. This module holds no mutex when it calls a node.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -19,17 +42,16 @@ use crate::proto::quorum::{Placement, Voter, VoterSet};
 use crate::proto::time::{Instant, kept_for};
 use crate::runtime::lifecycle::Lifecycle;
 
-/// The longest time until the next attempt, with or without a notification: a watch
-/// may have died silently. The attempt comes up to a quarter earlier, so that
-/// waiters do not all retry at once.
+/// The maximum time between attempts while watching, because a watch may fail silently. Jitter
+/// shortens it by up to a quarter, so that waiters do not all retry at once.
 const LONGEST_WATCH: Duration = Duration::from_secs(5);
 
-/// The same where the key may be kept without a caller: the request to release it may
-/// have been lost, and is repeated then.
+/// The maximum time between attempts if the lease may be idle. A recall can be lost, so each retry
+/// repeats it (I4).
 const LONGEST_RECALL: Duration = Duration::from_secs(1);
 
-/// The same where readers hold the key: the intent that keeps further ones out lasts for a
-/// second, and is renewed once half of it has passed.
+/// The maximum time between attempts while readers hold the key. A writer's intent, which keeps new
+/// readers out, lasts one second and is renewed after half of that (W2).
 const RENEW_INTENT: Duration = Duration::from_millis(333);
 
 /// A server reports the remaining time in whole milliseconds. The entry is gone
@@ -42,8 +64,8 @@ const LEAST_RETRY_DELAY: Duration = Duration::from_millis(5);
 /// The shortest pause between two attempts that no notification triggered.
 const LEAST_PAUSE: Duration = Duration::from_millis(1);
 
-/// When a server drops the entry of this holder: it keeps those of ringlock for longer than
-/// what is left of their ttl.
+/// Returns the time until the server expires this holder's entry. Servers keep ringlock's entries
+/// for longer than the reported TTL (N18), so a retry at that TTL would be too early.
 fn free_in(rival: &CurrentHolder) -> Option<Duration> {
     let is_foreign = rival.holder.as_ref().is_some_and(Holder::is_foreign);
     rival.remaining.map(|left| match is_foreign {
@@ -65,12 +87,12 @@ fn is_overload(refusal: &Refusal) -> bool {
     matches!(refusal, Refusal::Failed(error) if error.kind() == NodeErrorKind::Overloaded)
 }
 
-/// Whether the node serves nothing until there is another view, which wakes every waiter.
+/// Returns true if the node serves no view. Only a new view changes that, and wakes every waiter.
 fn is_out(refusal: &Refusal) -> bool {
     matches!(refusal, Refusal::Stale(None))
 }
 
-/// The holders that blocked an attempt, and where.
+/// The holders that blocked an attempt, and the nodes on which they did.
 #[derive(Debug)]
 pub(crate) struct Conflict {
     placement: Placement,
@@ -81,21 +103,21 @@ pub(crate) struct Conflict {
     /// Blocked voters that would help if they became free. Voters that failed, or
     /// that serve another view, do not count.
     in_reach: VoterSet,
-    /// The latest time until the first rival's entry expires.
+    /// An upper bound on the time until the first blocking entry expires.
     free_in: Option<Duration>,
-    /// Routers that may keep the key without a caller, and where that was seen.
+    /// The routers whose lease may be idle, each with the voter that reported it.
     owners: Vec<(Voter, RecallId)>,
-    /// The attempt got some of the nodes itself, which others may have missed.
+    /// Whether some nodes granted the attempt, which may have blocked other clients (split vote).
     was_split: bool,
-    /// Nodes were overloaded, or nobody has the key and nodes serve no view: quick attempts
-    /// would only load them.
+    /// Whether to back off for longer: nodes were overloaded, or nobody holds the key and nodes
+    /// serve no view. Fast retries would only add load.
     is_patient: bool,
-    /// Readers hold the key, or a writer that waits for them keeps it.
+    /// Whether readers, or the intent of a writer that waits for them, block the key.
     is_shared: bool,
 }
 
 impl Conflict {
-    /// The rivals in the refusals of an attempt that `granted` nodes had granted.
+    /// Creates the conflict from an attempt's `refusals` and the number of nodes that `granted` it.
     pub(crate) fn of(
         placement: &Placement,
         granted: usize,
@@ -108,8 +130,8 @@ impl Conflict {
                 .collect()
         };
         let (refused, busy) = (voters(|_| true), voters(is_busy));
-        // A node that has not answered may be as busy as the others. So may the
-        // nodes that granted the attempt, if some did not answer.
+        // Only the number of grants is known, so a silent node cannot be told from one that
+        // granted. Assume that all are blocked, or the waiter could wake without a free quorum.
         let have_all_answered = refused.len() + granted == placement.voters().len();
         let blocked = if have_all_answered {
             refused
@@ -163,7 +185,7 @@ impl Conflict {
         Some(event.await).filter(|&event| event != WatchEvent::Lost)
     }
 
-    /// Watches each of `keys`, of which any will do. `None` if none can be watched.
+    /// Watches for any one of `keys` to become free. Returns `None` if none can be watched.
     fn watch(&self, view_nodes: &ViewNodes, keys: &[Key]) -> Option<AnyWatch> {
         let watches = keys
             .iter()
@@ -172,8 +194,9 @@ impl Conflict {
         (!watches.is_empty()).then_some(AnyWatch(watches))
     }
 
-    /// Watches every node that could be part of a winning majority: some may stay
-    /// busy, with an entry that nobody releases. `None` if too few can be watched.
+    /// Watches every blocked node that could be part of a quorum. Watching a bare majority is not
+    /// enough, because a node may keep an orphaned entry. Returns `None` if too few nodes can be
+    /// watched.
     fn watch_one(&self, view_nodes: &ViewNodes, key: &Key) -> Option<QuorumWatch> {
         // Overloaded or unreachable nodes get no further requests.
         if !self.is_contention() {
@@ -197,17 +220,17 @@ impl Conflict {
         (is_enough && !watching.watches.is_empty()).then_some(watching)
     }
 
-    /// Whether the key may be kept without a caller.
+    /// Returns true if the blocking lease may be idle: retained by its process, but not in use.
     pub(crate) fn may_be_idle(&self) -> bool {
         !self.owners.is_empty()
     }
 
-    /// Whether readers hold the key, or a writer that waits for them keeps it.
+    /// Returns true if readers, or the intent of a writer that waits for them, block the key.
     pub(crate) fn are_readers(&self) -> bool {
         self.is_shared
     }
 
-    /// Asks those who may keep the key without a caller to release it.
+    /// Asks the routers whose lease may be idle to release it (I4).
     fn recall(&self, view_nodes: &ViewNodes, keys: &[Key]) {
         for &(voter, owner) in &self.owners {
             let node = &view_nodes.handle(self.placement.node(voter)).node;
@@ -215,7 +238,7 @@ impl Conflict {
         }
     }
 
-    /// Informs the holders that there is a waiter which watches nothing.
+    /// Writes waiter hints (O10), so that holders also learn of a waiter that polls.
     fn leave_notes(&self, view_nodes: &ViewNodes, keys: &[Key]) {
         for voter in self.busy.iter() {
             let node = &view_nodes.handle(self.placement.node(voter)).node;
@@ -223,7 +246,7 @@ impl Conflict {
         }
     }
 
-    /// Waits until a key may be free and was found free `looks` times in a row.
+    /// Waits until a key may be free, and the given number of consecutive reads have found it free.
     async fn freed(
         &self,
         view_nodes: &ViewNodes,
@@ -251,7 +274,8 @@ impl Conflict {
                 None => return WatchEvent::Lost,
             };
             if event == WatchEvent::Changed {
-                // The one who kept it may have taken it again.
+                // I4: the owner may have retained a new lease, which the last recall does not
+                // cover.
                 self.recall(view_nodes, keys);
             }
         }
@@ -269,7 +293,7 @@ fn is_of_readers(refusal: &Refusal) -> bool {
     rival.holder.as_ref().is_some_and(Holder::is_shared)
 }
 
-/// The routers to recall the key from, each at the nodes that named it.
+/// Returns the routers to recall the key from, each with the voter that reported it.
 fn owners(placement: &Placement, refusals: &[(NodeIndex, Refusal)]) -> Vec<(Voter, RecallId)> {
     let owner = |(node, refusal): &(NodeIndex, Refusal)| {
         let Refusal::Busy(Some(rival)) = refusal else {
@@ -281,8 +305,8 @@ fn owners(placement: &Placement, refusals: &[(NodeIndex, Refusal)]) -> Vec<(Vote
     refusals.iter().filter_map(owner).collect()
 }
 
-/// Watches on several nodes. Resolves when a majority may be free, or when the
-/// watches that are left can no longer show that.
+/// The watches of one key on several nodes. Resolves when a quorum may be free, or when too few
+/// watches remain to detect that.
 struct QuorumWatch {
     placement: Placement,
     blocked: VoterSet,
@@ -326,8 +350,7 @@ impl Future for QuorumWatch {
     }
 }
 
-/// Watches on several keys. Resolves when one of them may be free, or when no watch can
-/// show that any more.
+/// The watches of several keys. Resolves when one key may be free, or all watches are lost.
 struct AnyWatch(Vec<QuorumWatch>);
 
 impl Future for AnyWatch {
@@ -354,17 +377,17 @@ impl Future for AnyWatch {
 /// The pauses between the attempts of one acquire.
 #[derive(Debug, Default)]
 pub(crate) struct RetryPacer {
-    /// The longest pause, if the caller set one: then nothing is watched.
+    /// The maximum pause, if the caller set one. Disables watching.
     retry_delay: Option<Duration>,
-    /// Attempts are counted: then nothing is watched either.
+    /// Whether the caller limited the number of attempts. Disables watching.
     is_counted: bool,
     /// Consecutive attempts that no notification triggered.
     unreported: u32,
     /// Consecutive attempts that failed although the key looked free.
     in_vain: u32,
-    /// What triggered the last attempt.
+    /// The event that triggered the last attempt.
     next_event: Option<WatchEvent>,
-    /// The key changes hands elsewhere: it is read before the next attempt.
+    /// Whether to reread the key before an attempt, because this waiter has lost a race for it.
     looks_first: bool,
 }
 
@@ -387,7 +410,8 @@ impl RetryPacer {
         conflict: &Conflict,
         deadline: Option<Instant>,
     ) -> bool {
-        // Under a newer view the key may belong to other nodes.
+        // A newer view may move the key to other nodes. Register before checking, or a view change
+        // or shutdown between the two steps would be missed.
         let mut left = std::pin::pin!(view_nodes.left.notified());
         left.as_mut().enable();
         if view_nodes.newest().is_some() || life.check().is_err() {
@@ -398,9 +422,10 @@ impl RetryPacer {
             .map(|free_in| clock::now() + free_in + TICK);
         let is_watched = self.retry_delay.is_none() && !self.is_counted;
         if is_watched && let Some(watching) = conflict.watch(view_nodes, keys) {
-            // Behind the watch: the release that it leads to is seen.
+            // I4: recall only after starting the watch, so that the watch sees the release.
             conflict.recall(view_nodes, keys);
-            // A key that a writer has for itself never looks free.
+            // W9: do not reread. A key that is reserved by a writer's intent still exists, although
+            // that writer can acquire it.
             let looks = if conflict.is_shared { 0 } else { self.looks() };
             let freed = async {
                 tokio::select! {
@@ -414,6 +439,8 @@ impl RetryPacer {
                 return deadline.is_none_or(|deadline| clock::now() < deadline);
             }
         }
+        // Fall back to polling. Without a hint (O10), a process that keeps reacquiring the key
+        // would see no reason to yield.
         conflict.leave_notes(view_nodes, keys);
         conflict.recall(view_nodes, keys);
         self.unreported += 1;
@@ -450,7 +477,7 @@ impl RetryPacer {
             .take_if(|event| *event == WatchEvent::Changed);
     }
 
-    /// How often the key must be found free before it is believed.
+    /// Returns how many consecutive reads must find the key free before the next attempt.
     fn looks(&mut self) -> u32 {
         self.looks_first |= self.next_event == Some(WatchEvent::Changed);
         if self.looks_first {
@@ -460,8 +487,8 @@ impl RetryPacer {
         }
     }
 
-    /// Waits for a notification by `freed`, up to the end of the rival's lease and
-    /// the deadline. `None`: nothing was seen until then.
+    /// Waits for a notification from `freed`. Returns `None` if the holder's expiry, the deadline
+    /// or the periodic retry comes first.
     async fn next_event(
         &mut self,
         conflict: &Conflict,
@@ -478,9 +505,9 @@ impl RetryPacer {
         let looks_again = began + with_jitter(longest);
         let until = [free_at, deadline].into_iter().flatten();
         let until = until.fold(looks_again, Instant::min);
-        // Rivals that got some nodes each and gave them back are all notified at
-        // once. A client that reads from another server than it writes to is
-        // notified again and again.
+        // G9: back off at random. After a split vote, all contenders are notified at once and would
+        // collide again. A client that reads from another server than it writes to always finds the
+        // key free, and would spin.
         let is_in_vain = conflict.was_split || self.next_event == Some(WatchEvent::Free);
         self.in_vain = if is_in_vain { self.in_vain + 1 } else { 0 };
         let not_before = match self.in_vain {
@@ -519,7 +546,7 @@ mod tests {
         (NodeIndex::new(node), Refusal::Failed(error))
     }
 
-    /// A key's watches after these answers, each on a separate list.
+    /// The watches of one key after a failed attempt, with one watch list per node.
     struct WatchedNodes {
         lists: Vec<(Voter, Arc<Watchers>)>,
         watching: QuorumWatch,
@@ -552,7 +579,7 @@ mod tests {
             watched
         }
 
-        /// The state of the watches after node `node` reports `event`.
+        /// Reports `event` from `node`, and polls the watches.
         fn notify(&mut self, node: usize, event: WatchEvent) -> Poll<WatchEvent> {
             let list = self.lists.iter().find(|(voter, _)| voter.get() == node);
             list.unwrap().1.notify(&self.key, event);

@@ -1,6 +1,27 @@
-//! Carries out the end of a lease: what becomes of its entries, and of its turn.
+//! Ends a lease: disposes of its entries on the nodes, and passes on its turn in the local queue.
 //!
-//! The code that finds a lapsed lease ends it: see [`Lease::check`].
+//! Most leases have no expiry timer. Whichever code first notices the expiry ends the lease (B12);
+//! see [`Lease::check`]. Rule numbers refer to `docs/PROTOCOL.md`.
+//!
+//! # States after the end
+//!
+//! - **Released**: RELEASE is sent to every node that may have an entry (R1).
+//! - **Idle**: the entries stay for the next local caller (I1).
+//! - **Reserved**: the entries stay until a minimum hold time or grace period has passed (R5).
+//! - **Handed over**: the entries stay for another process to adopt (H1).
+//!
+//! # Invariants
+//!
+//! - A lease ends once for its holder, and stays ended (R3). The state lock decides which thread
+//!   ends it, and the cleanup runs once.
+//! - An immediate release is submitted before the turn passes on.
+//! - Only an exclusive lease that its holder released in time can become idle.
+//!
+//! # Lock order
+//!
+//! An operation's lock comes before the lease's state lock. Cleanup holds neither while it emits
+//! events, sends requests or calls the local queue: a subscriber, or a node that replies
+//! synchronously, may lock the state again.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,19 +39,21 @@ use crate::proto::lease_record::tenure::{Afterwards, Ending, Tenure};
 use crate::proto::time::Instant;
 use crate::telemetry::events;
 
-/// Leases that are watched only for their lapse.
+/// The maximum number of expiry timers per router for leases without keep-alive (B12).
 const MAX_LAPSE_WATCHES: usize = 65_536;
 
 impl Lease {
-    /// Why the lease is over, if it is. Ends it if its time is over: an entry outlives the
-    /// lease by the time that its request was in flight, and is released.
+    /// Returns why the lease has ended, or `None` if it is valid. Ends and releases an expired
+    /// lease (B12), because an entry outlives the lease by the time its request was in flight.
     pub(crate) fn check(self: &Arc<Self>, now: Instant) -> Option<Loss> {
         self.end(None, now)
     }
 
-    /// Ends the lease because of `why`, unless it is over: then it returns the reason for that.
+    /// Ends the lease with reason `why`, or only checks for expiry if `why` is `None`. Returns the
+    /// earlier reason if the lease had already ended or expired.
     pub(crate) fn end(self: &Arc<Self>, why: Option<Loss>, now: Instant) -> Option<Loss> {
-        // A shutdown that sees no holder must already see the release that follows.
+        // Count the release before the lease stops counting as held. Otherwise a shutdown could see
+        // neither, and finish before the release is sent.
         let is_awaited = why.is_some() && self.context.lifecycle.is_shut();
         let _release = is_awaited.then(|| Outstanding::by(&self.context.scheduler));
         let (ending, loss) = self.update(|tenure| (tenure.end(why, now), tenure.ended()));
@@ -39,8 +62,7 @@ impl Lease {
         loss.filter(|_| loss != why)
     }
 
-    /// One of its holders leaves it: the only one, or one of several readers. The last one
-    /// ends it.
+    /// Removes one holder. Readers may share a lease, so only the last holder ends it (W6).
     pub(crate) fn leave(self: &Arc<Self>, now: Instant) {
         if !self.sharing.leave() {
             return;
@@ -52,12 +74,12 @@ impl Lease {
         }
     }
 
-    /// Carries out what follows from the end of the lease.
+    /// Cleans up an ended lease: records metrics, disposes of the entries and passes the turn on.
     pub(super) fn settle(self: &Arc<Self>, Ending { loss, afterwards }: Ending, now: Instant) {
         let counters = &self.context.counters;
         if !matches!(loss, Loss::Released | Loss::HandedOver) {
             counters.lost(loss);
-            // A subscriber of the event may read the lease.
+            // Unlock the state before emitting the event, because a subscriber may read the lease.
             let fence = self.read(Tenure::fence);
             events::lease_lost(&self.key, fence, loss);
         }
@@ -71,13 +93,17 @@ impl Lease {
         }
         match afterwards {
             Afterwards::Released => {
+                // I1: a lost lease must not be reused, because another client may hold the key. A
+                // lease without a turn has no queue to be stored in.
                 let stays = loss == Loss::Released && self.may_stay(now);
                 match turn.take_if(|_| stays) {
                     Some(turn) => turn.leave(Arc::clone(self), now),
                     None => self.release(now),
                 }
             }
+            // R5: releasing now would cut the minimum hold time or grace period short.
             Afterwards::KeptUntil(until) => LapseWatch::start(self, until),
+            // H1: a release would let a third client take the key before the adopter.
             Afterwards::HandedOver => {
                 if let Some(retained) = &self.retained {
                     retained.end();
@@ -87,15 +113,18 @@ impl Lease {
         self.pass(turn, now);
     }
 
-    /// Whether the next caller of this process may take the lease over.
+    /// Returns true if the lease may become idle, for the next local caller to take over.
     fn may_stay(&self, now: Instant) -> bool {
         let Some(retained) = &self.retained else {
             return false;
         };
-        // Other processes may read a shared key: the next writer of this one must ask.
+        // W8: other processes may be reading a shared key, so a local writer that reused the lease
+        // would break mutual exclusion. I3 limits the time, and a closed router has no next caller.
         if !retained.lasts(now) || self.sharing.is_on() || self.context.lifecycle.is_shut() {
             return false;
         }
+        // I1: each caller needs its own fencing token from the lease's block. A token beyond the
+        // block could also be issued to another client.
         let has_fence = self.read(|tenure| tenure.record().has_spare_fence());
         if !has_fence {
             retained.wear_out();
@@ -103,9 +132,9 @@ impl Lease {
         has_fence
     }
 
-    /// Passes its turn to the next caller of this process: behind the releases, so that the
-    /// requests of that one queue up behind them. After the callers of a retained lease,
-    /// other processes that wait go first.
+    /// Passes the turn to the next local caller. Call this after submitting the releases, or that
+    /// caller's attempt would overtake them and find the key busy. After a reused lease, waiting
+    /// processes go first (I4).
     pub(super) fn pass(&self, turn: Option<HeldTurn<Self>>, now: Instant) {
         let Some(mut turn) = turn else { return };
         let retained = self.retained.as_ref();
@@ -115,16 +144,18 @@ impl Lease {
         turn.pass(now);
     }
 
-    /// Wakes the waiters of the end and of extends. They may come before the call.
+    /// Returns the signal for the lease's end and its extends. Earlier events are not replayed, so
+    /// check the state after registering.
     pub(super) fn signal(&self) -> Arc<Notify> {
         let mut state = self.state.lock();
         Arc::clone(state.signal.get_or_insert_default())
     }
 
-    /// Waits for the end of the lease. The signal needs no network.
+    /// Waits until the lease ends. Needs no network, so it also works during an outage (R3).
     pub(crate) async fn ended(self: &Arc<Self>) -> Loss {
         let signal = self.signal();
         loop {
+            // Register before checking, or an end between the two steps would be missed.
             let notified = signal.notified();
             if let Some(loss) = self.check(clock::now()) {
                 return loss;
@@ -166,24 +197,24 @@ impl Expires for Lease {
     }
 
     fn open(self: &Arc<Self>) {
-        // Counted as a guard: no release overtakes the extend.
+        // Join as a temporary holder, so that the last reader's release cannot overtake the extend.
         if !self.sharing.is_lent() || !self.sharing.join() {
             return;
         }
-        // It tells the nodes. The lease records what comes of it.
+        // W8: the extend makes the entries shared. The lease records the outcome.
         drop(self.renew(self.ttl));
-        // The last reader may have ended since.
+        // Ends the lease if all readers have left in the meantime.
         self.leave(clock::now());
     }
 }
 
-/// Wakes a lease that is not kept alive: at its lapse, where an entry would outlive it for long,
-/// or when the entries that it has left have stayed for long enough.
+/// A timer that releases a lease which is not being kept alive: at its expiry, if an entry would
+/// long outlive it (B12), or after its minimum hold time or grace period (R5).
 #[derive(Debug)]
 pub(super) struct LapseWatch(Arc<Lease>);
 
 impl LapseWatch {
-    /// Beyond [`MAX_LAPSE_WATCHES`] watches, the entry's ttl frees the key.
+    /// Schedules the timer. Beyond [`MAX_LAPSE_WATCHES`] timers, the entry's TTL frees the key.
     pub(super) fn start(lease: &Arc<Lease>, due: Instant) {
         let watches = &lease.context.lapse_watches;
         let is_full = watches.fetch_add(1, Ordering::Relaxed) >= MAX_LAPSE_WATCHES;

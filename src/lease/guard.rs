@@ -1,4 +1,4 @@
-//! A held lease, as its holder sees it.
+//! The guard through which a caller holds a lease.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -27,10 +27,10 @@ use crate::telemetry::events;
 
 /// A lease on a key, from the moment it is granted.
 ///
-/// The lease is valid while [`remaining`](Self::remaining) is above zero, under the
-/// assumptions that the crate's front page states. The [`fence`](Self::fence) makes
-/// it safe beyond them: pass it to the guarded resource with every write, and let
-/// the resource refuse a fence lower than one it has seen.
+/// The lease is valid while [`remaining`](Self::remaining) is above zero, under the assumptions in
+/// the crate documentation. The fencing token, [`fence`](Self::fence), protects your data even if
+/// they fail: send it with every write, and have the resource reject a token lower than one it has
+/// seen.
 ///
 /// Dropping the guard releases the lease in the background; the release is repeated
 /// until it succeeds or the ttl has freed the key. [`release`](Self::release) does
@@ -41,14 +41,14 @@ use crate::telemetry::events;
 pub struct Guard {
     lease: Arc<Lease>,
     fence: Fence,
-    /// 0 once it is released. A flag of its own would cost an acquire more than this
-    /// number: the guard is copied in whole words without it.
+    /// The number of attempts, or 0 once released. A separate flag would slow down acquires,
+    /// because the guard would no longer be copied in whole words.
     attempts: u32,
     /// The router lives as long as its leases.
     leases: Arc<Leases>,
 }
 
-/// An attempt that won.
+/// The result of a successful attempt.
 #[derive(Debug)]
 pub(crate) struct Granted {
     pub(crate) lease: Arc<Lease>,
@@ -56,7 +56,7 @@ pub(crate) struct Granted {
 }
 
 impl Granted {
-    /// Reports a lease that this process had already.
+    /// Emits the grant event for a lease that this process already held.
     pub(crate) fn announce(&self) {
         events::granted(&self.lease.key, self.fence, self.lease.ttl.get());
     }
@@ -68,7 +68,7 @@ impl From<&Guard> for Fence {
     }
 }
 
-/// How often an extend restarts because the cluster has a newer view.
+/// The maximum number of times that an extend restarts under a newer view.
 const EXTEND_RESTARTS: u32 = 4;
 
 /// The result of a release. No variant is an error: the work under the lease is
@@ -78,7 +78,7 @@ const EXTEND_RESTARTS: u32 = 4;
 pub enum Released {
     /// The lease was valid until its release.
     InTime,
-    /// The lease was over before: another client may have held the key since.
+    /// The lease had already ended, so another client may have held the key since.
     TooLate,
     /// The lease was valid until its release by the local clock, but too few nodes
     /// answered the release. The release is repeated in the background while the
@@ -97,7 +97,7 @@ impl Guard {
         }
     }
 
-    /// The same lease, won by the last of so many attempts.
+    /// Sets the number of attempts that the call needed.
     pub(crate) fn after(mut self, attempts: u32) -> Self {
         self.attempts = attempts;
         self
@@ -132,38 +132,37 @@ impl Guard {
         self.lease.hold(ticket);
     }
 
-    /// The time from `started` to the grant.
+    /// Returns the time from `started` to the grant.
     pub(crate) fn waited_since(&self, started: Instant) -> Duration {
         self.lease
             .read(Tenure::granted_at)
             .saturating_since(started)
     }
 
-    /// The locked key.
+    /// Returns the locked key.
     pub fn key(&self) -> &Key {
         &self.lease.key
     }
 
-    /// The number that grows with every grant of the key.
+    /// Returns the fencing token, a number that increases with every grant of the key.
     #[doc(alias("fencing token", "fencing_token"))]
     pub fn fence(&self) -> Fence {
         self.fence
     }
 
-    /// Whether other shared leases of the key may be valid at the same time: see
+    /// Returns true if other shared leases of the key may be valid at the same time; see
     /// [`Acquire::shared`](crate::Acquire::shared).
     pub fn is_shared(&self) -> bool {
         self.lease.sharing.has_readers()
     }
 
-    /// How many attempts the call needed to get it: 1 if the key was free.
+    /// Returns the number of attempts that the acquire needed: 1 if the key was free.
     pub fn attempts(&self) -> u32 {
         self.attempts
     }
 
-    /// The view under which the lease was granted or last extended. It differs from
-    /// that of [`Router::view`](crate::Router::view) until the first extend after a
-    /// change of membership.
+    /// Returns the view under which the lease was granted or last extended. After a membership
+    /// change, it differs from [`Router::view`](crate::Router::view) until the next extend.
     pub fn view(&self) -> ViewId {
         let granted = &self.lease.view_nodes;
         let later = match self.is_elsewhere() {
@@ -173,9 +172,9 @@ impl Guard {
         later.as_ref().unwrap_or(granted).view.id()
     }
 
-    /// The instant until which the lease is valid, unless it is extended: the ttl
-    /// less 1 % and 2 ms, counted from before the first request; with keep-alive not
-    /// after `max_hold`. [`deadline`](Self::deadline) is the same for timers.
+    /// Returns when the lease expires unless it is extended: the TTL minus 1% and 2 ms, counted
+    /// from before the first request. With keep-alive, `max_hold` caps the result. For timers, use
+    /// [`deadline`](Self::deadline).
     pub fn valid_until(&self) -> Instant {
         match self.is_elsewhere() {
             true => Instant::default(),
@@ -183,12 +182,12 @@ impl Guard {
         }
     }
 
-    /// The end that an extend moves; `max_hold` may end the lease before it.
+    /// Returns the expiry time without regard to `max_hold`, which may end the lease earlier.
     pub(crate) fn extended_until(&self) -> Instant {
         self.lease.read(|tenure| tenure.record().valid_until())
     }
 
-    /// The remaining time of the lease; zero once it is over, for whatever reason.
+    /// Returns the time left on the lease, or zero once it has ended for any reason.
     pub fn remaining(&self) -> Duration {
         if self.is_elsewhere() {
             return Duration::ZERO;
@@ -200,10 +199,9 @@ impl Guard {
         }
     }
 
-    /// The end of the lease by the clock of timers: now and what
-    /// [`remaining`](Self::remaining) returns. An extend moves the end, not a deadline
-    /// that was taken before. The clock of timers stops while the machine is suspended,
-    /// that of leases does not.
+    /// Returns the lease's expiry for use with timers: now plus [`remaining`](Self::remaining). An
+    /// extend does not update a deadline that was returned earlier. The timer clock stops while the
+    /// machine is suspended, but the lease clock does not.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), ringlock::Error> {
@@ -217,7 +215,7 @@ impl Guard {
         clock::deadline(|| self.remaining())
     }
 
-    /// Why the lease is over; `None` while it is valid.
+    /// Returns why the lease has ended, or `None` while it is valid.
     pub fn loss(&self) -> Option<Loss> {
         match self.is_elsewhere() {
             true => Some(Loss::Forked),
@@ -225,8 +223,7 @@ impl Guard {
         }
     }
 
-    /// Whether the lease belongs to another process, from which this one was
-    /// forked.
+    /// Returns true in a forked child of the process that owns the lease.
     fn is_elsewhere(&self) -> bool {
         self.life().origin.is_elsewhere()
     }
@@ -237,14 +234,13 @@ impl Guard {
 
     /// Waits until the lease is over, and returns the reason.
     ///
-    /// The signal comes with or without a network, and is never withdrawn. Where nothing
-    /// ends the lease before [`valid_until`](Self::valid_until), a timer gives it then: some
-    /// milliseconds late, and more where the process gets little processor time. What must
-    /// stop in time needs a margin; [`remaining`](Self::remaining) is correct at once. On a
-    /// machine that was suspended the signal comes within a second of waking up.
+    /// The signal needs no network and is final. Unless the lease ends earlier, a timer fires at
+    /// [`valid_until`](Self::valid_until): a few milliseconds late, or more if the process is short
+    /// of CPU. Work that must stop in time needs a margin; [`remaining`](Self::remaining) has no
+    /// such delay. After a suspend, the signal comes within a second of resuming.
     ///
-    /// The future owns what it needs. It may be spawned, and may outlive the guard,
-    /// whose release it then reports.
+    /// The future borrows nothing. It can be spawned and can outlive the guard, in which case it
+    /// reports the release.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -254,9 +250,8 @@ impl Guard {
         SameProcess::new(&self.life().origin, ended, || Loss::Forked)
     }
 
-    /// The extends of the lease from now on, by hand or by
-    /// [`keep_alive`](crate::Acquire::keep_alive): a stream of new deadlines, for work
-    /// that must tell others until when it holds the lock.
+    /// Returns a stream of the new deadlines after future extends, whether manual or by
+    /// [`keep_alive`](crate::Acquire::keep_alive). Use it to tell others how long the lock is held.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), ringlock::Error> {
@@ -346,11 +341,11 @@ impl Guard {
         }
     }
 
-    /// Goes on as a reader: other shared leases of the key may be valid from now on.
+    /// Downgrades the lease to a shared one, so that other readers can acquire the key.
     ///
-    /// The holder counts as a reader from the call on, whatever comes of it. There is no
-    /// way back: two readers that both wait to write would wait for each other forever.
-    /// Release the lease and acquire the key again.
+    /// The holder counts as a reader from this call on, even if the call fails. There is no
+    /// upgrade, because two readers that both waited to write would deadlock. To write again,
+    /// release the lease and reacquire the key.
     ///
     /// # Errors
     /// The errors of [`extend`](Self::extend). After [`Error::NoQuorum`] the lease is
@@ -369,9 +364,8 @@ impl Guard {
 
     /// Releases the lease.
     ///
-    /// An outage is no error here, nor is a lease that was over already: the work
-    /// is done, and [`Released`] contains the result. So `guard.release().await?`
-    /// does not report finished work as failed.
+    /// Neither an outage nor a lease that has already ended is an error; [`Released`] reports both.
+    /// So `guard.release().await?` does not report finished work as failed.
     ///
     /// # Errors
     /// [`Error::Forked`]: the lease belongs to the process from which this one was
@@ -386,16 +380,15 @@ impl Guard {
         Ok(released)
     }
 
-    /// Hands the lease over: another process, or this one after a restart, takes it with
-    /// [`Router::adopt`](crate::Router::adopt) and the text that this returns. Nobody else
-    /// gets the key in between.
+    /// Serializes the lease to a token that another process, or this one after a restart, passes to
+    /// [`Router::adopt`](crate::Router::adopt). Nobody else gets the key in between.
     ///
-    /// The lease is over for this holder at once. Its entries stay for what
-    /// [`remaining`](Self::remaining) returned, so [extend](Self::extend) it before if the
-    /// text travels for long. If nobody adopts it in that time, the key is free.
+    /// The lease ends for this holder at once. The key stays locked for the
+    /// [`remaining`](Self::remaining) time, so [extend](Self::extend) the lease first if delivery
+    /// is slow. If nobody adopts the lease in that time, the key becomes free.
     ///
-    /// The text is printable ASCII without spaces, at most 4 KB. Anyone who has it can adopt
-    /// the lease: treat it like a password.
+    /// The token is printable ASCII without spaces, at most 4 KB. Anyone who has it can adopt the
+    /// lease, so treat it like a password.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), ringlock::Error> {
@@ -411,8 +404,8 @@ impl Guard {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Lost`]: the lease was over before. [`Error::Unadoptable`]: it is
-    /// [shared](Self::is_shared), and is released. [`Error::Forked`].
+    /// [`Error::Lost`]: the lease had already ended. [`Error::Unadoptable`]: the lease is
+    /// [shared](Self::is_shared), and is released. [`Error::Forked`]: called in a forked child.
     pub fn hand_over(mut self) -> Result<String, Error> {
         self.life().check_origin()?;
         let (lease, now) = (Arc::clone(&self.lease), clock::now());
@@ -430,23 +423,23 @@ impl Guard {
         Ok(HandedOver { key, token }.to_string())
     }
 
-    /// Like `release`, and returns the reason if the lease was over before.
+    /// Like `release`, but also returns the reason if the lease had already ended.
     pub(crate) async fn give_back(self) -> Result<(Released, Option<Loss>), Error> {
         self.life().check_origin()?;
         Ok(self.end().await)
     }
 
-    /// Ends the lease for this holder. Returns why it was over before, if it was.
+    /// Ends the lease for this holder. Returns the reason if it had already ended.
     fn leave(&mut self, now: Instant) -> Option<Loss> {
         self.attempts = 0;
         let loss = self.lease.check(now);
-        // Ahead of the next holder's events.
+        // Emit first, so that this event precedes the next holder's.
         events::released(&self.lease.key, self.fence);
         self.lease.leave(now);
         loss
     }
 
-    /// Ends the lease, and waits for what the nodes say to its release.
+    /// Ends the lease and waits for the nodes' replies to the release.
     async fn end(mut self) -> (Released, Option<Loss>) {
         let now = clock::now();
         let lease = Arc::clone(&self.lease);
@@ -454,12 +447,12 @@ impl Guard {
         let limit = now + 2 * lease.view_nodes.node_timeout(lease.ttl);
         let outcome = poll_fn(|context| lease.poll_released(context));
         let outcome = match self.life().answered(outcome, limit).await {
-            // The entries stay, or other readers hold them.
+            // No release was sent: the entries are kept, or other readers still hold them.
             Some(None) => None,
             Some(outcome) => outcome,
             None => Some(ReleaseOutcome::UNANSWERED),
         };
-        // By the local clock, whatever the nodes still have.
+        // A lease that has ended locally is too late, even if the nodes still had its entries.
         if loss.is_some() {
             return (Released::TooLate, loss);
         }

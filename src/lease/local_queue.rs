@@ -1,15 +1,36 @@
-//! The queue in front of each key: one contender per process, first come,
-//! first served.
+//! The in-process FIFO queue of each key, which lets one caller at a time compete for the key.
 //!
-//! A turn lasts from the first attempt to the end of the lease, so waiters of the
-//! same process cost the servers nothing. The turn passes on when its ticket is
-//! dropped, by any owner: the next acquire follows the release on the same
-//! connections at once. Within a process a key thus changes hands in one round
-//! trip. Other processes never see it free then; that is why a turn knows how many
-//! consecutive grants came before it (see `streak.rs`).
+//! That caller has the *turn*. A turn lasts from the first attempt to the end of the lease, so
+//! other local waiters cost the servers nothing. Dropping the ticket passes the turn on. The next
+//! acquire can then follow the release on the same connections, so a local handoff takes one round
+//! trip.
 //!
-//! A queue also keeps the error of the last attempt made for it: a caller that
-//! times out in the queue reports what the contender ahead of it has met.
+//! Other processes never see the key free during such a handoff. Each turn therefore counts the
+//! consecutive grants before it, and its owner lets waiting processes go first: through their FIFO
+//! queue (`acquire/fifo.rs`) or, as a fallback, by pausing (`streak.rs`).
+//!
+//! A queue also stores the last attempt's error, which callers report if they time out in it.
+//!
+//! # States of a key
+//!
+//! - **Absent**: the key has no queue, and the next caller gets the turn at once.
+//! - **Contending**: a caller has the turn, but no lease yet.
+//! - **Held**: the turn belongs to a granted lease.
+//! - **Idle**: nobody has the turn, and the queue stores a lease for the next caller (PROTOCOL I1).
+//!
+//! # Invariants
+//!
+//! - A key has at most one current turn. A shard never reuses a turn number, so a stale ticket
+//!   cannot end a later turn.
+//! - An idle key has neither a holder nor waiters.
+//! - An idle lease that leaves the queue is either given to a caller or released.
+//! - After `close`, no caller starts to wait and no lease becomes idle.
+//!
+//! # Lock order
+//!
+//! A thread holds at most one shard lock, and never locks a lease's state under it. Unlock the
+//! shard before ending a lease, or dropping a ticket or a holder's last handle: each may pass a
+//! turn on, which locks the shard again and would deadlock.
 
 mod idle;
 pub(crate) mod queue;
@@ -41,33 +62,33 @@ const SHARDS: usize = 64;
 
 /// A holder of a key that can lose it by expiry.
 pub(crate) trait Expires {
-    /// When it loses the key, unless it is extended.
+    /// Returns when the lease expires, unless it is extended.
     fn valid_until(&self) -> Instant;
 
-    /// Whether it has lost the key by `now`, for whatever reason.
+    /// Returns true if the lease has ended by `now`, for any reason.
     fn is_over(self: &Arc<Self>, now: Instant) -> bool;
 
-    /// Whether it may keep the key although its caller has ended it.
+    /// Returns true if the lease may be retained after its caller has finished.
     fn may_be_idle(&self) -> bool;
 
-    /// Another process waits for the key. Called under a lock of the queue. Returns how this
-    /// one leaves it to the other.
+    /// Records that another process waits for the key, and returns the streak that makes the next
+    /// turn yield, if any. Runs under the shard lock, so it must not call into the queue.
     fn recall(&self) -> Option<Streak>;
 
-    /// Releases the key, which it has kept without a caller.
+    /// Releases an idle lease.
     fn end_idle(self: &Arc<Self>);
 
-    /// Lets callers of other processes in, as far as its own can have company.
+    /// Admits readers of other processes, if local readers hold the lease (W8).
     fn open(self: &Arc<Self>);
 }
 
 /// The queues of all keys.
 #[derive(Debug)]
 pub(crate) struct LocalQueue<H: Expires> {
-    /// Random: a client that chooses keys cannot choose their places.
+    /// A random hash seed, so that whoever chooses the keys cannot force collisions.
     seed: u64,
     shards: Vec<Mutex<Shard<H>>>,
-    /// No further caller may queue.
+    /// Whether new waiters are refused.
     is_closed: AtomicBool,
     counters: Arc<Counters>,
 }
@@ -93,14 +114,13 @@ impl<H: Expires> Default for Shard<H> {
     }
 }
 
-/// Where the queue of a key is: 128 bits of a seeded hash, which is computed once per turn.
-/// If two keys ever had the same, their callers would take turns, and no more: a lease that
-/// stays with the process is handed over for its own key only.
+/// Identifies a key's queue: a seeded 128-bit hash, computed once per turn. A collision would only
+/// make the callers of two keys take turns, because an idle lease is reused only for its own key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Place([u64; 2]);
 
 impl Place {
-    /// A part of it, for tables that may confuse two keys.
+    /// Returns 64 bits of the hash, for tables that tolerate collisions.
     pub(crate) fn short(self) -> u64 {
         self.0[0]
     }
@@ -112,7 +132,7 @@ impl Hash for Place {
     }
 }
 
-/// What a caller knows of a key for which it queued.
+/// The latest information about a key that a caller gained while it was queued.
 #[derive(Clone, Debug)]
 pub(crate) enum QueueHistory {
     /// This process held the key during the wait.
@@ -123,11 +143,11 @@ pub(crate) enum QueueHistory {
     Unanswered,
 }
 
-/// What becomes of a caller that wants the turn.
+/// The result of joining a key's queue.
 pub(crate) enum Admission<H: Expires> {
-    /// It has the turn, or no place in the queue.
+    /// The caller got the turn, or was refused without being queued.
     Settled(Result<Ticket<H>, Blocker<H>>),
-    /// It has a place in the queue.
+    /// The caller is queued and must wait.
     Wait(QueueWait<H>),
 }
 
@@ -142,9 +162,9 @@ impl<H: Expires> LocalQueue<H> {
         })
     }
 
-    /// The place of `key` in these queues.
+    /// Returns the hash that identifies the queue of `key`.
     pub(crate) fn place(&self, key: &Key) -> Place {
-        // A semaphore may have the name of a key.
+        // O11: a semaphore and a lock with the same name must not share a queue.
         let seed = self.seed ^ u64::from(key.as_permit().is_some());
         let hash = xxh3_128_with_seed(key.as_bytes(), seed);
         Place([(hash >> 64) as u64, hash as u64])
@@ -155,7 +175,7 @@ impl<H: Expires> LocalQueue<H> {
         &self.shards[(place.short() >> 32) as usize % SHARDS]
     }
 
-    /// Gives the turn to a caller if it is free, with the idle lease that has kept it.
+    /// Takes the turn if it is free, along with any idle lease. Otherwise returns the key's queue.
     fn admit<'a>(
         self: &Arc<Self>,
         shard: &'a mut Shard<H>,
@@ -183,8 +203,8 @@ impl<H: Expires> LocalQueue<H> {
         }
     }
 
-    /// Whether a caller of this process wants `key` alone, or holds it so: `is_open` is
-    /// whether a holder can have company.
+    /// Returns true if a local caller waits for `key` or holds it exclusively. `is_open` tells
+    /// whether readers may join a holder.
     pub(crate) fn is_wanted(&self, key: &Key, is_open: impl FnOnce(&H) -> bool) -> bool {
         let place = self.place(key);
         let holder = {
@@ -195,7 +215,7 @@ impl<H: Expires> LocalQueue<H> {
                 Some(queue) => queue.present_holder(),
             }
         };
-        // The last handle to a lease gives its turn back, and needs the lock for it.
+        // Outside the lock: dropping a lease's last handle passes its turn, which locks the shard.
         !holder.is_some_and(|holder| is_open(&holder))
     }
 
@@ -213,7 +233,7 @@ impl<H: Expires> LocalQueue<H> {
         })
     }
 
-    /// Takes the turn if it is free, or a place in the queue for it.
+    /// Takes the turn if it is free, and otherwise queues the caller.
     pub(crate) fn join(
         self: &Arc<Self>,
         key: &Key,
@@ -242,7 +262,7 @@ impl<H: Expires> LocalQueue<H> {
         })
     }
 
-    /// The callers of this process at `key`.
+    /// Returns the number of local callers that wait for `key`, and whether its lease is idle.
     pub(crate) fn callers(&self, key: &Key) -> Callers {
         let place = self.place(key);
         let shard = self.shard(place).lock();
@@ -253,8 +273,8 @@ impl<H: Expires> LocalQueue<H> {
             .unwrap_or_default()
     }
 
-    /// The error of this process's last attempt at `key`, if it has not held the key
-    /// since and some caller still wants it.
+    /// Returns the error of this process's last attempt at `key`, if the process has not held the
+    /// key since and some caller still wants it.
     pub(crate) fn last_failure(&self, key: &Key) -> Option<Arc<Error>> {
         let place = self.place(key);
         let shard = self.shard(place).lock();
@@ -289,7 +309,7 @@ impl<H: Expires> LocalQueue<H> {
         }
     }
 
-    /// What blocks a caller that has queued since turn `since`.
+    /// Returns the blocker of a caller that has been queued since turn `since`.
     fn ahead(&self, place: Place, since: u64) -> Blocker<H> {
         let shard = self.shard(place).lock();
         let queue = shard.queues.get(&place);
@@ -298,7 +318,7 @@ impl<H: Expires> LocalQueue<H> {
         })
     }
 
-    /// What a caller met that has queued since turn `since`.
+    /// Returns the key's history for a caller that has been queued since turn `since`.
     fn met(&self, place: Place, since: u64) -> QueueHistory {
         let shard = self.shard(place).lock();
         let queue = shard.queues.get(&place);
@@ -314,7 +334,7 @@ impl<H: Expires> LocalQueue<H> {
         }
     }
 
-    /// The ticket of turn `turns` + 1.
+    /// Increments `turns` and creates the ticket of the new turn.
     fn ticket(self: &Arc<Self>, place: Place, turns: &mut u64) -> Ticket<H> {
         *turns += 1;
         Ticket {
@@ -333,8 +353,8 @@ impl<H: Expires> LocalQueue<H> {
         shard.queues.get(&place)?.present_holder()
     }
 
-    /// Ends the turn of a holder whose lease has lapsed: the holder may never pass
-    /// it on.
+    /// Ends the turn of a holder whose lease has expired (B12). Otherwise a guard that is never
+    /// dropped would block the local waiters forever.
     fn evict_lapsed(self: &Arc<Self>, place: Place) {
         let now = clock::now();
         let present = {
@@ -344,7 +364,7 @@ impl<H: Expires> LocalQueue<H> {
                 .get(&place)
                 .map(|queue| (queue.ticket, queue.present_holder()))
         };
-        // Outside the lock: the last handle to a lease gives its turn back.
+        // Outside the lock: ending or dropping a lease passes its turn, which locks the shard.
         if let Some((ticket, Some(holder))) = present
             && holder.is_over(now)
         {
@@ -352,9 +372,8 @@ impl<H: Expires> LocalQueue<H> {
         }
     }
 
-    /// Ends turn `number` at `now`, if it is still the current one, and gives the next turn
-    /// to the first waiter that has not given up. `idle` is a lease that the ended turn
-    /// leaves: the next one has it, whenever that begins.
+    /// Ends turn `number` at `now`, if it is still current, and gives the next turn to the first
+    /// waiter that has not given up. The `idle` lease goes to the next turn, whenever that begins.
     fn pass_on(
         self: &Arc<Self>,
         place: Place,
@@ -366,11 +385,12 @@ impl<H: Expires> LocalQueue<H> {
         let mut ended = number;
         loop {
             let mut shard = self.shard(place).lock();
-            // Read under the lock, so that `end_all_idle` finds what is kept before the close.
+            // Read under the lock, or a lease could become idle after a shutdown's `end_all_idle`
+            // has visited this shard, and miss its release.
             let is_closed = self.is_closed.load(Ordering::Acquire);
             if let Some(recalled) = idle.take_if(|idle| is_closed || !idle.may_be_idle()) {
                 drop(shard);
-                // Ahead of the next turn's requests.
+                // I4: release before passing the turn, or the next attempt would find the key busy.
                 recalled.end_idle();
                 continue;
             }
@@ -381,7 +401,7 @@ impl<H: Expires> LocalQueue<H> {
             } = &mut *shard;
             let mut entry = match queues.entry(place) {
                 Entry::Occupied(entry) if entry.get().ticket == ended => entry,
-                // It has ended before.
+                // The turn has already ended, for example because a waiter saw the lease expire.
                 _ => break,
             };
             let queue = entry.get_mut();
@@ -405,11 +425,14 @@ impl<H: Expires> LocalQueue<H> {
             match next.send(ticket) {
                 Ok(()) => return,
                 Err(mut refused) => {
+                    // The waiter has given up. Disarm its ticket and loop, because the ticket's
+                    // destructor would recurse once per canceled waiter.
                     idle = refused.take_idle();
                     ended = std::mem::replace(&mut refused.number, NONE);
                 }
             }
         }
+        // A stale turn cannot store its lease, which would block the key until it expires.
         if let Some(idle) = idle {
             idle.end_idle();
         }

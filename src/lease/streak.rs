@@ -1,5 +1,7 @@
-//! Consecutive grants: when a process leaves a key to other processes that wait for
-//! it.
+//! Tracks *streaks*, consecutive grants of a key to this process, to decide when to yield the key.
+//!
+//! Waiting processes normally form a FIFO queue (`acquire/fifo.rs`), which a caller joins if it
+//! continues a streak. The pauses computed here are the fallback for calls that join no queue.
 //!
 //! A release and the acquire that follows it use one connection, so other processes
 //! never find the key free in between. Each turn therefore knows how many
@@ -7,8 +9,8 @@
 //! last caller of the process has gone, because a single task that acquires in a
 //! loop leaves the queue empty each time.
 //!
-//! Waiters leave notes with the nodes (see [`Node::interest`]). A process that
-//! knows of no waiter continues without a pause.
+//! Waiters write hints to the nodes (see [`Node::interest`]). A process that knows that nobody
+//! waits continues without a pause.
 //!
 //! [`Node::interest`]: crate::node::Node::interest
 
@@ -20,10 +22,9 @@ use crate::proto::lease::Key;
 use crate::proto::quorum::VoterSet;
 use crate::proto::time::Instant;
 
-/// How often the next pause is doubled after consecutive pauses that no other
-/// process used, twice after each. Where notes cannot be read, the time to the next
-/// pause is doubled instead: at most `max_local_handoffs` grants times two to this power
-/// lie between two pauses.
+/// The maximum number of doublings of the pause, which doubles twice after each pause that no other
+/// process used. If hints cannot be read, the interval between pauses doubles instead, up to
+/// `max_local_handoffs` grants times two to this power.
 const MOST_DOUBLINGS: u8 = 6;
 
 /// The maximum number of reads of a key before an attempt at it, if the key changes
@@ -31,15 +32,14 @@ const MOST_DOUBLINGS: u8 = 6;
 /// count is random because servers notify waiters in a fixed order.
 pub(crate) const MOST_LOOKS: u32 = 3;
 
-/// The shortest time that other processes get for an attempt when this one gives
-/// way.
+/// The minimum pause in which other processes can make an attempt.
 const MIN_YIELD: Duration = Duration::from_micros(200);
 
-/// The longest such time.
+/// The maximum length of that pause.
 const MAX_YIELD: Duration = Duration::from_millis(500);
 
-/// How long, at least, this process remembers that another one has asked for a key. On a
-/// busy machine neither may run for a while.
+/// The minimum time for which a streak is remembered if other processes may want the key. On a busy
+/// machine, neither process may be scheduled for a while.
 const LEAST_REMINDER: Duration = Duration::from_millis(10);
 
 /// How long a streak may last before the process reads the key's waiter hints, even if it has
@@ -53,9 +53,9 @@ const YIELD_ROUND_TRIPS: u32 = 1 + MOST_LOOKS;
 /// Grants of one key to one process, with no chance for others in between.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Streak {
-    /// Their number.
+    /// The number of consecutive grants.
     grants: u16,
-    /// How long the last of them took, in microseconds.
+    /// The round-trip time of the last grant, in microseconds.
     trip: u32,
     /// Consecutive pauses that no other process used.
     pauses: u8,
@@ -114,15 +114,14 @@ impl Streak {
         self.trip = u32::try_from(trip.as_micros()).unwrap_or(u32::MAX);
     }
 
-    /// The process has had the key for as long as it may.
+    /// Marks the streak as having reached its limit.
     pub(crate) fn exhaust(&mut self) {
         self.grants = u16::MAX;
     }
 
-    /// The callers of a retained lease, which another process may have recalled. That one would
-    /// never find the key free if this one asked for it again at once. `trip` and `pauses` are
-    /// those of the lease's own grant: where its pause was too short for the others, the next
-    /// one is longer.
+    /// Creates the exhausted streak that follows a reused lease. A process that recalled the lease
+    /// would never find the key free if this one reacquired it at once. `trip` and `pauses` come
+    /// from the lease's own grant, so a pause that was too short is followed by a longer one.
     pub(crate) fn retained(trip: Duration, pauses: u8, is_recalled: bool) -> Self {
         let mut streak = Self::default();
         streak.count(trip);
@@ -134,19 +133,18 @@ impl Streak {
         streak
     }
 
-    /// Consecutive pauses that no other process used.
+    /// Returns the number of consecutive pauses that no other process used.
     pub(crate) fn pauses(self) -> u8 {
         self.pauses
     }
 
-    /// Whether to consider other processes before the next attempt.
+    /// Returns true if the streak has reached its limit, so a fallback pause may be due.
     pub(crate) fn is_due(self, max_local_handoffs: u32) -> bool {
         u32::from(self.grants) >= max_local_handoffs.max(1)
     }
 
-    /// How long to leave `key` to others before the next attempt; `None`: no pause.
-    /// At most `max_local_handoffs` consecutive grants are made while other processes are
-    /// known to wait. Zero counts as one.
+    /// Returns the fallback pause before the next attempt at `key`, if any. While other processes
+    /// are known to wait, a pause follows at most `max_local_handoffs` grants. Zero counts as one.
     pub(crate) fn pause(
         &mut self,
         view_nodes: &ViewNodes,
@@ -171,7 +169,7 @@ impl Streak {
                 (self.grants, self.pauses) = (0, 0);
                 return None;
             }
-            // Twice as long, so that the others need not be fast to be in time.
+            // Doubled, so that slower processes also have time for an attempt.
             Interest::Somebody => (2 * yield_time * (1 << twice)).min(MAX_YIELD),
             Interest::Unknown if u32::from(self.grants) < most << doublings => return None,
             Interest::Unknown => yield_time,
@@ -182,14 +180,13 @@ impl Streak {
     }
 }
 
-/// How long to leave a key to other waiters; `trip` is how long this process's last
-/// attempt took.
+/// Returns the base pause, given the round-trip time of this process's last attempt.
 fn yield_time(trip: Duration) -> Duration {
     (YIELD_ROUND_TRIPS * trip).clamp(MIN_YIELD, MAX_YIELD)
 }
 
-/// Whether other processes wait for `key`, as far as `ask` reports for its nodes. A waiter
-/// has left a sign with a majority, unless nodes were out of reach.
+/// Returns whether other processes wait for `key`, by calling `ask` on its nodes. A waiter has left
+/// a hint on a majority, unless nodes were unreachable.
 pub(super) fn interest(
     view_nodes: &ViewNodes,
     key: &Key,
@@ -237,7 +234,7 @@ struct Remembered {
     /// The hash of the key.
     hash: u64,
     streak: Streak,
-    /// From then on other processes have had a chance.
+    /// When the streak expires, because other processes have had time to take the key.
     until: Instant,
 }
 
@@ -269,7 +266,7 @@ impl RecentStreaks {
         }
     }
 
-    /// The streak that a key's next grant continues.
+    /// Removes and returns the key's streak, or returns an empty one if it has expired.
     pub(crate) fn resume(&mut self, hash: u64, now: Instant) -> Streak {
         let set = self.set(hash);
         let Some(slot) = set.iter_mut().find(|slot| slot.hash == hash) else {
@@ -293,7 +290,7 @@ mod tests {
     fn streak(grants: u16) -> Streak {
         Streak {
             grants,
-            // As long as a streak is kept.
+            // Makes the streak last for the maximum time.
             trip: u32::MAX,
             ..Streak::default()
         }
@@ -334,7 +331,7 @@ mod tests {
         }
     }
 
-    /// On a busy machine a call may be later than others need.
+    /// On a busy machine, the next call may come after the base pause has passed.
     #[test]
     fn a_key_that_was_recalled_is_left_alone_for_longer_each_time() {
         let mut streaks = RecentStreaks::default();
@@ -350,7 +347,7 @@ mod tests {
         }
     }
 
-    /// The grants before each of the first pauses, and the pauses in round trips.
+    /// Returns the grants before each of the first pauses, and the pause lengths in round trips.
     fn pauses(interest: Interest) -> (Vec<u32>, Vec<u128>) {
         let trip = Duration::from_millis(1);
         let mut streak = Streak::default();
