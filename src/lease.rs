@@ -1,5 +1,5 @@
-//! The leases of this process, from before their attempt until after their release,
-//! the queues in front of them, and the task that keeps them alive.
+//! This process's leases from attempt to release, the local queues of callers that wait for them,
+//! and the task that keeps them alive.
 
 mod active_calls;
 mod answers;

@@ -21,7 +21,7 @@ use crate::telemetry::events;
 pub struct Acquiring<T>(SameProcess<Boxed<Result<T, Error>>>);
 
 impl<T: 'static> Acquiring<T> {
-    /// The future of `work`, whose result goes into `span` if the call is traced.
+    /// Wraps `work`, and records its result in `span` if the call is traced.
     pub(crate) fn new(
         origin: &ProcessOrigin,
         span: Option<Span>,

@@ -1,5 +1,4 @@
-//! The lease that an attempt tries to win: what it says about its holder, for how long it
-//! lasts, and whom it lets in beside it.
+//! Builds the lease that an attempt requests: its token, its TTL and its lock mode.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -15,11 +14,11 @@ use crate::proto::lease_record::reserve::Reserve;
 use crate::proto::lease_record::tenure::{KeepAlive, Terms};
 use crate::proto::time::Instant;
 
-/// The longest time for which an attempt of a writer that waits keeps new readers out.
+/// The maximum lifetime of a waiting writer's intent, which keeps new readers out (W2).
 const INTENT: Duration = Duration::from_secs(1);
 
 impl Acquire {
-    /// What the holder says about itself: its label and, if it has one, its note.
+    /// Returns the holder's label, followed by its note if it has one.
     pub(super) fn holder_text(&self) -> Cow<'_, Option<Arc<str>>> {
         let rare = self.rare();
         let label = rare.label.as_ref().unwrap_or(&self.leases.defaults.label);
@@ -29,7 +28,7 @@ impl Acquire {
         }
     }
 
-    /// The token of an attempt with these random bits.
+    /// Creates an attempt's token from `random`.
     fn token(&self, random: u128, recall: Option<RecallId>) -> Token {
         let rare = self.rare();
         let has_own_text = rare.label.is_some() || rare.note.is_some();
@@ -41,7 +40,7 @@ impl Acquire {
 }
 
 impl Contest<'_> {
-    /// The lease that an attempt tries to win.
+    /// Creates the lease that an attempt requests.
     pub(super) fn candidate(
         &self,
         view_nodes: Arc<ViewNodes>,
@@ -52,7 +51,7 @@ impl Contest<'_> {
         let (ttl, rare, leases) = (self.limits.ttl, call.rare(), &call.leases);
         let mode = self.mode(waits_for_readers, now);
         let reserve = rare.has_reserve();
-        // Further readers join a shared lease, rather than take it over.
+        // W8: a shared lease is never retained. Further readers join it instead.
         let retain = match mode.is_shared() || reserve {
             true => Duration::ZERO,
             false => (rare.retain).unwrap_or_else(|| leases.defaults.retain.time(key)),
@@ -86,7 +85,7 @@ impl Contest<'_> {
         )
     }
 
-    /// The mode of an attempt that begins at `now`.
+    /// Returns the lock mode of an attempt that begins at `now`.
     fn mode(&self, waits_for_readers: bool, now: Instant) -> Mode {
         if self.call.is_shared() {
             return Mode::Shared;
@@ -99,7 +98,7 @@ impl Contest<'_> {
         Ttl::new(life, INTENT).map_or(Mode::Exclusive, Mode::Intent)
     }
 
-    /// How much longer than its caller asks a lease lasts, for others to join it.
+    /// Returns the extra TTL of a shared lease, during which other readers can join it.
     pub(super) fn time_to_join(&self) -> Duration {
         match self.call.is_shared() {
             true => self.limits.ttl.get() / JOINED_FOR,
@@ -107,7 +106,7 @@ impl Contest<'_> {
         }
     }
 
-    /// How a lease that begins at `now` is kept alive.
+    /// Returns the keep-alive settings of a lease that begins at `now`.
     pub(super) fn keep_alive_from(&self, now: Instant) -> Option<KeepAlive> {
         let ttl = self.limits.ttl.get();
         self.call.keep_alive.map(|interval| {

@@ -1,4 +1,4 @@
-//! Leaders: a thin layer over one lock key.
+//! Leader election, as a thin layer over one lock.
 
 use std::fmt;
 use std::ops::Deref;
@@ -22,19 +22,18 @@ impl Election {
     pub(crate) fn new(leases: Arc<Leases>, name: impl IntoKey) -> Self {
         let candidacy = Acquire::new(leases, name, false);
         let candidacy = candidacy.wait(Duration::MAX).max_hold(Duration::MAX);
-        // The next term is anybody's.
+        // Disable retention, so that this process has no advantage in the next election.
         Self(candidacy.retain(Duration::ZERO).keep_alive())
     }
 
-    /// How long there is no leader after one has died. The default is configured as
-    /// `router.ttl`.
+    /// Sets the TTL of the leader's lease, which determines how long failover takes after a leader
+    /// dies. Defaults to `router.ttl`.
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
         Self(self.0.ttl(ttl))
     }
 
-    /// How long nobody else is elected after a leader has lost its term; see
-    /// [`Acquire::grace`].
+    /// Sets how long nobody else is elected after a leader loses its term; see [`Acquire::grace`].
     #[must_use]
     pub fn grace(self, time: Duration) -> Self {
         Self(self.0.grace(time))
@@ -44,8 +43,8 @@ impl Election {
     /// as its address; see [`Acquire::note`].
     ///
     /// # Errors
-    /// Those of [`Router::acquire`](crate::Router::acquire) that cannot pass. An outage is
-    /// waited for.
+    /// The permanent errors of [`Router::acquire`](crate::Router::acquire). The call keeps waiting
+    /// through an outage.
     ///
     /// # Cancel safety
     /// Dropping it withdraws the candidate.
@@ -54,34 +53,33 @@ impl Election {
         candidacy.await.map(Term)
     }
 
-    /// The leaders with their notes, one after the other, as a stream: for display, and to
-    /// find the leader's address. `None` is an election without a leader. See
+    /// Returns a stream of the successive leaders and their notes, for display or to find the
+    /// leader's address. `None` means that there is no leader. See
     /// [`Router::watch`](crate::Router::watch).
     ///
-    /// The leader may have lost its term when the item arrives. A request to it takes the
-    /// number of the term along where it must reach no other leader.
+    /// The leader may have lost its term by the time the item arrives. Include the term number in
+    /// any request that no other leader may handle.
     pub fn observe(&self) -> Holders {
         let key = self.0.key.clone().map_err(|error| *error);
         Holders::new(Arc::clone(&self.0.leases), key)
     }
 }
 
-/// The time of a leader, from its election on: a lease that is kept alive. It derefs to
-/// the [`Guard`], which has [`lost`](Guard::lost) and [`loss`](Guard::loss).
+/// A leader's term: a lease with keep-alive. Dereferences to the [`Guard`], which provides
+/// [`lost`](Guard::lost) and [`loss`](Guard::loss).
 ///
 /// Dropping it resigns.
 #[must_use = "a term that is dropped is over"]
 pub struct Term(Guard);
 
 impl Term {
-    /// The number of the term: each one has a higher number than all before. It is the
-    /// lease's [`fence`](Guard::fence). What the leader writes to should refuse lower
-    /// numbers than the highest that it has seen.
+    /// Returns the term number, which is higher than that of every earlier term. It is the lease's
+    /// [`fence`](Guard::fence), so storage should reject a number below the highest it has seen.
     pub fn number(&self) -> u64 {
         self.fence().get()
     }
 
-    /// Ends the term, for the next leader to be elected at once.
+    /// Ends the term, so that the next leader can be elected at once.
     ///
     /// # Errors
     /// Like [`Guard::release`].

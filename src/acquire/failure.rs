@@ -1,4 +1,4 @@
-//! An attempt that did not win: its cause, what is counted, and its error.
+//! Classifies a failed attempt, counts it in the metrics, and builds its error.
 
 use std::sync::Arc;
 
@@ -15,23 +15,22 @@ use crate::proto::operation::machine::Refusal;
 use crate::proto::quorum::Placement;
 use crate::proto::time::Instant;
 
-/// An attempt that did not win.
+/// An attempt that was not granted.
 pub(crate) struct FailedAttempt {
-    /// The nodes on which it was made.
+    /// The view and nodes that the attempt used.
     pub(crate) view_nodes: Arc<ViewNodes>,
     began: Instant,
     pub(crate) error: Error,
-    /// The other holders that blocked it.
+    /// The holders that blocked the attempt.
     pub(crate) conflict: Conflict,
-    /// Nodes serve another view, or none.
+    /// Whether nodes reported another view, or none, so that the router's view may be outdated.
     pub(crate) is_outdated: bool,
-    /// Nodes that did not answer in time are the cause: the others alone could not
-    /// have refused it.
+    /// Whether timeouts may be the cause: the definite failures alone do not explain the denial.
     is_silence: bool,
 }
 
 impl FailedAttempt {
-    /// The nodes did not grant it.
+    /// Creates the failure of an attempt that the nodes denied.
     #[cold]
     pub(crate) fn of(lease: &Lease, denied: Denied) -> Self {
         let view_nodes = &lease.view_nodes;
@@ -58,7 +57,7 @@ impl FailedAttempt {
         }
     }
 
-    /// The router's tasks have stopped: no answer will arrive, in time or late.
+    /// Creates the failure of an attempt that gets no reply, because the router's tasks stopped.
     pub(crate) fn deserted(lease: &Lease) -> Self {
         count(lease, false);
         Self {
@@ -71,9 +70,8 @@ impl FailedAttempt {
         }
     }
 
-    /// Whether the only cause is that nodes did not answer in the rest of the wait.
-    /// An attempt with its full time has a more useful error. So has an attempt
-    /// that could not reach nodes.
+    /// Returns true if the attempt only timed out because the call's deadline cut it short. An
+    /// attempt that had its full time, or found nodes unreachable, has a more useful error.
     pub(crate) fn is_less_specific(&self, limits: &Limits) -> bool {
         let needed = self.view_nodes.node_timeout(limits.ttl);
         let is_cut_short = limits
@@ -83,7 +81,7 @@ impl FailedAttempt {
     }
 }
 
-/// The entries of other holders.
+/// Returns the holder that each busy node reported.
 fn conflict(denied: &Denied) -> impl Iterator<Item = Option<&CurrentHolder>> {
     let refusals = denied.refusals.iter();
     refusals.filter_map(|(_, refusal)| match refusal {
@@ -92,8 +90,7 @@ fn conflict(denied: &Denied) -> impl Iterator<Item = Option<&CurrentHolder>> {
     })
 }
 
-/// Whether other holders are the cause. They are not where outages alone are
-/// enough to block a quorum.
+/// Returns true if other holders caused the denial, and outages alone do not prevent a quorum.
 fn is_contended(placement: &Placement, denied: &Denied) -> bool {
     let refusals = denied.refusals.iter();
     let outages = refusals
@@ -114,7 +111,7 @@ fn count(lease: &Lease, is_contended: bool) {
     }
 }
 
-/// Names the holder whose entry lasts longest.
+/// Returns a contention error that names the holder whose entry lasts longest.
 fn contended(lease: &Lease, denied: &Denied) -> Error {
     let lasts = |rival: &&CurrentHolder| {
         let holder = rival.holder.as_ref();
@@ -151,8 +148,8 @@ fn reason(lease: &Lease, placement: &Placement, denied: Denied) -> Error {
     }
 }
 
-/// Whether an attempt with more time might have been granted: what nodes answered
-/// leaves a quorum, or enough nodes to confirm the view.
+/// Returns true if the attempt might have succeeded with more time: the definite failures leave a
+/// quorum, or enough nodes to confirm the view.
 fn is_silence(lease: &Lease, placement: &Placement, denied: &Denied) -> bool {
     let refusals = denied.refusals.iter();
     let mut definite = refusals
@@ -174,8 +171,7 @@ fn is_silence(lease: &Lease, placement: &Placement, denied: &Denied) -> bool {
     }
 }
 
-/// Whether a node only failed to answer in time, or another client holds the key
-/// there.
+/// Returns true if the node timed out, was overloaded, or has another holder for the key.
 fn is_unanswered(refusal: &Refusal) -> bool {
     match refusal {
         Refusal::Busy(_) => true,
@@ -187,8 +183,7 @@ fn is_unanswered(refusal: &Refusal) -> bool {
     }
 }
 
-/// What `error` means for an attempt to adopt a lease: if others have the key, or nobody
-/// has, the lease is lost.
+/// Translates the `error` of an adoption: the lease is lost if the key has another holder or none.
 pub(crate) fn of_adoption(error: Error) -> Error {
     let is_lost = |node: &&NodeCause| matches!(node.cause, Cause::Held(_) | Cause::Gone);
     let (key, reason) = match error {

@@ -1,4 +1,4 @@
-//! Who holds a key: what a majority of its nodes has, without taking anything.
+//! Finds a key's holder from a majority of its nodes, without acquiring the lock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,36 +16,35 @@ use crate::proto::node::message::{Answer, CurrentHolder, Reply, Request};
 use crate::proto::operation::machine::Refusal;
 use crate::proto::quorum::{Placement, VoterSet};
 
-/// How often an inspection restarts because the cluster has a newer view.
+/// The maximum number of times that an inspection restarts under a newer view.
 const MAX_RESTARTS: u32 = 4;
 
 /// A key that is held; see [`Router::inspect`](crate::Router::inspect).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HeldKey {
-    /// The holder, with its label and its note. Readers have none in common: see
+    /// The holder, with its label and note. Readers have no common label or note; see
     /// [`Holder::is_shared`].
     pub holder: Holder,
-    /// How long the lock lasts unless it is extended; `None`: it never expires, which
-    /// [`Holder::never_expires`] reports too.
+    /// The time left unless the lock is extended, or `None` if it never expires; see also
+    /// [`Holder::never_expires`].
     pub remaining: Option<Duration>,
-    /// Whether its process keeps the lock without a caller. `None`: it may, and that
-    /// process alone knows; see `router.retain`.
+    /// Whether the lease is idle: retained by its process, but not in use. `None` if it may be
+    /// idle, which only that process knows; see `router.retain`.
     pub is_idle: Option<bool>,
-    /// Callers of this process that wait for the key.
+    /// The number of callers in this process that wait for the key.
     pub waiters: usize,
     /// The nodes that have the lock.
     pub on: Vec<Arc<str>>,
-    /// The nodes that answered otherwise: the key is free there, or another client has
-    /// it. That is normal while a lock is taken or given back, and after a node was
-    /// down. Nodes that did not answer are in neither list.
+    /// The nodes on which the key is free or has another holder. This is normal during an acquire
+    /// or release, and after a node was down. Nodes that did not reply are in neither list.
     pub disagreeing: Vec<Arc<str>>,
-    /// Whether a majority has it. If not, no client holds a valid lease, but nobody can
-    /// take the key at this moment either.
+    /// Whether a majority of the nodes has the lock. If not, no client holds a valid lease, but
+    /// nobody can acquire the key at this moment either.
     pub is_quorum: bool,
 }
 
-/// What the nodes of a key answered.
+/// The replies of a key's nodes.
 struct Answers {
     placement: Placement,
     holders: Vec<(NodeIndex, CurrentHolder)>,
@@ -86,7 +85,7 @@ impl Leases {
         Ok(Answers::of(placement, answers))
     }
 
-    /// Adds what this process knows of its own callers.
+    /// Adds the local waiter count and idle state to `held`.
     fn with_callers(&self, key: &Key, held: HeldKey) -> HeldKey {
         let callers = self.queues.callers(key);
         let is_own = held.holder.recall_id() == Some(self.idle.id());
@@ -124,8 +123,8 @@ impl Answers {
         all
     }
 
-    /// The holder that a majority has. Without one the key is free if a majority is, and
-    /// else has the holder whose entry lasts longest.
+    /// Returns the holder on a majority of the nodes. Without one, returns `None` if a majority is
+    /// free, or the longest-lasting holder if entries block a quorum. Otherwise too few replied.
     fn conclude(self, view_nodes: &ViewNodes, key: &Key) -> Result<Option<HeldKey>, Error> {
         let placement = self.placement;
         let has_quorum = |voters: VoterSet| {
@@ -165,7 +164,7 @@ impl Answers {
         }))
     }
 
-    /// The voters where such a holder was found.
+    /// Returns the voters whose holder matches the predicate.
     fn voters(&self, is_meant: impl Fn(&CurrentHolder) -> bool) -> VoterSet {
         let meant = self.holders.iter().filter(|(_, holder)| is_meant(holder));
         meant

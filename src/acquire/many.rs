@@ -1,4 +1,4 @@
-//! Calls for many keys at once: each for itself, or all as one.
+//! Multi-key acquires: each key independently, or all or nothing.
 
 use std::future::Future;
 

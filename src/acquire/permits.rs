@@ -1,4 +1,4 @@
-//! Permits of a semaphore: the settings of a call, before any node is contacted.
+//! Semaphores, and the builder that acquires their permits.
 
 mod contest;
 mod guard;
@@ -18,14 +18,13 @@ use crate::proto::lease::{IntoKey, Key};
 use crate::telemetry::events;
 use crate::telemetry::stats::CallMetrics;
 
-/// A semaphore: up to a number of callers hold one of its permits at the same time, in all
-/// processes together. The number is set for the whole cluster, by `[[permits]]` in its
-/// first configuration or by `ringlock plan permits`.
+/// A distributed semaphore, which limits the number of concurrent holders across all processes. The
+/// number of permits is a cluster setting: use `[[permits]]` in the initial configuration, or
+/// `ringlock plan permits`.
 ///
-/// Each permit is an exclusive lock with a number, its [`slot`](PermitGuard::slot), and
-/// has all that a lock has: it is safe in a quorum, over restarts and changes of
-/// membership, and has a fence. It limits how many work at the same time, not how often:
-/// it is no rate limiter.
+/// Each permit is an exclusive lock with a number, its [`slot`](PermitGuard::slot). Like any lock,
+/// it has a fencing token and is safe in quorum mode and across restarts and membership changes. A
+/// semaphore limits concurrency; it is not a rate limiter.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> Result<(), ringlock::Error> {
@@ -54,11 +53,12 @@ impl Permits {
         }
     }
 
-    /// How many permits there are, as far as this router knows. While the number changes,
-    /// it is the lower one. Contacts no server.
+    /// Returns the number of permits in this router's view, without contacting a server. During a
+    /// change, returns the lower of the old and new numbers.
     ///
     /// # Errors
-    /// [`Error::Key`]; [`Error::NoPermits`]: the cluster has no number for this semaphore.
+    /// [`Error::Key`]: the name is invalid. [`Error::NoPermits`]: the cluster has no permits
+    /// configured for this semaphore.
     pub fn limit(&self) -> Result<u16, Error> {
         let key = self.key.clone()?;
         let permits = self.leases.nodes().view.permits(&key);
@@ -120,7 +120,7 @@ impl Permits {
     }
 
     fn call(&self, is_single: bool) -> AcquirePermit {
-        // There is no next caller: every one may take another permit.
+        // Permits are not retained, because the next caller may take a different one.
         let each = Acquire::new(Arc::clone(&self.leases), "", is_single).retain(Duration::ZERO);
         AcquirePermit {
             each,
@@ -136,8 +136,7 @@ impl fmt::Debug for Permits {
     }
 }
 
-/// An acquire of a permit that has not started. Set what differs from the defaults, then
-/// await it.
+/// A builder that acquires a permit. Change any settings, then await it.
 ///
 /// # Errors
 /// [`Error::TimedOut`] when the wait is used up; it contains the last attempt's error.
@@ -168,11 +167,10 @@ settings! {
 }
 
 impl AcquirePermit {
-    /// Takes so many permits at once instead of one: all or none.
+    /// Sets the number of permits to acquire, all or nothing. Defaults to one.
     ///
-    /// Nothing is kept for a call that waits for several: while others take single permits,
-    /// it may wait for long. Callers of several permits do not deadlock, because none keeps
-    /// some while it waits for more.
+    /// No permits are reserved for a waiting call, so callers that take single permits can starve
+    /// it. Calls cannot deadlock, because none holds permits while it waits for more.
     pub fn weight(mut self, permits: u16) -> Self {
         self.weight = permits;
         self
@@ -184,8 +182,8 @@ impl AcquirePermit {
         self
     }
 
-    /// Acquires the permit with these settings, runs `work` while it renews the permit, and releases it.
-    /// See [`Router::scope`](crate::Router::scope).
+    /// Acquires the permit with these settings, runs `work` while renewing the permit, and releases
+    /// it. See [`Router::scope`](crate::Router::scope).
     ///
     /// # Errors
     /// Like [`Router::scope`](crate::Router::scope).

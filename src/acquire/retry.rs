@@ -1,4 +1,4 @@
-//! How long a caller keeps trying.
+//! The retry policy and time limits of an acquire call.
 
 use std::time::Duration;
 
@@ -20,18 +20,18 @@ pub(crate) struct Limits {
     pub(crate) started: Instant,
     /// When to stop trying and waiting.
     pub(crate) deadline: Option<Instant>,
-    /// A single attempt; its error is returned unchanged.
+    /// Whether the call makes a single attempt and returns its error unwrapped.
     pub(crate) is_single: bool,
 }
 
 impl Limits {
-    /// When to stop waiting for nodes, unless the node timeout comes first.
+    /// Returns when to stop waiting for nodes, unless the node timeout comes first.
     pub(crate) fn answer_by(&self) -> Option<Instant> {
         let least = self.started + LEAST_ATTEMPT;
         self.deadline.map(|deadline| deadline.max(least))
     }
 
-    /// The error of a call that ends after so many attempts, the last of which met `last`.
+    /// Returns the call's final error, given the number of attempts and the `last` error.
     pub(crate) fn give_up(&self, attempts: u32, last: Error) -> Error {
         if self.is_single || !last.is_transient() {
             return last;
@@ -51,17 +51,17 @@ pub(crate) struct RetryPolicy {
     pub(crate) wait: Option<Duration>,
     pub(crate) attempts: Option<u32>,
     pub(crate) retry_delay: Option<Duration>,
-    /// A single attempt; its error is returned unchanged.
+    /// Whether the call makes a single attempt and returns its error unwrapped.
     pub(crate) is_single: bool,
 }
 
 impl RetryPolicy {
-    /// Whether it is a single attempt, which waits for no holder.
+    /// Returns true if the call makes a single attempt and waits for no holder.
     pub(crate) fn is_one_try(&self) -> bool {
         self.is_single || self.wait.is_some_and(|wait| wait.is_zero())
     }
 
-    /// The maximum number of attempts; `None`: as many as the wait allows.
+    /// Returns the maximum number of attempts, or `None` if only the wait limits them.
     pub(crate) fn most_attempts(&self) -> Option<u32> {
         if self.is_one_try() {
             Some(1)
@@ -70,9 +70,8 @@ impl RetryPolicy {
         }
     }
 
-    /// When to stop. Attempts without a wait are bounded too, because they may have
-    /// to queue behind others of this process. Their bound is the longest time that
-    /// as many attempts would take.
+    /// Returns the call's deadline. A call with only an attempt limit also needs one, because it
+    /// may wait in the local queue. It gets the longest time that its attempts could take.
     pub(crate) fn deadline(&self, started: Instant, node_timeout: Duration) -> Option<Instant> {
         if self.is_one_try() {
             return None;
@@ -92,16 +91,17 @@ impl RetryPolicy {
         !self.is_one_try() && self.attempts.is_none() && self.retry_delay.is_none()
     }
 
-    /// Attempts with a set number or a set delay follow that setting, even if the
-    /// key could be watched.
+    /// Creates the call's pacer. An attempt limit or a retry delay makes the pacer poll, even if
+    /// the key could be watched.
     pub(crate) fn pacer(&self) -> RetryPacer {
-        // A single attempt waits only for a key that is kept without a caller.
+        // A single attempt waits only for the recall of an idle lease, and watches for that.
         let is_counted = self.attempts.is_some() && !self.is_one_try();
         RetryPacer::new(self.retry_delay, is_counted)
     }
 }
 
-/// Leaves a key to other processes for `pause`, but not past `deadline`.
+/// Sleeps for `pause` so that other processes can take a key, as the fallback for the FIFO queue.
+/// Skips the pause if it would reach `deadline`.
 pub(crate) async fn give_way(pause: Duration, deadline: Option<Instant>) {
     let until = clock::now() + pause;
     if deadline.is_none_or(|deadline| until < deadline) {

@@ -1,7 +1,7 @@
-//! One table for the settings that a call hands on to another one.
+//! A macro for builder methods that delegate to an inner builder.
 
-/// Defines settings of `$owner`, each of which is that of the same name of the call in its
-/// field `$inner`. Their documentation links to that one, with a text of their own behind it.
+/// Defines setters on `$owner` that forward to the methods of the same name on its field `$inner`.
+/// Each setter's documentation links to the method of `$like`, followed by optional text.
 macro_rules! settings {
     ($(
         [$($generic:ident)?] $owner:ident.$inner:ident, like $like:ident {

@@ -1,4 +1,4 @@
-//! Taking a lease that others may share.
+//! Acquires shared (read) leases.
 
 use std::sync::Arc;
 
@@ -31,11 +31,11 @@ impl Acquire {
     /// # drop(readers); Ok(()) }
     /// ```
     ///
-    /// Callers of one router hold one lease together, as long as nobody else waits for the
-    /// key: only the first of them asks the nodes. It is released when the last of them
-    /// ends. Its fence, its end and its label are those of the first.
+    /// While nobody else waits for the key, readers of one router share a single lease, and only
+    /// the first contacts the nodes. All have the first reader's fencing token, expiry and label.
+    /// The lease is released when the last reader finishes.
     ///
-    /// A lease that is [adopted](crate::Router::adopt) is exclusive all the same, until
+    /// An [adopted](crate::Router::adopt) lease ignores this setting, and is exclusive until
     /// [`Guard::downgrade`].
     pub fn shared(mut self) -> Self {
         self.rare_mut().is_shared = true;
@@ -47,7 +47,7 @@ impl Acquire {
         rare.is_shared && rare.instead_of.is_none()
     }
 
-    /// Whether readers may share `key`.
+    /// Fails unless the cluster's view allows shared leases (W7).
     pub(super) fn check_shared(&self, key: &Key) -> Result<(), Error> {
         match self.leases.nodes().view.has_shared_leases() {
             true => Ok(()),
@@ -55,8 +55,7 @@ impl Acquire {
         }
     }
 
-    /// The call of a reader: it joins those of its process, or asks for a lease that they
-    /// join.
+    /// Runs a reader's call: joins a lease of this process, or acquires one that others can join.
     pub(super) async fn read(&self, metrics: &mut CallMetrics) -> Result<Guard, Error> {
         let contest = self.contest()?;
         self.check_shared(contest.key)?;
@@ -80,12 +79,12 @@ impl Acquire {
         }
         let mut turn = contest.turn().await?;
         if let Some(kept) = contest.take_over(&mut turn) {
-            // Readers of this process have it for themselves until others want the key.
-            // Its next writer needs no request either, and waits for its turn.
+            // W8: the lease stays exclusive on the nodes until others want the key. The next local
+            // writer waits for its turn, and can then also reuse the lease without a request.
             let guard = contest.begin(kept, turn, metrics)?;
             place.offer(guard.lease());
             if !guard.lease().may_be_idle() {
-                // It was recalled in between.
+                // Retention has ended in the meantime, for example by a recall.
                 guard.lease().open();
             }
             return Ok(guard);
@@ -99,21 +98,21 @@ impl Acquire {
             obstacle.and_then(|_| self.leases.queues.last_failure(contest.key));
         let guard = competed?;
         place.offer(guard.lease());
-        // The next writer of this process contends with the readers of all.
+        // Pass the turn on, so that the next local writer competes with all readers on the nodes.
         drop(turn);
         contest.begin(guard, None, metrics)
     }
 }
 
 impl Contest<'_> {
-    /// Whether a caller of this process wants the key alone, or holds it so.
+    /// Returns true if a local caller waits for the key or holds it exclusively.
     fn is_wanted(&self) -> bool {
         let are_readers = |holder: &Lease| holder.sharing.is_lent();
         self.call.leases.queues.is_wanted(self.key, are_readers)
     }
 
-    /// Waits until this is the reader that asks the nodes. Also returns what the previous one has
-    /// met, if this one waited for it.
+    /// Waits until this caller is the one reader that contacts the nodes. If it had to wait, also
+    /// returns the previous reader's error.
     async fn become_first<'p>(
         &self,
         place: &'p SharedKey,
@@ -144,8 +143,8 @@ impl Contest<'_> {
     /// Joins the readers of this process.
     fn join_readers(&self, place: &SharedKey, metrics: &mut CallMetrics) -> Option<Guard> {
         let (call, limits) = (self.call, &self.limits);
-        // A reader with an interval of its own extends its own lease, and one that has the key
-        // locked beyond its lease needs entries for it.
+        // A custom keep-alive interval needs a separate lease, and a minimum hold time or grace
+        // period needs separate entries.
         if matches!(call.keep_alive, Some(Some(_))) || call.rare().has_reserve() {
             return None;
         }

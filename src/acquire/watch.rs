@@ -1,4 +1,4 @@
-//! The holders of a key, one after the other, for display.
+//! A stream of a key's successive holders, for display.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -16,32 +16,31 @@ use crate::lease::leases::Leases;
 use crate::proto::lease::{Holder, Key};
 use crate::runtime::task::{Boxed, SameProcess};
 
-/// How often a key is looked at that is free, or whose nodes cannot notify. A held key is
-/// looked at as often, since a watch may have died silently.
+/// The polling interval for a key that is free, or whose nodes cannot notify. A watched key is
+/// polled too, because a watch may fail silently.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// The shortest time between two looks: a key may change hands thousands of times a
-/// second.
+/// The minimum time between two polls. A key may change hands thousands of times per second.
 const LEAST_PAUSE: Duration = Duration::from_millis(50);
 
-/// The holders of a key; see [`Router::watch`](crate::Router::watch).
+/// A stream of a key's holders; see [`Router::watch`](crate::Router::watch).
 #[must_use = "a stream does nothing until it is polled"]
 pub struct Holders {
     /// `None` once the stream has ended.
     next: Option<SameProcess<Boxed<Step>>>,
 }
 
-/// An item, and the watch that goes on behind it.
+/// An item, and the state that produces the next one.
 type Step = (Result<Option<HeldKey>, Error>, Option<KeyWatch>);
 
-/// A watch between two items.
+/// The stream's state between two items.
 struct KeyWatch {
     leases: Arc<Leases>,
     key: Result<Key, Error>,
     last: Reported,
 }
 
-/// What the last item was.
+/// The last item that the stream yielded.
 #[derive(PartialEq)]
 enum Reported {
     Nothing,
@@ -56,7 +55,7 @@ impl Holders {
         Self { next }
     }
 
-    /// The next item; `None` after an error that cannot pass.
+    /// Waits for the next item. Returns `None` after a permanent error.
     ///
     /// # Cancel safety
     /// Cancel safe: a change between two calls is reported by the second.
@@ -85,7 +84,7 @@ impl KeyWatch {
         SameProcess::new(&origin, step, || (Err(Error::Forked), None))
     }
 
-    /// Looks until there is something to report.
+    /// Polls the key until the result differs from the last item.
     async fn step(mut self) -> Step {
         let key = match &self.key {
             Ok(key) => key.clone(),
@@ -110,7 +109,7 @@ impl KeyWatch {
     async fn change_of(&self, key: &Key, found: Option<HeldKey>) {
         let now = clock::now();
         let view_nodes = self.leases.nodes();
-        // Readers come and go while others stay: a watch would end at once.
+        // W9: a watch reports a key that readers hold as available at once, so poll instead.
         let found = found.filter(|held| !held.holder.is_shared());
         let held_on = found.map(|held| held.on).unwrap_or_default();
         let nodes = view_nodes.handles().iter();

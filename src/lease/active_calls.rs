@@ -1,4 +1,5 @@
-//! Counting the acquires that may own a key which no holder has yet. A shutdown waits for them.
+//! Counts the acquire calls that may have locked a key without having returned a guard yet. A
+//! shutdown waits for these calls.
 //!
 //! A call counts itself and then reads the router's state. A shutdown writes that state and then
 //! reads the count. All four operations are sequentially consistent, so either the call sees that
@@ -9,7 +10,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use crate::runtime::stripes::Striped;
 
-/// Two counts that only grow, because a call may end on another thread than it began on.
+/// Two monotonic counters, because a call may start and end on different threads.
 #[derive(Debug, Default)]
 pub(crate) struct ActiveCalls {
     entered: Striped<AtomicU64>,
@@ -32,7 +33,7 @@ impl ActiveCalls {
 
     pub(super) fn is_empty(&self) -> bool {
         let sum = |stripes: &Striped<AtomicU64>| stripes.iter().map(|it| it.load(SeqCst)).sum();
-        // In this order, no call is seen to leave that was not seen to enter.
+        // Read `left` first, so that every call seen leaving is also seen entering.
         let left: u64 = sum(&self.left);
         sum(&self.entered) == left
     }

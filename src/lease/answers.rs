@@ -1,5 +1,5 @@
-//! The answers that a lease hears itself: that of the owner of its key to its attempt, and
-//! those of all nodes to its release.
+//! Dispatches the replies that a lease receives directly: those to a single-node attempt, and those
+//! to a release.
 
 use std::sync::Arc;
 

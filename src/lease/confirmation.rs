@@ -11,7 +11,7 @@ use crate::lease::state::Lease;
 use crate::proto::lease_record::tenure::CONFIRMATION_DELAY;
 use crate::proto::time::Instant;
 
-/// Leases of one router that may wait for a confirmation at once.
+/// The maximum number of pending confirmations per router.
 const MAX_CONFIRMATIONS: usize = 65_536;
 
 /// The timer of one confirmation.
@@ -19,7 +19,8 @@ const MAX_CONFIRMATIONS: usize = 65_536;
 pub(super) struct Confirmation(Arc<Lease>);
 
 impl Confirmation {
-    /// Beyond [`MAX_CONFIRMATIONS`], only the holder's own extends confirm the lease.
+    /// Schedules a confirmation. Beyond [`MAX_CONFIRMATIONS`], only the holder's own extends
+    /// confirm the lease.
     pub(super) fn schedule(lease: &Arc<Lease>, due: Instant) {
         let pending = &lease.context.confirmations;
         let is_full = pending.fetch_add(1, Ordering::Relaxed) >= MAX_CONFIRMATIONS;

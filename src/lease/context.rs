@@ -16,10 +16,10 @@ pub(crate) struct LeaseContext {
     pub(crate) lifecycle: Lifecycle,
     pub(crate) counters: Arc<Counters>,
     pub(crate) token_bits: TokenBits,
-    /// Leases that are watched only for their lapse.
+    /// The number of expiry timers for leases without keep-alive.
     pub(crate) lapse_watches: AtomicUsize,
-    /// Leases that wait for a confirmation.
+    /// The number of pending confirmations.
     pub(crate) confirmations: AtomicUsize,
-    /// Releases that have been sent on their own, or wait for their next try.
+    /// The number of single-node releases that are in flight or waiting for a retry.
     pub(crate) pending_releases: AtomicUsize,
 }

@@ -38,27 +38,27 @@ pub(crate) struct Leases {
     pub(crate) active_calls: ActiveCalls,
     pub(super) unqueued: Unqueued<Lease>,
     pub(crate) defaults: Defaults,
-    /// What most tokens say about their holder.
+    /// The default holder label, which most tokens share.
     pub(crate) token_label: Striped<Arc<TokenLabel>>,
-    /// Keys must not begin with it: such a key, with the key prefix in front,
-    /// names ringlock's own state.
+    /// A forbidden prefix: with the key prefix prepended, a key that starts with it would name
+    /// ringlock's own state.
     reserved: Option<String>,
 }
 
-/// The settings of an acquire that sets nothing else.
+/// The default settings of an acquire.
 #[derive(Clone, Debug)]
 pub(crate) struct Defaults {
     pub(crate) ttl: Ttl,
     pub(crate) wait: Duration,
     pub(crate) max_hold: Duration,
     pub(crate) max_local_handoffs: u32,
-    /// How long leases stay with this process after their callers, by prefix of the key.
+    /// The retention time of leases, by key prefix.
     pub(crate) retain: RetainRules,
     pub(crate) label: Option<Arc<str>>,
 }
 
 impl Leases {
-    /// Starts the scheduler's task on the current runtime.
+    /// Creates the shared state, and starts the scheduler's task on the current runtime.
     pub(crate) fn start(
         membership: Arc<Membership>,
         context: Arc<LeaseContext>,
@@ -89,7 +89,7 @@ impl Leases {
         leases
     }
 
-    /// The nodes of the current view.
+    /// Returns the nodes of the current view.
     pub(crate) fn nodes(&self) -> Arc<ViewNodes> {
         self.membership.current()
     }
@@ -114,7 +114,7 @@ impl Leases {
         Ok(key)
     }
 
-    /// Records a held lease that no local queue knows.
+    /// Registers a held lease that may be in no local queue, so that a shutdown finds it.
     pub(super) fn add_unqueued(self: &Arc<Self>, lease: &Arc<Lease>) {
         if self.unqueued.add(lease) {
             let sweep = Arc::new(Sweep(Arc::downgrade(self)));
@@ -124,7 +124,7 @@ impl Leases {
         }
     }
 
-    /// Refuses new calls. Leases continue, except those that no caller holds.
+    /// Rejects new calls and releases idle leases. Held leases stay valid.
     pub(crate) fn shut(&self) {
         self.lifecycle().shut();
         self.wake_all();
@@ -150,7 +150,7 @@ impl Leases {
     }
 }
 
-/// Returns the memory of dropped permits and shared leases after a burst.
+/// A timer that frees the memory of dropped permits and shared leases after a burst.
 #[derive(Debug)]
 struct Sweep(Weak<Leases>);
 
@@ -166,7 +166,7 @@ impl Due for Sweep {
 impl Drop for Leases {
     fn drop(&mut self) {
         if self.lifecycle().origin.is_elsewhere() {
-            // Both are copies of the parent's.
+            // A forked child must not clean up its copies of the parent's state.
             std::mem::forget((Arc::clone(&self.queues), Arc::clone(&self.context)));
             return;
         }

@@ -1,5 +1,5 @@
-//! Moves an operation: sends what its [`Driver`] asks for, feeds it the answers, and wakes its
-//! caller once, at the outcome.
+//! Performs the I/O of an operation: sends the requests of its [`Driver`], feeds the replies back,
+//! and wakes the caller once, when the outcome is known.
 //!
 //! There is no task per operation. The code that receives an answer feeds the
 //! driver: a connection's task, or the caller itself if a node answers at once.
@@ -34,7 +34,7 @@ use crate::telemetry::events;
 /// One operation of a lease in flight.
 pub(crate) struct Operation {
     lease: Arc<Lease>,
-    /// The view in which it runs.
+    /// The view under which the operation runs.
     at: Arc<ViewNodes>,
     t0: Instant,
     limit: Option<Instant>,
@@ -44,16 +44,16 @@ pub(crate) struct Operation {
 
 struct Core {
     driver: Driver,
-    /// A thread is carrying out its actions: nodes that answer at once re-enter.
+    /// Whether a thread is executing the driver's actions. Synchronous replies re-enter `feed`.
     is_sending: bool,
     outcome: Option<Outcome>,
     waker: Option<Waker>,
 }
 
 impl Operation {
-    /// Starts an attempt to win `lease`, which waits for no node past `limit`. The lease takes
-    /// over the entries of `instead_of`.
-    // Inlined, as what it calls, so that the machine is made in its place, not moved there.
+    /// Starts an attempt to acquire `lease`, waiting for no node past `limit`. With `instead_of`,
+    /// the attempt adopts that token's entries (H2).
+    // Inlined, like its callees, so that the state machine is built in place and not moved.
     #[inline]
     pub(crate) fn attempt(
         lease: &Arc<Lease>,
@@ -133,7 +133,7 @@ impl Operation {
             });
         }
         core.is_sending = false;
-        // Only now: the caller's next request to a node must not overtake one of these.
+        // Wake the caller last, so that its next request cannot overtake the ones above.
         if core.outcome.is_some()
             && let Some(waker) = core.waker.take()
         {
@@ -178,8 +178,7 @@ impl Sink for Operation {
 
 const STEPS: [Step; 4] = [Step::Main, Step::WriteBack, Step::Probe, Step::Heal];
 
-/// Marks, in addition to the step, a request that was not sent when its operation
-/// started.
+/// A ticket flag for a request that was sent after its operation started.
 const LATER: u32 = 0x80;
 
 fn ticket(node: NodeIndex, step: Step, is_later: bool) -> u32 {
@@ -191,8 +190,8 @@ fn step(ticket: u32) -> Step {
     STEPS[(ticket & 0x7f) as usize]
 }
 
-/// An operation that its caller waits for. Dropping it abandons the operation: what
-/// it may have left on the nodes is released.
+/// The future of an operation. Dropping it abandons the operation, and releases any entries that an
+/// attempt may have created.
 #[must_use]
 pub(crate) struct OperationFuture {
     operation: Arc<Operation>,
@@ -200,13 +199,14 @@ pub(crate) struct OperationFuture {
 }
 
 impl OperationFuture {
-    /// The nodes that it contacts, and which of them must agree.
+    /// Returns the operation's nodes, and the placement that defines its quorum.
     pub(crate) fn place(&self) -> (Arc<ViewNodes>, Placement) {
         let placement = *self.operation.core.lock().driver.machine().placement();
         (Arc::clone(&self.operation.at), placement)
     }
 
-    /// The outcome. `None`: the router's tasks have stopped; see [`Lifecycle::answered`].
+    /// Waits for the outcome. Returns `None` if the router's tasks have stopped; see
+    /// [`Lifecycle::answered`].
     pub(crate) async fn by(self, limit: Instant) -> Option<Outcome> {
         let operation = Arc::clone(&self.operation);
         operation.life().answered(self, limit).await.flatten()

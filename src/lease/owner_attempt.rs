@@ -1,6 +1,6 @@
-//! An attempt at a key that a single node owns, without an [`Operation`]: that saves a sixth of
-//! the client's instructions for a pair of acquire and release. There is one request, and the
-//! lease hears its answer itself.
+//! The fast path for a key that a single node owns (G11). The attempt is one request whose reply
+//! goes directly to the lease. Skipping the [`Operation`] saves a sixth of the client's
+//! instructions per acquire and release.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,11 +21,11 @@ use crate::proto::operation::running::Outcome;
 use crate::proto::time::Instant;
 use crate::runtime::task::keep_waker;
 
-/// Marks, in a ticket, the answer to an attempt. The others are those to a release.
+/// A ticket flag that distinguishes the reply to an attempt from the reply to a release.
 pub(super) const ATTEMPT: u32 = 1 << 16;
 
-/// An attempt that its caller waits for. Dropping it abandons the attempt: what it may
-/// have left on the nodes is released.
+/// The future of an attempt. Dropping it abandons the attempt, and releases any entries that it may
+/// have created.
 #[must_use]
 pub(crate) enum PendingAttempt {
     /// One node decides.
@@ -35,8 +35,8 @@ pub(crate) enum PendingAttempt {
 }
 
 impl PendingAttempt {
-    /// Asks the nodes of the key for `lease`, and waits for none of them past `limit`. The
-    /// lease takes over the entries of `instead_of`.
+    /// Starts an attempt to acquire `lease`, waiting for no node past `limit`. With `instead_of`,
+    /// the attempt adopts that token's entries (H2).
     pub(crate) fn start(
         lease: &Arc<Lease>,
         instead_of: Option<&Token>,
@@ -68,7 +68,7 @@ impl Future for PendingAttempt {
     }
 }
 
-/// An attempt that the owner of the key decides.
+/// The future of a single-node attempt.
 pub(crate) struct OwnerFuture {
     lease: Arc<Lease>,
     is_over: bool,
@@ -107,8 +107,8 @@ impl Drop for OwnerFuture {
     }
 }
 
-/// Asks the node that owns the key, and waits for it until `limit` at most. Returns false if
-/// it takes more than that: several nodes decide, or must confirm the view.
+/// Sends ACQUIRE to the key's owner, with a timeout no later than `limit`. Returns false without
+/// sending if the key has several nodes, or other nodes must confirm the view (G3).
 fn ask_owner(lease: &Arc<Lease>, limit: Option<Instant>) -> bool {
     let at = &lease.view_nodes;
     let (placement, t0) = lease.read(|tenure| (tenure.base().placement, tenure.began()));
@@ -140,7 +140,7 @@ fn ask_owner(lease: &Arc<Lease>, limit: Option<Instant>) -> bool {
     true
 }
 
-/// The owner has answered: in time, or after the caller has given up.
+/// Handles the owner's reply, which may arrive after the caller has given up.
 pub(super) fn answered(lease: &Arc<Lease>, owner: NodeIndex, answer: Answer) {
     let (at, now) = (&lease.view_nodes, clock::now());
     let (t0, (ttl, fences)) = lease.read(|tenure| (tenure.began(), lease.asks_for(tenure)));
@@ -155,10 +155,10 @@ pub(super) fn answered(lease: &Arc<Lease>, owner: NodeIndex, answer: Answer) {
         t0,
     };
     let outcome = attempt.decide(owner, answer, now, confirmed_at);
-    // Once nobody waits for it any more, the owner was sent a release.
+    // An abandoned attempt has already sent its release.
     let is_awaited = || matches!(lease.state.lock().phase, Phase::Asked(_));
     if outcome.is_err() && !is_untouched && is_awaited() {
-        // Ahead of the caller's next request.
+        // G9: release before waking the caller, whose next attempt the entry would block.
         lease.release_at(at, owner, None);
     }
     let mut state = lease.state.lock();
@@ -177,7 +177,7 @@ pub(super) fn answered(lease: &Arc<Lease>, owner: NodeIndex, answer: Answer) {
     waker.into_iter().for_each(Waker::wake);
 }
 
-/// No caller waits for the outcome: what the owner may have made is released.
+/// Abandons the attempt, and releases the entry that the owner may have created.
 fn abandon(lease: &Arc<Lease>, now: Instant) {
     let mut state = lease.state.lock();
     state.update(&lease.context.counters, Tenure::abandon);

@@ -1,5 +1,4 @@
-//! The shared leases of this process, which further readers join: while one holds a
-//! key, the next one needs no request.
+//! This process's shared leases. Further local readers join them without a request (W6).
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -16,19 +15,19 @@ use crate::proto::lease::{Key, Ttl};
 use crate::proto::time::{Instant, valid_until as end_of};
 use crate::runtime::shrink::shrink_if_sparse;
 
-/// Keys that are kept before those without readers are forgotten.
+/// The headroom by which the table may grow before keys without readers are purged.
 const LEAST_KEPT: usize = 64;
 
-/// The part of its ttl by which a shared lease lasts longer than its caller asks: in this
-/// time others join it, and have their whole ttl.
+/// A shared lease lasts longer than requested by its TTL divided by this number. Readers that join
+/// within the extra time still get their full TTL.
 pub(crate) const JOINED_FOR: u32 = 4;
 
-/// The keys that callers of one router read. There are at most twice as many as have
-/// readers, and [`LEAST_KEPT`] more.
+/// The keys that one router's callers read. The table holds at most twice as many keys as had
+/// readers at the last purge, plus [`LEAST_KEPT`].
 #[derive(Debug, Default)]
 pub(crate) struct SharedKeys {
     keys: Mutex<Keys>,
-    /// Whether there were ever any.
+    /// Whether the table has ever had a key.
     is_used: AtomicBool,
 }
 
@@ -52,9 +51,9 @@ impl Keys {
 pub(crate) struct SharedKey {
     /// One caller at a time asks the nodes. The others wait, and join its lease.
     pub(crate) turn: tokio::sync::Mutex<()>,
-    /// What the last caller with that turn has met, if it gave up. The next one inherits it.
+    /// The error of the last reader that held `turn`, if it gave up. The next reader inherits it.
     pub(crate) obstacle: Mutex<Option<Arc<Error>>>,
-    /// The last lease of those that are kept alive, and of the others.
+    /// The latest lease without keep-alive (index 0) and with keep-alive (index 1).
     leases: Mutex<[Offer; 2]>,
 }
 
@@ -62,7 +61,7 @@ pub(crate) struct SharedKey {
 #[derive(Debug, Default)]
 struct Offer {
     lease: Weak<Lease>,
-    /// How often it was joined.
+    /// The number of readers that joined while it was unknown whether a writer waits.
     joined: AtomicU32,
 }
 
@@ -84,7 +83,7 @@ impl SharedKeys {
         self.keys.lock().purge();
     }
 
-    /// Whether callers of this process read `key`.
+    /// Returns true if callers of this process are reading `key`.
     #[inline]
     pub(crate) fn are_read(&self, key: &Key) -> bool {
         self.is_used.load(Ordering::Relaxed) && self.has_readers(key)
@@ -96,24 +95,22 @@ impl SharedKeys {
     }
 }
 
-/// What a further reader asks for.
+/// The requirements of a reader that wants to join a lease.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadTerms {
     pub(crate) called_at: Instant,
-    /// Whether a caller of this process wants the key alone, or holds it so.
+    /// Whether a local caller waits for the key or holds it exclusively.
     pub(crate) is_wanted: bool,
     pub(crate) ttl: Ttl,
-    /// When its lease may end at the earliest, if it is kept alive.
+    /// With keep-alive, the time until which the lease must be renewable.
     pub(crate) kept_until: Option<Instant>,
-    /// How often a lease is joined while it is not known whether writers of other
-    /// processes wait.
+    /// The maximum number of joins while it is unknown whether writers of other processes wait.
     pub(crate) max_local_handoffs: u32,
 }
 
 impl SharedKey {
-    /// Joins a lease that lasts for as long as a new one would. While a writer waits,
-    /// only callers that were there before the grant do: none of them holds the writer up
-    /// for longer than the lease's first holder.
+    /// Joins the current lease if it lasts as long as a new one would. While a writer waits, only
+    /// calls that began before the grant may join, so that new readers cannot starve the writer.
     pub(crate) fn join(&self, terms: ReadTerms, now: Instant) -> Option<Arc<Lease>> {
         let lease = {
             let leases = self.leases.lock();
@@ -127,7 +124,8 @@ impl SharedKey {
                 )
             });
             let has_waited = terms.called_at <= granted_at;
-            // The longest ttl leaves no time to join.
+            // A lease capped at `max_ttl` has no extra time for joining, so readers that waited for
+            // the grant accept a shorter TTL.
             let least = match has_waited {
                 true => terms.ttl.get() - terms.ttl.get() / JOINED_FOR,
                 false => terms.ttl.get(),
@@ -144,13 +142,13 @@ impl SharedKey {
             }
             lease
         };
-        // Outside the lock: a lease that has lapsed is released by the first that finds it.
+        // Outside the lock, because `check` releases an expired lease (B12).
         let is_joined = lease.check(now).is_none() && lease.sharing.join();
         is_joined.then_some(lease)
     }
 
-    /// Lets other processes in where readers of this one have the key for themselves: a
-    /// further reader, which cannot join them, then needs no turn.
+    /// Converts an exclusive lease that local readers hold into a shared one (W8). A reader that
+    /// cannot join them then need not wait for them to finish.
     pub(crate) fn open(&self) {
         let leases = self
             .leases
@@ -160,13 +158,13 @@ impl SharedKey {
         leases.iter().flatten().for_each(Expires::open);
     }
 
-    /// Whether a lease of it may be joined.
+    /// Returns true if a lease that was offered to readers still exists.
     fn is_read(&self) -> bool {
         let leases = self.leases.lock();
         leases.iter().any(|offer| offer.lease.strong_count() > 0)
     }
 
-    /// Has further readers join `lease`.
+    /// Offers `lease` for further readers to join.
     pub(crate) fn offer(&self, lease: &Arc<Lease>) {
         let offer = Offer {
             lease: Arc::downgrade(lease),
@@ -179,10 +177,11 @@ impl SharedKey {
 }
 
 impl Offer {
-    /// Whether no writer of another process waits for the key, as far as its nodes know.
+    /// Returns true if another reader may join: no writer of another process is known to wait. If
+    /// the nodes cannot tell, only a limited number of readers may join.
     fn is_open(&self, lease: &Lease, most: u32) -> bool {
         if lease.sharing.is_lent() {
-            // Callers that wait elsewhere recall it.
+            // The lease is still exclusive, so a waiting process would have recalled it.
             return lease.may_be_idle();
         }
         match interest(&lease.view_nodes, &lease.key, <dyn Node>::intent) {

@@ -20,13 +20,13 @@ use crate::proto::time::{Instant, kept_for};
 use crate::runtime::task::keep_waker;
 use crate::telemetry::{events, handles};
 
-/// Releases that may wait for a node to come back. Any further one is given up: the
-/// entry's ttl then frees the key.
+/// The maximum number of releases that wait for a retry (R1). Further ones are abandoned, and the
+/// entry's TTL frees the key.
 const MAX_DEFERRED: usize = 65_536;
 
 impl Lease {
-    /// Sends a RELEASE to every node that may have an entry. [`Self::poll_released`] returns
-    /// what those of the last success answer.
+    /// Sends RELEASE to every node that may have an entry. [`Self::poll_released`] reports the
+    /// result from the nodes of the last successful acquire or extend.
     pub(crate) fn release(self: &Arc<Self>, now: Instant) {
         let later = self.later_view();
         let last = later.as_ref().unwrap_or(&self.view_nodes);
@@ -55,7 +55,7 @@ impl Lease {
         }
     }
 
-    /// What comes of the release; `None`: there is none, because the entries stay.
+    /// Polls the release's outcome. Yields `None` if no release was sent, because the entries stay.
     pub(crate) fn poll_released(&self, context: &Context<'_>) -> Poll<Option<ReleaseOutcome>> {
         if self.context.lifecycle.origin.is_elsewhere() {
             return Poll::Ready(Some(ReleaseOutcome::UNANSWERED));
@@ -70,7 +70,8 @@ impl Lease {
         polled.map_or(Poll::Ready(None), |polled| polled.map(Some))
     }
 
-    /// Continues the release, if there is one, with the nodes of the last success.
+    /// Calls `act` with the release's progress and the placement of the last successful acquire or
+    /// extend. Returns `None` if no release has started.
     fn on_release<T>(&self, act: impl FnOnce(&mut ReleaseProgress, &Placement) -> T) -> Option<T> {
         let state = &mut *self.state.lock();
         match &mut state.phase {
@@ -79,7 +80,7 @@ impl Lease {
         }
     }
 
-    /// Counts an answer to the release, also to a repeated one.
+    /// Counts a node's reply to the release or to a retry of it.
     fn count_released(&self, from: NodeIndex, answer: Answer) {
         let counted = self.on_release(|release, placement| {
             let votes = &mut release.votes;
@@ -93,14 +94,14 @@ impl Lease {
                     .take_if(|_| votes.are_settled(placement)),
             )
         });
-        // Both wake others, which is done without the lock.
+        // Outside the lock: both the waker and dropping `outstanding` wake other tasks.
         if let Some((Some(waker), _)) = counted {
             waker.wake();
         }
     }
 
-    /// Sends a RELEASE to a node of the view of `at`, repeated until it is answered, behind a
-    /// request that may have removed the entry already.
+    /// Sends RELEASE to one node of view `at`, and retries until the node replies. An `undo`
+    /// request goes first, and may already remove the entry (H5).
     pub(super) fn release_at(
         self: &Arc<Self>,
         at: &Arc<ViewNodes>,
@@ -112,8 +113,7 @@ impl Lease {
     }
 }
 
-/// A node has answered the release of `lease`. One that failed is repeated when the node may
-/// be back.
+/// Handles a node's reply to the release of `lease`, and schedules a retry after an error.
 pub(super) fn answered(lease: &Arc<Lease>, from: NodeIndex, answer: Answer) {
     if handles::ARE_ON || answer.is_err() {
         let sent_at = lease.on_release(|release, _| release.sent_at);
@@ -128,12 +128,12 @@ pub(super) fn answered(lease: &Arc<Lease>, from: NodeIndex, answer: Answer) {
     lease.count_released(from, answer);
 }
 
-/// Who learns that a RELEASE was answered after all.
+/// The party that waits for a pending RELEASE.
 #[derive(Debug)]
 enum OwedTo {
-    /// A shutdown, which waits for this one.
+    /// A shutdown, which waits for this particular request.
     Shutdown(#[expect(dead_code, reason = "its drop counts")] Outstanding),
-    /// The release that asked this node first: it knows whether the others suffice.
+    /// The lease's original release, which knows whether the other nodes' replies suffice.
     Release,
 }
 
@@ -165,7 +165,7 @@ impl PendingRelease {
         })
     }
 
-    /// Sends it now.
+    /// Sends the request.
     fn send(self: &Arc<Self>) {
         let (lease, at, now) = (&self.lease, &self.at, clock::now());
         let owed = self.owed.lock();
@@ -177,7 +177,7 @@ impl PendingRelease {
             .ask(request, at.deadline(lease.ttl, now, None), reply);
     }
 
-    /// Does what is left after `answer`.
+    /// Finishes, retries or gives up, depending on `answer`.
     fn go_on(self: &Arc<Self>, answer: &Answer) {
         let context = &self.lease.context;
         let has_room = || context.pending_releases.load(Ordering::Relaxed) <= MAX_DEFERRED;
@@ -199,7 +199,7 @@ impl PendingRelease {
     }
 
     fn count_failure(&self) {
-        // Its holder may keep the lease for long.
+        // Unblock a shutdown now, because handles to the lease may live for a long time.
         drop(
             self.lease
                 .on_release(|release, _| release.outstanding.take()),
@@ -215,7 +215,7 @@ impl Due for PendingRelease {
         None
     }
 
-    /// The release is not repeated.
+    /// Abandons the release, and records until when the key may stay locked.
     fn give_up(&self) {
         let expires_by = clock::now() + kept_for(self.at.view.longest_ttl());
         self.lease.context.scheduler.record_unreleased(expires_by);

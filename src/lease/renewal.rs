@@ -23,12 +23,12 @@ use crate::proto::time::Instant;
 use crate::runtime::task::{Boxed, SameProcess};
 
 impl Lease {
-    /// Keeps the lease alive from now on.
+    /// Schedules the lease's renewals, if keep-alive was requested.
     pub(crate) fn keep(self: &Arc<Self>) {
         let Some(keep_alive) = self.read(|tenure| tenure.terms().keep_alive) else {
             return;
         };
-        // Until its retention ends, it lasts for a whole ttl.
+        // A retained lease has a full TTL left until its retention ends. Keep-alive starts then.
         let lasts =
             |retained: &Arc<Retained>| !retained.is_over() && keep_alive.until > retained.until;
         if self.retained.as_ref().is_some_and(lasts) {
@@ -45,8 +45,8 @@ impl Lease {
     pub(crate) fn renew(self: &Arc<Self>, ttl: Ttl) -> Result<OperationFuture, Error> {
         let t0 = clock::now();
         let over = self.check(t0);
-        // A lease that is extended no longer waits for the next writer of this process:
-        // from now on its readers share the key with those of others.
+        // W8: an extended lease cannot be reused by a local writer, so its readers share the key
+        // with other processes from now on.
         let is_opened = over.is_none() && self.sharing.open();
         let begun = match over {
             None => self.update(|tenure| extend(tenure, self, ttl, t0)),
@@ -59,7 +59,7 @@ impl Lease {
             });
         };
         if let Some(retained) = &self.retained {
-            // A late answer would release what the next caller holds.
+            // I3: if the lease were reused, a late reply would release the next caller's lock.
             retained.end();
         }
         let limit = Some(params.valid_until);
@@ -70,20 +70,20 @@ impl Lease {
         Ok(extend)
     }
 
-    /// Passes the turn on while its holders go on as readers: writers of this process
-    /// contend with all readers.
+    /// Passes the turn on while the holders continue as readers. Local writers then compete with
+    /// all readers on the nodes.
     pub(crate) fn leave_queue(self: &Arc<Self>) {
         let turn = self.state.lock().take_turn();
         self.pass(turn, clock::now());
-        // The end of its retention no longer finds it, to keep it alive from then on.
+        // Start keep-alive here, because the retention timer only finds leases that are in a queue.
         if self.retained.is_some() {
             self.keep();
         }
     }
 }
 
-/// The input of an extend of `lease` to `ttl` at `t0`, in the newest view. `None`: it is not
-/// granted.
+/// Returns the newest view and the parameters to extend `lease` to `ttl` at `t0`, or `None` if the
+/// lease is not held.
 fn extend(
     tenure: &mut Tenure<Arc<ViewNodes>>,
     lease: &Lease,
@@ -102,7 +102,7 @@ impl Due for Lease {
         self.check(now);
         let node_timeout = self.view_nodes.node_timeout(self.ttl);
         match self.update(|tenure| tenure.take_due(now, node_timeout)) {
-            // The lease records what comes of it.
+            // The lease records the outcome.
             Some(Timed::Extend) => drop(self.renew(self.ttl)),
             Some(Timed::Release) => {
                 // The thread that ended the lease may not have passed its turn on yet.
@@ -120,19 +120,19 @@ impl Due for Lease {
     }
 }
 
-/// The extends of a lease; see [`Guard::renewals`](crate::Guard::renewals).
+/// A stream of a lease's renewals; see [`Guard::renewals`](crate::Guard::renewals).
 ///
-/// Each item is the new [`deadline`](crate::Guard::deadline). Of several extends between
-/// two polls only the last is reported, and none that `max_hold` leaves without effect.
-/// The stream ends when the lease is over; [`Guard::lost`](crate::Guard::lost) has the
-/// reason. It owns what it needs: it may be moved to another task and outlive the guard.
+/// Each item is the new [`deadline`](crate::Guard::deadline). The stream reports only the latest
+/// extend since the last poll, and skips extends that have no effect because of `max_hold`. It ends
+/// with the lease; [`Guard::lost`](crate::Guard::lost) gives the reason. The stream borrows
+/// nothing, so it can move to another task and outlive the guard.
 #[must_use = "a stream does nothing until it is polled"]
 pub struct Renewals {
     /// `None` once the lease is over.
     next: Option<SameProcess<Boxed<Option<Renewed>>>>,
 }
 
-/// A lease that was extended, and its new end.
+/// An extended lease and its new expiry time.
 type Renewed = (Arc<Lease>, Instant);
 
 impl Renewals {
@@ -143,7 +143,7 @@ impl Renewals {
         Self { next }
     }
 
-    /// The next deadline; `None` once the lease is over.
+    /// Waits for the next deadline. Returns `None` once the lease has ended.
     ///
     /// # Cancel safety
     /// Cancel safe: an extend between two calls is reported by the second.
@@ -157,7 +157,7 @@ fn next_after(lease: &Arc<Lease>, end: Instant) -> SameProcess<Boxed<Option<Rene
     SameProcess::new(&lease.context.lifecycle.origin, renewed, || None)
 }
 
-/// Waits until `lease` ends later than at `end`; `None`: it is over.
+/// Waits until `lease` is extended past `end`. Returns `None` if the lease ends first.
 async fn renewed_after(lease: Arc<Lease>, end: Instant) -> Option<Renewed> {
     let signal = lease.signal();
     loop {

@@ -1,5 +1,5 @@
-//! Whether and for how long a lease may stay with this process after its caller, and what
-//! its callers share.
+//! Decides whether and how long a lease is *retained*: kept for reuse after its caller finishes.
+//! Also holds the state that the lease's successive callers share.
 
 pub(crate) mod idle;
 mod reuse_history;
@@ -16,30 +16,29 @@ use crate::proto::membership::view::View;
 use crate::proto::time::{Instant, drift, valid_until};
 use crate::runtime::random;
 
-/// Leases of one router that may be idle at some time. Further ones are released by
-/// their holders.
+/// The maximum number of retained leases per router. Further leases are released normally.
 const MAX_RETAINED: usize = 65_536;
 
-/// The shortest time for which it is worth it to retain a lease.
+/// The minimum retention time that is worthwhile.
 const LEAST_RETAIN: Duration = Duration::from_millis(1);
 
-/// How many callers get a fence from one lease. A slot that grants a million such leases a
-/// second still lasts for half a day, and the epoch is renewed before.
+/// The number of fencing tokens that a retained lease reserves, one per caller. At a million such
+/// leases per second, a counter lasts over half a day, and the epoch is renewed earlier (B16).
 pub(crate) const BLOCK: u16 = 256;
 
-/// Above this count a slot's fences are handed out one by one, so that blocks use up
-/// at most half of an epoch's counts.
+/// The counter value above which no more blocks are reserved, so that blocks use at most half of an
+/// epoch's fencing tokens.
 const LAST_BLOCK: u64 = COUNTER_LIMIT / 2;
 
-/// What the retained leases of one router share.
+/// The state that all retained leases of one router share.
 #[derive(Debug)]
 pub(crate) struct Retention {
-    /// Names this router in its tokens, to those who recall a lease.
+    /// Identifies this router in its tokens, so that waiters know where to send a recall.
     pub(crate) id: RecallId,
     history: ReuseHistory,
-    /// Leases that may be idle at some time.
+    /// The number of leases that are idle or may become idle.
     open: AtomicUsize,
-    /// The last epoch in which a slot went beyond [`LAST_BLOCK`].
+    /// The last epoch in which a fence counter exceeded [`LAST_BLOCK`].
     worn_epoch: AtomicU32,
 }
 
@@ -55,9 +54,8 @@ impl Default for Retention {
 }
 
 impl Retention {
-    /// How the lease of the key at `place` is retained that is asked for at `now`,
-    /// and whose callers get `ttl`; `None`: it is not. `retain` is cut to what the longest
-    /// ttl of the view leaves.
+    /// Returns the retention state for a lease requested at `now`, or `None` if the lease should
+    /// not be retained. Each caller gets `ttl`, so `retain` is capped at `max_ttl` minus `ttl`.
     pub(crate) fn plan(
         self: &Arc<Self>,
         place: Place,
@@ -75,7 +73,7 @@ impl Retention {
             return None;
         }
         let ttl = Ttl::new(ttl.get() + retain, view.max_ttl()).unwrap_or(ttl);
-        // Many leases are often taken at once: they are not all replaced at once.
+        // I3: add jitter, so that leases acquired together are not all replaced together.
         let kept = retain
             .saturating_sub(drift(retain))
             .mul_f64(1.0 - rand::random::<f64>() / 2.0);
@@ -93,34 +91,34 @@ impl Retention {
     }
 }
 
-/// What the successive holders of one lease share.
+/// The state that the successive holders of one lease share.
 #[derive(Debug)]
 pub(crate) struct Retained {
     retention: Arc<Retention>,
-    /// That of its key, in the queues of this process.
+    /// The hash that identifies the key's local queue.
     pub(crate) place: Place,
-    /// Life of the entries.
+    /// The TTL of the entries: the caller's TTL plus the retention time.
     pub(crate) ttl: Ttl,
-    /// How long the entries last.
+    /// Until when the entries are valid.
     pub(crate) lasts_until: Instant,
-    /// From then on it is not kept; callers would soon not have their whole ttl.
+    /// When retention ends, because callers would soon get less than their full TTL (I2).
     pub(crate) until: Instant,
     holders: AtomicU32,
-    /// How long it took to get it from the nodes, in microseconds.
+    /// The round-trip time of the grant, in microseconds.
     trip: AtomicU32,
-    /// Pauses for other processes before that, which none of them used.
+    /// The number of fallback pauses before the grant that no other process used.
     pauses: AtomicU8,
-    /// [`OPEN`] or later; it only grows.
+    /// [`OPEN`] or a later stage. Never decreases.
     stage: AtomicU8,
 }
 
 /// The lease may stay idle.
 const OPEN: u8 = 0;
 
-/// It is released at the end of its holder.
+/// The lease is released when its holder finishes.
 const OVER: u8 = 1;
 
-/// The same, because another process waits for the key.
+/// The lease is released when its holder finishes, because another process waits for the key.
 const RECALLED: u8 = 2;
 
 impl Retained {
@@ -128,8 +126,8 @@ impl Retained {
         self.retention.id
     }
 
-    /// From now on the lease is released at the end of its holder. Returns whether that
-    /// is news.
+    /// Ends retention, so that the lease is released when its holder finishes. Returns false if
+    /// retention had already ended.
     pub(crate) fn end(&self) -> bool {
         self.move_on(OVER)
     }
@@ -160,16 +158,17 @@ impl Retained {
         is_first
     }
 
-    /// Records how long it took to get it from the nodes, after how many pauses.
+    /// Records the grant's round-trip time, and the number of unused pauses before it.
     pub(crate) fn took(&self, trip: Duration, pauses: u8) {
         self.pauses.store(pauses, Ordering::Relaxed);
         let trip = u32::try_from(trip.as_micros()).unwrap_or(u32::MAX);
         self.trip.store(trip, Ordering::Relaxed);
     }
 
-    /// How its process leaves the key to others after it, also without a recall: one who waits
-    /// may have seen a lease that named nobody. `None`: it need not, because it had one caller,
-    /// or so few before a recall that the next leases are not retained.
+    /// Returns the streak that makes the next caller yield to other processes (I4). This applies
+    /// even without a recall, because a waiter may have seen a token that named no router. Returns
+    /// `None` if the lease had one caller, or so few before a recall that the next leases are not
+    /// retained.
     pub(crate) fn yields_as(&self) -> Option<Streak> {
         let is_recalled = self.is_recalled();
         let least = if is_recalled { WORTH_A_RECALL } else { 2 };
@@ -178,20 +177,20 @@ impl Retained {
         is_due.then(|| Streak::retained(trip, self.pauses.load(Ordering::Relaxed), is_recalled))
     }
 
-    /// Whether the next caller may take it over at `now`: its end is watched from its first
-    /// holder on.
+    /// Returns true if the next caller may take the lease over at `now`. The lease must have had a
+    /// holder, because the first holder starts the retention timer.
     pub(crate) fn lasts(&self, now: Instant) -> bool {
         !self.is_over() && now < self.until && self.holders.load(Ordering::Relaxed) > 0
     }
 
-    /// Ends it after its time, or for lack of fences.
+    /// Ends retention because its time or its fencing tokens have run out.
     pub(crate) fn wear_out(&self) {
         if self.end() {
             self.retention.history.ended(self.place.short(), true);
         }
     }
 
-    /// Ends it because another process waits for the key.
+    /// Ends retention because another process waits for the key.
     pub(crate) fn recall(&self) {
         if self.move_on(RECALLED) {
             let was_worth_it = self.holders.load(Ordering::Relaxed) >= WORTH_A_RECALL;
@@ -202,7 +201,7 @@ impl Retained {
 }
 
 impl Drop for Retained {
-    /// Its attempt may have failed.
+    /// Stops counting the lease as retained, also if its attempt failed.
     fn drop(&mut self) {
         self.end();
     }

@@ -13,34 +13,33 @@ use crate::proto::time::Instant;
 
 /// An item that the scheduler runs when it is due.
 pub(crate) trait Due: fmt::Debug + Send + Sync {
-    /// Runs it. Returns when it is due again; `None` if it is done.
+    /// Runs the item. Returns when it is due again, or `None` if it is done.
     fn run(self: Arc<Self>, now: Instant) -> Option<Instant>;
 
-    /// Notifies the item of a newer view. Returns whether it is due for that.
+    /// Notifies the item of a newer view. Returns true if the item should run now.
     fn view_changed(&self, _now: Instant) -> bool {
         false
     }
 
-    /// The scheduler has ended: the item will not run.
+    /// Notifies the item that it will never run, because the scheduler has stopped.
     fn give_up(&self) {}
 }
 
-/// The interface of the rest of the router to the task.
+/// The router's handle to the scheduler task.
 #[derive(Debug, Default)]
 pub(crate) struct Scheduler {
     inbox: Mutex<Inbox>,
     wake: Notify,
     /// Operations that a shutdown waits for.
     outstanding: AtomicUsize,
-    /// Until when keys may be locked whose release was given up, in nanoseconds.
+    /// Until when abandoned releases may leave keys locked, in nanoseconds.
     unreleased_until: AtomicU64,
     all_done: Notify,
 }
 
 #[derive(Debug, Default)]
 struct Inbox {
-    /// The task takes all of these at once. There is one per lease that is kept
-    /// alive or watched, and per release that is repeated.
+    /// New items, which the task takes in one batch: one per lease timer and per release retry.
     arrived: Vec<Entry>,
     /// There is a newer view: leases that failed under the old one need not wait.
     has_moved: bool,
@@ -73,8 +72,8 @@ impl Scheduler {
             .fetch_max(until.as_nanos(), Ordering::AcqRel);
     }
 
-    /// Waits until no operation is outstanding, up to `deadline`; false: some are,
-    /// or were given up.
+    /// Waits up to `deadline` for all outstanding operations. Returns false if some remain, or an
+    /// abandoned release may have left a key locked.
     pub(crate) async fn drained(&self, deadline: Instant) -> bool {
         let all_gone = async {
             loop {
@@ -136,8 +135,8 @@ impl Scheduler {
     }
 }
 
-/// Items by their time. Renewals keep to a grid, so that many are due at one time: a heap of
-/// a million leases takes longer to find the next one than its extend does.
+/// Items grouped by due time. Renewal times are rounded, so that many items share one. With a
+/// million leases, popping from a heap would cost more than the extend itself.
 #[derive(Default)]
 struct Agenda(BTreeMap<Instant, Vec<Arc<dyn Due>>>);
 
@@ -146,18 +145,18 @@ impl Agenda {
         self.0.entry(due).or_default().push(item);
     }
 
-    /// When the next item is due.
+    /// Returns when the next item is due.
     fn next(&self) -> Option<Instant> {
         self.0.first_key_value().map(|(&due, _)| due)
     }
 
-    /// Takes out the items of the first time, if that has come.
+    /// Removes and returns the earliest group of items, if it is due.
     fn take_due(&mut self, now: Instant) -> Option<Vec<Arc<dyn Due>>> {
         let first = self.0.first_entry()?;
         (*first.key() <= now).then(|| first.remove())
     }
 
-    /// Makes those items due now that wait for a newer view.
+    /// Reschedules the items that wait for a newer view to `now`.
     fn hurry(&mut self, now: Instant) {
         for (due, items) in std::mem::take(&mut self.0) {
             for item in items {

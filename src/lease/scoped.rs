@@ -6,8 +6,8 @@ use std::sync::Arc;
 use crate::error::{Error, Loss};
 use crate::proto::lease::Key;
 
-/// Why [`Router::with`](crate::Router::with) failed: before the work, or although
-/// it was done.
+/// The error of [`Router::with`](crate::Router::with): either the work did not run, or the lease
+/// was lost before the work finished.
 ///
 /// `?` turns it into an [`Error`], without the output; or into a boxed error, if
 /// the output is `'static`, and `Send` and `Sync` where the box requires it.
@@ -30,21 +30,20 @@ use crate::proto::lease::Key;
 pub enum WithError<T> {
     /// The lock was not granted. The work has not run.
     NotRun(Error),
-    /// The work ran to its end, but the lease was over before that: another client
-    /// may have held the key during the work.
+    /// The work completed, but the lease had already ended, so another client may have held the key
+    /// during the work.
     Lost {
         /// The output of the work.
         output: T,
         /// The locked key.
         key: Key,
-        /// Why the lease was over.
+        /// Why the lease ended.
         reason: Loss,
     },
 }
 
 impl<T> WithError<T> {
-    /// The result of work that is done, under a lease that was `lost` before its end or
-    /// not.
+    /// Returns `output`, wrapped in an error if the lease was `lost` before the work finished.
     pub(crate) fn unless_lost(output: T, lost: Option<(Key, Loss)>) -> Result<T, Self> {
         match lost {
             None => Ok(output),
@@ -56,7 +55,7 @@ impl<T> WithError<T> {
         }
     }
 
-    /// The output of the work, if it ran.
+    /// Returns the output of the work, if it ran.
     pub fn into_output(self) -> Option<T> {
         match self {
             Self::NotRun(_) => None,
@@ -97,7 +96,7 @@ pub(crate) fn flatten<T, E: From<Error>>(
 /// The result of work that can fail, with any error.
 pub(crate) type Fallible<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-/// The value of work that can fail: every failure becomes one [`Error`].
+/// Returns the value of fallible work, and converts every failure into an [`Error`].
 pub(crate) fn settle<T>(outcome: Result<Fallible<T>, WithError<Fallible<T>>>) -> Result<T, Error> {
     let (output, lost) = match outcome {
         Ok(output) => (output, None),

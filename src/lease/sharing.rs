@@ -10,17 +10,17 @@ use crate::proto::lease::Mode;
 #[derive(Debug)]
 pub(crate) struct Sharing(AtomicU32);
 
-/// Set from the moment on that other processes may have shared leases of the key.
+/// Set once other processes may hold shared leases of the key.
 const SHARED: u32 = 1 << 31;
 
-/// Set while readers of this process hold a lease that is exclusive for the nodes.
+/// Set while local readers hold a lease that is stored as exclusive on the nodes (W8).
 const LENT: u32 = 1 << 30;
 
 /// The other bits count the guards of readers.
 const GUARDS: u32 = LENT - 1;
 
 impl Sharing {
-    /// Of a lease whose attempt has this mode.
+    /// Creates the state of a lease that is requested in `mode`.
     pub(crate) fn of(mode: Mode) -> Self {
         Self(AtomicU32::new(if mode.is_shared() {
             SHARED | 1
@@ -29,12 +29,12 @@ impl Sharing {
         }))
     }
 
-    /// Of an exclusive lease that a reader or a writer of this process takes over.
+    /// Creates the state of an idle lease that a local reader or writer takes over.
     pub(crate) fn taken_over(is_reader: bool) -> Self {
         Self(AtomicU32::new(if is_reader { LENT | 1 } else { 0 }))
     }
 
-    /// The holder of an exclusive lease goes on as a reader.
+    /// Downgrades an exclusive lease to a shared one (W5).
     pub(super) fn begin(&self) {
         let first = SHARED | 1;
         let begun = self
@@ -45,8 +45,8 @@ impl Sharing {
         }
     }
 
-    /// Readers of other processes may join those of this one. False: they might already,
-    /// or there are no readers.
+    /// Marks an exclusive lease that local readers hold as shared. Returns false if the lease is
+    /// already shared or has no readers.
     pub(super) fn open(&self) -> bool {
         let opened = |now: u32| {
             let is_lent = now & LENT != 0 && now & GUARDS > 0;
@@ -58,24 +58,24 @@ impl Sharing {
         opened.is_ok()
     }
 
-    /// Whether other processes may have shared leases of the key.
+    /// Returns true if other processes may hold shared leases of the key.
     #[inline]
     pub(super) fn is_on(&self) -> bool {
         self.0.load(Ordering::Acquire) & SHARED != 0
     }
 
-    /// Whether readers of this process have the key for themselves.
+    /// Returns true if local readers hold a lease that is exclusive on the nodes.
     pub(crate) fn is_lent(&self) -> bool {
         let now = self.0.load(Ordering::Acquire);
         now & LENT != 0 && now & GUARDS > 0
     }
 
-    /// Whether its holders are readers.
+    /// Returns true if the holders are readers.
     pub(super) fn has_readers(&self) -> bool {
         self.0.load(Ordering::Acquire) & GUARDS > 0
     }
 
-    /// Counts another guard, unless the last one is gone.
+    /// Adds a reader's guard. Returns false if the lease has no readers left.
     pub(crate) fn join(&self) -> bool {
         let more = |now: u32| (1..GUARDS).contains(&(now & GUARDS)).then(|| now + 1);
         let joined = self
@@ -84,7 +84,7 @@ impl Sharing {
         joined.is_ok()
     }
 
-    /// A guard ends; returns whether the lease ends with it.
+    /// Removes a guard. Returns true if it was the last one.
     #[inline]
     pub(crate) fn leave(&self) -> bool {
         self.0.load(Ordering::Acquire) == 0 || self.0.fetch_sub(1, Ordering::AcqRel) & GUARDS == 1

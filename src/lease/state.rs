@@ -1,8 +1,7 @@
 //! One lease in this process, shared by its guard, the scheduler and the operations in flight.
 //!
-//! Its [`Tenure`] makes the decisions. The methods around it are of four kinds: those here read
-//! and change it, `renewal.rs` keeps it alive, `ending.rs` carries out its end, and `release.rs`
-//! removes its entries.
+//! The lease's [`Tenure`] makes the protocol decisions. This module reads and updates that state,
+//! `renewal.rs` extends the lease, `ending.rs` ends it, and `release.rs` removes its entries.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -31,9 +30,9 @@ pub(crate) struct Lease {
     pub(crate) view_nodes: Arc<ViewNodes>,
     pub(crate) key: Key,
     pub(crate) token: Token,
-    /// That of its terms, which every request needs without the lock.
+    /// A copy of the TTL in the lease's terms, so that requests can read it without the lock.
     pub(crate) ttl: Ttl,
-    /// Whether it may stay with this process after its caller.
+    /// The retention state, if the lease may be kept for the next local caller.
     pub(crate) retained: Option<Arc<Retained>>,
     pub(crate) sharing: Sharing,
     pub(super) state: Mutex<State>,
@@ -43,36 +42,36 @@ pub(crate) struct Lease {
 pub(super) struct State {
     pub(super) tenure: Tenure<Arc<ViewNodes>>,
     pub(super) phase: Phase,
-    /// Wakes the waiters of its end and of its extends, once there are any.
+    /// Wakes tasks that await the lease's end or an extend. Allocated on first use.
     pub(super) signal: Option<Arc<Notify>>,
 }
 
-/// What a lease needs until its grant, until its release, and from then on. All share their
-/// memory, because there may be very many leases.
+/// The data that a lease needs in only one phase of its life. An enum saves memory, because there
+/// may be very many leases.
 #[derive(Debug)]
 pub(super) enum Phase {
-    /// One node is asked for it, and the lease hears the answer itself.
+    /// A single-node attempt is in flight, whose reply goes directly to the lease.
     Asked(Verdict),
-    /// Its turn in the process's queue, while it lasts.
+    /// The lease's turn in the local queue, if it has one.
     Held(Option<HeldTurn<Lease>>),
     Released(ReleaseProgress),
 }
 
-/// The outcome of an attempt that one node decides, and who waits for it.
+/// The outcome of a single-node attempt, and the task that awaits it.
 #[derive(Debug, Default)]
 pub(super) struct Verdict {
     pub(super) outcome: Option<Result<Grant, Denied>>,
     pub(super) waker: Option<Waker>,
 }
 
-/// The answers to a release so far, and who waits for them. It has a single step, so it needs
-/// no operation: the lease hears the answers itself.
+/// The replies to a release so far, and the task that awaits them. A release has only one step, so
+/// the lease receives the replies directly, without an operation.
 #[derive(Debug)]
 pub(super) struct ReleaseProgress {
     pub(super) sent_at: Instant,
     pub(super) votes: ReleaseVotes,
     pub(super) waker: Option<Waker>,
-    /// A shutdown waits for it.
+    /// Makes a shutdown wait for the release.
     pub(super) outstanding: Option<Outstanding>,
 }
 
@@ -85,8 +84,8 @@ impl State {
         })
     }
 
-    /// Changes the tenure, counts a grant or an end, and wakes those who wait for either an end
-    /// or an extend.
+    /// Applies `change` to the protocol state, updates the count of held leases, and wakes the
+    /// tasks that await an end or an extend.
     #[inline]
     pub(super) fn update<T>(
         &mut self,
@@ -125,7 +124,7 @@ impl Drop for Lease {
 }
 
 impl Lease {
-    /// A lease that is not granted yet.
+    /// Creates a lease that has not been granted yet.
     pub(crate) fn new(
         context: Arc<LeaseContext>,
         view_nodes: Arc<ViewNodes>,
@@ -153,18 +152,18 @@ impl Lease {
         })
     }
 
-    /// What `read` finds in what is known of the lease.
+    /// Calls `read` on the lease's protocol state, under the lock.
     pub(crate) fn read<T>(&self, read: impl FnOnce(&Tenure<Arc<ViewNodes>>) -> T) -> T {
         read(&self.state.lock().tenure)
     }
 
-    /// Changes what is known of the lease; see [`State::update`].
+    /// Changes the lease's protocol state, under the lock; see [`State::update`].
     #[inline]
     pub(crate) fn update<T>(&self, change: impl FnOnce(&mut Tenure<Arc<ViewNodes>>) -> T) -> T {
         self.state.lock().update(&self.context.counters, change)
     }
 
-    /// The input of its attempt.
+    /// Returns the parameters of the lease's attempt.
     #[inline]
     pub(crate) fn params(&self) -> AcquireParams {
         self.read(|tenure| {
@@ -174,8 +173,8 @@ impl Lease {
         })
     }
 
-    /// Life of the entries that its attempt asks for, and how many fences: later callers of
-    /// a retained lease need more of both.
+    /// Returns the entry TTL and the number of fencing tokens to request. A retained lease needs
+    /// more of both for its later callers (I1).
     pub(super) fn asks_for(&self, tenure: &Tenure<Arc<ViewNodes>>) -> (Ttl, u16) {
         match &self.retained {
             Some(retained) => (retained.ttl, BLOCK),
@@ -183,7 +182,7 @@ impl Lease {
         }
     }
 
-    /// The token of its requests from now on.
+    /// Returns the token for new requests, which is in shared mode after a downgrade.
     #[inline]
     pub(crate) fn present_token(&self) -> Token {
         match self.sharing.is_on() && !self.token.mode().is_shared() {
@@ -192,7 +191,7 @@ impl Lease {
         }
     }
 
-    /// Keeps the place in the process's queue while the lease lasts.
+    /// Keeps the turn in the local queue until the lease ends.
     pub(crate) fn hold(self: &Arc<Self>, ticket: Ticket<Self>) {
         let mut turn = ticket.hold(self);
         let mut state = self.state.lock();
@@ -202,7 +201,7 @@ impl Lease {
             return;
         }
         drop(state);
-        // It lapsed before its caller ran.
+        // The lease ended before its caller was scheduled.
         self.pass(Some(turn), clock::now());
     }
 
@@ -211,7 +210,7 @@ impl Lease {
         matches!(self.state.lock().phase, Phase::Held(Some(_)))
     }
 
-    /// The view of its last success; `None`: that of its grant.
+    /// Returns the view of the last successful extend, or `None` if that is the view of the grant.
     pub(crate) fn later_view(&self) -> Option<Arc<ViewNodes>> {
         self.read(|tenure| {
             let at = &tenure.base().at;

@@ -1,5 +1,5 @@
-//! The held leases that no local queue knows: permits and shared leases. A shutdown must find
-//! them.
+//! Tracks held leases that are in no local queue, such as permits and shared leases, so that a
+//! shutdown can find them.
 
 use std::sync::{Arc, Weak};
 

@@ -1,4 +1,4 @@
-//! The call for many leases as one: all of them, or none.
+//! Acquires several keys, all or nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,13 +16,11 @@ use crate::proto::lease::{IntoKey, Key};
 use crate::telemetry::events;
 use crate::telemetry::stats::CallMetrics;
 
-/// An acquire of many keys as one that has not started. Set what differs from the
-/// defaults, then await it.
+/// A builder for an all-or-nothing acquire of several keys. Change any settings, then await it.
 ///
-/// While another holder's key is waited for, the keys before it, in the order of
-/// their bytes, stay locked, and the keys after it are free. Leases that are granted
-/// early are extended until all are granted. While the nodes of a key cannot grant
-/// it, all other keys are free.
+/// Keys are locked in byte order. While the call waits for a busy key, it holds the keys before
+/// that one and none after it. Leases that are granted early are extended until all are granted.
+/// During an outage of one key's nodes, the call releases all other keys.
 ///
 /// # Errors
 /// [`Error::TimedOut`] when the wait is used up; it contains the key that could not
@@ -37,7 +35,7 @@ use crate::telemetry::stats::CallMetrics;
 pub struct AcquireAll {
     each: Acquire,
     keys: Result<Vec<Key>, Error>,
-    /// The shared ones among them, in the same order.
+    /// The subset of `keys` to lock in shared mode, sorted.
     shared: Vec<Key>,
 }
 
@@ -66,8 +64,8 @@ impl AcquireAll {
         }
     }
 
-    /// Takes these keys too, for shared leases: see [`Acquire::shared`]. One that is
-    /// named among the other keys is taken alone.
+    /// Adds keys to lock in shared mode; see [`Acquire::shared`]. A key that is also among the
+    /// exclusive keys is locked exclusively.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), ringlock::Error> {
@@ -149,8 +147,7 @@ impl AcquireAll {
         self = self.kept_alive();
         let guards = self.await.map_err(WithError::NotRun)?;
         let output = work(&guards).await;
-        // Without an answer, the local clock decides: the keeper repeats the
-        // release.
+        // If the nodes do not reply, the local clock decides and the scheduler retries the release.
         let (_, lost) = guards.give_back().await;
         WithError::unless_lost(output, lost)
     }
@@ -173,7 +170,7 @@ impl AcquireAll {
     async fn take(self) -> Result<GuardSet, Error> {
         let leases = Arc::clone(&self.each.leases);
         let mut call = CallMetrics::begin(leases.counters());
-        // Twice: the wait for one key suspends a count, but the call still owns the other keys.
+        // Count the call twice: waiting for a key suspends one count, but other keys stay locked.
         let _active = [(); 2].map(|()| leases.active_calls.enter());
         let life = leases.lifecycle().check();
         life.map_err(|error| call.failed(error))?;
@@ -219,7 +216,7 @@ impl IntoFuture for AcquireAll {
     }
 }
 
-/// Each key once, in the order that all callers share.
+/// Validates, sorts and deduplicates the keys. A common order prevents deadlocks.
 fn in_order(
     leases: &Leases,
     keys: impl IntoIterator<Item = impl IntoKey>,

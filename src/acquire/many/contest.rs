@@ -1,4 +1,4 @@
-//! How a call contends for many keys as one.
+//! Runs an all-or-nothing acquire of several keys.
 //!
 //! All callers take keys in one order, that of their bytes, and wait for a key only
 //! while they hold none after it, so waiting callers cannot deadlock. If no key is
@@ -24,8 +24,8 @@ use crate::lease::local_queue::wait::QueueWait;
 use crate::lease::state::Lease;
 use crate::proto::lease::Key;
 
-/// The number of attempts with which a round after a busy key starts. Where many
-/// keys are busy, most of what is taken after the next busy key is given back.
+/// The minimum number of concurrent attempts in a round that follows a busy key. The window shrinks
+/// because every lease beyond the next busy key must be released again.
 const LEAST_WINDOW: usize = 64;
 
 /// The shortest pause between two checks of the leases that are kept alive during
@@ -42,12 +42,12 @@ enum Missing {
     Refused(Turn, Box<FailedAttempt>),
 }
 
-/// How callers contend for a set of keys.
+/// One acquire call for a set of keys.
 pub(crate) struct SetContest {
     pub(crate) each: Acquire,
-    /// The same for the shared keys.
+    /// The settings for keys that are locked in shared mode.
     pub(crate) reader: Acquire,
-    /// These keys, in order.
+    /// The keys to lock in shared mode, sorted.
     pub(crate) shared: Vec<Key>,
     pub(crate) limits: Limits,
 }
@@ -57,7 +57,7 @@ impl SetContest {
         !self.shared.is_empty() && self.shared.binary_search(key).is_ok()
     }
 
-    /// The contest for one of the keys.
+    /// Returns the single-key call for `key`.
     fn of<'a>(&'a self, key: &'a Key) -> Contest<'a> {
         let call = match self.is_shared(key) {
             true => &self.reader,
@@ -67,7 +67,7 @@ impl SetContest {
         Contest { call, key, limits }
     }
 
-    /// A single attempt lost one of the leases while it waited for others.
+    /// Returns the error of a single attempt that lost one lease while it waited for the others.
     pub(crate) fn too_slow(&self, keys: &[Key]) -> Error {
         let error = Error::TooSlow {
             key: keys[0].clone(),
@@ -76,8 +76,7 @@ impl SetContest {
         self.limits.give_up(1, error)
     }
 
-    /// Locks all keys; `None`: everything was given back, and the call may start
-    /// again.
+    /// Locks all keys. Returns `None` if everything was released and the call may start over.
     pub(crate) async fn win(&self, keys: &[Key]) -> Result<Option<Vec<Guard>>, Error> {
         let mut guards = Vec::with_capacity(keys.len());
         let mut width = WINDOW;
@@ -99,8 +98,7 @@ impl SetContest {
                 biased;
                 locked = self.keeping(&guards, locking.as_mut()) => locked,
                 () = self.outage(missing), if holds_others => {
-                    // Callers that want only these do not wait for the missing key's
-                    // nodes.
+                    // Release the other keys, so that the outage does not block their callers too.
                     guards.clear();
                     drop(locking.await?);
                     None
@@ -146,8 +144,7 @@ impl SetContest {
         Ok(guard)
     }
 
-    /// Waits until an attempt of this process at `key` has met an outage, and no later
-    /// one a holder.
+    /// Waits until this process's latest failure at `key` is an outage rather than contention.
     async fn outage(&self, key: &Key) {
         let queues = &self.each.leases.queues;
         while queues
@@ -158,7 +155,8 @@ impl SetContest {
         }
     }
 
-    /// Takes the turns that are free, up to the first for which it has to wait.
+    /// Takes the keys' turns in order, up to the first key that has a local caller ahead or may
+    /// have a FIFO queue of other processes.
     fn turns(&self, keys: &[Key]) -> Result<(Vec<Turn>, Option<Missing>), Error> {
         let mut turns = Vec::with_capacity(keys.len());
         for key in keys {
@@ -236,7 +234,7 @@ impl SetContest {
         if let Some(pause) = pause {
             give_way(pause, self.limits.deadline).await;
         }
-        // Keys after this index need no attempt, and no wait for an answer.
+        // Keys from this index on need no attempt, and their replies are not awaited.
         let mut end = turns.len();
         let mut refused = None;
         let (mut begun, mut granted) = (0, 0);
@@ -269,7 +267,7 @@ impl SetContest {
                     end = index;
                     refused = Some(failed);
                 }
-                // `granted` is not answered yet, or its window has not begun.
+                // The attempt at index `granted` is still in flight, or has not started.
                 Some((_, Err(_))) | None => {}
             }
         }
@@ -281,7 +279,7 @@ impl SetContest {
         Ok((won, obstacle))
     }
 
-    /// Runs `work` while `guards` are kept alive; `None`: one was lost.
+    /// Runs `work` while keeping `guards` alive. Returns `None` if a lease is lost.
     async fn keeping<T>(&self, guards: &[Guard], work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -290,7 +288,7 @@ impl SetContest {
         }
     }
 
-    /// Extends `guards` in time, until one is lost.
+    /// Keeps extending `guards` before they expire. Returns when a lease is lost.
     async fn keep(&self, guards: &[Guard]) {
         let Some(mut end) = guards.iter().map(Guard::extended_until).min() else {
             return std::future::pending().await;
@@ -319,12 +317,12 @@ impl SetContest {
         extend_each(stale).await
     }
 
-    /// How long nodes may take for one of the leases.
+    /// Returns the node timeout for the call's TTL.
     fn node_timeout(&self) -> Duration {
         self.each.leases.nodes().node_timeout(self.limits.ttl)
     }
 
-    /// The remaining time that a lease needs before its guard is handed out.
+    /// Returns the minimum time that a lease must have left when the call returns it.
     fn fresh(&self) -> Duration {
         self.limits.ttl.get() * 2 / 3
     }

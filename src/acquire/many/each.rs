@@ -1,4 +1,4 @@
-//! Taking many leases, each for itself.
+//! Acquires several keys independently.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::fmt;
@@ -21,13 +21,13 @@ use crate::lease::leases::Leases;
 use crate::proto::lease::{IntoKey, Key};
 use crate::proto::time::Instant;
 
-/// The maximum number of attempts in flight for keys of one owner: an owner that
-/// does not answer holds up no other.
+/// The maximum number of attempts in flight per owner node. The limit is per node so that an
+/// unresponsive node does not delay the others.
 const WINDOW_PER_OWNER: usize = 512;
 
-/// An acquire of many keys, each for itself, that has not started. Set what differs
-/// from the defaults. Then take the [`outcomes`](Self::outcomes) as they arrive, or
-/// await them all: `Vec<(K, Result<Guard, Error>)>`, in the order of the keys.
+/// A builder that locks each of several keys independently. Change any settings, then either stream
+/// the [`outcomes`](Self::outcomes), or await a `Vec<(K, Result<Guard, Error>)>` in the order of
+/// the keys.
 ///
 /// # Errors
 /// One result per key: the errors of [`Acquire`]; and, without contacting a node,
@@ -69,8 +69,7 @@ impl<K> AcquireMany<K> {
         }
     }
 
-    /// Starts when it is polled, and yields the results in the order in which they
-    /// arrive.
+    /// Returns a stream of the results in completion order. Nothing is sent until it is polled.
     pub fn outcomes(self) -> Outcomes<K>
     where
         K: IntoKey + Clone,
@@ -127,12 +126,11 @@ impl<K: IntoKey + Clone> IntoFuture for AcquireMany<K> {
 
 type Underway = Pin<Box<dyn Future<Output = (usize, Result<Guard, Error>)> + Send>>;
 
-/// The results of an [`AcquireMany`], as they arrive: a stream, with a
-/// [`next`](Self::next) of its own.
+/// A stream of the results of an [`AcquireMany`] in completion order, with an inherent
+/// [`next`](Self::next) method.
 ///
-/// It makes progress only while it is polled. A caller that works long on one lease
-/// moves that work to a separate task, or sets
-/// [`keep_alive`](AcquireMany::keep_alive).
+/// The stream makes progress only while it is polled. Move long work on a lease to a separate task,
+/// or set [`keep_alive`](AcquireMany::keep_alive).
 #[must_use = "an acquire does nothing until it is awaited"]
 pub struct Outcomes<K> {
     each: Acquire,
@@ -163,7 +161,7 @@ impl Default for Group {
 }
 
 impl<K> Outcomes<K> {
-    /// The next result; `None` after the last.
+    /// Waits for the next result. Returns `None` after the last one.
     ///
     /// # Cancel safety
     /// Cancel safe: results that arrive between two calls are kept for the next.
@@ -191,7 +189,7 @@ impl<K> Outcomes<K> {
         }
     }
 
-    /// Starts as many acquires as there are permits; true if any.
+    /// Starts as many acquires as there are permits. Returns true if any were started.
     fn begin_more(&mut self) -> bool {
         let before = self.under_way.len();
         for Group { pace, open } in &mut self.groups {
@@ -206,7 +204,7 @@ impl<K> Outcomes<K> {
     }
 }
 
-/// Nothing in it is ever pinned.
+/// No field is structurally pinned.
 impl<K> Unpin for Outcomes<K> {}
 
 impl<K> Stream for Outcomes<K> {
@@ -226,7 +224,7 @@ impl<K> Stream for Outcomes<K> {
     }
 }
 
-/// An acquire never returns a lease that is over.
+/// Returns an error if the lease has ended, because an acquire never returns an ended lease.
 fn unless_lost(guard: Guard) -> Result<Guard, Error> {
     let key = guard.key().clone();
     match guard.loss() {
@@ -242,7 +240,7 @@ pub struct Gathering<K> {
     gathered: Vec<Option<Result<Guard, Error>>>,
 }
 
-/// Nothing in it is ever pinned.
+/// No field is structurally pinned.
 impl<K> Unpin for Gathering<K> {}
 
 impl<K> Future for Gathering<K> {

@@ -29,7 +29,7 @@ use crate::proto::time::Instant;
 /// [`Guard`].
 #[must_use = "a set of guards that is dropped releases its leases"]
 pub struct GuardSet {
-    /// At least one; in the order of their keys.
+    /// Never empty, and sorted by key.
     guards: Vec<Guard>,
 }
 
@@ -38,12 +38,12 @@ impl GuardSet {
         Self { guards }
     }
 
-    /// The first of them.
+    /// Returns the guard of the first key.
     pub(crate) fn first(&self) -> &Guard {
         &self.guards[0]
     }
 
-    /// The locked keys, in the order of their bytes.
+    /// Returns the locked keys in byte order.
     pub fn keys(&self) -> impl ExactSizeIterator<Item = &Key> {
         self.guards.iter().map(Guard::key)
     }
@@ -66,19 +66,18 @@ impl GuardSet {
         self.get(key).map(Guard::fence)
     }
 
-    /// Every key and its fence, in the order of the keys' bytes.
+    /// Returns every key with its fencing token, in byte order of the keys.
     pub fn fences(&self) -> impl ExactSizeIterator<Item = (&Key, Fence)> {
         self.guards.iter().map(|guard| (guard.key(), guard.fence()))
     }
 
-    /// The instant until which the set is valid, unless it is extended: the
-    /// earliest end of its leases.
+    /// Returns when the set expires unless it is extended: the earliest expiry of its leases.
     pub fn valid_until(&self) -> Instant {
         let ends = self.guards.iter().map(Guard::valid_until);
         ends.min().unwrap_or_default()
     }
 
-    /// The remaining time of the set; zero once one of its leases is over.
+    /// Returns the time left on the set, or zero once any of its leases has ended.
     pub fn remaining(&self) -> Duration {
         match self.loss() {
             Some(_) => Duration::ZERO,
@@ -86,7 +85,7 @@ impl GuardSet {
         }
     }
 
-    /// A lease that is over, and why; `None` while all are valid.
+    /// Returns the key of an ended lease and the reason, or `None` while all leases are valid.
     pub fn loss(&self) -> Option<(&Key, Loss)> {
         let mut guards = self.guards.iter();
         guards.find_map(|guard| Some((guard.key(), guard.loss()?)))
@@ -127,8 +126,8 @@ impl GuardSet {
 
     /// Releases all leases.
     ///
-    /// [`Released::TooLate`] if one of them was over already. [`Released::Unknown`]
-    /// if none is known to have been over, but too few nodes answered for one.
+    /// Returns [`Released::TooLate`] if any lease had already ended, and otherwise
+    /// [`Released::Unknown`] if too few nodes replied for any lease.
     ///
     /// # Errors
     /// Like [`Guard::release`].
@@ -142,7 +141,7 @@ impl GuardSet {
         }
     }
 
-    /// Like `release`, and returns a lease that was over before, and why.
+    /// Like `release`, but also returns the key and reason if a lease had already ended.
     pub(crate) async fn give_back(self) -> (Released, Option<(Key, Loss)>) {
         let (mut released, mut lost) = (Released::InTime, None);
         let give_back = |guard: Guard| async move {
@@ -152,7 +151,7 @@ impl GuardSet {
         complete(self.guards.into_iter().map(give_back), |(key, one)| {
             let (one, loss) = one.unwrap_or((Released::Unknown, Some(Loss::Forked)));
             lost = lost.take().or(loss.map(|reason| (key, reason)));
-            // A certain result is more useful than an unknown one.
+            // `TooLate` is definite, so it takes precedence over `Unknown`.
             if released != Released::TooLate && one != Released::InTime {
                 released = one;
             }
@@ -162,7 +161,7 @@ impl GuardSet {
     }
 }
 
-/// Extends all of `guards`; of several failures, a loss is returned first.
+/// Extends all `guards`. A lost lease takes precedence over other errors.
 pub(crate) async fn extend_each(guards: impl IntoIterator<Item = &Guard>) -> Result<(), Error> {
     let mut outcome = Ok(());
     let extends = guards.into_iter().map(Guard::extend);

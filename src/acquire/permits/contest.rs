@@ -1,8 +1,8 @@
-//! How a call contends for permits.
+//! Runs one acquire call for permits of a semaphore.
 //!
-//! A free permit is taken at once, by any caller. Callers that find too few free wait in
-//! the process's queue of the semaphore: one of them at a time asks the nodes, and later
-//! callers line up behind it.
+//! A caller first tries to take free permits. If too few are free, it waits in the semaphore's
+//! local queue, where one caller at a time asks the nodes and later callers line up behind it.
+//! Unlike locks, semaphores have no FIFO queue between processes.
 
 use std::sync::Arc;
 
@@ -27,14 +27,15 @@ use crate::proto::operation::permits::{PermitAttempt, PermitChoice, PermitGrant}
 use crate::proto::operation::running::{Outcome, Running};
 use crate::proto::time::Instant;
 
-/// How often a call asks again at once for other permits, which nodes have reported free.
-/// Others may ask for the same.
+/// The maximum number of immediate retries for permits that nodes reported as free (Q3). Other
+/// clients may be competing for the same permits.
 const MAX_PICKS: u32 = 4;
 
-/// The most permits that a waiter watches. Of more, one of these ends soon enough.
+/// The maximum number of permits that a waiter watches. In a larger semaphore, one of this many is
+/// released soon enough.
 const MOST_WATCHED: u16 = 64;
 
-/// The permits that a call wants.
+/// One acquire call for permits.
 struct PermitContest {
     each: Acquire,
     semaphore: Key,
@@ -42,12 +43,12 @@ struct PermitContest {
     limits: Limits,
 }
 
-/// An attempt that did not get them.
+/// A failed attempt to acquire permits.
 struct Refused {
     failed: Box<FailedAttempt>,
-    /// How many permits there are.
+    /// The semaphore's total number of permits.
     limit: u16,
-    /// Those that another attempt may get at once.
+    /// The permits that an immediate retry may get.
     free: Vec<u16>,
 }
 
@@ -115,18 +116,18 @@ impl PermitContest {
         }
     }
 
-    /// The key of the queue in front of the semaphore.
+    /// Returns the key of the semaphore's local queue.
     fn queue(&self) -> Key {
         self.semaphore.permit(Permit::Any)
     }
 
-    /// Whether callers of this process wait already.
+    /// Returns true if the call must queue behind local callers that are already waiting.
     fn is_crowded(&self) -> bool {
         let queues = &self.each.leases.queues;
         !self.each.patience.is_one_try() && queues.last_failure(&self.queue()).is_some()
     }
 
-    /// The contest for `key`: a permit, or the queue in front of all.
+    /// Returns the single-key call for `key`, which names a permit or the semaphore's queue.
     fn of<'a>(&'a self, key: &'a Key) -> Contest<'a> {
         let (call, limits) = (&self.each, self.limits);
         Contest { call, key, limits }
@@ -149,15 +150,14 @@ impl PermitContest {
         }
     }
 
-    /// Whether the attempt failed because the cluster has a newer view, which is known
-    /// now.
+    /// Catches up with a newer view if that is why the attempt failed. Returns true on success.
     async fn follows(&self, failed: &FailedAttempt) -> Result<bool, Error> {
         let by = self.limits.deadline;
         let is_in_time = by.is_none_or(|by| clock::now() < by);
         Ok(failed.is_outdated && is_in_time && failed.view_nodes.catch_up(by).await?)
     }
 
-    /// Waits until a permit may be free; false: not before the deadline.
+    /// Waits until a permit may be free. Returns false if the deadline comes first.
     async fn wait(&self, pacer: &mut RetryPacer, obstacle: &Refused) -> bool {
         let _waiting = self.each.leases.counters().waiting.enter();
         let Refused { failed, limit, .. } = obstacle;
@@ -173,8 +173,8 @@ impl PermitContest {
             .await
     }
 
-    /// One attempt at all the permits, under one view and its number of permits. `free`
-    /// are known to be free.
+    /// Makes one attempt at all requested permits, under one view and its permit limit (Q1).
+    /// Prefers the permits in `free`, which nodes have reported as free.
     async fn attempt(&self, free: &[u16]) -> Result<Result<Vec<Guard>, Refused>, Error> {
         let view_nodes = self.each.leases.nodes();
         let key = self.semaphore.clone();
@@ -223,7 +223,7 @@ impl PermitContest {
         Ok(Ok(guards))
     }
 
-    /// One request to the nodes.
+    /// Asks the nodes for the permits that `choice` describes.
     async fn ask(
         &self,
         view_nodes: Arc<ViewNodes>,
@@ -261,9 +261,9 @@ impl PermitContest {
         }
     }
 
-    /// The error of an attempt, in terms of the semaphore.
+    /// Returns the attempt's error, with contention reported as an exhausted semaphore.
     fn explained(&self, obstacle: &Refused) -> Error {
-        // An attempt that the deadline has cut short says less than the one before it.
+        // If the deadline cut the attempt short, the previous error is more informative.
         if obstacle.failed.is_less_specific(&self.limits)
             && let Some(before) = self.each.leases.queues.last_failure(&self.queue())
         {
@@ -283,8 +283,8 @@ impl PermitContest {
     }
 }
 
-/// The lease of each permit that an attempt has won for `lease`. A node that decides alone has
-/// chosen them, and each becomes a lease of its own.
+/// Returns one lease per granted permit. If a single node chose the permits (Q2), creates a
+/// separate lease for each from `lease`.
 fn leases_of(lease: Arc<Lease>, granted: &PermitGrant, now: Instant) -> Vec<Arc<Lease>> {
     if lease.key.as_permit() != Some(Permit::Any) {
         return vec![lease];
@@ -306,7 +306,7 @@ fn leases_of(lease: Arc<Lease>, granted: &PermitGrant, now: Instant) -> Vec<Arc<
     granted.numbers.iter().map(one).collect()
 }
 
-/// Permits to ask for: from a random one on, first those that are known to be free.
+/// Returns the permit numbers to try, in circular order from `first`, with the `free` ones ahead.
 fn picked(free: &[u16], first: u16, limit: u16) -> impl Iterator<Item = u16> {
     let circle = (first..limit).chain(0..first);
     let (known, others): (Vec<u16>, Vec<u16>) =

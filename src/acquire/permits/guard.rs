@@ -1,4 +1,4 @@
-//! Held permits, as their holder sees them.
+//! The guard through which a caller holds permits.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,40 +12,40 @@ use crate::proto::time::Instant;
 
 /// A permit of a semaphore, or several that were taken at once.
 ///
-/// It is valid while [`remaining`](Self::remaining) is above zero, like the lease of a
-/// lock. Dropping it releases it in the background.
+/// Like a lock, the permit is valid while [`remaining`](Self::remaining) is above zero. Dropping
+/// the guard releases the permit in the background.
 #[must_use = "a permit that is dropped is released"]
 pub struct PermitGuard {
     leases: GuardSet,
 }
 
 impl PermitGuard {
-    /// `guards` has at least one, in the order of their numbers.
+    /// Creates the guard. `guards` must be non-empty and sorted by permit number.
     pub(super) fn new(guards: Vec<Guard>) -> Self {
         Self {
             leases: GuardSet::new(guards),
         }
     }
 
-    /// The number of the permit: from 0 to one below the number of permits. No other
-    /// holder has the same: it can name a connection, a port or a licence. Of several
-    /// permits it is the lowest.
+    /// Returns the permit's zero-based number, which is below the number of permits. No other
+    /// holder has the same number, so it can identify a connection, a port or a license. With
+    /// several permits, returns the lowest.
     pub fn slot(&self) -> u16 {
         slot(self.key())
     }
 
-    /// The key of the first permit.
+    /// Returns the key of the first permit.
     pub(crate) fn key(&self) -> &Key {
         self.leases.first().key()
     }
 
-    /// The number that grows with every grant of this [`slot`](Self::slot). A resource
-    /// that checks fences keeps the highest for each slot.
+    /// Returns the fencing token, which increases with every grant of this [`slot`](Self::slot). A
+    /// resource that checks tokens must track the highest one per slot.
     pub fn fence(&self) -> Fence {
         self.leases.first().fence()
     }
 
-    /// Every slot that it has, ascending, and the fence there.
+    /// Returns each held slot with its fencing token, in ascending order.
     pub fn slots(&self) -> impl Iterator<Item = (u16, Fence)> {
         let fences = self.leases.fences();
         fences.map(|(key, fence)| (slot(key), fence))
@@ -56,7 +56,7 @@ impl PermitGuard {
         self.leases.valid_until()
     }
 
-    /// Like [`Guard::remaining`]. Several permits are over when one of them is.
+    /// Like [`Guard::remaining`]. With several permits, returns zero once any of them has ended.
     pub fn remaining(&self) -> Duration {
         self.leases.remaining()
     }
@@ -66,12 +66,12 @@ impl PermitGuard {
         clock::deadline(|| self.remaining())
     }
 
-    /// Why it is over; `None` while it is valid.
+    /// Returns why the permit has ended, or `None` while it is valid.
     pub fn loss(&self) -> Option<Loss> {
         self.leases.loss().map(|(_, loss)| loss)
     }
 
-    /// Waits until it is over, and returns the reason; see [`Guard::lost`].
+    /// Waits until the permit ends, and returns the reason; see [`Guard::lost`].
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -80,7 +80,7 @@ impl PermitGuard {
         async move { lost.await.1 }
     }
 
-    /// Extends it by its ttl, from now.
+    /// Extends the permit by its TTL, from now.
     ///
     /// # Errors
     /// Like [`Guard::extend`].
@@ -91,33 +91,33 @@ impl PermitGuard {
         self.leases.extend().await
     }
 
-    /// Releases it.
+    /// Releases the permit.
     ///
     /// # Errors
     /// Like [`Guard::release`].
     ///
     /// # Cancel safety
-    /// A dropped call still releases it.
+    /// A dropped call still releases the permit.
     pub async fn release(self) -> Result<Released, Error> {
         self.leases.release().await
     }
 
-    /// Releases it, and returns the reason if it was over before.
+    /// Releases the permit. Returns its key and the reason if it had already ended.
     pub(crate) async fn give_back(self) -> Option<(Key, Loss)> {
         self.leases.give_back().await.1
     }
 }
 
-/// The number of a permit.
+/// Returns the permit number in `key`.
 fn slot(key: &Key) -> u16 {
     match key.as_permit() {
         Some(Permit::Number(number)) => number,
-        // Leases are of numbered permits.
+        // Unreachable: a granted permit always has a number.
         Some(Permit::Any) | None => u16::MAX,
     }
 }
 
-/// Of several permits, that of the lowest.
+/// Returns the fencing token of the lowest-numbered permit.
 impl From<&PermitGuard> for Fence {
     fn from(permit: &PermitGuard) -> Self {
         permit.fence()

@@ -1,4 +1,4 @@
-//! Leases that keep their key between two turns, and what ends them.
+//! Releases idle leases, which keep their key locked between two turns.
 
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
@@ -10,9 +10,9 @@ use crate::proto::lease::Key;
 use crate::runtime::shrink::shrink_if_sparse;
 
 impl<H: Expires> LocalQueue<H> {
-    /// Another process waits for `key`: ends the lease that keeps it without a caller,
-    /// or has its holder's lease released at the end. Who is about to hold the key hears
-    /// of it as well: its lease was seen before its call knows that it is granted.
+    /// Handles a recall of `key` by another process (I4). Releases an idle lease at once, and marks
+    /// a held lease for release when its holder finishes. The recall also applies to an attempt in
+    /// flight, because others can see a lease before its caller learns of the grant.
     pub(crate) fn recall(&self, key: &Key) {
         let place = self.place(key);
         let mut shard = self.shard(place).lock();
@@ -37,13 +37,13 @@ impl<H: Expires> LocalQueue<H> {
             Some(holder) => drop(holder.recall()),
             None => queue.recall(),
         }
-        // The last handle to a lease gives its turn back, and needs the lock for it.
+        // Unlock first: dropping a lease's last handle passes its turn, which locks the shard.
         drop(shard);
         holder.iter().for_each(H::open);
     }
 
-    /// Ends the lease that keeps `key` without a caller, if it is the one that is meant.
-    /// Returns the lease if a caller holds it.
+    /// Releases the idle lease of `key` if it matches the predicate. If a caller holds the matching
+    /// lease, returns the lease instead.
     pub(crate) fn end_idle_if(&self, key: &Key, is_meant: impl Fn(&H) -> bool) -> Option<Arc<H>> {
         let place = self.place(key);
         let mut shard = self.shard(place).lock();
@@ -66,7 +66,7 @@ impl<H: Expires> LocalQueue<H> {
         None
     }
 
-    /// Ends every lease that keeps its key without a caller.
+    /// Releases all idle leases.
     pub(crate) fn end_all_idle(&self) {
         for shard in &self.shards {
             let is_idle = |queue: &mut Queue<H>| queue.idle.is_some();

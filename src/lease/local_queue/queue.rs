@@ -9,35 +9,35 @@ use crate::error::Error;
 use crate::lease::local_queue::ticket::Ticket;
 use crate::lease::local_queue::{Expires, QueueHistory};
 
-/// The callers of one process at one key.
+/// A summary of this process's callers for one key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Callers {
-    /// Those that want the key and do not have it.
+    /// The number of callers that wait for the key.
     pub(crate) waiting: usize,
-    /// The process keeps the key without a caller.
+    /// Whether the process has an idle lease on the key.
     pub(crate) is_idle: bool,
 }
 
-/// Waiters that may have given up before a queue removes them, in addition to as
-/// many as still wait.
+/// Canceled waiters are purged when a queue reaches twice its length after the last purge, plus
+/// this number.
 const PURGE_SLACK: usize = 16;
 
-/// One key that is contended for or held. Most keys have no waiters.
+/// The queue of a key that is requested, held or idle. Most keys have no waiters.
 #[derive(Debug)]
 pub(super) struct Queue<H: Expires> {
     /// Number of the current turn.
     pub(super) ticket: u64,
     /// The holder of the current turn, once it holds the key.
     pub(super) holder: Weak<H>,
-    /// The lease that keeps the key without a caller, between two turns.
+    /// The idle lease that keeps the key locked between two turns.
     pub(super) idle: Option<Arc<H>>,
-    /// The last turn in which the key was held; 0: none.
+    /// The last turn in which the key was held, or 0 if none.
     held_in: u64,
     /// Boxed: there may be very many held keys, and few are contended for.
     contention: Option<Box<Contention<H>>>,
 }
 
-/// What is known of a key that an attempt did not get, or that others wait for.
+/// The additional state of a key that has waiters, a failed attempt or a recall.
 #[derive(Debug)]
 struct Contention<H: Expires> {
     /// The error of the last attempt, if the key was not held since.
@@ -46,8 +46,7 @@ struct Contention<H: Expires> {
     /// The lease that the previous turn has left, until the waiter that got the turn takes it.
     /// It stays here so that a shutdown finds it, even if that waiter is never polled.
     handed: Option<Arc<H>>,
-    /// The last turn in which another process asked for the key before it was held; 0:
-    /// none.
+    /// The last turn in which a recall arrived before the key was held, or 0 if none.
     recalled_in: u64,
 }
 
@@ -65,15 +64,15 @@ impl<H: Expires> Default for Contention<H> {
 /// The waiters of a key.
 #[derive(Debug)]
 pub(super) struct Waiters<H: Expires> {
-    /// One for each acquire of the process that waits for the key.
+    /// One sender for each waiting call, in arrival order.
     waiters: VecDeque<oneshot::Sender<Ticket<H>>>,
-    /// Wakes one of them to check when the current lease lapses.
+    /// Wakes one waiter to set a timer for the current lease's expiry.
     watch: Arc<Notify>,
     purge_at: usize,
 }
 
-/// Ensures that one waiter watches the lapse of the current lease: a waiter that
-/// stops wakes another one to take over.
+/// Ensures that some waiter watches for the current lease's expiry: a waiter that leaves wakes
+/// another one to take over.
 pub(super) struct Watch(pub(super) Arc<Notify>);
 
 impl Drop for Watch {
@@ -82,7 +81,7 @@ impl Drop for Watch {
     }
 }
 
-/// What blocks a caller.
+/// The reason why a caller did not get the turn.
 pub(crate) enum Blocker<H> {
     /// A lease of this process.
     Holder(Arc<H>),
@@ -101,15 +100,14 @@ impl<H: Expires> Queue<H> {
         }
     }
 
-    /// Ends the current turn without a next one: `idle` keeps the key.
+    /// Ends the current turn without a successor, and stores the `idle` lease.
     pub(super) fn keep_idle(&mut self, idle: Option<Arc<H>>) {
         self.holder = Weak::new();
         self.idle = idle;
         self.contention = None;
     }
 
-    /// The holder of the current turn. None while the key is idle: the last holder's
-    /// lease then waits for the next one.
+    /// Returns the lease of the current turn, or `None` if the key is idle or not held yet.
     pub(super) fn present_holder(&self) -> Option<Arc<H>> {
         match self.idle {
             Some(_) => None,
@@ -117,26 +115,25 @@ impl<H: Expires> Queue<H> {
         }
     }
 
-    /// Another process asks for the key, which the owner of the current turn does not
-    /// hold yet.
+    /// Records a recall that arrived before the current turn's owner holds the key.
     pub(super) fn recall(&mut self) {
         self.contention().recalled_in = self.ticket;
     }
 
-    /// The callers in the line.
+    /// Returns the waiters that have not given up.
     pub(super) fn waiters(&self) -> impl Iterator {
         let line = self.contention.as_ref().and_then(|met| met.line.as_ref());
         let waiters = line.into_iter().flat_map(|line| &line.waiters);
         waiters.filter(|waiter| !waiter.is_closed())
     }
 
-    /// Takes the first waiter out of the line.
+    /// Removes and returns the first waiter.
     pub(super) fn next_waiter(&mut self) -> Option<oneshot::Sender<Ticket<H>>> {
         let line = self.contention.as_mut()?.line.as_mut()?;
         line.waiters.pop_front()
     }
 
-    /// The owner of the current turn now holds the key.
+    /// Records that the current turn's owner holds the key, and applies a pending recall.
     pub(super) fn hold(&mut self, holder: &Arc<H>) {
         self.holder = Arc::downgrade(holder);
         self.held_in = self.ticket;
@@ -151,7 +148,7 @@ impl<H: Expires> Queue<H> {
         }
     }
 
-    /// For callers in the queue, the key counts as held in the current turn.
+    /// Makes waiters that time out report the key as held in the current turn.
     pub(super) fn count_as_held(&mut self) {
         self.held_in = self.ticket;
     }
@@ -170,7 +167,7 @@ impl<H: Expires> Queue<H> {
         self.contention.as_mut()?.handed.take()
     }
 
-    /// Takes out the line of waiters.
+    /// Removes and returns all waiters.
     pub(super) fn take_line(&mut self) -> Option<Waiters<H>> {
         self.contention.as_mut()?.line.take()
     }
@@ -179,18 +176,18 @@ impl<H: Expires> Queue<H> {
         self.contention.get_or_insert_default()
     }
 
-    /// The error of the last attempt, if the key was not held since.
+    /// Returns the last attempt's error, unless the key has been held since.
     pub(super) fn last_failure(&self) -> Option<&Arc<Error>> {
         self.contention.as_ref()?.met.as_ref()
     }
 
-    /// What blocks a caller that has queued since turn `since`.
+    /// Returns the blocker of a caller that has been queued since turn `since`.
     pub(super) fn ahead(&self, since: u64) -> Blocker<H> {
         let holder = self.present_holder();
         holder.map_or_else(|| Blocker::Contender(self.met(since)), Blocker::Holder)
     }
 
-    /// What such a caller met: the latest that is known.
+    /// Returns the key's latest history for a caller that has been queued since turn `since`.
     pub(super) fn met(&self, since: u64) -> QueueHistory {
         match self.last_failure() {
             Some(error) => QueueHistory::Failed(Arc::clone(error)),
@@ -199,7 +196,7 @@ impl<H: Expires> Queue<H> {
         }
     }
 
-    /// A place in the queue, and the current turn when it is taken.
+    /// Appends a waiter. Returns its ticket receiver, its expiry watch and the current turn number.
     pub(super) fn line_up(&mut self) -> (oneshot::Receiver<Ticket<H>>, Watch, u64) {
         let turn = self.ticket;
         let line = self.contention().line.get_or_insert_with(|| Waiters {
@@ -216,7 +213,7 @@ impl<H: Expires> Queue<H> {
         (receiver, Watch(Arc::clone(&line.watch)), turn)
     }
 
-    /// The callers of this process at the key.
+    /// Returns a summary of this process's callers for the key.
     pub(super) fn callers(&self) -> Callers {
         let is_idle = self.idle.is_some();
         // The owner of the turn contends for the key until it holds it.

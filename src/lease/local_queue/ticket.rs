@@ -15,16 +15,15 @@ use crate::proto::time::Instant;
 pub(crate) struct Ticket<H: Expires> {
     pub(super) queues: Arc<LocalQueue<H>>,
     pub(super) place: Place,
-    /// [`NONE`] once it has been passed on.
+    /// The turn number, or [`NONE`] once the ticket no longer owns the turn.
     pub(super) number: u64,
-    /// The consecutive grants before it.
+    /// The consecutive grants before this turn.
     pub(crate) streak: Streak,
-    /// The turn that was current when its owner joined the queue; [`NONE`]: the
-    /// owner did not queue.
+    /// The turn that was current when the owner joined the queue, or [`NONE`] if it did not wait.
     pub(super) since: u64,
-    /// The lease that the turn before it has left, without a caller.
+    /// The idle lease that the previous turn left.
     pub(super) idle: Option<Arc<H>>,
-    /// Whether the queue keeps such a lease for it instead, because its owner had to wait.
+    /// Whether the idle lease is stored in the queue instead, because the owner had to wait.
     pub(super) is_handed: bool,
 }
 
@@ -41,14 +40,13 @@ pub(crate) struct HeldTurn<H: Expires> {
 pub(super) const NONE: u64 = u64::MAX;
 
 impl<H: Expires> Ticket<H> {
-    /// What its owner met while it queued, as far as that is the latest known about
-    /// the key; `None`: the owner did not queue.
+    /// Returns the key's latest history since the owner queued, or `None` if it did not wait.
     pub(crate) fn met(&self) -> Option<QueueHistory> {
         (self.since != NONE).then(|| self.queues.met(self.place, self.since))
     }
 
-    /// Takes the lease that the turn before has left. It is handed over or released
-    /// before any attempt at the key.
+    /// Takes the idle lease that the previous turn left. The caller must reuse or release that
+    /// lease before any attempt at the key.
     pub(crate) fn take_idle(&mut self) -> Option<Arc<H>> {
         if std::mem::take(&mut self.is_handed) {
             let idle = &mut self.idle;
@@ -66,14 +64,14 @@ impl<H: Expires> Ticket<H> {
             .on_turn(self.place, self.number, |queue| queue.fail(error));
     }
 
-    /// Records that its owner leaves the key to other processes before it tries:
-    /// for callers in the queue the key counts as held.
+    /// Records that the owner yields to other processes before its attempt. Local waiters that time
+    /// out then report the key as held.
     pub(crate) fn pauses(&self) {
         self.queues
             .on_turn(self.place, self.number, |queue| queue.count_as_held());
     }
 
-    /// The turn's owner now holds the key, and passes the turn on with it.
+    /// Converts the ticket into the turn of `holder`, which has been granted the key.
     pub(crate) fn hold(mut self, holder: &Arc<H>) -> HeldTurn<H> {
         self.queues
             .on_turn(self.place, self.number, |queue| queue.hold(holder));
@@ -87,12 +85,12 @@ impl<H: Expires> Ticket<H> {
 }
 
 impl<H: Expires> HeldTurn<H> {
-    /// Other processes get a chance before the next turn, as `streak` says.
+    /// Replaces the streak, so that the next turn yields to other processes.
     pub(crate) fn give_way(&mut self, streak: Streak) {
         self.streak = streak;
     }
 
-    /// Counts the grant of the lease, which took `trip`.
+    /// Adds the lease's grant and its round-trip time to the streak.
     pub(crate) fn count_grant(&mut self, trip: Duration) {
         self.streak.count(trip);
     }

@@ -10,13 +10,13 @@ use crate::lease::local_queue::ticket::Ticket;
 use crate::lease::local_queue::{Expires, LocalQueue, Place};
 use crate::proto::time::Instant;
 
-/// A place in the queue of a key.
+/// A caller that waits in a key's local queue.
 pub(crate) struct QueueWait<H: Expires> {
     pub(super) queues: Arc<LocalQueue<H>>,
     pub(super) place: Place,
     pub(super) receiver: oneshot::Receiver<Ticket<H>>,
     pub(super) watch: Watch,
-    /// The turn that was current when it was taken.
+    /// The turn that was current when the caller joined.
     pub(super) since: u64,
     pub(super) deadline: Option<Instant>,
 }
@@ -49,7 +49,7 @@ impl<H: Expires + Send + Sync> QueueWait<H> {
                             Err(_) => Err(self.queues.ahead(self.place, self.since)),
                         };
                     }
-                    // There is a new lease.
+                    // The holder has changed or a waiter has left: recompute the expiry timer.
                     () = self.watch.0.notified() => {}
                     () = clock::sleep_until(wake.unwrap_or(Instant::MAX)) => {
                         if self.deadline.is_some_and(|deadline| clock::now() >= deadline) {

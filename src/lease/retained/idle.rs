@@ -1,13 +1,12 @@
 //! Leases that stay with this process between two of its callers (PROTOCOL I1 to I5).
 //!
-//! A lease whose holder has ended it stays idle in the queue of its key, and the next
-//! caller of the process takes it over under its next fence, without a request.
-//! Nothing extends an idle lease: it is handed over while a caller still gets its
-//! whole ttl, and released then. The caller after that takes a new lease, whose
-//! request follows the release down the same connection.
+//! When its holder finishes, a retained lease stays *idle* in the key's local queue. The next local
+//! caller takes it over with the next fencing token, without a request. An idle lease is never
+//! extended: it is reused while a caller still gets a full TTL, and then released. The next acquire
+//! follows that release on the same connection, unless it yields to waiting processes.
 //!
-//! Another process that waits for the key recalls the lease. It is then released at
-//! once, or at the end of its holder.
+//! A process that waits for the key recalls the lease, which is then released at once if it is
+//! idle, or else when its holder finishes.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -29,7 +28,7 @@ use crate::proto::time::Instant;
 pub(crate) struct IdleLeases {
     retention: Arc<Retention>,
     queues: Weak<LocalQueue<Lease>>,
-    /// Itself, as nodes know it.
+    /// A reference to `self`, through which nodes deliver recalls.
     sink: Weak<Self>,
 }
 
@@ -42,12 +41,12 @@ impl IdleLeases {
         })
     }
 
-    /// The name of this router in the tokens of leases that may be idle.
+    /// Returns the ID that names this router in the tokens of retained leases.
     pub(crate) fn id(&self) -> RecallId {
         self.retention.id
     }
 
-    /// How the next lease of `key` is retained; see [`Retention::plan`].
+    /// Returns the retention state for the next lease of `key`; see [`Retention::plan`].
     pub(crate) fn plan(
         &self,
         key: &Key,
@@ -61,8 +60,8 @@ impl IdleLeases {
         retention.plan(queues.place(key), times, &view_nodes.view, now)
     }
 
-    /// Whether recalls of `key` reach this router, whichever nodes a caller elsewhere
-    /// finds it busy at.
+    /// Returns true if this router is subscribed to recalls on a quorum of the key's nodes. Any set
+    /// of nodes that blocks a waiter then includes one that delivers the recall.
     fn is_heard(&self, key: &Key, view_nodes: &ViewNodes) -> bool {
         let sink: Weak<dyn RecallSink> = Weak::clone(&self.sink) as _;
         let placement = view_nodes.view.place(key);
@@ -83,7 +82,7 @@ impl RecallSink for IdleLeases {
     }
 }
 
-/// Ends the retention of one lease: at its time, and with its view.
+/// A timer that ends a lease's retention when its time is up (I3) or the view changes (I5).
 #[derive(Debug)]
 struct RetentionEnd {
     retained: Arc<Retained>,
@@ -102,7 +101,7 @@ impl Due for RetentionEnd {
             let other = lease.retained.as_ref();
             other.is_some_and(|other| Arc::ptr_eq(other, retained))
         };
-        // Until now nothing had to keep it alive.
+        // Start keep-alive, which was unnecessary during retention.
         if let Some(holder) = self.queues.upgrade()?.end_idle_if(&self.key, is_own) {
             holder.keep();
         }
@@ -119,7 +118,7 @@ impl Due for RetentionEnd {
     }
 }
 
-/// What the next caller of this process asks of a lease that it takes over.
+/// The requirements of a caller that takes over an idle lease.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NextHolder {
     pub(crate) ttl: Ttl,
@@ -128,8 +127,7 @@ pub(crate) struct NextHolder {
 }
 
 impl Lease {
-    /// Counts a new holder, which had the turn with this `streak`. The first one has the end
-    /// of the retention watched.
+    /// Counts a new holder, whose turn had this `streak`. The first one starts the retention timer.
     pub(crate) fn count_holder(
         &self,
         fence: Fence,
@@ -149,10 +147,10 @@ impl Lease {
         }
     }
 
-    /// Gives the idle lease to the next caller, which says `text` about itself.
+    /// Gives the idle lease to the next caller, whose label and note are `text`.
     ///
     /// # Errors
-    /// The lease, which must be released: it does not suit the caller.
+    /// Returns the lease if it does not suit the caller. It must then be released.
     pub(crate) fn pass_to_next_caller(
         mut self: Arc<Self>,
         text: Option<&str>,
@@ -163,13 +161,13 @@ impl Lease {
             return Err(self);
         }
         if Arc::get_mut(&mut self).is_none() {
-            // An answer to its attempt is still to come, or somebody awaits its end.
+            // A pending reply, or a task that awaits the lease's end, still has a reference.
             self = Arc::new(self.copy());
         }
         let begin_anew = |own: &mut Self| {
             let lasts_until = own.retained.as_ref()?.lasts_until;
             let tenure = &mut own.state.get_mut().tenure;
-            // Other readers join the first one, for their whole ttl.
+            // Readers that join the first one also need their full TTL.
             let terms = (next.ttl, next.is_reader);
             let (keep_alive, random) = (next.keep_alive, rand::random());
             let fence = tenure.pass_on(lasts_until, terms, keep_alive, now, random)?;
@@ -178,7 +176,7 @@ impl Lease {
             Some(fence)
         };
         let Some(fence) = Arc::get_mut(&mut self).and_then(begin_anew) else {
-            // It lacks a fence, or time.
+            // The lease has no fencing token left, or too little time (I2).
             return Err(self);
         };
         self.context.counters.held.came();
@@ -186,7 +184,7 @@ impl Lease {
         Ok((self, fence))
     }
 
-    /// The same lease, without its turn and those who wait for its end.
+    /// Returns a copy of the lease without its turn and the tasks that await its end.
     fn copy(&self) -> Self {
         Self {
             context: Arc::clone(&self.context),

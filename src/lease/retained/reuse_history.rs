@@ -1,32 +1,30 @@
-//! Whether it was good for anything to retain the leases of a key, and whether its next one is
-//! retained.
+//! Tracks whether retaining a key's leases has paid off, and backs off if it has not.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Places for the histories of keys. Keys that share one also share its history.
+/// The number of hash buckets. Keys in the same bucket share one history.
 const PLACES: usize = 1 << 14;
 
-/// A recall costs two requests and the wait of another process. As many holders as
-/// this, without a request each, outweigh it.
+/// The number of holders at which the saved requests outweigh a recall, which costs two requests
+/// and delays another process.
 pub(super) const WORTH_A_RECALL: u32 = 4;
 
-/// How many attempts in a row are for a lease that is not retained, as a power of two:
-/// after the first recall that came too early, and at most.
+/// The minimum and maximum number of attempts that skip retention after an early recall, as powers
+/// of two.
 const LEAST_CAUTION: u8 = 3;
 const MOST_CAUTION: u8 = 10;
 
-/// The histories of all keys of a router. They are advice: threads that write one at
-/// the same time may lose a change.
+/// The histories of a router's keys. They are only a heuristic, so concurrent updates may be lost.
 #[derive(Debug, Default)]
 pub(super) struct ReuseHistory(OnceLock<Box<[AtomicU32]>>);
 
 /// The history of one key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct KeyHistory {
-    /// Attempts for leases that are not retained, before the next one that is.
+    /// The number of attempts that still skip retention.
     skipped: u16,
-    /// How often their number was doubled.
+    /// How many times that number has been doubled.
     caution: u8,
 }
 
@@ -44,7 +42,7 @@ impl KeyHistory {
 }
 
 impl ReuseHistory {
-    /// Whether the next lease of a key is retained.
+    /// Counts an attempt, and returns true if its lease should be retained.
     pub(super) fn is_next_retained(&self, hash: u64) -> bool {
         let mut is_retained = true;
         self.change(hash, |history| {
@@ -55,8 +53,8 @@ impl ReuseHistory {
         is_retained
     }
 
-    /// A retained lease of a key has ended. It `was_worth_it` unless another process recalled
-    /// it before enough callers had it.
+    /// Records the end of a retained lease. `was_worth_it` is false if another process recalled the
+    /// lease before enough callers had used it.
     pub(super) fn ended(&self, hash: u64, was_worth_it: bool) {
         self.change(hash, |history| {
             if was_worth_it {
@@ -97,14 +95,14 @@ mod tests {
                 assert!(!history.is_next_retained(7), "after {skipped}");
             }
         }
-        // There is a bound, and other keys are not concerned.
+        // The backoff is bounded, and other keys are unaffected.
         for _ in 0..20 {
             history.ended(7, false);
         }
         let skipped = || (0..).take_while(|_| !history.is_next_retained(7)).count();
         assert_eq!(skipped(), 1 << MOST_CAUTION);
         assert!(history.is_next_retained(8));
-        // Where many callers got it in between, a recall was worth it.
+        // Leases that were reused often enough reduce the backoff again.
         for _ in 0..=MOST_CAUTION {
             history.ended(7, true);
         }
