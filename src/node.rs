@@ -61,8 +61,7 @@ pub trait Node: fmt::Debug + Send + Sync {
         None
     }
 
-    /// Like [`watch`](Self::watch), for one who does not want the key: other processes
-    /// do not learn of a waiter.
+    /// Like [`watch`](Self::watch), but does not announce a waiter to other processes.
     fn observe(&self, key: &Key) -> Option<Watch> {
         self.watch(key)
     }
@@ -71,15 +70,14 @@ pub trait Node: fmt::Debug + Send + Sync {
     /// for `key`. [`watch`](Self::watch) does so too, where it is available.
     fn want(&self, _key: &Key) {}
 
-    /// Whether other processes announced in the last second or so that a caller
-    /// waits for `key`. This is advice: it decides which caller tries first,
-    /// never which one has the lock. A node that has to ask its server returns
-    /// [`Interest::Unknown`] until the reply arrives.
+    /// Returns whether other processes announced a waiter for `key` within about the last second.
+    /// The result is a hint: it affects who tries first, never who holds the lock. A node that must
+    /// ask its server returns [`Interest::Unknown`] until the reply arrives.
     fn interest(&self, _key: &Key) -> Interest {
         Interest::Unknown
     }
 
-    /// Whether a writer waits for the readers of `key`. Advice, like
+    /// Returns whether a writer waits for the readers of `key`. The result is a hint, like that of
     /// [`interest`](Self::interest).
     fn intent(&self, _key: &Key) -> Interest {
         Interest::Unknown
@@ -91,20 +89,19 @@ pub trait Node: fmt::Debug + Send + Sync {
         None
     }
 
-    /// Asks `owner` to release `key`, which it may keep without a caller. Like a
-    /// note of [`want`](Self::want) this is advice: it may be lost.
+    /// Asks the router `owner` to release its retained lease on `key`. Like [`want`](Self::want),
+    /// this is best effort: the message may be lost.
     fn recall(&self, _owner: RecallId, _key: &Key) {}
 
-    /// Notifies `sink` of the keys that are recalled from `owner`, the node's own
-    /// router. Returns whether recalls reach it now. It is called often: a node
-    /// that has to ask its server returns false until the server has answered.
+    /// Subscribes `sink` to the recalls for `owner`, the node's own router. Returns true if the
+    /// subscription is active. This is called often, so a node that must ask its server returns
+    /// false until the server has replied.
     fn hear_recalls(&self, _owner: RecallId, _sink: &Weak<dyn RecallSink>) -> bool {
         false
     }
 
-    /// No lock lasts longer than `ttl` under a view that is in force from now
-    /// on. A node whose clock was stepped must not be relied upon for that
-    /// long.
+    /// Sets the maximum TTL of any lock under the views used from now on. After its clock is
+    /// stepped, a node must not be trusted for that long.
     #[expect(deprecated, reason = "nodes written for 0.1 implement the former name")]
     fn set_longest_ttl(&self, ttl: Duration) {
         self.heed_longest_ttl(ttl);
@@ -124,11 +121,11 @@ pub trait Node: fmt::Debug + Send + Sync {
         false
     }
 
-    /// For how long the node shows that it has forgotten nothing, by its own clock, as this
-    /// incarnation. `None`: it does not show that.
+    /// Returns for how long this incarnation of the node has provably lost no data, by its own
+    /// clock, or `None` if the node cannot prove that.
     ///
-    /// A new cluster waits less for locks that its nodes may have granted and forgotten. A
-    /// node that shows too much lets two clients hold one key.
+    /// The result shortens a new cluster's wait for locks that its nodes may have granted and lost.
+    /// Overstating it lets two clients hold one key.
     fn remembers<'a>(
         &'a self,
         _incarnation: &'a str,
@@ -150,9 +147,9 @@ pub trait Node: fmt::Debug + Send + Sync {
         false
     }
 
-    /// Completes when the node may have another server, or another run of its server, than at
-    /// `time`. While the node `is_sealed`, it may send requests to find that out; one that cannot
-    /// tell then completes a moment after `time`, and is polled.
+    /// Completes when the node's server may have been replaced or restarted since `time`. While the
+    /// node `is_sealed`, it may send requests to find out. A sealed node that cannot tell completes
+    /// shortly after `time`, so that the caller polls it.
     #[doc(hidden)]
     fn reconnected(&self, time: Instant, is_sealed: bool) -> BoxFuture<'_, ()> {
         if is_sealed {
@@ -180,16 +177,17 @@ pub trait Node: fmt::Debug + Send + Sync {
         Box::pin(std::future::ready(None))
     }
 
-    /// The time since the beginning of 1970 by the node's clock, where it is known.
+    /// Returns the node's clock as the time since the Unix epoch, if known.
     fn wall_clock(&self) -> Option<Duration> {
         None
     }
 
-    /// Since when the node's clock has not been stepped ahead, as this process has seen,
-    /// whichever server was the node. `None`: it has not watched that clock.
+    /// Returns since when this process has monitored the node's clock without seeing a forward
+    /// step, across all of the node's servers. Returns `None` if it has not monitored the clock.
     ///
-    /// A node that was sealed before it restarted comes back at once only where its clock was
-    /// watched since before the seal: otherwise it may have ended leases too early.
+    /// A sealed node rejoins immediately after a restart only if its clock was monitored. Otherwise
+    /// an unnoticed step may have expired leases early. PROTOCOL M9 has the conditions, such as
+    /// monitoring since before the seal.
     fn clock_watched_since(&self) -> Option<Instant> {
         None
     }
@@ -200,10 +198,10 @@ pub trait Node: fmt::Debug + Send + Sync {
         false
     }
 
-    /// The node's address, without credentials.
+    /// Returns the node's address, without credentials.
     fn address(&self) -> String;
 
-    /// Whether the node's data lives only as long as this process.
+    /// Returns true if the node's data lives only as long as this process.
     fn is_embedded(&self) -> bool {
         false
     }
@@ -214,19 +212,19 @@ pub trait Node: fmt::Debug + Send + Sync {
 
 /// Receives recalls. It must be quick and must not block.
 pub trait RecallSink: fmt::Debug + Send + Sync {
-    /// A process waits for `key`, which this router may keep without a caller.
+    /// Handles a recall: another process waits for `key`, whose lease this router may retain.
     fn recalled(&self, key: &Key);
 }
 
 /// Receives answers. It is called wherever the answer arrives: it must be quick
 /// and must not block.
 pub trait Sink: Send + Sync {
-    /// The answer to the request that was submitted with `ticket`.
+    /// Receives the answer to the request that was submitted with `ticket`.
     fn accept(self: Arc<Self>, ticket: u32, answer: Answer);
 }
 
-/// Where one answer goes. Dropped without an answer, it sends an error itself:
-/// no request is ever left waiting.
+/// The destination of one answer. If dropped unanswered, it delivers an error, so that no caller
+/// waits forever.
 #[derive(Debug)]
 pub struct ReplyTo {
     sink: Option<SinkRef>,
@@ -234,9 +232,9 @@ pub struct ReplyTo {
     patience: Patience,
 }
 
-/// For how long an answer is worth having. The deadline of a request ends the wait for a
-/// node that is silent. One that answers the requests ahead of it is only busy, or its
-/// client is: to ask again would make either busier.
+/// The extended timeout for a reply from a busy node. A request's deadline applies to a silent
+/// node. If the node still answers earlier requests, it or the client is merely busy, and a retry
+/// would add to the load.
 #[derive(Clone, Copy, Debug, Default)]
 #[cfg_attr(
     not(feature = "redis"),
@@ -246,7 +244,7 @@ pub(crate) struct Patience {
     /// How long the node may be silent, in milliseconds.
     silence: u32,
     latest: Instant,
-    /// The caller has set a limit, which is at `latest` or later.
+    /// Whether the caller has set a time limit, which is no earlier than `latest`.
     is_limited: bool,
 }
 
@@ -259,7 +257,7 @@ impl Patience {
         }
     }
 
-    /// When to stop waiting for a node that was last heard at `heard_at`.
+    /// Returns when to stop waiting for a node whose last reply arrived at `heard_at`.
     #[cfg(feature = "redis")]
     fn end(self, heard_at: Instant) -> Instant {
         let silence = Duration::from_millis(self.silence.into());
@@ -276,7 +274,7 @@ impl fmt::Debug for SinkRef {
 }
 
 impl ReplyTo {
-    /// Sends the answer to `sink`, marked with `ticket`.
+    /// Creates a destination that passes the answer to `sink`, together with `ticket`.
     pub fn new(sink: Arc<dyn Sink>, ticket: u32) -> Self {
         Self {
             sink: Some(SinkRef(sink)),
@@ -285,31 +283,31 @@ impl ReplyTo {
         }
     }
 
-    /// Waits for longer than the deadline while the node answers others.
+    /// Allows waiting past the deadline while the node answers other requests.
     pub(crate) fn with(mut self, patience: Patience) -> Self {
         self.patience = patience;
         self
     }
 
-    /// When to stop waiting for a node that was last heard at `heard_at`.
+    /// Returns when to stop waiting for a node whose last reply arrived at `heard_at`.
     #[cfg(feature = "redis")]
     pub(crate) fn waits_until(&self, heard_at: Instant) -> Instant {
         self.patience.end(heard_at)
     }
 
-    /// When the answer is of no use any more.
+    /// Returns the time after which the answer is useless.
     #[cfg(feature = "redis")]
     pub(crate) fn latest(&self) -> Instant {
         self.patience.latest
     }
 
-    /// The same, if its caller must be back by a limit.
+    /// Returns the time after which the answer is useless, if the caller has set a time limit.
     #[cfg(feature = "redis")]
     pub(crate) fn limit(&self) -> Option<Instant> {
         self.patience.is_limited.then_some(self.patience.latest)
     }
 
-    /// Discards the answer.
+    /// Creates a destination that discards the answer.
     pub fn nobody() -> Self {
         Self {
             sink: None,
@@ -318,7 +316,7 @@ impl ReplyTo {
         }
     }
 
-    /// Whether nobody waits for the answer.
+    /// Returns true if the answer will be discarded.
     pub fn is_nobody(&self) -> bool {
         self.sink.is_none()
     }
@@ -346,8 +344,8 @@ impl Drop for ReplyTo {
     }
 }
 
-/// How much longer than a node's own tasks a caller waits for their answer:
-/// they may run on a runtime that is stalled.
+/// How long a caller waits past a request's deadline. The node's tasks normally report the timeout,
+/// but their runtime may be stalled.
 const BACKSTOP: Duration = Duration::from_millis(250);
 
 /// Submits one request and waits for its answer.

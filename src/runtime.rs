@@ -1,6 +1,6 @@
-//! The crate's dependencies on its process: tasks with notification of their end,
-//! fork detection, unique random numbers, memory in parts, hashes that are given, how
-//! late the process is, and the state of a router's runtime.
+//! Process-level utilities: tasks that report their exit, fork detection, unique random numbers,
+//! per-thread striping, table shrinking, precomputed hashes, stall detection, and a router's
+//! lifecycle.
 
 pub(crate) mod given_hash;
 #[cfg_attr(

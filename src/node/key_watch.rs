@@ -11,19 +11,17 @@ use tokio::sync::oneshot;
 use crate::proto::lease::Key;
 use crate::runtime::shrink::shrink_if_sparse;
 
-/// Keys of one node that may be watched at once. A waiter for one more key
-/// polls.
+/// The maximum number of watched keys per node. Waiters for further keys poll.
 const MAX_WATCHED: usize = 65_536;
 
-/// What a [`Watch`] observed.
+/// The event that resolves a [`Watch`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WatchEvent {
     /// No client held the key at the first read.
     Free,
     /// The key was deleted, has expired or was changed since the first read.
     Changed,
-    /// Nothing was observed, and nothing will be: the node can no longer
-    /// observe the key.
+    /// The watch failed: the node can no longer observe the key.
     Lost,
 }
 
@@ -38,8 +36,8 @@ pub enum Interest {
     Unknown,
 }
 
-/// A watch on one key of one node: a future that resolves when the key may have
-/// become free. Dropping it removes it from the list.
+/// A future that resolves when a key may have become free on one node. Dropping it cancels the
+/// watch.
 #[derive(Debug)]
 #[must_use = "a watch that is dropped sees nothing"]
 pub struct Watch {
@@ -74,14 +72,14 @@ pub struct Watchers {
 
 #[derive(Debug, Default)]
 struct State {
-    /// One for each caller that waits for the key.
+    /// One numbered sender for each watch on a key.
     watchers: HashMap<Key, Vec<(u64, oneshot::Sender<WatchEvent>)>>,
     numbers: u64,
 }
 
 impl Watchers {
-    /// Adds a watch on `key`, and returns whether it is the only one; `None`
-    /// where too many keys are watched.
+    /// Adds a watch on `key`. Returns the watch and whether it is the key's only one, or `None` if
+    /// too many keys are watched.
     pub fn add(self: &Arc<Self>, key: &Key) -> Option<(Watch, bool)> {
         let mut state = self.state.lock();
         let is_first = !state.watchers.contains_key(key);
@@ -118,17 +116,17 @@ impl Watchers {
         }
     }
 
-    /// Whether `key` is watched.
+    /// Returns true if `key` is watched.
     pub fn contains(&self, key: &Key) -> bool {
         self.state.lock().watchers.contains_key(key)
     }
 
-    /// How many keys are watched.
+    /// Returns the number of watched keys.
     pub fn len(&self) -> usize {
         self.state.lock().watchers.len()
     }
 
-    /// Whether no key is watched.
+    /// Returns true if no key is watched.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

@@ -1,5 +1,5 @@
-//! A node in this process's memory: the lock table that specifies every node,
-//! and switches that make it fail.
+//! An in-memory node: the lock table that serves as the specification of all nodes, plus fault
+//! injection.
 
 mod queues;
 
@@ -24,10 +24,10 @@ use crate::proto::node::message::{
 use crate::proto::time::Instant;
 use crate::runtime::random;
 
-/// How long a note that a caller waits for a key lasts.
+/// The TTL of a waiter hint.
 const NOTE_LIFE: Duration = Duration::from_secs(1);
 
-/// The least number of notes that is kept before expired ones are purged.
+/// The minimum number of waiter hints before expired ones are purged.
 const LEAST_NOTES: usize = 64;
 
 /// A lock node in memory, for embedding, for experiments, and for tests of your
@@ -49,11 +49,11 @@ struct State {
     requests: u64,
     /// When the node last began to serve, or was quarantined.
     state_since: Instant,
-    /// The keys that callers wait for, and until when each note counts. At most
-    /// twice as many as were noted within [`NOTE_LIFE`].
+    /// The expiry time of each key's waiter hint. Purging bounds the table to about twice the
+    /// number of keys announced within [`NOTE_LIFE`].
     notes: HashMap<Key, Instant>,
     purge_at: usize,
-    /// One for each living router that retains leases.
+    /// The recall subscription of each live router that retains leases.
     recalls: Vec<(RecallId, Weak<dyn RecallSink>)>,
 }
 
@@ -91,7 +91,7 @@ enum Condition {
 }
 
 impl MemoryNode {
-    /// A new, empty node.
+    /// Creates an empty node.
     pub fn new(name: impl Into<Arc<str>>) -> Self {
         clock::paused::follow();
         let state = State {
@@ -112,7 +112,7 @@ impl MemoryNode {
         }
     }
 
-    /// The node's name.
+    /// Returns the node's name.
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -161,7 +161,7 @@ impl MemoryNode {
         self.state.lock().delay = delay;
     }
 
-    /// How many requests have reached the node.
+    /// Returns the number of requests that have reached the node.
     pub fn requests(&self) -> u64 {
         self.state.lock().requests
     }
@@ -177,13 +177,13 @@ impl MemoryNode {
         }
     }
 
-    /// How many of the node's keys are watched.
+    /// Returns the number of watched keys.
     #[doc(hidden)]
     pub fn watched(&self) -> usize {
         self.watchlist.len()
     }
 
-    /// The stored tokens of all keys that are locked now, by key.
+    /// Returns every currently locked key with its stored token.
     pub fn locked(&self) -> Vec<(Key, String)> {
         let state = self.state.lock();
         let live = state.table.live(clock::now());
@@ -212,7 +212,7 @@ impl MemoryNode {
     }
 }
 
-/// A different name for every incarnation of every node.
+/// Returns a new, unique incarnation ID.
 fn incarnation() -> Incarnation {
     format!("memory-{:032x}", random::unique()).into()
 }
@@ -244,7 +244,7 @@ impl Node for MemoryNode {
             self.freed(key);
         }
         let arrives = now + delay;
-        // An answer that is there at once counts, however late this process has asked.
+        // An immediate answer never times out, even if the request was submitted late.
         let is_late = !delay.is_zero() && arrives > deadline;
         let is_lost = condition == Condition::Hung || is_late;
         if !is_lost && delay.is_zero() {
@@ -317,7 +317,7 @@ impl Node for MemoryNode {
         }
         let sinks = state.recalls.iter().filter(|(id, _)| *id == owner);
         let sinks: Vec<_> = sinks.filter_map(|(_, sink)| sink.upgrade()).collect();
-        // The owner may release the key at once.
+        // Unlock first, because the owner may release the key from within the callback.
         drop(state);
         sinks.iter().for_each(|sink| sink.recalled(key));
     }
@@ -344,7 +344,7 @@ impl Node for MemoryNode {
         Box::pin(std::future::ready(Ok(Some(age))))
     }
 
-    /// It has the clock of this process.
+    /// Returns the earliest instant, because the node uses this process's own clock.
     fn clock_watched_since(&self) -> Option<Instant> {
         Some(Instant::default())
     }

@@ -1,13 +1,13 @@
 //! A node that is a Redis or Valkey server.
 //!
-//! Requests go over one connection. Mostly they reach the server in the order
-//! in which they are submitted, and a release never overtakes the acquire that
-//! it cleans up after (see `pipeline/queue.rs`). A caller that finds the
-//! connection idle sends at once, within its own call. While batches are in
-//! flight the next one gathers (group commit); it is sent when one of them is
-//! settled. The node's task reads, watches the clock, reconnects, and writes
-//! what no caller could. A second connection is opened when a caller waits for
-//! a key. On it, the server pushes when that key may have become free.
+//! Requests share one connection and mostly reach the server in submission order. A release never
+//! overtakes its acquire (see `pipeline/queue.rs`). A caller that finds the connection idle writes
+//! to it directly. While batches are in flight, new requests accumulate and are sent when a batch
+//! completes (group commit). The node's task reads replies, monitors the clock, reconnects, and
+//! writes whatever callers could not.
+//!
+//! A second connection is opened on demand. It carries notifications that a key may be free, the
+//! FIFO queues of waiting processes, and recalls (see `tracking.rs`).
 
 use std::fmt;
 use std::pin::Pin;
@@ -55,7 +55,7 @@ pub use self::options::{Encoding, RedisOptions};
 /// How often sentinels, or a Redis Cluster, are asked whether a sealed node has failed over.
 const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(300);
 
-/// How long a question on a connection of its own may take.
+/// The timeout of a query on a dedicated connection.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A Redis or Valkey server as a lock node.
@@ -66,26 +66,26 @@ pub struct RedisNode {
     tracker: Arc<Tracker>,
     /// The options as they were given, for other servers of the same service.
     options: RedisOptions,
-    /// The server does not follow a clock that is paused.
+    /// Marks real time as in use, because a server does not follow a paused test clock.
     _time: RealTime,
 }
 
 impl RedisNode {
-    /// A node at `url`; it connects and reconnects by itself. Events and
-    /// metrics name it by its address.
+    /// Creates a node for `url` that connects and reconnects automatically. Events and metrics
+    /// identify the node by its address.
     ///
     /// Must be called within a tokio runtime with timers and I/O enabled.
     ///
     /// # Errors
-    /// What is wrong with the URL, as the tail of a sentence about it. The URL
-    /// itself is not shown, because it may hold a password.
+    /// Returns a sentence fragment that says what is wrong with the URL. It omits the URL, which
+    /// may contain a password.
     pub fn new(url: &str, options: RedisOptions) -> Result<Self, String> {
         let address = reached_at(url, &options)?;
         let name = address.to_string();
         Ok(Self::start(&name, address, options))
     }
 
-    /// A node that is reported as `name`.
+    /// Creates a node that events and metrics call `name`, and starts its tasks.
     fn start(name: &str, address: Arc<Address>, options: RedisOptions) -> Self {
         let given = options.clone();
         let options = options.named_at(&address);
@@ -122,7 +122,7 @@ impl RedisNode {
         Ok(Self::start(&node.name, address, options))
     }
 
-    /// Asks the server a question on a connection of its own.
+    /// Runs a query on a dedicated connection.
     async fn ask<T>(
         &self,
         question: impl AsyncFnOnce(&mut Exchange<'_>) -> Result<T, NodeError>,

@@ -1,14 +1,11 @@
 //! Notification by the server when a key may have become free.
 //!
-//! A separate connection, in version 3 of the protocol (RESP3), has the server
-//! track what it reads: after a GET of a held key the server pushes one
-//! *invalidation* when the key is deleted, expires or is changed, by any
-//! client. What the connection reports decides when to try, never which caller
-//! has the lock. So the server's identity is not checked here.
+//! A separate RESP3 connection uses client tracking: after a GET of a held key, the server pushes
+//! one *invalidation* when the key expires, or any client deletes or changes it. Notifications
+//! decide when to try, never who holds the lock, so the server's identity is not checked here.
 //!
-//! Over the same connection a process announces that it waits, and learns
-//! whether others do: see `hints`. And it recalls keys from other processes, and has
-//! its own recalled: see `recalls`. It also carries the wait queues: see `queues`.
+//! The same connection carries the FIFO queues of waiting processes (`queues`), waiter hints
+//! (`hints`), and recalls of retained leases in both directions (`recalls`).
 
 pub(crate) mod hints;
 mod queues;
@@ -27,8 +24,8 @@ use crate::proto::node::message::NodeError;
 pub(crate) use self::tracker::Tracker;
 
 impl Tracker {
-    /// Connects when there is a command to send, again after each connection,
-    /// until closed.
+    /// Runs until the tracker is closed, connecting or reconnecting when there is a command to
+    /// send.
     pub(crate) async fn run(self: Arc<Self>) {
         while self.is_wanted().await {
             let ended = match self.connect().await {
@@ -45,8 +42,8 @@ impl Tracker {
         }
     }
 
-    /// Connects. While that takes long, the watches are resolved as lost, again
-    /// and again.
+    /// Connects. During a slow connect, periodically resolves all watches as lost, so that their
+    /// waiters fall back to polling.
     async fn connect(&self) -> Result<TrackingConnection<'_>, NodeError> {
         let attempt = Attempt::begin(self.connect_timeout);
         let connecting = TrackingConnection::open(self, &attempt);
@@ -65,7 +62,7 @@ impl Tracker {
         }
     }
 
-    /// Waits for a command to send; false: closed.
+    /// Waits for a command to send. Returns false if the tracker is closed.
     async fn is_wanted(&self) -> bool {
         loop {
             {

@@ -1,17 +1,14 @@
-//! What a tracking connection knows about keys in addition to their watches:
-//! notes of waiters, and looks that found no change.
+//! Caches waiter hints, and rate-limits the reads that spurious invalidations cause.
 //!
-//! A note is a key of its own under the namespace: `ns!w:` and the lock's key.
-//! Its writer lets it expire. It is read once and tracked from then on: the
-//! server pushes its change, so a process whose keys have no other waiter asks
-//! nothing. Notes are advice, like everything that a tracking connection
-//! reports.
+//! A waiter hint is the key `ns!w:` followed by the lock's key. Its writer lets it expire. A
+//! process reads a hint once and then relies on invalidations, so uncontended keys cost no further
+//! requests. A hint tells a holder to check for a FIFO queue (`queues`) or, as a fallback, to
+//! pause. Like everything on the tracking connection, hints never decide a grant (O10).
 //!
-//! A server that tracks more keys than it may remember forgets some, and pushes
-//! an invalidation for each, as if it had changed. When the key is read again,
-//! it is tracked again and another one is forgotten: without a bound each look
-//! causes the next. A look is futile if it finds the same holder as the one
-//! before. The look after it is delayed, longer each time.
+//! A server whose tracking table is full evicts keys from it, and pushes an invalidation for each
+//! as if it had changed. Rereading the key evicts another one, so without a limit each read would
+//! cause the next. A read is *futile* if it finds the same holder as the previous one. Each futile
+//! read delays the next read for longer.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, RandomState};
@@ -22,40 +19,40 @@ use crate::proto::backoff::Backoff;
 use crate::proto::lease::Key;
 use crate::proto::time::Instant;
 
-/// How long a note lasts unless it is written again.
+/// The TTL of a waiter hint.
 pub(crate) const NOTE_LIFE: Duration = Duration::from_secs(1);
 
-/// Notes, and keys of one kind, that are kept before old ones are purged.
+/// The headroom by which each table may grow before old entries are purged.
 const LEAST_KEPT: usize = 256;
 
-/// Looks after a futile one that a connection makes at once …
+/// The maximum number of delayed rereads that a connection sends in one batch.
 const LOOKS_AT_ONCE: usize = 32;
 
-/// … and the least time between two such rounds: 3,200 looks a second.
+/// The minimum time after a full batch of rereads, which limits them to 3,200 per second.
 const LOOKS_APART: Duration = Duration::from_millis(10);
 
 /// Hints about the keys of one server.
 #[derive(Debug, Default)]
 pub(crate) struct Hints {
     hasher: RandomState,
-    /// This process's own notes, and until when they need not be written again.
+    /// The hints that this process has written, and when each must be refreshed.
     left: HashMap<Key, Instant>,
     left_purge: usize,
-    /// Other processes' notes.
+    /// The waiter hints of other processes.
     pub(super) notes: Signs,
     /// The intents of writers that wait for readers.
     pub(super) intents: Signs,
-    /// The last look at each key that has a waiter.
+    /// The last read of each key that has a waiter.
     looks: HashMap<Key, KeyLook>,
     looks_purge: usize,
-    /// Keys to look at again, by time; each key once.
+    /// The keys to reread, by due time. Each key appears once.
     due: BTreeMap<(Instant, u64), Key>,
     numbers: u64,
     /// No key is read again before this time.
     rests_until: Instant,
 }
 
-/// What was read of signs of one kind that others wait for a key.
+/// A cache of one kind of marker that others wait for a key: waiter hints or writer intents.
 #[derive(Debug, Default)]
 pub(super) struct Signs {
     known: HashMap<Key, Sign>,
@@ -64,11 +61,11 @@ pub(super) struct Signs {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Sign {
-    /// The server has been asked.
+    /// A read is in flight.
     Asked,
-    /// There was none, and the server pushes when one is written.
+    /// There was no marker. The server pushes an invalidation when one is written.
     Absent,
-    /// There was one, which counts until this time.
+    /// There was a marker, which is cached until this time.
     Present(Instant),
 }
 
@@ -76,14 +73,14 @@ enum Sign {
 struct KeyLook {
     /// A digest of the stored value.
     value: u64,
-    /// Consecutive looks that found the same value as the one before.
+    /// The number of consecutive reads that found the value unchanged.
     in_vain: u32,
     at: Instant,
     is_due: bool,
 }
 
 impl Signs {
-    /// What is known of signs for `key`, and whether to ask for them.
+    /// Returns the cached state of `key`, and whether the caller must query the server.
     pub(super) fn interest(&mut self, key: &Key, now: Instant) -> (Interest, bool) {
         match self.known.get(key) {
             Some(Sign::Absent) => return (Interest::Nobody, false),
@@ -92,7 +89,7 @@ impl Signs {
             _ => {}
         }
         if self.known.len() >= self.purge_at {
-            // What is forgotten is asked for again when needed.
+            // Purged entries are read again on demand.
             self.known.retain(|_, sign| *sign == Sign::Asked);
             self.purge_at = 2 * self.known.len() + LEAST_KEPT;
         }
@@ -100,7 +97,7 @@ impl Signs {
         (Interest::Unknown, true)
     }
 
-    /// The server's answer about signs for `key`; `None`: it gives none.
+    /// Records whether the server has a marker for `key`. `None` means that the read failed.
     pub(super) fn answered(&mut self, key: Key, is_there: Option<bool>, now: Instant) {
         match is_there {
             Some(true) => self.known.insert(key, Sign::Present(now + NOTE_LIFE / 2)),
@@ -109,9 +106,9 @@ impl Signs {
         };
     }
 
-    /// What the server was asked about `key` has changed.
+    /// Invalidates the cached state of `key`.
     pub(super) fn changed(&mut self, key: &Key) {
-        // If the server has been asked, its answer is newer than this change.
+        // The reply to a read in flight is newer than this invalidation.
         if self.known.get(key) != Some(&Sign::Asked) {
             self.known.remove(key);
         }
@@ -119,7 +116,7 @@ impl Signs {
 }
 
 impl Hints {
-    /// Whether a note for `key` must be written.
+    /// Returns true if the waiter hint for `key` is due, and records it as written.
     pub(crate) fn leave(&mut self, key: &Key, now: Instant) -> bool {
         if self.left.get(key).is_some_and(|&until| now < until) {
             return false;
@@ -132,7 +129,7 @@ impl Hints {
         true
     }
 
-    /// A look at `key` found it held; `stored` is its value.
+    /// Records that a read found `key` held, with the value `stored`.
     pub(crate) fn held(&mut self, key: &Key, stored: &[u8], now: Instant) {
         let value = self.hasher.hash_one(stored);
         let before = self.looks.get(key).filter(|look| look.value == value);
@@ -145,14 +142,13 @@ impl Hints {
         self.looks.insert(key.clone(), look);
     }
 
-    /// A look at `key` found it free.
+    /// Records that a read found `key` free.
     pub(crate) fn free(&mut self, key: &Key) {
         self.looks.remove(key);
     }
 
-    /// The server reports that `key` has changed. Returns true where that can
-    /// be believed. Otherwise the key becomes due for another look, at a time
-    /// that is kept here.
+    /// Handles an invalidation of `key`. Returns true if waiters should be notified. After a futile
+    /// read the invalidation may be spurious, so this schedules a reread instead.
     pub(crate) fn changed(&mut self, key: &Key, now: Instant) -> bool {
         let Some(look) = self.looks.get_mut(key).filter(|look| look.in_vain > 0) else {
             return true;
@@ -169,13 +165,13 @@ impl Hints {
         false
     }
 
-    /// When to look next, if any key is due for another look.
+    /// Returns the time of the next reread, if one is scheduled.
     pub(crate) fn next_look(&self) -> Option<Instant> {
         let (&(at, _), _) = self.due.first_key_value()?;
         Some(at.max(self.rests_until))
     }
 
-    /// The keys to look at now: those that are due and still have a waiter.
+    /// Removes and returns a batch of keys that are due for a reread and still have a waiter.
     pub(crate) fn looks(&mut self, now: Instant, is_watched: impl Fn(&Key) -> bool) -> Vec<Key> {
         let mut keys = Vec::new();
         while keys.len() < LOOKS_AT_ONCE && self.next_look().is_some_and(|at| at <= now) {
@@ -194,7 +190,7 @@ impl Hints {
         keys
     }
 
-    /// Forgets looks at keys without waiters, from time to time.
+    /// Drops the recorded reads of keys without waiters, once the table has grown enough.
     pub(crate) fn purge(&mut self, is_watched: impl Fn(&Key) -> bool) {
         if self.looks.len() >= self.looks_purge {
             self.looks
@@ -203,7 +199,7 @@ impl Hints {
         }
     }
 
-    /// The server no longer tracks what it was asked for.
+    /// Clears everything that was read, because the server no longer tracks those keys.
     pub(crate) fn forget(&mut self) {
         self.notes.known.clear();
         self.intents.known.clear();
@@ -270,8 +266,7 @@ mod tests {
         assert!(!hints.changed(&k, at(3)), "it is due once");
         assert_eq!(hints.looks(at(2), |_| true), []);
         assert_eq!(hints.looks(at(10), |_| true), std::slice::from_ref(&k));
-        // After a while without a change, the next change causes a look at
-        // once.
+        // After a quiet period, the next invalidation causes an immediate read.
         hints.held(&k, b"two", at(10));
         assert!(!hints.changed(&k, at(3000)));
         assert_eq!(hints.looks(at(3000), |_| true), std::slice::from_ref(&k));

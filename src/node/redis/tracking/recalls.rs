@@ -1,8 +1,8 @@
-//! Recalls of leases that their router keeps without a caller: a waiter publishes the
-//! key on that router's channel, and the router is subscribed to it.
+//! Recalls of retained leases (I4): a waiter publishes the key on the Pub/Sub channel of the router
+//! that retains the lease.
 //!
-//! Recalls are advice. Where a user may not subscribe, its router keeps nothing; where
-//! one may not publish, it waits until the router that keeps the key releases it.
+//! Recalls are best effort. A router whose Redis user may not subscribe retains no leases. A waiter
+//! that may not publish waits until the lease is released anyway.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::node::RecallSink;
 use crate::proto::lease::RecallId;
 use crate::proto::time::Instant;
 
-/// How long a server that refused the subscription is not asked again.
+/// The retry delay after a server has refused the subscription.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(60);
 
 /// The subscription of a router to its own recalls.
@@ -33,7 +33,7 @@ enum Stage {
 }
 
 impl Subscription {
-    /// Whether to ask for it now; the answer follows.
+    /// Returns true if SUBSCRIBE must be sent now, and marks the subscription as requested.
     pub(crate) fn begin(&mut self, sink: &Weak<dyn RecallSink>, now: Instant) -> bool {
         let is_due = match self.stage {
             Stage::None => true,
@@ -51,32 +51,32 @@ impl Subscription {
         self.stage == Stage::Live
     }
 
-    /// The server has confirmed it.
+    /// Records that the server confirmed the subscription.
     pub(crate) fn confirmed(&mut self) {
         self.stage = Stage::Live;
     }
 
-    /// The server has refused it. Returns whether that is news.
+    /// Records that the server refused the subscription. Returns false if it was in that state.
     pub(crate) fn refused(&mut self, now: Instant) -> bool {
         let was_refused = matches!(self.stage, Stage::Refused(_));
         self.stage = Stage::Refused(now + REFUSAL_PAUSE);
         !was_refused
     }
 
-    /// The connection has ended.
+    /// Records that the connection has ended.
     pub(crate) fn lost(&mut self) {
         if !matches!(self.stage, Stage::Refused(_)) {
             self.stage = Stage::None;
         }
     }
 
-    /// The receiver of recalls.
+    /// Returns the receiver of recalls.
     pub(crate) fn sink(&self) -> Option<Arc<dyn RecallSink>> {
         self.sink.as_ref()?.upgrade()
     }
 }
 
-/// The channel of a router, below this prefix.
+/// Returns the name of the recall channel of `owner`.
 pub(crate) fn channel(prefix: &[u8], owner: RecallId) -> Vec<u8> {
     [prefix, owner.to_string().as_bytes()].concat()
 }

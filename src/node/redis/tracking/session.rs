@@ -1,5 +1,4 @@
-//! The connection on which a server notifies a router: commands, their replies, and what
-//! is pushed.
+//! The I/O of a tracking connection: commands, replies and push messages.
 
 use std::collections::VecDeque;
 use std::io;
@@ -29,12 +28,12 @@ use crate::telemetry::events;
 pub(super) struct TrackingConnection<'a> {
     tracker: &'a Tracker,
     stream: Stream,
-    /// What has been read and not been processed.
+    /// Received bytes that have not been processed yet.
     read: Vec<u8>,
     /// The commands in flight, and when each was sent.
     asked: VecDeque<(Ask, Instant)>,
     idle_at: Instant,
-    /// The recalls that it receives.
+    /// The router ID whose recalls this connection is subscribed to.
     subscribed: Option<RecallId>,
 }
 
@@ -60,8 +59,8 @@ impl<'a> TrackingConnection<'a> {
         })
     }
 
-    /// Serves the watches until none is left or the tracker is closed. Fails
-    /// when the connection does.
+    /// Runs the connection until it is no longer used or the tracker is closed. Returns an error if
+    /// the connection fails.
     pub(super) async fn listen(mut self) -> Result<(), NodeError> {
         loop {
             self.ask().await?;
@@ -227,7 +226,7 @@ impl<'a> TrackingConnection<'a> {
                 };
                 watchlist.notify(&key, event);
             }
-            // From here on the server pushes the end of the entry.
+            // The key is now tracked, so the server pushes an invalidation when it changes.
             (Ask::Watch(key, _), Some(Value::Bulk(stored))) => {
                 state.lock().hints.held(&key, stored, clock::now());
             }
@@ -237,8 +236,7 @@ impl<'a> TrackingConnection<'a> {
             (ask @ (Ask::Reserved(_) | Ask::Readers(_)), reply) => {
                 return self.heed_readers(ask, reply);
             }
-            // A user without permission for notes announces nothing and learns
-            // nothing.
+            // Errors are ignored: a user without permission for hints simply works without them.
             (Ask::Note(_), Some(Value::Status(_) | Value::Nil | Value::Error(_))) => {}
             (Ask::Recall(..), Some(Value::Int(_) | Value::Error(_))) => {}
             (Ask::Subscribe(_), Some(Value::Error(line))) => {
@@ -287,7 +285,7 @@ impl<'a> TrackingConnection<'a> {
     fn heed_readers(&self, ask: Ask, reply: Option<Value<'_>>) -> Result<(), NodeError> {
         let (watchlist, state) = (&self.tracker.watchlist, &self.tracker.state);
         match (ask, reply) {
-            // A reader joins the others, and a writer must tell them that it waits.
+            // W9: there is no intent, so a reader can join and a writer must set its intent.
             (Ask::Reserved(key), Some(Value::Nil)) => {
                 state.lock().hints.free(&key);
                 watchlist.notify(&key, WatchEvent::Free);
@@ -295,11 +293,11 @@ impl<'a> TrackingConnection<'a> {
             (Ask::Reserved(key), Some(Value::Int(_))) => {
                 state.lock().wanted.push(Ask::Readers(key));
             }
-            // The intent is alone: the next writer has the key.
+            // W9: only the intent is left, so a waiting writer can acquire the key.
             (Ask::Readers(key), Some(Value::Int(1))) => {
                 watchlist.notify(&key, WatchEvent::Free);
             }
-            // Their number shows whether one has left since the last look.
+            // The count shows whether a reader has left since the last read.
             (Ask::Readers(key), Some(Value::Int(readers @ 2..))) => {
                 let mut state = state.lock();
                 state.hints.held(&key, &readers.to_ne_bytes(), clock::now());
@@ -307,7 +305,7 @@ impl<'a> TrackingConnection<'a> {
             (Ask::Readers(key), Some(Value::Int(_))) => {
                 watchlist.notify(&key, WatchEvent::Changed);
             }
-            // By now a writer may have the key, or it is no lock at all.
+            // A writer may hold the key by now, or the value is not a lock.
             (Ask::Reserved(key) | Ask::Readers(key), Some(Value::Error(_))) => {
                 watchlist.notify(&key, WatchEvent::Lost);
             }
@@ -332,7 +330,7 @@ impl<'a> TrackingConnection<'a> {
                     sink.recalled(&key);
                 }
             }
-            // The reply to the command is a push.
+            // In RESP3, the reply to SUBSCRIBE is a push message.
             Some(b"subscribe") => match self.asked.pop_front() {
                 Some((Ask::Subscribe(owner), _)) => {
                     self.subscribed = Some(owner);
@@ -346,8 +344,8 @@ impl<'a> TrackingConnection<'a> {
         Ok(())
     }
 
-    /// The server no longer tracks these keys: a key that is still watched must
-    /// be read again. No name means that all keys were flushed.
+    /// Handles an invalidation. The server no longer tracks the named keys, so a key that is still
+    /// watched must be read again. A null list means that all keys were flushed.
     fn invalidate(&self, mut names: Replies<'_>) {
         let now = clock::now();
         match names.next() {
@@ -361,7 +359,7 @@ impl<'a> TrackingConnection<'a> {
     }
 }
 
-/// Whether a reply shows what was asked for; `None`: the server refuses to tell.
+/// Returns whether the queried value exists, or `None` for an error reply.
 fn is_there(reply: Value<'_>) -> Option<bool> {
     match reply {
         Value::Nil => Some(false),

@@ -1,5 +1,5 @@
-//! What a router asks of the server that notifies it, and what it knows from it. It
-//! sends nothing: see `session`.
+//! The tracking state for one server: pending commands, watches and cached replies. The I/O is in
+//! `session`.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -22,21 +22,21 @@ use crate::proto::time::Instant;
 use crate::runtime::origin::ProcessOrigin;
 use crate::telemetry::events;
 
-/// How long an answer may take, and how long connecting may take before the
-/// watches of a key fall back to polling; the attempt to connect continues.
+/// The reply timeout. Also the time after which waiters fall back to polling during a connect,
+/// which itself continues.
 pub(super) const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 
-/// A connection without watches is closed after this long, or at most twice
-/// this long.
+/// A connection without watches, queued waiters or a recall subscription is closed after one to two
+/// times this duration.
 pub(super) const IDLE_LIMIT: Duration = Duration::from_secs(30);
 
-/// How long a server that does not track for us is not tried again.
+/// The retry delay after a server has refused client tracking.
 pub(super) const REFUSAL_PAUSE: Duration = Duration::from_secs(60);
 
-/// How long a server is not tried again after the connection to it failed.
+/// The retry delay after a connection failure.
 pub(super) const FAILURE_PAUSE: Duration = Duration::from_millis(250);
 
-/// Keys that may wait to be read; one more is not watched.
+/// The maximum number of unsent commands. Beyond it, new watches are refused.
 pub(super) const MAX_WANTED: usize = 65_536;
 
 /// Tracks the keys of one server.
@@ -46,9 +46,9 @@ pub(crate) struct Tracker {
     /// The prefix of a permit's name.
     pub(super) permit_prefix: Vec<u8>,
     pub(super) connect_timeout: Duration,
-    /// The prefix of the names of notes.
+    /// The key prefix of waiter hints.
     pub(super) note_prefix: Vec<u8>,
-    /// The prefix of the channels of recalls.
+    /// The prefix of recall channels.
     pub(super) recall_prefix: Vec<u8>,
     pub(super) watchlist: Arc<Watchers>,
     pub(super) state: Mutex<State>,
@@ -57,7 +57,7 @@ pub(crate) struct Tracker {
 }
 
 pub(super) struct State {
-    /// What the server has not been asked yet; at most [`MAX_WANTED`].
+    /// The unsent commands, limited by [`MAX_WANTED`].
     pub(super) wanted: Vec<Ask>,
     pub(super) hints: Hints,
     pub(super) recalls: Subscription,
@@ -66,7 +66,7 @@ pub(super) struct State {
     is_unreachable: bool,
     /// Nothing can be watched before this time.
     pub(super) blind_until: Instant,
-    /// It has been reported that the server does not track.
+    /// Whether the server's refusal of client tracking has been reported.
     pub(super) is_refusal_reported: bool,
     pub(super) is_closed: bool,
 }
@@ -74,12 +74,12 @@ pub(super) struct State {
 /// A command that is sent to the server.
 #[derive(Clone, Debug)]
 pub(super) enum Ask {
-    /// Reads a key, to learn when it is free. A key that was seen held is read
-    /// again because of a change that may be none.
+    /// Reads a key so that the server tracks it. The flag marks a reread after an invalidation that
+    /// may be spurious.
     Watch(Key, Again),
-    /// Reads whether the readers of a key have company: none while a writer waits.
+    /// Reads whether a watched key that readers hold has a writer's intent, which bars new readers.
     Reserved(Key),
-    /// Counts the readers of such a key, and the intent of writers.
+    /// Counts the members of a key that has an intent: its readers, plus the intent.
     Readers(Key),
     /// Reads whether another process waits for a key.
     Interest(Key),
@@ -87,10 +87,9 @@ pub(super) enum Ask {
     Intent(Key),
     /// Announces that a caller waits for a key.
     Note(Key),
-    /// Asks the router of this name to release a key.
+    /// Asks the router with this ID to release a key.
     Recall(RecallId, Key),
-    /// Subscribes to the recalls of this name; repeated, it shows that the connection
-    /// lives.
+    /// Subscribes to the recalls for this ID. Repeated as a heartbeat.
     Subscribe(RecallId),
     /// A command of the wait queues.
     Queue(QueueCommand),
@@ -124,7 +123,7 @@ impl State {
         self.queues.on_disconnect();
     }
 
-    /// Whether nothing can be asked now.
+    /// Returns true if no command is accepted now: the tracker is closed, full or backing off.
     fn is_blind(&self) -> bool {
         self.is_closed
             || self.wanted.len() >= MAX_WANTED
@@ -132,7 +131,7 @@ impl State {
     }
 
     fn leave_note(&mut self, key: &Key) -> bool {
-        // Notes ask a process to leave a key to others, which it need not do with a permit.
+        // A hint asks a process to yield a key, which is unnecessary for permits.
         let is_due = key.as_permit().is_none() && self.hints.leave(key, clock::now());
         if is_due {
             self.wanted.push(Ask::Note(key.clone()));
@@ -157,8 +156,8 @@ impl Tracker {
         })
     }
 
-    /// See [`Node::watch`](crate::node::Node::watch), and
-    /// [`Node::observe`](crate::node::Node::observe): it does not want the key.
+    /// Implements [`Node::watch`](crate::node::Node::watch) if `wants_it` is true, and otherwise
+    /// [`Node::observe`](crate::node::Node::observe).
     pub(crate) fn watch(&self, key: &Key, wants_it: bool) -> Option<Watch> {
         if self.origin.is_elsewhere() {
             return None;
@@ -197,7 +196,7 @@ impl Tracker {
         self.sign(key, |hints| &mut hints.intents, Ask::Intent)
     }
 
-    /// What is known of signs of one kind; the server is asked if that is necessary.
+    /// Returns the cached waiter hint or intent of `key`, and queues a read on a cache miss.
     fn sign(&self, key: &Key, kind: fn(&mut Hints) -> &mut Signs, ask: fn(Key) -> Ask) -> Interest {
         let mut state = self.state.lock();
         if state.is_blind() {
@@ -253,8 +252,7 @@ impl Tracker {
         self.changed.notify_one();
     }
 
-    /// The task has ended, perhaps with its runtime: no watch can be notified
-    /// from now on.
+    /// Resolves all watches as lost, because the task has ended, possibly with its runtime.
     pub(crate) fn end(&self) {
         let mut state = self.state.lock();
         state.is_closed = true;
@@ -293,7 +291,7 @@ impl Tracker {
         NodeError::new(NodeErrorKind::Timeout, message)
     }
 
-    /// Handles a change of `name`, the name of a note or a key on the server.
+    /// Handles an invalidation of the Redis key `name`: a queue, waiter hint, permit or lock.
     pub(super) fn invalidate(&self, name: &[u8], now: Instant) {
         let key = |prefix: &[u8]| Key::new(name.strip_prefix(prefix)?).ok();
         let permit = || Key::of_permit(name.strip_prefix(&*self.permit_prefix)?);
