@@ -490,13 +490,9 @@ pub(super) fn settle(
     lease: Arc<Lease>,
     outcome: Result<Grant, Denied>,
 ) -> Result<Granted, Box<FailedAttempt>> {
-    let counters = &lease.context.counters;
     match outcome {
         Ok(grant) => {
-            counters.granted.add_one();
-            if grant.wrote_back {
-                counters.write_backs.add_one();
-            }
+            count_grant(&lease, &grant);
             let fence = grant.fences.current();
             Ok(Granted { lease, fence })
         }
@@ -505,5 +501,14 @@ pub(super) fn settle(
             events::refused(&lease.key, &failed.error);
             Err(failed)
         }
+    }
+}
+
+/// Counts a successful attempt.
+pub(super) fn count_grant(lease: &Lease, grant: &Grant) {
+    let counters = &lease.context.counters;
+    counters.granted.add_one();
+    if grant.wrote_back {
+        counters.write_backs.add_one();
     }
 }

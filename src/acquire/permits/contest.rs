@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 
 use crate::acquire::Acquire;
-use crate::acquire::contest::{Contest, MAX_RESTARTS, ROUNDS, Turn, settle};
+use crate::acquire::contest::{Contest, MAX_RESTARTS, ROUNDS, Turn, count_grant, settle};
 use crate::acquire::failure::FailedAttempt;
 use crate::acquire::permits::AcquirePermit;
 use crate::acquire::retry::Limits;
@@ -250,6 +250,7 @@ impl PermitContest {
             },
             Some(Outcome::Permits(Ok(granted))) => {
                 let fence = granted.grant.fences.current();
+                count_grant(&lease, &granted.grant);
                 let leases = leases_of(lease, &granted, clock::now());
                 let guard = |lease| self.each.guard(Granted { lease, fence });
                 Ok(leases.into_iter().map(guard).collect())
