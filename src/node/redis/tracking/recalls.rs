@@ -19,6 +19,7 @@ const REFUSAL_PAUSE: Duration = Duration::from_secs(60);
 pub(crate) struct Subscription {
     sink: Option<Weak<dyn RecallSink>>,
     stage: Stage,
+    was_refused: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -56,9 +57,9 @@ impl Subscription {
         self.stage = Stage::Live;
     }
 
-    /// Records that the server refused the subscription. Returns false if it was in that state.
+    /// Records that the server refused the subscription. Returns false if it has before.
     pub(crate) fn refused(&mut self, now: Instant) -> bool {
-        let was_refused = matches!(self.stage, Stage::Refused(_));
+        let was_refused = std::mem::replace(&mut self.was_refused, true);
         self.stage = Stage::Refused(now + REFUSAL_PAUSE);
         !was_refused
     }
