@@ -195,6 +195,10 @@ impl Contest<'_> {
 
     /// Acquires the key from its nodes, retrying within the call's limits.
     pub(super) async fn compete(&self, turn: &mut Turn) -> Result<Guard, Error> {
+        debug_assert!(
+            self.key.as_permit().is_none(),
+            "permits have their own call"
+        );
         let (must_queue, pause) = (self.must_queue(turn), self.pause(turn));
         // Boxed: few calls have to let other processes go first.
         let waiter = if must_queue || pause.is_some() {

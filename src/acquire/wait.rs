@@ -198,6 +198,7 @@ impl Conflict {
     /// enough, because a node may keep an orphaned entry. Returns `None` if too few nodes can be
     /// watched.
     fn watch_one(&self, view_nodes: &ViewNodes, key: &Key) -> Option<QuorumWatch> {
+        debug_assert!(self.in_reach.minus(self.blocked).is_empty());
         // Overloaded or unreachable nodes get no further requests.
         if !self.is_contention() {
             return None;

@@ -104,6 +104,11 @@ impl ViewNodes {
     /// Creates the nodes of the next view, and links them as the successor of `self`. Returns the
     /// existing successor if there is one.
     pub(crate) fn followed_by(&self, view: Arc<View>, handles: Vec<NodeHandle>) -> Arc<Self> {
+        debug_assert!(
+            view.id().epoch > self.view.id().epoch,
+            "G10: epochs only increase"
+        );
+        debug_assert_eq!(handles.len(), view.len());
         let next = self.next.get_or_init(|| {
             let next = Self::new(view, handles, Arc::clone(&self.refresh));
             Arc::new(next.with_node_timeout(self.node_timeout))

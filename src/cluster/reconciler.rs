@@ -449,6 +449,7 @@ impl Reconciler {
     /// Called when a majority lost its data and all members respond (B8). The new epoch is above
     /// this router's, so that fencing tokens keep increasing (T4).
     fn start_again(&mut self, view_nodes: &ViewNodes) {
+        debug_assert!(self.start.len() <= 1, "one bootstrap at a time");
         if !self.start.is_empty() || clock::now() < self.start_at {
             return;
         }
@@ -515,6 +516,10 @@ impl Reconciler {
     /// A process that did not know the earlier cluster has bootstrapped `other`, at an epoch no
     /// higher than `known`.
     async fn raise(&mut self, other: View, known: ViewId) -> Result<NextStep, Error> {
+        debug_assert!(
+            other.id().epoch <= known.epoch,
+            "V5: a higher view is followed"
+        );
         if let Some(due) = self.turn.stands_by(clock::now(), stand_by(&other, &other)) {
             return Ok(NextStep {
                 due: Some(due),

@@ -76,6 +76,7 @@ impl Lease {
 
     /// Cleans up an ended lease: records metrics, disposes of the entries and passes the turn on.
     pub(super) fn settle(self: &Arc<Self>, Ending { loss, afterwards }: Ending, now: Instant) {
+        debug_assert!(self.read(Tenure::ended).is_some(), "R3: the lease is over");
         let counters = &self.context.counters;
         if !matches!(loss, Loss::Released | Loss::HandedOver) {
             counters.lost(loss);

@@ -382,6 +382,7 @@ impl<H: Expires> LocalQueue<H> {
         mut idle: Option<Arc<H>>,
         now: Instant,
     ) {
+        debug_assert_ne!(number, NONE, "a turn is passed on only once");
         let mut ended = number;
         loop {
             let mut shard = self.shard(place).lock();

@@ -188,6 +188,12 @@ impl BallotRun {
     }
 
     fn settle(&mut self) -> Outgoing {
+        debug_assert!(
+            self.yes
+                .union(&self.no)
+                .all(|node| self.deciders.contains(node)),
+            "only acceptors vote"
+        );
         let needed = majority(self.deciders.len());
         if self.yes.len() >= needed {
             return match self.stage {
@@ -220,6 +226,8 @@ impl BallotRun {
     /// caller's proposal (V2). That view may already be decided, so proposing any other could
     /// decide two views for one epoch.
     fn propose(&mut self) -> Outgoing {
+        debug_assert!(matches!(self.stage, Stage::Preparing));
+        debug_assert!(self.yes.len() >= majority(self.deciders.len()), "V1");
         self.stage = Stage::Accepting;
         // Count from zero: an acceptor that did not promise may still accept.
         self.yes.clear();

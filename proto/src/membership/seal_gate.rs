@@ -90,6 +90,7 @@ pub fn next_seal_step(
     reports: &[Option<MemberReport>],
     ballot: Ballot,
 ) -> SealStep {
+    debug_assert_eq!(reports.len(), view.len(), "every member must be checked");
     let members = view.indices();
     let serves = |report: &&MemberReport| report.status.served().is_some();
     let ages = || reports.iter().flatten().filter(serves).map(|it| it.age);

@@ -445,6 +445,14 @@ impl Transition {
     /// Proposes the stable view of `to`, which ends the joint phase, once all earlier leases have
     /// expired or moved and every joining node serves the joint view.
     fn complete(&self, now: Instant, to: &Topology) -> Result<Move, TopologyError> {
+        debug_assert!(
+            self.view.next().is_some(),
+            "only a joint view has a joint phase"
+        );
+        debug_assert!(
+            self.cut_off_at.is_none() || self.known_at.is_some(),
+            "P4 needs the majority of P3"
+        );
         // B7: holders cannot copy their leases to a joining node that does not serve the joint
         // view. The view lists the joining nodes after the old members.
         let old = self.view.deciders().len();

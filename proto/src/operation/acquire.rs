@@ -364,6 +364,7 @@ impl Attempt {
 
     #[inline]
     fn grant(&mut self, fences: FenceBlock) -> AttemptEffects {
+        debug_assert!(!self.is_doomed);
         let counter = fences.last().counter();
         self.stage = Stage::Granted(counter);
         let vouches = |&voter: &Voter| vouches(self.counters[voter.get()], counter);

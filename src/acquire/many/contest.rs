@@ -78,6 +78,7 @@ impl SetContest {
 
     /// Locks all keys. Returns `None` if everything was released and the call may start over.
     pub(crate) async fn win(&self, keys: &[Key]) -> Result<Option<Vec<Guard>>, Error> {
+        debug_assert!(keys.is_sorted(), "one lock order prevents deadlocks");
         let mut guards = Vec::with_capacity(keys.len());
         let mut width = WINDOW;
         loop {

@@ -102,6 +102,7 @@ impl<H: Expires> Queue<H> {
 
     /// Ends the current turn without a successor, and stores the `idle` lease.
     pub(super) fn keep_idle(&mut self, idle: Option<Arc<H>>) {
+        debug_assert!(idle.is_some() && self.waiters().next().is_none());
         self.holder = Weak::new();
         self.idle = idle;
         self.contention = None;
@@ -198,6 +199,7 @@ impl<H: Expires> Queue<H> {
 
     /// Appends a waiter. Returns its ticket receiver, its expiry watch and the current turn number.
     pub(super) fn line_up(&mut self) -> (oneshot::Receiver<Ticket<H>>, Watch, u64) {
+        debug_assert!(self.idle.is_none(), "nobody waits for an idle lease");
         let turn = self.ticket;
         let line = self.contention().line.get_or_insert_with(|| Waiters {
             waiters: VecDeque::new(),

@@ -73,6 +73,10 @@ impl<H: Expires> Ticket<H> {
 
     /// Converts the ticket into the turn of `holder`, which has been granted the key.
     pub(crate) fn hold(mut self, holder: &Arc<H>) -> HeldTurn<H> {
+        debug_assert!(
+            self.idle.is_none() && !self.is_handed,
+            "the idle lease comes first"
+        );
         self.queues
             .on_turn(self.place, self.number, |queue| queue.hold(holder));
         HeldTurn {
