@@ -46,6 +46,7 @@ use crate::lease::retained::idle::NextHolder;
 use crate::lease::state::Lease;
 use crate::proto::lease::Key;
 use crate::proto::lease_record::tenure::Tenure;
+use crate::proto::node::wait_queue::WaiterProfile;
 use crate::proto::operation::acquire::{Denied, Grant};
 use crate::proto::time::Instant;
 use crate::telemetry::events;
@@ -220,9 +221,11 @@ impl Contest<'_> {
         self.call.patience.is_event_driven() && !self.is_direct()
     }
 
-    fn waiter(&self) -> Box<Waiter<'_>> {
+    fn waiter(&self, rtt: Duration) -> Box<Waiter<'_>> {
         let life = self.call.leases.lifecycle();
-        Box::new(Waiter::new(self.key, self.limits, life, self.may_queue()))
+        let is_reader = self.call.is_shared();
+        let profile = self.may_queue().then_some(WaiterProfile { is_reader, rtt });
+        Box::new(Waiter::new(self.key, self.limits, life, profile))
     }
 
     /// Returns true if this process has just held the key and others may be queued for it (U3).
@@ -232,9 +235,15 @@ impl Contest<'_> {
         let Some(streak) = streak.filter(|streak| streak.has_begun() && self.may_queue()) else {
             return false;
         };
-        let view_nodes = self.call.leases.nodes();
-        streak.read_hints_if_long(&view_nodes, self.key);
-        streak.is_recalled() || fifo::may_have_waiters(&view_nodes, self.key)
+        let leases = &self.call.leases;
+        let extends_turn = || {
+            !streak.is_long()
+                && !streak.is_due(leases.defaults.max_local_handoffs)
+                && clock::now() >= self.limits.started + fifo::BACKLOG_DELAY
+        };
+        streak.is_recalled()
+            || fifo::may_have_waiters(&leases.nodes(), self.key, streak.is_long())
+                && !extends_turn()
     }
 
     /// Lets other processes go first: in the key's queue if there is one, otherwise for `pause`.
@@ -246,7 +255,8 @@ impl Contest<'_> {
     ) -> Result<Box<Waiter<'_>>, Error> {
         let leases = &self.call.leases;
         let _waiting = leases.counters().waiting.enter();
-        let (view_nodes, mut waiter) = (leases.nodes(), self.waiter());
+        let rtt = turn.as_ref().map(|ticket| ticket.streak.rtt());
+        let (view_nodes, mut waiter) = (leases.nodes(), self.waiter(rtt.unwrap_or_default()));
         turn.iter().for_each(Ticket::pauses);
         let wait = async {
             if must_queue && waiter.follow(&view_nodes).await {
@@ -331,7 +341,7 @@ impl Contest<'_> {
         waiter: Option<Box<Waiter<'_>>>,
     ) -> Result<Guard, Error> {
         let Self { call, limits, .. } = *self;
-        let mut waiter = waiter.unwrap_or_else(|| self.waiter());
+        let mut waiter = waiter.unwrap_or_else(|| self.waiter(failed.elapsed()));
         let _waiting = call.leases.counters().waiting.enter();
         let mut pacer = call.patience.pacer();
         let (mut attempts, mut restarts) = (1, 0);

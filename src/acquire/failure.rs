@@ -1,9 +1,11 @@
 //! Classifies a failed attempt, counts it in the metrics, and builds its error.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::acquire::retry::Limits;
 use crate::acquire::wait::Conflict;
+use crate::clock;
 use crate::cluster::nodes::ViewNodes;
 use crate::error::{Cause, Error, Loss, NodeCause};
 use crate::lease::state::Lease;
@@ -30,6 +32,11 @@ pub(crate) struct FailedAttempt {
 }
 
 impl FailedAttempt {
+    /// Returns the time since the attempt began.
+    pub(super) fn elapsed(&self) -> Duration {
+        clock::now().saturating_since(self.began)
+    }
+
     /// Creates the failure of an attempt that the nodes denied.
     #[cold]
     pub(crate) fn of(lease: &Lease, denied: Denied) -> Self {

@@ -19,7 +19,7 @@ use crate::cluster::nodes::ViewNodes;
 use crate::node::WatchEvent;
 use crate::node::wait_queue::{Join, QueueEntry, QueueStatus};
 use crate::proto::lease::Key;
-use crate::proto::node::wait_queue::Position;
+use crate::proto::node::wait_queue::{Position, WaiterProfile};
 use crate::proto::time::Instant;
 use crate::runtime::lifecycle::Lifecycle;
 
@@ -40,13 +40,21 @@ const MAX_HEAD_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// whose head would always be faster.
 const REJOIN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns true if this process has seen signs of a queue for `key`. Sends nothing.
-pub(super) fn may_have_waiters(view_nodes: &ViewNodes, key: &Key) -> bool {
+/// A call that has waited this long inside its process may extend the process's turn. Otherwise
+/// many short calls of one process would each wait for a whole hold of every other process.
+pub(super) const BACKLOG_DELAY: Duration = Duration::from_secs(1);
+
+/// Returns true if this process has seen signs of a queue for `key`. If not, and with `probe`, asks
+/// the nodes so that the next call knows.
+pub(super) fn may_have_waiters(view_nodes: &ViewNodes, key: &Key, probe: bool) -> bool {
     let placement = view_nodes.view.place(key);
     let nodes = placement.nodes().iter();
-    nodes
-        .filter_map(|&node| view_nodes.handle(node).node.wait_queues())
-        .any(|queues| queues.may_have_waiters(key))
+    let all = nodes.filter_map(|&node| view_nodes.handle(node).node.wait_queues());
+    let is_known = all.clone().any(|queues| queues.may_have_waiters(key));
+    if probe && !is_known {
+        all.for_each(|queues| queues.probe(key));
+    }
+    is_known
 }
 
 /// The waits of one call between its attempts at one key. Dropping it leaves the queue.
@@ -54,27 +62,29 @@ pub(super) struct Waiter<'a> {
     key: &'a Key,
     limits: Limits,
     life: &'a Lifecycle,
-    /// False for a call that follows its own retry schedule.
-    may_queue: bool,
+    /// `None` for a call that follows its own retry schedule, and does not queue.
+    profile: Option<WaiterProfile>,
     entry: Option<QueueEntry>,
     /// How many nodes of the key's group have been tried for `entry`.
     tried: usize,
-    /// The shortest time that the node took to report a position.
-    rtt: Option<Duration>,
     /// Whether the last answer gave the waiter a place.
     is_ordered: bool,
 }
 
 impl<'a> Waiter<'a> {
-    pub(super) fn new(key: &'a Key, limits: Limits, life: &'a Lifecycle, may_queue: bool) -> Self {
+    pub(super) fn new(
+        key: &'a Key,
+        limits: Limits,
+        life: &'a Lifecycle,
+        profile: Option<WaiterProfile>,
+    ) -> Self {
         Self {
             key,
             limits,
             life,
-            may_queue,
+            profile,
             entry: None,
             tried: 0,
-            rtt: None,
             is_ordered: false,
         }
     }
@@ -102,7 +112,7 @@ impl<'a> Waiter<'a> {
         deadline: Option<Instant>,
     ) -> bool {
         let (life, keys) = (self.life, std::slice::from_ref(self.key));
-        if !self.may_queue || !conflict.is_contention() {
+        if self.profile.is_none() || !conflict.is_contention() {
             return pacer.wait(life, view_nodes, keys, conflict, deadline).await;
         }
         let entry = self.entry.as_ref();
@@ -158,19 +168,19 @@ impl<'a> Waiter<'a> {
     /// Waits until no waiter is known to be ahead, and evicts stalled heads meanwhile (U4).
     async fn reach_head(&mut self, view_nodes: &ViewNodes) {
         let mut is_moving = true;
-        while let status @ QueueStatus::Behind(position) =
-            self.answer(view_nodes, Join::Always).await
+        // A node that stops answering must not keep the waiter from a free key.
+        let timeout = head_timeout(self.profile.unwrap_or_default());
+        while let Some(status @ QueueStatus::Behind(position)) = clock::within(
+            Some(clock::now() + timeout),
+            self.answer(view_nodes, Join::Always),
+        )
+        .await
             && let Some(entry) = &mut self.entry
         {
-            let rtt = self
-                .rtt
-                .unwrap_or_default()
-                .min(view_nodes.node_timeout(self.limits.ttl));
-            let timeout = HEAD_TIMEOUT + HEAD_ROUND_TRIPS * rtt;
             tokio::select! {
                 biased;
                 _ = entry.changed_from(status) => continue,
-                is_stalled = head_stalls(view_nodes, self.key, position, timeout, is_moving) => {
+                is_stalled = head_stalls(view_nodes, self.key, position, is_moving) => {
                     if !is_stalled {
                         return;
                     }
@@ -188,7 +198,6 @@ impl<'a> Waiter<'a> {
     async fn answer(&mut self, view_nodes: &ViewNodes, join: Join) -> QueueStatus {
         self.is_ordered = false;
         while let Some(entry) = &mut self.entry {
-            let asked_at = (entry.status() == QueueStatus::Pending).then(clock::now);
             let status = entry.changed_from(QueueStatus::Pending).await;
             match status {
                 QueueStatus::Unavailable => {
@@ -197,10 +206,6 @@ impl<'a> Waiter<'a> {
                 }
                 QueueStatus::Unused => self.entry = None,
                 _ => self.is_ordered = true,
-            }
-            if let Some(asked_at) = asked_at {
-                let rtt = clock::now().saturating_since(asked_at);
-                self.rtt = Some(self.rtt.map_or(rtt, |shortest| shortest.min(rtt)));
             }
             return status;
         }
@@ -212,7 +217,12 @@ impl<'a> Waiter<'a> {
         self.entry = None;
         self.entry = placement.nodes().iter().skip(self.tried).find_map(|&node| {
             self.tried += 1;
-            QueueEntry::new(view_nodes.handle(node).node.wait_queues()?, self.key, join)
+            QueueEntry::new(
+                view_nodes.handle(node).node.wait_queues()?,
+                self.key,
+                self.profile?,
+                join,
+            )
         });
     }
 
@@ -225,15 +235,19 @@ impl<'a> Waiter<'a> {
     }
 }
 
-/// Returns true once `key` has been read as free twice, `timeout` apart, or false if it cannot be
-/// watched. Sends nothing while one holder keeps the key.
+fn head_timeout(head: WaiterProfile) -> Duration {
+    HEAD_TIMEOUT + HEAD_ROUND_TRIPS * head.rtt
+}
+
+/// Returns true once `key` has been read as free twice, the head's timeout apart, or false if it
+/// cannot be watched. Sends nothing while one holder keeps the key.
 async fn head_stalls(
     view_nodes: &ViewNodes,
     key: &Key,
     position: Position,
-    timeout: Duration,
     mut is_moving: bool,
 ) -> bool {
+    let timeout = head_timeout(WaiterProfile::from_id(position.head));
     let between = u32::try_from(position.ahead - 1).unwrap_or(u32::MAX);
     let pause = (HEAD_CHECK_INTERVAL * between).min(MAX_HEAD_CHECK_INTERVAL);
     let conflict = Conflict::busy_everywhere(&view_nodes.view.place(key));

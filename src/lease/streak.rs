@@ -42,9 +42,9 @@ const MAX_YIELD: Duration = Duration::from_millis(500);
 /// machine, neither process may be scheduled for a while.
 const LEAST_REMINDER: Duration = Duration::from_millis(10);
 
-/// How long a streak may last before the process reads the key's waiter hints, even if it has
-/// had fewer than `max_local_handoffs` grants.
-const HINT_CHECK_DELAY: Duration = Duration::from_millis(100);
+/// How long a streak may last before the process looks for a wait queue, even if it has had fewer
+/// than `max_local_handoffs` grants.
+const TURN_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Round trips that other processes need to be notified that a key is free, to read
 /// whether it still is, and to attempt it.
@@ -69,7 +69,7 @@ enum Demand {
     None,
     /// This process had to wait for the key.
     Contended,
-    /// The streak has lasted for [`HINT_CHECK_DELAY`].
+    /// The streak has lasted for [`TURN_TIMEOUT`].
     LongStreak,
     /// Another process has asked this one for the key.
     Recalled,
@@ -89,23 +89,25 @@ impl Streak {
         self.grants > 0
     }
 
+    /// Returns how long the last grant took.
+    pub(crate) fn rtt(self) -> Duration {
+        Duration::from_micros(self.trip.into())
+    }
+
     pub(crate) fn is_recalled(self) -> bool {
         self.demand == Demand::Recalled
     }
 
     /// Records how long the last grant was held, as an estimate for all of them.
     pub(crate) fn record_hold(&mut self, held: Duration) {
-        if held.saturating_mul(self.grants.into()) >= HINT_CHECK_DELAY {
+        if held.saturating_mul(self.grants.into()) >= TURN_TIMEOUT {
             self.demand = self.demand.max(Demand::LongStreak);
         }
     }
 
-    /// Has the nodes read and track the waiter hints of `key`, if the streak is long. A process
-    /// that never had to wait has no other way to learn of a queue.
-    pub(crate) fn read_hints_if_long(self, view_nodes: &ViewNodes, key: &Key) {
-        if self.demand == Demand::LongStreak {
-            interest(view_nodes, key, <dyn Node>::interest);
-        }
+    /// Returns true if the streak has lasted for [`TURN_TIMEOUT`].
+    pub(crate) fn is_long(self) -> bool {
+        self.demand == Demand::LongStreak
     }
 
     /// Counts another grant, which took `trip`.
@@ -162,7 +164,7 @@ impl Streak {
         let most = max_local_handoffs.max(1);
         let doublings = self.pauses.min(MOST_DOUBLINGS);
         let twice = (2 * doublings).min(MOST_DOUBLINGS);
-        let yield_time = yield_time(Duration::from_micros(self.trip.into()));
+        let yield_time = yield_time(self.rtt());
         let pause = match interest {
             Interest::Nobody => {
                 // The next check comes after as many grants.
@@ -249,7 +251,7 @@ impl RecentStreaks {
         if streak.grants == 0 && streak.pauses == 0 {
             return;
         }
-        let trip = Duration::from_micros(streak.trip.into());
+        let trip = streak.rtt();
         let until = match streak.demand {
             Demand::None => now + yield_time(trip),
             _ => now + yield_time(trip).max(LEAST_REMINDER),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use crate::proto::lease::Key;
-use crate::proto::node::wait_queue::{Position, WaiterId};
+use crate::proto::node::wait_queue::{Position, WaiterId, WaiterProfile};
 use crate::runtime::shrink::shrink_if_sparse;
 
 /// The most waiters that one router queues at one node. Further ones wait in no order.
@@ -40,7 +40,7 @@ pub enum Join {
 /// The wait queues of one node. No method blocks.
 pub trait WaitQueues: Send + Sync {
     /// Registers a waiter. Returns `None` if the node cannot keep queues at the moment.
-    fn register(&self) -> Option<(WaiterId, watch::Receiver<QueueStatus>)>;
+    fn register(&self, profile: WaiterProfile) -> Option<(WaiterId, watch::Receiver<QueueStatus>)>;
 
     /// Adds a registered waiter to the queue of `key` unless it is there, and updates its status.
     fn join(&self, key: &Key, waiter: WaiterId, join: Join);
@@ -50,6 +50,9 @@ pub trait WaitQueues: Send + Sync {
 
     /// Removes a registered waiter from the queue of `key`, and unregisters it.
     fn leave(&self, key: &Key, waiter: WaiterId);
+
+    /// Asks the node in the background whether `key` has a queue.
+    fn probe(&self, _key: &Key) {}
 
     /// Returns true if this process has seen signs of a queue for `key`. Sends nothing.
     fn may_have_waiters(&self, key: &Key) -> bool;
@@ -65,8 +68,13 @@ pub(crate) struct QueueEntry {
 
 impl QueueEntry {
     /// Joins the queue of `key`. Returns `None` if the node cannot keep queues at the moment.
-    pub(crate) fn new(queues: Arc<dyn WaitQueues>, key: &Key, join: Join) -> Option<Self> {
-        let (waiter, status) = queues.register()?;
+    pub(crate) fn new(
+        queues: Arc<dyn WaitQueues>,
+        key: &Key,
+        profile: WaiterProfile,
+        join: Join,
+    ) -> Option<Self> {
+        let (waiter, status) = queues.register(profile)?;
         queues.join(key, waiter, join);
         Some(Self {
             queues,
@@ -117,13 +125,17 @@ struct Waiter {
 }
 
 impl Waiters {
-    /// Adds a waiter whose id has `process` as its upper half.
-    pub(crate) fn add(&mut self, process: u64) -> Option<(WaiterId, watch::Receiver<QueueStatus>)> {
+    /// Adds a waiter of `process`.
+    pub(crate) fn add(
+        &mut self,
+        process: u64,
+        profile: WaiterProfile,
+    ) -> Option<(WaiterId, watch::Receiver<QueueStatus>)> {
         if self.waiters.len() >= MAX_QUEUED {
             return None;
         }
         self.last_number += 1;
-        let id = WaiterId::from(process) << 64 | WaiterId::from(self.last_number);
+        let id = profile.id(process, self.last_number);
         let (status, receiver) = watch::channel(QueueStatus::Pending);
         let ticket = None;
         self.waiters.insert(id, Waiter { status, ticket });
@@ -139,7 +151,13 @@ impl Waiters {
 
     /// Unregisters all waiters, and tells them that the queue is unavailable.
     pub(crate) fn clear(&mut self) {
-        for waiter in std::mem::take(&mut self.waiters).into_values() {
+        self.set_unavailable();
+        self.waiters = HashMap::new();
+    }
+
+    /// Tells all waiters that the queue is unavailable.
+    pub(crate) fn set_unavailable(&self) {
+        for waiter in self.waiters.values() {
             waiter.status.send_replace(QueueStatus::Unavailable);
         }
     }
@@ -147,6 +165,12 @@ impl Waiters {
     #[cfg(feature = "redis")]
     pub(crate) fn is_empty(&self) -> bool {
         self.waiters.is_empty()
+    }
+
+    #[cfg(feature = "redis")]
+    pub(crate) fn is_behind(&self, id: WaiterId) -> bool {
+        let waiter = self.waiters.get(&id);
+        waiter.is_some_and(|waiter| matches!(*waiter.status.borrow(), QueueStatus::Behind(_)))
     }
 
     pub(crate) fn ticket(&self, id: WaiterId) -> Option<u64> {

@@ -300,3 +300,115 @@ async fn uncontended_keys_send_no_queue_command() {
         "{stats}"
     );
 }
+
+#[tokio::test]
+async fn an_idle_lease_behind_a_dead_head_is_recalled() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let _holder = hold(&cluster.router(1).await).await;
+    let (mut client, mut owner) = (server(&cluster).client(), server(&cluster).client());
+    let () = client.zadd(queue_name(), format!("{:032x}", 1), 1).unwrap();
+    let waiter = start_waiter(cluster.router(1).await).await;
+    until_queued(&[&cluster.nodes[0]], 2).await;
+    let recall = tokio::task::spawn_blocking(move || {
+        let mut recalls = owner.as_pubsub();
+        recalls.subscribe("ringlock!r:000000ab").unwrap();
+        recalls.set_read_timeout(Some(BEFORE_FALLBACK)).unwrap();
+        // The key passes to a router that retains it, which the waiter has never met.
+        let token = format!("{:032x} other\t000000ab", 7);
+        let () = client.set_ex(format!("ringlock:{KEY}"), token, 30).unwrap();
+        recalls.get_message()?.get_payload::<String>()
+    });
+    assert_eq!(recall.await.unwrap().unwrap(), KEY);
+    waiter.abort();
+}
+
+#[tokio::test]
+async fn a_distant_head_gets_time_for_its_round_trips() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let holder = hold(&cluster.router(1).await).await;
+    let distant = format!("{:016x}0{:03x}{:012x}", 1, 150, 1);
+    let () = server(&cluster)
+        .client()
+        .zadd(queue_name(), distant, 1)
+        .unwrap();
+    let waiter = start_waiter(cluster.router(1).await).await;
+    until_queued(&[&cluster.nodes[0]], 2).await;
+    let released = std::time::Instant::now();
+    assert_served_in_order(holder, vec![waiter]).await;
+    assert!(released.elapsed() >= 4 * ms(150));
+}
+
+#[tokio::test]
+async fn consecutive_readers_are_woken_together() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let connect = async || cluster.builder().shared_leases().connect().await.unwrap();
+    let holder = hold(&connect().await).await;
+    let nodes = [&cluster.nodes[0]];
+    let mut calls = Vec::new();
+    for count in 1..=4 {
+        let mut call = connect()
+            .await
+            .acquire(KEY)
+            .shared()
+            .wait(WAIT)
+            .into_future();
+        tokio::select! {
+            _ = &mut call => panic!("the key is held"),
+            () = until_queued(&nodes, count) => calls.push(call),
+        }
+    }
+    drop(holder);
+    let _first = calls.remove(0).await.unwrap();
+    // The others are not polled, so none of them can have woken the next.
+    until_queued(&nodes, 0).await;
+    for call in calls {
+        assert!(call.await.unwrap().is_shared());
+    }
+}
+
+#[tokio::test]
+async fn a_queue_leaves_no_tracked_key_on_the_server() {
+    for edition in Edition::here() {
+        let nodes = vec![TestNode::Redis(RedisServer::start_edition(edition, &[]))];
+        let cluster = Cluster { nodes };
+        let holder = hold(&cluster.router(1).await).await;
+        let router = cluster.router(1).await;
+        let waiter = tokio::spawn(router.acquire(KEY).wait(WAIT).into_future());
+        until_queued(&[&cluster.nodes[0]], 1).await;
+        drop(holder);
+        let mut guard = waiter.await.unwrap().unwrap();
+        // The router first finds the queue empty, and then probes for it.
+        for _ in 0..3 {
+            tokio::time::sleep(ms(110)).await;
+            drop(guard);
+            guard = hold(&router).await;
+        }
+        let mut client = server(&cluster).client();
+        eventually(PROMPTLY, "nothing is tracked", || {
+            let stats: String = redis::cmd("INFO").arg("stats").query(&mut client).unwrap();
+            stats.contains("tracking_total_keys:0")
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn many_short_calls_are_served_beside_a_slow_process() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let (slow, busy) = (cluster.router(1).await, cluster.router(1).await);
+    let mut guard = hold(&slow).await;
+    let calls = (0..60).map(|_| busy.acquire(KEY).wait(WAIT));
+    let calls = calls.map(async |call| {
+        let _guard = call.await.unwrap();
+        tokio::time::sleep(ms(2)).await;
+    });
+    let _calls: JoinSet<_> = calls.collect();
+    while busy.stats().granted < 60 {
+        tokio::time::sleep(ms(300)).await;
+        drop(guard);
+        guard = hold(&slow).await;
+    }
+    // Strict alternation would take 60 turns, and a turn has at most 16 grants.
+    let turns = slow.stats().granted;
+    assert!((4..30).contains(&turns), "{turns}");
+}

@@ -3,8 +3,41 @@
 //! The queue is advisory. It decides which waiter tries next, and never who holds the lock.
 //! In-memory nodes and the model checker run this type, and `queue.lua` follows it.
 
-/// Identifies a waiter among all processes.
+use std::time::Duration;
+
+/// Identifies a waiter among all processes. In hex digits: 16 for its process, 1 that marks a
+/// reader, 3 for its round-trip time in milliseconds, and 12 for its number in the process.
 pub type WaiterId = u128;
+
+/// The longest round-trip time that a waiter can claim. It bounds the wait for a dead head.
+const MAX_RTT: Duration = Duration::from_millis(500);
+
+/// What other waiters need to know about a waiter. It is part of the [`WaiterId`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WaiterProfile {
+    /// Whether the waiter wants a shared lease.
+    pub is_reader: bool,
+    /// How long the waiter's last attempt took.
+    pub rtt: Duration,
+}
+
+impl WaiterProfile {
+    /// Returns the id of such a waiter.
+    pub fn id(self, process: u64, number: u64) -> WaiterId {
+        WaiterId::from(process) << 64
+            | WaiterId::from(self.is_reader) << 60
+            | self.rtt.min(MAX_RTT).as_millis() << 48
+            | WaiterId::from(number % (1 << 48))
+    }
+
+    /// Extracts the profile from an id.
+    pub fn from_id(id: WaiterId) -> Self {
+        Self {
+            is_reader: id >> 60 & 0xf == 1,
+            rtt: Duration::from_millis((id >> 48 & 0xfff) as u64).min(MAX_RTT),
+        }
+    }
+}
 
 /// A waiter's position in a [`WaitQueue`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -40,14 +73,19 @@ impl WaitQueue {
     }
 
     /// Removes `waiter`. If it was the head, calls `wake` for the next one. `wake` returns false
-    /// for a waiter that has disconnected, which is removed too.
+    /// for a waiter that has disconnected, which is removed too. Readers directly behind a reader
+    /// are woken and removed together, because they can share the key.
     pub fn remove(&mut self, waiter: WaiterId, mut wake: impl FnMut(WaiterId) -> bool) {
         let Some(index) = self.index(waiter) else {
             return;
         };
         self.0.remove(index);
         if index == 0 {
-            let gone = self.0.iter().take_while(|&&(_, next)| !wake(next)).count();
+            let is_reader = |id| WaiterProfile::from_id(id).is_reader;
+            let ids = self.0.iter().map(|&(_, id)| id);
+            let gone = ids
+                .take_while(|&next| !wake(next) || is_reader(waiter) && is_reader(next))
+                .count();
             self.0.drain(..gone);
         }
     }

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use crate::node::wait_queue::{Join, QueueStatus, WaitQueues, Waiters};
 use crate::proto::lease::Key;
-use crate::proto::node::wait_queue::{WaitQueue, WaiterId};
+use crate::proto::node::wait_queue::{WaitQueue, WaiterId, WaiterProfile};
 use crate::runtime::shrink::shrink_if_sparse;
 
 #[derive(Debug, Default)]
@@ -30,8 +30,8 @@ impl MemoryQueues {
 }
 
 impl WaitQueues for MemoryQueues {
-    fn register(&self) -> Option<(WaiterId, watch::Receiver<QueueStatus>)> {
-        self.0.lock().waiters.add(0)
+    fn register(&self, profile: WaiterProfile) -> Option<(WaiterId, watch::Receiver<QueueStatus>)> {
+        self.0.lock().waiters.add(0, profile)
     }
 
     fn join(&self, key: &Key, waiter: WaiterId, join: Join) {

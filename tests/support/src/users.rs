@@ -43,7 +43,10 @@ fn rights_for(setting: &str) -> Vec<String> {
     let rules = line
         .and_then(|line| line.strip_suffix("` |"))
         .expect("the guide's row");
-    rules.split(' ').map(Into::into).collect()
+    rules
+        .split(' ')
+        .map(|rule| rule.replace('\\', ""))
+        .collect()
 }
 
 /// The lines of the guide for copying, from the name on.

@@ -12,7 +12,9 @@ if ARGV[1] == 'remove' then
   -- The bound keeps the script short. Waiters evict any further dead heads.
   for _ = 1, ahead == 0 and 4096 or 0 do
     local head = redis.call('ZRANGE', queue, 0, 0)[1]
-    if not head or redis.call('PUBLISH', ARGV[3] .. head:sub(1, 16), head .. ARGV[4]) > 0 then break end
+    if not head then break end
+    local are_readers = waiter:sub(17, 17) == '1' and head:sub(17, 17) == '1'
+    if redis.call('PUBLISH', ARGV[3] .. head:sub(1, 16), head .. ARGV[4]) > 0 and not are_readers then break end
     redis.call('ZREM', queue, head)
   end
   return {}

@@ -4,7 +4,7 @@
 //! channel of the head's process. A process without a subscriber has disconnected, and loses its
 //! place.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -17,9 +17,10 @@ use crate::node::redis::tracking::hints::NOTE_LIFE;
 use crate::node::wait_queue::{Join, QueueStatus, Waiters};
 use crate::proto::lease::Key;
 use crate::proto::node::message::NodeError;
-use crate::proto::node::wait_queue::{Position, WaiterId};
+use crate::proto::node::wait_queue::{Position, WaiterId, WaiterProfile};
 use crate::proto::time::Instant;
 use crate::runtime::random;
+use crate::runtime::shrink::shrink_if_sparse;
 
 const SCRIPT: &str = include_str!("queue.lua");
 
@@ -44,8 +45,11 @@ pub(super) enum QueueCommand {
     Subscribe,
     Join(Key, WaiterId, Join),
     Remove(Key, WaiterId),
-    /// Counts the waiters. The server then pushes an invalidation when the next one joins.
-    Count(Key),
+    /// Keeps the server from tracking the next command's keys. It would remember a deleted
+    /// queue until that name is written again, which leaks memory for keys that are used once.
+    SkipTracking,
+    /// Asks whether a queue exists, by `PEXPIRE`: every user may send that, and it is not tracked.
+    Probe(Key),
 }
 
 /// This process's part in the queues of one server.
@@ -56,6 +60,8 @@ pub(super) struct Queues {
     key_prefix: Vec<u8>,
     channel_prefix: String,
     waiters: Waiters,
+    /// The waiter that last joined each key's queue, until it leaves.
+    by_key: HashMap<Key, WaiterId>,
     /// Keys that other processes may be queued for.
     contended: HashSet<Key>,
     /// Commands that have not been sent yet: a few per waiter.
@@ -76,6 +82,7 @@ impl Queues {
             // Below the prefix of recalls, so that one ACL pattern covers both.
             channel_prefix: format!("{namespace}!r:q"),
             waiters: Waiters::default(),
+            by_key: HashMap::new(),
             contended: HashSet::new(),
             outbox: Vec::new(),
             is_set_up: false,
@@ -92,6 +99,13 @@ impl Queues {
         !self.waiters.is_empty()
     }
 
+    /// Returns true if this process waits for `key` behind others.
+    pub(super) fn is_behind(&self, key: &Key) -> bool {
+        self.by_key
+            .get(key)
+            .is_some_and(|&waiter| self.waiters.is_behind(waiter))
+    }
+
     /// Loads the script and subscribes, once per connection.
     pub(super) fn set_up(&mut self) {
         if !std::mem::replace(&mut self.is_set_up, true) {
@@ -100,12 +114,16 @@ impl Queues {
         }
     }
 
-    pub(super) fn register(&mut self) -> Option<(WaiterId, watch::Receiver<QueueStatus>)> {
-        self.waiters.add(self.process)
+    pub(super) fn register(
+        &mut self,
+        profile: WaiterProfile,
+    ) -> Option<(WaiterId, watch::Receiver<QueueStatus>)> {
+        self.waiters.add(self.process, profile)
     }
 
     pub(super) fn join(&mut self, key: &Key, waiter: WaiterId, join: Join) {
         if self.waiters.set_status(waiter, QueueStatus::Pending) {
+            self.by_key.insert(key.clone(), waiter);
             self.mark_contended(key);
             self.send(QueueCommand::Join(key.clone(), waiter, join));
         }
@@ -116,15 +134,18 @@ impl Queues {
     }
 
     pub(super) fn leave(&mut self, key: &Key, waiter: WaiterId) {
+        if self.by_key.get(key) == Some(&waiter) {
+            self.by_key.remove(key);
+            shrink_if_sparse(&mut self.by_key);
+        }
         if self.waiters.remove(waiter) {
             self.evict(key, waiter);
-            self.send(QueueCommand::Count(key.clone()));
         }
     }
 
     fn send(&mut self, command: QueueCommand) {
         self.set_up();
-        self.outbox.push(command);
+        self.outbox.extend([QueueCommand::SkipTracking, command]);
     }
 
     pub(super) fn is_contended(&self, key: &Key) -> bool {
@@ -138,13 +159,6 @@ impl Queues {
             }
             self.contended.insert(key.clone());
         }
-    }
-
-    /// Handles an invalidation. Returns false if `name` is not the name of a queue.
-    pub(super) fn on_invalidation(&mut self, name: &[u8]) -> bool {
-        let key = name.strip_prefix(&*self.key_prefix);
-        let key = key.and_then(|key| Key::new(key).ok());
-        key.inspect(|key| self.mark_contended(key)).is_some()
     }
 
     /// Handles the end of the connection, and with it of the subscription.
@@ -204,7 +218,11 @@ impl Queues {
                 let rest = [self.channel_prefix.as_bytes(), key.as_bytes()];
                 call(key, "remove", waiter, &rest);
             }
-            QueueCommand::Count(key) => command(out, &[b"ZCARD", &queue(key)]),
+            QueueCommand::SkipTracking => command(out, &[b"CLIENT", b"CACHING", b"NO"]),
+            QueueCommand::Probe(key) => {
+                let ttl = QUEUE_TTL.as_millis().to_string();
+                command(out, &[b"PEXPIRE", &queue(key), ttl.as_bytes()]);
+            }
         }
     }
 
@@ -222,7 +240,8 @@ impl Queues {
             (request, Some(Value::Error(line))) => {
                 self.on_error(request, &ErrorReply::of(line), now);
             }
-            (QueueCommand::Join(_, waiter, _), Some(Value::List(0))) => {
+            (QueueCommand::Join(key, waiter, _), Some(Value::List(0))) => {
+                self.contended.remove(&key);
                 self.waiters.set_status(waiter, QueueStatus::Unused);
             }
             (QueueCommand::Join(_, waiter, _), Some(Value::List(3))) => {
@@ -232,9 +251,10 @@ impl Queues {
                     None => _ = self.waiters.set_status(waiter, QueueStatus::Unavailable),
                 }
             }
-            (QueueCommand::Count(key), Some(Value::Int(0))) => _ = self.contended.remove(&key),
-            (QueueCommand::Count(key), Some(Value::Int(_))) => self.mark_contended(&key),
+            (QueueCommand::Probe(key), Some(Value::Int(1))) => self.mark_contended(&key),
             (QueueCommand::LoadScript, Some(Value::Bulk(_)))
+            | (QueueCommand::SkipTracking, Some(Value::Status(_)))
+            | (QueueCommand::Probe(_), Some(Value::Int(0)))
             | (QueueCommand::Remove(..), Some(Value::List(0))) => {}
             _ => return Err(misfit("a command of the wait queue")),
         }
@@ -247,18 +267,16 @@ impl Queues {
             self.is_set_up = false;
         }
         if error.is_denial() || is_setup && !error.explain().kind().is_transient() {
+            self.waiters.set_unavailable();
             let earlier = self.denied_until.replace(now + DENIAL_RETRY_DELAY);
             if earlier.is_none() {
                 self.new_denial = Some(error.explain());
             }
         }
-        match request {
-            // Nothing is sent again. A head whose removal failed is evicted by the next waiter.
-            QueueCommand::Join(_, waiter, _) => {
-                self.waiters.set_status(waiter, QueueStatus::Unavailable);
-            }
-            QueueCommand::Count(key) => _ = self.contended.remove(&key),
-            _ => {}
+        // Nothing is sent again. A head whose removal failed is evicted by the next waiter.
+        if let QueueCommand::Join(key, waiter, _) = request {
+            self.contended.remove(&key);
+            self.waiters.set_status(waiter, QueueStatus::Unavailable);
         }
     }
 }

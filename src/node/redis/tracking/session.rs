@@ -19,7 +19,7 @@ use crate::node::redis::tracking::hints::NOTE_LIFE;
 use crate::node::redis::tracking::queues::QueueCommand;
 use crate::node::redis::tracking::recalls::channel;
 use crate::node::redis::tracking::tracker::{ANSWER_LIMIT, Ask, IDLE_LIMIT, Tracker};
-use crate::proto::lease::{Key, RecallId};
+use crate::proto::lease::{Holder, Key, RecallId};
 use crate::proto::node::message::NodeError;
 use crate::proto::time::Instant;
 use crate::telemetry::events;
@@ -43,7 +43,7 @@ impl<'a> TrackingConnection<'a> {
         attempt.comes_to("it does not report whether it tracks keys");
         let write = |out: &mut Vec<u8>| {
             command(out, &[b"HELLO", b"3"]);
-            command(out, &[b"CLIENT", b"TRACKING", b"ON"]);
+            command(out, &[b"CLIENT", b"TRACKING", b"ON", b"OPTOUT"]);
         };
         let answers = exchange.ask(write, 2).await?;
         if let Some(error) = ErrorReply::first(&answers) {
@@ -228,7 +228,14 @@ impl<'a> TrackingConnection<'a> {
             }
             // The key is now tracked, so the server pushes an invalidation when it changes.
             (Ask::Watch(key, _), Some(Value::Bulk(stored))) => {
-                state.lock().hints.held(&key, stored, clock::now());
+                let mut state = state.lock();
+                state.hints.held(&key, stored, clock::now());
+                // U4: a stalled head recalls nothing, and an idle lease would hide the stall.
+                if state.queues.is_behind(&key)
+                    && let Some(owner) = Holder::of_stored(stored).recall_id()
+                {
+                    state.wanted.push(Ask::Recall(owner, key));
+                }
             }
             (Ask::Watch(key, _), Some(Value::Error(line))) if ErrorReply::of(line).is_no_lock() => {
                 state.lock().wanted.push(Ask::Reserved(key));

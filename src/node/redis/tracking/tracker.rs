@@ -17,7 +17,7 @@ use crate::node::wait_queue::{Join, QueueStatus, WaitQueues};
 use crate::node::{Interest, RecallSink, Watch, WatchEvent, Watchers};
 use crate::proto::lease::{Key, RecallId};
 use crate::proto::node::message::{NodeError, NodeErrorKind};
-use crate::proto::node::wait_queue::WaiterId;
+use crate::proto::node::wait_queue::{WaiterId, WaiterProfile};
 use crate::proto::time::Instant;
 use crate::runtime::origin::ProcessOrigin;
 use crate::telemetry::events;
@@ -109,6 +109,10 @@ impl State {
             is_refusal_reported: false,
             is_closed: false,
         }
+    }
+
+    fn can_queue(&self) -> bool {
+        !self.is_blind() && !self.queues.is_denied(clock::now())
     }
 
     pub(super) fn on_connect(&mut self) {
@@ -296,9 +300,6 @@ impl Tracker {
         let key = |prefix: &[u8]| Key::new(name.strip_prefix(prefix)?).ok();
         let permit = || Key::of_permit(name.strip_prefix(&*self.permit_prefix)?);
         let hints = |change: &dyn Fn(&mut Hints) -> bool| change(&mut self.state.lock().hints);
-        if self.state.lock().queues.on_invalidation(name) {
-            return;
-        }
         if let Some(key) = key(&self.note_prefix) {
             let mut state = self.state.lock();
             state.hints.notes.changed(&key);
@@ -315,9 +316,9 @@ impl Tracker {
 }
 
 impl WaitQueues for Tracker {
-    fn register(&self) -> Option<(WaiterId, watch::Receiver<QueueStatus>)> {
+    fn register(&self, profile: WaiterProfile) -> Option<(WaiterId, watch::Receiver<QueueStatus>)> {
         let mut state = self.state.lock();
-        if state.is_blind() || state.queues.is_denied(clock::now()) {
+        if !state.can_queue() {
             return None;
         }
         if state.is_unreachable {
@@ -326,7 +327,7 @@ impl WaitQueues for Tracker {
             self.update_queues(Queues::set_up);
             return None;
         }
-        state.queues.register()
+        state.queues.register(profile)
     }
 
     fn join(&self, key: &Key, waiter: WaiterId, join: Join) {
@@ -341,8 +342,14 @@ impl WaitQueues for Tracker {
         self.update_queues(|queues| queues.leave(key, waiter));
     }
 
+    fn probe(&self, key: &Key) {
+        if self.state.lock().can_queue() {
+            self.update_queues(|queues| queues.outbox.push(QueueCommand::Probe(key.clone())));
+        }
+    }
+
     fn may_have_waiters(&self, key: &Key) -> bool {
         let state = self.state.lock();
-        !state.is_unreachable && state.queues.is_contended(key)
+        !state.is_unreachable && state.queues.is_contended(key) && state.can_queue()
     }
 }
