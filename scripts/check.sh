@@ -1,10 +1,9 @@
 #!/usr/bin/env bash
 # What a change must pass beside the tests (scripts/test.sh): format, lints, documentation
 # without a warning and with working examples, licences and sources of the dependencies, alert rules, whether library
-# and program build the ways in which their users install them, the architecture, the simulation,
-# the torture test, the model of the protocol,
-# whether the checkers catch their mutants, and the budgets of allocations, which need an idle
-# machine. It also type-checks the library for Windows, and beside the TLS features of `redis`.
+# and program build the ways in which their users install them, the slow tests, the model of the
+# protocol, and whether the checkers catch their mutants.
+# It also type-checks the library for Windows, and beside the TLS features of `redis`.
 #
 #   scripts/check.sh          all of it
 #   scripts/check.sh lints    format and lints alone
@@ -54,14 +53,12 @@ command -v promtool >/dev/null ||
 promtool check rules dashboards/alerts.yml
 promtool test rules tests/alerts.yml
 
-say "installation"
+say "slow tests"
 install_test_programs
-# Lists the README's commands, which it runs.
-cargo test "${packages[@]}" --all-features --test documents -- --nocapture readme::
-
-say "architecture, simulation and torture"
-cargo test "${packages[@]}" --all-features --test architecture --test simulation --test torture -- --skip mutant --skip one_run
-TORTURE_MINUTES=0.75 cargo test "${packages[@]}" --all-features --test torture -- one_run
+install_cargo_tool cargo-nextest
+# Every test that the filter in .config/nextest.toml keeps out of scripts/test.sh.
+TORTURE_MINUTES=0.75 cargo nextest run "${packages[@]}" --all-features \
+  --ignore-default-filter --filterset 'not default()' --test-threads 2
 
 say "model"
 # Prints a row for each world; scripts/model.sh has the wide ones.
@@ -69,9 +66,5 @@ say "model"
 
 say "mutants"
 "${model[@]}" -- mutant
-cargo test "${packages[@]}" --all-features --test simulation --test torture -- mutant
 
-say "allocations"
-cargo test "${packages[@]}" --all-features --test budget
-
-say "all is well"
+say "all checks passed"

@@ -828,25 +828,3 @@ fn the_checks_find_what_they_are_made_for() {
     let long = source("src/x.rs", &"fn f() {}\n".repeat(MAX_LINES + 1));
     assert_eq!(too_long(&long), ["401 code lines"]);
 }
-
-/// A program of tests that no script names is built, and never run.
-#[test]
-fn every_program_of_tests_is_run() {
-    let scripts = read("scripts/test.sh").unwrap() + &read("scripts/check.sh").unwrap();
-    let words: Vec<&str> = scripts.split_whitespace().collect();
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    for folder in [
-        "tests",
-        "proto/tests",
-        "ring/tests",
-        "benches/harness/tests",
-    ] {
-        for entry in std::fs::read_dir(root.join(folder)).unwrap() {
-            let path = entry.unwrap().path();
-            if path.extension().is_some_and(|it| it == "rs") || path.join("main.rs").exists() {
-                let named = ["--test", path.file_stem().unwrap().to_str().unwrap()];
-                assert!(words.windows(2).any(|pair| pair == named), "{path:?}");
-            }
-        }
-    }
-}

@@ -72,7 +72,11 @@ fn main() {
         return scene.expect("a scene of this name").1(&stage);
     }
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    if arguments.iter().any(|argument| argument == "--list") {
+    let has_flag = |flag: &str| arguments.iter().any(|argument| argument == flag);
+    if has_flag("--ignored") {
+        return;
+    }
+    if has_flag("--list") {
         SCENES.iter().for_each(|(name, _)| println!("{name}: test"));
         return;
     }
