@@ -6,15 +6,18 @@ use std::time::Duration;
 
 use ringlock::node::Node;
 use ringlock::node::redis::{RedisNode, RedisOptions};
+use ringlock::proto::lease;
+use ringlock::proto::node::lock_table::LockTable;
+use ringlock::proto::node::message::{Reply, Request};
 use ringlock::{Init, Router};
 use ringlock_test_support::edition::Edition;
-use ringlock_test_support::node::{Inbox, acquire, now, serving};
+use ringlock_test_support::node::{Inbox, acquire, adopt, ask, now, quarantine, release, serving};
 use ringlock_test_support::proxy::{Mode, Proxy};
 use ringlock_test_support::{PROMPTLY, RedisServer, eventually, ms};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UnixStream};
 
-use crate::encodings::{calls, count, is_granted, keys, stats};
+use crate::encodings::{calls, count, is_granted, keys, stats, together};
 
 const LONG: Duration = Duration::from_secs(60);
 
@@ -144,4 +147,67 @@ async fn missing_scripts_are_uploaded_at_connect() {
     assert!(count(&stats, "script|load") > 10);
     connect(&server.url()).await;
     assert_eq!(calls(&server, "script|load"), 1);
+}
+
+fn as_reader(mut request: Request) -> Request {
+    if let Request::Acquire { token, .. } | Request::Release { token, .. } = &mut request {
+        *token = token.in_mode(lease::Mode::Shared);
+    }
+    request
+}
+
+#[tokio::test]
+async fn a_reader_of_a_free_key_costs_five_commands() {
+    let server = RedisServer::start();
+    let node = serving(&server.url(), RedisOptions::default()).await;
+    stats(&server);
+    assert!(is_granted(
+        &ask(&node, as_reader(acquire("k", 1)), LONG).await
+    ));
+    assert_eq!(
+        ask(&node, as_reader(release("k", 1)), LONG).await,
+        Ok(Reply::Released)
+    );
+    let stats = stats(&server);
+    // The last two are per batch, not per key.
+    for command in [
+        "pttl",
+        "zadd",
+        "pexpireat",
+        "zcard",
+        "zrem",
+        "get",
+        "hincrby",
+    ] {
+        assert_eq!(count(&stats, command), 1, "{command}");
+    }
+    for command in ["zrange", "zscore", "zremrangebyscore"] {
+        assert_eq!(count(&stats, command), 0, "{command}");
+    }
+}
+
+/// The batches of the differential test give each key a counter of its own.
+#[tokio::test]
+async fn readers_that_share_an_increment_get_the_specified_counts() {
+    let server = RedisServer::start();
+    let node = serving(&server.url(), RedisOptions::default()).await;
+    let mut table = LockTable::new("run");
+    for request in [quarantine(), adopt()] {
+        assert_eq!(table.apply(now(), &request), Reply::Done);
+    }
+    let runs = [(0, 1), (0, 9), (100, 2), (107, 2), (5, 1)];
+    let requests = (0..3 * runs.len()).map(|index| {
+        let mut request = as_reader(acquire(&format!("k{index}"), index as u128));
+        if let Request::Acquire { floor, count, .. } = &mut request {
+            (*floor, *count) = runs[index / 3];
+        }
+        request
+    });
+    let expected: Vec<_> = requests
+        .clone()
+        .map(|request| Ok(table.apply(now(), &request)))
+        .collect();
+    stats(&server);
+    assert_eq!(together(&node, requests).await, expected);
+    assert_eq!(calls(&server, "hincrby"), runs.len());
 }

@@ -11,6 +11,7 @@ pub(crate) mod encode;
 pub(crate) mod key_replies;
 pub(crate) mod permits;
 mod quarantine;
+mod readers;
 pub(crate) mod request;
 pub(crate) mod scripts;
 pub(crate) mod stamp;

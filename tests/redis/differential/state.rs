@@ -11,6 +11,7 @@ use ringlock::proto::time::left_of_ttl;
 use ringlock_test_support::node::now;
 
 use super::dice::{MANY_KEYS, numbered};
+use super::pair::TOLERANCE;
 
 pub(super) fn incarnation(client: &mut redis::Connection) -> Incarnation {
     let info: redis::InfoDict = redis::cmd("INFO").query(client).expect("INFO");
@@ -163,6 +164,14 @@ pub(super) fn readers(
         .expect("ZRANGE");
     let (secs, micros): (u64, u64) = redis::cmd("TIME").query(client).expect("TIME");
     let now = secs * 1000 + micros / 1000;
+    // The scripts rely on it, also those of released versions.
+    let left: i64 = redis::cmd("PTTL").arg(name).query(client).expect("PTTL");
+    // Negative: the test has removed the expiry.
+    if let Ok(left) = u64::try_from(left) {
+        let (_, last) = members.last().expect("a member");
+        let gap = Duration::from_millis(last.abs_diff(now + left));
+        assert!(gap < TOLERANCE, "a set expires {gap:?} off its last member");
+    }
     members.into_iter().map(move |(member, end)| {
         let member = format!("{READER}{member}");
         let left = left_of_ttl(Duration::from_millis(end.saturating_sub(now)));

@@ -1,4 +1,4 @@
-//! The rare requests, all by one script: those of readers and of writers that wait for them,
+//! Encodes the rare requests, which share one script: EXTEND of readers, ACQUIRE with an intent,
 //! SWAP and INSPECT.
 
 use crate::node::redis::codec::capabilities::Dialect;
@@ -28,9 +28,9 @@ struct Question<'a> {
 
 impl<'a> Question<'a> {
     fn of(request: &'a Request, view: Option<ViewId>) -> Option<Self> {
-        let plain = |what: &'static [u8], token| Self {
+        let plain = |what: &'static [u8]| Self {
             what,
-            token,
+            token: None,
             ttl: 0,
             slot: FenceCounterId::SINGLE,
             floor: 0,
@@ -38,8 +38,7 @@ impl<'a> Question<'a> {
             before: None,
         };
         Some(match request {
-            Request::Release { token, .. } => plain(b"release", Some(token)),
-            _ if view.is_none() => plain(b"look", None),
+            _ if view.is_none() => plain(b"look"),
             Request::Acquire {
                 token,
                 ttl,
@@ -48,10 +47,7 @@ impl<'a> Question<'a> {
                 count,
                 ..
             } => Self {
-                what: match token.mode() {
-                    Mode::Shared => b"read",
-                    Mode::Exclusive | Mode::Intent(_) => b"write",
-                },
+                what: b"write",
                 token: Some(token),
                 ttl: ttl.kept_millis(),
                 slot: *slot,
@@ -90,7 +86,7 @@ impl<'a> Question<'a> {
                 count: swap.count,
                 before: Some(&swap.from),
             },
-            Request::Inspect { .. } => plain(b"inspect", None),
+            Request::Inspect { .. } => plain(b"inspect"),
             _ => return None,
         })
     }

@@ -58,8 +58,12 @@ pub(crate) enum GroupKind {
     AcquireAny(ViewId),
     /// EXTEND as a script.
     Extend(ViewId),
-    /// Rare requests, by the script that they share. Without a view: RELEASE of readers, or
-    /// for how long readers hold the keys of other requests, which found no token there.
+    /// ACQUIRE by readers, as a script.
+    AcquireShared(ViewId),
+    /// RELEASE by readers, as a script.
+    ReleaseShared,
+    /// Rare requests, which share one script. Without a view, it asks how long readers hold the
+    /// keys of exclusive requests that found no string there (E6).
     Ask(Option<ViewId>),
     /// RELEASE as a script, which may return the server's time as well.
     ReleaseScript { with_time: bool },
@@ -90,13 +94,16 @@ impl GroupKind {
         served: Option<ViewId>,
     ) -> Self {
         match request {
+            Request::Acquire { view, token, .. } if token.mode().is_shared() => {
+                Self::AcquireShared(*view)
+            }
             Request::Acquire { view, token, .. } if token.mode() != Mode::Exclusive => {
                 Self::Ask(Some(*view))
             }
             Request::Extend { view, token, .. } if token.mode().is_shared() => {
                 Self::Ask(Some(*view))
             }
-            Request::Release { token, .. } if token.mode().is_shared() => Self::Ask(None),
+            Request::Release { token, .. } if token.mode().is_shared() => Self::ReleaseShared,
             Request::Swap(swap) => Self::Ask(Some(swap.view)),
             Request::Inspect { view, .. } => Self::Ask(Some(*view)),
             // Commands have no form for a floor.
@@ -124,6 +131,7 @@ impl GroupKind {
             Self::AcquireCommands(view, _)
             | Self::AcquireTogether(view, _)
             | Self::AcquireScript(view)
+            | Self::AcquireShared(view)
             | Self::AcquireAny(view)
             | Self::Extend(view) => Some(*view),
             Self::Ask(view) => *view,
@@ -236,6 +244,8 @@ impl CommandGroup {
             GroupKind::AcquireScript(_) => Some(Script::Acquire),
             GroupKind::AcquireAny(_) => Some(Script::AcquireAny),
             GroupKind::Extend(_) => Some(Script::Extend),
+            GroupKind::AcquireShared(_) => Some(Script::AcquireShared),
+            GroupKind::ReleaseShared => Some(Script::ReleaseShared),
             GroupKind::Ask(_) => Some(Script::Ask),
             GroupKind::ReleaseScript { .. } => Some(Script::Release),
             GroupKind::Recheck => Some(Script::Status),

@@ -99,12 +99,15 @@ pub(crate) fn decode(group: &CommandGroup, replies: &[u8]) -> Result<Actions, No
         GroupKind::AcquireTogether(view, slots) => {
             ("ACQUIRE", set(requests, *view, slots, true, values))
         }
-        GroupKind::AcquireScript(_) => ("ACQUIRE", scripted(|_, values| acquired(values))),
+        GroupKind::AcquireScript(_) | GroupKind::AcquireShared(_) => {
+            ("ACQUIRE", scripted(|_, values| acquired(values)))
+        }
         GroupKind::AcquireAny(_) => ("ACQUIRE_ANY", scripted(|_, values| acquired_any(values))),
         GroupKind::Extend(_) => ("EXTEND", scripted(|_, values| extended(values))),
         GroupKind::Ask(Some(_)) => ("a request", scripted(asked)),
         GroupKind::Ask(None) => ("a request about readers", scripted(looked)),
         GroupKind::ReleaseScript { with_time } => ("RELEASE", releases(group, *with_time, replies)),
+        GroupKind::ReleaseShared => ("RELEASE", releases(group, false, replies)),
         GroupKind::ReleaseCommands(_) => ("RELEASE", deleted(requests, values)),
         GroupKind::Control
         | GroupKind::Found

@@ -44,18 +44,11 @@ impl Dialect {
             }
             GroupKind::Ask(view) => self.ask(*view, requests, nonce_echo, out),
             GroupKind::ReleaseScript { with_time } => {
-                let arguments = requests.len() + 1 + usize::from(*with_time);
-                self.begin(Script::Release, requests.len(), arguments, out);
-                self.keys(requests, out);
-                for pending in requests {
-                    if let Request::Release { token, .. } = &pending.request {
-                        stored(out, token);
-                    }
-                }
-                bulk_number(out, nonce_echo);
-                if *with_time {
-                    bulk(out, b"t");
-                }
+                self.releases(Script::Release, requests, nonce_echo, *with_time, out);
+            }
+            GroupKind::AcquireShared(view) => self.readers(*view, requests, nonce_echo, out),
+            GroupKind::ReleaseShared => {
+                self.releases(Script::ReleaseShared, requests, nonce_echo, false, out);
             }
             GroupKind::ReleaseCommands(delete_if) => {
                 self.delete_each(*delete_if, requests, out);
@@ -82,6 +75,28 @@ impl Dialect {
                 group.replies_due = asked.len();
             }
             GroupKind::Load(script) => script.load(out),
+        }
+    }
+
+    fn releases(
+        &self,
+        script: Script,
+        requests: &[PendingRequest],
+        nonce_echo: u32,
+        with_time: bool,
+        out: &mut Vec<u8>,
+    ) {
+        let arguments = requests.len() + 1 + usize::from(with_time);
+        self.begin(script, requests.len(), arguments, out);
+        self.keys(requests, out);
+        for pending in requests {
+            if let Request::Release { token, .. } = &pending.request {
+                stored(out, token);
+            }
+        }
+        bulk_number(out, nonce_echo);
+        if with_time {
+            bulk(out, b"t");
         }
     }
 

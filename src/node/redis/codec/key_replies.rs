@@ -19,11 +19,8 @@ pub(super) fn asked(request: &Request, values: &mut Replies<'_>) -> Option<Answe
     }
 }
 
-/// The same without a view: a reader is released, or readers are in the way of `request`.
+/// Decodes how long readers block `request` (E6).
 pub(super) fn looked(request: &Request, values: &mut Replies<'_>) -> Option<Answer> {
-    if let Request::Release { .. } = request {
-        return released(values);
-    }
     match (values.next()?, request) {
         (Value::List(parts), Request::Extend { .. }) => {
             Some(Ok(Reply::Lost(Some(rival(values, parts)?))))

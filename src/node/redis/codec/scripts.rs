@@ -56,10 +56,12 @@ pub(crate) enum Script {
     AcquireAny,
     ReleaseAny,
     Ask,
+    AcquireShared,
+    ReleaseShared,
 }
 
 impl Script {
-    pub(crate) const ALL: [Self; 13] = [
+    pub(crate) const ALL: [Self; 15] = [
         Self::Acquire,
         Self::Extend,
         Self::Release,
@@ -73,6 +75,8 @@ impl Script {
         Self::AcquireAny,
         Self::ReleaseAny,
         Self::Ask,
+        Self::AcquireShared,
+        Self::ReleaseShared,
     ];
 
     /// The script that carries out `request`; `None`: a command does.
@@ -108,7 +112,15 @@ impl Script {
             Self::ReleaseAny => include_str!("lua/release_any.lua"),
             Self::Status => include_str!("lua/status.lua"),
             Self::PriorState => include_str!("lua/past.lua"),
-            Self::Ask => include_str!("lua/ask.lua"),
+            Self::Ask => concat!(include_str!("lua/readers.lua"), include_str!("lua/ask.lua")),
+            Self::AcquireShared => concat!(
+                include_str!("lua/readers.lua"),
+                include_str!("lua/acquire_shared.lua")
+            ),
+            Self::ReleaseShared => concat!(
+                include_str!("lua/readers.lua"),
+                include_str!("lua/release_shared.lua")
+            ),
             Self::Quarantine => include_str!("lua/quarantine.lua"),
             Self::Prepare => include_str!("lua/prepare.lua"),
             Self::Accept => include_str!("lua/accept.lua"),

@@ -1,14 +1,11 @@
--- The rare requests, for a batch of distinct keys: those of readers and of writers that
--- wait for them, SWAP and INSPECT.
--- Readers share a key as a sorted set: a member is a token, its score the end of its
--- hold in milliseconds of the server's clock. The set expires with its last member.
--- The intent of writers is a member too: while it lasts, no reader is admitted.
+-- The rare requests, for a batch of distinct keys: EXTEND and forced RELEASE of readers, ACQUIRE
+-- with an intent, SWAP and INSPECT. Follows readers.lua.
 -- KEYS: id, counters, then the lock keys.
 -- ARGV: the view, or '' for any; then for each lock key what is asked, token, ttl,
 -- slot, floor, count, and the life of an intent or the token to swap; mark.
 -- Replies {mark, answer}: the view served ('' for none) where it is another; else a
 -- list, for each key
---   read, write: the highest count if granted; else a rival
+--   write:       the highest count if granted; else a rival
 --   keep, heal:  {'kept' or 'made', count}, {'lost'}, or 'lost' and a rival
 --   swap, seize: the highest count if granted; else {'lost'}, or 'lost' and a rival
 --   inspect:     {} where the key is free; else a rival
@@ -18,21 +15,6 @@
 -- readers.
 local serving = redis.call('GET', KEYS[1]) or ''
 if ARGV[1] ~= '' and serving ~= ARGV[1] then return { ARGV[#ARGV], serving } end
-
-local INTENT = string.rep('0', 32) .. ' intent'
-
--- Only readers need the time: some servers refuse writes behind TIME.
-local millis
-local function now()
-  if not millis then
-    local time = redis.call('TIME')
-    millis = time[1] * 1000 + math.floor(time[2] / 1000)
-  end
-  return millis
-end
-
--- Not tostring: it would write large numbers with an exponent.
-local function text(number) return string.format('%.0f', number) end
 
 local function counter(slot) return tonumber(redis.call('HGET', KEYS[2], slot) or 0) end
 
@@ -47,36 +29,13 @@ local function take(slot, count, floor)
   return count_to(slot, math.max(counter(slot) + count, floor))
 end
 
--- Whether a value that is no string is a set of readers.
-local function are_readers(key)
-  local first = redis.pcall('ZRANGE', key, 0, 0)
-  return not first.err and #first[1] >= 32 and not first[1]:sub(1, 32):find('%X')
-end
-
--- When the last member ends; nil without any.
-local function last(key)
-  return tonumber(redis.call('ZRANGE', key, 0, 0, 'REV', 'WITHSCORES')[2])
-end
-
--- Has a member last until `till` at least.
-local function add(key, member, till)
-  redis.call('ZADD', key, 'GT', text(till), member)
-  redis.call('PEXPIREAT', key, text(last(key)))
-end
-
-local function rival(key, holder)
-  if holder then return { redis.call('PTTL', key), holder } end
-  return { math.max((last(key) or now()) - now(), 0) }
-end
-
 -- Raises the life of the token that is stored alone. Below 0: it has lost its expiry,
 -- and gets one again.
 local function raise(key, ttl)
   if redis.call('PTTL', key) < ttl then redis.call('PEXPIRE', key, ttl) end
 end
 
--- The holder is that of an exclusive lock. Without one, it is false where the key is free,
--- and nil where readers are or were.
+-- Each function takes the holder as `open` returns it.
 local ask = {}
 
 -- Readers were there a moment ago.
@@ -100,20 +59,6 @@ end
 function ask.seize(key, holder, token, ttl, slot, floor, count, before)
   if holder == false then holder = before end
   return ask.swap(key, holder, token, ttl, slot, floor, count, before)
-end
-
-function ask.read(key, holder, token, ttl, slot, floor, count)
-  count = take(slot, count, floor)
-  if holder == false then
-    redis.call('ZADD', key, text(now() + ttl), token)
-    redis.call('PEXPIREAT', key, text(now() + ttl))
-    return count
-  end
-  if holder or redis.call('ZSCORE', key, INTENT) and not redis.call('ZSCORE', key, token) then
-    return rival(key, holder)
-  end
-  add(key, token, now() + ttl)
-  return count
 end
 
 function ask.write(key, holder, token, ttl, slot, floor, count, life)
@@ -160,26 +105,15 @@ function ask.heal(key, holder, token, ttl, slot, floor)
   return extend(key, holder, token, ttl, slot, floor, true)
 end
 
-function ask.release(key, holder, token)
-  if holder then return holder == token and redis.call('DEL', key) or -1 end
-  if redis.call('ZREM', key, token) == 0 then return 0 end
-  local till = last(key)
-  if till then redis.call('PEXPIREAT', key, text(till)) end
-  return 1
-end
+ask.release = remove
 
 local replies = {}
 for i = 3, #KEYS do
   local key, at = KEYS[i], (i - 3) * 7 + 2
-  local holder = redis.pcall('GET', key)
-  local is_other = type(holder) == 'table'
-  if is_other and not are_readers(key) then
+  local is_lock, holder = open(key)
+  if not is_lock then
     replies[#replies + 1] = 'WRONGTYPE'
   else
-    if is_other then
-      redis.call('ZREMRANGEBYSCORE', key, '-inf', '(' .. text(now()))
-      holder = nil
-    end
     replies[#replies + 1] = ask[ARGV[at]](
       key, holder, ARGV[at + 1], tonumber(ARGV[at + 2]), ARGV[at + 3],
       tonumber(ARGV[at + 4]), tonumber(ARGV[at + 5]), ARGV[at + 6]
