@@ -211,3 +211,28 @@ async fn readers_that_share_an_increment_get_the_specified_counts() {
     assert_eq!(together(&node, requests).await, expected);
     assert_eq!(calls(&server, "hincrby"), runs.len());
 }
+
+/// B11. The release must not count as a reading for the acquire right behind it.
+#[tokio::test]
+async fn the_clock_is_read_for_an_acquire_and_not_for_a_release() {
+    for edition in Edition::ALL {
+        let server = RedisServer::start_edition(edition, &["--save", ""]);
+        let node = serving(&server.url(), RedisOptions::default()).await;
+        let rounds = [
+            (vec![acquire("k", 1)], 1),
+            (vec![release("k", 1), acquire("k", 2)], 1),
+            (vec![release("k", 2)], 0),
+        ];
+        stats(&server);
+        for (requests, readings) in rounds {
+            // A reading lasts for a millisecond.
+            tokio::time::sleep(ms(2)).await;
+            let inbox = Inbox::new(requests.len());
+            for (index, request) in requests.into_iter().enumerate() {
+                node.submit(request, now() + LONG, inbox.slot(index));
+            }
+            assert!(inbox.all(LONG).await.iter().all(Result::is_ok));
+            assert_eq!(calls(&server, "time"), readings, "{edition:?}");
+        }
+    }
+}

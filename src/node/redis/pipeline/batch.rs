@@ -196,6 +196,12 @@ impl Batch {
         }
     }
 
+    /// Returns false if the batch consists of plain releases.
+    pub(crate) fn relies_on_identity(&self) -> bool {
+        let mut groups = self.groups.iter();
+        groups.any(|group| group.kind.relies_on_identity())
+    }
+
     /// Prevents the batch from making entries: acquires are answered with
     /// `refusal`, and extends keep what is there.
     pub(crate) fn make_none(&mut self, refusal: NodeError, answers: &mut Completions) {

@@ -142,6 +142,8 @@ impl Writer {
                 return;
             }
             self.flush.is_granted = false;
+            // B11, B13: a release grants nothing, so it needs no clock reading and no check.
+            let needs_clock = batch.relies_on_identity();
             if is_absent(&self.status) {
                 let needs_view = |group: &CommandGroup| group.kind.view().is_some();
                 batch.turn_away(needs_view, &Ok(Reply::Stale(None)), answers);
@@ -149,7 +151,7 @@ impl Writer {
             if let Some(refusal) = self.clock_hold.and_then(|hold| hold.refusal(now)) {
                 batch.make_none(refusal, answers);
             }
-            if now >= self.read_clock_at {
+            if needs_clock && now >= self.read_clock_at {
                 self.read_clock_at = now + READ_EVERY;
                 // A script that is sent with its text has another reply.
                 if self.unloaded.is_on(now) || !batch.ask_time() {
@@ -181,8 +183,7 @@ impl Writer {
 
     /// Which check of the server's identity goes with a batch.
     fn check(&mut self, batch: &Batch, now: Instant, evictions: &Evictions) -> Option<Check> {
-        let mut groups = batch.groups.iter();
-        if !groups.any(|group| group.kind.relies_on_identity()) {
+        if !batch.relies_on_identity() {
             return None;
         }
         self.checks.due(now, self.window.expected(), evictions)
