@@ -65,8 +65,8 @@ pub(crate) enum GroupKind {
     /// Rare requests, which share one script. Without a view, it asks how long readers hold the
     /// keys of exclusive requests that found no string there (E6).
     Ask(Option<ViewId>),
-    /// RELEASE as a script, which may return the server's time as well.
-    ReleaseScript { with_time: bool },
+    /// RELEASE as a script.
+    ReleaseScript,
     /// RELEASE as a command for each key.
     ReleaseCommands(DeleteIf),
     /// What is stored instead of the entries that such commands did not find.
@@ -119,7 +119,7 @@ impl GroupKind {
             Request::Release { key, .. } if key.as_permit() == Some(Permit::Any) => Self::Control,
             Request::Release { .. } => match capabilities.delete_if {
                 Some(delete_if) => Self::ReleaseCommands(delete_if),
-                None => Self::ReleaseScript { with_time: false },
+                None => Self::ReleaseScript,
             },
             _ => Self::Control,
         }
@@ -247,7 +247,7 @@ impl CommandGroup {
             GroupKind::AcquireShared(_) => Some(Script::AcquireShared),
             GroupKind::ReleaseShared => Some(Script::ReleaseShared),
             GroupKind::Ask(_) => Some(Script::Ask),
-            GroupKind::ReleaseScript { .. } => Some(Script::Release),
+            GroupKind::ReleaseScript => Some(Script::Release),
             GroupKind::Recheck => Some(Script::Status),
             GroupKind::Control => Script::of(&self.requests.first()?.request),
             _ => None,

@@ -106,8 +106,9 @@ pub(crate) fn decode(group: &CommandGroup, replies: &[u8]) -> Result<Actions, No
         GroupKind::Extend(_) => ("EXTEND", scripted(|_, values| extended(values))),
         GroupKind::Ask(Some(_)) => ("a request", scripted(asked)),
         GroupKind::Ask(None) => ("a request about readers", scripted(looked)),
-        GroupKind::ReleaseScript { with_time } => ("RELEASE", releases(group, *with_time, replies)),
-        GroupKind::ReleaseShared => ("RELEASE", releases(group, false, replies)),
+        GroupKind::ReleaseScript | GroupKind::ReleaseShared => {
+            ("RELEASE", releases(group, replies))
+        }
         GroupKind::ReleaseCommands(_) => ("RELEASE", deleted(requests, values)),
         GroupKind::Control
         | GroupKind::Found
@@ -242,18 +243,13 @@ fn resolve(
 }
 
 /// The reply of a RELEASE by script: short if all keys held their request's token.
-fn releases(group: &CommandGroup, with_time: bool, replies: &[u8]) -> Option<Actions> {
+fn releases(group: &CommandGroup, replies: &[u8]) -> Option<Actions> {
     let requests = &group.requests;
-    let len = 2 + usize::from(with_time);
-    let answers = marked(replies, len, group.nonce_echo).map(Replies::of);
-    let are_all_ours = match answers {
-        Some(mut answers) => with_time && answers.next() == Some(Value::List(0)),
-        None => !with_time && is_mark_alone(replies, group.nonce_echo),
-    };
-    if are_all_ours {
+    if is_mark_alone(replies, group.nonce_echo) {
         return Some(requests.iter().map(|_| Is(Ok(Reply::Released))).collect());
     }
-    batch(requests, answers?, false, |_, values| released(values))
+    let answers = Replies::of(marked(replies, 2, group.nonce_echo)?);
+    batch(requests, answers, false, |_, values| released(values))
 }
 
 /// Whether each key of a RELEASE held its request's token, and is deleted.
@@ -457,15 +453,14 @@ mod tests {
 
     #[test]
     fn a_release_of_what_is_there_is_answered_by_its_mark() {
-        let decode = |with_time, replies: &str| {
+        let replies = |replies: &str| {
             let token = Token::new(1, None);
             let request = |key| Request::Release {
                 key,
                 token: token.clone(),
             };
-            decoded(GroupKind::ReleaseScript { with_time }, request, replies)
+            decoded(GroupKind::ReleaseScript, request, replies)
         };
-        let replies = |replies| decode(false, replies);
         let [all, some] = ["$1\r\n0\r\n", "*2\r\n$1\r\n0\r\n*2\r\n:1\r\n:-1\r\n"];
         let released = || Is(Ok(Reply::Released));
         assert_eq!(replies(all), [released(), released()]);
@@ -473,14 +468,7 @@ mod tests {
         for misfit in ["$1\r\n1\r\n", ":0\r\n", "$-1\r\n", "*1\r\n$1\r\n0\r\n"] {
             assert!(are_misfits(&replies(misfit)), "{misfit:?}");
         }
-        let time = "*2\r\n$1\r\n5\r\n$1\r\n7\r\n";
-        let timed = |answers| decode(true, &format!("*3\r\n$1\r\n0\r\n{answers}{time}"));
-        let missing = Is(Ok(Reply::Missing));
-        assert_eq!(timed("*2\r\n:1\r\n:0\r\n"), [released(), missing]);
-        assert_eq!(timed("*0\r\n"), [released(), released()]);
-        for misfit in [(true, all), (false, "*2\r\n$1\r\n0\r\n*0\r\n")] {
-            assert!(are_misfits(&decode(misfit.0, misfit.1)), "{misfit:?}");
-        }
+        assert!(are_misfits(&replies("*2\r\n$1\r\n0\r\n*0\r\n")));
     }
 
     #[test]

@@ -43,12 +43,12 @@ impl Dialect {
                 self.leases(Script::Extend, *view, requests, nonce_echo, out)
             }
             GroupKind::Ask(view) => self.ask(*view, requests, nonce_echo, out),
-            GroupKind::ReleaseScript { with_time } => {
-                self.releases(Script::Release, requests, nonce_echo, *with_time, out);
+            GroupKind::ReleaseScript => {
+                self.releases(Script::Release, requests, nonce_echo, out);
             }
             GroupKind::AcquireShared(view) => self.readers(*view, requests, nonce_echo, out),
             GroupKind::ReleaseShared => {
-                self.releases(Script::ReleaseShared, requests, nonce_echo, false, out);
+                self.releases(Script::ReleaseShared, requests, nonce_echo, out);
             }
             GroupKind::ReleaseCommands(delete_if) => {
                 self.delete_each(*delete_if, requests, out);
@@ -83,10 +83,9 @@ impl Dialect {
         script: Script,
         requests: &[PendingRequest],
         nonce_echo: u32,
-        with_time: bool,
         out: &mut Vec<u8>,
     ) {
-        let arguments = requests.len() + 1 + usize::from(with_time);
+        let arguments = requests.len() + 1;
         self.begin(script, requests.len(), arguments, out);
         self.keys(requests, out);
         for pending in requests {
@@ -95,9 +94,6 @@ impl Dialect {
             }
         }
         bulk_number(out, nonce_echo);
-        if with_time {
-            bulk(out, b"t");
-        }
     }
 
     /// Encodes what ACQUIRE and EXTEND have in common as scripts.
@@ -413,7 +409,7 @@ mod tests {
 
     /// Groups by their number in `groups`. The group that loads a script is
     /// left out: its content is the script.
-    const NAMES: [(u8, &str); 29] = [
+    const NAMES: [(u8, &str); 28] = [
         (0, "acquire-by-commands"),
         (1, "acquire-together"),
         (2, "acquire-by-script"),
@@ -433,7 +429,6 @@ mod tests {
         (17, "restamp"),
         (18, "past"),
         (19, "identity"),
-        (20, "release-by-script-with-time"),
         (21, "acquire-any"),
         (22, "release-any"),
         (23, "swap"),

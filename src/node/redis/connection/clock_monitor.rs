@@ -22,9 +22,8 @@
 use std::time::Duration;
 
 use crate::clock;
-use crate::node::redis::codec::decode::marked;
 use crate::node::redis::resp::error_reply::unexpected;
-use crate::node::redis::resp::parser::{Replies, Value, read_text};
+use crate::node::redis::resp::parser::{Replies, read_text};
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 use crate::proto::time::{Instant, outwait, server_drift};
 
@@ -49,8 +48,6 @@ pub(crate) struct ClockMonitor {
     keeps_entries: bool,
     /// Since when no step was seen, over all incarnations.
     watched_since: Option<Instant>,
-    /// The last reading failed: what was sent after it has none.
-    is_missed: bool,
 }
 
 /// Bounds of how far the server's clock is ahead of this process's own, in
@@ -103,7 +100,6 @@ impl ClockMonitor {
         server: Duration,
         longest_ttl: Duration,
     ) -> Verdict {
-        self.is_missed = false;
         let ahead_of = |own: Instant| nanos(server) - i128::from(own.as_nanos());
         let new = OffsetBounds {
             least: ahead_of(read_at),
@@ -162,17 +158,8 @@ impl ClockMonitor {
         self.watched_since
     }
 
-    /// The server did not return its time. Until it does, no lock counts.
-    pub(crate) fn missed(&mut self) {
-        self.is_missed = true;
-    }
-
     /// Why a lock that the server grants now does not count.
     pub(crate) fn refusal(&self) -> Option<NodeError> {
-        if self.is_missed {
-            let message = "the server's clock could not be read before it granted the lock";
-            return Some(NodeError::new(NodeErrorKind::NotReady, message));
-        }
         self.hold.and_then(|hold| hold.refusal(clock::now()))
     }
 }
@@ -235,18 +222,6 @@ pub(crate) fn time(reply: &[u8]) -> Result<Duration, NodeError> {
     read().ok_or_else(|| unexpected(Replies::of(reply).next(), "TIME"))
 }
 
-/// The time behind the answers to a RELEASE that asked for it; `None`: there is none.
-pub(crate) fn time_of_release(replies: &[u8], nonce_echo: u32) -> Option<Duration> {
-    let mut values = Replies::of(marked(replies, 3, nonce_echo)?);
-    let Value::List(answers) = values.next()? else {
-        return None;
-    };
-    for _ in 0..answers {
-        values.next()?;
-    }
-    time(values.rest()).ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -279,32 +254,6 @@ mod tests {
         ] {
             assert!(super::time(reply.as_bytes()).is_err(), "{reply:?}");
         }
-    }
-
-    #[test]
-    fn the_time_follows_the_answers_to_a_release() {
-        let read = |replies: &str| time_of_release(replies.as_bytes(), 0);
-        let timed = "*3\r\n$1\r\n0\r\n*2\r\n:1\r\n:0\r\n*2\r\n$1\r\n5\r\n$1\r\n7\r\n";
-        assert_eq!(read(timed), Some(Duration::from_micros(5_000_007)));
-        for reply in [
-            "$1\r\n0\r\n",
-            "*2\r\n$1\r\n0\r\n*1\r\n:1\r\n",
-            "*3\r\n$1\r\n0\r\n*1\r\n:1\r\n$-1\r\n",
-            "*3\r\n$1\r\n0\r\n*65536\r\n:1\r\n",
-            "-NOSCRIPT no\r\n",
-        ] {
-            assert_eq!(read(reply), None, "{reply:?}");
-        }
-    }
-
-    #[test]
-    fn without_a_reading_no_lock_counts() {
-        let mut clock = steady();
-        assert_eq!(clock.refusal(), None);
-        clock.missed();
-        assert!(clock.refusal().is_some());
-        clock.read(at(2), at(3), wall(2), TTL);
-        assert_eq!(clock.refusal(), None);
     }
 
     fn steady() -> ClockMonitor {

@@ -231,17 +231,6 @@ impl Batch {
         });
     }
 
-    /// Asks for the server's time with the first group, ahead of what needs it. Returns
-    /// false if that group cannot return it.
-    pub(crate) fn ask_time(&mut self) -> bool {
-        let kind = self.groups.first_mut().map(|group| &mut group.kind);
-        let Some(GroupKind::ReleaseScript { with_time }) = kind else {
-            return false;
-        };
-        *with_time = true;
-        true
-    }
-
     /// Has acquires set their keys together, where that is possible and worth a
     /// try.
     pub(crate) fn join(&mut self, join_backoff: &mut JoinBackoff) {
@@ -355,43 +344,6 @@ mod tests {
         batch.groups.iter().map(|group| group.requests.len()).sum()
     }
 
-    /// Nothing that needs the time may go ahead of what returns it.
-    #[test]
-    fn only_the_first_group_returns_the_time() {
-        let view = ViewId {
-            epoch: 1,
-            digest: 1,
-        };
-        let ttl = Ttl::new(Duration::from_secs(1), Duration::MAX).unwrap();
-        let (slot, floor) = (FenceCounterId::SINGLE, 0);
-        let (key, token) = (Key::new("b").unwrap(), Token::new(2, None));
-        let extend = pending(Request::Extend {
-            view,
-            key: key.clone(),
-            token: token.clone(),
-            ttl,
-            slot,
-            floor,
-            if_missing: IfMissing::Recreate,
-        });
-        let acquire = pending(Request::Acquire {
-            view,
-            key,
-            token,
-            ttl,
-            slot,
-            floor,
-            count: 1,
-        });
-        let returns_time = |requests: Vec<PendingRequest>| {
-            let mut queue = queued(requests);
-            let (capabilities, in_flight) = (Capabilities::default(), InFlight::default());
-            let now = Instant::default();
-            gather(&mut queue, capabilities, None, &in_flight, now).ask_time()
-        };
-        assert!(returns_time(vec![acquire, release("a")]));
-        assert!(!returns_time(vec![extend, release("a")]));
-    }
 
     #[test]
     fn a_key_is_in_a_batch_once() {

@@ -362,18 +362,6 @@ impl<'a> ConnectionReader<'a> {
         let Some(mut group) = self.in_flight.pop_front() else {
             return Ok(());
         };
-        if group.kind == (GroupKind::ReleaseScript { with_time: true }) {
-            let replies = &self.inbox.bytes[replies.clone()];
-            match clock_monitor::time_of_release(replies, group.nonce_echo) {
-                Some(time) => self.read_clock(group.sent_at, time),
-                None => {
-                    self.clock_monitor.missed();
-                    // Ahead of all that is sent from now on.
-                    let clock = CommandGroup::new(GroupKind::Clock, Vec::new(), now);
-                    completion.follow_ups.push(clock);
-                }
-            }
-        }
         let replies = &self.inbox.bytes[replies];
         if group.kind == GroupKind::Clock {
             let time = clock_monitor::time(replies)?;

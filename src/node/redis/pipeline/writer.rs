@@ -153,10 +153,7 @@ impl Writer {
             }
             if needs_clock && now >= self.read_clock_at {
                 self.read_clock_at = now + READ_EVERY;
-                // A script that is sent with its text has another reply.
-                if self.unloaded.is_on(now) || !batch.ask_time() {
-                    self.push(CommandGroup::new(GroupKind::Clock, Vec::new(), now));
-                }
+                self.push(CommandGroup::new(GroupKind::Clock, Vec::new(), now));
             }
             let check = self.check(&batch, now, evictions);
             if check == Some(Check::Ahead) {
