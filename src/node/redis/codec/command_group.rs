@@ -88,6 +88,7 @@ pub(crate) enum GroupKind {
 
 impl GroupKind {
     /// `served` is the view that was last read on the connection.
+    #[inline]
     pub(crate) fn of(
         request: &Request,
         capabilities: Capabilities,
@@ -142,7 +143,7 @@ impl GroupKind {
     /// Whether an answer counts for something that another incarnation must not
     /// decide: a lock, the confirmation of a view, a vote.
     pub(crate) fn relies_on_identity(&self) -> bool {
-        self.view().is_some() || *self == Self::Control
+        self.view().is_some() || matches!(self, Self::Control)
     }
 }
 
@@ -170,9 +171,16 @@ impl CommandGroup {
         // An error ends a script for all its keys: a server that has no memory for an acquire
         // must still extend.
         let is_alike = |own: &PendingRequest| discriminant(&own.request) == discriminant(request);
-        match kind {
-            GroupKind::Control => false,
-            GroupKind::Ask(_) => self.kind == *kind && self.requests.first().is_some_and(is_alike),
+        match (&self.kind, kind) {
+            // The counts are filled in when a group is encoded, and need no comparison.
+            (GroupKind::AcquireCommands(own, _), GroupKind::AcquireCommands(view, _)) => {
+                own == view
+            }
+            (GroupKind::ReleaseScript, GroupKind::ReleaseScript) => true,
+            (_, GroupKind::Control) => false,
+            (_, GroupKind::Ask(_)) => {
+                self.kind == *kind && self.requests.first().is_some_and(is_alike)
+            }
             _ => self.kind == *kind,
         }
     }
@@ -184,6 +192,7 @@ impl CommandGroup {
     }
 
     /// Adds a request that is asked in the same way.
+    #[inline]
     pub(crate) fn push(&mut self, pending: PendingRequest) {
         self.due = self.due.min(pending.deadline);
         self.requests.push(pending);

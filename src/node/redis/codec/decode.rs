@@ -57,6 +57,19 @@ fn is_mark(value: Value<'_>, nonce_echo: u32) -> bool {
     value == Value::Bulk(itoa::Buffer::new().format(nonce_echo).as_bytes())
 }
 
+/// Decodes one action per request. Unlike collecting into an `Option`, this allocates only once.
+#[inline]
+fn for_each(
+    requests: &[PendingRequest],
+    mut read: impl FnMut(&PendingRequest) -> Option<ReplyAction>,
+) -> Option<Actions> {
+    let mut actions = Actions::with_capacity(requests.len());
+    for pending in requests {
+        actions.push(read(pending)?);
+    }
+    Some(actions)
+}
+
 /// The same error for all requests.
 fn for_all(requests: &[PendingRequest], error: &NodeError) -> Actions {
     let refused = requests.iter().map(|_| Is(Err(error.clone())));
@@ -135,12 +148,9 @@ fn batch(
         answer => Is(answer),
     };
     match values.next()? {
-        Value::List(len) if len == requests.len() => {
-            let answers = requests
-                .iter()
-                .map(|pending| read(&pending.request, &mut values).map(action));
-            answers.collect()
-        }
+        Value::List(len) if len == requests.len() => for_each(requests, |pending| {
+            read(&pending.request, &mut values).map(action)
+        }),
         Value::Bulk(serving) => {
             let serving = served(serving)?;
             let stale = requests.iter().map(|_| Is(Ok(Reply::Stale(serving))));
@@ -191,31 +201,28 @@ fn set(
     };
     let mut counts = counts.into_iter();
     let (mut counter, mut last) = (0, 0);
-    requests
-        .iter()
-        .map(|pending| {
-            let Request::Acquire { token, count, .. } = &pending.request else {
-                return None;
-            };
-            if counter == last {
-                (counter, last) = counts.next()?;
+    for_each(requests, |pending| {
+        let Request::Acquire { token, count, .. } = &pending.request else {
+            return None;
+        };
+        if counter == last {
+            (counter, last) = counts.next()?;
+        }
+        counter += u64::from(*count);
+        let found = match together {
+            None => values.next()?,
+            // As if each SET had found nothing.
+            Some(Value::Int(1)) => Value::Nil,
+            Some(Value::Int(0)) if is_served => return Some(ReplyAction::Again),
+            Some(Value::Int(0)) => return Some(Is(Ok(Reply::Stale(serving)))),
+            Some(Value::Error(line)) if ErrorReply::of(line).is_denial() => {
+                return Some(ReplyAction::Again);
             }
-            counter += u64::from(*count);
-            let found = match together {
-                None => values.next()?,
-                // As if each SET had found nothing.
-                Some(Value::Int(1)) => Value::Nil,
-                Some(Value::Int(0)) if is_served => return Some(ReplyAction::Again),
-                Some(Value::Int(0)) => return Some(Is(Ok(Reply::Stale(serving)))),
-                Some(Value::Error(line)) if ErrorReply::of(line).is_denial() => {
-                    return Some(ReplyAction::Again);
-                }
-                Some(error @ Value::Error(_)) => error,
-                Some(_) => return None,
-            };
-            resolve(token, counter, is_served, serving, found)
-        })
-        .collect()
+            Some(error @ Value::Error(_)) => error,
+            Some(_) => return None,
+        };
+        resolve(token, counter, is_served, serving, found)
+    })
 }
 
 /// A command on ringlock's own state failed.
@@ -285,7 +292,7 @@ fn deleted(requests: &[PendingRequest], mut values: Replies<'_>) -> Option<Actio
             _ => return None,
         })
     };
-    requests.iter().map(read).collect()
+    for_each(requests, read)
 }
 
 /// The answer to a release that found no entry of its own, by a GET that

@@ -68,7 +68,7 @@ impl Dialect {
                     .for_each(|pending| self.control(&pending.request, nonce_echo, out));
             }
             GroupKind::Recheck => self.control(&Request::Status, nonce_echo, out),
-            GroupKind::Clock => command(out, &[b"TIME"]),
+            GroupKind::Clock => out.extend_from_slice(b"*1\r\n$4\r\nTIME\r\n"),
             GroupKind::Identity { with_policy } => {
                 let asked = identity_sections(*with_policy);
                 asked.iter().for_each(|part| command(out, &[b"INFO", part]));
@@ -154,13 +154,13 @@ impl Dialect {
             }
         }
         for &(slot, count) in slots.iter() {
-            array(out, 4);
-            bulk(out, b"HINCRBY");
+            out.extend_from_slice(b"*4\r\n$7\r\nHINCRBY\r\n");
             bulk(out, &self.counters);
             bulk_slot(out, slot);
             bulk_number(out, count);
         }
-        command(out, &[b"GET", &self.id]);
+        out.extend_from_slice(b"*2\r\n$3\r\nGET\r\n");
+        bulk(out, &self.id);
     }
 
     fn set_each(&self, requests: &[PendingRequest], out: &mut Vec<u8>) {
@@ -309,7 +309,7 @@ impl Dialect {
 
     pub(super) fn begin(&self, script: Script, keys: usize, arguments: usize, out: &mut Vec<u8>) {
         array(out, 3 + keys + arguments);
-        bulk(out, b"EVALSHA");
+        out.extend_from_slice(b"$7\r\nEVALSHA\r\n");
         bulk(out, self.scripts.sha(script));
         bulk_number(out, keys);
     }

@@ -73,7 +73,11 @@ impl PendingRequest {
 /// the next request at once.
 pub(crate) type Completions = Vec<(ReplyTo, Answer)>;
 
+#[inline]
 pub(crate) fn deliver(answers: &mut Completions) {
+    if answers.is_empty() {
+        return;
+    }
     for (reply, answer) in answers.drain(..) {
         reply.send(answer);
     }

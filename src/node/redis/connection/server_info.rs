@@ -1,6 +1,7 @@
 //! What a server reports about itself by INFO, and whether it may hold locks.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use memchr::memmem;
 
@@ -226,8 +227,10 @@ impl Identity {
 impl Identity {
     /// Adds the facts that may change while the server runs.
     pub(crate) fn take_in_changing(&mut self, section: &[u8]) {
-        for name in CHANGING {
-            let mut found = memmem::find_iter(section, name);
+        static FINDERS: LazyLock<[memmem::Finder<'static>; CHANGING.len()]> =
+            LazyLock::new(|| CHANGING.map(memmem::Finder::new));
+        for finder in &*FINDERS {
+            let mut found = finder.find_iter(section);
             if let Some(at) = found.find(|&at| at == 0 || section[at - 1] == b'\n') {
                 let line = section[at..].split(|&byte| byte == b'\n').next();
                 self.take_in(line.unwrap_or_default());

@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::node::redis::codec::capabilities::Capabilities;
 use crate::node::redis::codec::command_group::{CommandGroup, GroupKind, SlotCounts};
-use crate::node::redis::codec::request::{Completions, PendingRequest};
+use crate::node::redis::codec::request::Completions;
 use crate::node::redis::pipeline::congestion::Trip;
 use crate::node::redis::pipeline::queue::{MAX_BATCH, Queue};
 use crate::proto::lease::Key;
@@ -29,6 +29,16 @@ pub(crate) struct SetKeys {
     keys: KeySet,
     /// The keys are set together, and may all have to be sent again.
     are_together: bool,
+}
+
+impl SetKeys {
+    /// Adds a key. The batch has at most `room` more keys, including this one.
+    fn insert(&mut self, hash: u64, room: usize) {
+        if self.keys.is_empty() {
+            self.keys = KeySet::with_room(room);
+        }
+        self.keys.insert(hash);
+    }
 }
 
 /// Whether setting keys together is worth a try: where one of them is held, the
@@ -146,8 +156,9 @@ pub(crate) fn gather(
     now: Instant,
 ) -> Batch {
     let mut batch = Batch::default();
-    let mut keys = KeySet::with_room(queue.len().min(MAX_BATCH));
-    for taken in 0..MAX_BATCH {
+    let room = queue.len().min(MAX_BATCH);
+    let mut keys = KeySet::with_room(room);
+    for taken in 0..room {
         let Some(front) = queue.front() else { break };
         let request = &front.request;
         let hash = request.key().map(hash);
@@ -156,9 +167,21 @@ pub(crate) fn gather(
         if !fits || in_flight.must_wait(request, hash) {
             break;
         }
+        let kind = GroupKind::of(request, capabilities, served);
+        if let (GroupKind::AcquireCommands(..), Some(hash)) = (&kind, hash) {
+            batch.set_keys.insert(hash, room - taken);
+        }
+        // The group is chosen first, so that the large request is moved only once.
+        let mut groups = batch.groups.iter();
+        let index = groups.position(|group| group.takes(&kind, request));
+        let index = index.unwrap_or_else(|| {
+            let requests = queue.vector(room - taken);
+            batch.groups.push(CommandGroup::new(kind, requests, now));
+            batch.groups.len() - 1
+        });
+        let group = &mut batch.groups[index];
         if let Some(pending) = queue.pop() {
-            let kind = GroupKind::of(&pending.request, capabilities, served);
-            batch.add(pending, kind, hash, now, queue);
+            group.push(pending);
         }
         if is_alone {
             break;
@@ -168,34 +191,6 @@ pub(crate) fn gather(
 }
 
 impl Batch {
-    fn add(
-        &mut self,
-        pending: PendingRequest,
-        kind: GroupKind,
-        hash: Option<u64>,
-        now: Instant,
-        queue: &mut Queue,
-    ) {
-        // As if all that wait were asked in the same way.
-        let room = (1 + queue.len()).min(MAX_BATCH);
-        if let (GroupKind::AcquireCommands(..), Some(hash)) = (&kind, hash) {
-            let keys = &mut self.set_keys.keys;
-            if keys.is_empty() {
-                *keys = KeySet::with_room(room);
-            }
-            keys.insert(hash);
-        }
-        let mut groups = self.groups.iter_mut();
-        match groups.find(|group| group.takes(&kind, &pending.request)) {
-            Some(group) => group.push(pending),
-            None => {
-                let mut requests = queue.vector(room);
-                requests.push(pending);
-                self.groups.push(CommandGroup::new(kind, requests, now));
-            }
-        }
-    }
-
     /// Returns false if the batch consists of plain releases.
     pub(crate) fn relies_on_identity(&self) -> bool {
         let mut groups = self.groups.iter();
@@ -307,6 +302,7 @@ impl KeySet {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::redis::codec::request::PendingRequest;
     use std::time::Duration;
 
     use crate::proto::lease::{Token, Ttl};
@@ -343,7 +339,6 @@ mod tests {
         );
         batch.groups.iter().map(|group| group.requests.len()).sum()
     }
-
 
     #[test]
     fn a_key_is_in_a_batch_once() {

@@ -236,6 +236,7 @@ fn batch(
     let mut held = Vec::new();
     let mut holders = Vec::new();
     let mut requests = group.requests;
+    debug_assert_eq!(requests.len(), actions.len());
     for (pending, action) in requests.iter_mut().zip(actions) {
         let answer = match action {
             ReplyAction::AskReaders => {
@@ -280,9 +281,11 @@ fn batch(
     }
     requests.clear();
     completion.spent.push(requests);
-    completion.ask(GroupKind::Found, absent);
-    completion.ask(GroupKind::Ask(None), shared);
-    completion.ask(GroupKind::Remaining(holders), held);
+    if !(absent.is_empty() && shared.is_empty() && held.is_empty()) {
+        completion.ask(GroupKind::Found, absent);
+        completion.ask(GroupKind::Ask(None), shared);
+        completion.ask(GroupKind::Remaining(holders), held);
+    }
     Ok(())
 }
 
@@ -299,7 +302,6 @@ fn without_grant(answer: Answer, refusal: Option<&NodeError>) -> Answer {
 
 impl Completion {
     /// Asks about `requests` what their replies have left open.
-    #[inline]
     fn ask(&mut self, kind: GroupKind, requests: Vec<PendingRequest>) {
         if !requests.is_empty() {
             let question = CommandGroup::new(kind, requests, clock::now());

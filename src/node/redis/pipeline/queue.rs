@@ -106,6 +106,7 @@ impl Queue {
     }
 
     pub(crate) fn len(&self) -> usize {
+        debug_assert!(self.vacant + self.wanted.len() <= self.ordinary.len());
         let waiting = self.again.len() + self.urgent.len();
         waiting + self.releases.len() + self.ordinary.len() - self.vacant
     }
@@ -175,6 +176,7 @@ impl Queue {
     }
 
     /// The next one.
+    #[inline]
     pub(crate) fn front(&mut self) -> Option<&PendingRequest> {
         if self.again.is_empty() && self.urgent.is_empty() && self.releases.is_empty() {
             return self.oldest();

@@ -272,7 +272,7 @@ impl<'a> ConnectionReader<'a> {
             Ok(0) => Err(self.broken(&io::ErrorKind::UnexpectedEof.into())),
             Ok(_) => {
                 self.heard_at = clock::now();
-                self.take_in()
+                self.take_in(self.heard_at)
             }
             Err(error) => Err(self.broken(&error)),
         }
@@ -306,9 +306,8 @@ impl<'a> ConnectionReader<'a> {
     /// Settles every group whose replies have all arrived. What follows from
     /// them is sent before the callers are woken: the server and the callers
     /// then work at the same time.
-    fn take_in(&mut self) -> Result<(), NodeError> {
+    fn take_in(&mut self, now: Instant) -> Result<(), NodeError> {
         self.pipeline.collect_sent(&mut self.in_flight);
-        let now = clock::now();
         // The allocation is reused.
         let mut answers = std::mem::take(&mut self.answers);
         let mut completion = Completion {
@@ -363,7 +362,7 @@ impl<'a> ConnectionReader<'a> {
             return Ok(());
         };
         let replies = &self.inbox.bytes[replies];
-        if group.kind == GroupKind::Clock {
+        if matches!(group.kind, GroupKind::Clock) {
             let time = clock_monitor::time(replies)?;
             self.read_clock(group.sent_at, time);
             return Ok(());

@@ -476,7 +476,9 @@ impl Pipeline {
             again = without_released(again, writer.sent.iter(), &mut answers);
             writer.reload();
         }
-        state.queue.push_again(again);
+        if !again.is_empty() {
+            state.queue.push_again(again);
+        }
         for vector in completion.spent {
             state.queue.reuse(vector);
         }

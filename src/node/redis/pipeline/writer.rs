@@ -136,7 +136,9 @@ impl Writer {
     ) {
         while self.turn == WriteTurn::Free && self.may_send(queue.len()) {
             let now = clock::now();
-            self.drop_hopeless(queue, now, answers);
+            if queue.len() > MAX_BATCH {
+                self.drop_hopeless(queue, now, answers);
+            }
             let mut batch = gather(queue, self.capabilities, self.served, &self.in_flight, now);
             if batch.groups.is_empty() {
                 return;
@@ -308,12 +310,14 @@ impl Writer {
 
     /// A caller takes the output, to write it.
     pub(crate) fn begin_sending(&mut self) -> Vec<u8> {
+        debug_assert_eq!(self.turn, WriteTurn::Free);
         self.turn = WriteTurn::Caller;
         std::mem::take(&mut self.out)
     }
 
     /// The caller has written the first `written` of `bytes`.
     pub(crate) fn end_sending(&mut self, mut bytes: Vec<u8>, written: usize) {
+        debug_assert_eq!(self.turn, WriteTurn::Caller);
         let is_done = written == bytes.len();
         bytes.drain(..written);
         bytes.append(&mut self.out);

@@ -6,16 +6,20 @@ pub(crate) fn command(out: &mut Vec<u8>, parts: &[&[u8]]) {
     parts.iter().for_each(|part| bulk(out, part));
 }
 
+#[inline]
 pub(crate) fn array(out: &mut Vec<u8>, len: usize) {
     number(out, b'*', len);
 }
 
+#[inline]
 pub(crate) fn bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     number(out, b'$', bytes.len());
     out.extend_from_slice(bytes);
     out.extend_from_slice(b"\r\n");
 }
 
+// Inlined, so that the headers of constant words are constants too.
+#[inline(always)]
 pub(crate) fn number(out: &mut Vec<u8>, kind: u8, number: usize) {
     let digit = |number: usize| b'0' + number as u8;
     match number {
@@ -25,12 +29,15 @@ pub(crate) fn number(out: &mut Vec<u8>, kind: u8, number: usize) {
             let (tens, ones) = (digit(number / 10), digit(number % 10));
             out.extend_from_slice(&[kind, tens, ones, b'\r', b'\n']);
         }
-        _ => {
-            out.push(kind);
-            out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
-            out.extend_from_slice(b"\r\n");
-        }
+        _ => long_number(out, kind, number),
     }
+}
+
+#[inline(never)]
+fn long_number(out: &mut Vec<u8>, kind: u8, number: usize) {
+    out.push(kind);
+    out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+    out.extend_from_slice(b"\r\n");
 }
 
 pub(crate) fn bulk_number(out: &mut Vec<u8>, number: impl itoa::Integer) {

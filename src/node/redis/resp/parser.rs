@@ -99,13 +99,49 @@ impl<'a> Replies<'a> {
     }
 
     /// The next value; `None`: it is incomplete.
+    #[inline]
     fn read(&mut self) -> Result<Option<Value<'a>>, Malformed> {
-        // The answer to a SET that succeeds, in either version of the protocol.
-        let nil = self.0.strip_prefix(b"_\r\n");
-        if let Some(rest) = nil.or_else(|| self.0.strip_prefix(b"$-1\r\n")) {
-            self.0 = rest;
-            return Ok(Some(Value::Nil));
+        let digit = |digit: &u8| usize::from(digit - b'0');
+        // The most frequent values need no search for the end of the line.
+        let (value, rest) = match self.0 {
+            [b'_', b'\r', b'\n', rest @ ..] => (Value::Nil, rest),
+            [b':', ones @ b'0'..=b'9', b'\r', b'\n', rest @ ..] => {
+                (Value::Int(i64::from(ones - b'0')), rest)
+            }
+            [b'*', ones @ b'0'..=b'9', b'\r', b'\n', rest @ ..] => (Value::List(digit(ones)), rest),
+            [b'$', ones @ b'0'..=b'9', b'\r', b'\n', rest @ ..] => {
+                return Ok(self.read_body(rest, digit(ones))?.map(Value::Bulk));
+            }
+            [
+                b'$',
+                tens @ b'0'..=b'9',
+                ones @ b'0'..=b'9',
+                b'\r',
+                b'\n',
+                rest @ ..,
+            ] => {
+                let len = 10 * digit(tens) + digit(ones);
+                return Ok(self.read_body(rest, len)?.map(Value::Bulk));
+            }
+            _ => return self.read_any(),
+        };
+        self.0 = rest;
+        Ok(Some(value))
+    }
+
+    /// Reads a string of `len` bytes from `rest`, the bytes after its header.
+    #[inline]
+    fn read_body(&mut self, rest: &'a [u8], len: usize) -> Result<Option<&'a [u8]>, Malformed> {
+        if rest.len() < len + 2 {
+            return Ok(None);
         }
+        let (bytes, rest) = rest.split_at(len);
+        self.0 = rest.strip_prefix(b"\r\n").ok_or(Malformed)?;
+        Ok(Some(bytes))
+    }
+
+    #[inline(never)]
+    fn read_any(&mut self) -> Result<Option<Value<'a>>, Malformed> {
         let Some((&kind, rest)) = self.0.split_first() else {
             return Ok(None);
         };
@@ -125,11 +161,9 @@ impl<'a> Replies<'a> {
             b'$' | b'=' => match length(line, MAX_REPLY)? {
                 None => Value::Nil,
                 Some(len) => {
-                    if rest.len() < len + 2 {
+                    let Some(bytes) = self.read_body(rest, len)? else {
                         return Ok(None);
-                    }
-                    let (bytes, rest) = rest.split_at(len);
-                    self.0 = rest.strip_prefix(b"\r\n").ok_or(Malformed)?;
+                    };
                     let text = match kind {
                         // Verbatim text names its format first, as in `txt:`.
                         b'=' => bytes.get(4..).ok_or(Malformed)?,
