@@ -11,12 +11,18 @@
 
 use std::alloc::System;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Waker};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ringlock::Router;
+use ringlock::node::redis::{RedisNode, RedisOptions};
+use ringlock::node::{Node, ReplyTo, Sink};
+use ringlock::proto::lease::{Key, Token};
+use ringlock::proto::node::message::{Answer, Reply, Request};
 use ringlock_bench::cost;
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
+use tokio::sync::Semaphore;
 
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
@@ -78,6 +84,11 @@ const LEASE_BYTES: usize = 560;
 /// The most bytes of a caller that waits for a lease of its own process.
 const WAITER_BYTES: usize = 800;
 
+/// The most bytes that a connection keeps after a burst.
+const AFTER_BURST_BYTES: usize = 8_000;
+
+const BURST_TIMEOUT: Duration = Duration::from_secs(2);
+
 // One test: the allocator counts for the whole process.
 #[test]
 fn budgets_are_kept() {
@@ -112,6 +123,11 @@ fn budgets_are_kept() {
     for (what, bytes, most) in [
         ("lease", lease, LEASE_BYTES),
         ("waiter", waiter, WAITER_BYTES),
+        (
+            "past burst",
+            runtime.block_on(after_burst()),
+            AFTER_BURST_BYTES,
+        ),
     ] {
         let line = format!("a {what}: {bytes} bytes (of {most})");
         println!("{line}");
@@ -143,6 +159,52 @@ async fn at_rest() -> (usize, usize) {
     }
     let waiter = each(&region) + size_of_val(&waiters[0]);
     (lease, waiter)
+}
+
+/// Returns the bytes that a connection still occupies because of a burst that is over.
+async fn after_burst() -> usize {
+    let (servers, router) = cost::start(1, 1).await.unwrap();
+    let node = RedisNode::new(&servers[0].socket_url(), RedisOptions::default()).unwrap();
+    let guard = router.acquire("clock").ttl(BURST_TIMEOUT).await.unwrap();
+    let deadline = guard.valid_until();
+    burst(&node, 1, deadline).await;
+    let region = Region::new(ALLOCATOR);
+    burst(&node, 5_000, deadline).await;
+    let kept = || {
+        let change = region.change();
+        change
+            .bytes_allocated
+            .saturating_sub(change.bytes_deallocated)
+    };
+    // Buffers are freed when the requests' deadline has passed, which sends no event.
+    let limit = Instant::now() + 4 * BURST_TIMEOUT;
+    while kept() > AFTER_BURST_BYTES && Instant::now() < limit {
+        tokio::time::sleep(BURST_TIMEOUT / 20).await;
+    }
+    kept()
+}
+
+/// Counts the answers to releases of free keys.
+struct Answered(Semaphore);
+
+impl Sink for Answered {
+    fn accept(self: Arc<Self>, _: u32, answer: Answer) {
+        match answer {
+            Ok(Reply::Missing) => self.0.add_permits(1),
+            _ => self.0.close(),
+        }
+    }
+}
+
+async fn burst(node: &RedisNode, requests: u32, deadline: ringlock::Instant) {
+    let answered = Arc::new(Answered(Semaphore::new(0)));
+    for index in 0..requests {
+        let key = Key::new(format!("burst:{index:0200}")).unwrap();
+        let token = Token::new(1, None);
+        let reply = ReplyTo::new(Arc::clone(&answered) as Arc<dyn Sink>, index);
+        node.submit(Request::Release { key, token }, deadline, reply);
+    }
+    answered.0.acquire_many(requests).await.unwrap().forget();
 }
 
 async fn hold(router: &Router, key: &str) -> ringlock::Guard {

@@ -105,6 +105,11 @@ impl InFlight {
         self.requests += requests;
     }
 
+    /// Frees unused capacity.
+    pub(crate) fn shrink(&mut self) {
+        self.batches.shrink_to_fit();
+    }
+
     /// See [`Trip::excuse`].
     pub(crate) fn excuse(&mut self, due: Instant, now: Instant) {
         for (.., trip) in &mut self.batches {

@@ -225,6 +225,11 @@ impl ReplyTrust {
         self.held.iter().map(|(group, _)| group.due()).min()
     }
 
+    /// Frees unused capacity.
+    pub(crate) fn shrink(&mut self) {
+        self.held.shrink_to_fit();
+    }
+
     pub(crate) fn into_held(self) -> impl Iterator<Item = CommandGroup> {
         self.held.into_iter().map(|(group, _)| group)
     }

@@ -34,6 +34,9 @@ use crate::telemetry::events;
 /// Spare room for each read.
 const READ_SIZE: usize = 16 * 1024;
 
+/// With this many groups in flight or fewer, a burst is over.
+const MAX_QUIET_GROUPS: usize = 4;
+
 /// How often a server under another incarnation is asked whether it has been
 /// let in again.
 const RECHECK: Duration = Duration::from_millis(500);
@@ -300,7 +303,19 @@ impl<'a> ConnectionReader<'a> {
             };
             self.pipeline.settled(completion, now);
         }
+        if self.in_flight.len() <= MAX_QUIET_GROUPS {
+            self.shrink();
+        }
         is_stuck
+    }
+
+    /// Frees the capacity that a burst has left. No timer of its own is needed: the deadline timer
+    /// fires once more after the last reply.
+    fn shrink(&mut self) {
+        self.inbox.bytes.shrink_to(READ_SIZE);
+        self.in_flight.shrink_to(MAX_QUIET_GROUPS);
+        self.answers.shrink_to(MAX_QUIET_GROUPS);
+        self.trust.shrink();
     }
 
     /// Settles every group whose replies have all arrived. What follows from
@@ -451,7 +466,7 @@ impl Backlog {
             self.written += sender.write(&self.bytes[self.written..]).await?;
         } else {
             sender.flush().await?;
-            self.is_pending = false;
+            *self = Self::default();
         }
         Ok(())
     }

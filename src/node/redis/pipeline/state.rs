@@ -443,6 +443,11 @@ impl Pipeline {
         let mut state = self.state.lock();
         state.timer = None;
         let expired = state.queue.expire(now, heard_at);
+        if state.queue.is_empty()
+            && let Some(writer) = state.writer()
+        {
+            writer.shrink();
+        }
         self.meter.queue.set(state.queue.len() as u32);
         drop(state);
         for pending in expired {

@@ -275,6 +275,13 @@ impl Writer {
         }
     }
 
+    /// Frees the capacity that a burst has left.
+    pub(crate) fn shrink(&mut self) {
+        self.out.shrink_to(COMMAND_SIZE * 8);
+        self.sent.shrink_to_fit();
+        self.in_flight.shrink();
+    }
+
     /// Encodes a group, after what has been encoded before.
     pub(crate) fn push(&mut self, mut group: CommandGroup) {
         self.out.reserve(group.requests.len() * COMMAND_SIZE);
