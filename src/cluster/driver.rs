@@ -1,8 +1,9 @@
-//! Drives a [`Transition`]: tells it what the nodes report, carries out its next move, and
-//! hands out the view that follows.
+//! Drives a [`Transition`]: passes it the nodes' statuses, executes its next move, and distributes
+//! the resulting view.
 //!
-//! A router's reconciler adds a stand-by before votes, the rebalancer progress and patience.
-//! `handles` are the members of the transition's view, in its order, and then any newcomers.
+//! The reconciler adds a random delay before proposals. The rebalancer adds progress reports and
+//! timeouts. `handles` are the members of the transition's view, in its order, followed by any
+//! joining nodes.
 
 use std::sync::Arc;
 
@@ -21,14 +22,15 @@ use crate::proto::node::message::{NodeError, Nonce, Reply, Request};
 use crate::runtime::random::fresh_nonce;
 use crate::telemetry::events;
 
-/// What a step has done, and what it leaves to its caller.
+/// The result of one [`step`].
 #[derive(Default)]
 pub(crate) struct Stepped {
-    /// `None`: a node has carried out a request, so that all must be observed again.
+    /// The move that is left to the caller. `None` if a node has changed, so that all must be
+    /// observed again.
     pub(crate) next: Option<Move>,
-    /// A node serves the view because of it.
+    /// The step made a node adopt the view.
     pub(crate) is_adopted: bool,
-    /// The nodes that failed to carry out their requests, by their places among the handles.
+    /// The nodes whose requests failed, by their index in `handles`.
     pub(crate) failed: Vec<(NodeIndex, NodeError)>,
 }
 
@@ -81,13 +83,13 @@ pub(crate) async fn step(
         }
     }
     if !is_taken {
-        // This move does without the nodes that failed: they must keep no other out.
+        // Plan again without the failed nodes, so that they do not block the others.
         stepped.next = Some(transition.next(clock::now(), fresh_nonce)?);
     }
     Ok(stepped)
 }
 
-/// Says what members of `view` are about to be sent.
+/// Logs the requests that members of `view` are about to receive.
 pub(crate) fn log(view: &View, next: &Move) {
     let Move::Send(requests) = next else { return };
     for (name, request) in requests {
@@ -116,7 +118,7 @@ pub(crate) fn log_decided(before: &View, view: &View) {
     }
 }
 
-/// The members of `before` that `view` does not name.
+/// Returns the members of `before` that are not in `view`.
 pub(crate) fn left_out(before: &View, handles: &[NodeHandle], view: &View) -> Vec<Former> {
     let former = |handle: &NodeHandle| {
         let nonce = before.nonce(before.index_of(&handle.name)?);
@@ -126,7 +128,7 @@ pub(crate) fn left_out(before: &View, handles: &[NodeHandle], view: &View) -> Ve
     handles.iter().filter(is_out).filter_map(former).collect()
 }
 
-/// The requests by which former members refer old clients to `view`.
+/// Returns the requests that make former members redirect outdated clients to `view`.
 pub(crate) fn referrals(view: &View, former: &[Former]) -> Vec<(NodeHandle, Request)> {
     let referral = |(handle, nonce): &Former| (handle.clone(), adopt_under(view, nonce));
     former.iter().map(referral).collect()

@@ -1,4 +1,4 @@
-//! Checks of what a server may be sent and may reply, for arbitrary bytes.
+//! Fuzz targets for the Redis encoder, decoder and URL parser.
 
 #![allow(
     clippy::expect_used,
@@ -144,8 +144,8 @@ fn outcome<'a>(kinds: &[u8], said: impl Iterator<Item = &'a [u8]>) -> Vec<(u32, 
     std::mem::take(&mut *notes.0.lock())
 }
 
-/// Replies: the meaning of a server's bytes does not depend on how they are
-/// cut. Every request is answered at most once, and error messages are short.
+/// Checks that answers do not depend on how replies are split into reads, that no request is
+/// answered twice, and that error messages are short.
 pub(crate) fn replies(bytes: &mut Bytes<'_>) {
     let kinds = bytes.some(8);
     let cut = usize::from(bytes.byte()) + 1;
@@ -176,7 +176,7 @@ fn is_fit_to_show(message: &str) {
     assert!(!message.chars().any(char::is_control), "{message:?}");
 }
 
-/// What a server reports about itself, by INFO and to `Inspector`.
+/// Fuzzes the parsers of INFO and of the inspector's replies.
 pub(crate) fn facts(bytes: &mut Bytes<'_>) {
     let said = bytes.rest();
     let mut identity = Identity::default();
@@ -245,8 +245,8 @@ pub(crate) fn stored(bytes: &mut Bytes<'_>) {
     }
 }
 
-/// Lock keys: every key that a router accepts names, on the server, that key
-/// and none of ringlock's own names; and what is sent can be read back.
+/// Checks that no accepted lock key maps to one of ringlock's own keys, and that the encoded
+/// commands parse.
 pub(crate) fn keys(bytes: &mut Bytes<'_>) {
     let prefixes = ["ringlock:", "", "ringlock", "r", "ringlock!", "other!m"];
     let namespaces = ["ringlock", "r", "other"];

@@ -1,4 +1,4 @@
-//! How to talk to a node, apart from its address.
+//! Connection options of a Redis node.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub enum Encoding {
     Command,
 }
 
-/// How to talk to a node, in addition to its address.
+/// Connection options of a Redis node.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct RedisOptions {
@@ -37,9 +37,8 @@ pub struct RedisOptions {
     /// The most advanced encoding that acquires and releases may use; `None`
     /// sets no limit to what the server can do.
     pub encoding: Option<Encoding>,
-    /// Requests go out in the order in which they are submitted, and what the
-    /// server reports about itself is believed: to compare it with the
-    /// specification.
+    /// Sends requests in submission order, and skips plausibility checks of the server's state. For
+    /// tests against the specification.
     #[doc(hidden)]
     pub literal: bool,
     /// Certificates for `rediss://`.
@@ -48,17 +47,17 @@ pub struct RedisOptions {
     pub username: Option<String>,
     /// A password that may change, instead of one in the URL.
     pub password: Option<Password>,
-    /// How long an attempt to connect may take, with lookup, handshake, login
-    /// and all questions: nine tenths of this, and at least two seconds.
+    /// The timeout for connecting, including DNS lookup, TLS, login and handshake. One attempt gets
+    /// 90 % of it, and at least two seconds.
     pub connect_timeout: Duration,
-    /// Where the login may be written by now, in place of `username` and `password`.
+    /// Where to reload credentials from. They take precedence over `username` and `password`.
     pub(crate) later_login: Option<LaterLogin>,
     /// The configured setting, which applies until a view is known.
     pub(crate) on_data_loss: OnDataLoss,
 }
 
-/// The prefix of the names of permits. It is in ringlock's namespace, where no lock of a
-/// caller has its name.
+/// Returns the key prefix of permits. It is inside ringlock's namespace, so no lock key collides
+/// with it.
 pub(crate) fn permit_names(namespace: &str) -> Vec<u8> {
     format!("{namespace}!p:").into_bytes()
 }

@@ -1,4 +1,11 @@
-//! What is in flight on a connection: queued, batched, written, read, completed.
+//! The path of a request through one connection.
+//!
+//! A request waits in the [`queue`] until the [`writer`] puts it into a [`batch`] and encodes it. A
+//! batch consists of *groups*: requests of one kind that share their commands. The [`reader`]
+//! matches replies to groups, and [`completion`] turns them into answers. [`state`] holds what
+//! callers share with the *node's task*, the one background task per node ([`connection_task`]).
+//!
+//! Labels such as B13 refer to the rules in `docs/PROTOCOL.md`.
 
 pub(crate) mod batch;
 pub(crate) mod completion;

@@ -1,5 +1,4 @@
-//! What servers answer to the conditional commands that ringlock sends, and what the
-//! decoder makes of it. Each row is compared with the servers that are here.
+//! Tests a table of replies to conditional commands against real servers and against the decoder.
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -146,7 +145,7 @@ fn read(kind: GroupKind, request: Request, replies: &str) -> ReplyAction {
     actions.remove(0)
 }
 
-/// Tokens for their names in [`ROWS`].
+/// Replaces the placeholders of [`ROWS`] with tokens.
 fn spelled(word: &str) -> Vec<u8> {
     match word {
         "OWN" => own().stored().to_vec(),

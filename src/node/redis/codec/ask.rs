@@ -9,20 +9,20 @@ use crate::node::redis::resp::encoder::{bulk, bulk_number};
 use crate::proto::lease::{Mode, Token};
 use crate::proto::node::message::{FenceCounterId, IfMissing, Request, ViewId};
 
-/// The member of a key's readers that is the intent of writers.
+/// The member of a reader set that marks a waiting writer (W2).
 pub(crate) const INTENT: &[u8] = b"00000000000000000000000000000000 intent";
 
-/// What the script is asked about one key.
+/// The script's arguments for one key.
 struct Question<'a> {
     what: &'static [u8],
-    /// `None`: it is not needed.
+    /// `None` if the operation needs no token.
     token: Option<&'a Token>,
     /// In milliseconds.
     ttl: u64,
     slot: FenceCounterId,
     floor: u64,
     count: u16,
-    /// The token whose place it takes.
+    /// The token that a swap replaces.
     before: Option<&'a Token>,
 }
 

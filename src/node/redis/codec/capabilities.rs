@@ -3,7 +3,7 @@
 
 use crate::node::redis::codec::scripts::Scripts;
 
-/// What requests can be encoded with on one connection.
+/// The optional commands that a connection may use.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Capabilities {
     /// `SET … NX GET`.
@@ -14,7 +14,7 @@ pub(crate) struct Capabilities {
 }
 
 impl Capabilities {
-    /// Keeps only what every user of ringlock must be allowed.
+    /// Disables the commands that need optional ACL rights.
     pub(crate) fn forget_commands(&mut self) {
         self.together = false;
         self.delete_if = None;

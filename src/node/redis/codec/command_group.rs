@@ -14,7 +14,7 @@ use crate::proto::lease::{Holder, Mode, Permit};
 use crate::proto::node::message::{FenceCounterId, NodeError, Request, ViewId};
 use crate::proto::time::Instant;
 
-/// A connection that owes an answer and has been silent for this long is given up.
+/// A connection that owes a reply and is silent for this long is closed (C7).
 const STALL_LIMIT: Duration = Duration::from_secs(3);
 
 /// Commands of one kind, answered together.
@@ -22,35 +22,33 @@ const STALL_LIMIT: Duration = Duration::from_secs(3);
 pub(crate) struct CommandGroup {
     pub(crate) kind: GroupKind,
     pub(crate) requests: Vec<PendingRequest>,
-    /// Replies that the server still owes for it.
+    /// The number of outstanding replies.
     pub(crate) replies_due: usize,
-    /// One of them was an error.
+    /// One of the replies was an error.
     pub(crate) is_refused: bool,
-    /// Its replies are the last of its batch.
+    /// This is the last group of its batch.
     pub(crate) ends_batch: bool,
-    /// It was sent no earlier than this.
+    /// A lower bound of when the group was sent.
     pub(crate) sent_at: Instant,
-    /// What scripts repeat in their reply, so that no other reply passes for
-    /// it: if one reply goes missing, each that follows matches a wrong
-    /// request.
+    /// The *mark*: a sequence number that scripts echo. It exposes a lost or extra reply, which
+    /// would shift all later replies to the wrong requests (B10).
     pub(crate) nonce_echo: u32,
-    /// Its script was sent with its text: see `script_reload`.
+    /// The call includes the script's source. See `script_reload`.
     pub(crate) has_text: bool,
     due: Instant,
     given_up: Instant,
 }
 
-/// How many counts consecutive requests take in which slot: in most groups, all in
-/// one.
+/// The fence counter increments of a group, one per run of requests with the same counter.
 pub(crate) type SlotCounts = SmallVec<[(FenceCounterId, u64); 1]>;
 
-/// What a group asks, and thus how its reply is read.
+/// The kind of a group, which determines its encoding and decoding.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum GroupKind {
     /// ACQUIRE as a command for each key, where the view was read on the connection
     /// before (PROTOCOL E1).
     AcquireCommands(ViewId, SlotCounts),
-    /// The same with one command that sets all keys or none.
+    /// Like `AcquireCommands`, with one MSETEX that sets all keys or none (E3).
     AcquireTogether(ViewId, SlotCounts),
     /// ACQUIRE as a script.
     AcquireScript(ViewId),
@@ -69,25 +67,24 @@ pub(crate) enum GroupKind {
     ReleaseScript,
     /// RELEASE as a command for each key.
     ReleaseCommands(DeleteIf),
-    /// What is stored instead of the entries that such commands did not find.
+    /// GET for each key whose release command deleted nothing.
     Found,
-    /// The remaining time of the entries that such commands found held.
+    /// PTTL for each key that an acquire command found held.
     Remaining(Vec<Holder>),
     /// A single request of another kind.
     Control,
     /// STATUS that the connection requests for itself.
     Recheck,
-    /// TIME, likewise.
+    /// TIME, to detect clock steps (B11).
     Clock,
-    /// INFO, likewise: whether it is still the same server and, with the
-    /// policy, what it would evict.
+    /// INFO, to check the server's identity and optionally its eviction policy (B13).
     Identity { with_policy: bool },
-    /// The loading of a script.
+    /// SCRIPT LOAD.
     Load(Script),
 }
 
 impl GroupKind {
-    /// `served` is the view that was last read on the connection.
+    /// Selects the encoding of `request`. `served` is the view last read on the connection.
     #[inline]
     pub(crate) fn of(
         request: &Request,
@@ -107,7 +104,7 @@ impl GroupKind {
             Request::Release { token, .. } if token.mode().is_shared() => Self::ReleaseShared,
             Request::Swap(swap) => Self::Ask(Some(swap.view)),
             Request::Inspect { view, .. } => Self::Ask(Some(*view)),
-            // Commands have no form for a floor.
+            // Plain commands cannot apply a floor.
             Request::Acquire { view, floor: 0, .. }
                 if capabilities.set_nx_get && served == Some(*view) =>
             {
@@ -126,7 +123,7 @@ impl GroupKind {
         }
     }
 
-    /// The view under which alone it is meaningful.
+    /// Returns the view that the server must serve for this group.
     pub(crate) fn view(&self) -> Option<ViewId> {
         match self {
             Self::AcquireCommands(view, _)
@@ -140,8 +137,8 @@ impl GroupKind {
         }
     }
 
-    /// Whether an answer counts for something that another incarnation must not
-    /// decide: a lock, the confirmation of a view, a vote.
+    /// Returns true if the reply must come from the verified incarnation: it grants a lock,
+    /// confirms a view, or votes (B13).
     pub(crate) fn relies_on_identity(&self) -> bool {
         self.view().is_some() || matches!(self, Self::Control)
     }
@@ -165,7 +162,7 @@ impl CommandGroup {
         }
     }
 
-    /// Whether `request`, which is asked as `kind`, may join it.
+    /// Returns true if `request`, encoded as `kind`, may join this group.
     #[inline]
     pub(crate) fn takes(&self, kind: &GroupKind, request: &Request) -> bool {
         // An error ends a script for all its keys: a server that has no memory for an acquire
@@ -185,20 +182,20 @@ impl CommandGroup {
         }
     }
 
-    /// Whether it asks for locks.
+    /// Returns true if the group acquires locks.
     pub(crate) fn acquires(&self) -> bool {
         let first = self.requests.first();
         first.is_some_and(|pending| pending.request.acquirer().is_some())
     }
 
-    /// Adds a request that is asked in the same way.
+    /// Adds a request of the group's kind.
     #[inline]
     pub(crate) fn push(&mut self, pending: PendingRequest) {
         self.due = self.due.min(pending.deadline);
         self.requests.push(pending);
     }
 
-    /// The server has answered at `now`, and the answers wait for a check of it.
+    /// Extends the deadlines of a group whose replies arrived at `now` and wait for a check (C5).
     pub(crate) fn answered(&mut self, now: Instant) {
         self.due = self.given_up;
         for pending in &mut self.requests {
@@ -207,18 +204,18 @@ impl CommandGroup {
         }
     }
 
-    /// Whether it asks if the server is still the same.
+    /// Returns true if the group is an identity check.
     pub(crate) fn is_check(&self) -> bool {
         matches!(self.kind, GroupKind::Identity { .. })
     }
 
-    /// When its first request runs out of time, or its connection.
+    /// Returns when the first request, or the connection, times out.
     pub(crate) fn due(&self) -> Instant {
         self.due
     }
 
-    /// Answers the requests whose time has run out, after a sign of life at `heard_at`; later
-    /// replies to them are discarded. True if the connection is stuck.
+    /// Fails the requests that have timed out; their replies will be discarded. The server last
+    /// sent data at `heard_at`. Returns true if the connection is stuck.
     pub(crate) fn expire(&mut self, now: Instant, heard_at: Instant) -> bool {
         self.given_up = self.given_up.max(heard_at + STALL_LIMIT);
         if now >= self.due {
@@ -234,9 +231,8 @@ impl CommandGroup {
         now >= self.given_up
     }
 
-    /// Whether one command can set all its keys: it carries a single ttl. Where
-    /// several nodes count, each must count alike: counts that one of them uses
-    /// up without a grant would cost as many grants a second round.
+    /// Returns true if one MSETEX can set all keys. That needs a common ttl and single owners: in a
+    /// quorum, the counts wasted by a failed MSETEX would force write-backs (E3).
     pub(crate) fn can_be_joined(&self) -> bool {
         let lone = |pending: &PendingRequest| match pending.request {
             Request::Acquire { ttl, slot, .. } if slot.replicas == 1 => Some(ttl),
@@ -247,7 +243,7 @@ impl CommandGroup {
         self.requests.len() > 1 && first.is_some() && ttls.all(|ttl| ttl == first)
     }
 
-    /// The script that it calls.
+    /// Returns the script that the group calls.
     pub(crate) fn script(&self) -> Option<Script> {
         match &self.kind {
             GroupKind::AcquireScript(_) => Some(Script::Acquire),
@@ -263,7 +259,7 @@ impl CommandGroup {
         }
     }
 
-    /// The script's own reply, where it was sent with its text.
+    /// Extracts the script's reply if the call was wrapped in a transaction with its source.
     pub(crate) fn unpack<'a>(&mut self, replies: &'a [u8]) -> &'a [u8] {
         if self.has_text
             && let Some(reply) = unpacked(replies)
@@ -274,22 +270,22 @@ impl CommandGroup {
         replies
     }
 
-    /// Whether it was refused because the server does not have its script.
+    /// Returns true if the reply is NOSCRIPT.
     pub(crate) fn is_unloaded(&self, replies: &[u8]) -> bool {
         self.is_refused
             && self.script().is_some()
             && ErrorReply::first(replies).is_some_and(|error| error.is_unloaded())
     }
 
-    /// The length of its replies at the beginning of `bytes`; `None`: they are
-    /// incomplete. What has been scanned is not scanned again.
+    /// Returns the length of the group's replies at the start of `bytes`, or `None` if they are
+    /// incomplete. `scanned` keeps the progress between calls.
     pub(crate) fn whole(
         &mut self,
         bytes: &[u8],
         scanned: &mut usize,
     ) -> Result<Option<usize>, Malformed> {
         while self.replies_due > 0 {
-            // A push is no reply to it.
+            // The caller removes the push.
             if bytes.get(*scanned) == Some(&b'>') {
                 return Ok(None);
             }
@@ -306,7 +302,7 @@ impl CommandGroup {
         Ok(Some(std::mem::take(scanned)))
     }
 
-    /// Answers all its requests that have no answer: the connection broke.
+    /// Fails all unanswered requests.
     pub(crate) fn fail(self, error: &NodeError) {
         for pending in self.requests {
             pending.reply.send(Err(error.clone()));

@@ -1,4 +1,4 @@
-//! Replies to requests about the node itself: what it serves, and changes of that.
+//! Decodes the replies to status and membership requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::proto::node::message::{
     Accepted, Answer, NodeError, NodeStatus, PriorState, Reply, Request,
 };
 
-/// The most bytes of a nonce or an incarnation: about twice what ours have.
+/// The maximum length of a nonce or an incarnation, about twice the real one.
 const MAX_STAMP: usize = 256;
 
 /// The answer to a request that is in a group by itself.
@@ -130,8 +130,8 @@ fn outbid(ballot: &[u8], what: &str) -> Answer {
     Ok(Reply::Preempted(ballot))
 }
 
-/// What a node reports that it has accepted. The outer `None`: the reply is
-/// malformed.
+/// Decodes the proposal that a Paxos acceptor has accepted. The outer `None` means a malformed
+/// reply.
 fn promised(reply: &[u8]) -> Option<Option<Accepted>> {
     let mut values = Replies::of(reply);
     values.list(4)?;

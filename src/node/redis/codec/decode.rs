@@ -1,6 +1,6 @@
-//! Replies of a server as answers. A reply that does not match its request is a
-//! [`Protocol`](crate::NodeErrorKind::Protocol) error: it is never believed and
-//! never causes a panic.
+//! Decodes the replies to lock requests. A reply that does not fit its request is a
+//! [`Protocol`](crate::NodeErrorKind::Protocol) error. It is never trusted, and never causes a
+//! panic.
 
 use smallvec::SmallVec;
 
@@ -19,17 +19,17 @@ use crate::proto::node::message::{
 /// What a reply means for one request.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ReplyAction {
-    /// Its answer.
+    /// The request is complete.
     Answer(Answer),
     /// Held by another client: ask for how long.
     AskRemaining(Holder),
-    /// The key holds no token: it is asked whether readers share it.
+    /// The key is not a string: ask whether readers hold it.
     AskReaders,
     /// The key already held the request's own token: raise the remaining time.
     Raise(u64),
     /// Answered as stale, but an entry was made: delete it at once.
     Undo(Option<ViewId>),
-    /// There is no entry of its own to release: ask what is stored instead.
+    /// The release deleted nothing: ask what the key holds.
     AskFound,
     /// Nothing was done: send it again in another form.
     Again,
@@ -37,15 +37,14 @@ pub(crate) enum ReplyAction {
 
 use ReplyAction::Answer as Is;
 
-/// Reads what a script replies for the key of one request.
+/// Decodes a script's reply for one key.
 type ReadKey = fn(&Request, &mut Replies<'_>) -> Option<Answer>;
 
-/// What the replies to a group mean, in the order of its requests. Those of small groups
-/// need no allocation.
+/// One action per request of a group, in order.
 pub(crate) type Actions = SmallVec<[ReplyAction; 4]>;
 
-/// What follows the mark in the reply of a script, a list of `len`; an error has no
-/// mark. `None`: it is the reply to something else.
+/// Checks that a script's reply is a list of `len` that starts with the mark, and returns the rest.
+/// Returns `None` for any other reply.
 pub(crate) fn marked(replies: &[u8], len: usize, nonce_echo: u32) -> Option<&[u8]> {
     let mut values = Replies::of(replies);
     values.list(len)?;
@@ -76,11 +75,10 @@ fn for_all(requests: &[PendingRequest], error: &NodeError) -> Actions {
     refused.collect()
 }
 
-/// The answers to a group's requests, in their order.
+/// Decodes the replies to a group.
 ///
 /// # Errors
-/// The replies are not to these requests: those that follow may not be to the
-/// next ones either.
+/// The replies do not fit the requests, so later ones cannot be trusted either (B10).
 pub(crate) fn decode(group: &CommandGroup, replies: &[u8]) -> Result<Actions, NodeError> {
     let requests = &group.requests;
     // Separate commands are refused one by one.
@@ -134,7 +132,7 @@ pub(crate) fn decode(group: &CommandGroup, replies: &[u8]) -> Result<Actions, No
     read.ok_or_else(|| misfit(what))
 }
 
-/// One reply per request, or one text: the view that is served instead.
+/// Decodes a script's answer: one item per request, or the id of another view that is served.
 fn batch(
     requests: &[PendingRequest],
     mut values: Replies<'_>,
@@ -160,9 +158,8 @@ fn batch(
     }
 }
 
-/// The replies of separate commands: what each SET found, or whether all keys could
-/// be set; each slot's count; the view served. The last decides what the others
-/// mean.
+/// Decodes an acquire by plain commands: the SETs or the MSETEX, one HINCRBY per counter, and the
+/// view id. The id decides whether the others count (E1).
 fn set(
     requests: &[PendingRequest],
     view: ViewId,
@@ -225,7 +222,7 @@ fn set(
     })
 }
 
-/// A command on ringlock's own state failed.
+/// Fails all requests because a command on ringlock's own state has failed.
 fn damaged(requests: &[PendingRequest], line: &[u8]) -> Actions {
     for_all(requests, &ErrorReply::of(line).explain_state())
 }
@@ -249,7 +246,7 @@ fn resolve(
     })
 }
 
-/// The reply of a RELEASE by script: short if all keys held their request's token.
+/// Decodes the reply of a release script.
 fn releases(group: &CommandGroup, replies: &[u8]) -> Option<Actions> {
     let requests = &group.requests;
     if is_mark_alone(replies, group.nonce_echo) {
@@ -259,14 +256,13 @@ fn releases(group: &CommandGroup, replies: &[u8]) -> Option<Actions> {
     batch(requests, answers, false, |_, values| released(values))
 }
 
-/// Whether each key of a RELEASE held its request's token, and is deleted.
+/// Returns true for the bare mark, by which a script reports that it released all keys.
 fn is_mark_alone(replies: &[u8], nonce_echo: u32) -> bool {
     let value = Replies::of(replies).next();
     value.is_some_and(|value| is_mark(value, nonce_echo))
 }
 
-/// The answer to a RELEASE of one key by script; `None`: it is the answer to
-/// something else.
+/// Decodes a release script's reply for one key. Returns `None` for any other reply.
 pub(crate) fn release(replies: &[u8], nonce_echo: u32) -> Option<Answer> {
     if is_mark_alone(replies, nonce_echo) {
         return Some(Ok(Reply::Released));
@@ -276,8 +272,7 @@ pub(crate) fn release(replies: &[u8], nonce_echo: u32) -> Option<Answer> {
     released(&mut values)
 }
 
-/// The replies of commands that each delete one key if it holds the request's
-/// token.
+/// Decodes the replies to DELIFEQ or DELEX.
 fn deleted(requests: &[PendingRequest], mut values: Replies<'_>) -> Option<Actions> {
     let read = |pending: &PendingRequest| {
         Some(match values.next()? {
@@ -307,7 +302,7 @@ pub(crate) fn not_released(token: &Token, found: Option<Value<'_>>) -> Answer {
     }
 }
 
-/// A view id in a reply; empty for none. The outer `None`: it is no id.
+/// Parses a view id, which is empty if no view is served. The outer `None` means a malformed id.
 pub(super) fn served(text: &[u8]) -> Option<Option<ViewId>> {
     if text.is_empty() {
         return Some(None);

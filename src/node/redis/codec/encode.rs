@@ -1,4 +1,4 @@
-//! Requests as bytes: the Redis serialization protocol, version 2.
+//! Encodes requests as RESP commands.
 
 use crate::node::redis::codec::capabilities::{DeleteIf, Dialect};
 use crate::node::redis::codec::command_group::{CommandGroup, GroupKind, SlotCounts};
@@ -10,7 +10,7 @@ use crate::proto::lease::{Key, Token, Ttl};
 use crate::proto::node::message::{FenceCounterId, IfMissing, Request, ViewId};
 
 impl Dialect {
-    /// Appends the commands of `group` and notes how many replies they get.
+    /// Appends the commands of `group`, and records how many replies to expect.
     pub(crate) fn encode(&self, group: &mut CommandGroup, out: &mut Vec<u8>) {
         match group.script().filter(|_| group.has_text) {
             Some(script) => {
@@ -140,8 +140,8 @@ impl Dialect {
         bulk_number(out, nonce_echo);
     }
 
-    /// What follows the entries: the counts, which must be taken after them, and
-    /// the view served, which must be read after both (PROTOCOL E1).
+    /// Appends the counter increments and then the read of the view id. Both must follow the SETs,
+    /// in this order (E1).
     fn count(&self, requests: &[PendingRequest], slots: &mut SlotCounts, out: &mut Vec<u8>) {
         for pending in requests {
             let Request::Acquire { slot, count, .. } = &pending.request else {
@@ -180,7 +180,7 @@ impl Dialect {
         }
     }
 
-    /// All keys get the first one's ttl.
+    /// Appends one MSETEX, with the ttl of the first request.
     fn set_together(&self, requests: &[PendingRequest], out: &mut Vec<u8>) {
         array(out, 2 + 2 * requests.len() + 3);
         bulk(out, b"MSETEX");
@@ -340,7 +340,7 @@ pub(super) fn lease(out: &mut Vec<u8>, token: &Token, ttl: Ttl, slot: FenceCount
     bulk_number(out, floor);
 }
 
-/// Appends what to do where there is no entry.
+/// Appends the mode of an extend, which says whether a missing entry is recreated.
 fn mode(out: &mut Vec<u8>, if_missing: IfMissing) {
     bulk(
         out,
@@ -370,8 +370,8 @@ pub(super) fn stored(out: &mut Vec<u8>, token: &Token) {
 }
 
 impl Dialect {
-    /// Appends `request` together with the text of its script; `None`: it has
-    /// none.
+    /// Appends `request` with the source of its script. Returns the number of replies, or `None` if
+    /// the request uses no script.
     pub(crate) fn control_with_text(
         &self,
         request: &Request,

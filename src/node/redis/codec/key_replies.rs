@@ -1,4 +1,4 @@
-//! What a script replies for one of its keys. `None`: it is no such reply.
+//! Decodes a script's reply for one key. The decoders return `None` for a malformed reply.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::proto::lease::{Holder, MAX_PERMITS};
 use crate::proto::node::message::{Answer, CurrentHolder, InUse, Reply, Request};
 use crate::proto::time::left_of_ttl;
 
-/// The reply to a rare request under a view.
+/// Decodes a reply of `ask.lua` to a request with a view.
 pub(super) fn asked(request: &Request, values: &mut Replies<'_>) -> Option<Answer> {
     match request {
         Request::Acquire { .. } => acquired(values),
@@ -117,7 +117,7 @@ fn inspected(values: &mut Replies<'_>) -> Option<Answer> {
     }
 }
 
-/// The rest of a reply: how long a key is held and, unless by readers, who holds it.
+/// Decodes the remaining ttl of a held key and, for an exclusive lock, its holder.
 fn rival(values: &mut Replies<'_>, parts: usize) -> Option<CurrentHolder> {
     let left = values.int()?;
     let holder = match parts {
@@ -128,17 +128,17 @@ fn rival(values: &mut Replies<'_>, parts: usize) -> Option<CurrentHolder> {
     Some(held(holder, left))
 }
 
-/// Who has a key for `left`, the reply of PTTL: −1 never expires, −2 is already gone.
+/// Combines a holder with `left`, a reply of PTTL: −1 means no expiry, and −2 no key.
 pub(crate) fn held(holder: Holder, left: i64) -> CurrentHolder {
     let kept = Duration::from_millis(u64::try_from(left).unwrap_or(0));
     let left = (left != -1).then(|| left_of(&holder, kept));
     CurrentHolder::new(holder, left)
 }
 
-/// What is left of a lease whose entry the server keeps for this time.
+/// Converts the remaining time of an entry to that of its lease, which is shorter (N18).
 pub(crate) fn left_of(holder: &Holder, kept: Duration) -> Duration {
     match holder.is_foreign() {
-        // Other clients ask for the ttl alone.
+        // Other clients add no margin to their ttl.
         true => kept,
         false => left_of_ttl(kept),
     }

@@ -1,4 +1,4 @@
-//! Requests for permits of semaphores as commands.
+//! Encodes the requests for semaphore permits.
 
 use crate::node::redis::codec::capabilities::Dialect;
 use crate::node::redis::codec::encode::lease;
@@ -51,7 +51,7 @@ impl Dialect {
         self.call(Script::ReleaseAny, &[&permits], &arguments, nonce_echo, out);
     }
 
-    /// What the names of the permits of a semaphore begin with.
+    /// Returns the key prefix of a semaphore's permits.
     fn permits_of(&self, key: &Key) -> Vec<u8> {
         [&*self.permits, &key.permit_prefix()].concat()
     }

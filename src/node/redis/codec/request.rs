@@ -1,5 +1,4 @@
-//! A request that waits for its answer, and the answers that the node gives
-//! without the server.
+//! Pending requests, and the errors that a node produces locally.
 
 use std::time::Duration;
 
@@ -10,15 +9,14 @@ use crate::runtime::lateness;
 
 const NO_ANSWER: &str = "no answer within the node timeout";
 
-/// The time for a check, also beyond a caller's limit: a process that stood still finds answers
-/// that came in time. Servers that need longer are checked with each batch.
+/// The time allowed for an identity check even beyond the caller's limit (C5). After a stall, a
+/// process finds timely replies whose check has become too old.
 const LEAST_CHECK: Duration = Duration::from_millis(50);
 
 /// A request that has not been answered yet.
 ///
-/// Queues and batches hold it by value, although it is large. Thousands of requests do not fit
-/// the caches, and the processor reads ahead only where they lie side by side: in boxes, they
-/// made a pair on a quorum a quarter dearer among 4,096 calls.
+/// Queues and batches store it by value despite its size, so that the CPU can prefetch. With 4,096
+/// concurrent calls, boxing made a quorum lock 25 % more expensive.
 #[derive(Debug)]
 pub(crate) struct PendingRequest {
     pub(crate) request: Request,
@@ -27,7 +25,7 @@ pub(crate) struct PendingRequest {
 }
 
 impl Default for PendingRequest {
-    /// What is left where a request was taken out.
+    /// Returns the placeholder that `mem::take` leaves.
     fn default() -> Self {
         Self {
             request: Request::Status,
@@ -38,21 +36,22 @@ impl Default for PendingRequest {
 }
 
 impl PendingRequest {
-    /// Whether it is worth waiting at `now` for a server that was last heard at `heard_at`.
+    /// Updates the deadline for a server that last sent data at `heard_at`, and returns true if it
+    /// has not passed.
     pub(crate) fn is_awaited(&mut self, now: Instant, heard_at: Instant) -> bool {
         self.deadline = self.deadline.max(self.reply.waits_until(heard_at));
         now < self.deadline
     }
 
-    /// Its answer is read at `now`, and counts after a check of the server. That has as long as
-    /// the request had from `sent_at` on. Beyond a caller's limit it has [`LEAST_CHECK`] at most.
+    /// Extends the deadline of a request whose reply waits for an identity check (C5). The check
+    /// gets as much time as the request had, but at most [`LEAST_CHECK`] beyond the caller's limit.
     pub(crate) fn await_check(&mut self, sent_at: Instant, now: Instant) {
         let again = now + self.deadline.saturating_since(sent_at);
         let limit = self.reply.limit().unwrap_or(Instant::MAX);
         self.deadline = self.deadline.max(again.min(limit.max(now + LEAST_CHECK)));
     }
 
-    /// When nobody wants the answer any more.
+    /// Returns the latest time at which the answer is still useful.
     pub(crate) fn latest(&self) -> Instant {
         self.deadline.max(self.reply.latest())
     }
@@ -62,15 +61,15 @@ impl PendingRequest {
         self.take_reply().send(Err(timeout()));
     }
 
-    /// Takes out where the answer goes.
+    /// Takes the destination of the answer, so that a second answer is discarded.
     #[inline]
     pub(crate) fn take_reply(&mut self) -> ReplyTo {
         std::mem::replace(&mut self.reply, ReplyTo::nobody())
     }
 }
 
-/// Answers that are given once no lock is held: the receiver of one may submit
-/// the next request at once.
+/// Answers to deliver after the pipeline's mutex is released, because a receiver may submit another
+/// request.
 pub(crate) type Completions = Vec<(ReplyTo, Answer)>;
 
 #[inline]
@@ -83,7 +82,7 @@ pub(crate) fn deliver(answers: &mut Completions) {
     }
 }
 
-/// An error whose cause is `usual`, unless this process is too slow itself.
+/// Creates an error that blames a recent stall of this process, or else the `usual` cause.
 fn slow(kind: NodeErrorKind, message: &str, usual: &str) -> NodeError {
     let message = match lateness::notable() {
         Some(delay) => format!(
@@ -94,7 +93,7 @@ fn slow(kind: NodeErrorKind, message: &str, usual: &str) -> NodeError {
     NodeError::new(kind, message)
 }
 
-/// Its deadline passed before the connection was ready for it.
+/// The error of a request that timed out in the queue.
 pub(crate) fn unasked() -> NodeError {
     let usual = ": earlier requests to the node are still unanswered";
     slow(NodeErrorKind::Timeout, NO_ANSWER, usual).unsent()
@@ -115,7 +114,7 @@ pub(crate) fn unsent_in_time() -> NodeError {
     slow(NodeErrorKind::Overloaded, message, usual).unsent()
 }
 
-/// Its caller had given up before it was sent.
+/// The error of a request that was canceled in the queue.
 pub(crate) fn withdrawn() -> NodeError {
     NodeError::new(NodeErrorKind::Timeout, "the request was withdrawn").unsent()
 }

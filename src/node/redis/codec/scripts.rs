@@ -1,4 +1,4 @@
-//! The scripts, and the names under which a server knows them.
+//! The Lua scripts and their SHA-1 names.
 
 use std::sync::LazyLock;
 
@@ -79,7 +79,7 @@ impl Script {
         Self::ReleaseShared,
     ];
 
-    /// The script that carries out `request`; `None`: a command does.
+    /// Returns the script for `request`, or `None` if it is a plain command.
     pub(crate) fn of(request: &Request) -> Option<Self> {
         Some(match request {
             Request::Acquire { .. } => Self::Acquire,
@@ -129,18 +129,18 @@ impl Script {
         }
     }
 
-    /// Appends the command that loads it.
+    /// Appends SCRIPT LOAD for this script.
     pub(crate) fn load(self, out: &mut Vec<u8>) {
         command(out, &[b"SCRIPT", b"LOAD", self.source().as_bytes()]);
     }
 }
 
-/// The SHA-1 of each script, as the server returned it.
+/// The SHA-1 of each script, in hexadecimal.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Scripts([Vec<u8>; Script::ALL.len()]);
 
 impl Scripts {
-    /// The server loaded `script` under this name.
+    /// Records the SHA-1 of `script`.
     pub(crate) fn loaded(&mut self, script: Script, sha: &[u8]) {
         self.0[script as usize] = sha.to_vec();
     }
@@ -166,8 +166,7 @@ pub(crate) fn together(
     REPLIES
 }
 
-/// The reply of the script within the replies to a script with its text;
-/// `None`: these are other replies.
+/// Extracts the script's reply from the replies to [`together`]. Returns `None` for other replies.
 pub(crate) fn unpacked(replies: &[u8]) -> Option<&[u8]> {
     let mut values = Replies::of(replies);
     for _ in 1..REPLIES {

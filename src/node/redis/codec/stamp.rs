@@ -1,30 +1,29 @@
-//! The stamp of a node's state: the data set of the server that it belongs to.
+//! The *stamp* records which data set of a server a node's state belongs to.
 //!
-//! It is `run_id/master_replid`, and the evictions that came before it have a field of
-//! their own. Version 0.1 has two more forms: the same without that field, and
-//! `run_id/master_replid/evicted_keys`. Its routers compare the whole text, so that a stamp
-//! of theirs stays as it is while it holds.
+//! Its format is `run_id/master_replid`. The eviction count at the time of stamping is a separate
+//! field. Version 0.1 wrote either no such field, or `run_id/master_replid/evicted_keys`. Its
+//! routers compare the whole text, so their stamps are left unchanged while valid.
 //!
-//! A connection knows its server's data set as the stamp, and behind a `#` how many keys the
-//! server had evicted when it was connected, if the stamp does not say that.
+//! A connection's incarnation is the stamp, followed by `#` and the eviction count at connect if
+//! the stamp does not imply that count.
 
 use crate::node::redis::resp::parser::{Replies, Value, read_text};
 use crate::proto::membership::data_loss::OnDataLoss;
 use crate::proto::membership::identity::stored_view;
 
-/// What is stamped on the state of a connection with this incarnation.
+/// Returns the stamp: the part of `incarnation` before `#`.
 pub(crate) fn text(incarnation: &[u8]) -> &[u8] {
     let mut parts = incarnation.split(|&byte| byte == b'#');
     parts.next().unwrap_or_default()
 }
 
-/// The evictions that the stamp does not tell, in digits.
+/// Returns the eviction count after `#`, or an empty slice.
 pub(crate) fn evicted(incarnation: &[u8]) -> &[u8] {
     let mut parts = incarnation.split(|&byte| byte == b'#').skip(1);
     parts.next().unwrap_or_default()
 }
 
-/// The data set, and how many keys had been evicted, where that is told.
+/// Splits an incarnation into the data set and the eviction count, if it has one.
 pub(crate) fn parts(incarnation: &str) -> (&str, Option<u64>) {
     let (text, later) = incarnation.split_once('#').unwrap_or((incarnation, ""));
     let history = text.find('/').map_or(0, |slash| slash + 1);
@@ -38,9 +37,9 @@ pub(crate) fn parts(incarnation: &str) -> (&str, Option<u64>) {
     (data, later.parse().ok().or(count))
 }
 
-/// How a connection knows its server's data set, which is `own` with all evictions.
+/// Returns the incarnation for a connection to a server that reports `own`.
 ///
-/// If the server has evicted more keys than are `allowed`, the result has another stamp.
+/// If the server has evicted more keys than are `allowed`, the result does not match `stamped`.
 pub(crate) fn known_as(own: &str, stamped: Option<&str>, allowed: AllowedEvictions) -> String {
     let (data, evicted) = parts(own);
     let evicted = evicted.unwrap_or(0);
@@ -73,7 +72,7 @@ pub(crate) const FIELDS: [&[u8]; 4] = [b"evicted", b"since", b"admitted", b"doc"
 pub(crate) enum AllowedEvictions {
     /// The state does not say. A count in the stamp applies, if there is one.
     Unknown,
-    /// Those that came before the stamp.
+    /// The eviction count at the time of stamping.
     Before(u64),
     /// The cluster ignores evictions (A2).
     Any,

@@ -16,14 +16,14 @@ pub(crate) struct Address {
     pub(crate) place: Place,
     pub(crate) username: Option<String>,
     pub(crate) password: Option<Password>,
-    /// Where the user and the password may be written by now.
+    /// Where to reload the credentials from.
     later_login: Option<LaterLogin>,
     pub(crate) database: u64,
     pub(crate) tls: TlsConfig,
-    /// The hosts in the URL, where these report the place of the server: they report an
-    /// address, and certificates are for names.
+    /// The hosts of a Sentinel or Redis Cluster URL. Those servers report IP addresses, while
+    /// certificates are issued for names.
     pub(crate) names: Vec<String>,
-    /// The URL without logins.
+    /// The URL without credentials.
     shown: String,
 }
 
@@ -31,7 +31,7 @@ pub(crate) struct Address {
 pub(crate) struct CurrentLogin {
     pub(crate) username: Option<String>,
     pub(crate) password: Option<Password>,
-    /// What to check if a server refuses it.
+    /// The source of the credentials, for error messages.
     pub(crate) whence: String,
 }
 
@@ -64,7 +64,7 @@ pub(crate) struct Service {
 /// The hash slot of a tag in a Redis Cluster.
 pub(crate) struct Slot {
     pub(super) tag: String,
-    /// A name in the slot that the node's user may read.
+    /// A key in the slot that the node's user may read.
     pub(super) name: String,
     pub(super) servers: Locators<Endpoint>,
     /// Further servers of the cluster, as it was when the slot was last located.
@@ -72,10 +72,10 @@ pub(crate) struct Slot {
     pub(super) is_tls: bool,
 }
 
-/// Servers that know where another one is.
+/// Sentinels or Redis Cluster servers, which can locate a primary.
 pub(crate) struct Locators<T> {
     pub(super) all: Vec<T>,
-    /// The one that answered last; it is asked first.
+    /// The index of the server that answered last, which is asked first.
     pub(super) last: AtomicUsize,
 }
 
@@ -160,7 +160,7 @@ impl Address {
         }
     }
 
-    /// Whether other servers report where the node is.
+    /// Returns true if the server is found through Sentinel or Redis Cluster.
     pub(crate) fn is_located(&self) -> bool {
         matches!(self.place, Place::Service(_) | Place::Slot(_))
     }
@@ -244,7 +244,7 @@ impl Place {
         }
     }
 
-    /// The server there; `None`: another place than a port.
+    /// Returns the host and port, if this is a TCP or TLS address.
     pub(crate) fn endpoint(&self) -> Option<Endpoint> {
         match self {
             Self::Tcp { host, port } | Self::Tls { host, port } => {
@@ -263,14 +263,13 @@ impl<T> Locators<T> {
     }
 }
 
-/// `name` with the hash tag before it: in a Redis Cluster all names that begin with the
-/// same tag share a slot, whatever follows.
+/// Prefixes `name` with the hash tag, which puts all of a node's keys into one Redis Cluster slot.
 fn tagged(tag: Option<&str>, name: &str) -> String {
     tag.map_or_else(|| name.into(), |tag| format!("{{{tag}}}{name}"))
 }
 
 impl RedisOptions {
-    /// The same with the names that the keys have at `address`.
+    /// Adds the hash tag of `address` to the key prefix and the namespace.
     pub(crate) fn named_at(mut self, address: &Address) -> Self {
         self.key_prefix = tagged(address.tag(), &self.key_prefix);
         self.namespace = tagged(address.tag(), &self.namespace);

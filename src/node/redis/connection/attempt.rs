@@ -1,10 +1,8 @@
-//! One attempt at a connection: how long it may take in all, and which step it
-//! has reached.
+//! The deadline and progress of one connection attempt.
 //!
-//! No step has a limit of its own that an operator could not raise: a slow
-//! handshake or a slow lookup may use all the time of the attempt. Alternatives
-//! are tried staggered, and a silent connection is backed by another, so that one
-//! dead end does not use up the attempt.
+//! No step has a fixed timeout of its own, so a slow handshake or DNS lookup may use the whole
+//! attempt. Alternatives start staggered, and a silent connection is hedged with another, so that
+//! one dead end does not use up the time.
 
 use std::time::Duration;
 
@@ -21,8 +19,7 @@ use crate::proto::time::Instant;
 /// 8305, section 5).
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// The least time of an attempt: a router that gives up early goes on
-/// connecting nevertheless.
+/// The minimum duration of an attempt. It continues even if the router's connect has timed out.
 const LEAST: Duration = Duration::from_secs(2);
 
 /// An attempt at a connection.
@@ -56,7 +53,7 @@ impl Attempt {
         *self.step.lock() = step;
     }
 
-    /// The error of an attempt that takes too long, or longer than usual.
+    /// Returns a timeout error that names the current step.
     pub(crate) fn late(&self, address: &Address) -> NodeError {
         let step = *self.step.lock();
         NodeError::new(
@@ -65,7 +62,7 @@ impl Attempt {
         )
     }
 
-    /// The middle of the time that is left: the next steps need some.
+    /// Returns a deadline that leaves half of the remaining time for later steps.
     pub(crate) fn half_way(&self) -> Instant {
         let now = clock::now();
         now + self.deadline.saturating_since(now) / 2

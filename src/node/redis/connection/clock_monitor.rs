@@ -31,18 +31,16 @@ use crate::proto::time::{Instant, outwait, server_drift};
 /// which entries expire. Under load, one reading serves dozens of locks.
 pub(crate) const READ_EVERY: Duration = Duration::from_millis(1);
 
-/// What is known of one server's wall clock; it outlives the server's
-/// connections.
+/// Tracks one server's wall clock, across connections.
 #[derive(Debug, Default)]
 pub(crate) struct ClockMonitor {
-    /// The incarnation whose clock it is: another server's clock is unrelated.
+    /// The incarnation whose clock is tracked.
     incarnation: Vec<u8>,
     bounds: Option<OffsetBounds>,
-    /// The highest that the server's offset may be at the last reading, for all that its
-    /// clock may have gained since the first one.
+    /// The highest offset at the last reading that drift alone can explain.
     expected: Option<i128>,
     hold: Option<ClockHold>,
-    /// The same as `expected`, and when it was read last, of the incarnation before.
+    /// The previous incarnation's `expected`, and the time of its last reading.
     before: Option<(i128, Instant)>,
     /// Whether the incarnation may have taken over the entries of the one before.
     keeps_entries: bool,
@@ -62,7 +60,7 @@ struct OffsetBounds {
 /// Why and until when a server grants nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ClockHold {
-    /// The least amount by which its clock was stepped.
+    /// A lower bound of the step.
     pub(crate) step: Duration,
     pub(crate) until: Instant,
 }
@@ -91,8 +89,8 @@ impl ClockMonitor {
         }
     }
 
-    /// The server's clock showed `server` at some time between `sent_at` and
-    /// `read_at`. No lock of the server lasts longer than `longest_ttl`.
+    /// Records that the server's clock showed `server` between `sent_at` and `read_at`. No lock
+    /// lasts longer than `longest_ttl`.
     pub(crate) fn read(
         &mut self,
         sent_at: Instant,
@@ -114,7 +112,7 @@ impl ClockMonitor {
             self.watched_since = Some(read_at);
         }
         let known = self.bounds.replace(new);
-        // What it gained in a longer time, it may have gained in the life of one lock.
+        // The whole gain may have happened within one lock's life, so a longer gap allows no more.
         let silence = known.map_or(Duration::ZERO, |known| read_at.saturating_since(known.at));
         let gained = gain_over(silence.min(longest_ttl));
         let most = new.most + gain_over(read_at.saturating_since(sent_at));
@@ -152,13 +150,13 @@ impl ClockMonitor {
         self.hold
     }
 
-    /// Since when the clock has not been stepped ahead, whichever server had it. `None`: it
-    /// was never read.
+    /// Returns since when no forward step was seen, across incarnations. `None` before the first
+    /// reading.
     pub(crate) fn watched_since(&self) -> Option<Instant> {
         self.watched_since
     }
 
-    /// Why a lock that the server grants now does not count.
+    /// Returns an error if the server's grants do not count at the moment.
     pub(crate) fn refusal(&self) -> Option<NodeError> {
         self.hold.and_then(|hold| hold.refusal(clock::now()))
     }
@@ -176,8 +174,8 @@ impl OffsetBounds {
     }
 }
 
-/// What a server's clock may gain in this time, without the constant part, which a lease
-/// allows for once.
+/// Returns how far a server's clock may drift ahead in `time`, without the constant margin, which
+/// applies once per lease.
 fn gain_over(time: Duration) -> i128 {
     nanos(server_drift(time) - server_drift(Duration::ZERO))
 }

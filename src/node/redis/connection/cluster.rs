@@ -15,8 +15,8 @@ use crate::node::redis::resp::error_reply::{ErrorReply, unexpected};
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::node::message::NodeError;
 
-/// Names that are read beside the slot's own, to learn of the servers that have theirs:
-/// with nine primaries, each has one in nine of ten cases.
+/// How many keys of other slots are read to discover further servers. With nine primaries, each is
+/// found with a probability above 90 %.
 const NAMES: usize = 32;
 
 impl Slot {
@@ -41,7 +41,7 @@ impl Slot {
             })
     }
 
-    /// Reads a name of the slot, and names of other slots.
+    /// Locates the slot through `server`, and discovers other servers of the cluster.
     async fn ask(
         &self,
         server: &Endpoint,
@@ -75,10 +75,7 @@ impl Slot {
 }
 
 impl Exchange<'_> {
-    /// The server of each of these names, as this one reports it; `None`: itself.
-    ///
-    /// It reads the names: a server that does not have one's slot names the one that
-    /// does.
+    /// Returns the server of each key, from the MOVED replies to GET. `None` means this server.
     pub(crate) async fn locate(
         &mut self,
         names: &[impl AsRef<[u8]>],
@@ -86,7 +83,7 @@ impl Exchange<'_> {
         self.locate_each(names).await?.into_iter().collect()
     }
 
-    /// The same, with an error of its own for each name.
+    /// Like [`Self::locate`], with a separate result for each key.
     async fn locate_each(
         &mut self,
         names: &[impl AsRef<[u8]>],
@@ -116,8 +113,7 @@ impl Exchange<'_> {
     }
 }
 
-/// The server in `SLOT HOST:PORT`. A server that does not know the host of another
-/// leaves it out: it is `own`, that of the server itself.
+/// Parses `SLOT HOST:PORT`. A missing host means `own`, the host of the replying server.
 fn moved_to(details: &str, own: &str) -> Option<Endpoint> {
     let (_, place) = details.trim().split_once(' ')?;
     let (host, port) = place.rsplit_once(':')?;

@@ -1,8 +1,8 @@
-//! For how long a server shows that it has forgotten nothing.
+//! Determines for how long a server has provably lost no data.
 //!
-//! INFO does not say when something was lost, but it counts the commands that lose data.
-//! The time since the server was started counts where it has carried out none of them. A
-//! server that hides a part of this, as managed ones may, shows nothing.
+//! INFO does not say when data was lost, but it counts the commands that can lose data. If none of
+//! them has run, the answer is the uptime. A server that hides these statistics, as managed ones
+//! may, proves nothing.
 
 use std::time::Duration;
 
@@ -17,35 +17,35 @@ use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::node::message::NodeError;
 
-/// How long the server may take to show it.
+/// The timeout of the query.
 const LIMIT: Duration = Duration::from_secs(2);
 
-/// The time since the start is the difference of two times in whole seconds.
+/// The uptime is a difference of whole seconds, so it may be this much too high.
 const ROUNDING: Duration = Duration::from_secs(1);
 
-/// Commands after which a server may have forgotten something.
+/// Commands that delete all data.
 const DELETES: [&str; 2] = ["flushall", "flushdb"];
 
 /// Commands that find the keys to delete, where a cache is cleared without a flush.
 const LISTS_KEYS: [&str; 2] = ["scan", "keys"];
 
-/// Commands after which a server may have other data than it wrote, or no longer shows that.
+/// Commands that can replace the data, or erase the evidence.
 const REPLACES: [&str; 7] = [
     "swapdb",
     "debug",
     "replicaof",
     "slaveof",
     "failover",
-    // The counts begin again. Redis 6.2 counts every CONFIG alike.
+    // Resets the statistics. Redis 6.2 does not count CONFIG by subcommand.
     "config|resetstat",
     "config",
 ];
 
-/// For how long the server at `address` has forgotten nothing, by its own clock, if it
-/// shows that and still is `incarnation`.
+/// Returns for how long the server at `address` has lost no data, if it can prove that and is still
+/// `incarnation`.
 ///
-/// An address that other servers look up shows nothing: until a moment ago it may have led
-/// to a server that is not asked.
+/// A Sentinel or Redis Cluster address proves nothing, because it may just have led to another
+/// server.
 pub(crate) async fn remembered(address: &Address, incarnation: &str) -> Option<Duration> {
     if address.is_located() {
         return None;
@@ -65,7 +65,7 @@ pub(crate) async fn remembered(address: &Address, incarnation: &str) -> Option<D
     attempt.limit(asked).await.flatten()
 }
 
-/// What a server shows that reports this, and has carried out so many commands.
+/// Derives the age of the data from INFO. `counts` is its `commandstats` section.
 fn shown(identity: &Identity, counts: &[u8]) -> Option<Duration> {
     let is_zero = |name| identity.fact(name) == Some("0");
     // A Redis that flushes in the background does not count the command if its client has left by
@@ -119,7 +119,7 @@ fn never_replicated(identity: &Identity, counts: &[u8]) -> bool {
 
 /// Returns true if the server shows that it has carried out none of these commands.
 fn has_run_none(counts: &[u8], names: &[&str]) -> bool {
-    // This connection has asked for INFO: where that is not counted, nothing is.
+    // This connection has sent INFO. If that is not counted, the statistics are hidden.
     has_run(counts, "info") && !names.iter().any(|name| has_run(counts, name))
 }
 

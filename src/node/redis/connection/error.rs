@@ -23,7 +23,7 @@ pub(crate) fn failed(reported: String, error: &io::Error) -> NodeError {
     }
 }
 
-/// The server sent bytes that are no reply.
+/// The error for bytes that are not valid RESP.
 pub(crate) fn no_reply(address: &Address) -> NodeError {
     NodeError::new(
         NodeErrorKind::Protocol,

@@ -1,4 +1,4 @@
-//! One question at a time on a connection that no other code uses yet.
+//! Sequential requests on a private connection, for handshakes and inspection.
 
 use std::io;
 
@@ -21,15 +21,14 @@ use crate::node::redis::resp::parser::{
 };
 use crate::proto::node::message::{NodeError, NodeErrorKind, Request};
 
-/// A stream on which one question is asked at a time.
+/// A connection with one round trip in flight at a time.
 pub(crate) struct Exchange<'a> {
     pub(crate) stream: Stream,
     pub(super) address: &'a Address,
-    /// The server that it is at; `None`: a socket.
+    /// The connected server, or `None` for a Unix socket.
     pub(crate) server: Option<Endpoint>,
     has_answered: bool,
-    /// The server's data was flushed or replaced since the server was asked to
-    /// push that.
+    /// A push has reported that the server's data was flushed or replaced.
     pub(super) is_doubtful: bool,
 }
 
@@ -60,12 +59,12 @@ impl<'a> Exchange<'a> {
         Ok(exchange)
     }
 
-    /// Whether other servers reported where this one is.
+    /// Returns true if the server was found through Sentinel or Redis Cluster.
     pub(crate) fn is_located(&self) -> bool {
         self.address.is_located()
     }
 
-    /// Sends a question, and reads exactly `replies` replies.
+    /// Sends the commands that `write` appends, and reads exactly `replies` replies.
     pub(crate) async fn ask(
         &mut self,
         write: impl FnOnce(&mut Vec<u8>),
@@ -195,9 +194,8 @@ impl<'a> Exchange<'a> {
         Ok(None)
     }
 
-    /// Sends a request that a script carries out. The script was loaded on this
-    /// connection, and may have been flushed since. In that case the request is
-    /// sent again, once, with the script's text.
+    /// Sends a request that a script carries out. After NOSCRIPT, resends it once with the script's
+    /// source (E4).
     pub(crate) async fn call(
         &mut self,
         dialect: &Dialect,

@@ -1,8 +1,8 @@
-//! The connect step: which server is this, and may it hold locks?
+//! The handshake, which identifies a server and checks that it may hold locks (C2, C3).
 //!
-//! No connection is re-established implicitly. Every new connection asks for
-//! the server's identity before any data command, because another server may
-//! now have the same address, or the same server without its memory.
+//! Every new connection asks for the server's identity before any data command, because the address
+//! may now lead to another server, or to one that has lost its data. After the login, the handshake
+//! takes two round trips if the server has the scripts.
 
 use std::time::Duration;
 
@@ -34,8 +34,7 @@ use crate::proto::time::Instant;
 use crate::runtime::random;
 use crate::telemetry::events;
 
-/// The mark of the questions that are asked here: one at a time, whose answer
-/// must be the only one.
+/// The mark of script calls in the handshake. Only one is in flight, so a constant is enough.
 const MARK: u32 = 0;
 
 /// A connection that has passed the checks.
@@ -53,7 +52,7 @@ pub(crate) struct Connection {
     pub(crate) status: NodeStatus,
     /// A reading of the server's wall clock, and when it was requested.
     pub(crate) clock: (Instant, Duration),
-    /// Whether the server pushes what happens to its data.
+    /// Whether the server pushes an invalidation when its data is flushed or replaced.
     pub(crate) is_reported: bool,
     /// When the server was asked for its identity.
     pub(crate) verified_at: Instant,
@@ -214,7 +213,7 @@ impl<'a> Exchange<'a> {
         Self::open_at(address, primary.as_ref().unwrap_or(&address.place), attempt).await
     }
 
-    /// Has the server load every script.
+    /// Uploads all scripts, with the probe last.
     pub(crate) async fn load(&mut self) -> Result<Scripts, NodeError> {
         let load = |out: &mut Vec<u8>| {
             Script::ALL.iter().for_each(|script| script.load(out));
@@ -309,8 +308,8 @@ impl<'a> Exchange<'a> {
         Ok((durability == Some(Ok(()))).then_some(stamped))
     }
 
-    /// Returns how this connection knows the server's data set, and gives the incarnation in
-    /// `status` the form of the stamp, if that holds. `member` is the key of the node's state.
+    /// Returns the connection's incarnation (see [`stamp`]), and rewrites the one in `status` to
+    /// match a stamp that is still valid. `member` is the key of the node's state.
     pub(crate) async fn known_as(
         &mut self,
         member: &[u8],

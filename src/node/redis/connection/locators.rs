@@ -1,7 +1,6 @@
-//! Servers that know where another one is: sentinels, or the servers of a cluster.
+//! Locates a primary through sentinels or the servers of a Redis Cluster.
 //!
-//! They are asked at every connection, each a moment after the one before, and
-//! the first answer counts.
+//! They are queried for every connection, with staggered starts. The first answer wins.
 
 use std::fmt;
 use std::sync::atomic::Ordering;
@@ -11,12 +10,10 @@ use crate::node::redis::connection::attempt::{Attempt, staggered};
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 
 impl<T: fmt::Display> Locators<T> {
-    /// The first place that `ask` learns from one of them, or of `more`, within the
-    /// attempt.
+    /// Returns the first address that `ask` gets from one of these servers, or of `more`.
     ///
     /// # Errors
-    /// Why no one names it. The error is permanent only if all of theirs are;
-    /// otherwise it is an outage.
+    /// No server knows the primary. The error is permanent only if each server's error is.
     pub(super) async fn first<'a, F>(
         &'a self,
         more: &'a [T],

@@ -1,4 +1,4 @@
-//! What a server reports about itself by INFO, and whether it may hold locks.
+//! Parses INFO, and decides whether a server may hold locks.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -24,13 +24,12 @@ const OLDEST_WITH_SET_NX_GET: (u32, u32) = (7, 0);
 /// reports version 7.2.
 const OLDEST_WITH_BACKGROUND_FLUSH: (u32, u32) = (7, 4);
 
-/// The most facts of one section of INFO, about ten times the real number; and
-/// the most bytes of each.
+/// The maximum number of fields per INFO section, about ten times the real number, and the maximum
+/// length of each.
 const MAX_FACTS: usize = 500;
 const MAX_FACT: usize = 256;
 
-/// Facts that may change while a server runs, and that decide whether it is
-/// still fit.
+/// The fields that an identity check compares, because they can change at run time.
 const CHANGING: [&[u8]; 5] = [
     b"role:",
     b"master_replid:",
@@ -39,7 +38,7 @@ const CHANGING: [&[u8]; 5] = [
     b"maxmemory_policy:",
 ];
 
-/// Commands that have a server push what happens to its data.
+/// The commands that enable invalidation pushes.
 const REPORT: [&[&[u8]]; 2] = [
     &[b"HELLO", b"3"],
     &[b"CLIENT", b"TRACKING", b"ON", b"OPTIN"],
@@ -48,7 +47,7 @@ const REPORT: [&[&[u8]]; 2] = [
 /// What the operator of a server that evicts keys can do.
 pub const EVICTION_CHOICES: &str = "give the server more memory, set maxmemory-policy to noeviction, or give ringlock a server of its own; or, if two holders do no harm, start a new cluster with on_data_loss = \"continue\" in an empty database";
 
-/// The facts that INFO returns.
+/// The fields of INFO.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Identity {
     facts: BTreeMap<String, String>,
@@ -90,9 +89,9 @@ impl Identity {
             .is_none_or(|it| it >= OLDEST_WITH_BACKGROUND_FLUSH)
     }
 
-    /// Another run or another replication history may have lost entries, and so
-    /// may a server that has evicted keys since. Nodes that are slots of one server
-    /// have an incarnation each.
+    /// Returns the incarnation, which changes whenever the server may have lost entries: with a
+    /// restart, a new replication id, or an eviction. Nodes that are slots of one server each have
+    /// their own.
     pub(crate) fn incarnation(&self) -> Result<String, NodeError> {
         match (self.fact("run_id"), self.history()) {
             (Some(run), Some(history)) => {
@@ -125,8 +124,8 @@ impl Identity {
         }
     }
 
-    /// Whether the server was a replica; `None`: it does not report that. It no longer
-    /// does after a restart, nor some time after its last replica has left.
+    /// Returns whether the server was a replica, or `None` if INFO lacks the field. The server
+    /// forgets this at a restart, and some time after its last replica has left.
     pub(crate) fn was_replica(&self) -> Option<bool> {
         let earlier_history = self.fact("master_replid2")?;
         Some(earlier_history.bytes().any(|digit| digit != b'0'))
@@ -277,11 +276,9 @@ impl Exchange<'_> {
         Ok(identity)
     }
 
-    /// Has the server push on this connection when its data is flushed or
-    /// replaced, and asks for its identity. The order ensures that later
-    /// changes are pushed. False where the server does not push, or not for
-    /// this user. No key is tracked for that, so tracking costs the server
-    /// nothing.
+    /// Enables invalidation pushes and then asks for the server's identity, so that no change falls
+    /// in between. The flag is false if the server or the ACL does not allow pushes. No key is
+    /// tracked, so tracking costs the server nothing.
     pub(crate) async fn introduce_and_read_reply(&mut self) -> Result<(bool, Identity), NodeError> {
         let (reported, identity) = self.ask_identity(&REPORT).await?;
         let rest = reply_len(&reported)

@@ -82,8 +82,7 @@ impl Stream {
     }
 }
 
-/// What can be done about `error`, where that is known: as the tail of a
-/// sentence about it.
+/// Returns the kind of `error` and advice to append to its message, if known.
 pub(crate) fn remedy(error: &io::Error) -> Option<(NodeErrorKind, &'static str)> {
     #[cfg(feature = "tls-no-provider")]
     return crate::node::redis::connection::tls::remedy(error);
@@ -169,9 +168,7 @@ async fn open_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     }
 }
 
-/// The resolver's first address, then one of each protocol version alternately
-/// (RFC 8305, section 4): where one version does not work, the other comes
-/// second.
+/// Interleaves IPv4 and IPv6 addresses, starting with the resolver's first (RFC 8305, section 4).
 fn by_turns(addresses: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
     let addresses: Vec<_> = addresses.take(MAX_ADDRESSES).collect();
     let first = addresses.first().is_some_and(SocketAddr::is_ipv6);
@@ -230,7 +227,7 @@ impl AsyncWrite for Stream {
     }
 }
 
-/// A writing end for any caller that does not wait.
+/// A write half that callers share for nonblocking writes.
 #[derive(Debug)]
 pub(crate) enum Socket {
     Tcp(tcp::OwnedWriteHalf),
@@ -239,7 +236,7 @@ pub(crate) enum Socket {
 }
 
 impl Socket {
-    /// Writes what fits at once.
+    /// Writes as much as the socket accepts without blocking.
     pub(crate) fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::Tcp(writer) => writer.try_write(bytes),
@@ -268,8 +265,7 @@ pub(crate) enum Receiver {
 }
 
 impl Receiver {
-    /// Reads what has arrived, up to the spare room of `into`; 0 at the end.
-    /// Cancel safe.
+    /// Reads into the spare capacity of `into`. Returns 0 at the end of the stream. Cancel safe.
     pub(crate) async fn read(&mut self, into: &mut Vec<u8>) -> io::Result<usize> {
         match self {
             Self::Tcp(reader) => reader.read_buf(into).await,

@@ -90,10 +90,8 @@ fn crypto_provider() -> io::Result<Arc<CryptoProvider>> {
 #[error("rustls has no default crypto provider")]
 struct NoProvider;
 
-/// The usual verification, and one more accepted certificate: that of an
-/// authority itself, where the configuration names this authority. The usual
-/// verification refuses a self-signed certificate that is marked as an
-/// authority's, as `openssl req -x509` creates them.
+/// Standard verification that also accepts a configured CA certificate as the server's own.
+/// `openssl req -x509` marks self-signed certificates as CAs, which rustls rejects for servers.
 #[derive(Debug)]
 struct Verifier {
     usual: Arc<WebPkiServerVerifier>,
@@ -159,13 +157,13 @@ impl Verifier {
 
 /// The name that a certificate must have for `host`.
 pub(crate) fn server_name(host: &str) -> io::Result<ServerName<'static>> {
-    // The zone of an address means something to this machine only.
+    // An IPv6 zone is local to this machine.
     let name = host.split('%').next().unwrap_or(host);
     let no_host = |_| io::Error::other(format!("no certificate can be for {name:?}"));
     ServerName::try_from(name.to_owned()).map_err(no_host)
 }
 
-/// Whether nothing but the name is wrong: it is checked last.
+/// Returns true if only the name is wrong, which is checked last.
 fn is_for_another_name(error: &Error) -> bool {
     use CertificateError::{NotValidForName, NotValidForNameContext};
     matches!(
@@ -218,10 +216,10 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-/// What is wrong with a certificate, where the library has no variant for it.
+/// Certificate errors for which rustls has no variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CertificateFault {
-    /// It is the certificate of an authority itself.
+    /// A CA certificate is used as the server's.
     Authority,
     /// X.509 version 1 or 2.
     OldVersion,
@@ -232,8 +230,7 @@ impl CertificateFault {
         let CertificateError::Other(other) = problem else {
             return None;
         };
-        // Matched by name: the type belongs to a crate that the library depends
-        // on.
+        // Matched by name, because the type belongs to a dependency of rustls.
         let name = format!("{:?}", other.0);
         let flaws = [
             ("CaUsedAsEndEntity", Self::Authority),
@@ -249,15 +246,14 @@ fn certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
     found.map_err(|error| about(path, error))
 }
 
-/// The contents of a PEM file. The remarks between certificates may have any encoding.
+/// Reads a PEM file. Comments between the certificates may have any encoding.
 fn pem(path: &Path) -> io::Result<Vec<u8>> {
     let bytes = std::fs::read(path).map_err(|error| about(path, error))?;
     let text = text_file::decode(bytes.clone());
     Ok(text.map_or(bytes, String::into_bytes))
 }
 
-/// What can be done about `error`, if it is a TLS error: as the tail of a
-/// sentence about it.
+/// Returns the kind of a TLS error, and advice to append to its message.
 pub(crate) fn remedy(error: &io::Error) -> Option<(NodeErrorKind, &'static str)> {
     use AlertDescription as Alert;
     let error = error.get_ref()?;
@@ -268,7 +264,7 @@ pub(crate) fn remedy(error: &io::Error) -> Option<(NodeErrorKind, &'static str)>
         );
     }
     match error.downcast_ref::<Error>()? {
-        // Any certificate expires: this is only an outage.
+        // Expiry can hit a correct configuration, so it counts as an outage.
         Error::InvalidCertificate(
             CertificateError::Expired | CertificateError::ExpiredContext { .. },
         ) => Some((

@@ -14,20 +14,19 @@ use crate::proto::lease::Key;
 use crate::proto::node::message::{Answer, IfMissing, NodeError, Request, ViewId};
 use crate::proto::time::Instant;
 
-/// What is sent at one time.
+/// The requests that are sent together.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
-    /// Most have one kind, or two.
+    /// Most batches have one or two groups.
     pub(crate) groups: SmallVec<[CommandGroup; 2]>,
     pub(crate) set_keys: SetKeys,
 }
 
-/// The keys that a batch acquires by commands: until these are answered, it is not
-/// known whether their entries stay.
+/// The keys that a batch acquires with plain commands. Their entries may have to be undone (E1).
 #[derive(Debug, Default)]
 pub(crate) struct SetKeys {
     keys: KeySet,
-    /// The keys are set together, and may all have to be sent again.
+    /// The keys are set by one MSETEX, and may all have to be resent (E3).
     are_together: bool,
 }
 
@@ -41,11 +40,11 @@ impl SetKeys {
     }
 }
 
-/// Whether setting keys together is worth a try: where one of them is held, the
-/// try fails and costs all of them another round trip.
+/// Exponential backoff for MSETEX. One held key fails the whole command, and costs all its keys
+/// another round trip.
 #[derive(Debug, Default)]
 pub(crate) struct JoinBackoff {
-    /// Tries to skip after each try: none while all tries succeed.
+    /// How many batches skip MSETEX after each attempt.
     pause: u32,
     /// How many of these have yet to be skipped.
     left: u32,
@@ -79,11 +78,10 @@ impl JoinBackoff {
 /// The batches in flight, as far as later requests depend on them.
 #[derive(Debug, Default)]
 pub(crate) struct InFlight {
-    /// For each batch: the keys it sets, its number of requests, and its time;
-    /// the oldest first.
+    /// The keys, size and timing of each batch, oldest first.
     batches: VecDeque<(SetKeys, usize, Trip)>,
     requests: usize,
-    /// Batches whose keys are set together.
+    /// The number of batches that use MSETEX.
     together: usize,
 }
 
@@ -98,7 +96,7 @@ impl InFlight {
         self.requests
     }
 
-    /// A batch of `requests` requests is sent, which sets these keys.
+    /// Records that a batch of `requests` requests was sent.
     pub(crate) fn begin(&mut self, requests: usize, set_keys: SetKeys, now: Instant) {
         self.together += usize::from(set_keys.are_together);
         self.batches.push_back((set_keys, requests, Trip::new(now)));
@@ -117,7 +115,7 @@ impl InFlight {
         }
     }
 
-    /// The oldest batch is answered. Returns its size and its time.
+    /// Removes the oldest batch, and returns its size and timing.
     pub(crate) fn end(&mut self) -> Option<(usize, Trip)> {
         let (set_keys, requests, trip) = self.batches.pop_front()?;
         self.together -= usize::from(set_keys.are_together);
@@ -125,15 +123,13 @@ impl InFlight {
         Some((requests, trip))
     }
 
-    /// Whether a request must not be sent before what is in flight is settled.
+    /// Returns true if `request` must wait for a batch in flight (B4).
     ///
-    /// An acquire by commands may turn out to be stale, and its entry is
-    /// then undone. An extend that found the entry before that would be
-    /// answered KEPT for an entry that is deleted afterwards. Releases and
-    /// other acquires are not affected. A request that changes the view must
-    /// not come between an acquire and its undoing. But an acquire that may
-    /// have to be sent again must not be overtaken by any request for its key,
-    /// least of all by the release that cleans up after it.
+    /// - An acquire by plain commands is undone if its view was stale. An extend or swap in between
+    ///   would succeed on an entry that is about to be deleted.
+    /// - A view change must not come between such an acquire and its undo.
+    /// - An acquire by MSETEX may be resent. No request for its key may overtake it, above all not
+    ///   its release.
     fn must_wait(&self, request: &Request, hash: Option<u64>) -> bool {
         let mut batches = self.batches.iter().map(|(set_keys, ..)| set_keys);
         match (request, hash) {
@@ -202,8 +198,8 @@ impl Batch {
         groups.any(|group| group.kind.relies_on_identity())
     }
 
-    /// Prevents the batch from making entries: acquires are answered with
-    /// `refusal`, and extends keep what is there.
+    /// Prevents the batch from creating entries: acquires fail with `refusal`, and extends only
+    /// keep existing entries.
     pub(crate) fn make_none(&mut self, refusal: NodeError, answers: &mut Completions) {
         self.turn_away(CommandGroup::acquires, &Err(refusal), answers);
         let requests = self.groups.iter_mut().flat_map(|group| &mut group.requests);
@@ -231,8 +227,7 @@ impl Batch {
         });
     }
 
-    /// Has acquires set their keys together, where that is possible and worth a
-    /// try.
+    /// Switches acquires to MSETEX where that is possible and the backoff allows it.
     pub(crate) fn join(&mut self, join_backoff: &mut JoinBackoff) {
         for group in &mut self.groups {
             if let GroupKind::AcquireCommands(view, _) = group.kind
@@ -261,20 +256,18 @@ fn hash(key: &Key) -> u64 {
     xxh3_64(key.as_bytes()).max(KeySet::FREE + 1)
 }
 
-/// The keys of a batch by their hashes. Two keys with the same hash count as
-/// the same key: the second then goes with a later batch, which does no harm.
+/// An open-addressing set of key hashes. A collision only defers the second key to a later batch.
 #[derive(Debug, Default)]
 struct KeySet(SmallVec<[u64; KeySet::INLINE]>);
 
 impl KeySet {
-    /// The places of a few keys need no allocation.
+    /// The number of buckets that need no allocation.
     const INLINE: usize = 8;
 
-    /// Marks a place without a hash: no key has this one.
+    /// Marks an empty bucket. No key has this hash.
     const FREE: u64 = 0;
 
-    /// Room for this many keys. There are at least twice as many places, so that
-    /// a free one is near, and a power of two of them.
+    /// Creates a set for `keys` keys, with a load factor of at most one half.
     fn with_room(keys: usize) -> Self {
         Self(smallvec![Self::FREE; (2 * keys).next_power_of_two()])
     }
@@ -293,7 +286,7 @@ impl KeySet {
         std::mem::replace(&mut self.0[place], hash) == Self::FREE
     }
 
-    /// The place of `hash`, or the free place for it.
+    /// Returns the bucket that holds `hash`, or the empty one where it belongs.
     fn place(&self, hash: u64) -> usize {
         let mask = self.0.len() - 1;
         let mut place = hash as usize & mask;

@@ -1,5 +1,22 @@
-//! What the replies to a group mean for its requests, and what must be sent
-//! because of them.
+//! Turns the replies to a group into answers and follow-up requests.
+//!
+//! Each request of the group ends in one of three ways:
+//!
+//! - It is answered, possibly with a cleanup request of the node's own (E1, E2).
+//! - It moves to a follow-up group, which asks for a detail that the reply lacks (E6).
+//! - It is queued again, because the server did not carry it out (E3, E4, E5).
+//!
+//! # Invariants
+//!
+//! - A request is resent only if the reply proves that it changed no entry (B1).
+//! - A reply that does not fit its request ends the connection (B10).
+//! - No grant is passed on during the hold after a clock step (B11), or with a count that went
+//!   backward (C6).
+//!
+//! # Locking
+//!
+//! Nothing here takes the pipeline's mutex. Effects are collected in a [`Completion`], which the
+//! pipeline applies in one step.
 
 use std::collections::VecDeque;
 
@@ -24,48 +41,47 @@ use crate::proto::node::message::{
     Request, ViewId,
 };
 
-/// What the replies of the server lead to, in addition to answers.
+/// The effects of replies on the pipeline, apart from answers.
 #[derive(Debug, Default)]
 pub(crate) struct Completion {
-    /// Batches that are answered in full.
+    /// The number of completed batches.
     pub(crate) batches: usize,
     /// Their emptied vectors, which the next batches use.
     pub(crate) spent: SmallVec<[Vec<PendingRequest>; 2]>,
     /// Requests that are queued ahead of all others.
     pub(crate) again: Vec<PendingRequest>,
-    /// Questions that are sent at once.
+    /// Groups that are sent at once, regardless of the window.
     pub(crate) follow_ups: Vec<CommandGroup>,
-    /// What the server serves now.
+    /// The server's latest status.
     pub(crate) status: Option<NodeStatus>,
-    /// The view that the last reply that names one shows to be served, or none.
+    /// The view that the server was last seen to serve. `Some(None)` means none or unknown.
     pub(crate) served: Option<Option<ViewId>>,
-    /// Whether the last try to set keys together succeeded.
+    /// Whether the last MSETEX succeeded.
     pub(crate) joined: Option<bool>,
     /// The server's clock was stepped.
     pub(crate) clock_hold: Option<ClockHold>,
     /// The last count that the server returned.
     pub(crate) count: Count,
-    /// The user may not use commands for which other forms exist.
+    /// The server has denied an optional command.
     pub(crate) is_denied: bool,
     /// The server has lost its scripts.
     pub(crate) is_unloaded: bool,
 }
 
-/// What is known of the server that replies.
+/// The context in which a group is settled.
 pub(crate) struct Server<'a> {
     pub(crate) dialect: &'a Dialect,
     pub(crate) status: &'a NodeStatus,
     pub(crate) clock: &'a ClockMonitor,
     pub(crate) evictions: &'a Evictions,
-    /// What it was sent after the group that it replies to, and has answered:
-    /// these replies wait for a check.
+    /// Later groups whose replies wait for an identity check.
     pub(crate) held: &'a VecDeque<(CommandGroup, Vec<u8>)>,
-    /// What it was sent after that, and has not answered.
+    /// Later groups that have no reply yet.
     pub(crate) in_flight: &'a VecDeque<CommandGroup>,
 }
 
 impl<'a> Server<'a> {
-    /// What it was sent after the group that it replies to.
+    /// Returns all groups that were sent after the one being settled.
     fn later(&self) -> impl Iterator<Item = &'a CommandGroup> + Clone {
         let held = self.held.iter().map(|(group, _)| group);
         held.chain(self.in_flight)
@@ -100,8 +116,7 @@ pub(crate) fn settle(
     } else {
         None
     };
-    // A reply that does not match its request may belong to another one. After
-    // a mismatch, nothing that follows is believed.
+    // B10: a reply that does not fit may belong to another request, and so may all that follow.
     let fits = match group.kind {
         GroupKind::Remaining(_) => remaining(group, replies, answers),
         GroupKind::Found => not_released(group, replies, answers),
@@ -174,7 +189,7 @@ fn control(
                 | Request::Restamp { .. }
         );
         if stamps && answer == Ok(Reply::Done) {
-            // Which view is served now, the next answer shows.
+            // E1: the view must be read again before an acquire may use plain commands.
             completion.served = Some(None);
             // The request stamps the state with the server's current
             // incarnation.
@@ -188,10 +203,10 @@ fn control(
     fits
 }
 
-/// Returns true if the state has got the stamp of another incarnation since the status `before`.
-/// Then another server answers, or this one has a new replication id (C13), and only a new
-/// connection can tell. Taking that state for this incarnation's would get it wiped, as that of a
-/// server that lost its data.
+/// Returns true if the state has been stamped by another incarnation since the status `before`.
+///
+/// Either another server answers, or this one has a new replication id (C13), and only a new
+/// connection can tell. Reporting the node as absent would get it quarantined for no reason.
 fn is_another(now: &NodeStatus, before: &NodeStatus) -> bool {
     let is_own = |stamped: &Incarnation| *stamped == before.incarnation;
     now.stamped != before.stamped && !now.stamped.as_ref().is_none_or(is_own)
@@ -239,13 +254,13 @@ fn batch(
     debug_assert_eq!(requests.len(), actions.len());
     for (pending, action) in requests.iter_mut().zip(actions) {
         let answer = match action {
+            // E6: WRONGTYPE means either a set of readers or foreign data.
             ReplyAction::AskReaders => {
                 shared.push(std::mem::take(pending));
                 continue;
             }
             ReplyAction::Answer(answer) => without_grant(answer, refusal.as_ref()),
-            // Its process releases it when it is asked, which is sooner than any answer
-            // about the remaining time.
+            // A recall frees an idle lease sooner than PTTL would be answered.
             ReplyAction::AskRemaining(holder) if holder.may_be_idle() => {
                 Ok(Reply::Busy(CurrentHolder {
                     holder: Some(holder),
@@ -257,11 +272,13 @@ fn batch(
                 held.push(std::mem::take(pending));
                 continue;
             }
+            // E2: SET NX has left the old ttl, which may be shorter than the lease.
             ReplyAction::Raise(counter) => {
                 completion.again.extend(raise(pending));
                 let granted = Ok(Reply::Granted { counter });
                 refusal.clone().map_or(granted, Err)
             }
+            // E1: SET ran before the view was checked. The entry would block the key for its ttl.
             ReplyAction::Undo(serving) => {
                 completion.again.extend(undo(pending));
                 Ok(Reply::Stale(serving))
@@ -289,8 +306,8 @@ fn batch(
     Ok(())
 }
 
-/// The answer to a request that was sent before a step of the server's clock was known.
-/// The entry is removed with the attempt, or stays with its lease.
+/// Turns a grant into `refusal`, for a request that was sent before a clock step was detected
+/// (B11). The entry is released later, with the failed attempt or with its lease.
 #[inline]
 fn without_grant(answer: Answer, refusal: Option<&NodeError>) -> Answer {
     match (&answer, refusal) {
@@ -301,7 +318,7 @@ fn without_grant(answer: Answer, refusal: Option<&NodeError>) -> Answer {
 }
 
 impl Completion {
-    /// Asks about `requests` what their replies have left open.
+    /// Adds a follow-up group for `requests`, unless there are none.
     fn ask(&mut self, kind: GroupKind, requests: Vec<PendingRequest>) {
         if !requests.is_empty() {
             let question = CommandGroup::new(kind, requests, clock::now());
@@ -310,7 +327,7 @@ impl Completion {
     }
 }
 
-/// The view that was served when the group was carried out, if its answers show it.
+/// Returns the view that was served when the group ran, if its replies show that.
 fn served(kind: &GroupKind, actions: &[ReplyAction]) -> Option<Option<ViewId>> {
     let view = kind.view()?;
     actions.iter().find_map(|action| match action {
@@ -325,10 +342,10 @@ fn served(kind: &GroupKind, actions: &[ReplyAction]) -> Option<Option<ViewId>> {
     })
 }
 
-/// Checks and records the counts of the grants.
+/// Checks and records the counts of the grants (C6).
 ///
 /// # Errors
-/// A count went back: no reply of the group is believed.
+/// A count went backward, so the server has lost data. No reply of the group is trusted.
 fn count(
     group: &CommandGroup,
     actions: &[ReplyAction],
@@ -348,7 +365,7 @@ fn count(
     Ok(())
 }
 
-/// The answers to PTTL, one for each request.
+/// Answers busy acquires from the replies to PTTL.
 fn remaining(
     group: CommandGroup,
     replies: &[u8],
@@ -373,10 +390,10 @@ fn remaining(
     fits
 }
 
-/// The answers to GET, one for each release that found no entry of its own.
+/// Answers releases that found no entry of their own, from the replies to GET.
 ///
-/// What is there now may be newer than the release. That only shows which
-/// client came later: the entry was gone, and its token is not used again.
+/// The value may have been written after the release. That is harmless: it only decides between
+/// `Missing` and `Foreign`.
 fn not_released(
     group: CommandGroup,
     replies: &[u8],
@@ -398,7 +415,7 @@ fn not_released(
     fits
 }
 
-/// The release of an entry that was made under a view that is not served.
+/// Returns the release of an entry that was created under a stale view (E1).
 fn undo(pending: &PendingRequest) -> Option<PendingRequest> {
     let Request::Acquire { key, token, .. } = &pending.request else {
         return None;
@@ -407,8 +424,8 @@ fn undo(pending: &PendingRequest) -> Option<PendingRequest> {
     Some(follow_up(pending, Request::Release { key, token }))
 }
 
-/// Raises an entry that an acquire found to be already its own. The request
-/// makes no entry, because a release may be in flight.
+/// Returns the extend for an acquire that found its own entry (E2). It must not recreate the entry,
+/// because a release may be in flight.
 fn raise(pending: &PendingRequest) -> Option<PendingRequest> {
     let Request::Acquire {
         view,
@@ -433,7 +450,7 @@ fn raise(pending: &PendingRequest) -> Option<PendingRequest> {
     Some(follow_up(pending, request))
 }
 
-/// A request that the node itself sends after another.
+/// Returns a request of the node's own, with the deadline of `pending` and no caller.
 fn follow_up(pending: &PendingRequest, request: Request) -> PendingRequest {
     PendingRequest {
         request,
@@ -443,7 +460,7 @@ fn follow_up(pending: &PendingRequest, request: Request) -> PendingRequest {
 }
 
 impl CommandGroup {
-    /// Has its requests sent again; `later` is what was sent after it.
+    /// Queues the group's requests again after NOSCRIPT (E4). `later` are the groups sent since.
     fn send_again<'a>(
         self,
         later: impl Iterator<Item = &'a Self> + Clone,
@@ -458,6 +475,7 @@ impl CommandGroup {
         for pending in self.requests {
             // No caller waits for the entry that it would make.
             let is_idle = pending.reply.is_nobody() && makes_entries(&pending.request);
+            // C8: resent after its release, the request would leave an orphaned entry.
             if is_released(&pending.request, later.clone()) {
                 answers.push((pending.reply, Err(overtaken())));
             } else if !is_idle {

@@ -1,11 +1,9 @@
-//! How much may be in flight: as much as the server answers quickly.
+//! Congestion control: limits the number of batches in flight.
 //!
-//! What is sent to a slow server waits there, where nothing can overtake it and
-//! nothing can be taken back. So the window shrinks while answers take much
-//! longer than they could, and grows again while they do not: it is halved and
-//! raised by one, as TCP's congestion window is (Jacobson, “Congestion
-//! Avoidance and Control”, 1988), with the delay as the signal. Time in which this
-//! process was late itself is no part of that signal.
+//! Requests that queue inside a slow server can be neither prioritized nor canceled. So the window
+//! is halved when latency rises far above its minimum, and otherwise grows by one, like TCP's
+//! (Jacobson, “Congestion Avoidance and Control”, 1988). Stalls of this process do not count as
+//! latency.
 
 use std::time::Duration;
 
@@ -24,26 +22,24 @@ const BATCH_INTERVAL: Duration = Duration::from_micros(50);
 /// A server that has never replied faster than this is distant.
 const MIN_DISTANT_RTT: Duration = Duration::from_micros(250);
 
-/// An answer may take this many times as long as the quickest one, …
+/// The window shrinks when a reply takes longer than this multiple of the fastest, plus [`SLACK`].
 const TIMES: u32 = 4;
 
-/// … and this much longer: on a local network the quickest answer takes almost
-/// no time, and a busy machine is late by more than a multiple of that.
+/// Allows for scheduling noise, which on a local network exceeds any multiple of the round trip.
 const SLACK: Duration = Duration::from_millis(20);
 
-/// How often a busy connection looks at whether this process runs. So much of a standstill
-/// goes unnoticed, which is less than [`SLACK`].
+/// The interval of the heartbeat by which a busy connection detects stalls of this process. A
+/// shorter stall goes unnoticed, but is within [`SLACK`].
 pub(crate) const BEAT: Duration = Duration::from_millis(10);
 
-/// With each answer the quickest time grows by one part in this many: the path
-/// to the server may have changed.
+/// Each reply raises `quickest` by one part in this many, because the network path may change.
 const AGING: u32 = 64;
 
-/// The time of a batch in flight.
+/// The timing of a batch in flight.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Trip {
     sent_at: Instant,
-    /// For how long of it this process would not have read an answer.
+    /// How long this process has been stalled since.
     own_delay: Duration,
 }
 
@@ -53,7 +49,7 @@ impl Trip {
         Self { sent_at, own_delay }
     }
 
-    /// This process did at `now` what was `due` earlier.
+    /// Discounts a stall of this process from `due` to `now`.
     pub(crate) fn excuse(&mut self, due: Instant, now: Instant) {
         self.own_delay += now.saturating_since(due.max(self.sent_at));
     }
@@ -63,7 +59,7 @@ impl Trip {
 #[derive(Debug)]
 pub(crate) struct Window {
     batches: u32,
-    /// Answers in time since the window last changed.
+    /// Timely replies since the window last changed.
     in_time: u32,
     quickest: Duration,
     /// The shortest round trip ever. Unlike `quickest` it does not age, so that load cannot make a
@@ -71,12 +67,11 @@ pub(crate) struct Window {
     min_rtt: Option<Duration>,
     /// The upper bound of `batches`, which follows from `min_rtt`.
     limit: u32,
-    /// How long it takes now until an answer is read; smoothed.
+    /// The moving average of the latency.
     expected: Duration,
-    /// The same without the delays of this process.
+    /// The same average without the stalls of this process.
     pace: Duration,
-    /// When the window last shrank. What was sent before does not show the
-    /// effect.
+    /// When the window last shrank. Batches sent earlier do not show the effect.
     shrunk_at: Instant,
 }
 
@@ -101,12 +96,12 @@ impl Window {
         batches < self.batches as usize
     }
 
-    /// How long the answer to what is sent now is expected to take.
+    /// Returns the expected latency of a batch.
     pub(crate) fn expected(&self) -> Duration {
         self.expected
     }
 
-    /// How much of that is the server's.
+    /// Returns the expected latency without the stalls of this process.
     pub(crate) fn pace(&self) -> Duration {
         self.pace
     }
@@ -125,13 +120,14 @@ impl Window {
         };
     }
 
-    /// A batch has been answered at `now`.
+    /// Adjusts the window for a batch that was answered at `now`.
     pub(crate) fn answered(&mut self, trip: Trip, now: Instant) {
         let whole = now.saturating_since(trip.sent_at);
         if self.min_rtt.is_none_or(|min| whole < min) {
             self.set_min_rtt(whole);
         }
-        // The server worked while this process did not: only a whole time shows how quick it is.
+        // The server kept working during a stall, so a discounted time would understate the
+        // minimum.
         self.quickest = self.quickest.min(whole);
         let took = whole.saturating_sub(trip.own_delay).max(self.quickest);
         self.expected = (self.expected * 3 + whole) / 4;

@@ -1,5 +1,4 @@
-//! The task of one node: it connects and reconnects, and has each connection
-//! serve the pipeline.
+//! The node's background task, which connects, runs the reader, and reconnects.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,17 +20,16 @@ use crate::proto::node::message::{NodeError, NodeErrorKind, NodeStatus};
 use crate::proto::time::Instant;
 use crate::telemetry::events;
 
-/// How long requests wait for an attempt to connect, at least and at most. Then
-/// they fail with the step that the attempt has reached, and the attempt goes
-/// on.
+/// The bounds of how long requests wait for a connection. They then fail with the step that the
+/// attempt has reached, while the attempt continues.
 const LEAST_PATIENCE: Duration = Duration::from_millis(900);
 const MOST_PATIENCE: Duration = Duration::from_secs(2);
 
-/// How often an attempt looks at whether this process runs.
+/// The interval of the heartbeat that detects stalls of this process during a connect.
 const BEAT: Duration = Duration::from_millis(100);
 
-/// The pause between attempts to reach a server that probably restarts: until it is back its
-/// keys cannot be locked.
+/// The backoff for a server that is probably restarting. It is short, because the server's keys
+/// cannot be locked meanwhile.
 const RESTARTING: Backoff = Backoff {
     base: Duration::from_millis(50),
     cap: Duration::from_millis(300),
@@ -199,8 +197,8 @@ impl ConnectionTask {
         }
     }
 
-    /// For how long this process has stood still since something was `due`. That is no
-    /// silence of the server: requests about the node get the time back.
+    /// Returns how long this process has been stalled since `due`, and extends the deadlines of
+    /// membership requests by that time.
     fn excuse(&self, due: Instant) -> Duration {
         let now = clock::now();
         if now <= due + BEAT {
@@ -212,9 +210,9 @@ impl ConnectionTask {
     }
 }
 
-/// Refuses a server that serves the same view as the one before but is another
-/// member: addresses are reassigned, and proxies redirected. It would grant
-/// what the node itself may have granted to other clients.
+/// Refuses a server that serves the same view as the previous one, but as another member (C10).
+/// This happens when an address is reassigned. The server would grant keys that the real node has
+/// granted too.
 fn recognise(connection: Connection, known: Option<&NodeStatus>) -> Result<Connection, NodeError> {
     let status = &connection.status;
     let is_other = known.is_some_and(|known| {

@@ -1,22 +1,17 @@
-//! Whether a server is still the one that was connected to.
+//! Detects that a server has changed under an open connection (B13).
 //!
-//! A server may change under an open connection: a resync replaces its data, a
-//! promotion starts another history, a changed policy evicts locks. Two
-//! mechanisms detect this.
+//! A resync replaces the server's data, a promotion starts another history, and a new eviction
+//! policy can drop locks. Two mechanisms detect this.
 //!
-//! **Pushes.** Under version 3 of the protocol (RESP3), with client tracking
-//! on, the server pushes an invalidation of everything when its data is flushed
-//! or replaced. In the stream, the push precedes every reply to what was
-//! carried out afterwards. No reply behind it is believed before the server has
-//! confirmed its identity again.
+//! **Pushes.** With RESP3 and client tracking, the server pushes an invalidation when its data is
+//! flushed or replaced. The push precedes the replies to all later commands. Those are held until
+//! the server has confirmed its identity.
 //!
-//! **Checks.** INFO on the same connection reads the replication history,
-//! evicted keys, role and policy. A primary that becomes a replica and a
-//! primary again draws a new replication id, and the count of evicted keys only
-//! grows: a check whose result equals that at connect vouches for every reply
-//! between the two. A check goes ahead of what relies on it when the last one
-//! is older than [`CHECK_EVERY`]. Where the server does not push, answers
-//! slowly, or can evict locks, the check goes behind, and replies wait for it.
+//! **Checks.** INFO on the same connection reads the replication id, eviction count, role and
+//! policy. A promotion draws a new replication id, and the eviction count only grows. So a check
+//! that matches the handshake vouches for every reply in between. A check precedes a batch if the
+//! last one is older than [`CHECK_EVERY`]. If the server does not push, is slow, or can evict, a
+//! check follows every batch, and the replies wait for it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -33,8 +28,8 @@ use crate::proto::time::Instant;
 /// How old the last check may be when a request that relies on it is sent.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 
-/// How old it may be when a reply is believed: an unnoticed change that was not
-/// pushed happened within this span before the reply.
+/// How old the last check may be when a reply is trusted. This bounds how long a change without a
+/// push goes unnoticed.
 const MAX_AGE: Duration = Duration::from_millis(100);
 
 /// A server that takes longer to answer is checked behind each batch: a check
@@ -77,14 +72,14 @@ pub(crate) fn verify(
     Ok(())
 }
 
-/// Decides when the sending end has the server checked.
+/// Schedules the writer's identity checks.
 #[derive(Debug)]
 pub(crate) struct Checks {
     is_reported: bool,
     check_at: Instant,
 }
 
-/// Where a check goes.
+/// The position of a check relative to its batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Check {
     Ahead,
@@ -92,8 +87,8 @@ pub(crate) enum Check {
 }
 
 impl Checks {
-    /// The server was checked at `verified_at`. If `is_reported`, it pushes what
-    /// happens to its data.
+    /// Creates the schedule for a server last checked at `verified_at`. `is_reported` says whether
+    /// the server pushes invalidations.
     pub(crate) fn new(is_reported: bool, verified_at: Instant) -> Self {
         Self {
             is_reported,
@@ -101,8 +96,8 @@ impl Checks {
         }
     }
 
-    /// Which check goes with a batch that relies on the server's identity, and
-    /// is `expected` to take this long.
+    /// Returns the check for a batch that relies on the server's identity and has the `expected`
+    /// latency.
     pub(crate) fn due(
         &mut self,
         now: Instant,
@@ -122,12 +117,12 @@ impl Checks {
     }
 }
 
-/// A group that makes a check.
+/// Creates the group for an identity check.
 pub(crate) fn check(with_policy: bool, now: Instant) -> CommandGroup {
     CommandGroup::new(GroupKind::Identity { with_policy }, Vec::new(), now)
 }
 
-/// Decides what the receiving end believes.
+/// Decides which replies the reader trusts, and holds the others.
 #[derive(Debug)]
 pub(crate) struct ReplyTrust {
     is_reported: bool,
@@ -139,8 +134,7 @@ pub(crate) struct ReplyTrust {
     /// read before the push is out of date.
     is_pierced: bool,
     asked_at: Instant,
-    /// Groups and their replies, in the order of arrival, that wait for a
-    /// check. At most what may be in flight, and what follows from it.
+    /// Groups and replies that wait for a check, oldest first. The window bounds their number.
     held: VecDeque<(CommandGroup, Vec<u8>)>,
 }
 
@@ -157,8 +151,8 @@ impl ReplyTrust {
         }
     }
 
-    /// The server's data changed, or may have, while `front` was the next group
-    /// to be answered and `read` bytes of its replies had arrived.
+    /// Records that the server's data may have changed. `front` is the oldest group in flight, and
+    /// `read` bytes of its replies had arrived.
     pub(crate) fn doubt(&mut self, front: Option<&CommandGroup>, read: usize) {
         self.is_doubtful = true;
         self.is_pierced |= read > 0 && front.is_some_and(CommandGroup::is_check);
@@ -190,8 +184,7 @@ impl ReplyTrust {
         }
     }
 
-    /// The next of the groups that waited, if there is nothing left to wait
-    /// for.
+    /// Removes the oldest held group, unless the server is still unverified.
     pub(crate) fn next_believed(&mut self) -> Option<(CommandGroup, Vec<u8>)> {
         if self.is_doubtful {
             return None;
@@ -199,9 +192,8 @@ impl ReplyTrust {
         self.held.pop_front()
     }
 
-    /// Whether to request a check, if none is in flight. Where no reply waits
-    /// for it, that happens only from time to time: a server may be flushed all
-    /// the time.
+    /// Returns true if a check should be in flight. Without held replies this is rate limited,
+    /// because a server may be flushed continuously.
     pub(crate) fn wants_check(&mut self, now: Instant) -> bool {
         let wants = !self.held.is_empty() || self.is_doubtful && now >= self.asked_at + CHECK_EVERY;
         if wants {
@@ -220,7 +212,7 @@ impl ReplyTrust {
         self.held.iter_mut().map(|(group, _)| group)
     }
 
-    /// When the first request that waits runs out of time.
+    /// Returns the earliest deadline of the held requests.
     pub(crate) fn due(&self) -> Option<Instant> {
         self.held.iter().map(|(group, _)| group.due()).min()
     }

@@ -1,12 +1,26 @@
-//! The requests that wait for a connection: those of holders go before those of
-//! waiters.
+//! The priority queue of unsent requests: lock holders go before waiters.
 //!
-//! A node that is slower than its callers would keep renewals waiting behind
-//! acquires until their leases lapse, and releases until they are given up. So
-//! requests that prolong held leases, and those that keep the cluster together,
-//! go first, and releases before acquires. Apart from that only one order
-//! matters: a release never overtakes the acquire that it cleans up after.
-//! While that acquire still waits, neither is sent.
+//! With a single FIFO queue, an overloaded node would keep renewals behind acquires until their
+//! leases expire. So there are four FIFO *lines*, served in this order:
+//!
+//! - `again`: requests that must be resent, and cleanups after a reply (B4).
+//! - `urgent`: extends, inspections and membership requests.
+//! - `releases`.
+//! - `ordinary`: acquires.
+//!
+//! # Invariants
+//!
+//! - A release never overtakes the acquire of its token (C8), which would leave an entry that
+//!   nobody releases. If that acquire is still queued, either both are dropped
+//!   ([`Queue::withdraw`]) or the release joins `ordinary` behind it.
+//! - The index of an acquire in `ordinary` is its `Place::number` minus `went`. A removal from the
+//!   middle therefore leaves a `None`, and `vacant` counts those.
+//! - `expires` is no later than any queued deadline.
+//!
+//! # Locking
+//!
+//! The queue lives inside the pipeline's mutex. It returns the requests that it drops, so that they
+//! can be answered after the mutex is released.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::BuildHasherDefault;
@@ -19,34 +33,34 @@ use crate::proto::node::message::Request;
 use crate::proto::time::Instant;
 use crate::runtime::given_hash::GivenHash;
 
-/// The most keys of one batch: this many occupy a server for about 0.1 ms, and
-/// a larger batch gains nothing.
+/// The maximum number of requests in a batch. They take a server about 0.1 ms, and a larger batch
+/// gains nothing.
 pub(crate) const MAX_BATCH: usize = 64;
 
-/// Requests that may wait in each line; one more is refused.
+/// The capacity of each line. Further requests are refused.
 const MAX_LINE: usize = 65_536;
 
-/// Vectors that are kept for later batches: as many as are in flight at most.
+/// How many empty vectors are kept for reuse: one per batch that can be in flight.
 const MAX_SPARE: usize = congestion::MAX_DISTANT_BATCHES as usize;
 
 /// Requests that have not been sent yet.
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
-    /// All requests wait in one line.
+    /// Disables priorities, for comparisons with the specification.
     is_literal: bool,
     /// Requests that were sent before and must be sent again in another form.
     again: VecDeque<PendingRequest>,
     /// Extends, and all requests about the node rather than a key.
     urgent: VecDeque<PendingRequest>,
     releases: VecDeque<PendingRequest>,
-    /// Acquires, and releases that cannot do without an acquire that waits there. `None`: it
-    /// was withdrawn, or its time has run out.
+    /// Acquires, and releases that must stay behind one of them. `None` replaces a request that was
+    /// withdrawn or has timed out.
     ordinary: VecDeque<Option<PendingRequest>>,
-    /// How many requests have left that line at its front.
+    /// How many elements have been popped from `ordinary`.
     went: usize,
-    /// How many places in it are empty.
+    /// How many elements of `ordinary` are `None`.
     vacant: usize,
-    /// The tokens of these acquires, by their random bits.
+    /// The acquires in `ordinary`, by the random bits of their tokens.
     wanted: HashMap<u128, Place, BuildHasherDefault<GivenHash>>,
     /// No request has an earlier deadline.
     expires: Instant,
@@ -54,12 +68,13 @@ pub(crate) struct Queue {
     spare: Vec<Vec<PendingRequest>>,
 }
 
-/// Where an acquire waits.
+/// The position of a queued acquire.
 #[derive(Clone, Copy, Debug)]
 struct Place {
-    /// Its number among all that have ever been in the line.
+    /// Its sequence number in `ordinary`.
     number: usize,
-    /// The server may have an entry of its token even if it is never sent.
+    /// The server may have an entry of the token even if this acquire is never sent, so the release
+    /// must be sent.
     has_entry: bool,
 }
 
@@ -71,7 +86,7 @@ impl Queue {
         }
     }
 
-    /// Takes out all requests, the next one first.
+    /// Removes all requests, in sending order.
     pub(crate) fn take_all(&mut self) -> impl Iterator<Item = PendingRequest> + use<> {
         let empty = Self::new(self.is_literal);
         let all = std::mem::replace(self, empty);
@@ -92,6 +107,7 @@ impl Queue {
     fn line(&self, request: &Request) -> Line {
         match request {
             _ if self.is_literal || request.acquirer().is_some() => Line::Ordinary,
+            // C8: in the faster line, this release would overtake its acquire.
             Request::Release { token, .. } if self.wanted.contains_key(&token.random()) => {
                 Line::Ordinary
             }
@@ -100,7 +116,7 @@ impl Queue {
         }
     }
 
-    /// Acquires that wait.
+    /// Returns the number of queued acquires.
     pub(crate) fn acquires(&self) -> usize {
         self.wanted.len()
     }
@@ -115,8 +131,8 @@ impl Queue {
         self.len() == 0
     }
 
-    /// Takes out the acquire that `request` would clean up after: neither has to be sent.
-    /// Otherwise a flood of callers that have given up would keep the node busy.
+    /// If `request` releases an acquire that is still queued, removes and returns that acquire.
+    /// Neither needs to be sent, so a flood of canceled calls does not load the server.
     pub(crate) fn withdraw(&mut self, request: &Request) -> Option<PendingRequest> {
         let Request::Release { key, token } = request else {
             return None;
@@ -147,14 +163,15 @@ impl Queue {
         }
     }
 
-    /// Notes what a later release has to know of `request`.
+    /// Records what [`Self::withdraw`] needs to know about `request`.
     fn note(&mut self, request: &Request) {
         if let Some(token) = request.acquirer() {
             let place = Place {
                 number: self.went.wrapping_add(self.ordinary.len()),
-                // It takes over an entry that exists.
+                // A swap takes over an existing entry.
                 has_entry: matches!(request, Request::Swap(_)),
             };
+            // The token is queued twice. Withdrawing this acquire would not stop the other.
             if self.wanted.insert(token.random(), place).is_some() {
                 let has_entry = true;
                 self.wanted
@@ -163,11 +180,12 @@ impl Queue {
         } else if let Request::Extend { token, .. } = request
             && let Some(place) = self.wanted.get_mut(&token.random())
         {
+            // The extend goes first, and may create the entry (N5).
             place.has_entry = true;
         }
     }
 
-    /// Queues requests ahead of all that wait, the first of them first.
+    /// Queues `requests` ahead of all others, keeping their order.
     pub(crate) fn push_again(&mut self, requests: Vec<PendingRequest>) {
         for pending in requests.into_iter().rev() {
             self.expect(pending.deadline);
@@ -175,7 +193,7 @@ impl Queue {
         }
     }
 
-    /// The next one.
+    /// Returns the request that is sent next.
     #[inline]
     pub(crate) fn front(&mut self) -> Option<&PendingRequest> {
         if self.again.is_empty() && self.urgent.is_empty() && self.releases.is_empty() {
@@ -195,7 +213,7 @@ impl Queue {
         self.ordinary.front()?.as_ref()
     }
 
-    /// Takes the next one.
+    /// Removes the request that is sent next.
     // Inlined, so that the request is copied into its batch only.
     #[inline]
     pub(crate) fn pop(&mut self) -> Option<PendingRequest> {
@@ -216,8 +234,8 @@ impl Queue {
         self.ordinary.pop_front()?
     }
 
-    /// Takes the first acquire if more wait than one batch takes, and its answer would be too
-    /// late even if it were sent now: its grant would only have to be taken back.
+    /// Removes the oldest acquire if more than a batch of them is queued, and a reply at
+    /// `answered_at` would be too late for it.
     pub(crate) fn pop_hopeless(&mut self, answered_at: Instant) -> Option<PendingRequest> {
         if self.acquires() <= MAX_BATCH {
             return None;
@@ -227,21 +245,21 @@ impl Queue {
         is_hopeless.then(|| self.pop_ordinary())?
     }
 
-    /// An empty vector with `room` for requests that leave the queue.
+    /// Returns an empty vector with capacity for `room` requests.
     pub(crate) fn vector(&mut self, room: usize) -> Vec<PendingRequest> {
         let mut vector = self.spare.pop().unwrap_or_default();
         vector.reserve(room);
         vector
     }
 
-    /// Takes back a [`Self::vector`] that is empty again.
+    /// Keeps an emptied [`Self::vector`] for reuse.
     pub(crate) fn reuse(&mut self, vector: Vec<PendingRequest>) {
         if self.spare.len() < MAX_SPARE {
             self.spare.push(vector);
         }
     }
 
-    /// A lower bound of the first deadline.
+    /// Returns a lower bound of the earliest deadline.
     pub(crate) fn expires(&self) -> Option<Instant> {
         (!self.is_empty()).then_some(self.expires)
     }
@@ -260,8 +278,8 @@ impl Queue {
         }
     }
 
-    /// Takes out the requests whose time has run out, after a sign of life at `heard_at`. Where
-    /// none waits, it gives back the memory of a flood.
+    /// Removes the requests that have timed out. The server last sent data at `heard_at`. An empty
+    /// queue frees its memory.
     pub(crate) fn expire(&mut self, now: Instant, heard_at: Instant) -> Vec<PendingRequest> {
         let mut expired = Vec::new();
         if self.is_empty() {
@@ -288,7 +306,7 @@ impl Queue {
                 stays
             });
         }
-        // The places of the others stay.
+        // The other requests must keep their indexes.
         for place in &mut self.ordinary {
             if let Some(late) = place.take_if(|pending| !is_awaited(pending)) {
                 if let Some(token) = late.request.acquirer() {
@@ -311,7 +329,7 @@ impl Queue {
     }
 }
 
-/// Where a request waits.
+/// The line that a new request joins.
 #[derive(Clone, Copy, Debug)]
 enum Line {
     Urgent,

@@ -1,5 +1,27 @@
-//! One connection's life, on the side of the node's task: it reads the server's
-//! replies, watches the clock, and writes what no caller could.
+//! The event loop of one connection, run by the node's task. It reads replies, enforces deadlines,
+//! and writes the bytes that callers could not.
+//!
+//! # States of a group
+//!
+//! - *Sent*: encoded, and still in the writer's list.
+//! - *In flight*: collected by the reader, and waiting for its replies.
+//! - *Held*: its replies have arrived, but count only after an identity check (B13). This happens
+//!   after a push or a suspicious error, if the last check is too old, and always on a server that
+//!   does not push or can evict.
+//! - *Settled*: its requests are answered, or passed on to follow-ups.
+//!
+//! # Invariants
+//!
+//! - Replies arrive in the order of `in_flight`. A group whose requests have timed out stays there,
+//!   so that its late replies are not taken for those of the next group.
+//! - Groups are settled in that order. Only clock readings and identity checks pass held groups.
+//! - When the connection ends, every unsettled group fails, including the held ones (C7).
+//! - Time in which this process was stalled does not count as silence of the server.
+//!
+//! # Locking
+//!
+//! The reader's state is private to its task. It takes the pipeline's mutex only inside calls of
+//! [`Pipeline`], and delivers answers outside them.
 
 use std::collections::VecDeque;
 use std::io;
@@ -31,24 +53,23 @@ use crate::proto::node::message::{NodeError, NodeErrorKind, NodeStatus};
 use crate::proto::time::{Instant, outwait};
 use crate::telemetry::events;
 
-/// Spare room for each read.
+/// The minimum free capacity of the inbox before a read.
 const READ_SIZE: usize = 16 * 1024;
 
 /// With this many groups in flight or fewer, a burst is over.
 const MAX_QUIET_GROUPS: usize = 4;
 
-/// How often a server under another incarnation is asked whether it has been
-/// let in again.
+/// How often an absent server is asked whether it has been readmitted.
 const RECHECK: Duration = Duration::from_millis(500);
 
-/// How long replies are awaited before requests are given up: a runtime that was kept from
-/// running looks at its sockets only once its tasks wait.
+/// How long to keep reading before requests time out. After a stall, the runtime polls its sockets
+/// only once its tasks wait.
 const LAST_READ: Duration = Duration::from_millis(1);
 
 /// The earliest time that a pipeline can store.
 const ALWAYS: Instant = Instant::from_nanos(1);
 
-/// One connection's life.
+/// The receiving end of one connection.
 pub(crate) struct ConnectionReader<'a> {
     pipeline: &'a Pipeline,
     address: &'a Address,
@@ -58,9 +79,9 @@ pub(crate) struct ConnectionReader<'a> {
     trust: ReplyTrust,
     count: Count,
     recheck_at: Instant,
-    /// When the server last gave a sign of life, as far as this process was there to notice.
+    /// When the server last sent data, moved forward by the stalls of this process since.
     heard_at: Instant,
-    /// Oldest first; the pipeline holds what was sent last.
+    /// Groups that await replies, oldest first. The newest may still be with the writer.
     in_flight: VecDeque<CommandGroup>,
     inbox: Inbox,
     answers: Completions,
@@ -70,22 +91,22 @@ pub(crate) struct ConnectionReader<'a> {
 #[derive(Default)]
 struct Inbox {
     bytes: Vec<u8>,
-    /// The replies up to here are complete, but others of their group are not.
+    /// The length of the complete replies of the oldest group, while some are still missing.
     scanned: usize,
 }
 
-/// What comes next in the bytes that have been read.
+/// The next item in the inbox.
 enum Next {
     /// All replies to the oldest group, and their length in bytes.
     Replies(usize),
-    /// A push; it has been taken out.
+    /// A push, which has been removed from the inbox.
     Push,
-    /// Nothing that is complete.
+    /// More bytes are needed.
     More,
 }
 
 impl Inbox {
-    /// Examines the bytes behind those that are settled.
+    /// Finds the next item after the first `settled` bytes. `front` is the oldest group in flight.
     fn next(
         &mut self,
         settled: usize,
@@ -100,7 +121,7 @@ impl Inbox {
         match whole {
             Some(len) => Ok(Next::Replies(len)),
             None if take_push(&mut self.bytes, at)? => Ok(Next::Push),
-            // Part of a push may be there; nothing else is expected.
+            // B10: with nothing in flight, only the start of a push is valid.
             None if is_asked || self.bytes[at..].first().is_none_or(|&kind| kind == b'>') => {
                 Ok(Next::More)
             }
@@ -162,6 +183,7 @@ impl<'a> ConnectionReader<'a> {
             inbox: Inbox::default(),
             answers: Completions::new(),
         };
+        // B13: a push during the handshake makes the handshake's INFO stale.
         if is_doubtful {
             reader.trust.doubt(None, 0);
         }
@@ -210,7 +232,7 @@ impl<'a> ConnectionReader<'a> {
             move_timer(timer.as_mut(), &mut timer_at, input.timer);
             move_timer(beat.as_mut(), &mut beat_at, input.beat);
             move_timer(flush.as_mut(), &mut flush_at, input.flush);
-            // While replies keep arriving, the timer is never polled.
+            // The select is biased, so a steady stream of replies would starve the timer.
             let is_late = timer_at.is_some_and(|at| clock::now() >= at);
             self.inbox.bytes.reserve(READ_SIZE);
             tokio::select! {
@@ -230,8 +252,8 @@ impl<'a> ConnectionReader<'a> {
                     if let Err(error) = self.catch_up(&mut receiver).await {
                         return error;
                     }
-                    // Time in which this process did not run is no silence of the server. That
-                    // may be the time of the last read, in which other tasks have the thread.
+                    // A stall of this process is not silence of the server. It is measured after
+                    // `catch_up`, during which other tasks may have blocked the thread.
                     if let Some(at) = timer_at.take() {
                         let now = clock::now();
                         let delay = self.pipeline.late(at + LAST_READ, now);
@@ -254,8 +276,8 @@ impl<'a> ConnectionReader<'a> {
         }
     }
 
-    /// Reads what has arrived while this process stood still or had no processor: the server
-    /// has answered that in time, as far as anybody can tell.
+    /// Reads the replies that arrived while this process was stalled, so that their requests do not
+    /// time out.
     async fn catch_up(&mut self, receiver: &mut Receiver) -> Result<(), NodeError> {
         let until = clock::now() + LAST_READ;
         while clock::now() < until {
@@ -281,12 +303,11 @@ impl<'a> ConnectionReader<'a> {
         }
     }
 
-    /// Answers requests that have run out of time; true if the connection is
-    /// stuck.
+    /// Fails the requests that have timed out. Returns true if the connection is stuck (C7).
     fn expire(&mut self) -> bool {
         let now = clock::now();
         self.pipeline.collect_sent(&mut self.in_flight);
-        // A server is not silent before it is asked, which a late process does late.
+        // Silence counts only from the oldest request, which a stalled process sends late.
         let asked_at = self.in_flight.front().map_or(now, |oldest| oldest.sent_at);
         self.heard_at = self.heard_at.max(asked_at);
         self.pipeline.expire(now, self.heard_at);
@@ -294,6 +315,8 @@ impl<'a> ConnectionReader<'a> {
         for group in self.trust.held().chain(&mut self.in_flight) {
             is_stuck |= group.expire(now, self.heard_at);
         }
+        // The writer refuses locks on an absent server locally, so no reply to them would ever show
+        // that another process has readmitted it.
         if is_absent(&self.status) && now >= self.recheck_at {
             self.recheck_at = now + RECHECK;
             let recheck = CommandGroup::new(GroupKind::Recheck, Vec::new(), now);
@@ -318,9 +341,8 @@ impl<'a> ConnectionReader<'a> {
         self.trust.shrink();
     }
 
-    /// Settles every group whose replies have all arrived. What follows from
-    /// them is sent before the callers are woken: the server and the callers
-    /// then work at the same time.
+    /// Settles every group whose replies are complete. The next batch is sent before the callers
+    /// are woken, so that the server and the callers work in parallel.
     fn take_in(&mut self, now: Instant) -> Result<(), NodeError> {
         self.pipeline.collect_sent(&mut self.in_flight);
         // The allocation is reused.
@@ -333,6 +355,7 @@ impl<'a> ConnectionReader<'a> {
         let outcome = loop {
             match self.inbox.next(settled, self.in_flight.front_mut()) {
                 Ok(Next::More) => break Ok(()),
+                // B13: no key is tracked, so a push means that the data was flushed or replaced.
                 Ok(Next::Push) => self.trust.doubt(self.in_flight.front(), self.inbox.scanned),
                 Err(Malformed) => break Err(no_reply(self.address)),
                 Ok(Next::Replies(len)) => {
@@ -351,8 +374,7 @@ impl<'a> ConnectionReader<'a> {
             self.status = status.clone();
         }
         if self.trust.wants_check(now) && !self.in_flight.iter().any(CommandGroup::is_check) {
-            // The check goes ahead of what follows from replies that wait for
-            // it.
+            // B13: without a check in flight, held replies would wait until they time out.
             completion
                 .follow_ups
                 .insert(0, identity_check::check(true, now));
@@ -382,6 +404,7 @@ impl<'a> ConnectionReader<'a> {
             self.read_clock(group.sent_at, time);
             return Ok(());
         }
+        // B13: an error such as READONLY may be the only trace of a brief demotion.
         if group.is_refused && identity_check::is_upset(replies) {
             self.trust.doubt(None, 0);
         }
@@ -389,12 +412,14 @@ impl<'a> ConnectionReader<'a> {
             let asked_at = group.sent_at;
             settle(group, replies, &self.server(), completion, answers)?;
             self.trust.verified(asked_at);
+            // The server ran this check after the held groups, so it vouches for them.
             while let Some((group, replies)) = self.trust.next_believed() {
                 settle(group, &replies, &self.server(), completion, answers)?;
             }
             return Ok(());
         }
         if self.trust.must_hold(&group, now, &self.pipeline.evictions) {
+            // C5: the server has replied in time, so the requests get extra time for the check.
             group.answered(now);
             self.trust.hold(group, replies);
             return Ok(());
@@ -402,9 +427,8 @@ impl<'a> ConnectionReader<'a> {
         settle(group, replies, &self.server(), completion, answers)
     }
 
-    /// What is known of the server when it replies to a group that is settled
-    /// now. What waits for a check was sent after that group, and so was what
-    /// is in flight.
+    /// Returns the context for settling a group. All held and in-flight groups were sent after that
+    /// one.
     fn server(&self) -> Server<'_> {
         Server {
             dialect: &self.dialect,
@@ -416,8 +440,7 @@ impl<'a> ConnectionReader<'a> {
         }
     }
 
-    /// Compares the server's clock, as requested at `asked_at`, with this
-    /// process's own.
+    /// Compares the server's `time`, requested at `asked_at`, with the local clock (B11).
     fn read_clock(&mut self, asked_at: Instant, time: Duration) {
         let longest_ttl = self.pipeline.longest_ttl();
         let node = self.address;
@@ -441,7 +464,7 @@ impl<'a> ConnectionReader<'a> {
     }
 }
 
-/// Moves `timer` from `at` to `wanted`, where these differ.
+/// Resets `timer`, currently set to `at`, if `wanted` differs.
 fn move_timer(timer: Pin<&mut Sleep>, at: &mut Option<Instant>, wanted: Option<Instant>) {
     if std::mem::replace(at, wanted) != wanted
         && let Some(wanted) = wanted

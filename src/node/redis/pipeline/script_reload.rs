@@ -20,18 +20,18 @@ use crate::node::redis::codec::request::{Completions, PendingRequest};
 use crate::proto::node::message::{NodeError, NodeErrorKind, Request};
 use crate::proto::time::Instant;
 
-/// How long scripts go out with their text after one was missing.
+/// How long calls include the script's source after a NOSCRIPT.
 const RELOAD_PERIOD: Duration = Duration::from_secs(1);
 
-/// Whether a server may have lost its scripts.
+/// The period in which calls include the script's source.
 #[derive(Debug, Default)]
 pub(crate) struct ReloadPeriod {
     until: Option<Instant>,
 }
 
 impl ReloadPeriod {
-    /// A script was missing. Returns true if that is news; all scripts must
-    /// then be loaded.
+    /// Starts or extends the period. Returns true if it has started, so that all scripts must be
+    /// loaded.
     pub(crate) fn begin(&mut self, now: Instant) -> bool {
         let is_news = !self.is_on(now);
         self.until = Some(now + RELOAD_PERIOD);

@@ -1,5 +1,31 @@
-//! The queue between the callers and a connection. A caller that finds the
-//! connection idle sends what waits, with no task in between.
+//! The state that callers share with the node's task: the queue and the writer.
+//!
+//! A caller that finds the connection idle writes to the socket itself, which saves a task wake-up.
+//! Only the node's task reads replies and enforces deadlines.
+//!
+//! # States
+//!
+//! - `Connecting`: requests are queued. Becomes `Up` after the handshake, or `Down` if that fails
+//!   or is slow.
+//! - `Up`: requests are sent. Becomes `Connecting` when the connection breaks, or `Replaced` on
+//!   request.
+//! - `Replaced`: requests are queued while the old connection drains. Then `Connecting`.
+//! - `Down`: requests fail at once, until a handshake succeeds.
+//!
+//! In any state the pipeline can also be closed. It then refuses new requests.
+//!
+//! # Invariants
+//!
+//! - Every request is answered exactly once.
+//! - A request that was sent on a broken connection is never sent again (B1): it may have taken
+//!   effect. An error is marked `unsent` only if the request had no effect.
+//! - `State::timer` is no later than any queued deadline, or the node's task has been notified.
+//!
+//! # Locking
+//!
+//! There is one mutex, `Pipeline::state`. It is never held across an `await`, a socket write, or
+//! the delivery of an answer. The receiver of an answer takes its own locks, and may call
+//! [`Pipeline::submit`] again.
 
 use std::collections::VecDeque;
 use std::io;
@@ -27,8 +53,7 @@ use crate::runtime::lateness;
 use crate::runtime::origin::ProcessOrigin;
 use crate::telemetry::metrics::PipelineMeter;
 
-/// How many times at most one caller writes for others before it leaves that to
-/// the node's task.
+/// The maximum number of writes that one caller makes for others before the node's task takes over.
 const MAX_LED: usize = 8;
 
 /// The queue of one node, and the sending end of its connection.
@@ -38,15 +63,14 @@ pub(crate) struct Pipeline {
     /// Wakes the node's task: something must be written or timed, or the
     /// pipeline was closed.
     attention: Notify,
-    /// Wakes those who wait for a new connection.
+    /// Wakes the callers of [`Self::connected_after`].
     reconnects: Notify,
-    /// In milliseconds; 0: it was not set, and the default applies.
+    /// The longest ttl of any lock, in milliseconds. 0 selects the default.
     longest_ttl: AtomicU64,
-    /// What the server's wall clock showed at zero of this process's clock, in seconds; 0
-    /// until it has answered.
+    /// The server's wall clock at zero of the local clock, in seconds. 0 until it is first read.
     wall_origin: AtomicU64,
-    /// Since when the server's clock has not been stepped ahead, in nanoseconds; 0 until it
-    /// has answered.
+    /// The local time since which no forward step of the server's clock was seen, in nanoseconds. 0
+    /// until that clock is first read.
     clock_watched_since: AtomicU64,
     /// Whether a step of the server's clock was ever seen.
     pub(crate) was_clock_stepped: AtomicBool,
@@ -58,36 +82,36 @@ pub(crate) struct Pipeline {
 #[derive(Debug, Default)]
 struct State {
     queue: Queue,
-    /// The node's task checks the clock no later than this.
+    /// The latest time at which the node's task checks deadlines.
     timer: Option<Instant>,
     connection: ConnectionState,
     /// When the present connection was made.
     connected_at: Instant,
-    /// The server that it leads to; `None` for a Unix socket.
+    /// The server of that connection, or `None` for a Unix socket.
     server: Option<Endpoint>,
     is_closed: bool,
 }
 
-/// What happens to a new request.
+/// The state of the connection, which decides what happens to a new request.
 #[derive(Debug, Default)]
 enum ConnectionState {
-    /// It waits for a connection that is being made.
+    /// Requests wait for the connection that is being opened.
     #[default]
     Connecting,
-    /// It is sent.
+    /// Requests are sent.
     Up(Box<Writer>),
-    /// It waits for the next connection: the node's task closes this one once it is answered.
+    /// Requests wait for the next connection. This one is closed after its last reply.
     Replaced(Box<Writer>),
-    /// It fails at once: the server could not be reached a moment ago.
+    /// Requests fail at once with the error of the last attempt to connect.
     Down(NodeError),
 }
 
-/// What the node's task does next.
+/// The next duties of the node's task.
 #[derive(Debug)]
 pub(crate) struct TaskInput {
-    /// When to check the clock, if anything waits.
+    /// When to check deadlines.
     pub(crate) timer: Option<Instant>,
-    /// When to show that it runs: see [`Pipeline::beat`].
+    /// When to call [`Pipeline::beat`].
     pub(crate) beat: Option<Instant>,
     /// When to call [`Pipeline::retry_flush`].
     pub(crate) flush: Option<Instant>,
@@ -100,7 +124,7 @@ pub(crate) struct TaskInput {
 }
 
 impl State {
-    /// Why `request` is refused without being queued.
+    /// Returns an error if `request` must be refused without being queued.
     fn refusal(&self, request: &Request) -> Option<NodeError> {
         let error = match &self.connection {
             _ if self.is_closed => closed(),
@@ -111,7 +135,7 @@ impl State {
         Some(error.unsent())
     }
 
-    /// The writer of the present connection, also if nothing more is sent on it.
+    /// Returns the writer of the current connection, even if that is being replaced.
     fn open_writer(&mut self) -> Option<&mut Writer> {
         match &mut self.connection {
             ConnectionState::Up(writer) | ConnectionState::Replaced(writer) => Some(writer),
@@ -140,9 +164,9 @@ impl Pipeline {
         }
     }
 
-    /// Queues a request, or answers at once why it cannot; sends it if the
-    /// connection is free.
+    /// Queues a request and sends it if possible, or fails it at once.
     pub(crate) fn submit(&self, pending: PendingRequest) {
+        // A forked child shares the socket with its parent, and may have inherited a locked mutex.
         if self.origin.is_elsewhere() {
             return pending.reply.send(Err(forked().unsent()));
         }
@@ -151,6 +175,7 @@ impl Pipeline {
             drop(state);
             return pending.reply.send(Err(error));
         }
+        // C8: a release cancels its acquire if that is still queued, rather than overtake it.
         if let Some(unsent) = state.queue.withdraw(&pending.request) {
             drop(state);
             unsent.reply.send(Err(withdrawn()));
@@ -172,9 +197,8 @@ impl Pipeline {
         }
     }
 
-    /// Sends what waits, batch by batch, as long as the connection is free for
-    /// it. The lock is released while bytes are written, so that other callers
-    /// can queue requests.
+    /// Sends queued requests for as long as the writer allows. The mutex is released during each
+    /// write, so that other callers can queue requests.
     fn lead<'a>(&'a self, mut state: MutexGuard<'a, State>) {
         let mut answers = Completions::new();
         let mut led = 0;
@@ -207,8 +231,8 @@ impl Pipeline {
             };
             let bytes = writer.begin_sending();
             let sent = MutexGuard::unlocked(&mut state, || socket.try_write(&bytes));
-            // The connection may have been given up while the lock was
-            // released.
+            // The connection may have been replaced while the mutex was released. The rest of these
+            // bytes must not reach the new one (B1).
             let writer = state.writer().filter(|writer| writer.is_on(&socket));
             let Some(writer) = writer else { break };
             writer.end_sending(bytes, sent.unwrap_or_else(give_up));
@@ -218,8 +242,7 @@ impl Pipeline {
         deliver(&mut answers);
     }
 
-    /// No lock lasts longer from now on. The limit never decreases, because
-    /// longer locks from before may still exist.
+    /// Raises the longest ttl. It never decreases, because older, longer locks may still exist.
     pub(crate) fn set_longest_ttl(&self, ttl: Duration) {
         let millis = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         self.longest_ttl.fetch_max(millis, Ordering::Relaxed);
@@ -232,13 +255,13 @@ impl Pipeline {
         }
     }
 
-    /// The server's wall clock showed `time` at the instant `at`.
+    /// Records that the server's wall clock showed `time` at the local time `at`.
     pub(crate) fn set_wall_clock(&self, at: Instant, time: Duration) {
         let origin = time.saturating_sub(Duration::from_nanos(at.as_nanos()));
         self.wall_origin.store(origin.as_secs(), Ordering::Relaxed);
     }
 
-    /// The server's wall clock, to a few seconds, once it has answered.
+    /// Returns the server's wall clock, accurate to a few seconds, once it has been read.
     pub(crate) fn wall_clock(&self) -> Option<Duration> {
         match self.wall_origin.load(Ordering::Relaxed) {
             0 => None,
@@ -248,19 +271,19 @@ impl Pipeline {
         }
     }
 
-    /// The server's clock has not been stepped ahead since this time, as far as is known.
+    /// Records since when no forward step of the server's clock was seen.
     pub(crate) fn set_clock_watched_since(&self, since: Option<Instant>) {
         let nanos = since.map_or(0, Instant::as_nanos);
         self.clock_watched_since.store(nanos, Ordering::Relaxed);
     }
 
-    /// The time that was set last; `None` before the server has answered.
+    /// Returns since when no forward step was seen, or `None` before the first reading.
     pub(crate) fn clock_watched_since(&self) -> Option<Instant> {
         let nanos = self.clock_watched_since.load(Ordering::Relaxed);
         (nanos > 0).then(|| Instant::from_nanos(nanos))
     }
 
-    /// Continues what callers have left to the node's task.
+    /// Sends the requests that callers have left to the node's task.
     pub(crate) async fn resume(&self) {
         let is_gathering = |writer: &mut Writer| writer.is_gathering;
         if self.state.lock().writer().is_some_and(is_gathering) {
@@ -284,7 +307,7 @@ impl Pipeline {
         self.lead(state);
     }
 
-    /// Continues with a new connection.
+    /// Installs a new connection and sends the queued requests.
     pub(crate) fn connected(&self, writer: Writer, server: Option<Endpoint>) {
         let mut state = self.state.lock();
         state.connection = ConnectionState::Up(Box::new(writer));
@@ -322,8 +345,8 @@ impl Pipeline {
         is_old
     }
 
-    /// The connection is gone: what was sent on it is returned, and new
-    /// requests wait for the next one.
+    /// Drops the connection, and returns the sent groups that the reader has not collected. New
+    /// requests wait for the next connection.
     pub(crate) fn disconnected(&self) -> VecDeque<CommandGroup> {
         let connection = std::mem::take(&mut self.state.lock().connection);
         self.meter.connected.set(0);
@@ -333,12 +356,12 @@ impl Pipeline {
         }
     }
 
-    /// A connection that had passed the checks has broken.
+    /// Counts the loss of an established connection.
     pub(crate) fn lost(&self) {
         self.meter.lost.add_one();
     }
 
-    /// Fails what waits, and new requests until there is a connection.
+    /// Fails the queued requests, and all new ones until there is a connection.
     pub(crate) fn fail(&self, error: &NodeError) {
         let mut state = self.state.lock();
         let failed = state.queue.take_all();
@@ -359,8 +382,8 @@ impl Pipeline {
         self.attention.notify_one();
     }
 
-    /// The node's task has ended, perhaps with its runtime: nothing else reads
-    /// answers or enforces deadlines. Waiting and later requests fail.
+    /// Fails all current and future requests. Called when the node's task ends, possibly with its
+    /// runtime: nothing would read replies or enforce deadlines any more.
     pub(crate) fn end(&self) {
         self.state.lock().is_closed = true;
         let cut_off = self.disconnected();
@@ -374,13 +397,13 @@ impl Pipeline {
         self.state.lock().is_closed
     }
 
-    /// Wakes the node's task when there is something for it to do.
+    /// Completes when the node's task has work to do.
     pub(crate) async fn attention(&self) {
         self.attention.notified().await;
     }
 
-    /// What the node's task must do. The task takes over what has been sent;
-    /// `due` is another time at which it must check the clock.
+    /// Moves the sent groups to `in_flight`, and returns the next duties of the node's task. `due`
+    /// is an additional deadline for its timer.
     pub(crate) fn task_input(
         &self,
         in_flight: &mut VecDeque<CommandGroup>,
@@ -409,7 +432,7 @@ impl Pipeline {
         }
     }
 
-    /// Records and returns by how much this process is late at `now` for what was `due`.
+    /// Records and returns the scheduling latency of a timer that was `due` and ran at `now`.
     pub(crate) fn late(&self, due: Instant, now: Instant) -> Duration {
         let delay = now.saturating_since(due);
         lateness::note(delay, now);
@@ -417,8 +440,8 @@ impl Pipeline {
         delay
     }
 
-    /// The node's task runs although no answer has come. What it is late by is not the server's
-    /// delay.
+    /// Handles the heartbeat timer. Its lateness measures a stall of this process, which must not
+    /// count as server latency.
     pub(crate) fn beat(&self) {
         if let Some(writer) = self.state.lock().writer() {
             self.end_beat(writer, clock::now());
@@ -437,8 +460,7 @@ impl Pipeline {
         self.state.lock().queue.postpone(delay);
     }
 
-    /// The timer has fired: answers what has waited for too long. The server was last heard
-    /// at `heard_at`.
+    /// Fails the queued requests that have timed out. The server last sent data at `heard_at`.
     pub(crate) fn expire(&self, now: Instant, heard_at: Instant) {
         let mut state = self.state.lock();
         state.timer = None;
@@ -455,14 +477,14 @@ impl Pipeline {
         }
     }
 
-    /// The node's task takes over what has been sent.
+    /// Moves the sent groups to `in_flight`.
     pub(crate) fn collect_sent(&self, in_flight: &mut VecDeque<CommandGroup>) {
         if let Some(writer) = self.state.lock().open_writer() {
             take_over(&mut writer.sent, in_flight);
         }
     }
 
-    /// The backlog has been written.
+    /// Resumes sending after the node's task has written the backlog.
     pub(crate) fn backlog_sent(&self) {
         let mut state = self.state.lock();
         if let Some(writer) = state.writer() {
@@ -471,13 +493,16 @@ impl Pipeline {
         self.lead(state);
     }
 
-    /// Batches are answered at `now`: sends what follows from them, then what waits.
+    /// Applies the effects of the replies read at `now`. Sends their follow-ups, then queued
+    /// requests.
     pub(crate) fn settled(&self, completion: Completion, now: Instant) {
         let mut state = self.state.lock();
         let (mut again, mut answers) = (completion.again, Completions::new());
         if completion.is_unloaded
             && let Some(writer) = state.writer()
         {
+            // E4: a caller may have sent the release since the reader last collected the sent
+            // groups. Resending its acquire now would leave an entry that nobody releases.
             again = without_released(again, writer.sent.iter(), &mut answers);
             writer.reload();
         }
@@ -496,6 +521,7 @@ impl Pipeline {
             }
             writer.clock_hold = completion.clock_hold.or(writer.clock_hold);
             if completion.is_denied {
+                // E5: the ACL has changed. Without this, the resent requests would be denied again.
                 writer.capabilities.forget_commands();
             }
             if let Some(was_good) = completion.joined {
@@ -505,6 +531,8 @@ impl Pipeline {
                 writer.push(group);
             }
             self.end_beat(writer, now);
+            // B4: this unblocks requests for the same keys. It happens under the same lock as
+            // `push_again`, so that none of them can overtake a resent request.
             if completion.batches > 0 {
                 writer.end_batches(completion.batches, now);
             }
@@ -514,8 +542,7 @@ impl Pipeline {
     }
 }
 
-/// Moves what was sent behind what is `in_flight`. Mostly nothing is: then the queues
-/// change places, and no group is moved.
+/// Appends `sent` to `in_flight`. That is usually empty, and a swap then avoids moving the groups.
 fn take_over(sent: &mut VecDeque<CommandGroup>, in_flight: &mut VecDeque<CommandGroup>) {
     if in_flight.is_empty() {
         std::mem::swap(sent, in_flight);
@@ -524,8 +551,8 @@ fn take_over(sent: &mut VecDeque<CommandGroup>, in_flight: &mut VecDeque<Command
     }
 }
 
-/// Nothing could be written. The node's task finds out whether the socket is
-/// full or broken when it writes.
+/// Treats a failed write as zero bytes written. The node's task retries, and finds out whether the
+/// socket is full or broken.
 fn give_up(_: io::Error) -> usize {
     0
 }

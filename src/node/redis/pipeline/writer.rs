@@ -1,5 +1,28 @@
-//! The sending end of a connection: which batches are sent when, and which side
-//! writes them.
+//! The sending end of a connection: decides when a batch is sent, and who writes it.
+//!
+//! A batch goes out as: TIME if due (B11), an identity check if due (B13), the groups, and a
+//! trailing identity check where a leading one is not enough (C5, C14).
+//!
+//! # States
+//!
+//! [`WriteTurn`] says who may write to the socket:
+//!
+//! - `Free` to `Caller` to `Free`: a nonblocking write takes all bytes. This is the usual case.
+//! - `Caller` to `Awaited`: the write was partial. The rest is the *backlog*.
+//! - `Free` to `Awaited`: the stream uses TLS, which callers cannot write to.
+//! - `Awaited` to `Task` to `Free`: the node's task writes the backlog.
+//!
+//! # Invariants
+//!
+//! - Bytes reach the socket in the order of the groups in `sent`. Replies are matched by that
+//!   order, and it keeps a release behind its acquire (C8).
+//! - A group is in `sent` before its first byte is written, so the reader knows of it when the
+//!   reply arrives.
+//! - Each batch in `in_flight` has exactly one group with `ends_batch`.
+//!
+//! # Locking
+//!
+//! The writer lives inside the pipeline's mutex. It does no I/O and delivers no answers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,17 +46,16 @@ use crate::proto::node::message::{NodeState, NodeStatus, Reply, ViewId};
 use crate::proto::time::Instant;
 use crate::telemetry::handles::Spread;
 
-/// How many times as long as expected an answer may take: a grant that comes
-/// too late costs the server twice, because it must be taken back.
+/// The safety factor on the expected latency when load is shed. A late grant costs the server
+/// twice, because it must be released.
 const ANSWER_TIME_MARGIN: u32 = 2;
 
-/// Where batches are this large, on average, callers leave them to the node's task,
-/// which sends them once the tasks that are ready have added to them. Smaller ones
-/// are sent at once: callers that are few wait for each other's answers, and a task
-/// in between costs each batch a wake-up, which is the larger part of its cost.
+/// From this average batch size on, callers leave sending to the node's task, which first lets all
+/// runnable tasks add their requests. Smaller batches are sent directly, because waking the task
+/// would be most of their cost.
 const LEAST_GATHERED: f32 = MAX_BATCH as f32 / 2.0;
 
-/// How much one batch changes the average size.
+/// The weight of one batch in the moving average of batch sizes.
 const SIZE_SMOOTHING: f32 = 1.0 / 8.0;
 
 /// The usual size of a request, in bytes.
@@ -43,29 +65,28 @@ const COMMAND_SIZE: usize = 160;
 #[derive(Debug)]
 pub(crate) struct Writer {
     dialect: Arc<Dialect>,
-    /// The dialect's abilities, without those that have been denied since.
+    /// The dialect's capabilities, without those that the server has denied since.
     pub(crate) capabilities: Capabilities,
     pub(crate) join_backoff: JoinBackoff,
     pub(crate) status: NodeStatus,
-    /// The view that the server was last seen to serve, on this connection. Ids
-    /// never come back: where the id behind an acquire is the same, it was served
-    /// all through it (PROTOCOL E1).
+    /// The view that was last read on this connection. View ids never repeat, so if the same id is
+    /// read after an acquire, that view was served throughout (E1).
     pub(crate) served: Option<ViewId>,
     /// Set while the server grants nothing because its clock was stepped.
     pub(crate) clock_hold: Option<ClockHold>,
-    /// When its clock must be read before anything else is asked.
+    /// When the last reading of the server's clock becomes too old for a lock.
     read_clock_at: Instant,
     checks: Checks,
     window: Window,
     in_flight: InFlight,
-    /// When the node's task runs again, unless it is late.
+    /// When the next heartbeat is due. See [`BEAT`].
     pub(crate) beat: Option<Instant>,
-    /// Requests in a batch, on average of late.
+    /// The moving average of batch sizes.
     usual_size: f32,
-    /// The node's task is about to send what waits.
+    /// The node's task has been asked to send the queued requests.
     pub(crate) is_gathering: bool,
     pub(crate) flush: Flush,
-    /// What the node's task has not taken over yet, in the order of the bytes.
+    /// Encoded groups that the reader has not collected yet, in wire order.
     pub(crate) sent: VecDeque<CommandGroup>,
     socket: Option<Arc<Socket>>,
     out: Vec<u8>,
@@ -75,10 +96,10 @@ pub(crate) struct Writer {
     unloaded: script_reload::ReloadPeriod,
 }
 
-/// Which side writes what is in `out`.
+/// Who writes the bytes in `out`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WriteTurn {
-    /// The first that tries.
+    /// Nobody is writing.
     Free,
     /// A caller is writing.
     Caller,
@@ -89,7 +110,7 @@ enum WriteTurn {
 }
 
 impl Writer {
-    /// A connection through `socket`; without one, only the node's task writes.
+    /// Creates the writer of a connection. Without a `socket`, only the node's task writes.
     pub(crate) fn new(
         dialect: Arc<Dialect>,
         status: NodeStatus,
@@ -126,7 +147,8 @@ impl Writer {
             .is_some_and(|own| Arc::ptr_eq(own, socket))
     }
 
-    /// Encodes what waits in `queue`, as far as it may be sent now.
+    /// Encodes as many batches from `queue` as may be sent now. Requests that are refused locally
+    /// get their answer in `answers`.
     pub(crate) fn fill(
         &mut self,
         queue: &mut Queue,
@@ -140,19 +162,24 @@ impl Writer {
                 self.drop_hopeless(queue, now, answers);
             }
             let mut batch = gather(queue, self.capabilities, self.served, &self.in_flight, now);
+            // B4: the next request must wait for a batch in flight.
             if batch.groups.is_empty() {
                 return;
             }
             self.flush.is_granted = false;
             // B11, B13: a release grants nothing, so it needs no clock reading and no check.
             let needs_clock = batch.relies_on_identity();
+            // C4: a server that was restored from a snapshot still has the view id, and would grant
+            // locks that it has forgotten. Only the client can tell, by the incarnation.
             if is_absent(&self.status) {
                 let needs_view = |group: &CommandGroup| group.kind.view().is_some();
                 batch.turn_away(needs_view, &Ok(Reply::Stale(None)), answers);
             }
+            // B11: after a clock step, a key may be free on the server while its lease is valid.
             if let Some(refusal) = self.clock_hold.and_then(|hold| hold.refusal(now)) {
                 batch.make_none(refusal, answers);
             }
+            // TIME goes first, so that a step is known before any grant of this batch counts.
             if needs_clock && now >= self.read_clock_at {
                 self.read_clock_at = now + READ_EVERY;
                 self.push(CommandGroup::new(GroupKind::Clock, Vec::new(), now));
@@ -180,7 +207,7 @@ impl Writer {
         }
     }
 
-    /// Which check of the server's identity goes with a batch.
+    /// Returns the identity check that `batch` needs, if any.
     fn check(&mut self, batch: &Batch, now: Instant, evictions: &Evictions) -> Option<Check> {
         if !batch.relies_on_identity() {
             return None;
@@ -188,9 +215,11 @@ impl Writer {
         self.checks.due(now, self.window.expected(), evictions)
     }
 
-    /// An idle connection sends at once. Otherwise a batch gathers until it is
-    /// full, or as large as what is in flight: with few callers, one half is in
-    /// flight while the other gathers.
+    /// Returns true if a batch may be sent now.
+    ///
+    /// An idle connection sends at once. Otherwise a batch is held back until it is full, as large
+    /// as everything in flight, or flushed. With few callers, half of the requests are then in
+    /// flight while the other half accumulates.
     fn may_send(&self, waiting: usize) -> bool {
         waiting >= self.min_batch() && self.window.has_room(self.in_flight.batches())
     }
@@ -231,8 +260,8 @@ impl Writer {
         }
     }
 
-    /// Answers acquires for which the server's answer would come too late. The last of them are
-    /// sent in any case, which shows how quick the server is now.
+    /// Sheds load: fails acquires whose reply would come too late. One batch of them is always
+    /// kept, so that the server's latency is still measured.
     fn drop_hopeless(&self, queue: &mut Queue, now: Instant, answers: &mut Completions) {
         let answered_at = now + ANSWER_TIME_MARGIN * self.window.pace();
         while let Some(hopeless) = queue.pop_hopeless(answered_at) {
@@ -240,14 +269,13 @@ impl Writer {
         }
     }
 
-    /// Whether what waits is left to the node's task. If `waiting` requests are a
-    /// full batch, it is sent at once.
+    /// Returns true if a caller should leave `waiting` requests to the node's task.
     pub(crate) fn gathers(&self, waiting: usize) -> bool {
         self.usual_size >= LEAST_GATHERED && waiting < MAX_BATCH
     }
 
-    /// Sets the next beat where one is due; true if it has. A single caller needs none, and would
-    /// pay for its wake-ups.
+    /// Starts the heartbeat if the connection is busy, and returns true if it did. A single caller
+    /// needs none, and would pay for the wake-ups.
     pub(crate) fn begin_beat(&mut self) -> bool {
         let batches = self.in_flight.batches();
         let begins = self.beat.is_none() && (batches > 1 || !self.window.has_room(batches));
@@ -257,15 +285,15 @@ impl Writer {
         begins
     }
 
-    /// Ends the beat if it is due at `now`, and returns when it was. The node's task would have
-    /// read no answer since then.
+    /// Ends the heartbeat if it is due, and returns its due time. This process has been stalled
+    /// since then, so that time is discounted from the batches in flight.
     pub(crate) fn end_beat(&mut self, now: Instant) -> Option<Instant> {
         let due = self.beat.take_if(|due| *due <= now)?;
         self.in_flight.excuse(due, now);
         Some(due)
     }
 
-    /// This many batches are answered at `now`.
+    /// Records that the oldest `batches` were answered at `now`.
     pub(crate) fn end_batches(&mut self, batches: usize, now: Instant) {
         for _ in 0..batches {
             if let Some((requests, trip)) = self.in_flight.end() {
@@ -282,7 +310,7 @@ impl Writer {
         self.in_flight.shrink();
     }
 
-    /// Encodes a group, after what has been encoded before.
+    /// Encodes a group and appends it to the output.
     pub(crate) fn push(&mut self, mut group: CommandGroup) {
         self.out.reserve(group.requests.len() * COMMAND_SIZE);
         self.nonce_echo = self.nonce_echo.wrapping_add(1);
@@ -293,7 +321,7 @@ impl Writer {
         self.sent.push_back(group);
     }
 
-    /// The server has lost its scripts: for a while each goes out with its text.
+    /// Reloads the scripts after NOSCRIPT, and sends each call with its source for a while (E4).
     pub(crate) fn reload(&mut self) {
         let now = clock::now();
         if self.unloaded.begin(now) {
@@ -303,8 +331,7 @@ impl Writer {
         }
     }
 
-    /// The socket that a caller may write the output to, if there is output and
-    /// the caller may write.
+    /// Returns the socket if there is output that a caller may write now.
     pub(crate) fn socket_for_output(&mut self) -> Option<Arc<Socket>> {
         if self.out.is_empty() || self.turn != WriteTurn::Free {
             return None;
@@ -315,18 +342,19 @@ impl Writer {
         self.socket.clone()
     }
 
-    /// A caller takes the output, to write it.
+    /// Hands the output to a caller, which must call [`Self::end_sending`] after its write.
     pub(crate) fn begin_sending(&mut self) -> Vec<u8> {
         debug_assert_eq!(self.turn, WriteTurn::Free);
         self.turn = WriteTurn::Caller;
         std::mem::take(&mut self.out)
     }
 
-    /// The caller has written the first `written` of `bytes`.
+    /// Takes the output back after a caller has written the first `written` bytes.
     pub(crate) fn end_sending(&mut self, mut bytes: Vec<u8>, written: usize) {
         debug_assert_eq!(self.turn, WriteTurn::Caller);
         let is_done = written == bytes.len();
         bytes.drain(..written);
+        // Follow-ups that were encoded during the write go after the unwritten rest.
         bytes.append(&mut self.out);
         self.out = bytes;
         self.turn = if is_done {
@@ -341,7 +369,7 @@ impl Writer {
         self.turn == WriteTurn::Awaited && !self.out.is_empty()
     }
 
-    /// The node's task takes that output.
+    /// Hands the backlog to the node's task.
     pub(crate) fn take_backlog(&mut self) -> Option<Vec<u8>> {
         self.has_backlog().then(|| {
             self.turn = WriteTurn::Task;
@@ -349,13 +377,14 @@ impl Writer {
         })
     }
 
-    /// The node's task has written it.
+    /// Records that the node's task has written the backlog.
     pub(crate) fn end_backlog(&mut self) {
         self.turn = WriteTurn::Free;
     }
 }
 
-/// The state on the server is another incarnation's: it grants nothing.
+/// Returns true if the server's state was stamped by another incarnation. The server may have lost
+/// locks, and must grant nothing (C4).
 pub(crate) fn is_absent(status: &NodeStatus) -> bool {
     status.nonce.is_some() && status.standing() == NodeState::Absent
 }

@@ -1,15 +1,13 @@
-//! The refusals of a server: a code and a text become an error that states what
-//! to do. The text is the server's, and is shown as such.
+//! Translates a server's error replies into errors with advice.
 //!
-//! Versions word the same refusal differently, and Redis before 7.0 hides the
-//! code of an error in a script behind its own. The table [`RULES`] is
-//! organized by meaning: it contains every refusal that ringlock knows once.
+//! Versions word the same error differently, and Redis before 7.0 wraps the errors of scripts.
+//! [`RULES`] lists the known errors by meaning.
 
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::escape::shown;
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 
-/// The most bytes of a server's error that are shown.
+/// The maximum length of a quoted server error, in bytes.
 const MAX_SHOWN: usize = 300;
 
 /// How servers report that a command or a script ran into values that it cannot
@@ -22,7 +20,7 @@ const DAMAGE: [&str; 5] = [
     "attempt to compare",
 ];
 
-/// What a refusal is recognized by.
+/// The pattern that matches an error reply.
 #[derive(Clone, Copy, Debug)]
 enum Sign {
     Codes(&'static [&'static str]),
@@ -38,7 +36,7 @@ enum ConnectionFate {
     Ends,
 }
 
-/// What a refusal means.
+/// The classification of an error reply.
 #[derive(Clone, Copy, Debug)]
 struct Rule {
     sign: Sign,
@@ -215,7 +213,7 @@ impl<'a> ErrorReply<'a> {
         self.rule().is_some_and(|rule| rule.fate == Ends)
     }
 
-    /// Whether the key holds something that is no lock.
+    /// Returns true if the key has the wrong type.
     pub(crate) fn is_no_lock(&self) -> bool {
         self.rule().is_some_and(|rule| rule.kind == WrongType)
     }
@@ -238,8 +236,8 @@ impl<'a> ErrorReply<'a> {
         }
     }
 
-    /// The same without the server's words, which may quote what it was sent,
-    /// for a refusal that is about neither credentials nor the command.
+    /// Like [`Self::explain`], but omits the server's text, which may echo a password. Returns
+    /// `None` for unknown errors and for those about credentials or rights.
     pub(crate) fn explain_unquoted(&self) -> Option<NodeError> {
         let rule = self.rule()?;
         let is_about_login = rule.kind == Denied && self.code != "DENIED";
@@ -255,10 +253,11 @@ impl<'a> ErrorReply<'a> {
         })
     }
 
-    /// The same where only ringlock's own keys were touched, or can be meant.
+    /// Like [`Self::explain`], for a command whose type errors can only concern ringlock's own
+    /// keys.
     pub(crate) fn explain_state(&self) -> NodeError {
         let is_damage = |sign: &&str| self.code == *sign || self.details.contains(sign);
-        // A rule of its own is more specific; that of WRONGTYPE is about locks.
+        // Any rule but that of WRONGTYPE, whose advice is about lock keys, is more specific.
         let is_known = self.rule().is_some() && !self.is_no_lock();
         if is_known || !DAMAGE.iter().any(is_damage) {
             return self.explain();
@@ -278,7 +277,7 @@ impl<'a> ErrorReply<'a> {
     }
 }
 
-/// The error itself, where the server has put its own words around it.
+/// Strips the text that scripts and transactions wrap around an error.
 fn unwrapped(text: &str) -> &str {
     // "ERR Error running script (call to f_SHA): @user_script:19: @user_script: 19:
     // -READONLY You can't …", by Redis before 7.0.
@@ -313,7 +312,7 @@ fn is_code(word: &str) -> bool {
     !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_uppercase())
 }
 
-/// The reply is not in a form that is valid for the request.
+/// Returns the error for a malformed reply to `what`.
 pub(crate) fn misfit(what: &str) -> NodeError {
     NodeError::new(
         NodeErrorKind::Protocol,
@@ -321,7 +320,7 @@ pub(crate) fn misfit(what: &str) -> NodeError {
     )
 }
 
-/// The error in a reply that is not the expected one.
+/// Returns the error for an unexpected reply: the server's own, or else a protocol error.
 pub(crate) fn unexpected(reply: Option<Value<'_>>, what: &str) -> NodeError {
     match reply {
         Some(Value::Error(line)) => ErrorReply::of(line).explain(),

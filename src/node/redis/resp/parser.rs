@@ -6,11 +6,10 @@
 //! The redis crate's parser builds a tree of owned values from every reply.
 //! Here a batch of 64 grants is 130 replies of a few bytes, read in one pass.
 
-/// The most bytes of the replies to one group: a view of a thousand nodes takes
-/// a twentieth of it.
+/// The maximum size of the replies to one group. A view of 1,000 nodes takes 5 % of it.
 pub(crate) const MAX_REPLY: usize = 4 << 20;
 
-/// The most items of one list; a batch has about a hundred.
+/// The maximum length of a list. A batch needs about 100 items.
 const MAX_ITEMS: usize = 65_536;
 
 /// The greatest depth of nested lists.
@@ -25,11 +24,11 @@ pub(crate) enum Value<'a> {
     Bulk(&'a [u8]),
     Nil,
     List(usize),
-    /// A list that was not requested.
+    /// The head of a RESP3 push.
     Push(usize),
 }
 
-/// Bytes that are no reply.
+/// The bytes are not valid RESP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed;
 
@@ -69,17 +68,17 @@ impl<'a> Replies<'a> {
         Self(bytes)
     }
 
-    /// What has not been read.
+    /// Returns the unread bytes.
     pub(crate) fn rest(self) -> &'a [u8] {
         self.0
     }
 
-    /// The next value of replies that are known to be whole.
+    /// Returns the next value of replies that are known to be complete.
     pub(crate) fn next(&mut self) -> Option<Value<'a>> {
         self.read().ok().flatten()
     }
 
-    /// A list of exactly `len` items begins here.
+    /// Consumes the head of a list of exactly `len` items.
     pub(crate) fn list(&mut self, len: usize) -> Option<()> {
         (self.next()? == Value::List(len)).then_some(())
     }
@@ -184,7 +183,7 @@ impl<'a> Replies<'a> {
     }
 }
 
-/// A number of so many digits fits.
+/// A number with this many digits cannot overflow an `i64`.
 const SAFE_DIGITS: usize = 18;
 
 fn number(line: &[u8]) -> Result<i64, Malformed> {
@@ -211,7 +210,7 @@ fn number(line: &[u8]) -> Result<i64, Malformed> {
     })
 }
 
-/// A length up to `max`; `None`: there is nothing.
+/// Parses a length up to `max`. Returns `None` for nil.
 fn length(line: &[u8], max: usize) -> Result<Option<usize>, Malformed> {
     match number(line)? {
         -1 => Ok(None),
