@@ -176,8 +176,8 @@ async fn after_burst() -> usize {
             .bytes_allocated
             .saturating_sub(change.bytes_deallocated)
     };
-    // Buffers are freed when the requests' deadline has passed, which sends no event.
-    let limit = Instant::now() + 4 * BURST_TIMEOUT;
+    // Buffers are freed by a timer, which sends no event.
+    let limit = Instant::now() + 5 * BURST_TIMEOUT;
     while kept() > AFTER_BURST_BYTES && Instant::now() < limit {
         tokio::time::sleep(BURST_TIMEOUT / 20).await;
     }

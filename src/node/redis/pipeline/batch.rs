@@ -301,10 +301,7 @@ impl KeySet {
 mod tests {
     use super::*;
     use crate::node::redis::codec::request::PendingRequest;
-    use std::time::Duration;
-
-    use crate::proto::lease::{Token, Ttl};
-    use crate::proto::node::message::FenceCounterId;
+    use crate::proto::lease::Token;
 
     fn release(key: &str) -> PendingRequest {
         let request = Request::Release {

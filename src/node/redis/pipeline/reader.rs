@@ -56,8 +56,12 @@ use crate::telemetry::events;
 /// The minimum free capacity of the inbox before a read.
 const READ_SIZE: usize = 16 * 1024;
 
-/// With this many groups in flight or fewer, a burst is over.
-const MAX_QUIET_GROUPS: usize = 4;
+/// More answers than this from one read count as a burst.
+const MAX_QUIET_ANSWERS: usize = 8;
+
+/// How long after the start of a burst its buffers are freed. Under sustained load, they must grow
+/// again this often.
+const SHRINK_DELAY: Duration = Duration::from_secs(5);
 
 /// How often an absent server is asked whether it has been readmitted.
 const RECHECK: Duration = Duration::from_millis(500);
@@ -79,6 +83,8 @@ pub(crate) struct ConnectionReader<'a> {
     trust: ReplyTrust,
     count: Count,
     recheck_at: Instant,
+    /// When to free the buffers of a burst.
+    shrink_at: Option<Instant>,
     /// When the server last sent data, moved forward by the stalls of this process since.
     heard_at: Instant,
     /// Groups that await replies, oldest first. The newest may still be with the writer.
@@ -178,6 +184,7 @@ impl<'a> ConnectionReader<'a> {
             trust: ReplyTrust::new(is_reported, verified_at),
             count: Count::default(),
             recheck_at: clock::now() + RECHECK,
+            shrink_at: None,
             heard_at: clock::now(),
             in_flight: VecDeque::new(),
             inbox: Inbox::default(),
@@ -218,7 +225,8 @@ impl<'a> ConnectionReader<'a> {
         let mut backlog = Backlog::default();
         loop {
             let recheck = is_absent(&self.status).then_some(self.recheck_at);
-            let due = [recheck, self.trust.due()].into_iter().flatten().min();
+            let due = [recheck, self.trust.due(), self.shrink_at];
+            let due = due.into_iter().flatten().min();
             let input = self.pipeline.task_input(&mut self.in_flight, due);
             if input.is_replaced {
                 return replaced();
@@ -326,19 +334,19 @@ impl<'a> ConnectionReader<'a> {
             };
             self.pipeline.settled(completion, now);
         }
-        if self.in_flight.len() <= MAX_QUIET_GROUPS {
+        if self.shrink_at.take_if(|at| now >= *at).is_some() {
             self.shrink();
         }
         is_stuck
     }
 
-    /// Frees the capacity that a burst has left. No timer of its own is needed: the deadline timer
-    /// fires once more after the last reply.
+    /// Frees the capacity that a burst has left.
     fn shrink(&mut self) {
         self.inbox.bytes.shrink_to(READ_SIZE);
-        self.in_flight.shrink_to(MAX_QUIET_GROUPS);
-        self.answers.shrink_to(MAX_QUIET_GROUPS);
+        self.in_flight.shrink_to_fit();
+        self.answers.shrink_to_fit();
         self.trust.shrink();
+        self.pipeline.shrink();
     }
 
     /// Settles every group whose replies are complete. The next batch is sent before the callers
@@ -381,6 +389,9 @@ impl<'a> ConnectionReader<'a> {
         }
         completion.clock_hold = self.clock_monitor.hold();
         self.pipeline.settled(completion, now);
+        if answers.len() > MAX_QUIET_ANSWERS {
+            self.shrink_at.get_or_insert(now + SHRINK_DELAY);
+        }
         deliver(&mut answers);
         self.answers = answers;
         outcome

@@ -465,11 +465,6 @@ impl Pipeline {
         let mut state = self.state.lock();
         state.timer = None;
         let expired = state.queue.expire(now, heard_at);
-        if state.queue.is_empty()
-            && let Some(writer) = state.writer()
-        {
-            writer.shrink();
-        }
         self.meter.queue.set(state.queue.len() as u32);
         drop(state);
         for pending in expired {
@@ -481,6 +476,13 @@ impl Pipeline {
     pub(crate) fn collect_sent(&self, in_flight: &mut VecDeque<CommandGroup>) {
         if let Some(writer) = self.state.lock().open_writer() {
             take_over(&mut writer.sent, in_flight);
+        }
+    }
+
+    /// Frees the writer's unused capacity.
+    pub(crate) fn shrink(&self) {
+        if let Some(writer) = self.state.lock().writer() {
+            writer.shrink();
         }
     }
 
