@@ -16,9 +16,9 @@ command -v valgrind >/dev/null || install_package valgrind valgrind valgrind val
 # nodes, replicas, tasks, the most instructions of a pair
 budgets=(
   "1 1 1 31000"
-  "1 1 16 16300"
-  "1 1 512 11700"
-  "5 5 256 50000"
+  "1 1 16 15400"
+  "1 1 512 11600"
+  "5 5 256 45500"
 )
 
 export CARGO_TARGET_DIR=$PWD/target/instructions

@@ -53,14 +53,14 @@ const BUDGETS: [Budget; 4] = [
         nodes: 1,
         replicas: 1,
         tasks: 16,
-        allocations: 3.2,
-        bytes: 1_300.0,
+        allocations: 3.0,
+        bytes: 1_200.0,
     },
     Budget {
         nodes: 1,
         replicas: 1,
         tasks: 256,
-        allocations: 2.7,
+        allocations: 2.5,
         bytes: 1_300.0,
     },
     Budget {
