@@ -53,14 +53,14 @@ const BUDGETS: [Budget; 4] = [
         nodes: 1,
         replicas: 1,
         tasks: 16,
-        allocations: 3.2,
-        bytes: 1_300.0,
+        allocations: 3.0,
+        bytes: 1_200.0,
     },
     Budget {
         nodes: 1,
         replicas: 1,
         tasks: 256,
-        allocations: 2.7,
+        allocations: 2.5,
         bytes: 1_300.0,
     },
     Budget {
@@ -176,8 +176,8 @@ async fn after_burst() -> usize {
             .bytes_allocated
             .saturating_sub(change.bytes_deallocated)
     };
-    // Buffers are freed when the requests' deadline has passed, which sends no event.
-    let limit = Instant::now() + 4 * BURST_TIMEOUT;
+    // Buffers are freed by a timer, which sends no event.
+    let limit = Instant::now() + 5 * BURST_TIMEOUT;
     while kept() > AFTER_BURST_BYTES && Instant::now() < limit {
         tokio::time::sleep(BURST_TIMEOUT / 20).await;
     }
