@@ -138,6 +138,7 @@ impl Work {
         self.cpu += other.cpu;
         self.commands += other.commands;
         self.bytes += other.bytes;
+        self.own_bytes += other.own_bytes;
     }
 }
 
