@@ -137,6 +137,11 @@ impl ServerProcess {
         }
     }
 
+    /// Returns the process ID, or `None` before the start and after a kill.
+    pub fn id(&self) -> Option<u32> {
+        self.child.as_ref().map(Child::id)
+    }
+
     /// Whether it runs now.
     pub fn is_running(&mut self) -> bool {
         let child = self.child.as_mut();
