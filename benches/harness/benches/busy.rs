@@ -23,13 +23,13 @@
     reason = "a failed bench stops"
 )]
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use ringlock::{Guard, Released};
+use ringlock_bench::cgroup::Cgroups;
 use ringlock_bench::process::Process;
 use ringlock_bench::resources::processor_time;
 use ringlock_bench::servers::Server;
@@ -66,6 +66,9 @@ const LEAST_OF_MANY: f64 = 0.7;
 /// The share of the idle machine's pairs per processor time that 4,096 tasks must get.
 const LEAST_OF_IDLE: f64 = 0.7;
 
+/// The scheduler period of a CPU quota, as container runtimes set it.
+const QUOTA_INTERVAL: Duration = Duration::from_millis(100);
+
 /// What takes processor time from the client.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Shortage {
@@ -86,58 +89,12 @@ impl std::fmt::Display for Shortage {
     }
 }
 
-/// A control group for the client, removed on drop.
-#[derive(Debug)]
-struct ControlGroup(PathBuf);
-
-impl ControlGroup {
-    const PERIOD: u64 = 100_000;
-
-    /// `None` where this user may make none.
-    fn new(share: f64) -> Option<Self> {
-        let name = format!("ringlock-busy-{}", std::process::id());
-        let quota = (share * Self::PERIOD as f64) as u64;
-        let (first, second) = (
-            PathBuf::from("/sys/fs/cgroup/cpu"),
-            PathBuf::from("/sys/fs/cgroup"),
-        );
-        let (root, settings) = match first.is_dir() {
-            true => (first, vec![("cpu.cfs_quota_us", quota.to_string())]),
-            false => (
-                second,
-                vec![("cpu.max", format!("{quota} {}", Self::PERIOD))],
-            ),
-        };
-        let group = Self(root.join(name));
-        std::fs::create_dir(&group.0).ok()?;
-        let mut settings = settings.into_iter();
-        let is_set =
-            settings.all(|(file, value)| std::fs::write(group.0.join(file), value).is_ok());
-        is_set.then_some(group)
-    }
-
-    fn take_in(&self, process: &str) {
-        std::fs::write(self.0.join("cgroup.procs"), process).expect("a member of the group");
-    }
-}
-
-impl Drop for ControlGroup {
-    fn drop(&mut self) {
-        // The kernel forgets a member a moment after its end.
-        let is_left = || std::fs::remove_dir(&self.0).is_err();
-        let end = Instant::now() + Duration::from_secs(2);
-        while is_left() && Instant::now() < end {
-            std::thread::sleep(Duration::from_millis(10));
-        }
-    }
-}
-
 /// A client under a [`Shortage`].
 struct Client {
     process: Process,
-    id: String,
+    id: u32,
     _loops: Vec<Process>,
-    _group: Option<ControlGroup>,
+    _group: Option<Cgroups>,
 }
 
 /// What a client got in one turn.
@@ -161,7 +118,7 @@ impl Client {
         })
         .expect("a client");
         Self {
-            id: process.line().expect("its id"),
+            id: process.line().expect("its ID").parse().expect("a number"),
             process,
             _loops: Vec::new(),
             _group: None,
@@ -182,8 +139,10 @@ impl Client {
                 self._loops = (0..loops).map(start).collect();
             }
             Shortage::Quota(share) => {
-                let group = ControlGroup::new(share)?;
-                group.take_in(&self.id);
+                let group = Cgroups::new(&[self.id]).ok()?;
+                group
+                    .limit(QUOTA_INTERVAL.mul_f64(share), QUOTA_INTERVAL)
+                    .ok()?;
                 self._group = Some(group);
             }
         }

@@ -117,7 +117,7 @@ impl Faults {
         self.first.get_or_insert_with(what);
     }
 
-    fn late(&mut self, what: impl FnOnce() -> String) {
+    pub(crate) fn late(&mut self, what: impl FnOnce() -> String) {
         self.late_releases += 1;
         self.first.get_or_insert_with(what);
     }

@@ -5,6 +5,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
 use super::checker::{Checker, Faults, Tenure};
@@ -25,8 +26,38 @@ pub(crate) struct Crowd {
     pub(crate) end: u64,
 }
 
+/// The grants and timeouts of one turn.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Log {
+    pub(crate) history: Vec<Tenure>,
+    /// The wait of each call that timed out on a held key, in nanoseconds.
+    pub(crate) timeouts: Vec<u64>,
+}
+
+impl Log {
+    pub(crate) fn append(&mut self, other: Self) {
+        self.history.extend(other.history);
+        self.timeouts.extend(other.timeouts);
+    }
+
+    /// Returns the longest wait of any call, whether it was granted or timed out.
+    pub(crate) fn longest_wait(&self) -> Duration {
+        let granted = self.history.iter().map(|tenure| tenure.from - tenure.asked);
+        let waits = granted.chain(self.timeouts.iter().copied());
+        Duration::from_nanos(waits.max().unwrap_or(0))
+    }
+
+    /// Returns the grants, or an error if any call timed out.
+    pub(crate) fn into_history(self) -> Result<Vec<Tenure>, Fault> {
+        match self.timeouts.len() {
+            0 => Ok(self.history),
+            count => Err(format!("{count} calls timed out waiting for the hot key").into()),
+        }
+    }
+}
+
 /// Every waiter acquires the one key again and again.
-pub(crate) async fn gather<L: Locker>(locker: &L, crowd: Crowd) -> Result<Vec<Tenure>, Fault> {
+pub(crate) async fn gather<L: Locker>(locker: &L, crowd: Crowd) -> Result<Log, Fault> {
     let mut waiters = JoinSet::new();
     let locker = Arc::new(locker.clone());
     let pause = crowd.begin.saturating_sub(now());
@@ -35,25 +66,36 @@ pub(crate) async fn gather<L: Locker>(locker: &L, crowd: Crowd) -> Result<Vec<Te
         let locker = Arc::clone(&locker);
         waiters.spawn(async move { wait(&*locker, index, crowd).await });
     }
-    let mut history = Vec::new();
+    let mut log = Log::default();
     while let Some(own) = waiters.join_next().await {
-        history.extend(own??);
+        log.append(own??);
     }
-    Ok(history)
+    Ok(log)
 }
 
-async fn wait<L: Locker>(locker: &L, index: usize, crowd: Crowd) -> Result<Vec<Tenure>, Fault> {
-    let mut own = Vec::new();
+async fn wait<L: Locker>(locker: &L, index: usize, crowd: Crowd) -> Result<Log, Fault> {
+    let mut own = Log::default();
     let mut asked = now();
     while asked < crowd.end {
-        let lease = locker.acquire(index, 0).await?;
+        let lease = match locker.acquire(index, 0).await {
+            Err(fault)
+                if fault
+                    .downcast_ref()
+                    .is_some_and(ringlock::Error::is_contention) =>
+            {
+                own.timeouts.push(now() - asked);
+                asked = now();
+                continue;
+            }
+            result => result?,
+        };
         let from = now();
         let fence = L::fence(&lease).and_then(NonZeroU64::new);
         hold(crowd.hold).await;
         let to = now();
         let was_late = locker.release(lease).await? == ReleaseOutcome::Late;
         let done = now();
-        own.push(Tenure {
+        own.history.push(Tenure {
             holder: (crowd.first + index) as u32,
             key: 0,
             was_late,
@@ -211,6 +253,16 @@ mod tests {
             to: from + 1,
             done: from + 1,
         }
+    }
+
+    #[test]
+    fn a_timeout_counts_as_a_wait_and_is_never_dropped() {
+        let log = Log {
+            history: vec![tenure(1, 10)],
+            timeouts: vec![70],
+        };
+        assert_eq!(log.longest_wait(), Duration::from_nanos(70));
+        assert!(log.into_history().is_err());
     }
 
     #[test]

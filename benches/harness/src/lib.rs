@@ -14,6 +14,7 @@
 )]
 
 pub mod arguments;
+pub mod cgroup;
 mod checker;
 pub mod cluster;
 pub mod contenders;
@@ -147,6 +148,8 @@ async fn play(options: &Options, effort: Effort, peers: &'static [Peer]) -> Resu
         hold: options.hold,
         hot_hold: options.hot_hold,
         max_ttl: options.max_ttl,
+        server_cpu: options.server_cpu,
+        uses_cgroups: !options.no_cgroups,
         is_full: effort == Effort::Full,
         report: Report::new(machine(options, &stage)?, plan),
         stage,

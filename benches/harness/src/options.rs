@@ -64,6 +64,14 @@ pub(crate) struct Options {
     #[arg(long, default_value = "0s", value_parser = parse_duration)]
     pub(crate) delay: Duration,
 
+    /// Each server's share of one core in the scale scene, from 0.01 to 1.
+    #[arg(long, default_value = "0.05", value_name = "SHARE", value_parser = cpu_share)]
+    pub(crate) server_cpu: f64,
+
+    /// Create no cgroups: the scale scene derives capacity from server CPU time instead.
+    #[arg(long)]
+    pub(crate) no_cgroups: bool,
+
     /// Rounds per scene.
     #[arg(long, value_parser = at_least_one)]
     rounds: Option<usize>,
@@ -76,7 +84,7 @@ pub(crate) struct Options {
     #[arg(long, default_value = "2")]
     pub(crate) workers: usize,
 
-    /// The folder for report.html, report.json and report.csv.
+    /// The directory for report.html, report.json, report.csv and scale.svg.
     #[arg(long, default_value = "target/ringlock-bench")]
     pub(crate) out: PathBuf,
 }
@@ -170,6 +178,14 @@ fn positive(text: &str) -> Result<f64, String> {
         number if number > 0.0 && f64::is_finite(number) => Ok(number),
         _ => Err("more than 0".into()),
     }
+}
+
+fn cpu_share(text: &str) -> Result<f64, String> {
+    let share = text
+        .parse()
+        .ok()
+        .filter(|share| (0.01..=1.0).contains(share));
+    share.ok_or_else(|| "must be from 0.01 to 1".into())
 }
 
 fn share(text: &str) -> Result<f64, String> {

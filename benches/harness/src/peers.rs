@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::Fault;
 use crate::contenders::bare::Owners;
+use crate::contenders::fleet::Fleet;
 use crate::keys::KeySpace;
 use crate::load::{Boxed, Checked, Contender, Locker, ReleaseOutcome};
 
@@ -37,41 +38,58 @@ pub enum Kind {
 #[derive(Clone, Debug)]
 pub struct Site {
     urls: Vec<String>,
-    /// Where the nodes are shards.
-    owners: Option<Owners>,
+    layout: Layout,
     keys: Arc<KeySpace>,
+}
+
+#[derive(Clone, Debug)]
+enum Layout {
+    /// One client for all nodes.
+    Together,
+    /// One client per node, chosen by key.
+    Sharded(Owners),
+    /// One client per URL, chosen by task.
+    Fleet,
 }
 
 impl Site {
     /// One node, or a quorum of several.
     pub(crate) fn together(urls: Vec<String>, keys: Arc<KeySpace>) -> Self {
-        let owners = None;
-        Self { urls, owners, keys }
+        let layout = Layout::Together;
+        Self { urls, layout, keys }
     }
 
     /// Several nodes, each with its own part of the keys.
     pub(crate) fn sharded(urls: Vec<String>, owners: Owners, keys: Arc<KeySpace>) -> Self {
-        let owners = Some(owners);
-        Self { urls, owners, keys }
+        let layout = Layout::Sharded(owners);
+        Self { urls, layout, keys }
     }
 
-    /// A contender of the lockers that `connect` makes: one for all nodes or,
-    /// where the nodes are shards, one for each.
+    /// One node with many independent clients.
+    pub(crate) fn fleet(url: String, clients: usize, keys: Arc<KeySpace>) -> Self {
+        let (urls, layout) = (vec![url; clients], Layout::Fleet);
+        Self { urls, layout, keys }
+    }
+
+    /// Builds a contender, calling `connect` once for each client that this site needs.
     pub async fn contender<L: Locker>(
         self,
         connect: impl AsyncFn(Vec<String>, Arc<KeySpace>) -> Result<L, Fault>,
     ) -> Result<Arc<dyn Contender>, Fault> {
-        let Self { urls, owners, keys } = self;
-        let Some(owners) = owners else {
+        let Self { urls, layout, keys } = self;
+        if let Layout::Together = layout {
             let locker = connect(urls, Arc::clone(&keys)).await?;
             return Ok(Arc::new(Checked::new(locker, keys)));
-        };
-        let mut shards = Vec::new();
-        for url in urls {
-            shards.push(connect(vec![url], Arc::clone(&keys)).await?);
         }
-        let shards = shards.into();
-        Ok(Arc::new(Checked::new(Sharded { shards, owners }, keys)))
+        let mut lockers = Vec::new();
+        for url in urls {
+            lockers.push(connect(vec![url], Arc::clone(&keys)).await?);
+        }
+        if let Layout::Sharded(owners) = layout {
+            let shards = lockers.into();
+            return Ok(Arc::new(Checked::new(Sharded { shards, owners }, keys)));
+        }
+        Ok(Arc::new(Checked::new(Fleet::new(lockers), keys)))
     }
 }
 

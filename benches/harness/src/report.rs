@@ -4,6 +4,7 @@ pub(crate) mod comparison;
 mod html;
 pub(crate) mod modes;
 mod plots;
+pub(crate) mod scale;
 mod table;
 
 use std::fmt::Write as _;
@@ -16,6 +17,7 @@ use super::control::Control;
 use super::rounds::{Measurement, Plan};
 use crate::Fault;
 use comparison::Comparison;
+use scale::Scale;
 
 /// The share of the processors that other programs may take unmentioned.
 const BUSY: f64 = 0.05;
@@ -25,6 +27,7 @@ const BUSY: f64 = 0.05;
 pub(crate) struct Report {
     pub(crate) machine: Machine,
     pub(crate) plan: Plan,
+    pub(crate) scale: Option<Scale>,
     pub(crate) comparisons: Vec<Comparison>,
     pub(crate) faults: Faults,
     pub(crate) controls: Vec<Control>,
@@ -124,6 +127,7 @@ impl Report {
         Self {
             machine,
             plan,
+            scale: None,
             comparisons: Vec::new(),
             faults: Faults::default(),
             controls: Vec::new(),
@@ -166,6 +170,12 @@ impl Report {
             "\n{} cores ({}), {}, {}",
             machine.cores, machine.processor, machine.servers, machine.runtime
         );
+        if let Some(scale) = &self.scale {
+            println!("{}{}", scale.table(), scale.caption());
+            if let Some(warning) = scale.warning() {
+                println!("warning: {warning}");
+            }
+        }
         if let Some(modes) = modes::compared(self) {
             print!("\n{}\n{}", modes.answer, modes.table);
         }
@@ -181,13 +191,16 @@ impl Report {
         Ok(serde_json::to_string_pretty(self)?)
     }
 
-    /// Writes `report.json`, `report.csv` and `report.html` into `folder`.
+    /// Writes `report.json`, `report.csv`, `report.html` and, if that scene ran, `scale.svg`.
     pub(crate) fn write(&self, folder: &Path) -> Result<(), Fault> {
         std::fs::create_dir_all(folder)?;
         let file = |name: &str| folder.join(name);
         std::fs::write(file("report.json"), self.json()?)?;
         std::fs::write(file("report.csv"), self.csv())?;
         std::fs::write(file("report.html"), html::render(self)?)?;
+        if let Some(scale) = &self.scale {
+            std::fs::write(file("scale.svg"), scale.svg()?)?;
+        }
         Ok(())
     }
 

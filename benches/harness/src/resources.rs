@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rustix::process::{Resource, getrlimit, setrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
 /// Nanoseconds of a clock that all processes of the machine share: the one that
@@ -32,6 +33,13 @@ pub fn machine_time() -> Option<Duration> {
     let ticks = at(0)? + at(0)? + at(0)? + at(4)?;
     let each = rustix::param::clock_ticks_per_second();
     Some(Duration::from_secs_f64(ticks as f64 / each as f64))
+}
+
+/// Raises this process's soft limit on open files to `minimum`, if it is lower.
+pub(crate) fn raise_open_file_limit(minimum: u64) -> std::io::Result<()> {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.current.map(|current| current.max(minimum));
+    Ok(setrlimit(Resource::Nofile, limit)?)
 }
 
 /// Bytes of memory that this process has in use; 0 where that is unknown.

@@ -70,9 +70,9 @@ pub(crate) struct Round {
     pub(crate) acquire_p95_us: f64,
     pub(crate) acquire_p99_us: f64,
     pub(crate) commands_per_pair: Option<f64>,
-    bytes_per_pair: Option<f64>,
+    pub(crate) bytes_per_pair: Option<f64>,
     client_us_per_pair: f64,
-    server_us_per_pair: Option<f64>,
+    pub(crate) server_us_per_pair: Option<f64>,
     failures: u64,
     /// The share of the machine's processors that other programs took.
     pub(crate) others: Option<f64>,

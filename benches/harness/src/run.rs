@@ -26,6 +26,9 @@ pub(crate) struct Run {
     pub(crate) hot_hold: Duration,
     /// Overrides `max_ttl` in the scenes that restart servers.
     pub(crate) max_ttl: Option<Duration>,
+    /// Each server's share of one core in the `scale` scene.
+    pub(crate) server_cpu: f64,
+    pub(crate) uses_cgroups: bool,
     /// Whether every size of cluster is measured.
     pub(crate) is_full: bool,
     pub(crate) stage: Stage,

@@ -2,6 +2,7 @@
 
 mod affine;
 mod delay;
+mod fleet;
 mod foreign;
 mod hot;
 mod limits;
@@ -9,7 +10,11 @@ mod loss;
 mod matrix;
 mod processes;
 mod restarts;
+mod round_trips;
+mod scale;
+mod shared;
 mod skew;
+mod starvation;
 mod throughput;
 mod transactions;
 mod upserts;
@@ -36,7 +41,13 @@ pub(crate) struct Scene {
 pub(crate) type Playing<'r> = Pin<Box<dyn Future<Output = Result<(), Fault>> + 'r>>;
 
 /// All of them, in the order in which they are played.
-const SCENES: [Scene; 17] = [
+const SCENES: [Scene; 22] = [
+    Scene {
+        name: "scale",
+        help: "Sharded and quorum throughput on 1 to 10 CPU-limited nodes",
+        is_usual: true,
+        play: |run| Box::pin(scale::scale(run)),
+    },
     Scene {
         name: "one-node",
         help: "Many keys on one node, compared with its ceiling and with peers",
@@ -54,6 +65,24 @@ const SCENES: [Scene; 17] = [
         help: "A quorum of five, compared with peers",
         is_usual: true,
         play: |run| Box::pin(throughput::quorum(run)),
+    },
+    Scene {
+        name: "fleet",
+        help: "Server CPU time and bytes per lock with 200 routers at 1 ms round trip",
+        is_usual: true,
+        play: |run| Box::pin(fleet::fleet(run)),
+    },
+    Scene {
+        name: "round-trips",
+        help: "Round trips of connecting and of acquire_all",
+        is_usual: true,
+        play: |run| Box::pin(round_trips::round_trips(run)),
+    },
+    Scene {
+        name: "shared",
+        help: "Server CPU time of a shared lease against an exclusive one",
+        is_usual: true,
+        play: |run| Box::pin(shared::shared(run)),
     },
     Scene {
         name: "delay",
@@ -120,6 +149,12 @@ const SCENES: [Scene; 17] = [
         help: "The loss of a node",
         is_usual: true,
         play: |run| Box::pin(loss::loss(run)),
+    },
+    Scene {
+        name: "starvation",
+        help: "Longest wait and timeouts of 8 processes on one key; runs only when named",
+        is_usual: false,
+        play: |run| Box::pin(starvation::starvation(run)),
     },
     Scene {
         name: "restarts",

@@ -20,8 +20,8 @@ use crate::Fault;
 /// The nodes that the contenders share.
 pub(crate) struct Stage {
     pub(crate) nodes: Vec<StageNode>,
-    /// Kept as long as the stage.
-    _servers: Vec<Server>,
+    /// Empty for in-memory nodes and for nodes that the user named.
+    servers: Vec<Server>,
     pub(crate) keys: usize,
     pub(crate) hot_share: f64,
     /// Distinguishes this run's state from any other's.
@@ -93,7 +93,7 @@ impl Stage {
         }
         Ok(Self {
             nodes: stage_nodes,
-            _servers: servers,
+            servers,
             keys,
             hot_share,
             tag: format!("bench-{:08x}", rand::random::<u32>()),
@@ -106,6 +106,11 @@ impl Stage {
 
     pub(crate) fn is_in_memory(&self) -> bool {
         self.nodes.iter().all(|node| node.probe.is_none())
+    }
+
+    /// Returns true if the benchmark started the servers itself.
+    pub(crate) fn owns_servers(&self) -> bool {
+        !self.servers.is_empty()
     }
 
     /// URLs of the first `n` nodes.

@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::checker::Tenure;
 use super::contenders::routed::Routed;
 use super::contenders::signal::SignalList;
-use super::crowd::{Crowd, gather};
+use super::crowd::{Crowd, Log, gather};
 use super::keys::KeySpace;
 use super::load::Locker;
 use super::process::Process;
@@ -80,8 +79,8 @@ async fn serve<L: Locker>(locker: &L, task: &Task) -> Result<(), Fault> {
             begin,
             end,
         };
-        let history = gather(locker, crowd).await?;
-        writeln!(out, "{}", serde_json::to_string(&history)?)?;
+        let log = gather(locker, crowd).await?;
+        writeln!(out, "{}", serde_json::to_string(&log)?)?;
     }
     Ok(())
 }
@@ -91,7 +90,17 @@ async fn serve<L: Locker>(locker: &L, task: &Task) -> Result<(), Fault> {
 pub(crate) struct Worker(Process);
 
 impl Worker {
-    pub(crate) fn start(task: &Task) -> Result<Self, Fault> {
+    /// Starts one worker per task and waits until all of them are connected.
+    pub(crate) fn start_all(tasks: impl Iterator<Item = Task>) -> Result<Vec<Self>, Fault> {
+        let workers = tasks.map(|task| Self::start(&task));
+        let mut workers = workers.collect::<Result<Vec<_>, _>>()?;
+        for worker in &mut workers {
+            let _ready: String = worker.result()?;
+        }
+        Ok(workers)
+    }
+
+    fn start(task: &Task) -> Result<Self, Fault> {
         let mut process = Process::start(|command| {
             command.arg(ARGUMENT);
         })?;
@@ -99,19 +108,17 @@ impl Worker {
         Ok(Self(process))
     }
 
-    /// Waits until it is connected.
-    pub(crate) fn ready(&mut self) -> Result<(), Fault> {
-        let _: String = self.result()?;
-        Ok(())
-    }
-
     pub(crate) fn order(&mut self, begin: u64, end: u64) -> Result<(), Fault> {
         self.0.order(&serde_json::to_string(&Order { begin, end })?)
     }
 
-    /// The leases of the turn; blocks until it is over.
-    pub(crate) fn history(&mut self) -> Result<Vec<Tenure>, Fault> {
-        self.result()
+    /// Blocks until all workers have finished their turn, and merges their logs.
+    pub(crate) fn collect(workers: &mut [Self]) -> Result<Log, Fault> {
+        let mut log = Log::default();
+        for worker in workers {
+            log.append(worker.result()?);
+        }
+        Ok(log)
     }
 
     fn result<T: serde::de::DeserializeOwned>(&mut self) -> Result<T, Fault> {

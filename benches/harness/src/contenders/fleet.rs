@@ -36,10 +36,7 @@ impl Fleet<Routed> {
         for namespace in namespaces {
             routers.push(Routed::configured(urls, namespace.as_ref(), keys, &configure).await?);
         }
-        Ok(Self {
-            lockers: routers.into(),
-            assign: |task| task,
-        })
+        Ok(Self::new(routers))
     }
 
     /// Returns the index of the node that owns the key with this number.
@@ -49,6 +46,14 @@ impl Fleet<Routed> {
 }
 
 impl<L: Clone> Fleet<L> {
+    /// Creates a fleet that assigns tasks to `lockers` round-robin.
+    pub(crate) fn new(lockers: Vec<L>) -> Self {
+        Self {
+            lockers: lockers.into(),
+            assign: |task| task,
+        }
+    }
+
     /// Assigns tasks to routers by `assign`.
     pub(crate) fn with_assignment(self, assign: fn(usize) -> usize) -> Self {
         Self { assign, ..self }

@@ -40,6 +40,7 @@ pub(super) fn render(report: &Report) -> Result<String, Fault> {
          <meta name=\"viewport\" content=\"width=device-width\">\n\
          <title>ringlock bench</title>\n<style>{STYLE}</style>\n<h1>ringlock bench</h1>\n"
     )?;
+    scale(report, &mut page)?;
     modes(report, &mut page)?;
     verdict(report, &mut page)?;
     if let Some(comparisons) = table::comparisons(report) {
@@ -102,6 +103,18 @@ fn verdict(report: &Report, page: &mut String) -> std::fmt::Result {
         faults.late_releases,
         escaped(faults.first.as_deref().unwrap_or_default())
     )
+}
+
+/// Writes the headline: throughput by cluster size.
+fn scale(report: &Report, page: &mut String) -> std::fmt::Result {
+    let Some(scale) = &report.scale else {
+        return Ok(());
+    };
+    writeln!(page, "<figure>{}</figure>", scale.svg()?)?;
+    if let Some(warning) = scale.warning() {
+        writeln!(page, "<p class=\"busy\">{}</p>", escaped(&warning))?;
+    }
+    tabulate(&scale.table(), page)
 }
 
 /// Sharded and quorum mode.

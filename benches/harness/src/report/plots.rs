@@ -248,7 +248,7 @@ fn legend(lines: &[Line]) -> Vec<(String, String)> {
 }
 
 /// The colour of line `index`.
-fn css(index: usize) -> String {
+pub(super) fn css(index: usize) -> String {
     let RGBColor(red, green, blue) = COLOURS[index % COLOURS.len()];
     format!("rgb({red},{green},{blue})")
 }

@@ -211,7 +211,7 @@ pub(super) fn comparisons(report: &Report) -> Option<Table> {
     })
 }
 
-fn maybe(figure: Option<f64>, text: impl FnOnce(f64) -> String) -> String {
+pub(super) fn maybe(figure: Option<f64>, text: impl FnOnce(f64) -> String) -> String {
     figure.map_or_else(|| "–".into(), text)
 }
 

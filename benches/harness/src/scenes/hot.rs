@@ -79,7 +79,7 @@ async fn turn<L: Locker>(run: &mut Run, locker: &L) -> Result<Census, Fault> {
     };
     let probe = run.stage.nodes[0].probe.clone();
     let before = probe.as_deref().map(Probe::info).transpose()?;
-    let mut history = gather(locker, crowd).await?;
+    let mut history = gather(locker, crowd).await?.into_history()?;
     let after = probe.as_deref().map(Probe::info).transpose()?;
     let census = Census::take(&mut history, counted, end);
     run.report.faults.add(&census.faults);
@@ -108,7 +108,7 @@ async fn requests(run: &mut Run, own: &Routed) -> Result<(), Fault> {
         begin,
         end: begin + nanos(run.plan.span * 2),
     };
-    let mut history = gather(own, crowd).await?;
+    let mut history = gather(own, crowd).await?.into_history()?;
     let executed = probe[0].work()?.since(&before).commands;
     tokio::time::sleep(Duration::from_millis(5)).await;
     let sent = monitor.stop()?;

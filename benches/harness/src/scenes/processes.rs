@@ -88,24 +88,17 @@ async fn control(run: &mut Run) -> Result<(), Fault> {
 }
 
 fn start(run: &Run, protocol: Protocol, wiring: Wiring) -> Result<Vec<Worker>, Fault> {
-    let mut workers = Vec::new();
-    for process in 0..PROCESSES {
-        workers.push(Worker::start(&Task {
-            protocol,
-            url: run.stage.nodes[0].url.clone(),
-            namespace: match wiring {
-                Wiring::Shared => run.stage.namespace("hot"),
-                Wiring::Isolated => run.stage.own_namespace("hot"),
-            },
-            first: process * WAITERS,
-            waiters: WAITERS,
-            hold_us: nanos(run.hot_hold) / 1000,
-        })?);
-    }
-    for worker in &mut workers {
-        worker.ready()?;
-    }
-    Ok(workers)
+    Worker::start_all((0..PROCESSES).map(|process| Task {
+        protocol,
+        url: run.stage.nodes[0].url.clone(),
+        namespace: match wiring {
+            Wiring::Shared => run.stage.namespace("hot"),
+            Wiring::Isolated => run.stage.own_namespace("hot"),
+        },
+        first: process * WAITERS,
+        waiters: WAITERS,
+        hold_us: nanos(run.hot_hold) / 1000,
+    }))
 }
 
 /// Runs all processes at once, from the same instant on.
@@ -132,6 +125,16 @@ fn fairness(run: &mut Run, owns: &[Census], lists: &[Census]) {
     let of = |turns: &[Census], figure: fn(&Census) -> f64| -> Vec<f64> {
         turns.iter().map(figure).collect()
     };
+    let [own_p99, list_p99] = [owns, lists].map(|turns| of(turns, |turn| turn.p99_ms));
+    run.compare(Comparison::new(
+        format!("{what}: p99 wait, against a BLPOP port"),
+        ratios(&own_p99, &list_p99),
+        format!(
+            "{:.1} against {:.1} ms",
+            median(&own_p99),
+            median(&list_p99)
+        ),
+    ));
     let mut compare = |text: String, figure: fn(&Census) -> f64, note: String| {
         let its = median(&of(lists, figure));
         run.compare(Comparison::new(
@@ -175,11 +178,7 @@ fn fairness(run: &mut Run, owns: &[Census], lists: &[Census]) {
 }
 
 fn histories(workers: &mut [Worker]) -> Result<Vec<Tenure>, Fault> {
-    let mut all = Vec::new();
-    for worker in workers {
-        all.extend(worker.history()?);
-    }
-    Ok(all)
+    Worker::collect(workers)?.into_history()
 }
 
 /// Counts what the waiters send while another process holds the key.

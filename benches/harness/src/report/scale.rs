@@ -1,0 +1,249 @@
+//! Results of the `scale` scene, and the rules for which of them count.
+
+mod plot;
+
+use serde::Serialize;
+
+use super::comparison::Comparison;
+use super::short;
+use super::table::{Row, Table, maybe};
+use crate::statistics::ratios;
+
+/// The busiest server must run out of quota in at least this share of scheduler periods. The
+/// margin allows for the start and the end of a turn.
+const MIN_THROTTLED_SHARE: f64 = 0.75;
+
+/// Lifting the CPU limit must raise throughput by at least this factor.
+const MIN_UNLIMITED_GAIN: f64 = 1.2;
+
+/// Throughput by cluster size and mode.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct Scale {
+    pub(crate) method: Method,
+    /// Each server's share of one core.
+    pub(crate) server_cpu: f64,
+    /// Sorted by replicas, then by nodes. The first point is the baseline of one node.
+    pub(crate) points: Vec<Point>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Method {
+    /// Measured on servers that cgroups limit.
+    Measured,
+    /// Computed from the CPU time of unlimited servers.
+    Derived,
+}
+
+/// One mode at one cluster size.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct Point {
+    pub(crate) nodes: usize,
+    pub(crate) replicas: usize,
+    /// The median of `rounds`.
+    pub(crate) pairs_per_s: f64,
+    pub(crate) rounds: Vec<f64>,
+    pub(crate) failures: u64,
+    /// `None` for a derived point.
+    pub(crate) bottleneck: Option<Bottleneck>,
+}
+
+/// Evidence of whether the servers' CPU limited throughput.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(crate) struct Bottleneck {
+    throttled_share: f64,
+    unlimited_gain: f64,
+    is_server_bound: bool,
+}
+
+impl Bottleneck {
+    pub(crate) fn new(throttled_share: f64, unlimited_gain: f64) -> Self {
+        Self {
+            throttled_share,
+            unlimited_gain,
+            is_server_bound: throttled_share >= MIN_THROTTLED_SHARE
+                && unlimited_gain >= MIN_UNLIMITED_GAIN,
+        }
+    }
+}
+
+impl Point {
+    /// Returns the reason why this point does not show the servers' capacity, if there is one.
+    fn defect(&self) -> Option<&'static str> {
+        if self.failures > 0 {
+            Some("calls failed")
+        } else if self.pairs_per_s == 0.0 {
+            Some("no data")
+        } else if self.bottleneck.is_some_and(|check| !check.is_server_bound) {
+            Some("not server-bound")
+        } else {
+            None
+        }
+    }
+
+    fn mode(&self) -> String {
+        match self.replicas {
+            1 => "sharded".into(),
+            replicas => format!("quorum of {replicas}"),
+        }
+    }
+}
+
+impl Scale {
+    /// Returns the points of each mode.
+    fn series(&self) -> impl Iterator<Item = &[Point]> {
+        self.points.chunk_by(|a, b| a.replicas == b.replicas)
+    }
+
+    /// Compares `point` with one node. There is no figure unless both points are valid.
+    fn speedup(&self, point: &Point) -> Comparison {
+        let baseline = &self.points[0];
+        let label = match self.method {
+            Method::Measured => "CPU-limited nodes",
+            Method::Derived => "nodes (derived)",
+        };
+        let what = format!(
+            "{} on {} {label}, against one node",
+            point.mode(),
+            point.nodes
+        );
+        match point.defect().or(baseline.defect()) {
+            None => Comparison::new(what, ratios(&point.rounds, &baseline.rounds), ""),
+            Some(defect) => Comparison::new(what, Vec::new(), defect),
+        }
+    }
+
+    /// Returns the speedup of each mode on the largest cluster.
+    pub(crate) fn comparisons(&self) -> impl Iterator<Item = Comparison> {
+        let largest = self.series().filter_map(<[Point]>::last);
+        largest
+            .filter(|point| point.nodes > 1)
+            .map(|point| self.speedup(point))
+    }
+
+    fn title(&self) -> &'static str {
+        match self.method {
+            Method::Measured => "Locks per second by cluster size",
+            Method::Derived => "Locks per second by cluster size (derived)",
+        }
+    }
+
+    /// Describes the method in one sentence.
+    pub(super) fn caption(&self) -> String {
+        let percent = (self.server_cpu * 1e4).round() / 1e2;
+        match self.method {
+            Method::Measured => {
+                format!("Measured with each server limited to {percent}% of a CPU core.")
+            }
+            Method::Derived => format!(
+                "Derived from the busiest server's CPU time per lock, for servers with {percent}% of a core."
+            ),
+        }
+    }
+
+    /// Returns a warning if any point failed its check.
+    pub(super) fn warning(&self) -> Option<String> {
+        let invalid = self.points.iter().filter_map(Point::defect).count();
+        (invalid > 0).then(|| {
+            format!(
+                "{invalid} of {} scale points are invalid and have no ratio. Use a release build \
+                 on an idle machine. If points are still not server-bound, lower --server-cpu.",
+                self.points.len()
+            )
+        })
+    }
+
+    pub(super) fn table(&self) -> Table {
+        let row = |point: &Point| {
+            let (speedup, check) = (self.speedup(point), point.bottleneck);
+            let valid = check.map_or("derived", |_| "server-bound");
+            Row::new([
+                point.mode(),
+                point.nodes.to_string(),
+                short(point.pairs_per_s),
+                speedup.figure_text(),
+                speedup.interval_text(),
+                maybe(check.map(|check| check.throttled_share), |share| {
+                    format!("{:.0}%", share * 100.0)
+                }),
+                maybe(check.map(|check| check.unlimited_gain), |gain| {
+                    format!("{gain:.1}×")
+                }),
+                point.defect().unwrap_or(valid).to_owned(),
+            ])
+        };
+        Table {
+            title: self.title().into(),
+            header: "mode, nodes, pairs/s, against one node, interval, throttled, without the limit, check",
+            left: 1,
+            rows: self.points.iter().map(row).collect(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns valid results in which ten nodes are 9.5 times as fast as one.
+    fn measured() -> Scale {
+        let point = |nodes, pairs_per_s| Point {
+            nodes,
+            replicas: 1,
+            pairs_per_s,
+            rounds: vec![pairs_per_s],
+            failures: 0,
+            bottleneck: Some(Bottleneck::new(0.95, 3.0)),
+        };
+        Scale {
+            method: Method::Measured,
+            server_cpu: 0.05,
+            points: vec![point(1, 1000.0), point(10, 9500.0)],
+        }
+    }
+
+    #[test]
+    fn valid_points_have_a_speedup() {
+        let scale = measured();
+        assert_eq!(scale.comparisons().next().unwrap().figure, Some(9.5));
+        assert_eq!(scale.warning(), None);
+        let svg = scale.svg().unwrap();
+        assert!(svg.contains("9.5×") && !svg.contains("invalid") && !svg.contains("derived"));
+    }
+
+    #[test]
+    fn an_invalid_point_or_baseline_has_no_speedup() {
+        let defects: [fn(&mut Point); 4] = [
+            |point| point.bottleneck = Some(Bottleneck::new(0.5, 3.0)),
+            |point| point.bottleneck = Some(Bottleneck::new(0.95, 1.05)),
+            |point| point.failures = 1,
+            |point| point.pairs_per_s = 0.0,
+        ];
+        for spoil in defects {
+            for index in 0..2 {
+                let mut scale = measured();
+                spoil(&mut scale.points[index]);
+                assert_eq!(scale.comparisons().next().unwrap().figure, None);
+                assert!(scale.warning().unwrap().starts_with("1 of 2"));
+                let svg = scale.svg().unwrap();
+                assert!(svg.contains("invalid") && !svg.contains('×'));
+            }
+        }
+    }
+
+    #[test]
+    fn derived_results_are_labeled_in_every_format() {
+        let scale = Scale {
+            method: Method::Derived,
+            ..measured()
+        };
+        for text in [
+            scale.svg().unwrap(),
+            scale.table().to_string(),
+            scale.comparisons().next().unwrap().what,
+            serde_json::to_string(&scale).unwrap(),
+        ] {
+            assert!(text.contains("derived"), "{text}");
+        }
+    }
+}

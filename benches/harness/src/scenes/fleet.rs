@@ -1,0 +1,153 @@
+//! The server's cost per lock when many clients each have too few locks in flight to batch them.
+//!
+//! Each contender has its own server. On a shared server, the background traffic of idle routers
+//! would be charged to the other contenders.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::Fault;
+use crate::contenders::bare::Bare;
+use crate::contenders::routed::Routed;
+use crate::keys::KeySpace;
+use crate::load::{Contender, Load, Pace};
+use crate::peers::{Kind, Peer, Site};
+use crate::probe::Probe;
+use crate::proxy::Proxy;
+use crate::report::comparison::Comparison;
+use crate::resources::raise_open_file_limit;
+use crate::rounds::{About, Entry, Figure};
+use crate::run::Run;
+use crate::servers::Server;
+use crate::statistics::{median, ratios};
+
+const FLEET: &str = "fleet";
+
+const ROUTERS: usize = 200;
+const ROUND_TRIP_DELAY: Duration = Duration::from_millis(1);
+const KEYS: usize = 100_000;
+
+/// Three sockets per client, two of them in the proxy, for three contenders, with a margin.
+const MIN_OPEN_FILES: u64 = 4096;
+
+/// ringlock's default namespace. All contenders use it as their key prefix, so that their keys
+/// have the same length.
+const NAMESPACE: &str = "ringlock";
+
+/// The name of each load, its tasks per router, and its pace. The last load gives all contenders
+/// the same low rate, at which ringlock's periodic identity check is due for every lock.
+const LOADS: [(&str, usize, Pace); 3] = [
+    ("1 lock in flight each", 1, Pace::Closed),
+    ("2 locks in flight each", 2, Pace::Closed),
+    ("10 locks/s each", 1, Pace::Open(10.0 * ROUTERS as f64)),
+];
+
+#[derive(Clone, Copy)]
+enum Client {
+    Ringlock,
+    Bare,
+    Peer(&'static Peer),
+}
+
+impl Client {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Ringlock => "ringlock",
+            Self::Bare => "bare commands",
+            Self::Peer(peer) => peer.name,
+        }
+    }
+
+    /// Connects [`ROUTERS`] independent clients to `url`.
+    async fn connect(self, url: String) -> Result<Arc<dyn Contender>, Fault> {
+        let prefix = match self {
+            // A router adds its key prefix itself.
+            Self::Ringlock => String::new(),
+            Self::Bare | Self::Peer(_) => format!("{NAMESPACE}:"),
+        };
+        let site = Site::fleet(url, ROUTERS, Arc::new(KeySpace::new(&prefix, KEYS, 0.0)));
+        match self {
+            Self::Ringlock => {
+                site.contender(async |urls, keys| Routed::connect(&urls, 1, NAMESPACE, &keys).await)
+                    .await
+            }
+            Self::Bare => {
+                site.contender(async |urls, keys| Bare::connect(&urls, None, keys).await)
+                    .await
+            }
+            Self::Peer(peer) => (peer.make)(site).await,
+        }
+    }
+}
+
+pub(crate) async fn fleet(run: &mut Run) -> Result<(), Fault> {
+    if !run.stage.owns_servers() {
+        run.note("fleet: skipped, because it runs only on servers that the benchmark starts");
+        return Ok(());
+    }
+    if let Err(error) = raise_open_file_limit(MIN_OPEN_FILES) {
+        run.note(format!(
+            "fleet: skipped, because it needs {MIN_OPEN_FILES} open files: {error}"
+        ));
+        return Ok(());
+    }
+    // ringlock does not renew its leases in this scene either.
+    let is_comparable = |peer: &&Peer| peer.kind == Kind::Library && !peer.renews;
+    let mut clients = vec![Client::Ringlock, Client::Bare];
+    clients.extend(run.peers.iter().filter(is_comparable).map(Client::Peer));
+    let servers = Server::start_all(clients.len())?;
+    let (mut proxies, mut contenders) = (Vec::new(), Vec::new());
+    for (client, server) in clients.into_iter().zip(&servers) {
+        run.progress
+            .set_message(format!("fleet: connecting {}", client.name()));
+        let proxy = Proxy::delaying_replies(&server.address(), ROUND_TRIP_DELAY)?;
+        let contender = client.connect(proxy.url()).await?;
+        // Untimed: some clients connect or load their scripts on first use.
+        contender.turn(&run.load(ROUTERS)).await?;
+        let probes = [Arc::new(Probe::connect(&server.url())?)];
+        contenders.push((client.name(), contender, probes));
+        proxies.push(proxy);
+    }
+    let mut entries = Vec::new();
+    for (_, tasks_per_router, pace) in LOADS {
+        let load = Load {
+            pace,
+            ..run.load(ROUTERS * tasks_per_router)
+        };
+        for (name, contender, probes) in &contenders {
+            let about = About::of(FLEET, *name, 1, 1);
+            entries.push(Entry::new(about, load, Arc::clone(contender), probes)?);
+        }
+    }
+    run.compete(run.plan, &mut entries).await?;
+    for ((load, ..), entries) in LOADS.iter().zip(entries.chunks(contenders.len())) {
+        for other in &entries[1..] {
+            compare(run, load, &entries[0], other);
+        }
+    }
+    run.note(
+        "fleet: a proxy adds 1 ms to each round trip. Latency beyond that is mostly time spent \
+         waiting for this machine's CPUs. Client CPU time includes the proxy.",
+    );
+    Ok(())
+}
+
+fn compare(run: &mut Run, load: &str, own: &Entry, other: &Entry) {
+    let figures: [(&str, &str, Figure); 2] = [
+        ("server CPU", "µs", |round| {
+            round.server_us_per_pair.unwrap_or(f64::NAN)
+        }),
+        ("bytes", "bytes", |round| {
+            round.bytes_per_pair.unwrap_or(f64::NAN)
+        }),
+    ];
+    let name = &other.about.contender;
+    for (what, unit, figure) in figures {
+        let (own, other) = (own.series(figure), other.series(figure));
+        run.compare(Comparison::new(
+            format!("{ROUTERS} routers, {load}: {what} per lock, against {name}"),
+            ratios(&own, &other),
+            format!("{:.1} against {:.1} {unit}", median(&own), median(&other)),
+        ));
+    }
+}
