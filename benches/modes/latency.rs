@@ -38,6 +38,7 @@ struct Plan {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
+    let [] = arguments::parse([]);
     let plan = if !arguments::is_measurement() {
         Plan {
             turn: Duration::from_millis(5),

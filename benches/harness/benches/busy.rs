@@ -229,11 +229,15 @@ fn main() -> ExitCode {
         }
         _ => {}
     }
-    let seconds = arguments::number_or("--seconds", 1.0, 0.2);
-    let rounds = arguments::number_or("--rounds", 5.0, 1.0).max(1.0) as usize;
-    let held = arguments::number_or("--leases", 10_000.0, 100.0);
-    let loops = arguments::number_or("--loops", 0.0, 2.0) as usize;
-    let quota = arguments::number_or("--quota", 0.0, 0.0);
+    let [seconds, rounds, held, loops, quota] = arguments::parse([
+        ("seconds", "Length of a turn", 1.0, 0.2),
+        ("rounds", "Number of rounds", 5.0, 1.0),
+        ("leases", "Leases to keep alive", 10_000.0, 100.0),
+        ("loops", "Measure only with this many busy loops", 0.0, 2.0),
+        ("quota", "Measure only with this share of a core", 0.0, 0.0),
+    ]);
+    let rounds = rounds.max(1.0) as usize;
+    let loops = loops as usize;
     let mut shortages = vec![Shortage::None];
     match (loops, quota) {
         (0, 0.0) => {

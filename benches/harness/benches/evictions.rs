@@ -57,8 +57,12 @@ fn info_calls(admin: &mut Connection) -> Result<u64, Fault> {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<ExitCode, Fault> {
-    let duration = Duration::from_secs_f64(arguments::number_or("--seconds", 1.0, 0.2));
-    let rounds = arguments::number_or("--rounds", 5.0, 1.0) as usize;
+    let [seconds, rounds] = arguments::parse([
+        ("seconds", "Length of a turn", 1.0, 0.2),
+        ("rounds", "Number of rounds", 5.0, 1.0),
+    ]);
+    let duration = Duration::from_secs_f64(seconds);
+    let rounds = rounds as usize;
     let server = Server::start()?.ok_or("no redis-server is installed")?;
     let url = server.url();
     let mut admin = Client::open(&*url)?.get_connection()?;

@@ -85,8 +85,12 @@ async fn round(
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> Result<ExitCode, Fault> {
-    let writes = arguments::number_or("--writes", 100_000.0, 2_000.0) as u64;
-    let rounds = arguments::number_or("--rounds", 5.0, 1.0) as usize;
+    let [writes, rounds] = arguments::parse([
+        ("writes", "Writes per turn", 100_000.0, 2_000.0),
+        ("rounds", "Number of rounds", 5.0, 1.0),
+    ]);
+    let writes = writes as u64;
+    let rounds = rounds as usize;
     let server = Server::start()?.ok_or("no redis-server is installed")?;
     let client = Client::open(server.url())?;
     let mut data = client.get_multiplexed_async_connection().await?;

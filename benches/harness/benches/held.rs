@@ -48,10 +48,14 @@ struct Plan {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
-    let seconds = arguments::number_or("--ttl", 10.0, 1.0);
+    let [seconds, leases, waiters] = arguments::parse([
+        ("ttl", "Lease TTL in seconds", 10.0, 1.0),
+        ("leases", "Leases to keep alive", 100_000.0, 1_000.0),
+        ("waiters", "Number of waiters", 10_000.0, 100.0),
+    ]);
     let plan = Plan {
-        leases: arguments::number_or("--leases", 100_000.0, 1_000.0) as usize,
-        waiters: arguments::number_or("--waiters", 10_000.0, 100.0) as usize,
+        leases: leases as usize,
+        waiters: waiters as usize,
         ttl: Duration::from_secs_f64(seconds),
         watched: Duration::from_secs_f64(1.5 * seconds),
     };

@@ -96,9 +96,14 @@ async fn scene(nodes: usize, routers: usize, [max_ttl, view_lease]: [Duration; 2
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> ExitCode {
-    let routers = arguments::number_or("--routers", 100.0, 5.0) as usize;
-    let max_ttl = Duration::from_secs_f64(arguments::number_or("--max-ttl", 30.0, 1.0));
-    let view_lease = Duration::from_secs_f64(arguments::number_or("--view-lease", 10.0, 0.25));
+    let [routers, max_ttl, view_lease] = arguments::parse([
+        ("routers", "Number of routers", 100.0, 5.0),
+        ("max-ttl", "max_ttl in seconds", 30.0, 1.0),
+        ("view-lease", "view_lease in seconds", 10.0, 0.25),
+    ]);
+    let routers = routers as usize;
+    let max_ttl = Duration::from_secs_f64(max_ttl);
+    let view_lease = Duration::from_secs_f64(view_lease);
     println!(
         "{routers} routers, max_ttl {max_ttl:?}, view_lease {view_lease:?}; commands a second"
     );

@@ -143,6 +143,7 @@ async fn scene(trouble: Trouble, count: usize, span: Duration) -> bool {
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> ExitCode {
+    let [] = arguments::parse([]);
     let span = match arguments::is_measurement() {
         true => Duration::from_secs(4),
         false => Duration::from_millis(300),

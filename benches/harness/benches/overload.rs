@@ -67,16 +67,28 @@ struct Plan {
 }
 
 impl Plan {
-    fn of_arguments() -> Self {
-        let number = arguments::number_or;
+    fn from_arguments() -> Self {
+        let [replicas, times, leases, bytes, seconds, least_served] = arguments::parse([
+            ("replicas", "Replicas per key", 1.0, 1.0),
+            ("times", "Load as a multiple of capacity", 10.0, 4.0),
+            ("leases", "Leases to keep alive", 500.0, 50.0),
+            (
+                "bytes",
+                "Bytes per second to each node",
+                100_000.0,
+                60_000.0,
+            ),
+            ("seconds", "Length of the overload", 15.0, 2.0),
+            // A debug build is its own bottleneck.
+            ("least-served", "Required share of capacity", 0.5, 0.1),
+        ]);
         Self {
-            replicas: number("--replicas", 1.0, 1.0) as usize,
-            times: number("--times", 10.0, 4.0),
-            leases: number("--leases", 500.0, 50.0) as usize,
-            bytes_per_second: number("--bytes", 100_000.0, 60_000.0) as u32,
-            span: Duration::from_secs_f64(number("--seconds", 15.0, 2.0)),
-            // A build without optimization is its own bottleneck.
-            least_served: number("--least-served", 0.5, 0.1),
+            replicas: replicas as usize,
+            times,
+            leases: leases as usize,
+            bytes_per_second: bytes as u32,
+            span: Duration::from_secs_f64(seconds),
+            least_served,
         }
     }
 }
@@ -244,7 +256,7 @@ async fn recovery(router: &Router, usual: Duration, keys: &Arc<AtomicU64>) -> Du
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> ExitCode {
-    let plan = Plan::of_arguments();
+    let plan = Plan::from_arguments();
     let servers = Server::start_all(NODES).expect("servers");
     let throttled = |server: &Server| {
         Proxy::throttled(&server.address(), plan.bytes_per_second).expect("a proxy")

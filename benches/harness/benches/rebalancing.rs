@@ -80,17 +80,22 @@ struct Plan {
 }
 
 impl Plan {
-    fn of_arguments() -> Self {
+    fn from_arguments() -> Self {
         let is_bench = arguments::is_measurement();
-        let number = arguments::number_or;
-        let seconds = |name, bench, quick| Duration::from_secs_f64(number(name, bench, quick));
+        let [max_ttl, view_lease, leases, tasks, idle] = arguments::parse([
+            ("max-ttl", "max_ttl in seconds", 3.0, 0.8),
+            ("view-lease", "view_lease in seconds", 1.0, 0.4),
+            ("leases", "Leases to keep alive", 600.0, 40.0),
+            ("tasks", "Concurrent tasks", 64.0, 8.0),
+            ("idle", "Length of the idle phase in seconds", 20.0, 1.0),
+        ]);
         Self {
             replicas: 1,
-            max_ttl: seconds("--max-ttl", 3.0, 0.8),
-            view_lease: seconds("--view-lease", 1.0, 0.4),
-            leases: number("--leases", 600.0, 40.0) as usize,
-            tasks: number("--tasks", 64.0, 8.0) as usize,
-            idle: seconds("--idle", 20.0, 1.0),
+            max_ttl: Duration::from_secs_f64(max_ttl),
+            view_lease: Duration::from_secs_f64(view_lease),
+            leases: leases as usize,
+            tasks: tasks as usize,
+            idle: Duration::from_secs_f64(idle),
             calm: if is_bench { CALM } else { CALM / 10 },
         }
     }
@@ -117,7 +122,7 @@ fn main() -> ExitCode {
         runtime.block_on(work(&reported));
         return ExitCode::SUCCESS;
     }
-    let plan = Plan::of_arguments();
+    let plan = Plan::from_arguments();
     let mut is_clean = true;
     for replicas in [1, 3] {
         let plan = Plan {

@@ -259,7 +259,7 @@ async fn observe(record: &Record, span: Duration) -> (Vec<f64>, bool) {
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> ExitCode {
     let is_bench = arguments::is_measurement();
-    let minutes = arguments::number_or("--minutes", 30.0, 0.05);
+    let [minutes] = arguments::parse([("minutes", "Length of the run", 30.0, 0.05)]);
     let span = Duration::from_secs_f64(60.0 * minutes);
 
     let servers = Server::start_all(NODES).expect("servers");

@@ -114,7 +114,8 @@ async fn scene(
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> ExitCode {
     // Longer than the defaults of max_ttl and view_lease together.
-    let span = Duration::from_secs_f64(arguments::number_or("--seconds", 50.0, 1.0));
+    let [seconds] = arguments::parse([("seconds", "Length of each case", 50.0, 1.0)]);
+    let span = Duration::from_secs_f64(seconds);
     println!(
         "{:<8} {:>8} {:>10} {:>10}",
         "dead", "replicas", "killed s", "silent s"
