@@ -31,13 +31,13 @@ fn make(site: Site) -> Making {
         }
         let provider = provider
             .expiry(ttl)
-            // The shares of the TTL that its defaults have.
+            // The same fractions of the TTL as the library's defaults.
             .min_validity(ttl * 9 / 10)
             .extension_cadence(ttl / 3)
             .build()
             .await?;
         let provider = Arc::new(provider);
-        // Its acquire tries once, whatever its time-out is.
+        // The library tries only once, regardless of its timeout.
         Ok(Patient(DistributedLocks { provider, keys }))
     }))
 }
@@ -73,6 +73,6 @@ impl Locker for DistributedLocks {
 
     async fn release(&self, lease: RedisLockHandle) -> Result<ReleaseOutcome, Fault> {
         lease.release().await?;
-        Ok(ReleaseOutcome::Untold)
+        Ok(ReleaseOutcome::Unreported)
     }
 }

@@ -177,8 +177,7 @@ impl Rings {
     }
 }
 
-/// So many addresses of one network, in the order of names: an index means the same node in all
-/// crates.
+/// Returns addresses in one network, sorted by name so that all crates index the nodes alike.
 fn fleet(network: u8, nodes: u16) -> Vec<Member> {
     let address = |i| format!("10.{network}.{}.{}:6379", i / 250, i % 250);
     let mut members: Vec<_> = (0..nodes).map(|i| Member::new(address(i))).collect();

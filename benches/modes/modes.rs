@@ -1,8 +1,8 @@
 //! Sharded and quorum mode, compared with each other and with peers.
 //!
 //! ```sh
-//! cargo bench --bench modes               # everything, some minutes
-//! cargo bench --bench modes -- --quick    # about a minute
+//! cargo bench --bench modes               # everything, several minutes
+//! cargo bench --bench modes -- --quick    # one to two minutes
 //! cargo bench --bench modes -- --help
 //! ```
 //!

@@ -1,4 +1,4 @@
-//! The crate `rslock`, with its default settings, but for the number of its tries.
+//! The `rslock` crate, with default settings except for the retry count.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use ringlock_bench::load::{Locker, ReleaseOutcome};
 use ringlock_bench::peers::{Kind, Making, Peer, Site};
 use rslock::{Lock, LockManager};
 
-/// Its default. It pauses for up to this time before another try.
+/// rslock's default maximum retry delay.
 const PAUSE: Duration = Duration::from_millis(200);
 
 pub(crate) const PEER: Peer = Peer {
@@ -24,8 +24,8 @@ fn make(site: Site) -> Making {
     Box::pin(site.contender(async |urls, keys| {
         let clients = urls.iter().map(|url| client(url));
         let mut manager = LockManager::from_clients(clients.collect::<Result<_, _>>()?);
-        // It gives up after three tries otherwise. These take half a minute: a node that is
-        // gone does not keep the bench forever.
+        // The default is three attempts. These last about 30 s, which still bounds the wait for a
+        // dead node.
         manager.set_retry(300, PAUSE);
         Ok(Rslock { manager, keys })
     }))
@@ -48,6 +48,6 @@ impl Locker for Rslock {
 
     async fn release(&self, lease: Lock) -> Result<ReleaseOutcome, Fault> {
         self.manager.unlock(&lease).await;
-        Ok(ReleaseOutcome::Untold)
+        Ok(ReleaseOutcome::Unreported)
     }
 }

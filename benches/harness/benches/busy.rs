@@ -1,5 +1,4 @@
-//! What a client does that gets little processor time: beside busy programs, and in a
-//! control group with a quota.
+//! A client that is short of CPU time: next to busy processes, or in a cgroup with a quota.
 //!
 //! ```sh
 //! cargo bench --bench busy                   # every row, five minutes
@@ -12,7 +11,7 @@
 //!
 //! The client is a process of its own; the servers, which starve beside busy loops as it
 //! does, have no quota. Fails if a call does, if a renewed lease is lost, or if 4,096 tasks get
-//! much less than 256 do, or much less for their processor time than on the idle machine.
+//! much less than 256 do, or much less for their CPU time than on the idle machine.
 
 #![allow(missing_docs, reason = "a program")]
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "it reports")]
@@ -31,7 +30,7 @@ use std::time::{Duration, Instant};
 use ringlock::{Guard, Released};
 use ringlock_bench::cgroup::Cgroups;
 use ringlock_bench::process::Process;
-use ringlock_bench::resources::processor_time;
+use ringlock_bench::resources::cpu_time;
 use ringlock_bench::servers::Server;
 use ringlock_bench::statistics::median;
 use ringlock_bench::{arguments, cluster};
@@ -48,32 +47,32 @@ const REPLICAS: [usize; 2] = [1, 5];
 
 const TASKS: [usize; 3] = [16, 256, 4096];
 
-/// Keys that the tasks draw from: few calls meet another one's.
+/// The key space is large enough that calls rarely collide.
 const KEYS: u64 = 1 << 40;
 
 /// How long a call may wait for its lock.
 const WAIT: Duration = Duration::from_secs(10);
 
-/// Of the renewed leases.
+/// The TTL of the renewed leases.
 const TTL: Duration = Duration::from_secs(10);
 
 /// The most keys that one call takes.
 const CALL: usize = 16_384;
 
-/// The share of what 256 tasks get that 4,096 must get: their data fits the caches less well.
-const LEAST_OF_MANY: f64 = 0.7;
+/// The minimum throughput of 4,096 tasks relative to 256. More tasks cause more cache misses.
+const MIN_SHARE_OF_256_TASKS: f64 = 0.7;
 
-/// The share of the idle machine's pairs per processor time that 4,096 tasks must get.
-const LEAST_OF_IDLE: f64 = 0.7;
+/// The minimum pairs per CPU second of 4,096 tasks, relative to the idle machine.
+const MIN_SHARE_OF_IDLE: f64 = 0.7;
 
 /// The scheduler period of a CPU quota, as container runtimes set it.
 const QUOTA_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What takes processor time from the client.
+/// The cause of the client's CPU shortage.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Shortage {
     None,
-    /// So many programs that compute.
+    /// This many busy-looping processes.
     Loops(usize),
     /// The client's share of one core.
     Quota(f64),
@@ -97,7 +96,7 @@ struct Client {
     _group: Option<Cgroups>,
 }
 
-/// What a client got in one turn.
+/// A client's results in one turn.
 #[derive(Clone, Copy, Debug)]
 struct Turn {
     pairs_per_s: f64,
@@ -110,7 +109,7 @@ struct Turn {
 type Round = [Turn; TASKS.len()];
 
 impl Client {
-    /// Starts a client, which connects in peace.
+    /// Starts a client and lets it connect before any shortage applies.
     fn start(servers: &[Server], replicas: usize) -> Self {
         let urls: Vec<String> = servers.iter().take(replicas).map(Server::url).collect();
         let mut process = Process::start(|command| {
@@ -125,7 +124,7 @@ impl Client {
         }
     }
 
-    /// The client from now on. `None` if the machine allows no control groups.
+    /// Applies `shortage` to the client. Returns `None` if cgroups are needed and unavailable.
     fn under(mut self, shortage: Shortage) -> Option<Self> {
         match shortage {
             Shortage::None => {}
@@ -195,17 +194,16 @@ fn report(name: &str, rounds: &[Round], idle: &[Round]) -> bool {
             "{name} {tasks:>6} {pairs:>8.0} {of_256:>7.2} {micros:>8.1} {of_idle:>8.2} {failures:>9} {wait:>8.0}"
         );
         let is_flood = index + 1 == TASKS.len();
-        let is_kept = of_256 >= LEAST_OF_MANY && of_idle >= LEAST_OF_IDLE;
+        let is_kept = of_256 >= MIN_SHARE_OF_256_TASKS && of_idle >= MIN_SHARE_OF_IDLE;
         is_good &= failures == 0.0 && (is_kept || !is_flood);
     }
     is_good
 }
 
-/// Leases that a client without time must keep, first alone and then amid a flood of other
-/// calls. Returns whether it has.
+/// Returns whether a CPU-starved client keeps its leases, first when idle and then under load.
 fn leases(mut client: Client, shortage: Shortage, leases: f64, seconds: f64) -> Option<bool> {
     client.ask(&format!("hold {leases}"));
-    // Only now does it get little: the leases must be kept, not taken.
+    // Apply the shortage only now: this tests renewal, not acquisition.
     let mut client = client.under(shortage)?;
     let lost = client.ask(&format!("keep {seconds}"))[0];
     println!("{shortage}: {lost} of {leases} renewed leases of {TTL:?} lost in {seconds} s");
@@ -267,9 +265,10 @@ fn main() -> ExitCode {
     for (shortage, own) in shortages.iter().zip(&measured) {
         for (mode, replicas) in REPLICAS.into_iter().enumerate() {
             let name = format!("{:<17} {replicas:>8}", shortage.to_string());
-            match own[mode].is_empty() {
-                true => println!("{name}: not measured, this user may make no control group"),
-                false => is_good &= report(&name, &own[mode], &measured[0][mode]),
+            if own[mode].is_empty() {
+                println!("{name}: not measured, cgroups are unavailable")
+            } else {
+                is_good &= report(&name, &own[mode], &measured[0][mode])
             }
         }
     }
@@ -281,7 +280,7 @@ fn main() -> ExitCode {
             is_good &= kept.unwrap_or(true);
         }
     }
-    // A build without optimization has other figures.
+    // The bounds do not apply to debug builds.
     arguments::verdict(is_good || !arguments::is_measurement())
 }
 
@@ -383,14 +382,10 @@ async fn load(router: &ringlock::Router, tasks: usize, span: Duration) {
     while ended() < tasks as u64 {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    let (before, cpu, start) = (
-        pairs.load(Ordering::Relaxed),
-        processor_time(),
-        Instant::now(),
-    );
+    let (before, cpu, start) = (pairs.load(Ordering::Relaxed), cpu_time(), Instant::now());
     tokio::time::sleep(span).await;
     let done = (pairs.load(Ordering::Relaxed) - before) as f64;
-    let (cpu, took) = (processor_time() - cpu, start.elapsed());
+    let (cpu, took) = (cpu_time() - cpu, start.elapsed());
     is_over.store(true, Ordering::Relaxed);
     let longest = crowd.join_all().await.into_iter().max().unwrap_or_default();
     println!(

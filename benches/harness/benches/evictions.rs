@@ -1,4 +1,4 @@
-//! What the check behind every batch costs on a server that can evict.
+//! The cost of the check after every batch on a server that can evict.
 //!
 //! ```sh
 //! cargo bench --bench evictions

@@ -1,4 +1,4 @@
-//! What a fence costs a write to Redis: the same two commands as a pipeline and as a
+//! The cost of fencing a write to Redis: the same two commands as a pipeline and as a
 //! transaction, each with and without a fence.
 //!
 //! ```sh
@@ -53,7 +53,7 @@ impl Way {
     }
 }
 
-/// The microseconds of a write, where so many tasks write at the same time.
+/// Returns the microseconds per write with concurrent tasks.
 async fn round(
     data: &MultiplexedConnection,
     way: Way,

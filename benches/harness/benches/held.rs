@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 
 use ringlock::{Guard, Router};
 use ringlock_bench::probe::{Info, Probe};
-use ringlock_bench::resources::processor_time;
+use ringlock_bench::resources::cpu_time;
 use ringlock_bench::servers::Server;
 use ringlock_bench::{arguments, cluster};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
@@ -83,7 +83,7 @@ async fn hold(plan: &Plan, probes: &[Probe], router: &Router) {
     let kept = change.bytes_allocated as i64 - change.bytes_deallocated as i64;
     let per_lease = kept as f64 / plan.leases as f64 + size_of::<Guard>() as f64;
 
-    let before = Reading::of(probes, router);
+    let before = Reading::new(probes, router);
     let mut spread = Vec::new();
     let mut extended = before.extended;
     while before.at.elapsed() < plan.watched {
@@ -92,7 +92,7 @@ async fn hold(plan: &Plan, probes: &[Probe], router: &Router) {
         spread.push((now - extended) as f64);
         extended = now;
     }
-    let after = Reading::of(probes, router);
+    let after = Reading::new(probes, router);
 
     assert!(
         guards.iter().all(|guard| guard.loss().is_none()),
@@ -128,7 +128,7 @@ async fn hold(plan: &Plan, probes: &[Probe], router: &Router) {
         100.0 * (after.client - before.client) / seconds
     );
     println!(
-        "servers' processors, of one core       {:>8.1} %\n",
+        "servers' CPUs, of one core       {:>8.1} %\n",
         100.0 * (after.servers - before.servers) / seconds
     );
 
@@ -183,15 +183,15 @@ struct Reading {
 }
 
 impl Reading {
-    fn of(probes: &[Probe], router: &Router) -> Self {
+    fn new(probes: &[Probe], router: &Router) -> Self {
         let infos = probes.iter().map(|probe| probe.info().unwrap());
         let infos: Vec<_> = infos.collect();
         Self {
             at: Instant::now(),
             extended: router.stats().extended,
             scripts: infos.iter().map(|info| info.calls("evalsha")).sum(),
-            client: processor_time().as_secs_f64(),
-            servers: infos.iter().map(Info::processor_time).sum(),
+            client: cpu_time().as_secs_f64(),
+            servers: infos.iter().map(Info::cpu_time).sum(),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! What routers send that have nothing to do: while all is well, after a server came back
-//! without its data, and after one died.
+//! The traffic of idle routers: in a healthy cluster, after a server restarted empty, and after a
+//! server died.
 //!
 //! ```sh
 //! cargo bench --bench idle
@@ -27,8 +27,8 @@ use ringlock_bench::probe::Probe;
 use ringlock_bench::servers::Server;
 use ringlock_bench::{arguments, cluster};
 
-/// How much more than usual the routers may send in trouble.
-const MOST: f64 = 3.0;
+/// The maximum command rate during a fault, relative to the normal rate.
+const MAX_INCREASE: f64 = 3.0;
 
 /// How often each command was executed, on all servers that run.
 fn calls(servers: &[Server]) -> BTreeMap<String, u64> {
@@ -45,7 +45,7 @@ fn calls(servers: &[Server]) -> BTreeMap<String, u64> {
     all
 }
 
-/// Counts for `span`; returns commands a second.
+/// Counts for `span`; returns commands per second.
 async fn count(what: &str, servers: &[Server], span: Duration) -> f64 {
     let before = calls(servers);
     tokio::time::sleep(span).await;
@@ -91,7 +91,7 @@ async fn scene(nodes: usize, routers: usize, [max_ttl, view_lease]: [Duration; 2
         servers[0].kill();
         most = most.max(count(&of("one is down"), &servers, max_ttl).await);
     }
-    most <= MOST * usual
+    most <= MAX_INCREASE * usual
 }
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
@@ -105,7 +105,7 @@ async fn main() -> ExitCode {
     let max_ttl = Duration::from_secs_f64(max_ttl);
     let view_lease = Duration::from_secs_f64(view_lease);
     println!(
-        "{routers} routers, max_ttl {max_ttl:?}, view_lease {view_lease:?}; commands a second"
+        "{routers} routers, max_ttl {max_ttl:?}, view_lease {view_lease:?}; commands per second"
     );
     let mut is_good = true;
     for nodes in [3, 1] {

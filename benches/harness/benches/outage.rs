@@ -35,10 +35,10 @@ const TASKS: usize = 16;
 /// How long a call waits.
 const WAIT: Duration = Duration::from_secs(1);
 
-/// By how much longer replies of a slow node take.
+/// The reply delay of a slow node.
 const SLOW: Duration = Duration::from_millis(100);
 
-/// By how much an error may come after the wait.
+/// How long after the timeout an error may arrive.
 const LATE: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ enum Trouble {
     Slow,
 }
 
-/// What the tasks saw.
+/// The tasks' results.
 #[derive(Debug, Default)]
 struct Seen {
     /// How long until a lock was granted.
@@ -144,9 +144,10 @@ async fn scene(trouble: Trouble, count: usize, span: Duration) -> bool {
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> ExitCode {
     let [] = arguments::parse([]);
-    let span = match arguments::is_measurement() {
-        true => Duration::from_secs(4),
-        false => Duration::from_millis(300),
+    let span = if arguments::is_measurement() {
+        Duration::from_secs(4)
+    } else {
+        Duration::from_millis(300)
     };
     println!("{NODES} nodes, {NODES} replicas, {TASKS} tasks, wait {WAIT:?}");
     println!(

@@ -1,5 +1,4 @@
-//! What many more callers than the nodes can serve do to each other, and to the
-//! holders of locks.
+//! The effect of overload on callers and on lock holders.
 //!
 //! ```sh
 //! cargo bench --bench overload
@@ -38,7 +37,7 @@ use tokio::task::JoinSet;
 
 const NODES: usize = 5;
 
-/// Of all leases; those that are kept alive are renewed every third of it.
+/// The TTL of all leases. Renewals happen every third of the TTL.
 const TTL: Duration = Duration::from_secs(6);
 
 /// How long a caller waits for its lock.
@@ -47,7 +46,7 @@ const WAIT: Duration = Duration::from_secs(2);
 /// Tasks that keep the nodes busy without overloading them.
 const BUSY: usize = 200;
 
-/// By how much an error may come after the wait, at the 99th percentile.
+/// How long after the timeout an error may arrive, at the 99th percentile.
 const LATE: Duration = Duration::from_millis(100);
 
 /// The time within which the nodes must answer as before.
@@ -56,13 +55,13 @@ const RECOVERY: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug)]
 struct Plan {
     replicas: usize,
-    /// How many times as many callers as the nodes can serve.
+    /// The offered load as a multiple of capacity.
     times: f64,
     leases: usize,
     /// The bandwidth of each node's proxy.
     bytes_per_second: u32,
     span: Duration,
-    /// The share of what the nodes can serve that must be served under overload.
+    /// The minimum throughput under overload, as a share of capacity.
     least_served: f64,
 }
 
@@ -99,7 +98,7 @@ struct Tally {
     began: AtomicU64,
     served: AtomicU64,
     refused: AtomicU64,
-    /// By how much errors came after the wait.
+    /// How long after the timeout each error arrived.
     late: Mutex<Vec<Duration>>,
     /// How long until a lock was granted.
     waits: Mutex<Vec<Duration>>,
@@ -245,10 +244,10 @@ async fn recovery(router: &Router, usual: Duration, keys: &Arc<AtomicU64>) -> Du
         let key = keys.fetch_add(1, Ordering::Relaxed);
         let start = Instant::now();
         let acquired = router.acquire(format!("crowd-{key}")).wait(WAIT).await;
-        let is_usual = start.elapsed() <= usual;
+        let is_default = start.elapsed() <= usual;
         if let Ok(guard) = acquired {
             let _ = guard.release().await;
-            in_a_row = if is_usual { in_a_row + 1 } else { 0 };
+            in_a_row = if is_default { in_a_row + 1 } else { 0 };
         }
     }
     relief.elapsed()

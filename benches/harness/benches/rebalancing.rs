@@ -1,4 +1,4 @@
-//! What changes of membership do to clients that lock at the same time: real
+//! The effect of membership changes on running clients: real
 //! servers, one process per router, and every lease checked.
 //!
 //! ```sh
@@ -50,7 +50,7 @@ const WORKERS: usize = 2;
 /// Enough that tasks rarely request the same key.
 const KEYS: usize = 2_000;
 
-/// How long is measured before each change.
+/// The duration of the baseline measurement before each change.
 const CALM: Duration = Duration::from_secs(3);
 
 /// How long an acquire tries: longer than a lost node stays away.
@@ -143,22 +143,22 @@ fn main() -> ExitCode {
 
 /// One lease as its holder saw it; times in nanoseconds.
 #[derive(Clone, Debug)]
-struct Tenure {
+struct Grant {
     key: String,
     fence: u64,
     asked: u64,
     from: u64,
     to: u64,
-    /// Whether it is held throughout.
+    /// Whether the lease is held for the whole run.
     is_kept: bool,
     /// The key's owner, if the lease was lost before its release.
     lost_with: Option<String>,
 }
 
-impl Tenure {
+impl Grant {
     /// A lease that was requested at `asked`, was granted at `from`, and ends
     /// now or when it lapsed.
-    fn of(guard: &Guard, asked: u64, from: u64) -> Self {
+    fn new(guard: &Guard, asked: u64, from: u64) -> Self {
         Self {
             key: guard.key().to_string(),
             fence: guard.fence().get(),
@@ -185,7 +185,7 @@ impl Tenure {
     }
 }
 
-impl fmt::Display for Tenure {
+impl fmt::Display for Grant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             key,
@@ -244,7 +244,7 @@ async fn work(reported: &str) {
     rest.send_replace(true);
     let mut failures = 0;
     for (tenures, failed) in tasks.join_all().await {
-        tenures.iter().for_each(|tenure| println!("{tenure}"));
+        tenures.iter().for_each(|grant| println!("{grant}"));
         failures += failed;
     }
     println!("> failures {failures}");
@@ -261,7 +261,7 @@ async fn order(expected: &str) {
     assert_eq!(line, expected);
 }
 
-type Tally = (Vec<Tenure>, usize);
+type Tally = (Vec<Grant>, usize);
 
 /// Holds `key` until the order to rest; acquires it again where it was lost.
 async fn keep(
@@ -287,10 +287,10 @@ async fn keep(
             _ = resting.changed() => guard.loss(),
         };
         let owner = || router.route(&key).unwrap().owner.to_string();
-        tenures.push(Tenure {
+        tenures.push(Grant {
             is_kept: true,
             lost_with: loss.map(|_| owner()),
-            ..Tenure::of(&guard, asked, from)
+            ..Grant::new(&guard, asked, from)
         });
         let _ = guard.release().await;
     }
@@ -308,7 +308,7 @@ async fn challenge(router: Router, keys: Vec<String>, resting: watch::Receiver<b
     for key in keys.iter().cycle().take_while(|_| !*resting.borrow()) {
         let asked = now();
         if let Ok(guard) = router.try_acquire(key).await {
-            tenures.push(Tenure::of(&guard, asked, now()));
+            tenures.push(Grant::new(&guard, asked, now()));
             let _ = guard.release().await;
         }
         tokio::time::sleep(CHALLENGE_INTERVAL).await;
@@ -334,7 +334,7 @@ async fn bustle(router: Router, resting: watch::Receiver<bool>) -> Tally {
             Ok(guard) => {
                 let from = now();
                 tokio::time::sleep(hold).await;
-                tenures.push(Tenure::of(&guard, asked, from));
+                tenures.push(Grant::new(&guard, asked, from));
                 let _ = guard.release().await;
             }
             Err(_) => failures += 1,
@@ -344,7 +344,7 @@ async fn bustle(router: Router, resting: watch::Receiver<bool>) -> Tally {
     (tenures, failures)
 }
 
-/// A worker, as the first process sees it.
+/// The parent's handle to a worker.
 struct Worker(Process);
 
 impl Worker {
@@ -376,14 +376,14 @@ impl Worker {
         self.0.order(order).unwrap();
     }
 
-    /// All leases that it held, and how many of its acquires failed.
-    fn history(&mut self, history: &mut Vec<Tenure>) -> usize {
+    /// Collects the worker's leases and its number of failed acquires.
+    fn history(&mut self, history: &mut Vec<Grant>) -> usize {
         loop {
             let line = self.line();
             if let Some(failures) = line.strip_prefix("> failures ") {
                 return failures.parse().unwrap();
             }
-            history.extend(Tenure::read(&line));
+            history.extend(Grant::read(&line));
         }
     }
 }
@@ -414,7 +414,7 @@ impl Servers {
         NodeConfig::new(name(index), self.0[index].socket_url())
     }
 
-    /// The number of commands that all have carried out.
+    /// Returns the total number of commands that the servers have executed.
     fn commands(probes: &[Probe]) -> u64 {
         let of = |probe: &Probe| probe.info().unwrap().number("total_commands_processed");
         probes.iter().map(of).sum::<f64>() as u64
@@ -553,17 +553,17 @@ async fn lose(plan: &Plan, urls: &[String], servers: &mut Servers, index: usize)
 }
 
 /// Sorts `history`, and returns each pair of consecutive leases of one key.
-fn successions(history: &mut [Tenure]) -> impl Iterator<Item = &[Tenure]> {
+fn successions(history: &mut [Grant]) -> impl Iterator<Item = &[Grant]> {
     history.sort_by(|a, b| a.key.cmp(&b.key).then(a.from.cmp(&b.from)));
     history.windows(2).filter(|pair| pair[0].key == pair[1].key)
 }
 
-fn is_overlap(pair: &&[Tenure]) -> bool {
+fn is_overlap(pair: &&[Grant]) -> bool {
     pair[1].from < pair[0].to
 }
 
 /// Pairs of leases that overlap, and pairs whose fences are in the wrong order.
-fn faults(history: &mut [Tenure]) -> (Vec<u64>, Vec<u64>) {
+fn faults(history: &mut [Grant]) -> (Vec<u64>, Vec<u64>) {
     let (mut overlaps, mut reversals) = (Vec::new(), Vec::new());
     for pair in successions(history) {
         if is_overlap(&pair) {
@@ -580,13 +580,16 @@ fn faults(history: &mut [Tenure]) -> (Vec<u64>, Vec<u64>) {
 
 /// The median and the 99th percentile, in milliseconds, of how long acquires
 /// took that were granted in this time.
-fn latencies(history: &[Tenure], from: u64, to: u64) -> (f64, f64) {
+fn latencies(history: &[Grant], from: u64, to: u64) -> (f64, f64) {
     let brief = history.iter().filter(|lease| !lease.is_kept);
     let granted = brief.filter(|lease| (from..to).contains(&lease.from));
     let mut took: Vec<u64> = granted.map(|lease| lease.from - lease.asked).collect();
-    let mut millis = |share| match took.is_empty() {
-        true => f64::NAN,
-        false => percentile(&mut took, share) as f64 / 1e6,
+    let mut millis = |share| {
+        if took.is_empty() {
+            f64::NAN
+        } else {
+            percentile(&mut took, share) as f64 / 1e6
+        }
     };
     (millis(0.5), millis(0.99))
 }
@@ -594,14 +597,14 @@ fn latencies(history: &[Tenure], from: u64, to: u64) -> (f64, f64) {
 fn report(
     plan: &Plan,
     steps: &[Step],
-    history: &mut [Tenure],
+    history: &mut [Grant],
     end: u64,
     failures: usize,
     idle: f64,
 ) -> bool {
     let (overlaps, reversals) = faults(history);
     let kept = history.iter().filter(|lease| lease.is_kept);
-    let lost: Vec<&Tenure> = kept.filter(|lease| lease.lost_with.is_some()).collect();
+    let lost: Vec<&Grant> = kept.filter(|lease| lease.lost_with.is_some()).collect();
     println!(
         "\nreplicas = {}: {} leases kept alive and {} tasks in {WORKERS} processes, {MEMBERS} servers, max_ttl {:?}, view_lease {:?}\n",
         plan.replicas, plan.leases, plan.tasks, plan.max_ttl, plan.view_lease
@@ -628,7 +631,7 @@ fn report(
         let count = |times: &[u64]| times.iter().filter(|at| is_of(**at)).count();
         let its: Vec<_> = lost.iter().filter(|lease| is_of(lease.to)).collect();
         // With a single owner, a lease is lost with that owner.
-        let is_due = |lease: &&&&Tenure| plan.replicas == 1 && lease.lost_with == step.dead;
+        let is_due = |lease: &&&&Grant| plan.replicas == 1 && lease.lost_with == step.dead;
         let unduly = its.len() - its.iter().filter(is_due).count();
         undue += unduly;
         let calm = plan.calm.as_nanos() as u64;

@@ -72,7 +72,7 @@ const INTERVALS: u32 = 12;
 /// The shortest time without a grant that counts as a stall. Short runs have shorter intervals.
 const MIN_STALL: Duration = Duration::from_secs(2);
 
-/// What is known of one hot key.
+/// The checker's state for one hot key.
 #[derive(Debug, Default)]
 struct Hot {
     holders: AtomicU64,

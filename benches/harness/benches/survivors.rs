@@ -1,4 +1,4 @@
-//! How long keys cannot be locked that dead servers do not own.
+//! How long the keys of surviving servers are unavailable after other servers die.
 //!
 //! ```sh
 //! cargo bench --bench survivors

@@ -71,8 +71,7 @@ pub fn number_or(name: &str, measured: f64, quick: f64) -> f64 {
     number(name).unwrap_or_else(default)
 }
 
-/// The seed of a random run: that of the environment variable `RINGLOCK_SEED`,
-/// or else a fresh one. It is printed, so that a failure can be repeated.
+/// Returns `RINGLOCK_SEED`, or else a random seed. Prints the seed so a failure can be reproduced.
 pub fn seed() -> u64 {
     let given = std::env::var("RINGLOCK_SEED").ok();
     let seed = given.map_or_else(rand::random, |text| {
@@ -85,16 +84,15 @@ pub fn seed() -> u64 {
     seed
 }
 
-/// The exit code of a bench whose figures have bounds.
+/// Returns the exit code of a benchmark whose results have bounds.
 pub fn verdict(is_good: bool) -> ExitCode {
-    match is_good {
-        true => ExitCode::SUCCESS,
-        false => {
-            println!(
-                "FAILED: a result is outside the bounds stated at the top of this benchmark's source"
-            );
-            ExitCode::FAILURE
-        }
+    if is_good {
+        ExitCode::SUCCESS
+    } else {
+        println!(
+            "FAILED: a result is outside the bounds stated at the top of this benchmark's source"
+        );
+        ExitCode::FAILURE
     }
 }
 

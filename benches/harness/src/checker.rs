@@ -1,13 +1,12 @@
-//! What every contender is checked for after each turn: one holder at a time, fences that
-//! only grow, releases in time.
+//! Checks after each turn that holders did not overlap, fencing tokens increased, and releases were
+//! on time.
 
 use std::num::NonZeroU64;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-/// Checks what the tasks of a turn have recorded. They share nothing while they are
-/// measured.
+/// Checks the tasks' records after a turn, so that tasks share no state while being measured.
 #[derive(Debug)]
 pub(crate) struct Checker {
     records: Mutex<Records>,
@@ -16,22 +15,22 @@ pub(crate) struct Checker {
 #[derive(Debug)]
 struct Records {
     /// One entry per key.
-    seats: Box<[Seat]>,
+    keys: Box<[KeyState]>,
     faults: Faults,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Seat {
-    /// When the last holder had the key for certain; nanoseconds.
+struct KeyState {
+    /// The end of the latest hold, in nanoseconds.
     until: u64,
     /// The highest fence so far.
     fence: Option<NonZeroU64>,
     grants: u32,
 }
 
-impl Seat {
+impl KeyState {
     /// Checks the next lock of the key.
-    fn take(&mut self, next: &Tenure, faults: &mut Faults) {
+    fn take(&mut self, next: &Grant, faults: &mut Faults) {
         let Self { until, fence, .. } = *self;
         if next.from < until {
             faults.overlap(|| format!("{next:?} began while another held it until {until}"));
@@ -52,8 +51,8 @@ impl Seat {
 
 /// One lock, as its holder saw it. Times are those of [`now`](crate::resources::now).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Tenure {
-    /// The number of the task that held it.
+pub(crate) struct Grant {
+    /// The index of the holding task.
     pub(crate) holder: u32,
     pub(crate) key: u32,
     /// The release was reported as too late.
@@ -65,11 +64,11 @@ pub(crate) struct Tenure {
     pub(crate) from: u64,
     /// Read before the release.
     pub(crate) to: u64,
-    /// The release was answered.
+    /// When the release was answered.
     pub(crate) done: u64,
 }
 
-/// What must never happen, counted; each is an error of the run.
+/// Counts of safety violations. Any violation fails the run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Faults {
     /// Two clients held one key at the same time.
@@ -78,12 +77,12 @@ pub struct Faults {
     pub reversals: u64,
     /// Releases that came too late or found another holder's lock.
     pub late_releases: u64,
-    /// Describes the first of them.
+    /// A description of the first violation.
     pub first: Option<String>,
 }
 
 impl Faults {
-    /// Whether there are none.
+    /// Returns true if there are no violations.
     pub fn is_clean(&self) -> bool {
         self.overlaps + self.reversals + self.late_releases == 0
     }
@@ -126,7 +125,7 @@ impl Faults {
 impl Checker {
     pub(crate) fn new(keys: usize) -> Self {
         let records = Records {
-            seats: vec![Seat::default(); keys].into(),
+            keys: vec![KeyState::default(); keys].into(),
             faults: Faults::default(),
         };
         Self {
@@ -134,24 +133,24 @@ impl Checker {
         }
     }
 
-    /// Checks the locks of a turn, which it sorts by their start.
-    pub(crate) fn check(&self, history: &mut [Tenure]) {
-        history.sort_unstable_by_key(|tenure| tenure.from);
-        let Records { seats, faults } = &mut *self.records.lock();
-        for tenure in history {
-            seats[tenure.key as usize].take(tenure, faults);
+    /// Sorts the locks of a turn by grant time and checks them.
+    pub(crate) fn check(&self, history: &mut [Grant]) {
+        history.sort_unstable_by_key(|grant| grant.from);
+        let Records { keys, faults } = &mut *self.records.lock();
+        for grant in history {
+            keys[grant.key as usize].take(grant, faults);
         }
     }
 
-    /// The grants so far, summed by owner: `owners` has a number for each key.
+    /// Returns the grants so far per node. `owners` maps each key to its node.
     pub(crate) fn grants(&self, owners: &[u8]) -> Vec<u64> {
         let nodes = owners
             .iter()
             .max()
             .map_or(0, |&owner| usize::from(owner) + 1);
         let mut grants = vec![0; nodes];
-        for (seat, &owner) in self.records.lock().seats.iter().zip(owners) {
-            grants[usize::from(owner)] += u64::from(seat.grants);
+        for (state, &owner) in self.records.lock().keys.iter().zip(owners) {
+            grants[usize::from(owner)] += u64::from(state.grants);
         }
         grants
     }
@@ -165,8 +164,8 @@ impl Checker {
 mod tests {
     use super::*;
 
-    fn tenure((key, from, to, fence): (u32, u64, u64, u64)) -> Tenure {
-        Tenure {
+    fn grant((key, from, to, fence): (u32, u64, u64, u64)) -> Grant {
+        Grant {
             holder: 0,
             key,
             was_late: false,
@@ -178,11 +177,11 @@ mod tests {
         }
     }
 
-    /// The faults of locks with these keys, times and fences, each turn in one list.
+    /// Checks turns given as lists of (key, from, to, fence).
     fn faults(turns: &[&[(u32, u64, u64, u64)]]) -> Faults {
         let checker = Checker::new(2);
         for turn in turns {
-            checker.check(&mut turn.iter().copied().map(tenure).collect::<Vec<_>>());
+            checker.check(&mut turn.iter().copied().map(grant).collect::<Vec<_>>());
         }
         checker.faults()
     }
@@ -216,9 +215,9 @@ mod tests {
     #[test]
     fn a_late_release_is_seen() {
         let checker = Checker::new(1);
-        let late = Tenure {
+        let late = Grant {
             was_late: true,
-            ..tenure((0, 0, 1, 1))
+            ..grant((0, 0, 1, 1))
         };
         checker.check(&mut [late]);
         assert_eq!(checker.faults().late_releases, 1);

@@ -16,8 +16,7 @@ pub fn isolate(builder: RouterBuilder, index: usize) -> RouterBuilder {
     })
 }
 
-/// A builder with the nodes `a`, `b`, … at these URLs, which initialises them
-/// at once.
+/// Returns a builder for nodes `a`, `b`, … at `urls` that initializes the cluster immediately.
 pub fn builder(urls: impl IntoIterator<Item = String>) -> RouterBuilder {
     let nodes = urls.into_iter().enumerate();
     nodes.fold(

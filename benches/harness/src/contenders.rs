@@ -1,4 +1,4 @@
-//! The contenders.
+//! The lock implementations that are measured.
 
 pub mod bare;
 pub(crate) mod ceiling;
@@ -16,19 +16,19 @@ use redis::io::tcp::TcpSettings;
 
 use crate::Fault;
 
-/// What all contenders have in common, and where they differ.
-pub(crate) const POLICY: &str = "All contenders have TCP_NODELAY, a ttl of 10 s and the same \
-    numbers of tasks. Their other settings are their libraries' defaults, also the pauses between \
-    two tries. For those that do not wait for a held lock, the bench tries again after a random \
-    pause: up to a tenth of the wait so far, from 2 to 200 ms.";
+/// The report's note on the contenders' settings.
+pub(crate) const POLICY: &str = "All contenders use TCP_NODELAY, a TTL of 10 s and the same task \
+    counts. Other settings, including retry delays, are each library's defaults. If a library does \
+    not wait for a held lock, the benchmark retries after a random delay whose maximum is a tenth \
+    of the wait so far, clamped to 2 to 200 ms.";
 
 /// TTL of every contender's locks, in milliseconds: longer than any turn.
 pub const TTL_MS: u64 = 10_000;
 
-/// A client of the redis crate with TCP_NODELAY, which it lacks by default.
+/// Creates a `redis` client with TCP_NODELAY, which is off by default.
 ///
 /// # Errors
-/// The URL is none.
+/// The URL is invalid.
 pub fn client(url: &str) -> Result<redis::Client, Fault> {
     let settings = TcpSettings::default().set_nodelay(true);
     let connection = url.into_connection_info()?.set_tcp_settings(settings);

@@ -93,7 +93,7 @@ pub(crate) fn check(controls: &[Control]) -> Result<(), Fault> {
 
 /// Describes what a run without faults has shown.
 pub(crate) fn verdict(controls: &[Control]) -> String {
-    const REST: &str = "no fence went back, every release was in time";
+    const REST: &str = "fencing tokens always increased, no release was late";
     if let Err(blind) = check(controls) {
         return blind.to_string();
     }

@@ -1,5 +1,4 @@
-//! Pairs of acquire and release and nothing else, so that what they cost can be
-//! counted from outside.
+//! A minimal acquire and release loop, for counting instructions and allocations.
 
 use std::time::Duration;
 
@@ -9,8 +8,7 @@ use tokio::task::JoinSet;
 use crate::servers::Server;
 use crate::{Fault, cluster};
 
-/// Starts this many servers, and a router with this many replicas on them. The
-/// servers end when they are dropped.
+/// Starts `nodes` servers and connects a router. The servers stop when dropped.
 ///
 /// # Errors
 /// No server is installed, or one cannot be reached.
@@ -18,10 +16,10 @@ pub async fn start(nodes: usize, replicas: usize) -> Result<(Vec<Server>, Router
     start_retaining(nodes, replicas, Duration::ZERO).await
 }
 
-/// The same with leases that stay with the router for this long after their callers.
+/// Like [`start`], with a router that retains released leases for `retain`.
 ///
 /// # Errors
-/// The same.
+/// See [`start`].
 pub async fn start_retaining(
     nodes: usize,
     replicas: usize,
@@ -33,10 +31,10 @@ pub async fn start_retaining(
     Ok((servers, builder.connect().await?))
 }
 
-/// Runs this many tasks. Each locks and releases a key of its own this many times.
+/// Runs `tasks` tasks that each lock and release their own key `pairs` times.
 ///
 /// # Errors
-/// The first error of a lock or of a task.
+/// Returns the first error of any task.
 pub async fn pairs(router: &Router, tasks: usize, pairs: usize) -> Result<(), Fault> {
     let mut under_way = JoinSet::new();
     for task in 0..tasks {

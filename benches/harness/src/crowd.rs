@@ -1,4 +1,4 @@
-//! Many waiters for one key, and the times at which each of them held it.
+//! Runs many waiters on one key and records when each held it.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -8,20 +8,20 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
-use super::checker::{Checker, Faults, Tenure};
+use super::checker::{Checker, Faults, Grant};
 use super::load::{Locker, ReleaseOutcome, hold};
 use super::resources::now;
 use super::statistics::{median, percentile};
 use crate::Fault;
 
-/// The work of the waiters of one process.
+/// The load that one process generates.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Crowd {
     /// The number of the first waiter, among all processes.
     pub(crate) first: usize,
     pub(crate) waiters: usize,
     pub(crate) hold: Duration,
-    /// By the clock of [`now`].
+    /// A timestamp from [`now`].
     pub(crate) begin: u64,
     pub(crate) end: u64,
 }
@@ -29,7 +29,7 @@ pub(crate) struct Crowd {
 /// The grants and timeouts of one turn.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Log {
-    pub(crate) history: Vec<Tenure>,
+    pub(crate) history: Vec<Grant>,
     /// The wait of each call that timed out on a held key, in nanoseconds.
     pub(crate) timeouts: Vec<u64>,
 }
@@ -42,13 +42,13 @@ impl Log {
 
     /// Returns the longest wait of any call, whether it was granted or timed out.
     pub(crate) fn longest_wait(&self) -> Duration {
-        let granted = self.history.iter().map(|tenure| tenure.from - tenure.asked);
+        let granted = self.history.iter().map(|grant| grant.from - grant.asked);
         let waits = granted.chain(self.timeouts.iter().copied());
         Duration::from_nanos(waits.max().unwrap_or(0))
     }
 
     /// Returns the grants, or an error if any call timed out.
-    pub(crate) fn into_history(self) -> Result<Vec<Tenure>, Fault> {
+    pub(crate) fn into_history(self) -> Result<Vec<Grant>, Fault> {
         match self.timeouts.len() {
             0 => Ok(self.history),
             count => Err(format!("{count} calls timed out waiting for the hot key").into()),
@@ -56,7 +56,7 @@ impl Log {
     }
 }
 
-/// Every waiter acquires the one key again and again.
+/// Runs the waiters, each acquiring the key in a loop until the turn ends.
 pub(crate) async fn gather<L: Locker>(locker: &L, crowd: Crowd) -> Result<Log, Fault> {
     let mut waiters = JoinSet::new();
     let locker = Arc::new(locker.clone());
@@ -95,7 +95,7 @@ async fn wait<L: Locker>(locker: &L, index: usize, crowd: Crowd) -> Result<Log, 
         let to = now();
         let was_late = locker.release(lease).await? == ReleaseOutcome::Late;
         let done = now();
-        own.history.push(Tenure {
+        own.history.push(Grant {
             holder: (crowd.first + index) as u32,
             key: 0,
             was_late,
@@ -110,31 +110,29 @@ async fn wait<L: Locker>(locker: &L, index: usize, crowd: Crowd) -> Result<Log, 
     Ok(own)
 }
 
-/// The figures of one turn of a crowd.
+/// Statistics of one turn.
 #[derive(Clone, Debug)]
-pub(crate) struct Census {
+pub(crate) struct CrowdStats {
     /// Grants to a waiter other than the previous holder, per second.
     pub(crate) changes_per_s: f64,
     pub(crate) changes: f64,
     pub(crate) p50_ms: f64,
     pub(crate) p99_ms: f64,
     pub(crate) hold_us: f64,
-    /// Jain's index of the waiters' numbers of grants: 1 if all have as many, and one
-    /// divided by their number if one of them has all.
+    /// Jain's fairness index of grants per waiter: 1 if equal, 1/n if one waiter gets all.
     pub(crate) jain: f64,
     /// The greatest number of grants to others while one waited.
     pub(crate) bypasses: f64,
-    /// What the server executed, if that is known.
+    /// The commands that the server executed, if known.
     pub(crate) commands: Option<Commands>,
     pub(crate) faults: Faults,
 }
 
-/// What a server executed during a whole turn, also within scripts.
+/// The commands that a server executed during a turn, including those in scripts.
 #[derive(Clone, Debug)]
 pub(crate) struct Commands {
     calls: BTreeMap<String, u64>,
-    /// Changes of the holder in the whole turn. The first holder has no predecessor:
-    /// its grant is a change too.
+    /// Holder changes in the turn, counting the first grant.
     changes: f64,
 }
 
@@ -153,27 +151,29 @@ impl Commands {
     }
 }
 
-impl Census {
-    /// Counts the leases that began between `begin` and `end`; checks all of
-    /// them, and sorts them.
-    pub(crate) fn take(history: &mut [Tenure], begin: u64, end: u64) -> Self {
+impl CrowdStats {
+    /// Sorts and checks all of `history`, and summarizes the grants between `begin` and `end`.
+    pub(crate) fn new(history: &mut [Grant], begin: u64, end: u64) -> Self {
         let checker = Checker::new(1);
         checker.check(history);
-        let is_counted = |tenure: &&Tenure| (begin..end).contains(&tenure.from);
+        let is_counted = |grant: &&Grant| (begin..end).contains(&grant.from);
         let changes = changes(history, is_counted);
         let mut waits: Vec<u64> = history
             .iter()
             .filter(is_counted)
-            .map(|tenure| tenure.from - tenure.asked)
+            .map(|grant| grant.from - grant.asked)
             .collect();
-        let mut wait_ms = |share| match waits.is_empty() {
-            true => f64::NAN,
-            false => percentile(&mut waits, share) as f64 / 1e6,
+        let mut wait_ms = |share| {
+            if waits.is_empty() {
+                f64::NAN
+            } else {
+                percentile(&mut waits, share) as f64 / 1e6
+            }
         };
         let (p50_ms, p99_ms) = (wait_ms(0.5), wait_ms(0.99));
         let holds: Vec<f64> = history
             .iter()
-            .map(|tenure| (tenure.to - tenure.from) as f64 / 1e3)
+            .map(|grant| (grant.to - grant.from) as f64 / 1e3)
             .collect();
         Self {
             changes_per_s: changes / ((end - begin) as f64 / 1e9),
@@ -188,11 +188,10 @@ impl Census {
         }
     }
 
-    /// The same with what the server executed in that time: the increase of the counts of
-    /// its commands.
+    /// Adds the server's command counts, given its counters before and after the turn.
     pub(crate) fn with_commands(
         self,
-        history: &[Tenure],
+        history: &[Grant],
         before: &BTreeMap<String, u64>,
         mut calls: BTreeMap<String, u64>,
     ) -> Self {
@@ -208,32 +207,32 @@ impl Census {
 }
 
 /// Grants to a waiter other than the previous holder, in a sorted history.
-fn changes(history: &[Tenure], is_counted: impl Fn(&&Tenure) -> bool) -> f64 {
+fn changes(history: &[Grant], is_counted: impl Fn(&&Grant) -> bool) -> f64 {
     let pairs = history.windows(2);
     pairs
         .filter(|pair| pair[0].holder != pair[1].holder && is_counted(&&pair[1]))
         .count() as f64
 }
 
-fn jain(history: &[Tenure], is_counted: impl Fn(&&Tenure) -> bool) -> f64 {
+fn jain(history: &[Grant], is_counted: impl Fn(&&Grant) -> bool) -> f64 {
     // Every waiter is in the history: each waits for at least one lease.
     let mut grants: BTreeMap<u32, f64> = BTreeMap::new();
-    for tenure in history {
-        *grants.entry(tenure.holder).or_default() += f64::from(u8::from(is_counted(&tenure)));
+    for grant in history {
+        *grants.entry(grant.holder).or_default() += f64::from(u8::from(is_counted(&grant)));
     }
     let sum: f64 = grants.values().sum();
     let squares: f64 = grants.values().map(|count| count * count).sum();
     sum * sum / (grants.len() as f64 * squares)
 }
 
-/// Counted for those who were granted after `begin`, even after the end: who is passed
-/// by until then waits longest.
-fn bypasses(history: &[Tenure], begin: u64) -> usize {
+/// Returns the most grants to others during one wait. Grants after the end of the turn count too,
+/// because they have the longest waits.
+fn bypasses(history: &[Grant], begin: u64) -> usize {
     let waits = history.iter().enumerate();
-    let passed = waits.filter(|(_, tenure)| tenure.from >= begin);
-    let counts = passed.map(|(index, tenure)| {
+    let passed = waits.filter(|(_, grant)| grant.from >= begin);
+    let counts = passed.map(|(index, grant)| {
         // A waiter has no lease of its own while it waits.
-        index - history.partition_point(|other| other.from <= tenure.asked)
+        index - history.partition_point(|other| other.from <= grant.asked)
     });
     counts.max().unwrap_or(0)
 }
@@ -242,8 +241,8 @@ fn bypasses(history: &[Tenure], begin: u64) -> usize {
 mod tests {
     use super::*;
 
-    fn tenure(holder: u32, from: u64) -> Tenure {
-        Tenure {
+    fn grant(holder: u32, from: u64) -> Grant {
+        Grant {
             holder,
             key: 0,
             was_late: false,
@@ -258,7 +257,7 @@ mod tests {
     #[test]
     fn a_timeout_counts_as_a_wait_and_is_never_dropped() {
         let log = Log {
-            history: vec![tenure(1, 10)],
+            history: vec![grant(1, 10)],
             timeouts: vec![70],
         };
         assert_eq!(log.longest_wait(), Duration::from_nanos(70));
@@ -267,19 +266,19 @@ mod tests {
 
     #[test]
     fn who_is_passed_by_is_seen() {
-        let late = Tenure {
+        let late = Grant {
             asked: 15,
-            ..tenure(2, 50)
+            ..grant(2, 50)
         };
-        let (a, b, c) = (tenure(1, 10), tenure(1, 20), tenure(1, 30));
-        let mut history = [a, b, c, tenure(3, 40), late];
-        let census = Census::take(&mut history, 0, 1_000_000_000);
-        assert_eq!(census.bypasses, 3.0);
+        let (a, b, c) = (grant(1, 10), grant(1, 20), grant(1, 30));
+        let mut history = [a, b, c, grant(3, 40), late];
+        let stats = CrowdStats::new(&mut history, 0, 1_000_000_000);
+        assert_eq!(stats.bypasses, 3.0);
         // 3, 1 and 1 grants: 5 * 5 / (3 * 11).
-        assert!((census.jain - 25.0 / 33.0).abs() < 1e-9, "{}", census.jain);
+        assert!((stats.jain - 25.0 / 33.0).abs() < 1e-9, "{}", stats.jain);
         let before = BTreeMap::from([("set".to_owned(), 7)]);
         let after = BTreeMap::from([("set".to_owned(), 13), ("publish".to_owned(), 3)]);
-        let commands = census.with_commands(&history, &before, after).commands;
+        let commands = stats.with_commands(&history, &before, after).commands;
         let commands = commands.unwrap();
         assert_eq!(commands.per_change(), 3.0);
         assert_eq!(commands.breakdown(), "publish 1.00, set 2.00");
@@ -287,10 +286,10 @@ mod tests {
 
     #[test]
     fn only_changes_of_the_holder_count() {
-        let mut history = [tenure(1, 10), tenure(1, 20), tenure(2, 30), tenure(1, 40)];
-        let census = Census::take(&mut history, 0, 1_000_000_000);
-        assert_eq!(census.changes, 2.0);
-        assert_eq!(census.p50_ms, 5e-6);
-        assert!(census.faults.is_clean());
+        let mut history = [grant(1, 10), grant(1, 20), grant(2, 30), grant(1, 40)];
+        let stats = CrowdStats::new(&mut history, 0, 1_000_000_000);
+        assert_eq!(stats.changes, 2.0);
+        assert_eq!(stats.p50_ms, 5e-6);
+        assert!(stats.faults.is_clean());
     }
 }

@@ -1,4 +1,4 @@
-//! The keys of a bench, and how tasks draw them.
+//! Benchmark keys and their distributions.
 
 use rand::rngs::SmallRng;
 use rand::{Rng, RngExt};
@@ -6,7 +6,7 @@ use rand::{Rng, RngExt};
 /// Digits of a key's number.
 const DIGITS: usize = 8;
 
-/// A number of keys of one form, built once: drawing one allocates nothing.
+/// Keys of equal length, built up front so that drawing a key does not allocate.
 #[derive(Debug)]
 pub struct KeySpace {
     text: String,
@@ -15,17 +15,16 @@ pub struct KeySpace {
     zipf: Option<Zipf>,
 }
 
-/// Zipf's law: key `k`, counted from 1, has a weight of `k` to the power of minus
-/// the exponent. Drawn exactly, by rejection from a curve above the weights, so that
-/// a million keys need no table.
+/// A Zipf distribution: the key of rank `k` has weight `k^-exponent`. Uses rejection sampling, so a
+/// million keys need no table.
 #[derive(Clone, Copy, Debug)]
 struct Zipf {
     exponent: f64,
-    /// The area below the curve.
+    /// The area under the envelope curve.
     area: f64,
 }
 
-/// The place of a task among all tasks.
+/// A task's index and the total number of tasks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Lane {
     pub(crate) index: usize,
@@ -33,8 +32,7 @@ pub(crate) struct Lane {
 }
 
 impl KeySpace {
-    /// `len` keys that begin with `prefix`. The first of them is hot: it is
-    /// drawn with the probability `hot_share`.
+    /// Creates `len` keys with `prefix`. The first key is drawn with probability `hot_share`.
     pub fn new(prefix: &str, len: usize, hot_share: f64) -> Self {
         let key = |index| format!("{prefix}{index:0DIGITS$}");
         Self {
@@ -45,19 +43,19 @@ impl KeySpace {
         }
     }
 
-    /// The same keys, drawn by Zipf's law: all lanes draw from all keys. The
-    /// exponent is positive and not 1.
+    /// Switches to a Zipf distribution, in which all lanes draw from all keys. The exponent must be
+    /// positive and not 1.
     pub(crate) fn skewed(self, exponent: f64) -> Self {
         let zipf = Some(Zipf::new(self.len(), exponent));
         Self { zipf, ..self }
     }
 
-    /// The exponent of the law by which they are drawn, if there is one.
+    /// Returns the Zipf exponent, if the keys are skewed.
     pub(crate) fn exponent(&self) -> Option<f64> {
         Some(self.zipf?.exponent)
     }
 
-    /// What every key begins with.
+    /// Returns the common prefix of the keys.
     pub(crate) fn prefix(&self) -> &str {
         &self.text[..self.width - DIGITS]
     }
@@ -67,7 +65,7 @@ impl KeySpace {
         self.text.len() / self.width
     }
 
-    /// The name of the key with this number.
+    /// Returns the key at `index`.
     pub fn get(&self, index: usize) -> &str {
         &self.text[index * self.width..][..self.width]
     }
@@ -94,15 +92,16 @@ impl Zipf {
         Self { exponent, area }
     }
 
-    /// The number of a key, from 0.
+    /// Draws a key index.
     fn draw(self, random: &mut impl Rng, len: usize) -> usize {
         let Self { exponent, area } = self;
         loop {
-            // The curve is 1 up to 1, and then x to the power of minus the exponent.
+            // The envelope is 1 up to x = 1, and x^-exponent after that.
             let below = random.random_range(0.0..area);
-            let x = match below <= 1.0 {
-                true => below,
-                false => (below * (1.0 - exponent) + exponent).powf((1.0 - exponent).recip()),
+            let x = if below <= 1.0 {
+                below
+            } else {
+                (below * (1.0 - exponent) + exponent).powf((1.0 - exponent).recip())
             };
             let rank = (x + 1.0).floor();
             let curve = if x <= 1.0 { 1.0 } else { x.powf(-exponent) };
@@ -137,7 +136,7 @@ mod tests {
             let expected = ranks.clone().map(weight).sum::<f64>() / all;
             let drawn = counts[ranks.start() - 1..*ranks.end()].iter().sum::<u32>();
             let drawn = f64::from(drawn) / f64::from(DRAWS);
-            // More than five standard deviations of the least likely of them.
+            // More than five standard deviations for the least likely range.
             let error = (drawn - expected).abs();
             assert!(error < 0.006, "{ranks:?}: {drawn} of {expected}");
         }

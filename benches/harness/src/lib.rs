@@ -1,11 +1,10 @@
-//! The bench harness: it compares sharded and quorum mode with each other and
-//! with peers, in one run. The program `ringlock-bench` and the bench `modes`
-//! are two forms of it; the latter adds peers that need further crates. The
-//! other benches use its servers, proxies and figures.
+//! The benchmark harness. It compares sharded mode, quorum mode and other libraries in one run. The
+//! `ringlock-bench` binary and the `modes` benchmark both run it; `modes` adds the libraries that
+//! need extra dependencies. The standalone benchmarks reuse its servers, proxy and statistics.
 //!
-//! Contenders take turns in short `rounds` under loads ([`load`]), and their
-//! results are checked (`checker`); `control` runs show that the check can fail.
-//! `scenes` defines what is compared, `report` the forms of the output.
+//! A *scene* is one comparison. Its *contenders* each run for one short *turn* per *round*, under a
+//! [`load`] of *pairs*: one acquire and its release. The `checker` verifies each turn, `control`
+//! runs show that the checker can fail, and `report` formats the results.
 
 #![allow(
     clippy::print_stdout,
@@ -59,22 +58,23 @@ use report::{Machine, Report};
 use run::Run;
 use stage::Stage;
 
-/// What went wrong, in words: a bench passes it on to its user.
+/// An error that is shown to the user.
 pub type Fault = Box<dyn std::error::Error + Send + Sync>;
 
 /// How a complete run ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
     Clean,
-    /// Holders overlapped, a fence went back or a release was not in time.
+    /// Holders overlapped, a fencing token was out of order, or a release was late.
     Faulty,
 }
 
 impl Outcome {
-    fn of(faults: &Faults) -> Self {
-        match faults.is_clean() {
-            true => Self::Clean,
-            false => Self::Faulty,
+    fn new(faults: &Faults) -> Self {
+        if faults.is_clean() {
+            Self::Clean
+        } else {
+            Self::Faulty
         }
     }
 
@@ -86,8 +86,7 @@ impl Outcome {
     }
 }
 
-/// Runs the bench on its own runtime and reports the results: as tables, or as
-/// one JSON document.
+/// Runs the benchmark on a new runtime and prints the results as tables or as JSON.
 fn bench(
     options: &Options,
     effort: Effort,
@@ -103,7 +102,7 @@ fn bench(
         }
     };
     if effort == Effort::Quick {
-        eprintln!("this takes one minute, or two on a busy machine");
+        eprintln!("a quick run of all scenes takes one to two minutes");
     }
     let runtime = builder.enable_all().build()?;
     let report = runtime.block_on(play(options, effort, peers))?;
@@ -117,7 +116,7 @@ fn bench(
         println!("report: {}", options.out.join("report.html").display());
     }
     let faults = &report.faults;
-    let outcome = Outcome::of(faults);
+    let outcome = Outcome::new(faults);
     match outcome {
         Outcome::Clean => {
             control::check(&report.controls)?;
@@ -126,7 +125,7 @@ fn bench(
             }
         }
         Outcome::Faulty => eprintln!(
-            "error: {} overlaps, {} fences that went back, {} releases not in time; first: {}",
+            "error: {} overlaps, {} out-of-order fencing tokens, {} late releases; first: {}",
             faults.overlaps,
             faults.reversals,
             faults.late_releases,
@@ -139,7 +138,7 @@ fn bench(
 async fn play(options: &Options, effort: Effort, peers: &'static [Peer]) -> Result<Report, Fault> {
     let plan = options.plan(effort);
     let keys = options.keys.unwrap_or(effort.keys());
-    let stage = Stage::set(&options.nodes, options.delay, keys, options.hot_share)?;
+    let stage = Stage::new(&options.nodes, options.delay, keys, options.hot_share)?;
     let progress = progress();
     let mut run = Run {
         plan,
@@ -161,8 +160,8 @@ async fn play(options: &Options, effort: Effort, peers: &'static [Peer]) -> Resu
     run.report.renewing = renewing.collect();
     run.note(POLICY);
     if run.stage.is_in_memory() {
-        let note = "NO SERVER WAS FOUND: nodes are in memory, nothing here says how fast ringlock is \
-                    on Redis. Install redis-server, or name your nodes with --nodes.";
+        let note = "NO SERVER WAS FOUND: nodes are in memory, so these results do not apply \
+                    to Redis. Install redis-server, or name your nodes with --nodes.";
         progress.suspend(|| eprintln!("\n{note}\n"));
         run.note(note);
     }
@@ -182,20 +181,20 @@ async fn play(options: &Options, effort: Effort, peers: &'static [Peer]) -> Resu
 
 fn progress() -> ProgressBar {
     let progress = ProgressBar::new(0);
-    // The template is a constant; without it the bar has its default style.
+    // The template is constant. If it were invalid, the default style would do.
     if let Ok(style) = ProgressStyle::with_template("{elapsed:>4} {bar:30} {pos}/{len} {msg}") {
         progress.set_style(style);
     }
     progress.enable_steady_tick(Duration::from_millis(500));
     if !std::io::stderr().is_terminal() {
         let progress = progress.clone();
-        std::thread::spawn(move || tell(&progress));
+        std::thread::spawn(move || print_progress(&progress));
     }
     progress
 }
 
-/// A pipe gets lines instead of a bar, if it takes a while.
-fn tell(progress: &ProgressBar) {
+/// Prints progress as occasional lines, for output that is not a terminal.
+fn print_progress(progress: &ProgressBar) {
     let mut pause = Duration::from_secs(2);
     loop {
         std::thread::sleep(pause);
@@ -220,18 +219,19 @@ fn machine(options: &Options, stage: &Stage) -> Result<Machine, Fault> {
             versions.push(version);
         }
     }
-    let processors = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let processor = processors
+    let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let processor = cpuinfo
         .lines()
         .find_map(|line| line.strip_prefix("model name")?.split_once(": "))
-        .map_or("processor unknown", |(_, name)| name);
+        .map_or("unknown CPU", |(_, name)| name);
     Ok(Machine {
         date: humantime::format_rfc3339_seconds(std::time::SystemTime::now()).to_string(),
         cores: std::thread::available_parallelism()?.get(),
         processor: processor.to_owned(),
-        servers: match stage.is_in_memory() {
-            true => "NODES IN MEMORY".into(),
-            false => format!("{} x {}", stage.nodes.len(), versions.join(", ")),
+        servers: if stage.is_in_memory() {
+            "NODES IN MEMORY".into()
+        } else {
+            format!("{} x {}", stage.nodes.len(), versions.join(", "))
         },
         runtime: match options.workers {
             0 => "tokio current_thread".into(),
@@ -242,7 +242,7 @@ fn machine(options: &Options, stage: &Stage) -> Result<Machine, Fault> {
     })
 }
 
-/// The command line, without the folder of the program.
+/// Returns the command line without the program's directory and without credentials.
 fn command() -> String {
     let mut arguments: Vec<String> = std::env::args().collect();
     if let Some(program) = arguments.first_mut() {
@@ -252,7 +252,7 @@ fn command() -> String {
     without_logins(&arguments.join(" "))
 }
 
-/// `text` without the part between `://` and `@` of every URL.
+/// Removes the credentials from every URL in `text`.
 fn without_logins(text: &str) -> String {
     let mut parts = text.split("://");
     let mut clean = parts.next().unwrap_or_default().to_owned();
@@ -278,7 +278,7 @@ mod tests {
 
     #[test]
     fn any_fault_is_an_error_of_the_run() {
-        assert_eq!(Outcome::of(&Faults::default()), Outcome::Clean);
+        assert_eq!(Outcome::new(&Faults::default()), Outcome::Clean);
         let faulty = [
             Faults {
                 overlaps: 1,
@@ -294,7 +294,7 @@ mod tests {
             },
         ];
         for faults in faulty {
-            assert_eq!(Outcome::of(&faults), Outcome::Faulty);
+            assert_eq!(Outcome::new(&faults), Outcome::Faulty);
         }
     }
 }

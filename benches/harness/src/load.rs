@@ -11,17 +11,17 @@ use rand::rngs::SmallRng;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use super::checker::{Checker, Faults, Tenure};
+use super::checker::{Checker, Faults, Grant};
 use super::keys::{KeySpace, Lane};
 use super::resources::{nanos, now};
 use crate::Fault;
 
-/// Something that acquires and releases locks.
+/// A lock implementation under test.
 pub trait Locker: Clone + Send + Sync + 'static {
     /// A lock that is held.
     type Lease: Send;
 
-    /// Locks the key with this number for the task with this number.
+    /// Locks the key at index `key` on behalf of the task at index `task`.
     fn acquire(
         &self,
         task: usize,
@@ -45,10 +45,10 @@ pub trait Locker: Clone + Send + Sync + 'static {
 pub enum ReleaseOutcome {
     /// The lock was held until its release.
     InTime,
-    /// The lock had lapsed, or another client held it.
+    /// The lock had expired, or another client held it.
     Late,
     /// The contender's release does not report whether it was in time.
-    Untold,
+    Unreported,
 }
 
 /// The load of one turn.
@@ -58,31 +58,30 @@ pub struct Load {
     pub tasks: usize,
     /// How long each lock is held.
     pub hold: Duration,
-    /// Not counted.
+    /// The time before measurement starts.
     pub warm_up: Duration,
-    /// How long is counted, after the warm-up.
+    /// The measured time after the warm-up.
     pub span: Duration,
     /// When each task begins its next pair.
     pub pace: Pace,
-    /// After how long a pair is given up, if ever: some libraries wait without end for
-    /// a server that was away.
+    /// The timeout for one pair. Some libraries wait forever after a server outage.
     pub limit: Option<Duration>,
 }
 
 /// When a task begins its next pair of acquire and release.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Pace {
-    /// As soon as the previous one is over.
+    /// As soon as the task's previous pair has finished.
     Closed,
-    /// On a schedule of this many per second, whatever the outcome of earlier
-    /// pairs. The latency of a late pair counts from its intended start.
+    /// At a fixed rate per second, regardless of earlier pairs. Latency counts from the scheduled
+    /// start, which avoids coordinated omission.
     Open(f64),
 }
 
 /// One finished pair.
 #[derive(Clone, Copy, Debug)]
 pub struct Sample {
-    /// When it was over, from the start of the turn.
+    /// The completion time, relative to the start of the turn.
     pub done: Duration,
     /// How long the acquire took, from its (intended) start.
     pub acquire: Duration,
@@ -93,21 +92,20 @@ pub struct Sample {
 pub struct Turn {
     /// The pairs that succeeded.
     pub samples: Vec<Sample>,
-    /// The number of pairs that succeeded before all tasks were under way; their
-    /// times are not recorded.
+    /// The number of untimed pairs that succeeded before all tasks were running.
     pub prepared: u64,
     /// The number of pairs that failed.
     pub failures: u64,
-    /// Describes the first of them.
+    /// The error of the first failed pair.
     pub first_failure: Option<String>,
-    /// What another process used, if the turn was carried out by one.
-    pub processor_time: Option<Duration>,
+    /// The CPU time of the external process that ran the turn, if any.
+    pub cpu_time: Option<Duration>,
     warm_up: Duration,
     span: Duration,
 }
 
 impl Turn {
-    /// The results of a turn under `load` before its first pair.
+    /// Creates empty results for a turn under `load`.
     pub fn new(load: &Load) -> Self {
         Self {
             warm_up: load.warm_up,
@@ -129,8 +127,8 @@ impl Turn {
         self.prepared + self.samples.len() as u64
     }
 
-    /// How long the acquires took after the warm-up. Those that finished after
-    /// the end count too: they began before it, and are the slowest of all.
+    /// Returns the acquire latencies after the warm-up. Pairs that finished after the end of the
+    /// turn are included, because they are the slowest.
     pub fn latencies(&self) -> impl Iterator<Item = Duration> {
         let after = |sample: &&Sample| sample.done >= self.warm_up;
         let samples = self.samples.iter().filter(after);
@@ -138,13 +136,13 @@ impl Turn {
     }
 
     /// Counts the pairs of `history`; the recorded part began at `begin`.
-    fn count(&mut self, history: &[Tenure], begin: u64) {
-        for tenure in history {
-            match tenure.done.checked_sub(begin) {
-                // Even if the pair began before: who waits longest is the last to be left out.
+    fn count(&mut self, history: &[Grant], begin: u64) {
+        for grant in history {
+            match grant.done.checked_sub(begin) {
+                // Include pairs that started earlier, or the longest waits would be lost.
                 Some(done) => self.samples.push(Sample {
                     done: Duration::from_nanos(done),
-                    acquire: Duration::from_nanos(tenure.from.saturating_sub(tenure.asked)),
+                    acquire: Duration::from_nanos(grant.from.saturating_sub(grant.asked)),
                 }),
                 None => self.prepared += 1,
             }
@@ -152,18 +150,18 @@ impl Turn {
     }
 }
 
-/// A future of a method of [`Contender`].
+/// The boxed future that [`Contender`] methods return.
 pub type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Something that takes turns.
+/// A participant in a scene.
 pub trait Contender: Send + Sync {
     /// Runs one turn under `load`.
     fn turn<'a>(&'a self, load: &'a Load) -> Boxed<'a, Result<Turn, Fault>>;
 
-    /// What must never happen and did, so far.
+    /// Returns the safety violations so far.
     fn faults(&self) -> Faults;
 
-    /// How many grants each node made; `owners` has the owner of each key.
+    /// Returns the grants per node. `owners` maps each key to its node.
     fn grants(&self, _owners: &[u8]) -> Vec<u64> {
         Vec::new()
     }
@@ -191,7 +189,7 @@ impl<L: Locker> Checked<L> {
         let schedule = Arc::new(Schedule::new(load));
         let mut tasks = JoinSet::new();
         for index in 0..load.tasks {
-            let visitor = Visitor {
+            let task = LoadTask {
                 locker: self.locker.clone(),
                 keys: Arc::clone(&self.keys),
                 schedule: Arc::clone(&schedule),
@@ -202,7 +200,7 @@ impl<L: Locker> Checked<L> {
                 hold: load.hold,
                 limit: load.limit,
             };
-            tasks.spawn(visitor.run());
+            tasks.spawn(task.run());
         }
         if let Pace::Open(_) = load.pace {
             // On its own thread: the runtime's timer counts whole milliseconds.
@@ -239,20 +237,19 @@ impl<L: Locker> Contender for Checked<L> {
     }
 }
 
-/// How long a turn waits for all of its tasks to finish a first pair. A contender
-/// that starves some of them is measured all the same.
-const LONGEST_PREPARATION: Duration = Duration::from_secs(2);
+/// How long a turn waits for every task to finish its first pair. After that, measurement starts
+/// even if some tasks are starved.
+const PREPARATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// When the pairs of a turn begin. Times are those of [`now`].
 #[derive(Debug)]
 struct Schedule {
-    /// When the recorded part of the turn begins: in a closed loop, when each task
-    /// has finished a first pair. A runtime under load polls tasks that are new
-    /// more rarely than those that are under way.
+    /// The start of recording. A closed loop starts recording once each task has finished a pair,
+    /// because a loaded runtime polls new tasks less often than running ones.
     begin: OnceLock<u64>,
-    /// How long that part lasts.
+    /// The duration of the recording.
     length: u64,
-    /// The latest time at which it begins.
+    /// The deadline for starting the recording.
     latest: u64,
     /// The tasks that have not finished a first pair.
     unprepared: AtomicUsize,
@@ -271,7 +268,7 @@ impl Schedule {
                 Pace::Open(_) => OnceLock::from(now),
             },
             length: nanos(load.warm_up + load.span),
-            latest: now + nanos(LONGEST_PREPARATION),
+            latest: now + nanos(PREPARATION_TIMEOUT),
             unprepared: AtomicUsize::new(load.tasks),
             pace: load.pace,
             due: Semaphore::new(0),
@@ -279,14 +276,14 @@ impl Schedule {
         }
     }
 
-    /// A task has finished its first pair, or failed to.
+    /// Records that a task's first pair has succeeded or failed.
     fn prepared(&self) {
         if self.unprepared.fetch_sub(1, Relaxed) == 1 {
             self.begin.get_or_init(now);
         }
     }
 
-    /// When the recorded part began, if it has by `now`.
+    /// Returns the start of recording, if recording has started by `now`.
     fn begin(&self, now: u64) -> Option<u64> {
         if now >= self.latest {
             self.begin.get_or_init(|| now);
@@ -304,7 +301,7 @@ impl Schedule {
         self.due.acquire().await.ok()?.forget();
         let index = self.next.fetch_add(1, Relaxed);
         let intended = begin? + nanos(Duration::from_secs_f64(index as f64 / rate));
-        // Every pair that fell due in time is carried out, however late.
+        // Every pair scheduled within the turn runs, however late.
         is_in_time(intended).then_some(intended)
     }
 
@@ -333,7 +330,7 @@ impl Schedule {
 }
 
 /// One task of a turn.
-struct Visitor<L> {
+struct LoadTask<L> {
     locker: L,
     keys: Arc<KeySpace>,
     schedule: Arc<Schedule>,
@@ -342,19 +339,19 @@ struct Visitor<L> {
     limit: Option<Duration>,
 }
 
-/// What a task has done in a turn.
+/// One task's records of a turn.
 #[derive(Default)]
 struct Log {
-    done: Vec<Tenure>,
-    /// The lock that it holds or releases.
-    open: Option<Tenure>,
-    /// Locks that it was granted and whose release was not answered.
-    unreleased: Vec<Tenure>,
+    done: Vec<Grant>,
+    /// The lock that is being held or released.
+    open: Option<Grant>,
+    /// Granted locks whose release was not answered.
+    unreleased: Vec<Grant>,
     failures: u64,
     first_failure: Option<String>,
 }
 
-impl<L: Locker> Visitor<L> {
+impl<L: Locker> LoadTask<L> {
     async fn run(self) -> Log {
         let mut log = Log::default();
         let mut random: SmallRng = rand::make_rng();
@@ -366,7 +363,7 @@ impl<L: Locker> Visitor<L> {
                 None => self.pair(key, asked, &mut log).await,
                 Some(limit) => {
                     let pair = tokio::time::timeout(limit, self.pair(key, asked, &mut log));
-                    // Boxed: without a limit, tasks need no room for it.
+                    // Boxed to keep the task small when there is no timeout.
                     let paired = Box::pin(pair).await;
                     paired.unwrap_or_else(|_| Err("given up".into()))
                 }
@@ -378,15 +375,15 @@ impl<L: Locker> Visitor<L> {
                 log.failures += 1;
                 log.first_failure.get_or_insert_with(|| fault.to_string());
                 log.unreleased.extend(log.open.take());
-                // A lost node refuses at once: the pause prevents a storm of retries.
+                // A dead node fails immediately, so pause to avoid a retry storm.
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
             last = now();
-            if let (Ok(outcome), Some(tenure)) = (paired, log.open.take()) {
-                log.done.push(Tenure {
+            if let (Ok(outcome), Some(grant)) = (paired, log.open.take()) {
+                log.done.push(Grant {
                     done: last,
                     was_late: outcome == ReleaseOutcome::Late,
-                    ..tenure
+                    ..grant
                 });
             }
         }
@@ -396,7 +393,7 @@ impl<L: Locker> Visitor<L> {
     async fn pair(&self, key: usize, asked: u64, log: &mut Log) -> Result<ReleaseOutcome, Fault> {
         let lease = self.locker.acquire(self.lane.index, key).await?;
         let from = now();
-        let open = log.open.insert(Tenure {
+        let open = log.open.insert(Grant {
             holder: self.lane.index as u32,
             key: key as u32,
             was_late: false,

@@ -1,6 +1,5 @@
-//! Counts what clients send to a server, by MONITOR: unlike the server's own
-//! statistics, it distinguishes a client's command from one that a script
-//! executes.
+//! Counts client commands with MONITOR. Unlike INFO, MONITOR distinguishes them from commands that
+//! scripts execute.
 
 use std::collections::{BTreeMap, HashSet};
 use std::io::{BufRead, BufReader, Write};
@@ -16,7 +15,7 @@ pub(crate) struct Monitor {
     counting: JoinHandle<Sent>,
 }
 
-/// What clients sent.
+/// Counts of the commands that clients sent.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Sent {
     commands: BTreeMap<String, u64>,
@@ -60,7 +59,7 @@ impl Sent {
             return;
         };
         match command.as_str() {
-            // The bench itself sends it.
+            // The benchmark's own probe sends INFO.
             "INFO" => return,
             "MULTI" => {
                 self.open.insert(client.to_owned());
@@ -83,13 +82,13 @@ impl Sent {
 
     /// The commands that try to take a lock.
     pub(crate) fn attempts(&self) -> u64 {
-        // A waiter has nothing to release: what it sends is an attempt.
+        // A waiter has nothing to release, so each script call is an attempt.
         let tries = ["SET", "EVALSHA", "EVAL"];
         let counts = tries.iter().filter_map(|name| self.commands.get(*name));
         counts.sum()
     }
 
-    /// Each command's count, as a share of `by`.
+    /// Formats each command's count, divided by `by`.
     pub(crate) fn breakdown(&self, by: f64) -> String {
         if self.commands.is_empty() {
             return "nothing".into();
@@ -102,8 +101,7 @@ impl Sent {
     }
 }
 
-/// The client and the command of a line of MONITOR; none if a script executes
-/// it.
+/// Parses a MONITOR line into client and command. Returns `None` for commands within scripts.
 fn client_and_command(line: &str) -> Option<(&str, String)> {
     // +1700000000.123456 [0 127.0.0.1:50000] "SET" "k" …
     let (client, rest) = line.split_once('[')?.1.split_once("] \"")?;
@@ -111,8 +109,8 @@ fn client_and_command(line: &str) -> Option<(&str, String)> {
     (!client.ends_with("lua")).then(|| (client, command.to_uppercase()))
 }
 
-/// Whether the command's key is ringlock's counters or its view, which an acquire
-/// counts in and reads after its SET.
+/// Returns true if the command accesses ringlock's fence counters or view ID, which makes it part
+/// of the preceding acquire.
 fn is_part(line: &str) -> bool {
     let key = line.split('"').nth(3);
     key.is_some_and(|key| key.ends_with("!c") || key.ends_with("!id"))

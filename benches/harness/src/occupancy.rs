@@ -1,5 +1,4 @@
-//! What a contender is checked for where several may hold a lock at once: readers, and
-//! the holders of a semaphore's permits.
+//! Checks locks that allow several holders: read-write locks and semaphores.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
@@ -10,8 +9,8 @@ use crate::Fault;
 use crate::checker::Faults;
 use crate::load::{Boxed, Contender, Load, Turn};
 
-/// Who holds each of a number of locks, as a sum of weights. The holder of a permit and a
-/// reader weigh 1, and a writer weighs as much as the lock may bear.
+/// The total weight of each lock's holders. A reader or a permit weighs 1, and a writer weighs the
+/// lock's full capacity.
 #[derive(Debug)]
 pub(crate) struct Occupancy {
     capacity: u32,
@@ -20,7 +19,7 @@ pub(crate) struct Occupancy {
 }
 
 impl Occupancy {
-    /// `locks` of them, each of which bears holders that weigh `capacity` together.
+    /// Creates counters for `locks` locks with the given capacity.
     pub(crate) fn new(locks: usize, capacity: u32) -> Self {
         Self {
             capacity,
@@ -29,7 +28,7 @@ impl Occupancy {
         }
     }
 
-    /// Records a grant, after it.
+    /// Records a grant. Call this after the acquire returns.
     pub(crate) fn enter(&self, lock: usize, weight: u32) {
         let before = self.inside[lock].fetch_add(weight, SeqCst);
         if before + weight > self.capacity {
@@ -39,7 +38,7 @@ impl Occupancy {
         }
     }
 
-    /// Records a release, ahead of it.
+    /// Records a release. Call this before releasing.
     pub(crate) fn leave(&self, lock: usize, weight: u32) {
         self.inside[lock].fetch_sub(weight, SeqCst);
     }

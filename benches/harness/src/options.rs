@@ -10,15 +10,15 @@ use super::contenders::TTL_MS;
 use super::rounds::Plan;
 use super::scenes::Scene;
 
-/// What is measured, where and for how long.
+/// Command-line options.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Options {
-    /// Your own nodes; without them servers are started on the loopback. The
-    /// bench writes its own keys there and deletes them afterwards.
+    /// Use these nodes instead of starting local servers. The benchmark writes its own keys and
+    /// deletes them afterwards.
     #[arg(long, value_delimiter = ',', value_name = "URL")]
     pub(crate) nodes: Vec<String>,
 
-    /// Fewer and shorter rounds: about a minute in all.
+    /// Run fewer and shorter rounds: one to two minutes in total.
     #[arg(long)]
     pub(crate) quick: bool,
 
@@ -27,7 +27,7 @@ pub(crate) struct Options {
     #[arg(long)]
     foreign: bool,
 
-    /// Only these scenes.
+    /// Run only these scenes.
     #[arg(long, value_enum, value_delimiter = ',')]
     pub(crate) only: Vec<Scene>,
 
@@ -80,7 +80,7 @@ pub(crate) struct Options {
     #[arg(long, value_parser = parse_duration)]
     turn: Option<Duration>,
 
-    /// Worker threads of the runtime; 0 for one thread in all.
+    /// Worker threads of the runtime; 0 selects a single-threaded runtime.
     #[arg(long, default_value = "2")]
     pub(crate) workers: usize,
 
@@ -92,7 +92,7 @@ pub(crate) struct Options {
 /// The size of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Effort {
-    /// Enough to run every line.
+    /// Just enough to exercise the code.
     Test,
     Quick,
     Full,
@@ -118,8 +118,7 @@ impl Options {
         let span = self.turn.unwrap_or(Duration::from_millis(turn));
         Plan {
             span,
-            // Longer than a pair among thousands of tasks: no pair counts as
-            // slow only because it began together with all the others.
+            // Lets the initial burst pass, in which all tasks start at once.
             warm_up: span / 4,
             rounds: self.rounds.unwrap_or(rounds),
         }
@@ -149,7 +148,8 @@ impl Options {
         if !self.only.is_empty() {
             return self.only.clone();
         }
-        let is_chosen = |scene: &&Scene| scene.is_usual || self.foreign && scene.name == "foreign";
+        let is_chosen =
+            |scene: &&Scene| scene.is_default || self.foreign && scene.name == "foreign";
         let scenes = Scene::value_variants().iter();
         scenes.filter(is_chosen).copied().collect()
     }
@@ -158,7 +158,7 @@ impl Options {
 fn at_least_one(text: &str) -> Result<usize, String> {
     let number = text.parse().map_err(|_| "not a whole number".to_owned())?;
     match number {
-        0 => Err("at least 1".into()),
+        0 => Err("must be at least 1".into()),
         number => Ok(number),
     }
 }
@@ -167,7 +167,7 @@ fn at_least_the_ttl(text: &str) -> Result<Duration, String> {
     let max_ttl = parse_duration(text)?;
     let ttl = Duration::from_millis(TTL_MS);
     if max_ttl < ttl {
-        return Err(format!("at least {ttl:?}, the TTL of the locks"));
+        return Err(format!("must be at least {ttl:?}, the TTL of the locks"));
     }
     Ok(max_ttl)
 }
@@ -176,7 +176,7 @@ fn positive(text: &str) -> Result<f64, String> {
     let number = text.parse().map_err(|_| "not a number".to_owned())?;
     match number {
         number if number > 0.0 && f64::is_finite(number) => Ok(number),
-        _ => Err("more than 0".into()),
+        _ => Err("must be greater than 0".into()),
     }
 }
 
@@ -190,8 +190,9 @@ fn cpu_share(text: &str) -> Result<f64, String> {
 
 fn share(text: &str) -> Result<f64, String> {
     let number = text.parse().map_err(|_| "not a number".to_owned())?;
-    match (0.0..=1.0).contains(&number) {
-        true => Ok(number),
-        false => Err("from 0 to 1".into()),
+    if (0.0..=1.0).contains(&number) {
+        Ok(number)
+    } else {
+        Err("must be from 0 to 1".into())
     }
 }

@@ -1,5 +1,5 @@
-//! Other crates that are measured along with ringlock. The bench target `modes`
-//! has them, because they are no dependencies of the program.
+//! Other crates that are compared with ringlock. The `modes` benchmark supplies them, so that
+//! `ringlock-bench` does not depend on them.
 
 use std::sync::Arc;
 
@@ -12,11 +12,11 @@ use crate::load::{Boxed, Checked, Contender, Locker, ReleaseOutcome};
 /// Another crate.
 #[derive(Clone, Copy, Debug)]
 pub struct Peer {
-    /// Its name in tables.
+    /// The name shown in tables.
     pub name: &'static str,
-    /// What it can be compared in.
+    /// Determines the scenes that include this peer.
     pub kind: Kind,
-    /// Whether it renews the locks that it holds in the background, by default.
+    /// Whether the peer renews held locks in the background by default.
     pub renews: bool,
     /// Connects a contender.
     pub make: fn(Site) -> Making,
@@ -25,7 +25,7 @@ pub struct Peer {
 /// A contender that is being connected.
 pub type Making = Boxed<'static, Result<Arc<dyn Contender>, Fault>>;
 
-/// What a peer is.
+/// The kind of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A lock library, which locks several nodes as a quorum.
@@ -34,7 +34,7 @@ pub enum Kind {
     Commands,
 }
 
-/// Where a contender locks, and what.
+/// The nodes and keys that a contender uses.
 #[derive(Clone, Debug)]
 pub struct Site {
     urls: Vec<String>,

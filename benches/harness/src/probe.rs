@@ -1,4 +1,4 @@
-//! A server's own statistics of its work: INFO before and after a turn.
+//! Reads a server's statistics with INFO before and after a turn.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +18,7 @@ impl std::fmt::Debug for Probe {
     }
 }
 
-/// The answer to INFO.
+/// A parsed INFO reply.
 #[derive(Clone, Debug)]
 pub struct Info {
     fields: BTreeMap<String, String>,
@@ -36,19 +36,19 @@ impl Info {
         }
     }
 
-    /// A field that is a number; 0 if there is none.
+    /// Returns a numeric field, or 0 if the field is missing.
     pub fn number(&self, field: &str) -> f64 {
         let value = self.fields.get(field);
         value.and_then(|value| value.parse().ok()).unwrap_or(0.0)
     }
 
-    /// How often the server has executed this command, also within scripts.
+    /// Returns the call count of `command`, including calls from scripts.
     pub fn calls(&self, command: &str) -> u64 {
         let stats = self.fields.get(&format!("cmdstat_{command}"));
         stats.map_or(0, |stats| calls(stats))
     }
 
-    /// How often the server has executed each command, but for the probe's own.
+    /// Returns the call count of each command except INFO, which the probe itself sends.
     pub fn all_calls(&self) -> BTreeMap<String, u64> {
         let fields = self.fields.iter();
         let commands = fields.filter_map(|(name, stats)| {
@@ -58,27 +58,27 @@ impl Info {
         commands.collect()
     }
 
-    /// Seconds of processor time.
-    pub fn processor_time(&self) -> f64 {
+    /// Seconds of CPU time.
+    pub fn cpu_time(&self) -> f64 {
         self.number("used_cpu_user") + self.number("used_cpu_sys")
     }
 }
 
-/// The count among the statistics of a command.
+/// Extracts the call count from a `cmdstat_` value.
 fn calls(stats: &str) -> u64 {
     let mut stats = stats.split(',');
     let calls = stats.find_map(|stat| stat.strip_prefix("calls="));
     calls.and_then(|calls| calls.parse().ok()).unwrap_or(0)
 }
 
-/// What a server has done since it was started.
+/// A server's cumulative counters.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Work {
     pub(crate) cpu: Duration,
     /// Every command executed, including those within scripts.
     pub(crate) commands: u64,
     pub(crate) bytes: u64,
-    /// What the probe's own query adds to the next answer.
+    /// The size of the probe's INFO reply, which the next reading includes.
     own_bytes: u64,
 }
 
@@ -106,7 +106,7 @@ impl Probe {
         let info = self.info()?;
         let bytes = info.number("total_net_input_bytes") + info.number("total_net_output_bytes");
         Ok(Work {
-            cpu: Duration::from_secs_f64(info.processor_time()),
+            cpu: Duration::from_secs_f64(info.cpu_time()),
             commands: info.all_calls().values().sum(),
             bytes: bytes as u64,
             own_bytes: info.len as u64,
@@ -152,7 +152,7 @@ mod tests {
             "# CPU\r\nused_cpu_sys:0.25\r\nused_cpu_user:1.5\r\n\
              # Commandstats\r\ncmdstat_evalsha:calls=7,usec=19\r\n",
         );
-        assert_eq!(info.processor_time(), 1.75);
+        assert_eq!(info.cpu_time(), 1.75);
         assert_eq!((info.calls("evalsha"), info.calls("get")), (7, 0));
         assert_eq!(
             info.all_calls(),

@@ -1,11 +1,11 @@
-//! Other processes of the running program, which get their orders by lines.
+//! Child processes of the running program, controlled by lines on standard input.
 
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use crate::Fault;
 
-/// A process that runs the same program. Its handle kills it on drop.
+/// A child process that runs the same program. It is killed when dropped.
 #[derive(Debug)]
 pub struct Process {
     child: Child,
@@ -32,18 +32,18 @@ impl Process {
         })
     }
 
-    /// Writes one line to its standard input.
+    /// Writes one line to the child's standard input.
     pub fn order(&mut self, order: &str) -> Result<(), Fault> {
         Ok(writeln!(self.orders, "{order}")?)
     }
 
-    /// The next line of its standard output; blocks until there is one.
+    /// Blocks until the child prints a line, and returns that line.
     pub fn line(&mut self) -> Result<String, Fault> {
         let line = self.lines.next();
         Ok(line.ok_or("a process ended early; its message is above")??)
     }
 
-    /// Waits for its end; an error unless it succeeded.
+    /// Waits for the child to exit. Fails unless the child succeeded.
     pub fn end(mut self) -> Result<(), Fault> {
         match self.child.wait()? {
             status if status.success() => Ok(()),

@@ -8,18 +8,17 @@ use clap::error::ErrorKind;
 
 use crate::{Effort, Fault, Options, Outcome, Peer, bench, worker};
 
-/// How a run ends that could not be completed.
+/// The exit code of a run that could not be completed.
 const FAILED: u8 = 3;
 
 const EXIT_CODES: &str = "Exit codes:
-  0  all is well
-  1  holders overlapped, a fence went back, a release was late
-  2  the command line is wrong
-  3  it could not be done: a node cannot be reached, a file cannot be written,
+  0  success
+  1  holders overlapped, a fencing token was out of order, or a release was late
+  2  invalid command line
+  3  the run failed: a node is unreachable, a file cannot be written,
      a control run found no overlap, a test of mutual exclusion had no grants";
 
-/// Compares sharded and quorum mode with each other and with peers, on servers
-/// that it starts or on yours.
+/// Benchmark sharded and quorum mode, on temporary local servers or on your own.
 #[derive(Debug, Parser)]
 #[command(name = "ringlock-bench", version, after_help = EXIT_CODES)]
 struct Cli {
@@ -35,7 +34,7 @@ struct Cli {
     bench: bool,
 }
 
-/// The program: the peers are those that need no further crate.
+/// Runs `ringlock-bench`, which includes no other lock libraries.
 pub fn run_program() -> ExitCode {
     main(&[], true)
 }
@@ -44,8 +43,7 @@ pub fn run_program() -> ExitCode {
 /// argument `--bench`, as in `cargo test --benches`, every scene runs once and
 /// briefly.
 pub fn run_bench(peers: &'static [Peer]) -> ExitCode {
-    // Cargo runs a bench in the folder of its package. Paths on the command line
-    // and that of the report are relative to the workspace.
+    // Cargo runs a benchmark in its package directory, but paths are relative to the workspace.
     if let Some(package) = std::env::var_os("CARGO_MANIFEST_DIR")
         && let Err(error) = std::env::set_current_dir(Path::new(&package).join("../.."))
     {
@@ -78,7 +76,7 @@ fn main(peers: &'static [Peer], is_program: bool) -> ExitCode {
     )
 }
 
-/// Reports what is wrong with the command line, or prints the requested help.
+/// Prints a usage error or the requested help.
 fn refuse(error: &clap::Error) -> ExitCode {
     let is_json = std::env::args_os().any(|argument| argument == "--json");
     let is_answer = matches!(
@@ -92,14 +90,13 @@ fn refuse(error: &clap::Error) -> ExitCode {
     error.exit()
 }
 
-/// Reports on the standard error why a run could not be completed.
+/// Prints an error to standard error and returns `exit_code`.
 fn failed(message: &str, exit_code: u8, is_json: bool) -> ExitCode {
-    match is_json {
-        true => {
-            let report = serde_json::json!({ "error": message, "exit_code": exit_code });
-            eprintln!("{report}");
-        }
-        false => eprintln!("error: {message}"),
+    if is_json {
+        let report = serde_json::json!({ "error": message, "exit_code": exit_code });
+        eprintln!("{report}");
+    } else {
+        eprintln!("error: {message}")
     }
     exit_code.into()
 }

@@ -1,4 +1,4 @@
-//! The results of a run and the forms of the output.
+//! The results of a run and their output formats.
 
 pub(crate) mod comparison;
 mod html;
@@ -19,7 +19,7 @@ use crate::Fault;
 use comparison::Comparison;
 use scale::Scale;
 
-/// The share of the processors that other programs may take unmentioned.
+/// The report warns if other programs use more than this share of the CPUs.
 const BUSY: f64 = 0.05;
 
 /// The whole report, as it is written to `report.json`.
@@ -31,7 +31,7 @@ pub(crate) struct Report {
     pub(crate) comparisons: Vec<Comparison>,
     pub(crate) faults: Faults,
     pub(crate) controls: Vec<Control>,
-    /// What a reader must know to interpret the figures.
+    /// Context needed to interpret the results.
     pub(crate) notes: Vec<String>,
     pub(crate) measurements: Vec<Measurement>,
     pub(crate) hand_offs: Vec<HandOff>,
@@ -55,7 +55,7 @@ pub(crate) struct Machine {
     pub(crate) version: &'static str,
 }
 
-/// A hot key and its hand-overs between holders.
+/// Handoff statistics of a hot key.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct HandOff {
     pub(crate) contender: String,
@@ -70,7 +70,7 @@ pub(crate) struct HandOff {
     pub(crate) jain: f64,
     /// The most grants to others while one waits.
     pub(crate) bypasses: f64,
-    /// Executed by the server, also within scripts.
+    /// Commands that the server executed, including those in scripts.
     pub(crate) commands_per_change: Option<f64>,
     /// Changes per second, round by round.
     pub(crate) rounds: Vec<f64>,
@@ -92,17 +92,17 @@ pub(crate) struct Timeline {
     pub(crate) points: Vec<(f64, f64)>,
 }
 
-/// What a contender granted while servers restarted without their data.
+/// A contender's results while servers restarted without their data.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Restart {
     pub(crate) contender: String,
-    /// What kind of lock it is.
+    /// The kind of lock.
     pub(crate) lock: &'static str,
     pub(crate) nodes: usize,
     pub(crate) restarted: usize,
-    /// Of acquire and release.
+    /// Completed pairs of acquire and release.
     pub(crate) pairs: u64,
-    /// Grants while others held the key, against the rules of this kind of lock.
+    /// Grants that conflicted with a current holder.
     pub(crate) overlaps: u64,
     /// Overlaps in the control run, which only ringlock has.
     pub(crate) control_overlaps: Option<u64>,
@@ -141,29 +141,30 @@ impl Report {
         }
     }
 
-    /// A warning if other programs took part of the machine during the run.
+    /// Returns a warning if other programs were using the machine during the run.
     fn disturbance(&self) -> Option<String> {
         let rounds = self.measurements.iter().flat_map(|it| &it.rounds);
         let others: Vec<f64> = rounds.filter_map(|round| round.others).collect();
         let mean = others.iter().sum::<f64>() / others.len() as f64;
         (mean > BUSY).then(|| {
             format!(
-                "The machine was busy: other programs took {:.0} % of its processors during the \
-                 run. Absolute figures are too low, and ratios less certain.",
+                "The machine was busy: other programs used {:.0}% of its CPU time during the \
+                 run. Throughput is understated, and ratios are less reliable.",
                 mean * 100.0
             )
         })
     }
 
-    /// The contender, and whether it renews what it holds.
+    /// Returns the contender's name, marked if the contender renews its locks.
     fn label(&self, contender: &str) -> String {
-        match self.renewing.contains(&contender) {
-            true => format!("{contender}, renews"),
-            false => contender.to_owned(),
+        if self.renewing.contains(&contender) {
+            format!("{contender}, renews")
+        } else {
+            contender.to_owned()
         }
     }
 
-    /// Prints it as text.
+    /// Prints the report as text.
     pub(crate) fn print(&self) {
         let machine = &self.machine;
         println!(
@@ -192,9 +193,9 @@ impl Report {
     }
 
     /// Writes `report.json`, `report.csv`, `report.html` and, if that scene ran, `scale.svg`.
-    pub(crate) fn write(&self, folder: &Path) -> Result<(), Fault> {
-        std::fs::create_dir_all(folder)?;
-        let file = |name: &str| folder.join(name);
+    pub(crate) fn write(&self, directory: &Path) -> Result<(), Fault> {
+        std::fs::create_dir_all(directory)?;
+        let file = |name: &str| directory.join(name);
         std::fs::write(file("report.json"), self.json()?)?;
         std::fs::write(file("report.csv"), self.csv())?;
         std::fs::write(file("report.html"), html::render(self)?)?;
@@ -238,9 +239,10 @@ impl Report {
 }
 
 fn quoted(field: &str) -> String {
-    match field.contains([',', '"', '\n']) {
-        true => format!("\"{}\"", field.replace('"', "\"\"")),
-        false => field.to_owned(),
+    if field.contains([',', '"', '\n']) {
+        format!("\"{}\"", field.replace('"', "\"\""))
+    } else {
+        field.to_owned()
     }
 }
 
@@ -256,7 +258,7 @@ fn short(number: f64) -> String {
     }
 }
 
-/// A span of time, in microseconds, as people read it.
+/// Formats microseconds with a suitable unit.
 fn span(micros: f64) -> String {
     match micros {
         long if long >= 1e6 => format!("{} s", short(long / 1e6)),

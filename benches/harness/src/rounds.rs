@@ -1,6 +1,5 @@
-//! Contenders take turns in short rounds: a shared machine changes its speed
-//! from one second to the next, and only figures that are measured side by side
-//! are comparable. Every ratio is the median of the rounds' ratios.
+//! Interleaves contenders in short rounds. A shared machine's speed varies from second to second,
+//! so only adjacent measurements are comparable. Every ratio is the median of the per-round ratios.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,7 +11,7 @@ use serde::Serialize;
 use super::checker::Faults;
 use super::load::{Contender, Load, Turn};
 use super::probe::{Probe, Work};
-use super::resources::{machine_time, nanos, processor_time};
+use super::resources::{cpu_time, machine_time, nanos};
 use super::statistics::median;
 use crate::Fault;
 
@@ -29,14 +28,14 @@ pub(crate) struct Entry {
     pub(crate) about: About,
     pub(crate) load: Load,
     pub(crate) contender: Arc<dyn Contender>,
-    /// The servers that it uses.
+    /// The servers that the contender uses.
     pub(crate) probes: Vec<Arc<Probe>>,
     rounds: Vec<Round>,
     acquire: Histogram<u64>,
     first_failure: Option<String>,
 }
 
-/// What is measured, in words and numbers.
+/// Identifies a measurement.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct About {
     pub(crate) scene: &'static str,
@@ -47,7 +46,7 @@ pub(crate) struct About {
 }
 
 impl About {
-    pub(crate) fn of(
+    pub(crate) fn new(
         scene: &'static str,
         contender: impl Into<String>,
         nodes: usize,
@@ -62,7 +61,7 @@ impl About {
     }
 }
 
-/// One turn, reduced to what is compared.
+/// The statistics of one turn.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Round {
     pub(crate) pairs_per_s: f64,
@@ -74,11 +73,11 @@ pub(crate) struct Round {
     client_us_per_pair: f64,
     pub(crate) server_us_per_pair: Option<f64>,
     failures: u64,
-    /// The share of the machine's processors that other programs took.
+    /// The share of the machine's CPUs that other programs took.
     pub(crate) others: Option<f64>,
 }
 
-/// What is read off a round.
+/// Extracts one statistic from a round.
 pub(crate) type Figure = fn(&Round) -> f64;
 
 /// The medians of an entry's rounds.
@@ -98,7 +97,7 @@ pub(crate) struct Measurement {
     pub(crate) server_us_per_pair: Option<f64>,
     pub(crate) failures: u64,
     pub(crate) first_failure: Option<String>,
-    /// Microseconds, and the share of acquires that took at most as long.
+    /// The latency distribution, as (microseconds, cumulative share).
     pub(crate) cdf: Vec<(f64, f64)>,
     pub(crate) rounds: Vec<Round>,
 }
@@ -131,11 +130,11 @@ impl Entry {
 
     async fn turn(&mut self) -> Result<(), Fault> {
         let before = self.work()?;
-        let cpu = processor_time();
+        let cpu = cpu_time();
         let (began, machine) = (Instant::now(), machine_time());
         let mut turn = self.contender.turn(&self.load).await?;
-        let cpu = processor_time().saturating_sub(cpu);
-        let cpu = turn.processor_time.unwrap_or(cpu);
+        let cpu = cpu_time().saturating_sub(cpu);
+        let cpu = turn.cpu_time.unwrap_or(cpu);
         let machine = machine.and_then(|before| Some(machine_time()?.saturating_sub(before)));
         let work = self.work()?.since(&before);
         let cores = std::thread::available_parallelism()?.get() as f64;
@@ -146,7 +145,7 @@ impl Entry {
         let is_served = !self.probes.is_empty();
         self.first_failure = self.first_failure.take().or(turn.first_failure.take());
         self.rounds
-            .push(Round::of(&turn, cpu, is_served.then_some(work), others)?);
+            .push(Round::new(&turn, cpu, is_served.then_some(work), others)?);
         for latency in turn.latencies() {
             self.acquire.record(nanos(latency))?;
         }
@@ -198,7 +197,7 @@ impl Entry {
 }
 
 impl Round {
-    fn of(
+    fn new(
         turn: &Turn,
         cpu: Duration,
         work: Option<Work>,

@@ -14,7 +14,7 @@ use crate::report::comparison::Comparison;
 use crate::rounds::{About, Entry, Plan, compete};
 use crate::stage::Stage;
 
-/// What the scenes of a run share.
+/// State shared by all scenes of a run.
 pub(crate) struct Run {
     pub(crate) plan: Plan,
     /// Numbers of concurrent tasks.
@@ -49,7 +49,7 @@ impl Run {
         }
     }
 
-    /// ringlock on the first `nodes` nodes under `load`.
+    /// Creates an entry for ringlock on the first `nodes` nodes.
     pub(crate) async fn ringlock(
         &mut self,
         scene: &'static str,
@@ -58,11 +58,11 @@ impl Run {
         load: Load,
     ) -> Result<Entry, Fault> {
         let (_, contender) = self.stage.routed(nodes, replicas).await?;
-        let about = About::of(scene, mode_name(replicas), nodes, replicas);
+        let about = About::new(scene, mode_name(replicas), nodes, replicas);
         self.entry(about, load, contender)
     }
 
-    /// `contender` under `load`, on the first nodes.
+    /// Creates an entry for `contender` on the first `about.nodes` nodes.
     pub(crate) fn entry(
         &self,
         about: About,

@@ -1,4 +1,4 @@
-//! What is compared, scene by scene.
+//! The list of scenes.
 
 mod affine;
 mod delay;
@@ -32,146 +32,146 @@ use crate::run::Run;
 pub(crate) struct Scene {
     pub(crate) name: &'static str,
     help: &'static str,
-    /// Whether it is played where none is named.
-    pub(crate) is_usual: bool,
+    /// Whether the scene runs when `--only` is absent.
+    pub(crate) is_default: bool,
     pub(crate) play: for<'r> fn(&'r mut Run) -> Playing<'r>,
 }
 
-/// A scene that is being played.
+/// A running scene.
 pub(crate) type Playing<'r> = Pin<Box<dyn Future<Output = Result<(), Fault>> + 'r>>;
 
-/// All of them, in the order in which they are played.
+/// All scenes, in execution order.
 const SCENES: [Scene; 22] = [
     Scene {
         name: "scale",
         help: "Sharded and quorum throughput on 1 to 10 CPU-limited nodes",
-        is_usual: true,
+        is_default: true,
         play: |run| Box::pin(scale::scale(run)),
     },
     Scene {
         name: "one-node",
         help: "Many keys on one node, compared with its ceiling and with peers",
-        is_usual: true,
+        is_default: true,
         play: |run| Box::pin(throughput::one_node(run)),
     },
     Scene {
         name: "five-nodes",
         help: "Many keys sharded over five nodes, compared with the bare crate",
-        is_usual: true,
+        is_default: true,
         play: |run| Box::pin(throughput::five_nodes(run)),
     },
     Scene {
         name: "quorum",
         help: "A quorum of five, compared with peers",
-        is_usual: true,
+        is_default: true,
         play: |run| Box::pin(throughput::quorum(run)),
     },
     Scene {
         name: "fleet",
         help: "Server CPU time and bytes per lock with 200 routers at 1 ms round trip",
-        is_usual: true,
+        is_default: true,
         play: |run| Box::pin(fleet::fleet(run)),
     },
     Scene {
         name: "round-trips",
         help: "Round trips of connecting and of acquire_all",
-        is_usual: true,
+        is_default: true,
         play: |run| Box::pin(round_trips::round_trips(run)),
     },
     Scene {
         name: "shared",
         help: "Server CPU time of a shared lease against an exclusive one",
-        is_usual: true,
+        is_default: true,
         play: |run| Box::pin(shared::shared(run)),
     },
     Scene {
         name: "delay",
         help: "A quorum with two slow nodes",
-        is_usual: true,
+        is_default: true,
         play: |run| Box::pin(delay::delay(run)),
     },
     Scene {
         name: "hot",
         help: "One hot key in one process",
-        is_usual: true,
+        is_default: true,
         play: |run| Box::pin(hot::hot(run)),
     },
     Scene {
         name: "processes",
         help: "One hot key in several processes",
-        is_usual: true,
+        is_default: true,
         play: |run| Box::pin(processes::processes(run)),
     },
     Scene {
         name: "modes",
         help: "Sharded and quorum mode by nodes and tasks",
-        is_usual: true,
+        is_default: true,
         play: |run| Box::pin(matrix::modes(run)),
     },
     Scene {
         name: "open",
-        help: "The same in an open loop",
-        is_usual: true,
+        help: "Latency of both modes at fixed arrival rates",
+        is_default: true,
         play: |run| Box::pin(matrix::open(run)),
     },
     Scene {
         name: "hot-share",
         help: "A hot key among many",
-        is_usual: true,
+        is_default: true,
         play: |run| Box::pin(matrix::hot_share(run)),
     },
     Scene {
         name: "skew",
         help: "Many keys drawn by Zipf's law",
-        is_usual: true,
+        is_default: true,
         play: |run| Box::pin(skew::skew(run)),
     },
     Scene {
         name: "upserts",
         help: "Workers that read and write entities, some of which are hot",
-        is_usual: true,
+        is_default: true,
         play: |run| Box::pin(upserts::upserts(run)),
     },
     Scene {
         name: "transactions",
         help: "The locks of the transactions of TATP and TPC-C",
-        is_usual: true,
+        is_default: true,
         play: |run| Box::pin(transactions::transactions(run)),
     },
     Scene {
         name: "affine",
-        help: "Keys that mostly one router locks, and leases that stay with it",
-        is_usual: true,
+        help: "Lease retention, with keys that are mostly locked by one router",
+        is_default: true,
         play: |run| Box::pin(affine::affine(run)),
     },
     Scene {
         name: "loss",
         help: "The loss of a node",
-        is_usual: true,
+        is_default: true,
         play: |run| Box::pin(loss::loss(run)),
     },
     Scene {
         name: "starvation",
         help: "Longest wait and timeouts of 8 processes on one key; runs only when named",
-        is_usual: false,
+        is_default: false,
         play: |run| Box::pin(starvation::starvation(run)),
     },
     Scene {
         name: "restarts",
-        help: "Servers that come back without their data while locks are held, compared with other libraries; only if it is named",
-        is_usual: false,
+        help: "Servers that come back without their data while locks are held, compared with other libraries; runs only when named",
+        is_default: false,
         play: |run| Box::pin(restarts::restarts(run)),
     },
     Scene {
         name: "limits",
-        help: "The same with semaphores and read-write locks; only if it is named",
-        is_usual: false,
+        help: "Like restarts, with semaphores and read-write locks; runs only when named",
+        is_default: false,
         play: |run| Box::pin(limits::limits(run)),
     },
     Scene {
         name: "foreign",
         help: "Lock libraries of other languages on one node; with --foreign",
-        is_usual: false,
+        is_default: false,
         play: |run| Box::pin(foreign::foreign(run)),
     },
 ];

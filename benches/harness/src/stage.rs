@@ -29,7 +29,7 @@ pub(crate) struct Stage {
     namespaces: Mutex<Vec<String>>,
     routed: BTreeMap<(usize, usize), (Routed, Arc<dyn Contender>)>,
     bare: BTreeMap<usize, Arc<dyn Contender>>,
-    /// Keep the requested delay in force.
+    /// The proxies that implement `--delay`.
     _proxies: Vec<Proxy>,
 }
 
@@ -43,9 +43,9 @@ pub(crate) struct StageNode {
 }
 
 impl Stage {
-    /// Uses `nodes` if there are any. Otherwise starts servers or, where none
-    /// is installed, uses nodes in memory.
-    pub(crate) fn set(
+    /// Uses `nodes` if given. Otherwise starts servers, or falls back to in-memory nodes if no
+    /// server is installed.
+    pub(crate) fn new(
         nodes: &[String],
         delay: Duration,
         keys: usize,
@@ -65,7 +65,7 @@ impl Stage {
         let mut proxies = Vec::new();
         let mut stage_nodes = Vec::new();
         for (index, url) in urls.into_iter().enumerate() {
-            // Named by its number: the URL may hold a password.
+            // Identify the node by position, because its URL may contain a password.
             let probe = Probe::connect(&url)
                 .map_err(|fault| format!("node {} of {}: {fault}", index + 1, nodes.len()))?;
             let mut node = StageNode {
@@ -129,12 +129,12 @@ impl Stage {
         Arc::new(self.keys(of, self.hot_share))
     }
 
-    /// The same, drawn by Zipf's law.
+    /// Like [`Self::key_space`], with a Zipf distribution.
     pub(crate) fn skewed_key_space(&self, of: &str, exponent: f64) -> Arc<KeySpace> {
         Arc::new(self.keys(of, 0.0).skewed(exponent))
     }
 
-    /// Keys for a cluster whose key prefix is its own.
+    /// Returns keys for a cluster that adds its own key prefix.
     pub(crate) fn lock_keys(&self) -> Arc<KeySpace> {
         Arc::new(KeySpace::new("lock:", self.keys, self.hot_share))
     }
@@ -144,14 +144,14 @@ impl Stage {
         KeySpace::new(&prefix, self.keys, hot_share)
     }
 
-    /// The name of a separate cluster on the same servers.
+    /// Returns this run's namespace for the given name, and registers it for cleanup.
     pub(crate) fn namespace(&self, of: &str) -> String {
         let namespace = format!("{}-{of}", self.tag);
         self.namespaces.lock().push(namespace.clone());
         namespace
     }
 
-    /// The name of a cluster that nobody else uses.
+    /// Returns a new, unique namespace.
     pub(crate) fn own_namespace(&self, of: &str) -> String {
         let before = self.namespaces.lock().len();
         self.namespace(&format!("{of}-{before}"))
@@ -211,8 +211,7 @@ impl Stage {
         (0..self.keys).map(owner).collect()
     }
 
-    /// Deletes the clusters' state from nodes that stay. The lock keys of the
-    /// run are gone: released, or soon expired.
+    /// Deletes the clusters' state from the nodes. Lock keys are already released or expire soon.
     pub(crate) fn clear(&self) -> Result<(), Fault> {
         let namespaces = self.namespaces.lock();
         let state = |namespace: &String| ["id", "m", "c"].map(|key| format!("{namespace}!{key}"));

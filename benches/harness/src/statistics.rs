@@ -1,33 +1,32 @@
-//! Figures from many measurements.
+//! Summary statistics.
 
 use serde::Serialize;
 
-/// The value in the middle; NaN if there is none.
+/// Returns the median, or NaN if `values` is empty.
 pub fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_unstable_by(f64::total_cmp);
     sorted.get(sorted.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
-/// An interval in which the median of all possible rounds lies.
+/// A confidence interval for the median.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Interval {
-    /// Its lower end.
+    /// The lower bound.
     pub low: f64,
-    /// Its upper end.
+    /// The upper bound.
     pub high: f64,
-    /// With what probability it does, from 0 to 1.
+    /// The confidence level, from 0 to 1.
     pub confidence: f64,
 }
 
-/// The narrowest interval between two of `values` that has the median with at least
-/// 95 %, by the sign test; with fewer than six values all of them, which have it less
-/// surely. `None` for fewer than two.
+/// Returns the narrowest 95% confidence interval for the median, by the sign test. With fewer than
+/// six values, returns their range at a lower confidence. Returns `None` for fewer than two.
 pub fn interval(values: &[f64]) -> Option<Interval> {
     let mut sorted = values.to_vec();
     sorted.sort_unstable_by(f64::total_cmp);
     let count = sorted.len();
-    // The probability that at most `cut` of them are below the median.
+    // The probability that at most `cut` values are below the median.
     let mut tail = 0.5_f64.powi(i32::try_from(count).ok()?);
     let (mut term, mut cut) = (tail, 0);
     let mut confidence = 1.0 - 2.0 * tail;
@@ -52,8 +51,7 @@ pub fn ratios(own: &[f64], other: &[f64]) -> Vec<f64> {
     own.iter().zip(other).map(|(a, b)| a / b).collect()
 }
 
-/// The value that this share of all values does not exceed, from 0 to 1; the
-/// default value if there are none. Sorts the values.
+/// Sorts `values` and returns the quantile `share` (0 to 1), or the default value if empty.
 pub fn percentile<T: Copy + Default + Ord>(values: &mut [T], share: f64) -> T {
     values.sort_unstable();
     let index = (values.len() as f64 * share) as usize;

@@ -1,4 +1,4 @@
-//! A crowd in a separate process, which runs the same program.
+//! Runs waiters for one key in a child process.
 
 use std::io::{BufRead, Write};
 use std::sync::Arc;
@@ -14,8 +14,8 @@ use super::load::Locker;
 use super::process::Process;
 use crate::Fault;
 
-/// The argument that makes a program a worker. Its task and its orders arrive
-/// on the standard input, because everybody can read a command line.
+/// The argument that starts a worker. The task arrives on standard input, because its URL may
+/// contain a password and command lines are public.
 pub(crate) const ARGUMENT: &str = "bench-worker";
 
 /// The task of a worker.
@@ -42,7 +42,7 @@ struct Order {
     end: u64,
 }
 
-/// Reads the task, then carries it out once per order, until the orders end.
+/// Reads the task, then runs one turn per order until standard input closes.
 pub(crate) fn run() -> Result<(), Fault> {
     let mut task = String::new();
     std::io::stdin().read_line(&mut task)?;
@@ -85,7 +85,7 @@ async fn serve<L: Locker>(locker: &L, task: &Task) -> Result<(), Fault> {
     Ok(())
 }
 
-/// A worker, as the parent sees it.
+/// The parent's handle to a worker.
 #[derive(Debug)]
 pub(crate) struct Worker(Process);
 

@@ -1,9 +1,8 @@
-//! What the transactions of published benchmarks lock. FissLock (OSDI '24) and the papers
-//! that it compares itself with replay such locks as traces; these are drawn anew from the
-//! benchmarks' specifications.
+//! The lock sets of standard transaction benchmarks. FissLock (OSDI '24) and related papers replay
+//! such locks from traces; this module generates them from the specifications.
 //!
-//! A client of a lock service knows a row by its key alone. So it locks the rows that it
-//! looks for, whether they exist or not.
+//! A lock service knows rows only by key, so a transaction locks each row that it looks up, whether
+//! or not the row exists.
 
 pub(crate) mod tatp;
 pub(crate) mod tpcc;
@@ -14,7 +13,7 @@ use rand::{Rng, RngExt};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Workload {
     pub(crate) name: &'static str,
-    /// The number of its rows; they are numbered from 0.
+    /// The number of rows, which are numbered from 0.
     pub(crate) rows: u32,
     /// Draws a transaction.
     pub(crate) draw: fn(&mut dyn Rng) -> Rows,
@@ -42,7 +41,7 @@ impl Rows {
     }
 }
 
-/// One kind of transaction: its share of all, in percent, and its rows.
+/// A transaction type: its percentage of the mix, and its row generator.
 type Kind = (u32, fn(&mut dyn Rng) -> Rows);
 
 /// Draws a transaction of one of `kinds`, whose shares add up to 100.
@@ -57,9 +56,8 @@ fn drawn(kinds: &[Kind], random: &mut dyn Rng) -> Rows {
     Rows::default()
 }
 
-/// The function that both specifications skew numbers with: from 0 to `count` - 1, where
-/// `mask`, one less than a power of two, sets how uneven they are. Its constant moves all
-/// numbers alike, and is 0 here.
+/// NURand, the non-uniform distribution of both specifications, over `0..count`. `mask` is one less
+/// than a power of two and sets the skew. The constant C only shifts the values and is 0 here.
 fn uneven(random: &mut dyn Rng, mask: u32, count: u32) -> u32 {
     (random.random_range(0..=mask) | random.random_range(0..count)) % count
 }

@@ -1,5 +1,5 @@
-//! The most that a server can do with ringlock's commands: raw pipelines on
-//! blocking sockets in one thread, without any lock logic.
+//! The server's maximum throughput with ringlock's commands: raw pipelines on blocking sockets in
+//! one thread, without any lock logic.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -24,7 +24,7 @@ const RELEASE: &str = include_str!("../../../../src/node/redis/codec/lua/release
 /// A mark that the script repeats in its reply.
 const MARK: &str = "1234567";
 
-/// As long as the id of a view.
+/// Has the same length as a view ID.
 const ID: &str = "1:0123456789abcdef0123456789abcdef";
 
 /// The servers at `addresses` (`host:port`).
@@ -91,7 +91,7 @@ impl Ceiling {
         for socket in &mut sockets {
             self.acquire(socket)?;
         }
-        // Until each socket has released what it acquired.
+        // Run until each socket has released its locks.
         let mut open = of;
         while open > 0 {
             for socket in sockets.iter_mut().filter(|socket| !socket.batch.is_empty()) {
@@ -121,7 +121,7 @@ impl Ceiling {
         let Lane { index, of } = socket.lane;
         let own = (self.keys.len() / of).max(1);
         let ttl = TTL_MS.to_string();
-        // Distinct keys of its own, spread over the whole key space.
+        // Pick distinct keys from this socket's lane, spread over the key space.
         for _ in 0..BATCH.min(own) {
             let step = socket.next * 7919 % own;
             socket.next += 1;
@@ -155,8 +155,7 @@ impl Ceiling {
         socket.send()
     }
 
-    /// How the reply begins and how it ends if every lock was free and every
-    /// release in time.
+    /// Returns the prefix and suffix of a reply in which every command succeeded.
     fn expected(&self, socket: &Socket) -> (String, String) {
         let count = socket.batch.len();
         if !socket.is_acquiring {
@@ -176,7 +175,7 @@ impl Contender for Ceiling {
     }
 
     fn faults(&self) -> Faults {
-        // A reply that is not the expected one ends the run.
+        // An unexpected reply fails the turn instead.
         Faults::default()
     }
 }
@@ -185,7 +184,7 @@ struct Socket {
     stream: TcpStream,
     lane: Lane,
     next: usize,
-    /// The keys that it holds or is about to acquire, with their tokens.
+    /// The keys that are held or being acquired, with their tokens.
     batch: Vec<(usize, String)>,
     is_acquiring: bool,
     sent: Instant,

@@ -1,5 +1,5 @@
-//! Lock libraries of other languages: a small program for each, which carries out a
-//! turn in a process of its own. `scripts/peers.sh` installs what they need.
+//! Lock libraries in other languages. Each has a driver program that runs one turn in a separate
+//! process. `scripts/peers.sh` installs the libraries.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -16,21 +16,21 @@ use crate::checker::Faults;
 use crate::keys::KeySpace;
 use crate::load::{Boxed, Contender, Load, Sample, Turn};
 
-/// A program, by paths below the root of the repository.
+/// A driver program. Paths are relative to the repository root.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Program {
     pub(crate) name: &'static str,
-    /// What runs it: a path, or a name that is looked up.
+    /// A path, or a program name to look up in PATH.
     interpreter: &'static str,
     source: &'static str,
-    /// Must be there.
+    /// A path that exists if the library is installed.
     package: &'static str,
 }
 
-/// Where the packages are, and where the programs run.
+/// The directory that holds the packages and in which the drivers run.
 const HOME: &str = "target/peers";
 
-/// Those with exclusive locks; all of them use the first server alone.
+/// The drivers for exclusive locks. They use only the first server.
 pub(crate) const PROGRAMS: [Program; 2] = [
     Program {
         name: "redis-py",
@@ -65,13 +65,13 @@ impl Program {
 pub(crate) struct Foreign {
     program: Program,
     urls: Vec<String>,
-    /// How many may hold a key at once.
+    /// The maximum number of concurrent holders per key.
     limit: u32,
     keys: Arc<KeySpace>,
     faults: Arc<Mutex<Faults>>,
 }
 
-/// What the program reads: one line.
+/// The driver's input: one line of JSON.
 #[derive(Serialize)]
 struct Task<'a> {
     urls: &'a [String],
@@ -85,14 +85,14 @@ struct Task<'a> {
     exponent: Option<f64>,
 }
 
-/// What the program writes: one line.
+/// The driver's output: one line of JSON.
 #[derive(Deserialize)]
 struct Log {
     failures: u64,
     overlaps: u64,
     late_releases: u64,
     processor_us: u64,
-    /// When each pair was over, and how long its acquire took.
+    /// Each pair's completion time and acquire latency.
     samples_us: Vec<(u64, u64)>,
 }
 
@@ -107,17 +107,18 @@ impl Foreign {
         }
     }
 
-    /// The same for semaphores of so many permits.
+    /// Uses semaphores with `limit` permits.
     pub(crate) fn with_limit(self, limit: u32) -> Self {
         Self { limit, ..self }
     }
 
     fn run(&self, load: &Load) -> Result<Turn, Fault> {
         let root = std::env::current_dir()?;
-        // A name is no path: it stays as it is.
-        let interpreter = match self.program.interpreter.contains('/') {
-            true => root.join(self.program.interpreter),
-            false => PathBuf::from(self.program.interpreter),
+        // Leave a plain name unchanged for the PATH lookup.
+        let interpreter = if self.program.interpreter.contains('/') {
+            root.join(self.program.interpreter)
+        } else {
+            PathBuf::from(self.program.interpreter)
         };
         let mut child = Command::new(interpreter)
             .arg(root.join(self.program.source))
@@ -154,7 +155,7 @@ impl Foreign {
         });
         let mut turn = Turn::new(load);
         turn.failures = log.failures;
-        turn.processor_time = Some(Duration::from_micros(log.processor_us));
+        turn.cpu_time = Some(Duration::from_micros(log.processor_us));
         let samples = log.samples_us.into_iter();
         turn.samples = samples
             .map(|(done, acquire)| Sample {

@@ -1,5 +1,4 @@
-//! Mutexes of this process, one per key: what a lock costs that no other process can
-//! take.
+//! One in-process mutex per key: the baseline cost of a lock that is not distributed.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};

@@ -1,5 +1,5 @@
-//! A contender on a runtime of one thread. A server's ceiling is measured from one thread
-//! too: on few cores, a runtime with more of them takes processor time from the server.
+//! Runs a contender on a single-threaded runtime, to match the ceiling measurement. With few cores,
+//! additional client threads take CPU time from the server.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ pub(crate) struct OneThread {
 }
 
 impl OneThread {
-    /// `make` runs on that runtime, where the contender's background tasks then are.
+    /// Runs `make` on the new runtime, so the contender's background tasks run there too.
     pub(crate) async fn start(
         make: impl Future<Output = Result<Arc<dyn Contender>, Fault>> + Send + 'static,
     ) -> Result<Self, Fault> {

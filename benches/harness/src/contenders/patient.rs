@@ -1,4 +1,4 @@
-//! Waiting for those that only try: a random pause, then another try.
+//! Adds retries with random backoff to lockers that try only once.
 
 use std::time::{Duration, Instant};
 
@@ -7,12 +7,11 @@ use rand::RngExt;
 use crate::Fault;
 use crate::load::{Locker, ReleaseOutcome};
 
-/// The limits of the longest pause before another try, which is a tenth of the wait so far:
-/// a short wait grows little by it, and a long one is no storm of tries.
+/// Bounds of the maximum backoff, which is a tenth of the wait so far. This adds little to a short
+/// wait and avoids a retry storm in a long one.
 const PAUSES: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(200)];
 
-/// After so long a lock counts as lost rather than as contended for, and the acquire
-/// fails: some libraries do not tell a held lock from a node that is gone.
+/// The acquire timeout. Some libraries cannot distinguish a held lock from a dead node.
 const LIMIT: Duration = Duration::from_secs(30);
 
 /// Another client holds the lock.
@@ -65,7 +64,7 @@ mod tests {
 
     use super::*;
 
-    /// Busy as many times as its count; then it fails for another reason.
+    /// Returns `Busy` a given number of times, and then another error.
     #[derive(Clone)]
     struct Occupied(Arc<AtomicUsize>);
 

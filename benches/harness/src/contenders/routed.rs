@@ -28,7 +28,7 @@ impl Routed {
         Self::connect_with(urls, replicas, namespace, keys, None).await
     }
 
-    /// The same, with acquires that give up after `wait`.
+    /// Like [`Self::connect`], with acquires that time out after `wait`.
     pub(crate) async fn connect_with(
         urls: &[String],
         replicas: usize,
@@ -43,7 +43,7 @@ impl Routed {
         Self::configured(urls, namespace, keys, change).await
     }
 
-    /// The same, with any other setting.
+    /// Connects with the settings that `change` applies.
     pub(crate) async fn configured(
         urls: &[String],
         namespace: &str,
@@ -60,7 +60,7 @@ impl Routed {
             .configure(|config| {
                 config.router.namespace = namespace.to_owned();
                 config.router.key_prefix = format!("{namespace}:");
-                // Another scene's cluster would be measured instead.
+                // Never join another scene's cluster by accident.
                 config.router.on_mismatch = OnMismatch::Refuse;
                 change(config);
             })
@@ -72,12 +72,12 @@ impl Routed {
         })
     }
 
-    /// The name of the key with this number.
+    /// Returns the key at this index.
     pub(crate) fn key(&self, key: usize) -> &str {
         self.keys.get(key)
     }
 
-    /// The number of the node, from 0, that owns the key with this number.
+    /// Returns the index of the node that owns the key at this index.
     pub(crate) fn owner(&self, key: usize) -> Result<usize, Fault> {
         let route = self.router.route(self.key(key))?;
         let number = route.owner.strip_prefix("node-").unwrap_or_default();
@@ -109,7 +109,7 @@ impl Locker for Routed {
     }
 }
 
-/// What a release of any kind of lease tells the bench.
+/// Converts ringlock's release result. An unanswered release is an error.
 pub(crate) fn outcome(released: Released) -> Result<ReleaseOutcome, Fault> {
     match released {
         Released::InTime => Ok(ReleaseOutcome::InTime),

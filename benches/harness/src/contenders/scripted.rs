@@ -1,6 +1,6 @@
-//! A read-write lock in the manner of Redisson's scripts: a hash with the mode and the
-//! holders, on one server, or on several of which a majority must grant it. Written for
-//! this bench: each holder takes the lock once, and the hash lives as long as its last one.
+//! A read-write lock modeled on Redisson's scripts: a hash stores the mode and the holders, and a
+//! majority of the servers must grant. This simplified version is not reentrant, and the hash
+//! expires with its last holder.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ return was";
 pub(crate) struct Scripted {
     nodes: Arc<[Node]>,
     keys: Arc<KeySpace>,
-    /// Whether the task with this number writes.
+    /// Returns true if the task at this index is a writer.
     writes: fn(usize) -> bool,
 }
 
@@ -118,9 +118,10 @@ impl Locker for Scripted {
 
     async fn release(&self, lease: Lease) -> Result<ReleaseOutcome, Fault> {
         let leave = script(LEAVE, self.keys.get(lease.key), &lease.token);
-        Ok(match self.run(&leave).await? {
-            true => ReleaseOutcome::InTime,
-            false => ReleaseOutcome::Late,
+        Ok(if self.run(&leave).await? {
+            ReleaseOutcome::InTime
+        } else {
+            ReleaseOutcome::Late
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Figures of ringlock and of others, with their confidence.
+//! Comparison results with confidence intervals.
 
 use serde::Serialize;
 
@@ -8,7 +8,7 @@ use crate::statistics::{Interval, interval, median};
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Comparison {
     pub(crate) what: String,
-    /// The median of the rounds; `None`: it could not be measured.
+    /// The median of the rounds, or `None` if no round has a value.
     pub(crate) figure: Option<f64>,
     pub(crate) interval: Option<Interval>,
     pub(crate) rounds: Vec<f64>,
@@ -17,7 +17,7 @@ pub(crate) struct Comparison {
 
 impl Comparison {
     pub(crate) fn new(what: impl Into<String>, rounds: Vec<f64>, note: impl Into<String>) -> Self {
-        // A round in which the other did nothing has no ratio.
+        // A round with a denominator of zero has no ratio.
         let known: Vec<f64> = rounds.into_iter().filter(|it| it.is_finite()).collect();
         Self {
             what: what.into(),
@@ -32,7 +32,7 @@ impl Comparison {
         self.figure.map_or_else(|| "–".into(), text)
     }
 
-    /// Where the figure lies, as far as the rounds can tell.
+    /// Formats the confidence interval.
     pub(crate) fn interval_text(&self) -> String {
         self.interval.map_or_else(String::new, |interval| {
             format!("{} – {}", text(interval.low), text(interval.high))

@@ -64,12 +64,12 @@ fn machine(report: &Report, page: &mut String) -> std::fmt::Result {
     writeln!(
         page,
         "<p class=\"small\">{} · ringlock {} · {} cores, {} · {} · {}<br><code>{}</code><br>\
-         Rounds of {} ms after {} ms of warm-up, {} of them, contenders taking turns within each; \
-         every ratio is the median of the rounds' own. Each interval has the median with 95 % \
-         probability; with fewer than six rounds it is the range of all, which is less certain. \
-         Commands, bytes and processor times of client and server are per pair of acquire and \
-         release; commands are those that servers executed, within scripts too; the client's time \
-         includes the bench itself. Quantiles are of the acquire alone.</p>",
+         A standard turn lasts {} ms after {} ms of warm-up. Contenders alternate for {} rounds, and \
+         each ratio is the median of the per-round ratios. Intervals are 95% confidence intervals \
+         for the median; with fewer than six rounds they show the full range instead. A pair is one \
+         acquire and its release. Commands, bytes and CPU times are per pair. Commands include \
+         those in scripts, and client CPU time includes the benchmark itself. Latency percentiles \
+         cover the acquire only.</p>",
         escaped(&machine.date),
         machine.version,
         machine.cores,
@@ -96,8 +96,8 @@ fn verdict(report: &Report, page: &mut String) -> std::fmt::Result {
     }
     writeln!(
         page,
-        "<p class=\"fault\"><b>{} overlaps, {} fences that went back, {} releases that were not \
-         in time.</b> First: {}</p>",
+        "<p class=\"fault\"><b>{} overlaps, {} out-of-order fencing tokens, {} late \
+         releases.</b> First: {}</p>",
         faults.overlaps,
         faults.reversals,
         faults.late_releases,
@@ -149,7 +149,7 @@ fn figures(report: &Report, page: &mut String) -> Result<(), Fault> {
             plots::throughput(report, &["side by side"])?,
         ),
         (
-            "Throughput beside others".to_owned(),
+            "Throughput compared with other libraries".to_owned(),
             plots::throughput(report, &["one node", "five-node quorum"])?,
         ),
     ];
@@ -179,7 +179,7 @@ fn figures(report: &Report, page: &mut String) -> Result<(), Fault> {
         plots::loss(&report.timelines)?,
     ));
     plots.push((
-        "Balance over the nodes, sharded".to_owned(),
+        "Load balance across nodes, sharded".to_owned(),
         plots::balance(report)?,
     ));
     if plots.iter().all(|(_, plot)| plot.is_none()) {
@@ -188,15 +188,15 @@ fn figures(report: &Report, page: &mut String) -> Result<(), Fault> {
     page.push_str("<h2>Plots</h2>\n<div class=\"plots\">\n");
     for (title, plot) in plots {
         let Some(plot) = plot else { continue };
-        // Axes and labels take the colour of the page's text.
+        // Axes and labels take the color of the page's text.
         let svg = plot.svg.replace("#000000", "currentColor");
         write!(page, "<figure><figcaption>{title}</figcaption>{svg}")?;
         page.push_str("<p class=\"legend\">");
-        for (name, colour) in &plot.legend {
+        for (name, color) in &plot.legend {
             let name = escaped(name);
             write!(
                 page,
-                "<span><i style=\"background:{colour}\"></i>{name}</span> "
+                "<span><i style=\"background:{color}\"></i>{name}</span> "
             )?;
         }
         page.push_str("</p></figure>\n");
@@ -206,9 +206,12 @@ fn figures(report: &Report, page: &mut String) -> Result<(), Fault> {
 }
 
 fn tabulate(table: &Table, page: &mut String) -> std::fmt::Result {
-    let class = |column| match column < table.left {
-        true => " class=\"l\"",
-        false => "",
+    let class = |column| {
+        if column < table.left {
+            " class=\"l\""
+        } else {
+            ""
+        }
     };
     writeln!(page, "<h2>{}</h2>", escaped(&table.title))?;
     page.push_str("<div class=\"wide\"><table>\n<tr>");
@@ -232,7 +235,7 @@ fn tabulate(table: &Table, page: &mut String) -> std::fmt::Result {
     Ok(())
 }
 
-/// Notes that make all figures doubtful begin in capitals.
+/// Returns true for a note that affects all results. Such notes start with an uppercase word.
 fn is_warning(note: &str) -> bool {
     !note
         .split(' ')

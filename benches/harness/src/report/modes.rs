@@ -1,4 +1,4 @@
-//! The comparison of sharded and quorum mode, which the bench is for.
+//! The comparison of sharded and quorum mode on unlimited servers.
 
 use super::comparison::Comparison;
 use super::table::{Row, Table};
@@ -6,16 +6,16 @@ use super::{Report, short, span};
 use crate::rounds::Measurement;
 use crate::statistics::ratios;
 
-/// The scene that measures it.
+/// The name of the scene that supplies the measurements.
 pub(crate) const SIDE_BY_SIDE: &str = "side by side";
 
-/// The number of tasks that answers the question: enough to keep the nodes busy.
+/// The task count used for the summary: enough to keep the nodes busy.
 const USUAL_TASKS: usize = 256;
 
 /// Both modes on the largest cluster on which both were measured.
 pub(super) struct Modes {
     pub(super) replicas: usize,
-    /// What a quorum costs and gives, in one sentence.
+    /// The trade-off of a quorum, in one sentence.
     pub(super) answer: String,
     /// Locks per second: sharded, and by quorum.
     pub(super) figures: [String; 2],
@@ -44,14 +44,14 @@ pub(super) fn compared(report: &Report) -> Option<Modes> {
     let &(sharded, quorum) = pairs.iter().min_by_key(distance)?;
     let figures = [sharded, quorum].map(|it| short(it.pairs_per_s));
     let answer = format!(
-        "With {} tasks on {nodes} nodes, sharded mode grants {} times as many locks a second as a \
-         quorum of {replicas}, which in return goes on while {} of its nodes are down.",
+        "With {} tasks on {nodes} unlimited nodes, sharded mode has {} times the throughput of a \
+         quorum of {replicas}. In return, the quorum tolerates the loss of {} of its nodes.",
         sharded.tasks,
         ratio(sharded, quorum).figure_text(),
         (replicas - 1) / 2,
     );
     let table = Table {
-        title: format!("Sharded beside a quorum of {replicas}, on the same {nodes} nodes"),
+        title: format!("Sharded mode and a quorum of {replicas}, on the same {nodes} nodes"),
         header: "tasks, sharded pairs/s, quorum pairs/s, ratio, interval, sharded p50, quorum p50, sharded p99, quorum p99",
         left: 0,
         rows: pairs.iter().map(|(one, other)| row(one, other)).collect(),

@@ -11,8 +11,8 @@ use crate::rounds::Measurement;
 const SIZE: (u32, u32) = (480, 320);
 const FONT: (&str, u32) = ("sans-serif", 15);
 
-/// Okabe and Ito's colours, which most people can distinguish.
-const COLOURS: [RGBColor; 8] = [
+/// The Okabe-Ito palette, which is safe for color-blind readers.
+const COLORS: [RGBColor; 8] = [
     RGBColor(0, 114, 178),
     RGBColor(213, 94, 0),
     RGBColor(0, 158, 115),
@@ -23,7 +23,7 @@ const COLOURS: [RGBColor; 8] = [
     RGBColor(150, 120, 0),
 ];
 
-/// A plot, and the meaning of its colours in CSS notation.
+/// A plot and its legend of names and CSS colors.
 pub(super) struct Plot {
     pub(super) svg: String,
     pub(super) legend: Vec<(String, String)>,
@@ -55,7 +55,7 @@ pub(super) fn throughput(report: &Report, scenes: &[&str]) -> Result<Option<Plot
     draw(lines, &axes, None)
 }
 
-/// The share of acquires that took at most a given time.
+/// Plots the cumulative distribution of acquire latency.
 pub(super) fn latency(report: &Report, scene: &str, tasks: usize) -> Result<Option<Plot>, Fault> {
     let of_tasks = report
         .measurements
@@ -75,7 +75,7 @@ pub(super) fn latency(report: &Report, scene: &str, tasks: usize) -> Result<Opti
         })
         .collect();
     let axes = Axes {
-        x: "time of an acquire",
+        x: "acquire latency",
         x_label: span,
         y: "share of acquires",
         is_y_log: false,
@@ -110,7 +110,7 @@ pub(super) fn loss(timelines: &[Timeline]) -> Result<Option<Plot>, Fault> {
     Ok(Some(Plot { svg, legend }))
 }
 
-/// What each node granted, next to its weight.
+/// Plots each node's share of the grants next to its weight.
 pub(super) fn balance(report: &Report) -> Result<Option<Plot>, Fault> {
     if report.balance.is_empty() {
         return Ok(None);
@@ -144,13 +144,13 @@ pub(super) fn balance(report: &Report) -> Result<Option<Plot>, Fault> {
         let bars = report.balance.iter().enumerate().map(|(index, balance)| {
             let at = index as f64;
             let corners = [(at + 0.2, 0.0), (at + 0.8, balance.granted)];
-            Rectangle::new(corners, COLOURS[0].filled())
+            Rectangle::new(corners, COLORS[0].filled())
         });
         chart.draw_series(bars)?;
         let weights = report.balance.iter().enumerate().map(|(index, balance)| {
             let at = index as f64;
             let ends = [(at + 0.1, balance.weight), (at + 0.9, balance.weight)];
-            PathElement::new(ends, COLOURS[1].stroke_width(3))
+            PathElement::new(ends, COLORS[1].stroke_width(3))
         });
         chart.draw_series(weights)?;
         area.present()?;
@@ -247,9 +247,9 @@ fn legend(lines: &[Line]) -> Vec<(String, String)> {
         .collect()
 }
 
-/// The colour of line `index`.
+/// The color of line `index`.
 pub(super) fn css(index: usize) -> String {
-    let RGBColor(red, green, blue) = COLOURS[index % COLOURS.len()];
+    let RGBColor(red, green, blue) = COLORS[index % COLORS.len()];
     format!("rgb({red},{green},{blue})")
 }
 
@@ -311,10 +311,10 @@ where
     Y: Ranged<ValueType = f64> + ValueFormatter<f64>,
 {
     for (index, line) in lines.iter().enumerate() {
-        let style = COLOURS[index % COLOURS.len()].stroke_width(2);
+        let style = COLORS[index % COLORS.len()].stroke_width(2);
         let points = line.points.iter().copied();
         chart.draw_series(LineSeries::new(points.clone(), style).point_size(0))?;
-        // Few points are measurements, many are a curve.
+        // Mark individual points only on sparse lines.
         if line.points.len() <= 8 {
             chart.draw_series(points.map(|point| Circle::new(point, 3, style.filled())))?;
         }

@@ -1,4 +1,4 @@
-//! The tables of the report, and their form as text.
+//! The report's tables and their text rendering.
 
 use comfy_table::CellAlignment;
 use comfy_table::presets::UTF8_BORDERS_ONLY;
@@ -8,7 +8,7 @@ use super::{HandOff, Report, Timeline, short, span};
 use crate::control::Control;
 use crate::rounds::Measurement;
 
-/// A table, whatever form it gets.
+/// A table, independent of the output format.
 pub(super) struct Table {
     pub(super) title: String,
     /// Names of the columns, separated by commas.
@@ -20,9 +20,9 @@ pub(super) struct Table {
 
 pub(super) struct Row {
     pub(super) cells: Vec<String>,
-    /// How many calls failed, and why the first of them did.
+    /// The number of failed calls and the first error.
     pub(super) failure: Option<String>,
-    /// What else is to be known, where there is room for it.
+    /// Additional detail, shown only in HTML.
     pub(super) note: String,
 }
 
@@ -36,7 +36,7 @@ impl Row {
     }
 
     fn failing(self, failures: u64, first: Option<&String>) -> Self {
-        let failure = first.map(|first| format!("{failures} failed, the first: {first}"));
+        let failure = first.map(|first| format!("{failures} failed; first error: {first}"));
         Self { failure, ..self }
     }
 }
@@ -64,7 +64,7 @@ impl std::fmt::Display for Table {
     }
 }
 
-/// All tables but the first and that of the comparisons. None is empty.
+/// Returns the non-empty detail tables.
 pub(super) fn details(report: &Report) -> Vec<Table> {
     let mut scenes: Vec<&str> = Vec::new();
     for measurement in &report.measurements {
@@ -105,8 +105,8 @@ fn measurements(report: &Report, scene: &str) -> Table {
         Row::new(cells).failing(m.failures, m.first_failure.as_ref())
     };
     Table {
-        title: capitalised(scene),
-        header: "contender, tasks, nodes, load, pairs/s, p50, p99, p99.9, commands, bytes, client, server, failed",
+        title: capitalized(scene),
+        header: "contender, tasks, nodes, load, pairs/s, p50, p99, p99.9, commands, bytes, client CPU, server CPU, failed",
         left: 1,
         rows: of_scene.map(row).collect(),
     }
@@ -129,7 +129,7 @@ fn hand_offs(report: &Report) -> Table {
     };
     Table {
         title: "One hot key".into(),
-        header: "contender, processes, waiters each, changes/s, wait p50, wait p99, hold, Jain, by-passes, commands/change",
+        header: "contender, processes, waiters each, changes/s, wait p50, wait p99, hold, Jain, bypasses, commands/change",
         left: 1,
         rows: report.hand_offs.iter().map(row).collect(),
     }
@@ -173,7 +173,7 @@ fn restarts(report: &Report) -> Table {
     };
     Table {
         title: "Servers restart without their data while locks are held".into(),
-        header: "contender, lock, nodes, restarted, pairs, overlaps, in control, fences back, longest gap, failed",
+        header: "contender, lock, nodes, restarted, pairs, overlaps, control overlaps, tokens out of order, longest gap, failed",
         left: 2,
         rows: report.restarts.iter().map(row).collect(),
     }
@@ -196,7 +196,7 @@ fn controls(report: &Report) -> Table {
     }
 }
 
-/// `None` if there are none.
+/// Returns the table of comparisons, or `None` if the run has none.
 pub(super) fn comparisons(report: &Report) -> Option<Table> {
     let row = |it: &Comparison| Row {
         note: it.note.clone(),
@@ -205,7 +205,7 @@ pub(super) fn comparisons(report: &Report) -> Option<Table> {
     let rows: Vec<Row> = report.comparisons.iter().map(row).collect();
     (!rows.is_empty()).then(|| Table {
         title: "Comparisons".into(),
-        header: "what, figure, interval",
+        header: "measure, result, interval",
         left: 1,
         rows,
     })
@@ -215,7 +215,7 @@ pub(super) fn maybe(figure: Option<f64>, text: impl FnOnce(f64) -> String) -> St
     figure.map_or_else(|| "–".into(), text)
 }
 
-fn capitalised(text: &str) -> String {
+fn capitalized(text: &str) -> String {
     let mut letters = text.chars();
     let first = letters.next().map(|first| first.to_ascii_uppercase());
     first.into_iter().chain(letters).collect()

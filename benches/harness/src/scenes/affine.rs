@@ -1,6 +1,5 @@
-//! Keys that mostly the same router locks, with and without leases that stay with it after
-//! their callers. All routers are in one process. They share nothing but its processors, as
-//! the processes of one machine do.
+//! Keys that are mostly locked by the same router, with and without lease retention. All routers
+//! run in one process but share only its CPUs, like processes on one machine.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -16,40 +15,39 @@ use crate::contenders::routed::Routed;
 use crate::keys::KeySpace;
 use crate::load::{Checked, Locker, ReleaseOutcome};
 use crate::report::comparison::Comparison;
-use crate::resources::processor_time;
+use crate::resources::cpu_time;
 use crate::rounds::About;
 use crate::run::Run;
 use crate::statistics::{median, ratios};
 
 const AFFINE: &str = "affine";
 
-/// How long leases stay.
+/// How long released leases are retained.
 const RETAIN: Duration = Duration::from_secs(2);
 
 /// Keys of each router.
 const OWN_KEYS: usize = 10_000;
 
-/// Pairs of acquire and release by one task, one after the other, per round.
+/// Sequential pairs that one task runs per round.
 const PAIRS: usize = 20_000;
 
-/// After how long these pairs end in any case.
-const LONGEST: Duration = Duration::from_millis(500);
+/// The time limit for those pairs.
+const PAIRS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How often all keys are locked at most until that needs no request.
-const MOST_PASSES: usize = 20;
+/// The maximum number of warm-up passes until all leases are retained.
+const MAX_PASSES: usize = 20;
 
 /// Keys that are recalled per round.
 const RECALLS: usize = 50;
 
-/// Who locks which keys.
+/// An access pattern: which routers lock which keys.
 #[derive(Clone, Copy)]
-struct Custom {
+struct Pattern {
     what: &'static str,
     routers: usize,
     /// Keys of all routers together.
     keys: usize,
-    /// The share of the acquires of a key that its own router makes; the others are
-    /// made by any.
+    /// The share of a key's acquires made by its home router. The rest use a random router.
     own: f64,
     replicas: usize,
     tasks: usize,
@@ -67,9 +65,10 @@ impl Locker for Routers {
 
     async fn acquire(&self, task: usize, key: usize) -> Result<Self::Lease, Fault> {
         let count = self.all.len();
-        let router = match rand::rng().random_bool(self.own) {
-            true => key % count,
-            false => rand::rng().random_range(0..count),
+        let router = if rand::rng().random_bool(self.own) {
+            key % count
+        } else {
+            rand::rng().random_range(0..count)
         };
         self.all[router].acquire(task, key).await
     }
@@ -88,7 +87,7 @@ pub(crate) async fn affine(run: &mut Run) -> Result<(), Fault> {
         return Ok(());
     }
     let most = run.tasks.last().copied().unwrap_or(1);
-    let affine = Custom {
+    let affine = Pattern {
         what: "each router its own keys",
         routers: 2,
         keys: 2 * OWN_KEYS,
@@ -96,33 +95,33 @@ pub(crate) async fn affine(run: &mut Run) -> Result<(), Fault> {
         replicas: 1,
         tasks: most,
     };
-    let hostile = Custom {
+    let hostile = Pattern {
         what: "100 keys, any router",
         keys: 100,
         own: 0.0,
         tasks: most.min(64),
         ..affine
     };
-    let skewed = Custom {
+    let skewed = Pattern {
         what: "90 % by the key's own router",
         own: 0.9,
         ..affine
     };
-    let quorum = Custom {
+    let quorum = Pattern {
         what: "each router its own keys, quorum of five",
         replicas: 5,
         ..affine
     };
-    let of_four = Custom {
+    let of_four = Pattern {
         routers: 4,
         ..hostile
     };
-    let customs = [affine, skewed, quorum, hostile, of_four];
+    let patterns = [affine, skewed, quorum, hostile, of_four];
     // A quick run has no time for more.
-    let count = if run.is_full { customs.len() } else { 3 };
-    for &custom in &customs[..count] {
-        if run.stage.nodes.len() >= custom.replicas {
-            contest(run, custom).await?;
+    let count = if run.is_full { patterns.len() } else { 3 };
+    for &pattern in &patterns[..count] {
+        if run.stage.nodes.len() >= pattern.replicas {
+            contest(run, pattern).await?;
         }
     }
     local(run).await?;
@@ -131,16 +130,16 @@ pub(crate) async fn affine(run: &mut Run) -> Result<(), Fault> {
 
 async fn routers(
     run: &Run,
-    custom: Custom,
+    pattern: Pattern,
     (name, retain): (&str, Duration),
 ) -> Result<(Arc<[Routed]>, Arc<KeySpace>), Fault> {
-    let keys = Arc::new(KeySpace::new("lock:", custom.keys, 0.0));
+    let keys = Arc::new(KeySpace::new("lock:", pattern.keys, 0.0));
     let namespace = run.stage.own_namespace(name);
-    let urls = run.stage.urls(custom.replicas);
+    let urls = run.stage.urls(pattern.replicas);
     let mut all = Vec::new();
-    for _ in 0..custom.routers {
+    for _ in 0..pattern.routers {
         let router = Routed::configured(&urls, &namespace, &keys, |config| {
-            config.router.replicas = custom.replicas;
+            config.router.replicas = pattern.replicas;
             config.router.retain = retain;
         });
         all.push(router.await?);
@@ -148,28 +147,28 @@ async fn routers(
     Ok((all.into(), keys))
 }
 
-/// With retained leases against without them and, in a quorum, against peers.
-async fn contest(run: &mut Run, custom: Custom) -> Result<(), Fault> {
+/// Compares retention with no retention and, for a quorum, with other libraries.
+async fn contest(run: &mut Run, pattern: Pattern) -> Result<(), Fault> {
     let mut entries = Vec::new();
     for (name, retain) in [("ringlock, retained", RETAIN), ("ringlock", Duration::ZERO)] {
-        let (all, keys) = routers(run, custom, ("affine", retain)).await?;
-        let own = custom.own;
+        let (all, keys) = routers(run, pattern, ("affine", retain)).await?;
+        let own = pattern.own;
         let contender = Checked::new(Routers { all, own }, keys);
-        let about = About::of(
+        let about = About::new(
             AFFINE,
             format!(
                 "{name}: {}, {} routers in one process",
-                custom.what, custom.routers
+                pattern.what, pattern.routers
             ),
-            custom.replicas,
-            custom.replicas,
+            pattern.replicas,
+            pattern.replicas,
         );
-        let load = run.load(custom.tasks);
+        let load = run.load(pattern.tasks);
         entries.push(run.entry(about, load, Arc::new(contender))?);
     }
     // A quick run has no time for more.
-    if custom.replicas > 1 && run.is_full {
-        entries.extend(peer_entries(run, AFFINE, custom.replicas).await?);
+    if pattern.replicas > 1 && run.is_full {
+        entries.extend(peer_entries(run, AFFINE, pattern.replicas).await?);
     }
     run.compete(run.plan, &mut entries).await?;
     let [kept, plain, peers @ ..] = &entries[..] else {
@@ -177,14 +176,14 @@ async fn contest(run: &mut Run, custom: Custom) -> Result<(), Fault> {
     };
     for peer in run.peers {
         let own = std::slice::from_ref(kept);
-        best_against_best(run, custom.what, own, peers, peer.name);
+        best_against_best(run, pattern.what, own, peers, peer.name);
     }
-    let Custom {
+    let Pattern {
         what,
         routers,
         tasks,
         ..
-    } = custom;
+    } = pattern;
     run.compare(Comparison::new(
         format!(
             "{what}; {routers} routers of one process, {tasks} tasks, retained leases against none"
@@ -195,9 +194,9 @@ async fn contest(run: &mut Run, custom: Custom) -> Result<(), Fault> {
     Ok(())
 }
 
-/// What a pair costs that asks no server, against a mutex of this process.
+/// Compares a pair on a retained lease with an in-process mutex.
 async fn local(run: &mut Run) -> Result<(), Fault> {
-    let custom = Custom {
+    let pattern = Pattern {
         what: "",
         routers: 1,
         keys: 1000,
@@ -205,9 +204,9 @@ async fn local(run: &mut Run) -> Result<(), Fault> {
         replicas: 1,
         tasks: 1,
     };
-    let (all, keys) = routers(run, custom, ("affine-local", RETAIN)).await?;
+    let (all, keys) = routers(run, pattern, ("affine-local", RETAIN)).await?;
     // The first leases are not retained: the servers do not recall any yet.
-    for _ in 0..MOST_PASSES {
+    for _ in 0..MAX_PASSES {
         let before = all[0].router.stats().attempts;
         lock_each(&all[0], keys.len()).await?;
         if all[0].router.stats().attempts == before {
@@ -228,22 +227,22 @@ async fn local(run: &mut Run) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Nanoseconds of processor time of a pair, on average, once every key was locked.
+/// Returns the mean CPU time per pair in nanoseconds, after every key has been locked once.
 async fn pair_time<L: Locker>(locker: &L, keys: usize) -> Result<f64, Fault> {
     lock_each(locker, keys).await?;
-    let (used, begun) = (processor_time(), Instant::now());
+    let (used, begun) = (cpu_time(), Instant::now());
     let mut pairs = 0;
     // Leases whose fences are used up need requests, which take long on distant servers.
-    while pairs < PAIRS && (pairs % 100 != 0 || begun.elapsed() < LONGEST) {
+    while pairs < PAIRS && (pairs % 100 != 0 || begun.elapsed() < PAIRS_TIMEOUT) {
         let lease = locker.acquire(0, pairs % keys).await?;
         locker.release(black_box(lease)).await?;
         pairs += 1;
     }
-    Ok((processor_time() - used).as_nanos() as f64 / pairs.max(1) as f64)
+    Ok((cpu_time() - used).as_nanos() as f64 / pairs.max(1) as f64)
 }
 
-/// Locks every key once, all at the same time: one after the other, the first leases would
-/// end before the last ones are there if the servers are far away.
+/// Locks every key once, concurrently. With distant servers, a sequential pass would outlast the
+/// first leases.
 async fn lock_each<L: Locker>(locker: &L, keys: usize) -> Result<(), Fault> {
     let mut pairs = JoinSet::new();
     for key in 0..keys {
@@ -259,9 +258,9 @@ async fn lock_each<L: Locker>(locker: &L, keys: usize) -> Result<(), Fault> {
     Ok(())
 }
 
-/// How long a router waits for a key that another one keeps without a caller.
+/// Measures the wait for a key whose idle lease another router retains.
 async fn recalled(run: &mut Run) -> Result<(), Fault> {
-    let custom = Custom {
+    let pattern = Pattern {
         what: "",
         routers: 2,
         keys: 2 * RECALLS,
@@ -269,7 +268,7 @@ async fn recalled(run: &mut Run) -> Result<(), Fault> {
         replicas: 1,
         tasks: 1,
     };
-    let (all, _) = routers(run, custom, ("affine-recalled", RETAIN)).await?;
+    let (all, _) = routers(run, pattern, ("affine-recalled", RETAIN)).await?;
     let [owner, other] = &all[..] else {
         return Ok(());
     };

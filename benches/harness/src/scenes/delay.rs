@@ -1,5 +1,5 @@
-//! A quorum behind a slow network: its acquire takes one round trip of the
-//! third fastest node, whatever the others do.
+//! A quorum of five with two slow nodes. An acquire should take one round trip to the third-fastest
+//! node.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -55,7 +55,7 @@ pub(crate) async fn delay(run: &mut Run) -> Result<(), Fault> {
     }
     let mut entries = Vec::new();
     for (name, contender) in contenders {
-        let about = About::of(DELAYED, name, 5, 5);
+        let about = About::new(DELAYED, name, 5, 5);
         entries.push(Entry::new(about, run.load(1), contender, &[])?);
     }
     run.compete(run.plan, &mut entries).await?;

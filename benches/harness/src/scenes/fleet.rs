@@ -115,7 +115,7 @@ pub(crate) async fn fleet(run: &mut Run) -> Result<(), Fault> {
             ..run.load(ROUTERS * tasks_per_router)
         };
         for (name, contender, probes) in &contenders {
-            let about = About::of(FLEET, *name, 1, 1);
+            let about = About::new(FLEET, *name, 1, 1);
             entries.push(Entry::new(about, load, Arc::clone(contender), probes)?);
         }
     }

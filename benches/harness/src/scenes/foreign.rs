@@ -23,7 +23,7 @@ pub(crate) async fn foreign(run: &mut Run) -> Result<(), Fault> {
     for program in PROGRAMS {
         if !program.is_installed() {
             run.note(format!(
-                "{} is not here: scripts/peers.sh installs it",
+                "{} is not installed: scripts/peers.sh installs it",
                 program.name
             ));
             continue;
@@ -31,7 +31,7 @@ pub(crate) async fn foreign(run: &mut Run) -> Result<(), Fault> {
         let keys = run.stage.key_space(program.name);
         let contender = Arc::new(Foreign::new(program, &run.stage.urls(1), keys));
         for &tasks in &run.tasks {
-            let about = About::of(FOREIGN, program.name, 1, 1);
+            let about = About::new(FOREIGN, program.name, 1, 1);
             entries.push(run.entry(about, run.load(tasks), contender.clone())?);
         }
     }

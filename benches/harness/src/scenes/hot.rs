@@ -1,12 +1,11 @@
-//! One hot key, many waiters in one process: the cost of a hand-over, and how
-//! even the waits are.
+//! One hot key with many waiters in one process: handoff cost and fairness.
 
 use std::time::Duration;
 
 use crate::Fault;
 use crate::contenders::routed::Routed;
 use crate::contenders::signal::SignalList;
-use crate::crowd::{Census, Commands, Crowd, gather};
+use crate::crowd::{Commands, Crowd, CrowdStats, gather};
 use crate::keys::KeySpace;
 use crate::load::Locker;
 use crate::monitor::Monitor;
@@ -24,9 +23,10 @@ pub(crate) async fn hot(run: &mut Run) -> Result<(), Fault> {
     let namespace = run.stage.namespace("hot-local");
     let own = Routed::connect(&run.stage.urls(1), 1, &namespace, &keys).await?;
     let url = &run.stage.urls(1)[0];
-    let list = match run.stage.is_in_memory() {
-        true => None,
-        false => Some(SignalList::connect(url, &namespace, WAITERS).await?),
+    let list = if run.stage.is_in_memory() {
+        None
+    } else {
+        Some(SignalList::connect(url, &namespace, WAITERS).await?)
     };
     let (mut owns, mut lists) = (Vec::new(), Vec::new());
     run.progress.inc_length(run.plan.rounds as u64);
@@ -41,14 +41,15 @@ pub(crate) async fn hot(run: &mut Run) -> Result<(), Fault> {
     requests(run, &own).await?;
     record(run, "ringlock", 1, WAITERS, &owns);
     record(run, "BLPOP port", 1, WAITERS, &lists);
-    let of = |turns: &[Census], of: fn(&Census) -> f64| turns.iter().map(of).collect::<Vec<_>>();
+    let of =
+        |turns: &[CrowdStats], of: fn(&CrowdStats) -> f64| turns.iter().map(of).collect::<Vec<_>>();
     run.compare(Comparison::new(
         format!("hot key, {WAITERS} waiters: p99 / p50 of the wait"),
         of(&owns, |turn| turn.p99_ms / turn.p50_ms),
         format!("p50 {:.1} ms", median(&of(&owns, |turn| turn.p50_ms))),
     ));
     let mut note = format!(
-        "hold {:.2} ms, measured; all but the last 2 ms of a hold sleep, those yield",
+        "hold {:.2} ms, measured; a holder sleeps, then yields for the last 2 ms",
         median(&of(&owns, |turn| turn.hold_us)) / 1e3
     );
     let changes = of(&owns, |turn| turn.changes_per_s);
@@ -65,7 +66,7 @@ pub(crate) async fn hot(run: &mut Run) -> Result<(), Fault> {
     Ok(())
 }
 
-async fn turn<L: Locker>(run: &mut Run, locker: &L) -> Result<Census, Fault> {
+async fn turn<L: Locker>(run: &mut Run, locker: &L) -> Result<CrowdStats, Fault> {
     let begin = now();
     // After each waiter's first lease, every waiter waits for all the others.
     let counted = begin + nanos(run.plan.warm_up + run.hot_hold * WAITERS as u32);
@@ -81,13 +82,13 @@ async fn turn<L: Locker>(run: &mut Run, locker: &L) -> Result<Census, Fault> {
     let before = probe.as_deref().map(Probe::info).transpose()?;
     let mut history = gather(locker, crowd).await?.into_history()?;
     let after = probe.as_deref().map(Probe::info).transpose()?;
-    let census = Census::take(&mut history, counted, end);
-    run.report.faults.add(&census.faults);
+    let stats = CrowdStats::new(&mut history, counted, end);
+    run.report.faults.add(&stats.faults);
     Ok(match (before, after) {
         (Some(before), Some(after)) => {
-            census.with_commands(&history, &before.all_calls(), after.all_calls())
+            stats.with_commands(&history, &before.all_calls(), after.all_calls())
         }
-        _ => census,
+        _ => stats,
     })
 }
 
@@ -112,10 +113,10 @@ async fn requests(run: &mut Run, own: &Routed) -> Result<(), Fault> {
     let executed = probe[0].work()?.since(&before).commands;
     tokio::time::sleep(Duration::from_millis(5)).await;
     let sent = monitor.stop()?;
-    let census = Census::take(&mut history, begin, u64::MAX);
-    run.report.faults.add(&census.faults);
+    let stats = CrowdStats::new(&mut history, begin, u64::MAX);
+    run.report.faults.add(&stats.faults);
     // The first holder has no predecessor: its grant is a change too.
-    let changes = census.changes + 1.0;
+    let changes = stats.changes + 1.0;
     let each = |count: u64| count as f64 / changes;
     run.compare(Comparison::new(
         "hot key: requests per holder change (a script, an acquire by commands: one)",
@@ -135,12 +136,12 @@ pub(crate) fn record(
     contender: &str,
     processes: usize,
     waiters: usize,
-    turns: &[Census],
+    turns: &[CrowdStats],
 ) {
     if turns.is_empty() {
         return;
     }
-    let of = |of: fn(&Census) -> f64| median(&turns.iter().map(of).collect::<Vec<_>>());
+    let of = |of: fn(&CrowdStats) -> f64| median(&turns.iter().map(of).collect::<Vec<_>>());
     let commands = turns.iter().filter_map(|turn| turn.commands.as_ref());
     let commands: Vec<f64> = commands.map(Commands::per_change).collect();
     run.report.hand_offs.push(HandOff {

@@ -18,10 +18,10 @@ use crate::load::{Checked, Locker, ReleaseOutcome};
 use crate::occupancy::{Counted, Occupancy};
 use crate::run::{Run, mode_name};
 
-/// Eight tasks for each, so that some always wait.
+/// Eight tasks per lock, so that some are always waiting.
 const LOCKS: usize = 2;
 
-/// A kind of lock, and how much each task takes of it.
+/// A kind of lock, with its capacity and each task's weight.
 #[derive(Clone, Copy)]
 struct Kind {
     name: &'static str,
@@ -37,7 +37,7 @@ const SEMAPHORES: Kind = Kind {
     weigh: |_| 1,
 };
 
-/// For each lock. The other tasks read.
+/// Writers per lock. The other tasks read.
 const WRITERS: usize = 2;
 
 const READ_WRITE: Kind = Kind {
@@ -46,11 +46,10 @@ const READ_WRITE: Kind = Kind {
     weigh: |task| if writes(task) { TASKS as u32 } else { 1 },
 };
 
-/// Nodes, replicas of each key, and how many nodes restart: all that there are, one of
-/// several, or a majority.
+/// (nodes, replicas, restarted nodes): the only node, one of several, or a majority restarts.
 const CLUSTERS: [(usize, usize, usize); 4] = [(1, 1, 1), (5, 1, 1), (5, 3, 1), (5, 5, 3)];
 
-/// The same for the others, which ask all nodes for every key.
+/// (nodes, restarted nodes) for other libraries, which lock every key on all nodes.
 const QUORUMS: [(usize, usize); 3] = [(1, 1), (5, 1), (5, 3)];
 
 pub(crate) async fn limits(run: &mut Run) -> Result<(), Fault> {
@@ -64,7 +63,9 @@ pub(crate) async fn limits(run: &mut Run) -> Result<(), Fault> {
     }
     if !SEMAPHORE.is_installed() {
         let name = SEMAPHORE.name;
-        run.note(format!("{name} is not here: scripts/peers.sh installs it"));
+        run.note(format!(
+            "{name} is not installed: scripts/peers.sh installs it"
+        ));
     }
     for (nodes, restarted) in QUORUMS {
         let keys = || Arc::new(KeySpace::new("lock:", LOCKS, 0.0));
@@ -74,21 +75,21 @@ pub(crate) async fn limits(run: &mut Run) -> Result<(), Fault> {
             let semaphore = Arc::new(semaphore.with_limit(SEMAPHORES.capacity));
             let name = SEMAPHORE.name.into();
             trials.push(
-                Trial::of(SEMAPHORES.name, name, semaphore, servers).restarting(0, restarted),
+                Trial::new(SEMAPHORES.name, name, semaphore, servers).restarting(0, restarted),
             );
         }
         let (servers, urls) = start(nodes)?;
         let scripted = Patient(Scripted::new(&urls, keys(), writes)?);
         let scripted = Arc::new(several(scripted, READ_WRITE));
         let name = "scripts like Redisson's".into();
-        trials.push(Trial::of(READ_WRITE.name, name, scripted, servers).restarting(0, restarted));
+        trials.push(Trial::new(READ_WRITE.name, name, scripted, servers).restarting(0, restarted));
     }
-    // Each kind by itself: ringlock's first.
+    // Group by kind of lock. The stable sort keeps ringlock first.
     trials.sort_by_key(|trial| trial.lock);
     play(run, "limits", trials).await
 }
 
-/// ringlock, by way of a locker for this kind of lock.
+/// Creates ringlock's trial for this kind of lock.
 async fn own<L: Locker>(
     run: &Run,
     kind: Kind,
@@ -106,10 +107,10 @@ async fn own<L: Locker>(
         });
     });
     let fleet = fleet.await?.with_assignment(router_for);
-    // Where the keys are spread, one of them must lose its node.
+    // Restart a node that owns one of the keys.
     let first = fleet.owner(0)?;
     let contender = Arc::new(several(fleet.map(locker), kind));
-    let trial = Trial::of(kind.name, mode_name(replicas), contender, servers);
+    let trial = Trial::new(kind.name, mode_name(replicas), contender, servers);
     Ok(trial.restarting(first, restarted).own(replicas))
 }
 
@@ -124,7 +125,7 @@ fn router_for(task: usize) -> usize {
     }
 }
 
-/// Whether the task with this number takes its lock alone.
+/// Returns true if the task at this index is a writer.
 fn writes(task: usize) -> bool {
     task / LOCKS < WRITERS
 }
@@ -204,9 +205,10 @@ impl Locker for ReadWrite {
 
     async fn acquire(&self, task: usize, key: usize) -> Result<Guard, Fault> {
         let acquire = self.0.router.acquire(self.0.key(key));
-        Ok(match writes(task) {
-            true => acquire.await?,
-            false => acquire.shared().await?,
+        Ok(if writes(task) {
+            acquire.await?
+        } else {
+            acquire.shared().await?
         })
     }
 

@@ -1,4 +1,4 @@
-//! A node dies under load: what a sharded cluster and a quorum still grant.
+//! Throughput of a sharded cluster and of a quorum when a node dies under load.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ const BUCKETS: usize = 40;
 /// How many times longer the turns of this scene are than those of others.
 const STRETCH: u32 = 5;
 
-/// How long a task waits for a key of the dead node at most.
+/// The acquire timeout, which keys of the dead node run into.
 const WAIT: Duration = Duration::from_millis(200);
 
 /// More tasks than arrivals during [`WAIT`], so that no arrival lacks a task.

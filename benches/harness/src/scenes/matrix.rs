@@ -114,7 +114,7 @@ pub(crate) async fn hot_share(run: &mut Run) -> Result<(), Fault> {
             let contender: Arc<dyn Contender> =
                 Arc::new(Checked::new(routed.with_keys(&keys), keys));
             let name = format!("{} hot {share}", mode_name(replicas));
-            let about = About::of(HOT_SHARE, name, most, replicas);
+            let about = About::new(HOT_SHARE, name, most, replicas);
             entries.push(run.entry(about, run.load(SHARE_TASKS), contender)?);
         }
     }

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use super::hot;
 use crate::Fault;
-use crate::checker::Tenure;
+use crate::checker::Grant;
 use crate::contenders::routed::Routed;
 use crate::control::{Control, Wiring};
-use crate::crowd::{Census, Commands};
+use crate::crowd::{Commands, CrowdStats};
 use crate::keys::KeySpace;
 use crate::load::{Locker, ReleaseOutcome};
 use crate::monitor::Monitor;
@@ -29,13 +29,12 @@ const LEAD: Duration = Duration::from_millis(5);
 
 pub(crate) async fn processes(run: &mut Run) -> Result<(), Fault> {
     if run.stage.is_in_memory() {
-        run.note("several processes need servers: what is in memory is not shared");
+        run.note("processes: skipped, because processes cannot share in-memory nodes");
         return Ok(());
     }
     run.progress.inc_length(run.plan.rounds as u64 + 1);
     run.progress.set_message("hot key, several processes");
-    // This connection comes first and alone, so that the cluster is set up
-    // before the workers connect.
+    // Initialize the cluster before the workers connect.
     let keys = Arc::new(KeySpace::new("hot:", 1, 0.0));
     let namespace = run.stage.namespace("hot");
     let parent = Routed::connect(&run.stage.urls(1), 1, &namespace, &keys).await?;
@@ -49,8 +48,9 @@ pub(crate) async fn processes(run: &mut Run) -> Result<(), Fault> {
     }
     hot::record(run, "ringlock", PROCESSES, WAITERS, &owns);
     hot::record(run, "BLPOP port", PROCESSES, WAITERS, &lists);
-    let changes =
-        |turns: &[Census]| -> Vec<f64> { turns.iter().map(|turn| turn.changes_per_s).collect() };
+    let changes = |turns: &[CrowdStats]| -> Vec<f64> {
+        turns.iter().map(|turn| turn.changes_per_s).collect()
+    };
     run.compare(Comparison::new(
         format!(
             "hot key, {PROCESSES} processes x {WAITERS} waiters: holder changes/s, against a BLPOP port"
@@ -79,8 +79,8 @@ async fn control(run: &mut Run) -> Result<(), Fault> {
             worker.order(begin, end)?;
         }
         let mut history = histories(&mut workers)?;
-        let census = Census::take(&mut history, begin, end);
-        Ok((history.len() as u64, census.faults.overlaps))
+        let stats = CrowdStats::new(&mut history, begin, end);
+        Ok((history.len() as u64, stats.faults.overlaps))
     };
     let control = Control::run("processes", "ringlock".into(), turn).await?;
     run.report.controls.push(control);
@@ -102,7 +102,7 @@ fn start(run: &Run, protocol: Protocol, wiring: Wiring) -> Result<Vec<Worker>, F
 }
 
 /// Runs all processes at once, from the same instant on.
-fn turn(run: &mut Run, workers: &mut [Worker]) -> Result<Census, Fault> {
+fn turn(run: &mut Run, workers: &mut [Worker]) -> Result<CrowdStats, Fault> {
     let begin = now() + nanos(LEAD);
     let counted = begin + nanos(run.plan.warm_up);
     let end = counted + nanos(run.plan.span * 2);
@@ -113,16 +113,16 @@ fn turn(run: &mut Run, workers: &mut [Worker]) -> Result<Census, Fault> {
     }
     let mut history = histories(workers)?;
     let after = probe.info()?.all_calls();
-    let census = Census::take(&mut history, counted, end);
-    run.report.faults.add(&census.faults);
-    Ok(census.with_commands(&history, &before, after))
+    let stats = CrowdStats::new(&mut history, counted, end);
+    run.report.faults.add(&stats.faults);
+    Ok(stats.with_commands(&history, &before, after))
 }
 
-/// How even the waits are, and what a change of the holder costs the server.
-fn fairness(run: &mut Run, owns: &[Census], lists: &[Census]) {
+/// Reports fairness and the server's cost per holder change.
+fn fairness(run: &mut Run, owns: &[CrowdStats], lists: &[CrowdStats]) {
     let what = format!("hot key, {PROCESSES} processes x {WAITERS} waiters");
     let others = PROCESSES * WAITERS - 1;
-    let of = |turns: &[Census], figure: fn(&Census) -> f64| -> Vec<f64> {
+    let of = |turns: &[CrowdStats], figure: fn(&CrowdStats) -> f64| -> Vec<f64> {
         turns.iter().map(figure).collect()
     };
     let [own_p99, list_p99] = [owns, lists].map(|turns| of(turns, |turn| turn.p99_ms));
@@ -135,7 +135,7 @@ fn fairness(run: &mut Run, owns: &[Census], lists: &[Census]) {
             median(&list_p99)
         ),
     ));
-    let mut compare = |text: String, figure: fn(&Census) -> f64, note: String| {
+    let mut compare = |text: String, figure: fn(&CrowdStats) -> f64, note: String| {
         let its = median(&of(lists, figure));
         run.compare(Comparison::new(
             format!("{what}: {text}"),
@@ -156,9 +156,9 @@ fn fairness(run: &mut Run, owns: &[Census], lists: &[Census]) {
     compare(
         "share of the time that it is held".into(),
         |turn| turn.changes_per_s * turn.hold_us / 1e6,
-        "; the most that any hand-over allows is 1".into(),
+        "; the upper bound is 1".into(),
     );
-    let breakdown = |turns: &[Census]| {
+    let breakdown = |turns: &[CrowdStats]| {
         let commands = turns.last().and_then(|turn| turn.commands.as_ref());
         commands.map_or_else(String::new, Commands::breakdown)
     };
@@ -170,18 +170,18 @@ fn fairness(run: &mut Run, owns: &[Census], lists: &[Census]) {
                 .map_or(f64::NAN, Commands::per_change)
         },
         format!(
-            " ({}); ringlock: {}; a script counts beside its commands",
+            " ({}); ringlock: {}; a script call counts in addition to its commands",
             breakdown(lists),
             breakdown(owns)
         ),
     );
 }
 
-fn histories(workers: &mut [Worker]) -> Result<Vec<Tenure>, Fault> {
+fn histories(workers: &mut [Worker]) -> Result<Vec<Grant>, Fault> {
     Worker::collect(workers)?.into_history()
 }
 
-/// Counts what the waiters send while another process holds the key.
+/// Counts the waiters' commands while another process holds the key.
 async fn polls(run: &mut Run, parent: &Routed, workers: &mut [Worker]) -> Result<(), Fault> {
     let Some(address) = run.stage.nodes[0].address.clone() else {
         return Ok(());
@@ -196,7 +196,7 @@ async fn polls(run: &mut Run, parent: &Routed, workers: &mut [Worker]) -> Result
     for worker in workers.iter_mut() {
         worker.order(begin, begin + nanos(settled))?;
     }
-    // Until every waiter has asked once and waits.
+    // Let every waiter make its first attempt.
     tokio::time::sleep(LEAD + settled).await;
     let monitor = Monitor::start(&address)?;
     tokio::time::sleep(watched).await;
@@ -205,7 +205,7 @@ async fn polls(run: &mut Run, parent: &Routed, workers: &mut [Worker]) -> Result
     let was_late = parent.release(lease).await? == ReleaseOutcome::Late;
     let done = now();
     let mut history = histories(workers)?;
-    history.push(Tenure {
+    history.push(Grant {
         holder: u32::MAX,
         key: 0,
         was_late,
@@ -215,8 +215,8 @@ async fn polls(run: &mut Run, parent: &Routed, workers: &mut [Worker]) -> Result
         to,
         done,
     });
-    let census = Census::take(&mut history, begin, u64::MAX);
-    run.report.faults.add(&census.faults);
+    let stats = CrowdStats::new(&mut history, begin, u64::MAX);
+    run.report.faults.add(&stats.faults);
     run.compare(Comparison::new(
         "polls per process and second while another process holds the key",
         vec![sent.attempts() as f64 / PROCESSES as f64 / watched.as_secs_f64()],

@@ -1,5 +1,5 @@
 //! Servers come back without their data while locks are held, as after a crash without
-//! persistence or a fail-over to an empty replica: which libraries then let two callers
+//! persistence or a failover to an empty replica: which libraries then let two callers
 //! have one key, and how long each grants nothing.
 //!
 //! ringlock's tasks are spread over several routers. Its control run comes first, on the same
@@ -30,17 +30,16 @@ const KEYS: usize = TASKS / 2;
 
 const LOCK: &str = "exclusive";
 
-/// Longer than the servers need to restart, and a library to ask again.
+/// Longer than a server restart plus a library's retry interval.
 const HOLD: Duration = Duration::from_secs(2);
 
-/// When the first server restarts: amid a hold, because the first ones begin together.
-/// Programs of other languages take a moment to start.
+/// The time of the first restart. It falls within a hold and leaves external drivers time to start.
 const AT: Duration = Duration::from_secs(3);
 
 /// How long grants are still recorded after ringlock's pause should have ended.
 const RECOVERY_MARGIN: Duration = Duration::from_secs(10);
 
-/// The shortest time after which a pair is given up: longer than any wait for a turn.
+/// The minimum pair timeout, which exceeds any normal wait for the lock.
 const MIN_PAIR_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The time between the starts of two trials: servers that restart together take longer.
@@ -59,18 +58,18 @@ pub(crate) async fn restarts(run: &mut Run) -> Result<(), Fault> {
             configure(run, nodes, config);
         });
         let contender = Arc::new(Checked::new(fleet.await?, keys_of_own));
-        let trial = Trial::of(LOCK, mode_name(nodes), contender, servers);
+        let trial = Trial::new(LOCK, mode_name(nodes), contender, servers);
         trials.push(trial.own(nodes));
         for peer in run.peers.iter().filter(|peer| peer.kind == Kind::Library) {
             let (servers, urls) = start(nodes)?;
             let contender = (peer.make)(Site::together(urls, keys())).await?;
-            trials.push(Trial::of(LOCK, peer.name.into(), contender, servers));
+            trials.push(Trial::new(LOCK, peer.name.into(), contender, servers));
         }
     }
     for program in PROGRAMS.into_iter().filter(|it| it.is_installed()) {
         let (servers, urls) = start(1)?;
         let contender = Arc::new(Foreign::new(program, &urls, keys()));
-        trials.push(Trial::of(LOCK, program.name.into(), contender, servers));
+        trials.push(Trial::new(LOCK, program.name.into(), contender, servers));
     }
     play(run, "restarts", trials).await
 }
@@ -95,14 +94,14 @@ pub(super) fn start(nodes: usize) -> Result<(Vec<Server>, Vec<String>), Fault> {
     Ok((servers, urls))
 }
 
-/// Servers that lose their data, and who locks on them.
+/// A contender and the servers that restart under it.
 pub(super) struct Trial {
-    /// What kind of lock it is.
+    /// The kind of lock.
     pub(super) lock: &'static str,
     name: String,
     contender: Arc<dyn Contender>,
     servers: Vec<Server>,
-    /// The first server that restarts. Those that follow it restart next.
+    /// The index of the first server to restart. The others follow in order.
     first: usize,
     restarted: usize,
     /// Replicas per key if the contender is ringlock, whose faults are those of the run.
@@ -110,8 +109,8 @@ pub(super) struct Trial {
 }
 
 impl Trial {
-    /// A majority restarts.
-    pub(super) fn of(
+    /// Creates a trial in which a majority of the servers restarts.
+    pub(super) fn new(
         lock: &'static str,
         name: String,
         contender: Arc<dyn Contender>,
@@ -128,7 +127,7 @@ impl Trial {
         }
     }
 
-    /// As many restart as this, from this one on.
+    /// Sets the first server to restart and the number of restarts.
     pub(super) fn restarting(self, first: usize, restarted: usize) -> Self {
         Self {
             first,
@@ -212,7 +211,7 @@ impl Trial {
         let rest = pause + RECOVERY_MARGIN;
         let (turn, load) = self.turn(rest, self.restarted, Server::restart).await?;
         let faults = Faults {
-            // A lock that its servers forgot cannot be released in time: that is no fault.
+            // Late releases are expected when servers lose the lock.
             late_releases: 0,
             first: Some(self.label()),
             ..self.contender.faults().since(&in_control)

@@ -67,7 +67,7 @@ pub(crate) async fn scale(run: &mut Run) -> Result<(), Fault> {
                 span: run.plan.span * TURN_FACTOR,
                 ..run.load(IN_FLIGHT_PER_SERVER * size / replicas)
             };
-            let about = About::of(SCALE, mode_name(replicas), size, replicas);
+            let about = About::new(SCALE, mode_name(replicas), size, replicas);
             entries.push(Entry::new(
                 about,
                 load,
@@ -141,7 +141,7 @@ async fn test_exclusion(run: &mut Run, nodes: &Arc<Nodes>, replicas: usize) -> R
             hold: CONTENDED_HOLD,
             ..run.load(CONTENDING_TASKS)
         };
-        let about = About::of(SCALE, mode_name(replicas), size, replicas);
+        let about = About::new(SCALE, mode_name(replicas), size, replicas);
         Entry::new(about, load, cluster, &[])
     };
     let mut contended = [entry(run, Wiring::Shared).await?];
@@ -259,9 +259,7 @@ impl Limited {
     async fn derive(&self, load: &Load) -> Result<Turn, Fault> {
         let cpu_seconds = || -> Result<Vec<f64>, Fault> {
             let probes = self.nodes.probes[..self.size].iter();
-            probes
-                .map(|probe| Ok(probe.info()?.processor_time()))
-                .collect()
+            probes.map(|probe| Ok(probe.info()?.cpu_time())).collect()
         };
         let before = cpu_seconds()?;
         let turn = self.contender.turn(load).await?;

@@ -35,7 +35,7 @@ pub(crate) async fn shared(run: &mut Run) -> Result<(), Fault> {
     let mut entries = Vec::new();
     for &tasks in &run.tasks {
         for (name, contender) in &contenders {
-            let about = About::of(SHARED, *name, 1, 1);
+            let about = About::new(SHARED, *name, 1, 1);
             entries.push(run.entry(about, run.load(tasks), Arc::clone(contender))?);
         }
     }

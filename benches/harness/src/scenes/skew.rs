@@ -1,6 +1,5 @@
-//! Keys drawn by Zipf's law, as in the papers on locks: a few are hot, and many are
-//! used once. Waiting is part of every figure: a contender that only tries does so again until
-//! it holds the lock.
+//! Zipf-distributed keys: a few are hot, and many are used once. All results include waiting,
+//! because contenders that do not wait are retried until they get the lock.
 
 use std::sync::Arc;
 
@@ -20,29 +19,30 @@ const SKEW: &str = "skew";
 
 const EXPONENT: f64 = 0.99;
 
-/// The numbers of concurrent tasks; only a full run has all of them.
+/// Numbers of concurrent tasks. Only a full run uses all of them.
 const TASKS: [usize; 2] = [64, 1024];
 
-/// Something that takes part, under its name.
+/// A contender and its name.
 type Named = (String, Arc<dyn Contender>);
 
 pub(crate) async fn skew(run: &mut Run) -> Result<(), Fault> {
     if run.stage.is_in_memory() {
         return Ok(());
     }
-    let (tasks, sizes) = match run.is_full {
-        true => (&TASKS[..], &[1, 5][..]),
-        false => (&TASKS[..1], &[1][..]),
+    let (tasks, sizes) = if run.is_full {
+        (&TASKS[..], &[1, 5][..])
+    } else {
+        (&TASKS[..1], &[1][..])
     };
     let most = run.stage.nodes.len();
     for &nodes in sizes.iter().filter(|&&nodes| nodes <= most) {
-        // Gone after the last turn on these nodes: a million keys take memory.
+        // Dropped after the last turn on these nodes, to free the memory of a million keys.
         let contenders = contenders(run, nodes).await?;
         for &tasks in tasks {
             contest(run, &contenders, nodes, tasks).await?;
         }
         run.note(format!(
-            "{SKEW}, {}: {} keys by Zipf's law with exponent {EXPONENT}; the bench has {} MiB in use",
+            "{SKEW}, {}: {} keys by Zipf's law with exponent {EXPONENT}; the benchmark has {} MiB in use",
             count_of(nodes),
             run.stage.keys,
             memory() >> 20
@@ -51,7 +51,7 @@ pub(crate) async fn skew(run: &mut Run) -> Result<(), Fault> {
     Ok(())
 }
 
-/// ringlock first.
+/// Connects all contenders, ringlock first.
 async fn contenders(run: &mut Run, nodes: usize) -> Result<Vec<Named>, Fault> {
     let keys = run.stage.skewed_key_space("skew", EXPONENT);
     let (routed, _) = run.stage.routed(nodes, 1).await?;
@@ -88,7 +88,7 @@ async fn contest(
 ) -> Result<(), Fault> {
     let mut entries = Vec::new();
     for (name, contender) in contenders {
-        let about = About::of(SKEW, name.clone(), nodes, 1);
+        let about = About::new(SKEW, name.clone(), nodes, 1);
         entries.push(run.entry(about, run.load(tasks), Arc::clone(contender))?);
     }
     let lockers = entries.len();
@@ -104,7 +104,7 @@ async fn contest(
         run.compare(Comparison::new(
             format!("{what}: goodput against the best of the others"),
             ratios(&throughput(own), &throughput(other)),
-            of_each(others, |entry| ratios(&throughput(own), &throughput(entry))),
+            format_medians(others, |entry| ratios(&throughput(own), &throughput(entry))),
         ));
     }
     if let Some(ceiling) = ceiling.first() {
@@ -112,14 +112,14 @@ async fn contest(
         run.compare(Comparison::new(
             format!("{what}: goodput against the ceiling, which draws evenly"),
             share(own),
-            of_each(others, share),
+            format_medians(others, share),
         ));
     }
     let spread = |entry: &Entry| entry.series(|round| round.acquire_p99_us / round.acquire_p50_us);
     run.compare(Comparison::new(
         format!("{what}: p99 / p50 of an acquire"),
         spread(own),
-        of_each(others, spread),
+        format_medians(others, spread),
     ));
     Ok(())
 }
@@ -131,8 +131,8 @@ fn count_of(nodes: usize) -> String {
     }
 }
 
-/// Each entry's median of the rounds' figures.
-pub(super) fn of_each(entries: &[Entry], figures: impl Fn(&Entry) -> Vec<f64>) -> String {
+/// Formats each entry's median.
+pub(super) fn format_medians(entries: &[Entry], figures: impl Fn(&Entry) -> Vec<f64>) -> String {
     let each = entries
         .iter()
         .map(|entry| format!("{}: {:.2}", entry.about.contender, median(&figures(entry))));

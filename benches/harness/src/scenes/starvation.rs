@@ -8,7 +8,7 @@ use super::hot;
 use crate::Fault;
 use crate::contenders::routed::Routed;
 use crate::control::{Control, Wiring};
-use crate::crowd::{Census, Log};
+use crate::crowd::{CrowdStats, Log};
 use crate::keys::KeySpace;
 use crate::report::comparison::Comparison;
 use crate::resources::{nanos, now};
@@ -36,12 +36,12 @@ pub(crate) async fn starvation(run: &mut Run) -> Result<(), Fault> {
     let namespace = run.stage.namespace(STARVATION);
     let _first = Routed::connect(&run.stage.urls(1), 1, &namespace, &keys).await?;
     let duration = run.plan.span * TURN_FACTOR;
-    let (log, census) = turn(&mut start(run, Wiring::Shared)?, duration)?;
+    let (log, stats) = turn(&mut start(run, Wiring::Shared)?, duration)?;
     if log.history.is_empty() {
         return Err("starvation: no lock was granted".into());
     }
-    run.report.faults.add(&census.faults);
-    hot::record(run, "ringlock", PROCESSES, 1, &[census]);
+    run.report.faults.add(&stats.faults);
+    hot::record(run, "ringlock", PROCESSES, 1, &[stats]);
     let what = format!("{PROCESSES} processes holding {} ms", HOLD.as_millis());
     let fair_wait = HOLD.as_secs_f64() * (PROCESSES - 1) as f64;
     run.compare(Comparison::new(
@@ -56,8 +56,8 @@ pub(crate) async fn starvation(run: &mut Run) -> Result<(), Fault> {
     ));
     let mut isolated = start(run, Wiring::Isolated)?;
     let control = Control::run(STARVATION, "ringlock".into(), async || {
-        let (log, census) = turn(&mut isolated, run.plan.span)?;
-        Ok((log.history.len() as u64, census.faults.overlaps))
+        let (log, stats) = turn(&mut isolated, run.plan.span)?;
+        Ok((log.history.len() as u64, stats.faults.overlaps))
     })
     .await?;
     run.report.controls.push(control);
@@ -79,13 +79,13 @@ fn start(run: &Run, wiring: Wiring) -> Result<Vec<Worker>, Fault> {
     }))
 }
 
-fn turn(workers: &mut [Worker], duration: Duration) -> Result<(Log, Census), Fault> {
+fn turn(workers: &mut [Worker], duration: Duration) -> Result<(Log, CrowdStats), Fault> {
     let begin = now();
     let end = begin + nanos(duration);
     for worker in workers.iter_mut() {
         worker.order(begin, end)?;
     }
     let mut log = Worker::collect(workers)?;
-    let census = Census::take(&mut log.history, begin, end);
-    Ok((log, census))
+    let stats = CrowdStats::new(&mut log.history, begin, end);
+    Ok((log, stats))
 }

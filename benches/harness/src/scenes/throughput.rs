@@ -111,7 +111,7 @@ pub(crate) async fn quorum(run: &mut Run) -> Result<(), Fault> {
     Ok(())
 }
 
-/// The best entry of ours, compared with the best of the peer with this name.
+/// Compares ringlock with the named peer, each at its best task count.
 pub(crate) fn best_against_best(
     run: &mut Run,
     what: &str,
@@ -137,12 +137,11 @@ pub(crate) async fn bare_entry(
     tasks: usize,
 ) -> Result<Entry, Fault> {
     let contender = run.stage.bare(nodes).await?;
-    let about = About::of(scene, "bare redis crate", nodes, 1);
+    let about = About::new(scene, "bare redis crate", nodes, 1);
     run.entry(about, run.load(tasks), contender)
 }
 
-/// The ceiling of the first `nodes` nodes; `tasks` is the number that its
-/// competitors have.
+/// Creates the ceiling entry for the first `nodes` nodes. `tasks` only labels the result.
 pub(crate) fn ceiling_entry(
     run: &mut Run,
     scene: &'static str,
@@ -159,7 +158,7 @@ pub(crate) fn ceiling_entry(
     let keys = run.stage.key_space("ceiling");
     let namespace = run.stage.namespace("ceiling");
     let contender = Arc::new(Ceiling::connect(addresses, &namespace, keys)?);
-    let about = About::of(scene, "ceiling", nodes, 0);
+    let about = About::new(scene, "ceiling", nodes, 0);
     run.entry(about, run.load(tasks), contender).map(Some)
 }
 
@@ -171,7 +170,7 @@ async fn one_thread_entry(run: &Run, scene: &'static str, tasks: usize) -> Resul
         let routed = Routed::connect(&urls, 1, &namespace, &keys).await?;
         Ok(Arc::new(Checked::new(routed, keys)) as Arc<dyn Contender>)
     });
-    let about = About::of(scene, "ringlock, one thread", 1, 1);
+    let about = About::new(scene, "ringlock, one thread", 1, 1);
     run.entry(about, run.load(tasks), Arc::new(contender.await?))
 }
 
@@ -188,7 +187,7 @@ pub(crate) async fn peer_entries(
         let site = Site::together(run.stage.urls(nodes), keys);
         let contender = (peer.make)(site).await?;
         for &tasks in &run.tasks {
-            let about = About::of(scene, peer.name, nodes, nodes);
+            let about = About::new(scene, peer.name, nodes, nodes);
             entries.push(run.entry(about, run.load(tasks), Arc::clone(&contender))?);
         }
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ringlock::GuardSet;
 
-use super::skew::of_each;
+use super::skew::format_medians;
 use crate::Fault;
 use crate::contenders::fleet::Fleet;
 use crate::contenders::routed::{Routed, outcome};
@@ -26,10 +26,10 @@ const WORKERS: usize = 64;
 /// How long a transaction takes without its locks.
 const WORK: Duration = Duration::from_millis(1);
 
-/// A worker carries out some hundred transactions in a turn.
+/// Long enough for a few hundred transactions per worker.
 const TURN: Duration = Duration::from_millis(500);
 
-/// How long ringlock keeps the leases of a transaction for the next one, where it does.
+/// The lease retention time, in the modes that retain.
 const RETAIN: Duration = Duration::from_secs(1);
 
 /// How transactions lock.
@@ -37,7 +37,7 @@ const RETAIN: Duration = Duration::from_secs(1);
 struct Mode {
     replicas: usize,
     retain: Duration,
-    /// Whether those who only read a row share it.
+    /// Whether rows that are only read get shared leases.
     is_shared: bool,
 }
 
@@ -47,7 +47,7 @@ const SHARED: Mode = Mode {
     is_shared: true,
 };
 
-/// Only a full run has all of them.
+/// Only a full run uses all modes.
 const MODES: [Mode; 5] = [
     SHARED,
     Mode {
@@ -81,7 +81,7 @@ pub(crate) async fn transactions(run: &mut Run) -> Result<(), Fault> {
         for &mode in &modes {
             entries.push(entry(run, &plan, workload, mode, Wiring::Shared).await?);
         }
-        // First, so that the faults of its turns are among those of the run.
+        // Runs first, so that violations in these turns are counted too.
         requests(run, workload, &entries).await?;
         run.compete(plan, &mut entries).await?;
         for (&mode, measured) in modes.iter().zip(&entries) {
@@ -129,7 +129,7 @@ async fn entry(
         contender: Checked::new(locker, workers),
         occupancy,
     });
-    let about = About::of(workload.name, name, nodes, mode.replicas);
+    let about = About::new(workload.name, name, nodes, mode.replicas);
     let load = Load {
         hold: WORK,
         span: plan.span,
@@ -157,7 +157,7 @@ fn compare(run: &mut Run, workload: Workload, entries: &[Entry]) {
         run.compare(Comparison::new(
             format!("{}, {WORKERS} workers: {what}", workload.name),
             first.series(figure),
-            of_each(others, |entry| entry.series(figure)),
+            format_medians(others, |entry| entry.series(figure)),
         ));
     }
 }
@@ -212,7 +212,7 @@ struct Transaction {
 }
 
 impl Transactions {
-    /// Each row of the transaction, and what its holder weighs.
+    /// Returns each row of the transaction with its weight for the occupancy check.
     fn weights<'r>(&self, rows: &'r Rows) -> impl Iterator<Item = (usize, u32)> + use<'r> {
         let alone = WORKERS as u32;
         let reader = if self.is_shared { 1 } else { alone };
@@ -230,9 +230,10 @@ impl Locker for Transactions {
         let read = rows.read.iter().map(key);
         let written = rows.written.iter().map(key);
         let router = &self.routed.router;
-        let leases = match self.is_shared {
-            true => router.acquire_all(written).reading(read).await?,
-            false => router.acquire_all(written.chain(read)).await?,
+        let leases = if self.is_shared {
+            router.acquire_all(written).reading(read).await?
+        } else {
+            router.acquire_all(written.chain(read)).await?
         };
         for (row, weight) in self.weights(&rows) {
             self.occupancy.enter(row, weight);

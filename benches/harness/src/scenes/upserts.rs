@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::skew::of_each;
+use super::skew::format_medians;
 use crate::Fault;
 use crate::contenders::fleet::Fleet;
 use crate::contenders::foreign::{Foreign, PROGRAMS};
@@ -27,10 +27,10 @@ const EXPONENT: f64 = 0.99;
 /// How long an upsert takes without its lock.
 const WORK: Duration = Duration::from_millis(10);
 
-/// A worker makes some twenty upserts in a turn.
+/// Long enough for about twenty upserts per worker.
 const TURN: Duration = Duration::from_millis(500);
 
-/// How long ringlock keeps the lease of an entity for the next worker, where it does.
+/// The lease retention time, in the mode that retains.
 const RETAIN: Duration = Duration::from_secs(1);
 
 pub(crate) async fn upserts(run: &mut Run) -> Result<(), Fault> {
@@ -71,7 +71,7 @@ pub(crate) async fn upserts(run: &mut Run) -> Result<(), Fault> {
                 WORK.as_millis()
             ),
             first.series(figure),
-            of_each(&entries[1..], |entry| entry.series(figure)),
+            format_medians(&entries[1..], |entry| entry.series(figure)),
         ));
     }
     Ok(())
@@ -99,7 +99,7 @@ async fn ringlock_entry(
     entry(run, plan, name, (nodes, replicas), contender)
 }
 
-/// Libraries, on the first node alone, as their users have them.
+/// Adds the other libraries on a single node, their usual deployment.
 async fn others(run: &Run, plan: &Plan, entries: &mut Vec<Entry>) -> Result<(), Fault> {
     let keys = |name: &str| {
         let prefix = format!("{}:", run.stage.namespace(name));
@@ -129,7 +129,7 @@ fn entry(
     (nodes, replicas): (usize, usize),
     locker: Arc<dyn Contender>,
 ) -> Result<Entry, Fault> {
-    let about = About::of(UPSERTS, contender, nodes, replicas);
+    let about = About::new(UPSERTS, contender, nodes, replicas);
     let load = Load {
         hold: WORK,
         span: plan.span,

@@ -8,13 +8,13 @@ use super::{Kind, Rows, Workload, drawn, uneven};
 
 const SUBSCRIBERS: u32 = 100_000;
 
-/// What the description skews up to a million subscribers with.
+/// The specification's NURand mask for up to a million subscribers.
 const MASK: u32 = 65_535;
 
-/// Of access records and of special facilities, for each subscriber.
+/// Types of access record and of special facility per subscriber.
 const TYPES: u32 = 4;
 
-/// When a forwarding of calls may begin: at 0, 8 and 16 o'clock.
+/// Start times of a call forwarding: hours 0, 8 and 16.
 const STARTS: u32 = 3;
 
 const ACCESS_INFO: u32 = SUBSCRIBERS;

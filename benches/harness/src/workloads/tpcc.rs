@@ -10,11 +10,11 @@ use rand::{Rng, RngExt};
 use super::{Kind, Rows, Workload, drawn, uneven};
 
 const WAREHOUSES: u32 = 10;
-/// Of each warehouse.
+/// Districts per warehouse.
 const DISTRICTS: u32 = 10;
-/// Of each district.
+/// Customers per district.
 const CUSTOMERS: u32 = 3_000;
-/// How many have different last names, of each district.
+/// Distinct last names per district.
 const NAMES: u32 = 1_000;
 const ITEMS: u32 = 100_000;
 
@@ -47,15 +47,16 @@ fn warehouse(random: &mut dyn Rng) -> u32 {
     random.random_range(0..WAREHOUSES)
 }
 
-/// The warehouse, or another one in so many percent.
+/// Returns a remote warehouse with the given probability in percent, or else the home warehouse.
 fn perhaps_another(random: &mut dyn Rng, warehouse: u32, percent: u32) -> u32 {
-    match random.random_range(0..100) < percent {
-        true => (warehouse + random.random_range(1..WAREHOUSES)) % WAREHOUSES,
-        false => warehouse,
+    if random.random_range(0..100) < percent {
+        (warehouse + random.random_range(1..WAREHOUSES)) % WAREHOUSES
+    } else {
+        warehouse
     }
 }
 
-/// A district's number among all.
+/// Draws a district and returns its global index.
 fn district(random: &mut dyn Rng, warehouse: u32) -> u32 {
     warehouse * DISTRICTS + random.random_range(0..DISTRICTS)
 }
@@ -64,12 +65,12 @@ fn customer(random: &mut dyn Rng, district: u32) -> u32 {
     CUSTOMER + district * CUSTOMERS + uneven(random, CUSTOMER_MASK, CUSTOMERS)
 }
 
-/// 60 % are found by their last name, which stands for the one in the middle of those who
-/// have it.
+/// 60% of customers are looked up by last name, which selects the middle match.
 fn customer_by_any_key(random: &mut dyn Rng, district: u32) -> u32 {
-    match random.random_range(0..100) < 60 {
-        true => CUSTOMER + district * CUSTOMERS + uneven(random, NAME_MASK, NAMES),
-        false => customer(random, district),
+    if random.random_range(0..100) < 60 {
+        CUSTOMER + district * CUSTOMERS + uneven(random, NAME_MASK, NAMES)
+    } else {
+        customer(random, district)
     }
 }
 

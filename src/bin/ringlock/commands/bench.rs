@@ -1,6 +1,5 @@
-//! `ringlock bench`: becomes the separate program `ringlock-bench`, as `cargo`
-//! and `git` run their external subcommands. What it needs is not part of this
-//! program.
+//! `ringlock bench`: executes the separate program `ringlock-bench`, the way `cargo` and `git` run
+//! external subcommands. This keeps the benchmark's dependencies out of the CLI.
 
 use std::convert::Infallible;
 use std::ffi::OsString;
@@ -19,7 +18,7 @@ const PROGRAM: &str = "ringlock-bench";
 /// that it starts or on yours.
 ///
 /// This runs the program `ringlock-bench`, which must be next to this one or in
-/// a folder of PATH. In a checkout of ringlock, `cargo install --path
+/// PATH. In a checkout of ringlock, `cargo install --path
 /// benches/harness` installs it, and `cargo run -p ringlock-bench --release --
 /// ARGS` runs it directly.
 #[derive(Args, Clone, Debug)]
@@ -35,8 +34,8 @@ pub(crate) struct Options {
     arguments: Vec<OsString>,
 }
 
-/// Replaces this process; returns only if that fails. `nodes` are those that
-/// `--nodes` names, which `ringlock-bench` has too.
+/// Replaces this process, and returns only on failure. `nodes` is the value of the global
+/// `--nodes` option, which is passed on.
 pub(crate) fn run<C: CommandFactory>(
     options: &Options,
     nodes: Option<String>,
@@ -52,7 +51,7 @@ pub(crate) fn run<C: CommandFactory>(
         (_, true) => Output {
             format: Format::Json,
         },
-        // As the first argument it is an option of this program.
+        // The CLI consumed `--json` as its own option, so pass it on.
         (true, false) => {
             arguments.push("--json".into());
             output
@@ -63,13 +62,14 @@ pub(crate) fn run<C: CommandFactory>(
         Ok(never) => match never {},
         Err(failure) => failure,
     };
-    match failure.exit == Exit::NotFound && asks_for_help {
-        true => own_help::<C>(output),
-        false => Ok(output.fail(&failure)),
+    if failure.exit == Exit::NotFound && asks_for_help {
+        own_help::<C>(output)
+    } else {
+        Ok(output.fail(&failure))
     }
 }
 
-/// Where the separate program is: next to this one, or in a folder of PATH.
+/// Looks for `ringlock-bench` next to this program, then in PATH.
 fn installed() -> Option<PathBuf> {
     let own = std::env::current_exe().map(|own| own.with_file_name(PROGRAM));
     let path = std::env::var_os("PATH").unwrap_or_default();
@@ -86,7 +86,7 @@ pub(crate) fn is_installed() -> bool {
 
 fn become_program(arguments: &[OsString]) -> Result<Infallible, Failure> {
     let Some(program) = installed() else {
-        let message = format!("{PROGRAM} is neither next to this program nor in a folder of PATH");
+        let message = format!("{PROGRAM} is neither next to this program nor in PATH");
         return Err(Failure::new(Exit::NotFound, message).next(format!(
             "in a checkout of ringlock, install it with `cargo install --path benches/harness`, or run it with `cargo run -p {PROGRAM} --release -- …`"
         )));
@@ -101,7 +101,7 @@ fn become_program(arguments: &[OsString]) -> Result<Infallible, Failure> {
     })
 }
 
-/// The help of this subcommand, where there is no program with its own.
+/// Prints this subcommand's help when `ringlock-bench` is not installed.
 fn own_help<C: CommandFactory>(output: Output) -> Result<ExitCode, Failure> {
     let mut command = C::command();
     command.build();
