@@ -136,7 +136,7 @@ impl Scale {
                 format!("Measured with each server limited to {percent}% of a CPU core.")
             }
             Method::Derived => format!(
-                "Derived from the busiest server's CPU time per lock, for servers with {percent}% of a core."
+                "Derived from server CPU time per lock and the key distribution, for servers with {percent}% of a core."
             ),
         }
     }

@@ -1,9 +1,14 @@
 //! Throughput by cluster size when the servers are the bottleneck.
 //!
 //! Unlimited servers on one machine compete with the client for the same cores, so more nodes add
-//! no capacity. This scene gives each server a small fixed share of a core instead. Without
-//! cgroups, it derives the capacity at that share from the busiest server's CPU time per lock.
+//! no capacity. This scene gives each server a small fixed share of a core instead.
+//!
+//! Without cgroups, capacity is derived from two measurements: the server CPU time per lock on each
+//! mode's smallest cluster, and the busiest node's share of the keys at each size. CPU time on the
+//! larger clusters would mislead: their mostly idle servers get small batches, which cost several
+//! times as much per lock as the batches of a saturated server.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,83 +52,114 @@ pub(crate) async fn scale(run: &mut Run) -> Result<(), Fault> {
         return Ok(());
     }
     let nodes = Arc::new(Nodes::new(run)?);
-    let largest = nodes.urls.len();
-    let smaller: &[usize] = if run.is_full {
-        &[1, 2, 3, 5, 7]
-    } else {
-        &[1, 5]
+    let (method, points) = match nodes.cgroups {
+        Some(_) => (Method::Measured, measure(run, &nodes).await?),
+        None => (Method::Derived, derive(run, &nodes).await?),
     };
-    let sizes = smaller.iter().copied().filter(|&size| size < largest);
-    let sizes = sizes.chain([largest]);
-    let keys = Arc::new(KeySpace::new("lock:", KEYS, 0.0));
-    let (mut entries, mut clusters) = (Vec::new(), Vec::new());
-    for replicas in REPLICAS {
-        for size in sizes.clone().filter(|&size| size >= replicas) {
-            let namespace = run.stage.own_namespace(SCALE);
-            let routed = Routed::connect(&nodes.urls[..size], replicas, &namespace, &keys).await?;
-            let cluster = Limited::new(Checked::new(routed, Arc::clone(&keys)), &nodes, size);
-            let load = Load {
-                hold: Duration::ZERO,
-                span: run.plan.span * TURN_FACTOR,
-                ..run.load(IN_FLIGHT_PER_SERVER * size / replicas)
-            };
-            let about = About::new(SCALE, mode_name(replicas), size, replicas);
-            entries.push(Entry::new(
-                about,
-                load,
-                cluster.clone(),
-                &nodes.probes[..size],
-            )?);
-            clusters.push(cluster);
-        }
-    }
-    run.compete(run.plan, &mut entries).await?;
-    let mut points = Vec::new();
-    for (entry, cluster) in entries.iter().zip(&clusters) {
-        points.push(point(run, entry, cluster).await?);
-    }
     let scale = Scale {
-        method: match nodes.cgroups {
-            Some(_) => Method::Measured,
-            None => Method::Derived,
-        },
+        method,
         server_cpu: nodes.cpu_share,
         points,
     };
     run.report.comparisons.extend(scale.comparisons());
     run.report.scale = Some(scale);
-    for replicas in REPLICAS.into_iter().filter(|&replicas| replicas <= largest) {
+    for replicas in nodes.modes() {
         test_exclusion(run, &nodes, replicas).await?;
     }
     Ok(())
 }
 
-/// Summarizes the rounds of one cluster. With cgroups, one more turn runs without the limit: if
-/// that turn is no faster, the limit was not what held the cluster back.
-async fn point(run: &mut Run, entry: &Entry, cluster: &Limited) -> Result<Point, Fault> {
-    let About {
-        nodes, replicas, ..
-    } = entry.about;
-    let readings = cluster.readings.lock().clone();
-    let (rounds, bottleneck) = if cluster.nodes.cgroups.is_some() {
-        run.progress.set_message("scale: without the CPU limit");
+async fn measure(run: &mut Run, nodes: &Arc<Nodes>) -> Result<Vec<Point>, Fault> {
+    let (mut entries, mut clusters) = (Vec::new(), Vec::new());
+    for replicas in nodes.modes() {
+        for size in nodes.sizes(run, replicas) {
+            let (entry, cluster) = timed_entry(run, nodes, size, replicas).await?;
+            entries.push(entry);
+            clusters.push(cluster);
+        }
+    }
+    run.compete(run.plan, &mut entries).await?;
+    run.progress.set_message("scale: without the CPU limit");
+    let mut points = Vec::new();
+    for (entry, cluster) in entries.iter().zip(&clusters) {
+        // If a turn without the limit is no faster, the limit was not the bottleneck.
         let before = cluster.faults();
         let unlimited = cluster.contender.turn(&entry.load).await?;
         run.report.faults.add(&cluster.faults().since(&before));
         let gain = unlimited.pairs_per_second() / median(&entry.throughput());
-        let bottleneck = Bottleneck::new(median(&readings.throttled_shares), gain);
-        (entry.throughput(), Some(bottleneck))
-    } else {
-        (readings.derived_capacities, None)
+        let throttled = median(&cluster.throttled_shares.lock());
+        points.push(Point {
+            bottleneck: Some(Bottleneck::new(throttled, gain)),
+            ..point(entry, entry.about.nodes, entry.throughput())
+        });
+    }
+    Ok(points)
+}
+
+async fn derive(run: &mut Run, nodes: &Arc<Nodes>) -> Result<Vec<Point>, Fault> {
+    let mut entries = Vec::new();
+    for replicas in nodes.modes() {
+        entries.push(timed_entry(run, nodes, replicas, replicas).await?.0);
+    }
+    run.compete(run.plan, &mut entries).await?;
+    let mut points = Vec::new();
+    for entry in &entries {
+        let replicas = entry.about.replicas;
+        // Every server of the smallest cluster takes part in every lock.
+        let per_server = entry.series(|round| match round.server_us_per_pair {
+            Some(micros) if micros > 0.0 => nodes.cpu_share * 1e6 / (micros / replicas as f64),
+            // Some hosted servers do not report CPU time. Zero makes the point invalid.
+            _ => 0.0,
+        });
+        for size in nodes.sizes(run, replicas) {
+            let share = busiest_share(&nodes.connect(run, size, replicas).await?)?;
+            let rounds = per_server.iter().map(|capacity| capacity / share);
+            points.push(point(entry, size, rounds.collect()));
+        }
+    }
+    Ok(points)
+}
+
+/// Returns the largest share of the keys that any one node serves.
+fn busiest_share(routed: &Routed) -> Result<f64, Fault> {
+    let mut counts = BTreeMap::<_, u32>::new();
+    for key in 0..KEYS {
+        for node in routed.router.route(routed.key(key))?.replicas {
+            *counts.entry(node).or_default() += 1;
+        }
+    }
+    let busiest = counts.into_values().max().ok_or("no key has a node")?;
+    Ok(f64::from(busiest) / KEYS as f64)
+}
+
+async fn timed_entry(
+    run: &Run,
+    nodes: &Arc<Nodes>,
+    size: usize,
+    replicas: usize,
+) -> Result<(Entry, Arc<Limited>), Fault> {
+    let routed = nodes.connect(run, size, replicas).await?;
+    let cluster = Limited::new(Checked::new(routed, Arc::clone(&nodes.keys)), nodes, size);
+    let load = Load {
+        hold: Duration::ZERO,
+        warm_up: run.plan.warm_up * TURN_FACTOR,
+        span: run.plan.span * TURN_FACTOR,
+        ..run.load(IN_FLIGHT_PER_SERVER * size / replicas)
     };
-    Ok(Point {
+    let about = About::new(SCALE, mode_name(replicas), size, replicas);
+    let entry = Entry::new(about, load, cluster.clone(), &nodes.probes[..size])?;
+    Ok((entry, cluster))
+}
+
+fn point(entry: &Entry, nodes: usize, rounds: Vec<f64>) -> Point {
+    Point {
         nodes,
-        replicas,
+        replicas: entry.about.replicas,
         pairs_per_s: median(&rounds),
         rounds,
         failures: entry.measurement().failures,
-        bottleneck,
-    })
+        bottleneck: None,
+    }
 }
 
 /// The timed turns use one router and separate keys per task, so their holders cannot overlap.
@@ -160,6 +196,7 @@ async fn test_exclusion(run: &mut Run, nodes: &Arc<Nodes>, replicas: usize) -> R
 struct Nodes {
     urls: Vec<String>,
     probes: Vec<Arc<Probe>>,
+    keys: Arc<KeySpace>,
     /// Each server's share of one core.
     cpu_share: f64,
     /// Declared before `cgroups`, so that the cgroups are empty when they are removed.
@@ -192,10 +229,35 @@ impl Nodes {
         Ok(Self {
             probes: probes.collect::<Result<_, _>>()?,
             urls,
+            keys: Arc::new(KeySpace::new("lock:", KEYS, 0.0)),
             cpu_share: run.server_cpu,
             _servers: servers,
             cgroups,
         })
+    }
+
+    /// Returns the replica counts for which there are enough nodes.
+    fn modes(&self) -> impl Iterator<Item = usize> {
+        REPLICAS
+            .into_iter()
+            .filter(|&replicas| replicas <= self.urls.len())
+    }
+
+    /// Returns the cluster sizes to plot for one mode.
+    fn sizes(&self, run: &Run, replicas: usize) -> Vec<usize> {
+        let sizes: &[usize] = if run.is_full {
+            &[1, 2, 3, 5, 7]
+        } else {
+            &[1, 5]
+        };
+        let largest = self.urls.len();
+        let smaller = (replicas..largest).filter(|size| sizes.contains(size));
+        smaller.chain([largest]).collect()
+    }
+
+    async fn connect(&self, run: &Run, size: usize, replicas: usize) -> Result<Routed, Fault> {
+        let namespace = run.stage.own_namespace(SCALE);
+        Routed::connect(&self.urls[..size], replicas, &namespace, &self.keys).await
     }
 
     fn start_in_cgroups(run: &Run) -> Result<(Vec<Server>, Cgroups), Fault> {
@@ -211,22 +273,14 @@ impl Nodes {
     }
 }
 
-/// A contender whose servers are limited during its turns. Connecting and reading statistics
-/// happen between turns and use none of the quota.
+/// A contender whose servers are limited during its turns, if cgroups are available. Connecting and
+/// reading statistics happen between turns and use none of the quota.
 struct Limited {
     contender: Box<dyn Contender>,
     nodes: Arc<Nodes>,
     size: usize,
-    readings: Mutex<Readings>,
-}
-
-/// One value per turn, taken from the busiest server.
-#[derive(Clone, Default)]
-struct Readings {
-    /// With cgroups: the share of scheduler periods in which the server ran out of quota.
-    throttled_shares: Vec<f64>,
-    /// Without cgroups: the pairs per second at which the server would reach its CPU share.
-    derived_capacities: Vec<f64>,
+    /// Per turn, the share of scheduler periods in which the busiest server ran out of quota.
+    throttled_shares: Mutex<Vec<f64>>,
 }
 
 impl Limited {
@@ -235,11 +289,11 @@ impl Limited {
             contender: Box::new(contender),
             nodes: Arc::clone(nodes),
             size,
-            readings: Mutex::default(),
+            throttled_shares: Mutex::default(),
         })
     }
 
-    async fn measure(&self, cgroups: &Cgroups, load: &Load) -> Result<Turn, Fault> {
+    async fn limited_turn(&self, cgroups: &Cgroups, load: &Load) -> Result<Turn, Fault> {
         // The smallest quota gives the shortest period, and so the shortest stalls.
         cgroups.limit(MIN_QUOTA, MIN_QUOTA.div_f64(self.nodes.cpu_share))?;
         let before = cgroups.throttling()?;
@@ -252,28 +306,7 @@ impl Limited {
         cgroups.lift_limit()?;
         let shares = counters.map(|(after, before)| after.share_since(before));
         let busiest = shares.fold(0.0, f64::max);
-        self.readings.lock().throttled_shares.push(busiest);
-        Ok(turn)
-    }
-
-    async fn derive(&self, load: &Load) -> Result<Turn, Fault> {
-        let cpu_seconds = || -> Result<Vec<f64>, Fault> {
-            let probes = self.nodes.probes[..self.size].iter();
-            probes.map(|probe| Ok(probe.info()?.cpu_time())).collect()
-        };
-        let before = cpu_seconds()?;
-        let turn = self.contender.turn(load).await?;
-        let times = cpu_seconds()?.into_iter().zip(before);
-        let busiest = times
-            .map(|(after, before)| after - before)
-            .fold(0.0, f64::max);
-        // Some hosted servers do not report CPU time. A capacity of 0 makes the point invalid.
-        let capacity = if busiest > 0.0 {
-            self.nodes.cpu_share * turn.pairs() as f64 / busiest
-        } else {
-            0.0
-        };
-        self.readings.lock().derived_capacities.push(capacity);
+        self.throttled_shares.lock().push(busiest);
         Ok(turn)
     }
 }
@@ -281,8 +314,8 @@ impl Limited {
 impl Contender for Limited {
     fn turn<'a>(&'a self, load: &'a Load) -> Boxed<'a, Result<Turn, Fault>> {
         match &self.nodes.cgroups {
-            Some(cgroups) => Box::pin(self.measure(cgroups, load)),
-            None => Box::pin(self.derive(load)),
+            Some(cgroups) => Box::pin(self.limited_turn(cgroups, load)),
+            None => self.contender.turn(load),
         }
     }
 

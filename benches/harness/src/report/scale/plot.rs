@@ -19,6 +19,7 @@ const BOTTOM: f64 = 372.0;
 const LEGEND_Y: f64 = 82.0;
 const LEGEND_SPACING: f64 = 135.0;
 
+const LINE_HEIGHT: f64 = 15.0;
 const MAX_GRID_STEPS: f64 = 6.0;
 
 const FAINT: &str = r##"fill="#555""##;
@@ -65,6 +66,8 @@ struct Canvas {
     /// The distance between grid lines, in locks per second.
     step: f64,
     steps: u32,
+    /// The baseline of the last speedup label. Labels are placed from top to bottom.
+    label_y: f64,
 }
 
 impl Canvas {
@@ -78,6 +81,7 @@ impl Canvas {
             svg: String::new(),
             nodes,
             step,
+            label_y: 0.0,
             steps: (highest / step).ceil().max(1.0) as u32,
         }
     }
@@ -133,9 +137,10 @@ impl Canvas {
             )?;
         }
         if let (Some(speedup), Some((x, y))) = (speedup, pixels.last()) {
+            self.label_y = (y + 4.0).max(self.label_y + LINE_HEIGHT);
             let style = format!(r#"fill="{color}" font-weight="bold""#);
             self.text(
-                (x + 12.0, y + 4.0),
+                (x + 12.0, self.label_y),
                 &style,
                 &format!("{speedup:.1}× one node"),
             )?;
