@@ -1,5 +1,5 @@
-//! What routers send that have nothing to do: while all is well, after a server came back
-//! without its data, and after one died.
+//! The traffic of idle routers: in a healthy cluster, after a server restarted empty, and after a
+//! server died.
 //!
 //! ```sh
 //! cargo bench --bench idle
@@ -27,8 +27,8 @@ use ringlock_bench::probe::Probe;
 use ringlock_bench::servers::Server;
 use ringlock_bench::{arguments, cluster};
 
-/// How much more than usual the routers may send in trouble.
-const MOST: f64 = 3.0;
+/// The maximum command rate during a fault, relative to the normal rate.
+const MAX_INCREASE: f64 = 3.0;
 
 /// How often each command was executed, on all servers that run.
 fn calls(servers: &[Server]) -> BTreeMap<String, u64> {
@@ -45,7 +45,7 @@ fn calls(servers: &[Server]) -> BTreeMap<String, u64> {
     all
 }
 
-/// Counts for `span`; returns commands a second.
+/// Counts for `span`; returns commands per second.
 async fn count(what: &str, servers: &[Server], span: Duration) -> f64 {
     let before = calls(servers);
     tokio::time::sleep(span).await;
@@ -91,16 +91,21 @@ async fn scene(nodes: usize, routers: usize, [max_ttl, view_lease]: [Duration; 2
         servers[0].kill();
         most = most.max(count(&of("one is down"), &servers, max_ttl).await);
     }
-    most <= MOST * usual
+    most <= MAX_INCREASE * usual
 }
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> ExitCode {
-    let routers = arguments::number_or("--routers", 100.0, 5.0) as usize;
-    let max_ttl = Duration::from_secs_f64(arguments::number_or("--max-ttl", 30.0, 1.0));
-    let view_lease = Duration::from_secs_f64(arguments::number_or("--view-lease", 10.0, 0.25));
+    let [routers, max_ttl, view_lease] = arguments::parse([
+        ("routers", "Number of routers", 100.0, 5.0),
+        ("max-ttl", "max_ttl in seconds", 30.0, 1.0),
+        ("view-lease", "view_lease in seconds", 10.0, 0.25),
+    ]);
+    let routers = routers as usize;
+    let max_ttl = Duration::from_secs_f64(max_ttl);
+    let view_lease = Duration::from_secs_f64(view_lease);
     println!(
-        "{routers} routers, max_ttl {max_ttl:?}, view_lease {view_lease:?}; commands a second"
+        "{routers} routers, max_ttl {max_ttl:?}, view_lease {view_lease:?}; commands per second"
     );
     let mut is_good = true;
     for nodes in [3, 1] {

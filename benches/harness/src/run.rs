@@ -14,7 +14,7 @@ use crate::report::comparison::Comparison;
 use crate::rounds::{About, Entry, Plan, compete};
 use crate::stage::Stage;
 
-/// What the scenes of a run share.
+/// State shared by all scenes of a run.
 pub(crate) struct Run {
     pub(crate) plan: Plan,
     /// Numbers of concurrent tasks.
@@ -26,6 +26,9 @@ pub(crate) struct Run {
     pub(crate) hot_hold: Duration,
     /// Overrides `max_ttl` in the scenes that restart servers.
     pub(crate) max_ttl: Option<Duration>,
+    /// Each server's share of one core in the `scale` scene.
+    pub(crate) server_cpu: f64,
+    pub(crate) uses_cgroups: bool,
     /// Whether every size of cluster is measured.
     pub(crate) is_full: bool,
     pub(crate) stage: Stage,
@@ -46,7 +49,7 @@ impl Run {
         }
     }
 
-    /// ringlock on the first `nodes` nodes under `load`.
+    /// Creates an entry for ringlock on the first `nodes` nodes.
     pub(crate) async fn ringlock(
         &mut self,
         scene: &'static str,
@@ -55,11 +58,11 @@ impl Run {
         load: Load,
     ) -> Result<Entry, Fault> {
         let (_, contender) = self.stage.routed(nodes, replicas).await?;
-        let about = About::of(scene, mode_name(replicas), nodes, replicas);
+        let about = About::new(scene, mode_name(replicas), nodes, replicas);
         self.entry(about, load, contender)
     }
 
-    /// `contender` under `load`, on the first nodes.
+    /// Creates an entry for `contender` on the first `about.nodes` nodes.
     pub(crate) fn entry(
         &self,
         about: About,

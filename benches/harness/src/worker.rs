@@ -1,4 +1,4 @@
-//! A crowd in a separate process, which runs the same program.
+//! Runs waiters for one key in a child process.
 
 use std::io::{BufRead, Write};
 use std::sync::Arc;
@@ -6,17 +6,16 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::checker::Tenure;
 use super::contenders::routed::Routed;
 use super::contenders::signal::SignalList;
-use super::crowd::{Crowd, gather};
+use super::crowd::{Crowd, Log, gather};
 use super::keys::KeySpace;
 use super::load::Locker;
 use super::process::Process;
 use crate::Fault;
 
-/// The argument that makes a program a worker. Its task and its orders arrive
-/// on the standard input, because everybody can read a command line.
+/// The argument that starts a worker. The task arrives on standard input, because its URL may
+/// contain a password and command lines are public.
 pub(crate) const ARGUMENT: &str = "bench-worker";
 
 /// The task of a worker.
@@ -43,7 +42,7 @@ struct Order {
     end: u64,
 }
 
-/// Reads the task, then carries it out once per order, until the orders end.
+/// Reads the task, then runs one turn per order until standard input closes.
 pub(crate) fn run() -> Result<(), Fault> {
     let mut task = String::new();
     std::io::stdin().read_line(&mut task)?;
@@ -80,18 +79,28 @@ async fn serve<L: Locker>(locker: &L, task: &Task) -> Result<(), Fault> {
             begin,
             end,
         };
-        let history = gather(locker, crowd).await?;
-        writeln!(out, "{}", serde_json::to_string(&history)?)?;
+        let log = gather(locker, crowd).await?;
+        writeln!(out, "{}", serde_json::to_string(&log)?)?;
     }
     Ok(())
 }
 
-/// A worker, as the parent sees it.
+/// The parent's handle to a worker.
 #[derive(Debug)]
 pub(crate) struct Worker(Process);
 
 impl Worker {
-    pub(crate) fn start(task: &Task) -> Result<Self, Fault> {
+    /// Starts one worker per task and waits until all of them are connected.
+    pub(crate) fn start_all(tasks: impl Iterator<Item = Task>) -> Result<Vec<Self>, Fault> {
+        let workers = tasks.map(|task| Self::start(&task));
+        let mut workers = workers.collect::<Result<Vec<_>, _>>()?;
+        for worker in &mut workers {
+            let _ready: String = worker.result()?;
+        }
+        Ok(workers)
+    }
+
+    fn start(task: &Task) -> Result<Self, Fault> {
         let mut process = Process::start(|command| {
             command.arg(ARGUMENT);
         })?;
@@ -99,19 +108,17 @@ impl Worker {
         Ok(Self(process))
     }
 
-    /// Waits until it is connected.
-    pub(crate) fn ready(&mut self) -> Result<(), Fault> {
-        let _: String = self.result()?;
-        Ok(())
-    }
-
     pub(crate) fn order(&mut self, begin: u64, end: u64) -> Result<(), Fault> {
         self.0.order(&serde_json::to_string(&Order { begin, end })?)
     }
 
-    /// The leases of the turn; blocks until it is over.
-    pub(crate) fn history(&mut self) -> Result<Vec<Tenure>, Fault> {
-        self.result()
+    /// Blocks until all workers have finished their turn, and merges their logs.
+    pub(crate) fn collect(workers: &mut [Self]) -> Result<Log, Fault> {
+        let mut log = Log::default();
+        for worker in workers {
+            log.append(worker.result()?);
+        }
+        Ok(log)
     }
 
     fn result<T: serde::de::DeserializeOwned>(&mut self) -> Result<T, Fault> {
