@@ -1,5 +1,5 @@
-# Alerting rules for Prometheus, by `rule_files` in its configuration. What each one means
-# and what to do is in the chapter `observability` of ringlock's guide.
+# Prometheus alerting rules; load them with `rule_files`. The `observability` chapter of
+# ringlock's guide explains each alert and how to respond.
 groups:
   - name: ringlock
     rules:
@@ -8,7 +8,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.job }}: work went on without its lock ({{ $labels.reason }})"
+          summary: "{{ $labels.job }}: work continued without its lock ({{ $labels.reason }})"
 
       - alert: RinglockEntriesGone
         expr: sum by (job) (increase(ringlock_gone_total[5m])) > 0
@@ -26,7 +26,7 @@ groups:
           summary: "{{ $labels.job }}: keys cannot be locked because too few nodes answer"
 
       - alert: RinglockNodeOut
-        # A node that has left the cluster is in no state.
+        # A node that has left the cluster reports no state.
         expr: |
           max by (job, node) (ringlock_node_state{state!="serving"}) == 1
           unless max by (job, node) (ringlock_node_state{state="serving"}) == 1
@@ -42,7 +42,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.job }}: a change of membership does not end"
+          summary: "{{ $labels.job }}: a membership change is stuck"
 
       - alert: RinglockNodeOverloaded
         expr: max by (job, node) (ringlock_queue) > 1000
@@ -50,4 +50,4 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.job }}: node {{ $labels.node }} is slower than its callers"
+          summary: "{{ $labels.job }}: node {{ $labels.node }} cannot keep up with its callers"

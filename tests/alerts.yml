@@ -67,7 +67,7 @@ tests:
         exp_alerts:
           - exp_labels: { job: shop, reason: expired, severity: warning }
             exp_annotations:
-              summary: "shop: work went on without its lock (expired)"
+              summary: "shop: work continued without its lock (expired)"
       - eval_time: 72m
         alertname: RinglockEntriesGone
         exp_alerts:
@@ -91,10 +91,10 @@ tests:
         exp_alerts:
           - exp_labels: { job: shop, severity: warning }
             exp_annotations:
-              summary: "shop: a change of membership does not end"
+              summary: "shop: a membership change is stuck"
       - eval_time: 72m
         alertname: RinglockNodeOverloaded
         exp_alerts:
           - exp_labels: { job: shop, node: a, severity: warning }
             exp_annotations:
-              summary: "shop: node a is slower than its callers"
+              summary: "shop: node a cannot keep up with its callers"
