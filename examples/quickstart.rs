@@ -53,15 +53,18 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let second = tokio::spawn(router.acquire("orders/42").into_future());
     first.release().await?;
     let fence = second.await??.fence();
-    println!("   released, so the next is served, with fence {fence}");
+    println!("   released, so the next caller gets the lock, with fence {fence}");
 
-    println!("\n4. A holder that comes too late");
+    println!("\n4. A stale holder");
     let short = Duration::from_millis(50);
     let slow = router.acquire("orders/43").ttl(short).await?;
     println!("   its lease is lost: {}", slow.lost().await);
     // The protected resource stores the highest fencing token that has written to it.
     let newest = router.acquire("orders/43").await?.fence();
-    println!("   {newest} has written, so it refuses {}", slow.fence());
+    println!(
+        "   the storage has seen fence {newest}, so it rejects {}",
+        slow.fence()
+    );
     assert!(slow.fence() < newest);
 
     if servers.is_none() {

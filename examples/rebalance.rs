@@ -47,7 +47,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         })
         .await?;
     println!(
-        "\nview {} is in force after {:.1?}",
+        "\nview {} is active after {:.1?}",
         report.to, report.elapsed
     );
 

@@ -41,7 +41,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 async fn take_turns(router: &Router) -> Result<(), Error> {
     loop {
         if let Ok(Some(held)) = router.inspect(KEY).await {
-            println!("waiting: {} works", held.holder);
+            println!("waiting: {} is working", held.holder);
         }
         let lease = router
             .acquire(KEY)

@@ -463,21 +463,21 @@ impl Config {
             return Err(ConfigError::Setting {
                 setting: "node",
                 value: "[]".into(),
-                remedy: "name at least one: [[node]] with name and url",
+                remedy: "at least one is required: add [[node]] with name and url",
             });
         }
         if namespace.is_empty() || namespace.contains(|char: char| char.is_whitespace()) {
             return Err(ConfigError::Setting {
                 setting: "router.namespace",
                 value: format!("{namespace:?}"),
-                remedy: "must be a word without spaces: it names the keys of ringlock's own state",
+                remedy: "must be a word without spaces: it is the prefix of ringlock's metadata keys",
             });
         }
         if self.router.key_prefix.starts_with(&self.router.own_state()) {
             return Err(ConfigError::Setting {
                 setting: "router.key_prefix",
                 value: format!("{:?}", self.router.key_prefix),
-                remedy: "must not begin with the namespace followed by !: those keys are ringlock's own state",
+                remedy: "must not begin with the namespace followed by !: those keys are ringlock's metadata",
             });
         }
         // Build a throwaway view to reuse its validation. Labels are left untrimmed, so that a

@@ -53,7 +53,7 @@ pub enum Error {
     },
     /// Shared leases are not enabled in this cluster.
     #[error(
-        "{key}: this cluster has no shared leases: set router.shared_leases = true before its first start or, once no process is of a version that lacks them, use `ringlock plan shared-leases on`"
+        "{key}: shared leases are disabled in this cluster: set router.shared_leases = true before its first start or, once every process runs a version that supports them, use `ringlock plan shared-leases on`"
     )]
     NotShared {
         /// The key for which a shared lease was requested.
@@ -85,7 +85,7 @@ pub enum Error {
     },
     /// No permit limit is configured for this semaphore.
     #[error(
-        "{key}: no number of permits is set for it: add `[[permits]]` with prefix and permits before the first start, or use `ringlock plan permits PREFIX N` on a running cluster"
+        "{key}: no permits are configured for this key: add `[[permits]]` with prefix and permits before the first start, or use `ringlock plan permits PREFIX N` on a running cluster"
     )]
     NoPermits {
         /// The semaphore.
@@ -93,7 +93,7 @@ pub enum Error {
     },
     /// The call requested zero permits, or more than the semaphore has.
     #[error(
-        "{key}: {weight} permits cannot be taken at once: it has {permits}; ask for 1 to {permits}"
+        "{key}: cannot acquire {weight} permits: the semaphore has {permits}; request 1 to {permits}"
     )]
     Weight {
         /// The semaphore.
@@ -133,7 +133,7 @@ pub enum Error {
     /// The lease had already expired when the grant arrived. The TTL is too short for this network,
     /// or the machine was suspended.
     #[error(
-        "{key}: granted only after its validity ({ttl:?} less drift) had ended; use a longer ttl"
+        "{key}: the lease had already expired when the grant arrived ({ttl:?} minus the drift margin); use a longer ttl"
     )]
     TooSlow {
         /// The key to lock.
@@ -154,7 +154,7 @@ pub enum Error {
         last: Box<Error>,
     },
     /// The lease has ended, and the caller no longer holds the lock.
-    #[error("the lease of {key} is lost: {reason}")]
+    #[error("the lease on {key} was lost: {reason}")]
     Lost {
         /// The key that was locked.
         key: Key,
@@ -186,7 +186,7 @@ pub enum Error {
     /// The cluster's topology differs from the configuration, and `router.on_mismatch` makes that
     /// an error.
     #[error(
-        "the nodes serve another topology (view {serving}) than configured: {differences}; configure all routers alike"
+        "the cluster's topology (view {serving}) differs from the configuration: {differences}; give all routers the same configuration"
     )]
     TopologyMismatch {
         /// The cluster's current view.
@@ -207,7 +207,7 @@ pub enum Error {
     },
     /// The cluster is new or all its nodes lost their state, and this router is not allowed to
     /// initialize it.
-    #[error("the cluster is not initialised: {detail}")]
+    #[error("the cluster is not initialized: {detail}")]
     Uninitialised {
         /// What prevents the initialization, and how to proceed.
         detail: String,
@@ -226,7 +226,7 @@ pub enum Error {
     InitRefused(#[source] NodeCause),
     /// Two nodes refer to the same server, which would count twice toward a quorum.
     #[error(
-        "nodes {first} and {second} are one server (same run_id): give each node its own server"
+        "nodes {first} and {second} are the same server (same run_id): give each node its own server"
     )]
     SameServer {
         /// The name of one node.
@@ -251,16 +251,16 @@ pub enum Error {
     #[error(transparent)]
     Key(#[from] KeyError),
     /// The same key appears twice in one call. Locks are not reentrant.
-    #[error("{key} is named twice in one call: a lock is not re-entrant")]
+    #[error("{key} is listed twice in one call: locks are not reentrant")]
     Duplicate {
         /// The duplicate key.
         key: Key,
     },
     /// A multi-key acquire was given no keys, so it would protect nothing.
-    #[error("no keys are given: name at least one key")]
+    #[error("no keys were given: specify at least one key")]
     NoKeys,
     /// The call exceeds the maximum number of keys.
-    #[error("{given} keys are too many for one call: give at most {most} at a time")]
+    #[error("{given} keys are too many for one call: pass at most {most} at a time")]
     TooManyKeys {
         /// The number of keys passed.
         given: usize,
@@ -271,7 +271,7 @@ pub enum Error {
     #[error(transparent)]
     Ttl(#[from] TtlError),
     /// `max_hold` would end the lease before it could be used.
-    #[error("max_hold = {max_hold:?} ends a lease before it can be used: give at least 10ms")]
+    #[error("max_hold = {max_hold:?} ends a lease before it can be used: use at least 10ms")]
     MaxHold {
         /// The limit that was refused.
         max_hold: Duration,
@@ -358,20 +358,22 @@ fn work_failed(
 ) -> fmt::Result {
     f.write_str("the work under the lock failed")?;
     if let Some(reason) = lost {
-        write!(f, ", and its lease was over before: {reason}")?;
+        write!(f, ", and its lease had already ended: {reason}")?;
     }
     append_source(f, &**error)
 }
 
 fn no_thread(error: &Arc<std::io::Error>, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    f.write_str("the system refuses the router a thread or its descriptors: raise the limits")?;
+    f.write_str(
+        "cannot create the router's thread or file descriptors: raise the system's resource limits",
+    )?;
     append_source(f, error)
 }
 
 fn refuses_init(node: &NodeCause, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     write!(
         f,
-        "the cluster is not initialised: node {} refuses it",
+        "the cluster is not initialized: node {} refuses initialization",
         node.node
     )?;
     append_source(f, node)

@@ -8,7 +8,7 @@
     clippy::expect_used,
     clippy::panic,
     clippy::missing_panics_doc,
-    reason = "a target panics where it finds something"
+    reason = "a fuzz target reports a bug by panicking"
 )]
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};

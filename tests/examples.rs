@@ -203,7 +203,7 @@ fn one_worker_works_and_another_takes_over() {
     first.signal("STOP");
     second.says("working, with fence ");
     first.signal("CONT");
-    first.says("stopped: its validity ran out");
+    first.says("stopped: it expired");
     let holder = first.says("waiting: ");
     assert!(
         holder.ends_with(&format!(":{} works", second.child.id())),
@@ -235,7 +235,7 @@ fn the_tours_go_to_their_ends() {
     let servers = [(); 3].map(|()| RedisServer::start());
     let addresses = servers.each_ref().map(RedisServer::url).join(",");
     let mut tour = Example::start("quickstart", &["--nodes", &addresses]);
-    tour.says("4. A holder that comes too late");
+    tour.says("4. A stale holder");
     tour.succeeds();
 
     let mut rebalance = Example::start("rebalance", &[]);

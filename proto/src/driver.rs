@@ -256,7 +256,7 @@ fn excuse_readers(answer: &mut Answer) {
     if let Ok(Reply::Lost(Some(rival))) = answer
         && rival.holder.as_ref().is_some_and(Holder::is_shared)
     {
-        let message = "the lease has become a reader's since the extend began";
+        let message = "the lease was downgraded to a shared lease during the extend";
         *answer = Err(NodeError::new(NodeErrorKind::NotReady, message));
     }
 }

@@ -60,17 +60,19 @@ enum KeyBytes {
 #[non_exhaustive]
 pub enum KeyError {
     /// The key is empty.
-    #[error("a lock key must not be empty: name the resource to lock")]
+    #[error("a lock key must not be empty: specify the resource to lock")]
     Empty,
     /// More than [`MAX_KEY_BYTES`].
-    #[error("a lock key of {len} bytes is too long: at most {MAX_KEY_BYTES}; lock a digest of it")]
+    #[error(
+        "a lock key of {len} bytes is too long: the maximum is {MAX_KEY_BYTES}; use a hash of the key"
+    )]
     TooLong {
         /// Length of the key that was refused, in bytes.
         len: usize,
     },
     /// The key is in the namespace that ringlock reserves for its own state.
     #[error(
-        "the lock key {key:?} is reserved: keys that begin with {reserved:?} would name ringlock's own state"
+        "the lock key {key:?} is reserved: keys that begin with {reserved:?} hold ringlock's metadata"
     )]
     Reserved {
         /// The key that was refused.

@@ -215,7 +215,7 @@ impl fmt::Display for RingDiff {
         let (moved, minimum) = (percent(self.owner_width()), percent(self.owner_minimum()));
         writeln!(
             f,
-            "owners: {moved:.3} % of the keys move (at least {minimum:.3} % had to)"
+            "owners: {moved:.3} % of the keys move (minimum possible: {minimum:.3} %)"
         )?;
         for OwnerMove {
             from,
@@ -232,7 +232,7 @@ impl fmt::Display for RingDiff {
         }
         writeln!(
             f,
-            "replica sets: those of {:.3} % of the keys change",
+            "replica sets: {:.3} % of the keys change replica set",
             percent(self.set_width())
         )?;
         for SetMove {

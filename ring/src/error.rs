@@ -32,7 +32,9 @@ pub enum RingError {
     },
 
     /// A member's name or anchor is empty.
-    #[error("a member has an empty name: the name decides its place in the ring, so give it one")]
+    #[error(
+        "a member has an empty name: the name determines its position on the ring, so give it one"
+    )]
     EmptyName,
 
     /// A member's weight is 0.
@@ -43,7 +45,7 @@ pub enum RingError {
     },
 
     /// The number of virtual nodes is zero.
-    #[error("vnodes is 0: give it 1 or more (160 is usual)")]
+    #[error("vnodes is 0: use 1 or more (160 is usual)")]
     ZeroVnodes,
 
     /// The format prescribes its own number of points.
@@ -58,7 +60,7 @@ pub enum RingError {
     },
 
     /// More than [`MAX_MEMBERS`] members.
-    #[error("{members} members are more than {MAX_MEMBERS}: split them over several rings")]
+    #[error("{members} members exceed the maximum of {MAX_MEMBERS}: split them over several rings")]
     TooManyMembers {
         /// How many were given.
         members: usize,
@@ -66,7 +68,7 @@ pub enum RingError {
 
     /// More than [`MAX_POINTS`] points.
     #[error(
-        "{points} points are more than {MAX_POINTS}: lower vnodes, or divide the weights by a common factor"
+        "{points} points exceed the maximum of {MAX_POINTS}: lower vnodes, or divide the weights by a common factor"
     )]
     TooManyPoints {
         /// The number that results from the members, weights and vnodes.
@@ -78,7 +80,7 @@ pub enum RingError {
     /// The cause is weights that [`Format::Ketama`] rounds to no points, or two names that the
     /// format hashes alike (`a` and `a:11211` in ketama, `a` and `a:` in nginx).
     #[error(
-        "member {name:?} would own nothing: format {format} gives it no point of its own; raise its weight, or rename it if another member's name hashes alike"
+        "member {name:?} would own nothing: format {format} gives it no point of its own; raise its weight, or rename it if another member's name has the same hash"
     )]
     NoShare {
         /// The member.
@@ -89,7 +91,7 @@ pub enum RingError {
 
     /// Members of one host are labeled with different zones, or only some of them with one.
     #[error(
-        "host {host:?} is labelled with more than one zone: give all members of a host the same zone, or none"
+        "host {host:?} is labeled with more than one zone: give all members of a host the same zone, or none"
     )]
     HostInTwoZones {
         /// The host.
@@ -124,7 +126,7 @@ pub enum RingError {
 
     /// The zones are too few, or too uneven, for any zone to be lost without losing a quorum.
     #[error(
-        "of {replicas} replicas at most {limit} may be in one zone, which leaves room for {reachable}: add a member in another zone, lower replicas, or remove the zone labels"
+        "at most {limit} of {replicas} replicas may be in one zone, which leaves room for {reachable}: add a member in another zone, lower replicas, or remove the zone labels"
     )]
     ZoneRule {
         /// The size of a replica set.

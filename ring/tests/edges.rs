@@ -220,9 +220,9 @@ fn a_ring_that_changes_hands_changes_in_one_range() {
     assert_eq!((diff.owner_width(), diff.set_width()), (1 << 64, 1 << 64));
     assert_eq!(diff.ranges().len(), 1);
     assert_eq!(diff.ranges()[0].range.width(), 1 << 64);
-    let plan = "owners: 100.000 % of the keys move (at least 100.000 % had to)
+    let plan = "owners: 100.000 % of the keys move (minimum possible: 100.000 %)
    100.000 %       1 ranges  a -> b
-replica sets: those of 100.000 % of the keys change
+replica sets: 100.000 % of the keys change replica set
    100.000 %       1 ranges  -a +b
 ";
     assert_eq!(diff.to_string(), plan);

@@ -14,7 +14,7 @@ use crate::proto::lease::{Fence, Key};
 /// the methods that do not wait, such as `fence` and `remaining`.
 ///
 /// Dropping the guard releases the lease in the background.
-#[must_use = "a guard that is dropped releases its lease"]
+#[must_use = "dropping a guard releases its lease"]
 pub struct Guard(Held<crate::Guard>);
 
 /// Leases on several keys, held together. Derefs to the async
@@ -22,7 +22,7 @@ pub struct Guard(Held<crate::Guard>);
 /// `remaining`.
 ///
 /// Dropping the set releases all leases in the background.
-#[must_use = "a set of guards that is dropped releases its leases"]
+#[must_use = "dropping a guard set releases its leases"]
 pub struct GuardSet(Held<crate::GuardSet>);
 
 /// An async guard, shared with any call that is running on the background thread.

@@ -30,7 +30,7 @@ pub struct AcquirePermit {
 /// which has the methods that do not wait, such as `slot` and `fence`.
 ///
 /// Dropping it releases the permit in the background.
-#[must_use = "a permit that is dropped is released"]
+#[must_use = "dropping a permit releases it"]
 pub struct PermitGuard(Held<crate::PermitGuard>);
 
 impl Permits {

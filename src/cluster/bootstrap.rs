@@ -339,7 +339,7 @@ fn stopped(reason: StopReason, servers: &[NodeHandle]) -> Result<Outcome, Error>
     let detail = match reason {
         StopReason::Superseded => return Ok(Outcome::Interrupted),
         StopReason::LargerCluster(index) => format!(
-            "node {} has lost its data, and waits to be readmitted to a cluster that has more nodes than this process names: connect to another node of that cluster as well, or better to all of them; if that cluster is gone for good, empty this server",
+            "node {} has lost its data, and is waiting to be readmitted to a cluster that has more nodes than this process lists: connect to another node of that cluster as well, or preferably to all of them; if that cluster is permanently lost, empty this server",
             servers[index].name
         ),
         StopReason::ClocksDisagree(indexes) => {

@@ -47,7 +47,7 @@ pub(crate) fn adopt_key_prefix(
         return Err(Error::TopologyMismatch {
             serving: view.id(),
             differences: format!(
-                "router.key_prefix is \"{served}\" as served and \"{own}\" as configured; the cluster stores only the start of a long prefix, so it must be configured"
+                "router.key_prefix is \"{served}\" in the cluster and \"{own}\" in the configuration; the cluster stores only the start of a long prefix, so it must be configured"
             ),
         });
     };
@@ -114,7 +114,7 @@ pub(crate) fn refuse_divergence(stored: &View, seeds: &[NodeHandle]) -> Result<(
         .map(|it| format!("{} ({})", it.name, it.address));
     Err(Error::Uninitialised {
         detail: format!(
-            "no node serves, and the servers remember other nodes than are configured: {}; if those are the current nodes, configure them; if the servers have loaded an old snapshot, empty them, and see `ringlock raise-fences --help`",
+            "no node is serving, and the stored view lists different nodes than the configuration: {}; if those are the current nodes, configure them; if the servers have loaded an old snapshot, empty them, and see `ringlock raise-fences --help`",
             members.collect::<Vec<_>>().join(", ")
         ),
     })

@@ -31,14 +31,14 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     if small != text && again.is_ok() {
         return Err(match read {
             Ok(_) => format!(
-                "{text:?} could be months: write {small:?}, where m or min stands for minutes"
+                "{text:?} could mean months: write {small:?}, where m or min stands for minutes"
             ),
-            Err(_) => format!("{text:?} has a unit in capitals: write {small:?}"),
+            Err(_) => format!("{text:?} has an uppercase unit: write {small:?}"),
         });
     }
     match read {
         Ok(_) if is_in_pieces(text) => Err(format!(
-            "{text:?} has a number in two pieces: write each number with its unit, \"1m 30s\""
+            "{text:?} has two numbers in a row: write each number with its unit, \"1m 30s\""
         )),
         Ok(duration) => Ok(duration),
         Err(_) => Err(format!(

@@ -144,15 +144,15 @@ mod tests {
             ("ttl = [\"3s\"]", "write ttl = \"10s\""),
             (
                 "max_hold = \"5M\"",
-                "`router.max_hold`: \"5M\" could be months",
+                "`router.max_hold`: \"5M\" could mean months",
             ),
             (
                 "ttl = \u{201c}3s\u{201d}",
-                "text processor: write ttl = \"3s\"",
+                "typographic quotes: write ttl = \"3s\"",
             ),
             (
                 "ttl = \u{201e}3s\u{201c}",
-                "text processor: write ttl = \"3s\"",
+                "typographic quotes: write ttl = \"3s\"",
             ),
             ("ttl = `3s`", "write ttl = \"3s\""),
             ("ttl = \"3s", "write ttl = \"3s\""),
@@ -161,10 +161,10 @@ mod tests {
             ("ttl: \"3s\"", "write ttl = \"3s\""),
             ("ttl =", "write ttl = \"10s\""),
             ("ttl\u{a0}= \"3s\"", "invisible character, U+00A0"),
-            ("ttl = \"3s\"\nttl = \"4s\"", "line 3: `ttl` is there twice"),
+            ("ttl = \"3s\"\nttl = \"4s\"", "line 3: `ttl` appears twice"),
             (
                 "replicas = \"3\"",
-                "a whole number, without quotes: write replicas = 3",
+                "an integer, without quotes: write replicas = 3",
             ),
             ("replicas = -3", "write replicas = 1"),
             ("replicas = 3.0", "write replicas = 1"),
@@ -172,7 +172,7 @@ mod tests {
             ("shared_leases = True", "write shared_leases = true"),
             ("shared_leases = yes", "write shared_leases = true"),
             ("shared_leases = \"off\"", "write shared_leases = false"),
-            ("label = 7", "a text in quotes: write label = \"7\""),
+            ("label = 7", "a quoted string: write label = \"7\""),
             ("label = \"C:\\x\"", "single quotes"),
             ("max-ttl = \"3s\"", "`max-ttl` is written `max_ttl`"),
             ("maxTtl = \"3s\"", "`maxTtl` is written `max_ttl`"),
@@ -184,14 +184,14 @@ mod tests {
             ("router.ttl = \"3s\"", "write"),
             (
                 "url = \"redis://:s3cret@h\"",
-                "`url` is a setting of [[node]], and this line belongs to [router]",
+                "`url` is a setting of [[node]], but this line belongs to [router]",
             ),
             (
                 "prefix = \"a/\"",
                 "[[override]] or [[permits]] or [[retain]]",
             ),
             ("colour = 3", "[router] has no `colour`; it has "),
-            ("```", "a line is a section such as [[node]]"),
+            ("```", "expected a section such as [[node]]"),
             ("// ttl = \"3s\"", "a comment begins with #"),
         ];
         assert_advice(&cases, |line| format!("[router]\n{line}\n"));
@@ -209,23 +209,23 @@ mod tests {
             ),
             (
                 "[nodes]\nname = \"a\"",
-                "line 1: there is no section `nodes`: write [[node]]",
+                "line 1: unknown section `nodes`: write [[node]]",
             ),
             (
                 "[node.a]\nurl = \"redis://a\"",
-                "line 1: there is no section `node.a`: write [[node]]",
+                "line 1: unknown section `node.a`: write [[node]]",
             ),
             (
                 "[servers]\n",
-                "line 1: there is no section `servers`; there are [[node]], [[override]]",
+                "line 1: unknown section `servers`; the sections are [[node]], [[override]]",
             ),
             (
                 "[node]\nname = \"a\"\n[node]\nname = \"b\"",
-                "line 3: there are several sections `node`: write [[node]]",
+                "line 3: there are several `node` sections: write [[node]]",
             ),
             (
                 "[router]\n[ring]\n[router]\n",
-                "line 3: there are two sections [router]",
+                "line 3: duplicate section [router]",
             ),
             (
                 "[[node]\nname = \"a\"",

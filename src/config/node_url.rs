@@ -99,7 +99,7 @@ impl NodeUrl {
             _ => return Err(unknown_scheme(scheme)),
         };
         if rest.ends_with("#insecure") {
-            return Err("has #insecure, and ringlock always verifies certificates: name the server's authority as tls.ca".into());
+            return Err("has #insecure, but ringlock always verifies certificates: set tls.ca to the server's CA certificate".into());
         }
         if rest.contains('#') {
             return Err(
@@ -107,7 +107,7 @@ impl NodeUrl {
             );
         }
         if rest.chars().any(char::is_control) {
-            return Err("has a control character: write it as %0A, and so on".into());
+            return Err("has a control character: percent-encode it, for example as %0A".into());
         }
         match (is_tls, kind) {
             (None, _) => Self::socket(rest),
@@ -157,7 +157,7 @@ impl NodeUrl {
         let (own, hosts) = split_login(authority);
         let (name, number) = path.split_once('/').unwrap_or((path, ""));
         if !is_word(name) {
-            return Err(format!("names no service: {SENTINEL_HELP}"));
+            return Err(format!("has no service name: {SENTINEL_HELP}"));
         }
         let sentinels = locators(hosts, SENTINEL_PORT, "sentinels")?;
         let known = ["sentinel_user", "sentinel_password", "protocol"];
@@ -191,7 +191,7 @@ impl NodeUrl {
         let tag = fields.get("tag").unwrap_or_default();
         if !is_word(tag) || tag.len() > MAX_TAG {
             return Err(format!(
-                "names no tag of at most {MAX_TAG} letters, digits, dots, lines: {CLUSTER_HELP}"
+                "needs a tag of at most {MAX_TAG} letters, digits, dots, hyphens or underscores: {CLUSTER_HELP}"
             ));
         }
         Ok(Self {
@@ -335,19 +335,21 @@ fn parts(rest: &str) -> Result<[&str; 3], String> {
 /// Returns the error for a missing or malformed host.
 fn no_host(host: &str) -> String {
     if host.contains([',', ';', ' ']) {
-        return "names several hosts: give each node a url of its own, redis://…,redis://…".into();
+        return "has several hosts: give each node its own url, redis://…,redis://…".into();
     }
     if host.matches(':').count() > 1 && !host.starts_with('[') {
         return "has an IPv6 address without its brackets: write redis://[::1]:6379".into();
     }
-    format!("names no host, or a port that is none: {HELP}")
+    format!("has no host, or an invalid port: {HELP}")
 }
 
 /// Parses a list of sentinels or Redis Cluster seeds. Returns `None` if one is malformed.
 fn locators(hosts: &str, port: u16, what: &str) -> Result<Option<Vec<Endpoint>>, String> {
     let count = hosts.split(',').count();
     if count > MAX_LOCATORS {
-        return Err(format!("names {count} {what}: {MAX_LOCATORS} are enough"));
+        return Err(format!(
+            "lists {count} {what}: the maximum is {MAX_LOCATORS}"
+        ));
     }
     Ok(hosts.split(',').map(|host| endpoint(host, port)).collect())
 }
@@ -359,7 +361,7 @@ fn listed(endpoints: &[Endpoint]) -> String {
 
 fn unknown_scheme(scheme: &str) -> String {
     if let Some(mark) = scheme.chars().next().filter(char::is_ascii_punctuation) {
-        return format!("begins with {mark:?}, which is no part of it: {HELP}");
+        return format!("begins with {mark:?}, which is not part of a URL: {HELP}");
     }
     // Echo the text only if it looks like a scheme, because it could be a password.
     let is_word = |byte: u8| byte.is_ascii_lowercase() || byte == b'+';
@@ -385,7 +387,7 @@ fn socket_path(encoded: &str) -> Result<PathBuf, String> {
 
     let bytes: Vec<u8> = percent_encoding::percent_decode_str(encoded).collect();
     if !encoded.starts_with('/') || bytes.contains(&0) {
-        return Err(format!("names no absolute path: {HELP}"));
+        return Err(format!("has no absolute path: {HELP}"));
     }
     Ok(std::ffi::OsString::from_vec(bytes).into())
 }
@@ -551,7 +553,7 @@ mod tests {
             ),
             ("[::1]:7001", "has no scheme: write redis://[::1]:7001"),
             ("s3cret:s3cret@h:1", "has no scheme"),
-            ("redis://[fe80::7%]", "names no host"),
+            ("redis://[fe80::7%]", "has no host"),
             ("redis://fe80::7:6379", "write redis://[::1]:6379"),
             ("redis://a:1,b:2", "redis://…,redis://…"),
             ("redis://a:1 b:2", "redis://…,redis://…"),
@@ -563,7 +565,7 @@ mod tests {
             ("s3cret-s3cret-s3cret://h", "an unknown scheme"),
             ("redis://:s3cret@h:port", "redis://"),
             ("redis://:s3cret@", "redis://"),
-            ("redis://:s3cret@0.0.0.0", "names no host"),
+            ("redis://:s3cret@0.0.0.0", "has no host"),
             ("redis://:s3cret@h/x", "database"),
             ("redis://:s3cret@h/-1", "database"),
             ("redis://:s3cret@h#insecure", "tls.ca"),
@@ -588,7 +590,7 @@ mod tests {
                 "sentinel_password",
             ),
             ("redis+sentinel://h/m?password=s3cret", "sentinel_password"),
-            ("redis+sentinel://1,2,3,4,5,6,7,8,9,0/m", "9 are enough"),
+            ("redis+sentinel://1,2,3,4,5,6,7,8,9,0/m", "the maximum is 9"),
             ("unix+cluster://:s3cret@h?tag=a", "unknown scheme"),
             ("redis+cluster://:s3cret@h", "tag=NAME"),
             ("redis+cluster://:s3cret@h?tag=", "tag=NAME"),
@@ -596,7 +598,10 @@ mod tests {
             ("redis+cluster://:s3cret@h/x?tag=a", "database"),
             ("redis+cluster://:s3cret@h:port?tag=a", "redis+cluster://"),
             ("redis+cluster://h?tag=a&password=s3cret", "tag=NAME"),
-            ("redis+cluster://1,2,3,4,5,6,7,8,9,0?tag=a", "9 are enough"),
+            (
+                "redis+cluster://1,2,3,4,5,6,7,8,9,0?tag=a",
+                "the maximum is 9",
+            ),
         ] {
             let problem = NodeUrl::parse(url).err().unwrap_or_else(|| panic!("{url}"));
             let is_reported = problem.contains(expected) && !problem.contains("s3cret");

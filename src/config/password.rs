@@ -74,7 +74,7 @@ impl Password {
             Source::Written(password) => Ok(password.clone()),
             Source::File(path) => read(path),
             Source::Code(provide) => {
-                provide().map_err(|error| format!("there is no password: {error}"))
+                provide().map_err(|error| format!("cannot get the password: {error}"))
             }
         }
     }
@@ -113,7 +113,7 @@ impl Password {
         match &self.0 {
             Source::Written(_) => "user and password in the node's url".into(),
             Source::File(path) => format!("username, and the password in {}", path.display()),
-            Source::Code(_) => "username, and what provides the password".into(),
+            Source::Code(_) => "username, and the password provider".into(),
         }
     }
 }

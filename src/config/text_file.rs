@@ -52,7 +52,7 @@ fn wide(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
     let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
     match (String::from_utf16(&units), rest) {
         (Ok(text), []) => Ok(text),
-        _ => Err("it begins as UTF-16 and is damaged: save the file as UTF-8".into()),
+        _ => Err("it starts as UTF-16 but is malformed: save the file as UTF-8".into()),
     }
 }
 

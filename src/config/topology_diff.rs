@@ -46,17 +46,17 @@ mod tests {
             [[override]]\nprefix = \"y/\"\nreplicas = 1\n";
         let found = config(other).differences(&config(SERVED).layout());
         let expected = [
-            "router.replicas is 1 as served and 3 as configured",
-            "router.max_ttl is 20s as served and 30s as configured",
-            "router.view_lease is 10s as served and 1s as configured",
-            "ring.format is xxh3 as served and md5 as configured",
-            "ring.vnodes is 160 as served and 9 as configured",
-            "the weight of node a is 2 as served and 1 as configured",
-            "the host of node a is none as served and h as configured",
-            "node b is served and not configured",
-            "node c is configured and not served",
-            "the override of prefix \"x/\" is 1 as served and none as configured",
-            "the override of prefix \"y/\" is none as served and 1 as configured",
+            "router.replicas is 1 in the cluster and 3 in the configuration",
+            "router.max_ttl is 20s in the cluster and 30s in the configuration",
+            "router.view_lease is 10s in the cluster and 1s in the configuration",
+            "ring.format is xxh3 in the cluster and md5 in the configuration",
+            "ring.vnodes is 160 in the cluster and 9 in the configuration",
+            "the weight of node a is 2 in the cluster and 1 in the configuration",
+            "the host of node a is none in the cluster and h in the configuration",
+            "node b is in the cluster but not in the configuration",
+            "node c is in the configuration but not in the cluster",
+            "the override of prefix \"x/\" is 1 in the cluster and none in the configuration",
+            "the override of prefix \"y/\" is none in the cluster and 1 in the configuration",
         ];
         assert_eq!(found, expected);
     }
@@ -78,16 +78,16 @@ mod tests {
             (cluster("app:", ""), ""),
             (
                 cluster("shop:", "redis://one"),
-                "router.key_prefix is \"app:\" as served and \"shop:\" as configured: \
-                 routers that differ in it can hold the same key at once",
+                "router.key_prefix is \"app:\" in the cluster and \"shop:\" in the configuration: \
+                 routers that disagree on this setting can hold the same key at once",
             ),
             (
                 cluster("app:", "redis://two/3"),
-                "the database of node a is 0 as served and 3 as configured",
+                "the database of node a is 0 in the cluster and 3 in the configuration",
             ),
             (
                 cluster("app:", "unix:///s?db=3"),
-                "the database of node a is 0 as served and 3 as configured",
+                "the database of node a is 0 in the cluster and 3 in the configuration",
             ),
         ] {
             assert_eq!(differences(&served, &configured).join("; "), expected);

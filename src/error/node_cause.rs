@@ -114,7 +114,7 @@ impl fmt::Display for Cause {
             Self::KeptOut(why) => why.fmt(f),
             Self::Quarantined { remaining } => write!(
                 f,
-                "lost its data and is readmitted in {:?}",
+                "lost its data and will be readmitted in {:?}",
                 whole_millis(*remaining)
             ),
             Self::Failed(error) => error.fmt(f),
@@ -176,21 +176,21 @@ impl fmt::Display for KeptOut {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::TooFewAnswer => f.write_str(
-                "lost its data, and is readmitted when most nodes of the cluster answer",
+                "lost its data, and will be readmitted when most nodes of the cluster answer",
             ),
             Self::StartsAnew { remaining: None } => {
-                f.write_str("most nodes lost their data: the cluster is about to be started again")
+                f.write_str("most nodes lost their data: the cluster is about to be reinitialized")
             }
             Self::StartsAnew {
                 remaining: Some(span),
             } => write!(
                 f,
-                "most nodes lost their data: the cluster is started again in {:?}",
+                "most nodes lost their data: the cluster will be reinitialized in {:?}",
                 whole_millis(*span)
             ),
             Self::Awaits { nodes } => write!(
                 f,
-                "most nodes lost their data: the cluster is started again when {} can be reached too; if that never happens, see `ringlock force`",
+                "most nodes lost their data: the cluster will be reinitialized when {} can be reached too; if that never happens, see `ringlock force`",
                 nodes.join(", ")
             ),
             Self::Refused { node, error } => write!(

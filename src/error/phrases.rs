@@ -22,7 +22,7 @@ impl fmt::Display for For<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.1.is_some_and(Holder::never_expires) {
             return f.write_str(
-                " forever: the entry has no expiry; delete it by hand with `ringlock release KEY --force`",
+                " forever: the entry has no expiry; delete it manually with `ringlock release KEY --force`",
             );
         }
         self.0.map_or(Ok(()), |span| {
@@ -36,7 +36,7 @@ pub(super) struct FirstEnd(pub(super) Option<Duration>);
 impl fmt::Display for FirstEnd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.map_or(Ok(()), |span| {
-            write!(f, ", and the first ends in up to {:?}", whole_millis(span))
+            write!(f, ", and the first expires within {:?}", whole_millis(span))
         })
     }
 }
@@ -61,7 +61,7 @@ impl fmt::Display for Reached {
         f.write_str(match self.0 {
             0 => "no node of the cluster can be reached",
             _ => {
-                "no node that answers serves a view, and some cannot be reached; a first start needs all of them, and so does a restart (for a node that is gone for good, start an empty server at its address, or see `ringlock force --help`)"
+                "no reachable node serves a view, and some cannot be reached; a first start needs all of them, and so does a restart (for a node that is permanently lost, start an empty server at its address, or see `ringlock force --help`)"
             }
         })
     }

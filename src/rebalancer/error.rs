@@ -18,7 +18,7 @@ pub enum RebalanceError {
     #[error(transparent)]
     Cluster(#[from] Error),
     /// The cluster has no node of this name.
-    #[error("the cluster has no node {name}: see `ringlock status` for their names")]
+    #[error("the cluster has no node {name}: see `ringlock status` for the node names")]
     UnknownNode {
         /// The unknown name.
         name: String,
@@ -45,20 +45,20 @@ pub enum RebalanceError {
     NothingToDo,
     /// Another change is in progress.
     #[error(
-        "a change is under way in view {view}: finish it with `resume`, or take it back with `abort`"
+        "a change is in progress in view {view}: finish it with `resume`, or roll it back with `abort`"
     )]
     UnderWay {
         /// The joint view.
         view: ViewId,
     },
     /// No change is in progress.
-    #[error("no change is under way: view {view} is stable")]
+    #[error("no change is in progress: view {view} is stable")]
     NothingUnderWay {
         /// The cluster's current, stable view.
         view: ViewId,
     },
     /// The plan was made for an earlier view.
-    #[error("the plan starts from view {planned}, but {current} is in force: make a new plan")]
+    #[error("the plan starts from view {planned}, but {current} is active: make a new plan")]
     Outdated {
         /// The view from which the plan starts.
         planned: ViewId,
@@ -66,13 +66,13 @@ pub enum RebalanceError {
         current: ViewId,
     },
     /// Another process changed the cluster first.
-    #[error("another change was decided first, view {view} is in force: make a new plan")]
+    #[error("another change was committed first, view {view} is active: make a new plan")]
     Superseded {
         /// The cluster's current view.
         view: ViewId,
     },
     /// The change was fully rolled back while it was being applied, and is not retried.
-    #[error("the change was taken back{}: view {view} is in force; make a new plan if it is still wanted", Author(by.as_deref()))]
+    #[error("the change was rolled back{}: view {view} is active; make a new plan if you still want the change", Author(by.as_deref()))]
     Aborted {
         /// The view in which the rollback was detected.
         view: ViewId,
@@ -82,7 +82,7 @@ pub enum RebalanceError {
     /// [`Rebalancer::force`](crate::rebalancer::Rebalancer::force) is unnecessary, because enough
     /// nodes still have their data to vote on a normal change. Nothing was changed.
     #[error(
-        "nothing was done: {voters} nodes can vote, {needed} must: force is not needed, because a plan makes the same change while locks stay available"
+        "nothing was done: {voters} nodes can vote and {needed} are required: force is not needed, because a plan makes the same change while locks stay available"
     )]
     VotePossible {
         /// The number of nodes that can vote.
@@ -92,7 +92,7 @@ pub enum RebalanceError {
     },
     /// [`Rebalancer::force`](crate::rebalancer::Rebalancer::force) was asked to abandon nodes that
     /// still respond. Nothing was changed.
-    #[error("nothing was done: {} {} although abandoned: clients that hold locks there would conflict with clients that lock elsewhere", nodes.join(", "), answer(nodes.len()))]
+    #[error("nothing was done: {} {} despite being abandoned: clients that hold locks there would conflict with clients that lock elsewhere", nodes.join(", "), answer(nodes.len()))]
     StillAnswering {
         /// The names of the nodes that still respond.
         nodes: Vec<String>,
@@ -139,7 +139,7 @@ pub enum RebalanceError {
         nodes: Vec<(String, Obstacle)>,
     },
     /// The text could not be parsed as a plan.
-    #[error("not a plan: {detail}")]
+    #[error("invalid plan: {detail}")]
     Unreadable {
         /// The parse error.
         detail: String,

@@ -145,14 +145,14 @@ impl Plan {
         } = serde_json::from_str(text).map_err(quoted)?;
         if !(1..=PLAN_FORM).contains(&form) {
             return Err(unreadable(format!(
-                "it has form {form}, and this version of ringlock reads form {PLAN_FORM}: make a new plan with this version"
+                "it has format version {form}, but this version of ringlock reads format version {PLAN_FORM}: make a new plan with this version"
             )));
         }
         let plan: Self = serde_json::from_str(text).map_err(quoted)?;
         let consequences = consequences(&plan.from, &plan.to);
         if consequences.map_err(|error| unreadable(error.to_string()))? != plan.moves {
             return Err(unreadable(
-                "it was altered: its moves do not follow from its topologies; make a new plan"
+                "it was modified: its key movements do not match its topologies; make a new plan"
                     .into(),
             ));
         }
@@ -293,7 +293,7 @@ impl fmt::Display for Plan {
             };
             writeln!(
                 f,
-                "{of}, replicas {old} -> {new}: {} get another owner (at least {} must), {} another replica set",
+                "{of}, replicas {old} -> {new}: {} change owner (minimum possible: {}), {} change replica set",
                 percent(moves.owners),
                 percent(moves.owners_minimum),
                 percent(moves.sets),
@@ -309,7 +309,7 @@ impl fmt::Display for Plan {
             let PermitLimit { prefix, permits } = limit;
             writeln!(
                 f,
-                "  who holds a slot of {prefix}* from {permits} on keeps it, and lower ones are granted meanwhile: more than {permits} may be in use until those holders end"
+                "  holders of {prefix}* permits numbered {permits} or higher keep them, while lower numbers are still granted: more than {permits} may be in use until those leases end"
             )?;
         }
         if self.from.shared_leases != self.to.shared_leases {
@@ -332,7 +332,7 @@ impl fmt::Display for Plan {
         }
         writeln!(
             f,
-            "must answer  {} of {} nodes in force, and every one that joins",
+            "must answer  {} of {} current nodes, and every joining node",
             self.needs(),
             self.from.nodes.len()
         )?;

@@ -17,7 +17,7 @@ pub(super) struct Command<'a> {
 
 /// Creates the error for a fenced write that is rejected before it is sent.
 pub(super) fn refused(reason: String) -> RedisError {
-    (ErrorKind::Client, "not in a fenced write", reason).into()
+    (ErrorKind::Client, "not allowed in a fenced write", reason).into()
 }
 
 impl<'a> Command<'a> {
@@ -25,7 +25,7 @@ impl<'a> Command<'a> {
     pub(super) fn new(command: &'a Cmd) -> RedisResult<Self> {
         let parts = command.args_iter().map(|part| match part {
             Arg::Simple(bytes) => Ok(bytes),
-            _ => Err(refused("a cursor: make the iteration on its own".into())),
+            _ => Err(refused("a cursor: run the iteration separately".into())),
         });
         let command = Self::from_parts(parts.collect::<RedisResult<_>>()?);
         let Some(name) = command.parts.first().map(|name| name.escape_ascii()) else {
@@ -37,7 +37,7 @@ impl<'a> Command<'a> {
         match command.parts.len() {
             0..=MAX_PARTS => Ok(command),
             len => Err(refused(format!(
-                "{name} has {len} parts, and a script passes on {MAX_PARTS}: make several commands of it"
+                "{name} has {len} parts, but a script can pass at most {MAX_PARTS}: split it into several commands"
             ))),
         }
     }
@@ -63,23 +63,25 @@ impl<'a> Command<'a> {
         Some(match &*self.name {
             "BLPOP" | "BRPOP" | "BLMOVE" | "BRPOPLPUSH" | "BLMPOP" | "BZPOPMIN" | "BZPOPMAX"
             | "BZMPOP" | "WAIT" | "WAITAOF" => {
-                "a script cannot wait: send it on its own, or take the command that does not wait"
+                "a script cannot block: send the command separately, or use its nonblocking variant"
             }
             "XREAD" | "XREADGROUP" if self.stream_options().0 => {
-                "a script cannot wait: leave out BLOCK"
+                "a script cannot block: omit BLOCK"
             }
             "MULTI" | "EXEC" | "DISCARD" | "WATCH" | "UNWATCH" => {
-                "a fenced write is one step already: for a transaction use `atomic()`, and send WATCH on its own before it"
+                "a fenced write already runs as a single step: for a transaction use `atomic()`, and send WATCH separately before it"
             }
             "EVAL" | "EVAL_RO" | "EVALSHA" | "EVALSHA_RO" | "FCALL" | "FCALL_RO" | "FUNCTION"
-            | "SCRIPT" => "a script cannot run another one: write its commands one by one",
+            | "SCRIPT" => "a script cannot run another script: send its commands individually",
             "ASKING" | "AUTH" | "CLIENT" | "HELLO" | "QUIT" | "READONLY" | "READWRITE"
             | "RESET" | "SELECT" | "SUBSCRIBE" | "PSUBSCRIBE" | "SSUBSCRIBE" | "UNSUBSCRIBE"
-            | "PUNSUBSCRIBE" | "SUNSUBSCRIBE" => "it changes the connection: send it on its own",
+            | "PUNSUBSCRIBE" | "SUNSUBSCRIBE" => {
+                "it changes the connection's state: send it separately"
+            }
             "ACL" | "BGREWRITEAOF" | "BGSAVE" | "CLUSTER" | "CONFIG" | "DEBUG" | "FAILOVER"
             | "HOTKEYS" | "LATENCY" | "MIGRATE" | "MODULE" | "MONITOR" | "PSYNC" | "REPLCONF"
             | "REPLICAOF" | "ROLE" | "SAVE" | "SHUTDOWN" | "SLAVEOF" | "SYNC" | "TRIMSLOTS" => {
-                "it manages the server: send it on its own"
+                "it is an administrative command: send it separately"
             }
             _ => return None,
         })

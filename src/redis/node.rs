@@ -7,7 +7,7 @@ use crate::config::{Config, ConfigError, IntoConfig, NodeConfig};
 use crate::router::RouterBuilder;
 
 const UNREADABLE: &str = "cannot be taken from this client, because the certificates in a client cannot be read: add the node with its rediss:// url, and set `ca`, `certificate` and `key` of TlsConfig";
-const INSECURE: &str = "cannot be taken from this client, which accepts any certificate, and ringlock verifies them: add the node with its rediss:// url, and set `ca` of TlsConfig to the server's authority";
+const INSECURE: &str = "cannot be taken from this client, which accepts any certificate, whereas ringlock verifies certificates: add the node with its rediss:// url, and set `ca` of TlsConfig to the server's CA certificate";
 
 /// Uses the client's server, database and credentials, as if its URL had been passed.
 ///
@@ -92,7 +92,11 @@ fn url(connection: &ConnectionInfo) -> Result<NodeUrl, &'static str> {
             host: name, port, ..
         } => host(name, *port, true),
         ConnectionAddr::Unix(path) => Place::Socket(path.clone()),
-        _ => return Err("is of a kind that ringlock does not know: add the node with its url"),
+        _ => {
+            return Err(
+                "has an address type that ringlock does not support: add the node with its url",
+            );
+        }
     };
     let settings = connection.redis_settings();
     // Without a password, a client does not log in.
@@ -103,6 +107,6 @@ fn url(connection: &ConnectionInfo) -> Result<NodeUrl, &'static str> {
     Ok(NodeUrl {
         place,
         login,
-        database: u64::try_from(settings.db()).map_err(|_| "has a database below 0")?,
+        database: u64::try_from(settings.db()).map_err(|_| "has a negative database number")?,
     })
 }

@@ -45,7 +45,7 @@ fn aborted(reason: String) -> RedisError {
 
 fn unexpected() -> RedisError {
     let kind = ErrorKind::UnexpectedReturnType;
-    (kind, "not the reply to a fenced write").into()
+    (kind, "unexpected reply to a fenced write").into()
 }
 
 /// Adds a suggested fix to an error that rejects the whole script.
@@ -54,17 +54,17 @@ fn with_advice(error: RedisError) -> RedisError {
     let advice = match error.kind() {
         ErrorKind::Server(ServerErrorKind::ExecAbort) => return aborted(detail),
         ErrorKind::Server(ServerErrorKind::CrossSlot) => {
-            "a fenced write has one hash slot in a cluster: give all of its keys the hash tag of the resource"
+            "a fenced write must use a single hash slot in Redis Cluster: give all of its keys the hash tag of the resource"
         }
         // Only the blocking cluster connection turns the reply to MULTI into an error.
         ErrorKind::Server(ServerErrorKind::NoPerm) if detail.contains("'multi'") => {
             "this fenced transaction may have been applied, outside MULTI: its user needs +multi +exec"
         }
         ErrorKind::Server(ServerErrorKind::NoPerm) => {
-            "a fenced write is a script: its user needs +eval +get +set +evalsha +ttl +exists +persist +command, and access to all of its keys and to every name that begins like that of the fence"
+            "a fenced write is a script: its user needs +eval +get +set +evalsha +ttl +exists +persist +command, and access to all of its keys and to every key that starts with the name of the fence key"
         }
         ErrorKind::Server(ServerErrorKind::NoScript) => {
-            "the server lacks the script, so this delivery of a fenced transaction applied nothing; a cluster connection may have delivered it before, so there check the data before you send it again"
+            "the server lacks the script, so this delivery of a fenced transaction applied nothing; a cluster connection may have delivered it before, so on Redis Cluster check the data before you send it again"
         }
         _ => return error,
     };

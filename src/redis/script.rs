@@ -72,7 +72,7 @@ impl<'a> ScriptCall<'a> {
             .map(Command::new)
             .collect::<RedisResult<Vec<_>>>()?;
         if commands.is_empty() && !is_transaction {
-            return Err(refused("no command at all".into()));
+            return Err(refused("no commands".into()));
         }
         let (mut keys, mut deleted) = (BTreeSet::new(), BTreeSet::new());
         let mut needs_stable_slot = false;

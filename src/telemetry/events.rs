@@ -37,7 +37,7 @@ pub(crate) fn extend_failed(key: &Key, refused: usize) {
 
 /// A lease ended while it was held.
 pub(crate) fn lease_lost(key: &Key, fence: Option<Fence>, reason: Loss) {
-    warn!(target: LEASE, event = "lost", %key, fence = fence.map(Fence::get), %reason, "a lease is lost");
+    warn!(target: LEASE, event = "lost", %key, fence = fence.map(Fence::get), %reason, "a lease was lost");
 }
 
 /// The holder releases a lease.
@@ -52,17 +52,17 @@ pub(crate) fn handed_over(key: &Key, fence: Fence) {
 
 /// The nodes no longer had a lease that should have lasted.
 pub(crate) fn released_too_late(key: &Key, fence: Fence) {
-    warn!(target: LEASE, event = "released_too_late", %key, fence = fence.get(), "the nodes no longer had the lease although it had not expired: was it deleted by hand, or was a clock stepped?");
+    warn!(target: LEASE, event = "released_too_late", %key, fence = fence.get(), "the nodes no longer had the lease although it had not expired: was it deleted manually, or was a clock stepped?");
 }
 
 /// Too few nodes answered a release: it is repeated in the background.
 pub(crate) fn release_unanswered(key: &Key, fence: Fence, causes: &dyn fmt::Display) {
-    debug!(target: LEASE, event = "release_unanswered", %key, fence = fence.get(), causes = %Plain(causes), "a release is unanswered: it is repeated");
+    debug!(target: LEASE, event = "release_unanswered", %key, fence = fence.get(), causes = %Plain(causes), "a release got no reply: retrying");
 }
 
 /// A release did not get through; the entry's ttl frees the key.
 pub(crate) fn release_given_up(key: &Key) {
-    debug!(target: LEASE, event = "release_given_up", %key, "a release was never acknowledged: the key becomes free when the ttl ends");
+    debug!(target: LEASE, event = "release_given_up", %key, "a release was never acknowledged: the key becomes free when the ttl expires");
 }
 
 /// A server was reached and may hold locks.
@@ -98,13 +98,13 @@ pub(crate) fn still_out(node: &str, address: &dyn fmt::Display, error: &NodeErro
 /// A node's url has fields for other clients.
 #[cfg(feature = "redis")]
 pub(crate) fn fields_ignored(address: &dyn fmt::Display, fields: &str) {
-    warn!(target: NODE, event = "fields_ignored", address = %Plain(address), fields, "the node's url has fields that ringlock does not read: remove them");
+    warn!(target: NODE, event = "fields_ignored", address = %Plain(address), fields, "the node's url has parameters that ringlock ignores: remove them");
 }
 
 /// An operator's assertion cannot be true.
 #[cfg(feature = "redis")]
 pub(crate) fn not_durable(address: &dyn fmt::Display, reason: &str) {
-    warn!(target: NODE, event = "not_durable", address = %Plain(address), reason, "not durable: its data counts as lost");
+    warn!(target: NODE, event = "not_durable", address = %Plain(address), reason, "the server is not durable: its data is treated as lost");
 }
 
 /// A server's wall clock was stepped forward.
@@ -128,7 +128,7 @@ pub(crate) fn untracked(address: &dyn fmt::Display, error: &NodeError) {
 /// The server tells nobody of keys that others recall; reported once.
 #[cfg(feature = "redis")]
 pub(crate) fn not_recallable(address: &dyn fmt::Display, error: &NodeError) {
-    warn!(target: NODE, event = "not_recallable", address = %Plain(address), error = %Plain(error), "no subscription to recalls: no lease is retained");
+    warn!(target: NODE, event = "not_recallable", address = %Plain(address), error = %Plain(error), "cannot subscribe to recalls: leases are not retained");
 }
 
 /// The server denies a command of the wait queues. Reported once.
@@ -145,7 +145,7 @@ pub(crate) fn tracking_lost(address: &dyn fmt::Display, error: &NodeError) {
 
 /// The router gives a node the view.
 pub(crate) fn behind(node: &str, view: ViewId) {
-    debug!(target: NODE, event = "behind", node = %Plain(node), %view, "giving the view to a node that is behind");
+    debug!(target: NODE, event = "behind", node = %Plain(node), %view, "sending the current view to a node that is behind");
 }
 
 /// A node lost its data and is excluded.
@@ -174,7 +174,7 @@ pub(crate) fn unwatched(node: &str, wait: Duration) {
     notice::of_wait(
         wait,
         &Plain(format_args!(
-            "node {node} is back from a sealed restart, but this process has not seen its clock stay steady: it grants nothing for {:?}, unless another router has",
+            "node {node} is back from a sealed restart, but this process has not verified that its clock stayed steady: the node grants nothing for {:?}, unless another router has verified it",
             whole_millis(wait)
         )),
     );
@@ -212,7 +212,7 @@ pub(crate) fn readmitted(view: ViewId) {
 
 /// The counts of an epoch were running out.
 pub(crate) fn epoch_renewed(view: ViewId) {
-    info!(target: VIEW, event = "epoch_renewed", %view, "the cluster is in a higher epoch, so that fences keep growing");
+    info!(target: VIEW, event = "epoch_renewed", %view, "the cluster advanced to a higher epoch, so that fencing tokens keep increasing");
 }
 
 /// Too few nodes can vote.
@@ -250,8 +250,7 @@ pub(crate) fn first_start_failed(error: &Error) {
     error!(target: VIEW, event = "first_start_failed", error = %Plain(error), "first start failed");
 }
 
-const LOST: &str =
-    "most nodes lost their data: the cluster is started again once all earlier locks have expired";
+const LOST: &str = "most nodes lost their data: the cluster will be reinitialized once all earlier locks have expired";
 
 /// Most nodes lost their data, and all answer.
 pub(crate) fn majority_lost(view: ViewId) {
@@ -261,18 +260,18 @@ pub(crate) fn majority_lost(view: ViewId) {
 
 /// A change brought a node that refuses this router's user.
 pub(crate) fn locked_out(view: ViewId, cause: &NodeCause) {
-    error!(target: VIEW, event = "locked_out", %view, node = %Plain(&cause.node), error = %Plain(&cause.cause), "this router cannot log in to a new node, and has taken the change back");
+    error!(target: VIEW, event = "locked_out", %view, node = %Plain(&cause.node), error = %Plain(&cause.cause), "this router cannot log in to a new node, and has rolled back the change");
     let node = &cause.node;
     notice::unless_heard(&Plain(format_args!(
-        "node {node} was to join, and is taken back, because this process cannot log in to it: {cause}"
+        "adding node {node} was rolled back, because this process cannot log in to it: {cause}"
     )));
 }
 
 /// The configuration differs from the served topology.
 pub(crate) fn mismatch(view: ViewId, differences: &str) {
-    warn!(target: VIEW, event = "mismatch", %view, differences = %Plain(differences), "the cluster serves another topology than configured: the served one applies");
+    warn!(target: VIEW, event = "mismatch", %view, differences = %Plain(differences), "the cluster's topology differs from the configuration: using the cluster's");
     notice::unless_heard(&Plain(format_args!(
-        "the cluster serves another topology than configured, and that one applies: {differences}"
+        "the cluster's topology differs from the configuration and overrides it: {differences}"
     )));
 }
 
@@ -281,13 +280,13 @@ pub(crate) fn partial_node_list(view: ViewId, unlisted: &str) {
     const RISK: &str = "if the listed servers restart empty, this process creates a second cluster on them and a key can have two holders: list all nodes, or set init = \"never\" (RINGLOCK_INIT=never for the CLI)";
     warn!(target: VIEW, event = "partial_node_list", %view, unlisted = %Plain(unlisted), "some nodes of the cluster are not listed; {RISK}");
     notice::unless_heard(&Plain(format_args!(
-        "warning: the node list leaves out {unlisted}; {RISK}"
+        "warning: the node list omits {unlisted}; {RISK}"
     )));
 }
 
 /// A process that connects by URLs, and may create a cluster, would wait too briefly for that.
 pub(crate) fn short_max_ttl(view: ViewId, served: Duration, own: Duration) {
-    const RISK: &str = "if the servers restart empty, this process waits too briefly and a key can have two holders: use the cluster's configuration file, or set init = \"never\" (RINGLOCK_INIT=never for the CLI)";
+    const RISK: &str = "if the servers restart empty, this process does not wait long enough and a key can have two holders: use the cluster's configuration file, or set init = \"never\" (RINGLOCK_INIT=never for the CLI)";
     warn!(target: VIEW, event = "short_max_ttl", %view, ?served, ?own, "the cluster has a longer max_ttl than this process; {RISK}");
     notice::unless_heard(&format_args!(
         "warning: the cluster's max_ttl is {served:?} and this process's is {own:?}; {RISK}"

@@ -17,7 +17,7 @@ pub(crate) type Label = (&'static str, &'static [&'static str]);
 #[derive(Debug)]
 #[cfg_attr(
     not(feature = "metrics"),
-    expect(dead_code, reason = "read to be registered and described")
+    expect(dead_code, reason = "only read to register and describe the metrics")
 )]
 pub(crate) struct Metric {
     pub(crate) name: &'static str,
@@ -34,7 +34,7 @@ macro_rules! metrics {
         $(
             #[cfg_attr(
                 not(all(feature = "redis", feature = "metrics")),
-                allow(dead_code, reason = "some are of servers alone, or not counted otherwise")
+                allow(dead_code, reason = "some metrics are recorded only with the features `redis` and `metrics`")
             )]
             pub(crate) const $constant: Metric = Metric {
                 name: $name,
@@ -53,58 +53,58 @@ macro_rules! metrics {
 metrics! {
     ACQUIRES = Counter "ringlock_acquires_total"
         [("outcome", &["granted", "contended", "timed_out", "no_quorum", "refused", "abandoned"])]
-        "calls that ended: `acquire`, `try_acquire`, `acquire_all`, and each key of `acquire_many`";
+        "completed calls: `acquire`, `try_acquire`, `acquire_all`, and each key of `acquire_many`";
     ACQUIRE_WAIT = Histogram "ringlock_acquire_wait_seconds" []
-        "from a call to its grant, of calls that were granted";
+        "time from an acquire call to its grant, for successful calls";
     ATTEMPTS = Counter "ringlock_attempts_total" [("outcome", &["granted", "contended", "failed"])]
-        "attempts of these calls at the nodes, by the answers of the nodes";
+        "acquire attempts sent to the nodes, by outcome";
     WRITE_BACKS = Counter "ringlock_write_backs_total" []
-        "grants whose fence took a second round";
+        "grants that needed a second round trip for the fencing token";
     WAITING = Gauge "ringlock_waiting" []
-        "calls that wait: behind others of the process, or for another holder";
+        "calls waiting in the process's local queue or for another holder";
     HELD = Gauge "ringlock_held" []
-        "leases that are held";
+        "leases currently held";
     HOLD = Histogram "ringlock_hold_seconds" []
-        "from a grant to the end of its lease, whatever ended it";
+        "time from a grant to the end of its lease, for any reason";
     RETAINED = Counter "ringlock_retained_total" [("end", &["reused", "recalled", "released"])]
-        "times that a lease stayed with the process after its caller, by what ended that: the next caller, another process, or time";
+        "leases retained by the process after release, by outcome: reused by the next caller, recalled by another process, or released after a timeout";
     LOST = Counter "ringlock_lost_total" [("reason", &["expired", "taken_over", "gone", "max_hold"])]
-        "leases that ended while they were held";
+        "leases lost before their holder released them";
     EXTENDS = Counter "ringlock_extends_total" [("outcome", &["extended", "unchanged", "lost"])]
-        "extends, by hand and by keep-alive";
+        "lease extensions, manual and automatic";
     RELEASES = Counter "ringlock_releases_total" [("outcome", &["in_time", "too_late"])]
-        "leases given back, by whether they still held by the holder's own clock";
+        "releases, by whether the lease was still valid on the holder's clock";
     GONE = Counter "ringlock_gone_total" []
-        "releases in time that found too many entries gone: deleted by hand, or a clock that jumped";
+        "releases of valid leases that found too many entries missing, after a manual deletion or a clock step";
     GIVEN_UP = Counter "ringlock_releases_given_up_total" []
-        "releases that did not reach their node before the entry's ttl ran out";
+        "releases that did not reach their node before the entry's ttl expired";
     EPOCH = Gauge "ringlock_epoch" []
         "epoch of the view that the router uses";
     VIEW_JOINT = Gauge "ringlock_view_joint" []
-        "1 while a change of membership is under way";
+        "1 while a membership change is in progress";
     NODE_STATE = Gauge "ringlock_node_state"
         [NODE, ("state", &["serving", "behind", "quarantined", "absent", "silent"])]
         "1 for the state that the router last saw the node in, 0 for the others";
     NODE_REQUESTS = Counter "ringlock_node_requests_total"
         [NODE, ("request", &["acquire", "extend", "release"])]
-        "requests about locks that were handed to the node";
+        "lock requests submitted to the node";
     NODE_ERRORS = Counter "ringlock_node_errors_total"
         [NODE, ("kind", &["unreachable", "timeout", "overloaded", "denied", "unsuitable",
             "lost_data", "wrong_type", "protocol", "closed", "clock_stepped", "not_ready",
             "evicting"])]
-        "those of them that got no answer";
+        "lock requests to the node that got no reply";
     ROUND_TRIP = Histogram "ringlock_node_round_trip_seconds" [NODE]
-        "from handing a request to the node to its answer, time in its queue included";
+        "time from submitting a request to the node until its reply, including queue time";
     NODE_CONNECTED = Gauge "ringlock_node_connected" [NODE]
-        "1 while there is a connection to the server, and it may hold locks";
+        "1 while the server is connected and eligible to hold locks";
     CONNECTIONS_LOST = Counter "ringlock_node_connections_lost_total" [NODE]
-        "connections to the server that broke";
+        "connections to the server that were lost";
     BATCH_SIZE = Histogram "ringlock_batch_size" [NODE]
-        "requests that went to the server together";
+        "requests per batch sent to the server";
     QUEUE = Gauge "ringlock_queue" [NODE]
-        "requests that wait to be sent to the server";
+        "requests queued for the server";
     DELAY = Histogram "ringlock_delay_seconds" []
-        "how late the process did what was due: more than some hundredths mean too little processor time";
+        "scheduling latency of the process: more than a few tens of milliseconds indicates CPU starvation";
 }
 
 /// Histogram buckets for durations in seconds, ranging from a round trip to a long hold.

@@ -76,7 +76,7 @@ async fn keys() {
         assert_reported!(
             refused(b"").await,
             Error::Key(KeyError::Empty),
-            ["empty", "name the resource to lock"]
+            ["empty", "specify the resource to lock"]
         );
         assert_reported!(
             refused(&[b'x'; 1025]).await,
@@ -326,7 +326,7 @@ async fn one_server_under_two_names() {
         assert_reported!(
             refused(builder().node("left", &first).node("right", &second)).await,
             Error::SameServer { first, second } if &**first == "left" && &**second == "right",
-            ["left and right", "one server", "its own server"]
+            ["left and right", "the same server", "its own server"]
         );
     }
 }
@@ -886,42 +886,42 @@ async fn routers_that_are_configured_differently() {
         let cases = [
             (
                 other().replicas(3),
-                "router.replicas is 1 as served and 3 as configured",
+                "router.replicas is 1 in the cluster and 3 in the configuration",
             ),
             (
                 other().memory_node(spare),
-                "node d is configured and not served",
+                "node d is in the configuration but not in the cluster",
             ),
             (
                 other().configure(|config| config.router.max_ttl = longer),
-                "router.max_ttl is 30s as served and 60s as configured",
+                "router.max_ttl is 30s in the cluster and 60s in the configuration",
             ),
             (
                 other().configure(|config| config.router.view_lease = longer),
-                "router.view_lease is 10s as served and 60s as configured",
+                "router.view_lease is 10s in the cluster and 60s in the configuration",
             ),
             (
                 other().configure(|config| config.ring.format = Format::Md5),
-                "ring.format is xxh3 as served and md5 as configured",
+                "ring.format is xxh3 in the cluster and md5 in the configuration",
             ),
             (
                 other().configure(|config| config.ring.vnodes = 10),
-                "ring.vnodes is 160 as served and 10 as configured",
+                "ring.vnodes is 160 in the cluster and 10 in the configuration",
             ),
             (
                 other().configure(|config| config.nodes[2].weight = 2),
-                "the weight of node c is 1 as served and 2 as configured",
+                "the weight of node c is 1 in the cluster and 2 in the configuration",
             ),
             (
                 other().override_replicas("billing/", 3).replicas(3),
-                "router.replicas is 1 as served and 3 as configured; the override of prefix \"billing/\" is none",
+                "router.replicas is 1 in the cluster and 3 in the configuration; the override of prefix \"billing/\" is none",
             ),
         ];
         for (builder, difference) in cases {
             assert_reported!(
                 refused(builder).await,
                 Error::TopologyMismatch { .. },
-                [difference, "all routers alike"]
+                [difference, "all routers the same configuration"]
             );
         }
         prompt(cluster.router(1)).await;

@@ -266,10 +266,7 @@ fn a_lease_is_reported_from_its_grant_to_its_end() {
     assert_eq!(handed_over.fields["key"], "elsewhere");
     let lost = listener.one(lease, "lost");
     assert_eq!(lost.fields["key"], "lost");
-    assert_eq!(
-        lost.fields["reason"],
-        "its validity ran out before it was extended"
-    );
+    assert_eq!(lost.fields["reason"], "it expired before it was extended");
     assert_eq!(listener.of(lease, "extend_failed").len(), 1);
     assert!(!listener.of("ringlock::acquire", "refused").is_empty());
 

@@ -345,7 +345,7 @@ async fn invalid_sets_are_refused_before_any_request() {
     assert!(matches!(short, Error::Ttl(_)), "{short}");
     let keys = names(16_385);
     let many = router.acquire_all(&keys).await.unwrap_err();
-    let text = "16385 keys are too many for one call: give at most 16384 at a time";
+    let text = "16385 keys are too many for one call: pass at most 16384 at a time";
     assert_eq!(many.to_string(), text);
     let results = router.acquire_many(&keys).await;
     assert_eq!(results.len(), keys.len());

@@ -354,7 +354,7 @@ async fn work_is_reported_apart_from_its_release() {
                 }
             );
             assert!(is_reported, "{of}: {gone:?}");
-            assert!(gone.to_string().contains("is done"), "{of}: {gone}");
+            assert!(gone.to_string().contains("finished"), "{of}: {gone}");
             assert!(matches!(
                 Error::from(gone),
                 Error::Lost {

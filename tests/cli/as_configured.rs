@@ -67,7 +67,7 @@ fn an_outdated_file_is_to_be_updated() {
     assert_eq!(forced.code, 0, "{forced:?}");
     let refused = testbed.locks("k");
     assert_eq!(refused.code, 3, "{refused:?}");
-    let advice = "leave a, b out there, and write: replicas = 1";
+    let advice = "remove a, b from it and set: replicas = 1";
     assert!(refused.stderr.contains(advice), "{refused:?}");
     assert!(!refused.stderr.contains("ringlock plan"), "{refused:?}");
     let last = testbed.urls().split_off(2);
@@ -110,7 +110,7 @@ fn other_differences_are_told_on_the_standard_error() {
     testbed.configure(&testbed.urls()[..1], 1, SHORT);
     let run = testbed.locks("k");
     assert_eq!(run.code, 0, "{run:?}");
-    let told = "node b is served and not configured";
+    let told = "node b is in the cluster but not in the configuration";
     assert!(run.stderr.contains(told), "{run:?}");
     // Addresses only say where the cluster is.
     let nodes = testbed.urls().remove(0);

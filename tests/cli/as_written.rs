@@ -70,7 +70,7 @@ fn a_place_on_the_ring_is_calculated_without_a_server() {
     assert_eq!(run.code, 0, "{run:?}");
     assert!(
         run.stdout
-            .starts_with("as configured; no server was asked\n"),
+            .starts_with("as configured; no server was queried\n"),
         "{run:?}"
     );
     let run = testbed.offline(&["route", "k"]);

@@ -77,14 +77,14 @@ fn a_change_that_is_only_prepared_is_stopped_too() {
     for command in ["abort", "resume"] {
         let run = testbed.run(&[command]);
         assert_eq!(run.code, 0, "{run:?}");
-        assert!(run.stdout.contains("no change is under way"), "{run:?}");
+        assert!(run.stdout.contains("no change is in progress"), "{run:?}");
     }
     assert_eq!(testbed.epoch(), first);
     let run = testbed.run(&["abort", "--outdate-plans"]);
     assert_eq!(run.code, 0, "{run:?}");
     let stopped = running.end();
     assert_eq!(stopped.code, 5, "{stopped:?}");
-    assert!(stopped.stderr.contains("taken back"), "{stopped:?}");
+    assert!(stopped.stderr.contains("rolled back"), "{stopped:?}");
     assert_eq!(testbed.epoch(), first + 1);
     assert_eq!(testbed.run(&["status"]).code, 0);
 }
@@ -182,7 +182,7 @@ fn a_node_is_readmitted_where_nothing_runs_for_long() {
         0,
         "that one is not out"
     );
-    let run = testbed.interrupt(&["readmit", "--wait"], "wait for their readmission");
+    let run = testbed.interrupt(&["readmit", "--wait"], "waiting for nodes to be readmitted");
     assert_eq!(run.code, 130, "{run:?}");
     let run = testbed.run(&["readmit", "--wait", "b"]);
     assert_eq!(run.code, 0, "{run:?}");
@@ -205,14 +205,14 @@ fn no_view_is_said_only_where_none_is_served() {
     testbed.servers[0].kill();
     let (human, json) = testbed.both(&["status"], 4);
     assert!(
-        human.contains("no view is known: a could not be asked"),
+        human.contains("no view is known: a could not be queried"),
         "{human}"
     );
     assert!(!human.contains("ringlock init"), "{human}");
     assert_eq!(names(&json["knowledge"]["silent"]), ["a"]);
     let fresh = Testbed::new(1, 1);
     let (human, json) = fresh.both(&["status"], 4);
-    assert!(human.contains("no view is served"), "{human}");
+    assert!(human.contains("the cluster is not initialized"), "{human}");
     assert_eq!(json["knowledge"]["view"], "none");
     assert_eq!(states(&json), [("a", "absent")]);
 }
@@ -232,7 +232,8 @@ async fn another_key_prefix_is_noticed() {
     let other = "key_prefix = \"other:\"";
     let refusing = with(&format!("{other}\non_mismatch = \"refuse\""));
     let error = Router::connect(refusing).await.unwrap_err();
-    let reported = "router.key_prefix is \"ringlock:\" as served and \"other:\" as configured";
+    let reported =
+        "router.key_prefix is \"ringlock:\" in the cluster and \"other:\" in the configuration";
     assert!(error.to_string().contains(reported), "{error}");
     let first = Router::connect(with("on_mismatch = \"refuse\""))
         .await

@@ -88,7 +88,7 @@ fn a_hot_key_and_its_node_are_found() {
             .all(|label| ["web-1", "web-2"].contains(label))
     );
     assert_eq!(names(&key["nodes"]), [owner["owner"].as_str().unwrap()]);
-    for word in ["HOT", "orders/42", "web-", "a sample"] {
+    for word in ["HOT", "orders/42", "web-", "\nsampled "] {
         assert!(human.contains(word), "{word}: {human}");
     }
 }
@@ -119,7 +119,7 @@ fn a_key_that_is_merely_held_is_reported_as_held() {
     let testbed = Testbed::new(3, 1);
     testbed.init();
     let (human, json) = testbed.both(&["status", "--hot", "--for", "300ms"], 0);
-    assert!(human.contains("no key was seen"), "{human}");
+    assert!(human.contains("no sampled key changed holders"), "{human}");
     assert_eq!(json["hot"]["keys"], Value::Array(Vec::new()));
     assert_eq!(
         nodes(&json)[0]["share"],

@@ -78,7 +78,7 @@ impl Scene {
         let ends: Vec<Run> = ends.collect();
         let is_lost = |run: &&Run| {
             run.code != 0
-                || ["was lost", "is over"]
+                || ["was lost", "has ended"]
                     .iter()
                     .any(|it| run.stderr.contains(it))
         };
@@ -124,7 +124,11 @@ fn a_change_that_would_lose_leases_is_taken_back() {
         "{stopped:?}"
     );
     let said = scene.end();
-    for reported in ["node d was to join", "forgotten.toml", "WRONGPASS"] {
+    for reported in [
+        "adding node d was rolled back",
+        "forgotten.toml",
+        "WRONGPASS",
+    ] {
         assert!(said.contains(reported), "{reported}: {said}");
     }
 }

@@ -178,7 +178,7 @@ fn it_follows_a_change_of_membership() {
     assert!((0.0..=1.0).contains(&change["progress"].as_f64().unwrap()));
     looks.until("the wait is over", |look| {
         let stage = look["change"]["stage"].as_str();
-        stage.is_some_and(|stage| stage.contains("can be decided"))
+        stage.is_some_and(|stage| stage.contains("can be committed"))
     });
     assert_eq!(testbed.run(&["resume"]).code, 0);
     let look = looks.until("it is finished", |look| look["change"].is_null());

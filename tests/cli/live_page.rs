@@ -252,5 +252,5 @@ fn listening_elsewhere_is_warned_of_and_a_taken_port_is_named() {
         .unwrap();
     open.kill().unwrap();
     open.wait().unwrap();
-    assert!(warning.contains("no login"), "{warning}");
+    assert!(warning.contains("no authentication"), "{warning}");
 }

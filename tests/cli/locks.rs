@@ -169,7 +169,7 @@ fn locks_are_chosen_by_key_and_prefix_and_cut_short() {
             .map(|lock| lock["key"].as_str().unwrap().to_owned())
             .collect();
         let is_cut = json["is_cut_short"] == true;
-        assert_eq!(human.contains("cut short"), is_cut, "{human}");
+        assert_eq!(human.contains("truncated"), is_cut, "{human}");
         (keys, is_cut)
     };
     let reported = |arguments: &[&str]| listed(arguments, 0);
@@ -228,7 +228,7 @@ fn locks_of_a_quorum_are_counted_by_token() {
     testbed.servers[0].kill();
     let (human, json) = testbed.both(&["locks", "--key", "split"], 4);
     assert_eq!(json["unasked"][0]["node"], "a");
-    assert!(human.contains("node a is left out"), "{human}");
+    assert!(human.contains("node a was skipped"), "{human}");
     assert!(
         json["locks"][0]["fence_at_most"].is_u64(),
         "two of three know: {json}"

@@ -161,7 +161,7 @@ fn ring_reports_the_shares_and_draws_them() {
 fn status_reports_each_nodes_state() {
     let mut testbed = Testbed::new(3, 3);
     let (human, json) = testbed.both(&["status"], 4);
-    assert!(human.contains("no view is served"), "{human}");
+    assert!(human.contains("the cluster is not initialized"), "{human}");
     assert_eq!(
         (&json["view"], &json["nodes"][0]["state"]),
         (&Value::Null, &"absent".into())
@@ -309,12 +309,16 @@ fn doctor_finds_nothing_where_all_is_well() {
     assert_eq!(
         found(&json, "warn"),
         [("view", None)],
-        "none is served yet: {human}"
+        "the cluster is not initialized yet: {human}"
     );
     testbed.init();
     let (human, json) = testbed.both(&["doctor"], 0);
     assert_eq!(json["verdict"], "ok", "{human}");
-    assert!(human.contains("all is well: "), "{human}");
+    let summary = human.trim_end().lines().last().unwrap();
+    assert!(
+        summary.starts_with("all ") && summary.ends_with(" checks passed"),
+        "{human}"
+    );
     let ok: Vec<&str> = found(&json, "ok")
         .into_iter()
         .map(|(check, _)| check)
@@ -400,7 +404,7 @@ fn doctor_finds_servers_that_must_not_hold_locks() {
             .lines()
             .last()
             .unwrap()
-            .starts_with("NOT well; of "),
+            .starts_with("unhealthy: "),
         "{human}"
     );
     let quiet = testbed.run(&["doctor", "--quiet"]);
@@ -440,11 +444,11 @@ fn doctor_finds_what_configuration_and_cluster_do_not_share() {
         "{human}"
     );
     assert!(
-        human.contains("router.max_ttl is 30s as served and 20s as configured"),
+        human.contains("router.max_ttl is 30s in the cluster and 20s in the configuration"),
         "{human}"
     );
     assert!(
-        human.contains("node c is served and not configured"),
+        human.contains("node c is in the cluster but not in the configuration"),
         "{human}"
     );
 

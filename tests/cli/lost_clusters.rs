@@ -73,7 +73,7 @@ fn a_force_that_was_interrupted_is_repeated() {
     let abandon = ["c", "d", "e"].map(|node| ["--abandon", node]).concat();
     let replicas = ["--replicas", "1", "--i-promise-they-never-return"];
     let force = [&["force"], &abandon[..], &replicas].concat();
-    let run = testbed.interrupt(&force, "wait for their readmission");
+    let run = testbed.interrupt(&force, "waiting for nodes to be readmitted");
     assert_eq!(run.code, 130, "{run:?}");
     assert!(run.stderr.contains("repeat the command"), "{run:?}");
     let run = testbed.run(&force);

@@ -15,7 +15,7 @@ use crate::testbed::{Job, Run, TOKEN, Testbed, names, until};
 pub(crate) const SHORT: &str = "max_ttl = \"1s\"\nview_lease = \"300ms\"";
 
 /// The first line of an apply once the joint view is in force.
-pub(crate) const JOINT: &str = "both replica sets agree";
+pub(crate) const JOINT: &str = "using both replica sets";
 
 impl Testbed {
     /// Servers of which the first `members` are a cluster.
@@ -158,12 +158,15 @@ fn a_cluster_is_initialised_once() {
 
     // A second run succeeds and reports that.
     let (human, json) = testbed.both(&["init", "--now"], 0);
-    assert!(human.contains("already initialised"), "{human}");
+    assert!(human.contains("already initialized"), "{human}");
     assert_eq!(json["epoch"], testbed.epoch());
     testbed.configure(&testbed.urls()[..1], 1, SHORT);
     let run = testbed.run(&["init"]);
     assert_eq!(run.code, 3, "{run:?}");
-    assert!(run.stderr.contains("node b is served and not configured"));
+    assert!(
+        run.stderr
+            .contains("node b is in the cluster but not in the configuration")
+    );
     assert!(run.stderr.contains("ringlock plan"), "{run:?}");
 }
 
@@ -221,7 +224,7 @@ fn a_first_start_may_be_interrupted() {
     let testbed = Testbed::new(1, 1);
     let run = testbed.interrupt(&["init"], "have expired");
     assert_eq!(run.code, 130, "{run:?}");
-    assert!(run.stderr.contains("no view yet"), "{run:?}");
+    assert!(run.stderr.contains("not initialized yet"), "{run:?}");
     assert_eq!(testbed.run(&["init", "--now"]).code, 0);
 }
 
@@ -254,14 +257,17 @@ fn a_node_joins_and_a_dead_one_is_replaced() {
         "joining    d",
         "held locks  ",
         "of 1 scanned",
-        "it holds nothing",
+        "the database is empty",
     ] {
         assert!(run.stdout.contains(reported), "{reported}: {}", run.stdout);
     }
     let run = testbed.shell("ringlock apply plan.json");
     assert_eq!(run.code, 0, "{run:?}");
     assert!(run.stderr.contains(JOINT), "{run:?}");
-    for reported in ["is in force", "node d is served and not configured"] {
+    for reported in [
+        "is active",
+        "node d is in the cluster but not in the configuration",
+    ] {
         assert!(run.stdout.contains(reported), "{reported}: {run:?}");
     }
     let (human, json) = testbed.both(&["status"], 4);
@@ -289,7 +295,7 @@ fn a_node_joins_and_a_dead_one_is_replaced() {
     assert_eq!(testbed.run(&["locks"]).code, 0);
     let (human, _) = testbed.both(&["doctor"], 4);
     assert!(
-        human.contains("node g is served and not configured"),
+        human.contains("node g is in the cluster but not in the configuration"),
         "{human}"
     );
 }
@@ -302,7 +308,7 @@ fn an_interrupted_change_is_resumed_or_aborted() {
         let add = ["add", "d", "--url", &d];
         let reported = testbed.run(&[&["plan"], &add[..]].concat()).stderr;
         assert_eq!(
-            reported.contains("it has left a cluster"),
+            reported.contains("the server was removed from a cluster"),
             has_d,
             "{reported}"
         );
@@ -313,7 +319,7 @@ fn an_interrupted_change_is_resumed_or_aborted() {
             assert!(run.stderr.contains(way), "{run:?}");
         }
         let (human, json) = testbed.both(&["status"], 4);
-        assert!(human.contains("a change is under way") && human.contains("node d joins"));
+        assert!(human.contains("a change has been in progress") && human.contains("node d joins"));
         assert_eq!(names(&json["joint"]["joining"]), ["d"]);
         assert_eq!(json["joint"]["since"], json["epoch"]);
         assert_eq!(states(&json)[3], ("d", "serving"), "{human}");
@@ -333,7 +339,7 @@ fn an_interrupted_change_is_resumed_or_aborted() {
             .collect();
         assert_eq!(members.contains(&"d".into()), has_d, "{json}");
         let (human, json) = testbed.both(&[command], 0);
-        assert!(human.contains("no change is under way"), "{human}");
+        assert!(human.contains("no change is in progress"), "{human}");
         assert_eq!(json["from"], json["to"]);
     }
 }
@@ -436,7 +442,7 @@ fn most_nodes_are_abandoned_only_on_a_promise() {
     assert_eq!(run.code, 0, "{run:?}");
     for reported in [
         "no key can be locked before 2",
-        "max_ttl and view_lease",
+        "max_ttl + view_lease",
         "replicas 3 -> 1",
     ] {
         assert!(run.stderr.contains(reported), "{reported}: {run:?}");
@@ -453,11 +459,11 @@ fn a_node_that_leaves_knows_it() {
     let file = testbed.plan(&["remove", "c"]);
     let run = testbed.run(&["apply", &file]);
     assert_eq!(run.code, 0, "{run:?}");
-    let reported = "node c has left and knows it: it may be switched off";
+    let reported = "node c was removed and has recorded its removal: it can be shut down";
     assert!(run.stdout.contains(reported), "{run:?}");
     let (human, json) = testbed.both(&["status"], 4);
     assert_eq!(states(&json)[2], ("c", "retired"), "{human}");
-    assert!(human.contains("it may be switched off"), "{human}");
+    assert!(human.contains("it can be shut down"), "{human}");
     testbed.configure(&testbed.urls()[..2], 1, SHORT);
     assert_eq!(testbed.run(&["status"]).code, 0);
 }
@@ -469,10 +475,13 @@ fn a_drained_node_can_be_brought_back() {
     let job = Job::start(&testbed, &["k"], "echo ready; cat");
     let run = testbed.run(&["drain", "c"]);
     assert_eq!(run.code, 0, "{run:?}");
-    for reported in ["node c leaves the cluster", "of the keys get other nodes"] {
+    for reported in [
+        "node c will leave the cluster",
+        "of the keys move to other nodes",
+    ] {
         assert!(run.stderr.contains(reported), "{reported}: {run:?}");
     }
-    assert!(run.stdout.contains("it may be switched off"), "{run:?}");
+    assert!(run.stdout.contains("it can be shut down"), "{run:?}");
     let (_, next) = run.stderr.split_once("bring it back: ").unwrap();
     let run = testbed.shell(next.split('`').nth(1).unwrap());
     assert_eq!(run.code, 0, "{run:?}");

@@ -17,7 +17,7 @@ fn doctor_fails_for_a_partial_list_until_a_remedy_is_applied() {
     ] {
         assert_eq!(run.code, 4, "{run:?}");
         for part in [
-            "FAIL node list: the URLs name 2 of 3 nodes",
+            "FAIL node list: the URLs list 2 of 3 nodes",
             &format!("list all nodes (add {})", urls[2]),
             "--no-init or RINGLOCK_INIT=never",
         ] {

@@ -257,7 +257,7 @@ fn unfit_servers_are_not_planned_with() {
     let run = testbed.run(&["plan", "add", "d", "--url", &full.url()]);
     assert_eq!(run.code, 0, "{run:?}");
     assert!(
-        run.stderr.contains("it holds 1 keys of something else"),
+        run.stderr.contains("the database holds 1 unrelated keys"),
         "{run:?}"
     );
     let run = testbed.run(&["plan", "move", "a", "--url", &full.url()]);

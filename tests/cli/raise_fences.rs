@@ -47,7 +47,7 @@ fn fences_that_went_down_in_a_total_data_loss_are_raised() {
     let (doctor, checks) = testbed.both(&["doctor"], 0);
     assert_eq!(checks["verdict"], "ok", "{doctor}");
     for text in [text, doctor] {
-        let sentence = format!("ahead of the calendar until {until}");
+        let sentence = format!("ahead of the current time until {until}");
         assert!(text.contains(&sentence), "{text}");
     }
 
@@ -103,10 +103,10 @@ fn the_epoch_is_ahead_until_the_slowest_clock_has_passed_it() {
     let (text, status) = testbed.both(&["status"], 0);
     assert_eq!(status["epoch"], old_epoch);
     assert!(status["epoch_ahead_until"].is_null(), "{status}");
-    assert!(!text.contains("calendar"), "{text}");
+    assert!(!text.contains("current time"), "{text}");
     let (doctor, _) = testbed.both(&["doctor"], 0);
     assert!(
-        doctor.contains("the calendar has passed the epoch"),
+        doctor.contains("the epoch is not ahead of the current time"),
         "{doctor}"
     );
 
@@ -172,6 +172,6 @@ fn a_raise_is_refused_during_a_membership_change() {
     let joint = epoch(&testbed);
     let run = testbed.run(&["raise-fences", &in_epoch(joint + 48)]);
     assert_eq!(run.code, 3, "{run:?}");
-    assert!(run.stderr.contains("a change is under way"), "{run:?}");
+    assert!(run.stderr.contains("a change is in progress"), "{run:?}");
     assert_eq!(epoch(&testbed), joint);
 }

@@ -49,13 +49,13 @@ fn a_redis_cluster_becomes_nodes() {
     the_next_host_is_that_of_the_slot(&testbed, &cluster);
 
     // Without hosts, replicas of a key may be on one server.
-    assert!(!doctor.contains("on one server"), "{doctor}");
+    assert!(!doctor.contains("on the same server"), "{doctor}");
     let is_no_host = |line: &&str| !line.starts_with("host");
     let text: Vec<&str> = proposed.stdout.lines().filter(is_no_host).collect();
     std::fs::write(testbed.file(), format!("{router}{}", text.join("\n"))).unwrap();
     let doctor = testbed.run(&["doctor"]);
     assert!(
-        doctor.stdout.contains("on one server with node"),
+        doctor.stdout.contains("on the same server as node"),
         "{doctor:?}"
     );
 

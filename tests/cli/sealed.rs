@@ -34,11 +34,11 @@ fn it_says_what_follows() {
     assert_eq!(run.code, 0, "{run:?}");
     for part in [
         "sealed: a",
-        "1 locks end before",
+        "1 locks expire during",
         &key,
         "SHUTDOWN SAVE",
         "budget: the server must answer again within",
-        "routers cancel the seal if it still runs in 1",
+        "routers cancel the seal if the server has not restarted in 1",
         "`ringlock seal --undo a`",
     ] {
         assert!(run.stdout.contains(part), "{part}: {run:?}");

@@ -249,7 +249,11 @@ fn status_begins_with_what_it_means_for_locks() {
     says(&testbed, 4, "all keys can be locked; 1 of 5 nodes is out");
     testbed.servers[3].kill();
     testbed.servers[2].kill();
-    says(&testbed, 4, "no key can be locked: 3 of 5 nodes are out");
+    says(
+        &testbed,
+        4,
+        "no key can be locked: 3 of 5 nodes are unavailable",
+    );
 }
 
 /// Valkey calls the mode by another name than Redis, and its clusters may have databases.

@@ -149,7 +149,7 @@ fn a_snapshot_with_other_nodes_than_the_file_starts_nothing() {
     testbed.servers.iter_mut().for_each(RedisServer::restart);
     let run = testbed.run(&["exec", "k", "--", "true"]);
     assert_eq!(run.code, 3, "{run:?}");
-    assert!(run.stderr.contains("remember other nodes"), "{run:?}");
+    assert!(run.stderr.contains("lists different nodes"), "{run:?}");
     // One of the two ways out that the message names.
     testbed.servers[0].flush();
     succeed(&testbed, "ringlock exec k -- true");

@@ -59,7 +59,8 @@ fn the_readmes_configuration_works_as_copied() {
     let run = testbed.run_in(&[], &["doctor"]);
     assert_eq!(run.code, 0, "{run:?}");
     assert!(
-        run.stdout.contains("ringlock.toml, in the current folder"),
+        run.stdout
+            .contains("ringlock.toml, in the current directory"),
         "{run:?}"
     );
 }

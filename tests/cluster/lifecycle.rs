@@ -537,18 +537,20 @@ fn refusing(cluster: &Cluster) -> RouterBuilder {
 async fn a_router_configured_differently_refuses_where_configured_to() {
     type Change = fn(RouterBuilder) -> RouterBuilder;
     let changes: [(&str, Change); 6] = [
-        ("router.replicas is 3 as served and 1 as configured", |b| {
-            b.replicas(1)
-        }),
+        (
+            "router.replicas is 3 in the cluster and 1 in the configuration",
+            |b| b.replicas(1),
+        ),
         ("router.max_ttl", |b| {
             b.configure(|config| config.router.max_ttl *= 2)
         }),
         ("router.view_lease", |b| {
             b.configure(|config| config.router.view_lease /= 2)
         }),
-        ("ring.vnodes is 160 as served and 40 as configured", |b| {
-            b.configure(|config| config.ring.vnodes = 40)
-        }),
+        (
+            "ring.vnodes is 160 in the cluster and 40 in the configuration",
+            |b| b.configure(|config| config.ring.vnodes = 40),
+        ),
         ("the weight of node a", |b| {
             b.configure(|config| config.nodes[0].weight = 3)
         }),
@@ -568,7 +570,10 @@ async fn a_router_configured_differently_refuses_where_configured_to() {
             assert_eq!(*serving, first.route(KEY).unwrap().view);
             let text = format!("{error:#}");
             assert!(text.contains(difference), "{text}");
-            assert!(text.contains("configure all routers alike"), "{text}");
+            assert!(
+                text.contains("give all routers the same configuration"),
+                "{text}"
+            );
         }
         // One node fewer.
         let mut fewer = refusing(&cluster);
@@ -576,7 +581,7 @@ async fn a_router_configured_differently_refuses_where_configured_to() {
             config.nodes.pop();
         });
         let error = fewer.connect().await.unwrap_err().to_string();
-        let difference = "node e is served and not configured";
+        let difference = "node e is in the cluster but not in the configuration";
         assert!(error.contains(difference), "{error}");
         drop(first.try_acquire(KEY).await.unwrap());
     }
@@ -832,7 +837,7 @@ async fn a_lost_cluster_reports_the_nodes_it_waits_for() {
         fails_with(
             &router,
             &key,
-            &["started again when d can be reached", "ringlock force"],
+            &["reinitialized when d can be reached", "ringlock force"],
         )
         .await;
         // The cluster is not started without that node.
@@ -913,7 +918,7 @@ async fn a_total_outage_is_not_a_new_cluster() {
         assert_eq!(causes.len(), 3);
         assert!(error.is_transient());
         let text = error.to_string();
-        assert!(!text.contains("initialised"), "{text}");
+        assert!(!text.contains("initialized"), "{text}");
         for part in ["a: ", "b: ", "c: "] {
             assert!(text.contains(part), "{text}");
             assert!(reported.lock().contains(part), "{}", reported.lock());

@@ -44,8 +44,8 @@ fn a_page_that_is_wrong_fails() {
         ),
         ("ttl = \"5s\"", "tll = \"5s\"", "sample.md:17: "),
         (
-            "is in force on a",
-            "rules a",
+            "cluster initialized with",
+            "cluster created with",
             "sample.md:22: the page shows",
         ),
         ("cd below", "exit 7", "it ended the shell: exit status: 7"),

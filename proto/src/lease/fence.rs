@@ -118,7 +118,7 @@ impl From<Fence> for i64 {
 
 /// The number is not a fence: 1 to 2^63 - 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not a fence: a fence is a number from 1 to 9223372036854775807")]
+#[error("invalid fencing token: expected a number from 1 to 9223372036854775807")]
 pub struct FenceError;
 
 impl TryFrom<u64> for Fence {

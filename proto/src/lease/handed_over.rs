@@ -28,11 +28,13 @@ pub struct HandedOver {
 #[non_exhaustive]
 pub enum HandedOverError {
     /// The string has an unsupported format version.
-    #[error("the text has a form that this version of ringlock does not read: upgrade it")]
+    #[error(
+        "the lease token has a format that this version of ringlock cannot read: upgrade ringlock"
+    )]
     Form,
     /// The string is not a serialized lease, or is incomplete.
     #[error(
-        "the text is no lease that was handed over, or a part of it is missing: pass on all that Guard::hand_over returned"
+        "the lease token is invalid or truncated: pass the whole string that Guard::hand_over returned"
     )]
     Malformed,
 }

@@ -21,8 +21,8 @@ use crate::lease::{Key, KeyError};
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be the key of a lock",
     label = "not text, bytes, an integer or a `Key`",
-    note = "`Key::display(id)` makes a key of anything that can be displayed",
-    note = "of a borrowed integer, take a copy: `ids.iter().copied()`"
+    note = "`Key::display(id)` makes a key from any type that implements `Display`",
+    note = "copy borrowed integers: `ids.iter().copied()`"
 )]
 pub trait IntoKey {
     /// Converts the value to a key.

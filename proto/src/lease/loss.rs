@@ -31,7 +31,7 @@ pub enum Loss {
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Expired => "its validity ran out before it was extended",
+            Self::Expired => "it expired before it was extended",
             Self::TakenOver => "another holder has the key",
             Self::Gone => {
                 "its entries are gone: released by force, deleted, flushed or evicted, or a server's clock was stepped"

@@ -22,7 +22,7 @@ pub struct Ttl {
 pub enum TtlError {
     /// Too little of the TTL would remain after subtracting clock drift.
     #[error(
-        "a ttl of {ttl:?} is too short: drift alone takes {drift:?} of it and 10ms must remain; give at least 13ms"
+        "a ttl of {ttl:?} is too short: the clock drift margin takes {drift:?} of it and 10ms must remain; use at least 13ms"
     )]
     TooShort {
         /// The TTL that was refused.

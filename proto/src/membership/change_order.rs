@@ -62,7 +62,7 @@ impl ChangeOrder {
         let last = from.nodes.iter().filter_map(|old| {
             let Node { name, address, .. } = old;
             match find_node(to, name) {
-                None => Some(format!("switch off the server of node {name}")),
+                None => Some(format!("shut down the server of node {name}")),
                 Some(new) => (new.address != *address)
                     .then(|| format!("close the old address of node {name}, {address}")),
             }

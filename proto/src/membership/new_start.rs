@@ -61,7 +61,7 @@ impl fmt::Display for RestartObstacle {
             Self::Foreign(node) => {
                 write!(
                     f,
-                    "node {node} serves a view under another nonce than the listed one"
+                    "node {node} serves a view with a nonce that differs from the listed one"
                 )
             }
         }

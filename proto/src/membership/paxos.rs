@@ -62,7 +62,7 @@ pub enum BallotOutcome {
 }
 
 /// The output of one step of the proposer.
-#[must_use = "a request that is not sent is a vote lost"]
+#[must_use = "the vote is lost unless the request is sent"]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outgoing {
     /// The request to send to every acceptor.

@@ -38,14 +38,14 @@ pub enum RaiseLimit {
 pub enum RaiseRefusal {
     /// The counter of the fence is one that clusters do not grant.
     #[error(
-        "{fence} is not a fence that ringlock grants: it was probably rounded to a floating-point number"
+        "{fence} is not a fencing token that ringlock grants: it was probably rounded to a floating-point number"
     )]
     Rounded {
         /// The fence.
         fence: Fence,
     },
     /// The new epoch would exceed [`RaiseLimit::OneYear`].
-    #[error("fence {fence} is more than one year ahead of the calendar ({days} days)")]
+    #[error("fence {fence} is more than one year ahead of the current time ({days} days)")]
     FarAhead {
         /// The fence.
         fence: Fence,

@@ -63,7 +63,7 @@ impl fmt::Display for SealBlocker {
             Self::Sealed => "is sealed and has not restarted yet",
             Self::NotServing => "does not serve yet",
             Self::Refuses => "does not accept writes",
-            Self::Watched(_) => "must be seen to answer until holders have renewed their leases",
+            Self::Watched(_) => "must stay reachable until holders have renewed their leases",
             Self::Settling(_) => "has just returned and is still settling",
         })
     }

@@ -107,7 +107,7 @@ impl Shortfall {
                     None => "none".into(),
                 };
                 self.lacks.push(format!(
-                    "the {label} of node {name} is {served}, and {wanted:?} as configured"
+                    "the {label} of node {name} is {served} in the cluster but {wanted:?} in the configuration"
                 ));
                 options += &format!(" {}", shell_word(&format!("--{label}={wanted}")));
             }
@@ -133,13 +133,15 @@ impl Shortfall {
         if self.away.is_empty() {
             return format!(
                 "run `ringlock plan --out plan.json {changes}`, then `ringlock apply plan.json`; \
-                 or, if the configuration is older than the cluster's last change, write there: {served}"
+                 or, if the configuration is older than the cluster's last change, update it to: \
+                 {served}"
             );
         }
         let away = self.away.join(", ");
         format!(
-            "the cluster does not have {away}, which would have to answer for more: start what is missing; \
-             or, if the configuration is older than the cluster's last change, leave {away} out there, and write: {served}"
+            "the cluster does not have {away}, which must be reachable to add replicas: start \
+             the missing servers; or, if the configuration is older than the cluster's last \
+             change, remove {away} from it and set: {served}"
         )
     }
 }
@@ -299,8 +301,8 @@ mod tests {
                 four,
                 labelled,
                 "some keys have 2 of their 3 replicas on host \"rack7\"; \
-                 the zone of node b is none, and \"eu 1\" as configured; \
-                 the host of node b is none, and \"rack7\" as configured",
+                 the zone of node b is none in the cluster but \"eu 1\" in the configuration; \
+                 the host of node b is none in the cluster but \"rack7\" in the configuration",
                 "relabel b '--zone=eu 1' --host=rack7",
             ),
         ];

@@ -109,14 +109,14 @@ pub enum TopologyError {
     #[error(transparent)]
     Ring(#[from] RingError),
     /// The replica count is even, which tolerates no more failures than one replica fewer.
-    #[error("replicas = {replicas} is not 1 or an odd number: an even set tolerates no more failures than one node less; use {}", replicas.saturating_sub(1).max(1))]
+    #[error("replicas = {replicas} is not 1 or an odd number: an even number tolerates no more failures than the odd number below it; use {}", replicas.saturating_sub(1).max(1))]
     EvenReplicas {
         /// The number that was refused.
         replicas: usize,
     },
     /// More than [`MAX_REPLICAS`].
     #[error(
-        "replicas = {replicas} is more than {MAX_REPLICAS}: every replica is a request per lock; use 3 or 5"
+        "replicas = {replicas} is more than {MAX_REPLICAS}: every replica costs a request per lock; use 3 or 5"
     )]
     TooManyReplicas {
         /// The number that was refused.
@@ -124,7 +124,7 @@ pub enum TopologyError {
     },
     /// Two overrides of one prefix, an empty one, or one longer than any key.
     #[error(
-        "override prefix {prefix:?} is empty, duplicate or longer than any key: give each prefix once, and the default as router.replicas"
+        "override prefix {prefix:?} is empty, duplicate or longer than any key: list each prefix once, and set the default with router.replicas"
     )]
     Prefix {
         /// The prefix that was refused.
@@ -133,14 +133,14 @@ pub enum TopologyError {
     /// Two limits of permits for one prefix, an empty prefix, or one longer than any
     /// key.
     #[error(
-        "permits prefix {prefix:?} is empty, duplicate or longer than any key: give each prefix once"
+        "permits prefix {prefix:?} is empty, duplicate or longer than any key: list each prefix once"
     )]
     PermitPrefix {
         /// The prefix that was refused.
         prefix: String,
     },
     /// A semaphore without permits, or with more than [`MAX_PERMITS`].
-    #[error("permits = {permits} of {prefix:?}: give 1 to {MAX_PERMITS}")]
+    #[error("permits = {permits} for {prefix:?}: must be 1 to {MAX_PERMITS}")]
     Permits {
         /// The prefix of the semaphores.
         prefix: String,
@@ -157,7 +157,7 @@ pub enum TopologyError {
     },
     /// The name of a new node has spaces or invisible characters around it.
     #[error(
-        "node name {name:?} has a space or an invisible character at an end: write {written:?}"
+        "node name {name:?} starts or ends with a space or an invisible character: write {written:?}"
     )]
     Blank {
         /// The name.
@@ -167,7 +167,7 @@ pub enum TopologyError {
     },
     /// Two new names, zones or hosts differ only in case, whitespace or invisible characters.
     #[error(
-        "{what} {:?} of node {} and {what} {:?} of node {} look alike: write both alike, or make them differ",
+        "{what} {:?} of node {} and {what} {:?} of node {} look alike: make them identical or clearly different",
         texts[0], nodes[0], texts[1], nodes[1]
     )]
     Lookalikes {
@@ -188,7 +188,7 @@ pub enum TopologyError {
     },
     /// The view document has a format version that this version of ringlock cannot read.
     #[error(
-        "view {view}: its document has form {form}, and this version of ringlock reads form {known}: upgrade the older one, this program or the one that wrote the view"
+        "view {view} has format version {form}, but this version of ringlock reads format version {known}: upgrade whichever is older, this program or the one that wrote the view"
     )]
     Form {
         /// The view.
@@ -199,7 +199,7 @@ pub enum TopologyError {
         known: u32,
     },
     /// The view document does not match its id.
-    #[error("view {view}: its document is damaged ({detail})")]
+    #[error("view {view}: the stored document is corrupt ({detail})")]
     Document {
         /// The view.
         view: ViewId,
@@ -490,7 +490,7 @@ mod format_word {
 
     #[expect(
         clippy::trivially_copy_pass_by_ref,
-        reason = "the signature is serde's"
+        reason = "serde requires this signature"
     )]
     pub(crate) fn serialize<S: Serializer>(format: &Format, out: S) -> Result<S::Ok, S::Error> {
         out.collect_str(format)

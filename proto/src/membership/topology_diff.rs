@@ -19,10 +19,10 @@ struct Sides {
 }
 
 const CONFIGURED: Sides = Sides {
-    old: "as served",
-    new: "as configured",
-    only_old: "is served and not configured",
-    only_new: "is configured and not served",
+    old: "in the cluster",
+    new: "in the configuration",
+    only_old: "is in the cluster but not in the configuration",
+    only_new: "is in the configuration but not in the cluster",
     with_addresses: false,
 };
 
@@ -88,7 +88,7 @@ impl Sides {
         let (before, after) = (old.key_prefix()?, new.key_prefix()?);
         let differs = self.differ("router.key_prefix", &quoted(before), &quoted(after))?;
         Some(format!(
-            "{differs}: routers that differ in it can hold the same key at once"
+            "{differs}: routers that disagree on this setting can hold the same key at once"
         ))
     }
 

@@ -55,7 +55,7 @@ use crate::time::{Instant, outwait};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[expect(
     clippy::large_enum_variant,
-    reason = "a coordinator has one of them, for as long as it lives"
+    reason = "each coordinator holds only one value, for its whole lifetime"
 )]
 pub enum Goal {
     /// Keep the current topology, and readmit members that lost their data.

@@ -176,7 +176,7 @@ impl View {
             return Err(damaged(id, &format_args!("epoch {}", sheet.epoch)));
         }
         if form != sheet.form() {
-            return Err(damaged(id, &format_args!("form {form}")));
+            return Err(damaged(id, &format_args!("format version {form}")));
         }
         let next = sheet.joint.as_ref().map(|passage| &passage.to);
         for topology in std::iter::once(&sheet.stable).chain(next) {
@@ -212,7 +212,12 @@ impl View {
                     since: passage.since,
                 })
             }
-            Some(_) => return Err(damaged(id, &"its passage began out of range")),
+            Some(_) => {
+                return Err(damaged(
+                    id,
+                    &"its joint phase starts at an epoch that is out of range",
+                ));
+            }
             None => None,
         };
         let nonces = sheet.nonces;

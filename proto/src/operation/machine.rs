@@ -42,7 +42,7 @@ pub enum Event {
 }
 
 /// The actions that a state machine asks its driver to perform, in field order.
-#[must_use = "effects that are not carried out lose requests"]
+#[must_use = "requests are lost unless the effects are executed"]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Effects<Outcome> {
     /// Send [`Machine::request`] of a step to these voters.
@@ -150,7 +150,7 @@ impl Refusal {
             Ok(Reply::Stale(serving)) => Self::Stale(serving),
             Ok(_) => Self::Failed(NodeError::new(
                 Protocol,
-                "the answer does not fit the request",
+                "the reply does not match the request",
             )),
             Err(error) => Self::Failed(error),
         }

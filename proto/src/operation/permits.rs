@@ -97,7 +97,7 @@ impl PermitAttempt {
             }
             Ok(Reply::Permits { .. }) => Err(NodeError::new(
                 NodeErrorKind::Protocol,
-                "the node grants other permits than were asked for",
+                "the node granted different permits than were requested",
             )),
             Ok(Reply::Full(in_use)) => {
                 let InUse { free, rival } = *in_use;

@@ -1,4 +1,4 @@
-//! What the commands that carry out a change of membership have in common.
+//! Code shared by the commands that run a membership change.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -16,11 +16,10 @@ use crate::node_text::NodeText;
 use crate::output::{Exit, Failure, Output, span};
 use crate::progress::ProgressReporter;
 
-/// The options of every command that carries out a change.
+/// Options shared by the commands that run a membership change.
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub(crate) struct Patience {
-    /// How long nodes may block the change before the command gives up; half a
-    /// minute by default.
+    /// How long nodes may block the change before the command gives up. The default is 30s.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     patience: Option<Duration>,
 }
@@ -41,26 +40,25 @@ struct ChangeReport {
     to: String,
     elapsed_ms: u64,
     retired: Vec<Retired>,
-    /// How the configuration differs from what is served now.
+    /// The differences between the configuration and the new view.
     differences: Vec<String>,
-    /// The nodes that the configuration lacks, as it lists them.
+    /// The nodes missing from the configuration, as TOML.
     missing_nodes: Vec<String>,
 }
 
-/// A node that has left.
+/// A node that was removed from the cluster.
 #[derive(Serialize)]
 struct Retired {
     node: String,
-    /// Whether it knows that it has left: then it may be switched off, or used
-    /// elsewhere.
+    /// Whether the node has recorded its removal, so that it can be shut down or reused.
     may_be_switched_off: bool,
 }
 
 /// Receives the progress of a change.
 pub(crate) type Watch<'a> = &'a mut dyn FnMut(&Progress);
 
-/// Connects, lets `act` carry out a change, and reports the result. SIGINT and
-/// SIGTERM leave the change as it is.
+/// Connects, calls `act` to run a change, and reports the result. SIGINT and SIGTERM stop the
+/// command without rolling the change back.
 pub(crate) async fn run(
     config: Config,
     output: Output,
@@ -94,8 +92,9 @@ pub(crate) async fn run(
         Err(RebalanceError::NothingUnderWay { view }) => {
             output.report(&ChangeReport::nothing(view), |reported| {
                 format!(
-                    "no change is under way: view {} is stable\nan `apply` that still prepares its \
-                     nodes has decided nothing and is not visible: `ringlock abort --outdate-plans` stops it",
+                    "no change is in progress: view {} is stable\nan `apply` that is still \
+                     preparing its nodes has committed nothing and cannot be detected: `ringlock \
+                     abort --outdate-plans` stops it",
                     reported.to
                 )
             })?;
@@ -106,7 +105,7 @@ pub(crate) async fn run(
 }
 
 impl ChangeReport {
-    /// Nothing had to be done.
+    /// Creates the report for a command that had nothing to do.
     fn nothing(view: ViewId) -> Self {
         Self {
             from: view.to_string(),
@@ -140,13 +139,15 @@ impl From<Report> for ChangeReport {
 
 fn human(reported: &ChangeReport) -> String {
     let elapsed = span(Duration::from_millis(reported.elapsed_ms));
-    let mut text = format!("view {} is in force, after {elapsed}", reported.to);
+    let mut text = format!("view {} is active after {elapsed}", reported.to);
     for retired in &reported.retired {
         let name = &retired.node;
         text += &match retired.may_be_switched_off {
-            true => format!("\nnode {name} has left and knows it: it may be switched off"),
+            true => format!(
+                "\nnode {name} was removed and has recorded its removal: it can be shut down"
+            ),
             false => format!(
-                "\nnode {name} has left and does not know it: empty it before any other use"
+                "\nnode {name} was removed but has not recorded its removal: empty it before any other use"
             ),
         };
     }
@@ -162,20 +163,20 @@ fn human(reported: &ChangeReport) -> String {
 
 fn interrupted(exit: Exit, router: Option<&Router>) -> Failure {
     let how = router.map_or("see the state of the cluster with `ringlock status`", go_on);
-    Failure::new(exit, "interrupted; what was done so far stays").next(how)
+    Failure::new(exit, "interrupted; completed steps remain in effect").next(how)
 }
 
-/// How to continue from the present state of the cluster.
+/// Returns advice on how to continue from the cluster's current state.
 fn go_on(router: &Router) -> &'static str {
     match router.view().next() {
-        Some(_) => "`ringlock resume` finishes it, `ringlock abort` takes it back",
+        Some(_) => "`ringlock resume` finishes the change, `ringlock abort` rolls it back",
         None => {
-            "no joint view is known to be decided: see `ringlock status`, then repeat the command"
+            "the change is not known to have started: see `ringlock status`, then repeat the command"
         }
     }
 }
 
-/// What to do about a change that did not complete.
+/// Converts the error of an unfinished change into a failure with advice.
 pub(crate) fn stuck(error: RebalanceError, router: &Router) -> Failure {
     use RebalanceError as E;
     let failure = Failure::from(error.clone());
@@ -187,7 +188,7 @@ pub(crate) fn stuck(error: RebalanceError, router: &Router) -> Failure {
             None => "bring these nodes back and repeat the command, or make a plan without them",
         }),
         E::TooFewVotes { .. } => failure.next(
-            "too few nodes answer with their data: `ringlock status` prints the command that continues",
+            "too few nodes are reachable and still have their data: `ringlock status` prints the recovery command",
         ),
         _ => failure,
     }
@@ -200,23 +201,23 @@ impl From<RebalanceError> for Failure {
         let failed = |exit| Self::new(exit, reported);
         match error {
             E::Cluster(Error::Config(_)) => failed(Exit::Usage)
-                .next("the planned topology contradicts itself: plan another change"),
+                .next("the planned topology is inconsistent: plan a different change"),
             E::Cluster(error) => error.into(),
             E::UnknownNode { .. } | E::NameTaken { .. } => failed(Exit::Usage),
             E::Unreadable { .. } => {
-                failed(Exit::Usage).next("make one with `ringlock plan … --out plan.json`")
+                failed(Exit::Usage).next("make a plan with `ringlock plan … --out plan.json`")
             }
             E::Outdated { .. } | E::Superseded { .. } => {
                 failed(Exit::Outdated).next("make a new plan with `ringlock plan`")
             }
             E::Aborted { .. } => {
-                failed(Exit::Outdated).next("if it is still wanted, make a new plan with `ringlock plan`; a router that cannot log in to a new node takes the change back, and says so in its log")
+                failed(Exit::Outdated).next("if you still want the change, make a new plan with `ringlock plan`; a router that cannot log in to a new node rolls the change back and logs the reason")
             }
             E::VotePossible { .. } => failed(Exit::Usage).next(
                 "make the change with `ringlock plan` and `ringlock apply`; if it must be forced, add --stop-all-locks-although-a-vote-is-possible",
             ),
             E::StillAnswering { .. } => failed(Exit::Usage).next(
-                "switch these nodes off, or keep them; if clients cannot reach them, add --risk-two-holders-although-abandoned-nodes-answer",
+                "shut these nodes down, or keep them in the cluster; if clients cannot reach them, add --risk-two-holders-although-abandoned-nodes-answer",
             ),
             E::UnderWay { .. } => {
                 failed(Exit::Failed).next("`ringlock resume`, or `ringlock abort`")

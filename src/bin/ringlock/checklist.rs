@@ -1,4 +1,4 @@
-//! What was checked, the outcome, and the remedy.
+//! A report of checks, with their outcomes and suggested fixes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::output::Failure;
 use crate::table::table;
 
-/// How many different findings of one check are listed, each with its nodes.
+/// The maximum number of distinct findings listed per check, each with its nodes.
 const MOST_FINDINGS: usize = 2;
 
 /// The outcome of a check.
@@ -19,9 +19,9 @@ const MOST_FINDINGS: usize = 2;
 pub(crate) enum Verdict {
     #[default]
     Ok,
-    /// It works, but may not be intended.
+    /// The setup works, but may not be intended.
     Warn,
-    /// It must be fixed.
+    /// The problem must be fixed.
     Fail,
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct Check {
     pub(crate) remedy: Option<String>,
 }
 
-/// Everything that was checked.
+/// The results of all checks.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Report {
     pub(crate) verdict: Verdict,
@@ -103,7 +103,7 @@ impl Report {
         );
     }
 
-    /// The entries of each check, in the order of the checks.
+    /// Groups the results by check, in the order in which the checks ran.
     fn by_name(&self) -> Vec<(&'static str, Vec<&Check>)> {
         let mut checks: Vec<(&'static str, Vec<&Check>)> = Vec::new();
         for check in &self.checks {
@@ -115,7 +115,7 @@ impl Report {
         checks
     }
 
-    /// The checks that did not pass.
+    /// Returns the names of the checks that warned or failed.
     pub(crate) fn names(&self) -> Vec<&str> {
         let names = self.by_name().into_iter();
         let failed = |entries: &[&Check]| entries.iter().any(|it| it.verdict != Verdict::Ok);
@@ -123,18 +123,19 @@ impl Report {
         names.map(|(name, _)| name).collect()
     }
 
-    /// The verdict in one sentence.
+    /// Returns the overall result in one line.
     pub(crate) fn summary(&self) -> String {
         let all = self.by_name().len();
-        let bad = self.names().join(", ");
+        let names = self.names();
+        let (failed, bad) = (names.len(), names.join(", "));
         match self.verdict {
-            Verdict::Ok => format!("all is well: {all} checks passed"),
-            Verdict::Warn => format!("it works; of {all} checks these warn: {bad}"),
-            Verdict::Fail => format!("NOT well; of {all} checks these did not pass: {bad}"),
+            Verdict::Ok => format!("all {all} checks passed"),
+            Verdict::Warn => format!("none of {all} checks failed; warnings: {bad}"),
+            Verdict::Fail => format!("unhealthy: {failed} of {all} checks did not pass: {bad}"),
         }
     }
 
-    /// The nodes could not be inspected at all.
+    /// Records that the nodes could not be inspected at all.
     pub(crate) fn nodes(&mut self, failure: Failure) {
         self.fail(
             "nodes",
@@ -164,8 +165,7 @@ impl Report {
 }
 
 impl fmt::Display for Report {
-    /// What is wrong comes first, with its remedy; then one line for each check,
-    /// with its nodes side by side.
+    /// Prints the problems and their fixes first, then one line per check that covers all nodes.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let is_problem = |check: &&Check| check.verdict != Verdict::Ok;
         let mut problems: Vec<&Check> = self.checks.iter().filter(is_problem).collect();
@@ -180,7 +180,7 @@ impl fmt::Display for Report {
             let on = if nodes.is_empty() { "" } else { " on " };
             let (verdict, nodes) = (group[0].verdict.coloured(), nodes.join(", "));
             writeln!(f, "{verdict} {check}{on}{nodes}: {detail}")?;
-            // One remedy for several faults in a row is printed once.
+            // Consecutive problems with the same fix print it only once.
             let remedy = group[0].remedy.as_deref();
             let next = groups.peek().and_then(|next| next[0].remedy.as_deref());
             if let Some(remedy) = remedy.filter(|_| remedy != next) {
@@ -197,8 +197,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// What one check found, in one line: where all is well what was found, elsewhere
-/// the verdicts, the worst first.
+/// Summarizes one check in a line: its findings if it passed, otherwise its verdicts, worst first.
 fn found(entries: &[&Check]) -> String {
     let mut entries = entries.to_vec();
     entries.sort_by_key(|check| Reverse(check.verdict));

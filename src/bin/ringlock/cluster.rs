@@ -1,5 +1,4 @@
-//! The servers of a cluster, each inspected: those of the configuration, and
-//! those that only the view in force names.
+//! Inspection of a cluster's servers: the configured ones, and any others in the current view.
 
 mod access;
 mod addresses;
@@ -32,15 +31,15 @@ pub(crate) use self::calendar::epoch_ahead_text;
 pub(crate) use self::state::State;
 use crate::output::{Exit, Failure};
 
-/// Why nodes in memory are not inspected.
+/// The reason why in-memory nodes cannot be inspected.
 pub(crate) const IN_MEMORY: &str =
     "a memory:// node lives in the process that created it: no other process can inspect it";
 
-/// What `status` and `doctor` say of a cluster that does not wait after a data loss.
+/// The warning of `status` and `doctor` for a cluster that does not wait after a data loss.
 pub(crate) const CONTINUES: &str = "on_data_loss = \"continue\": after a restart, flush, failover or eviction, a key can have two holders and fencing tokens can repeat";
 
-/// How many newer views a snapshot follows: all members that it asked may have
-/// been retired since.
+/// The maximum number of successive views that a snapshot follows. One step may not be enough,
+/// because all queried members may have been removed since.
 const MAX_STEPS: usize = 4;
 
 /// The servers of a cluster.
@@ -49,7 +48,7 @@ pub(crate) struct Cluster {
     config: Config,
     nodes: Vec<NodeConfig>,
     configured: Vec<Node>,
-    /// Members that are not configured, as successive views name them.
+    /// The unconfigured members discovered in each successive view.
     others: [OnceCell<Vec<Node>>; MAX_STEPS],
     /// The same servers with the cluster's key prefix, if `config` adopts another one.
     with_served_prefix: OnceCell<Box<Cluster>>,
@@ -80,13 +79,12 @@ impl Node {
 }
 
 impl Cluster {
-    /// The servers that `config` names, sorted by name; the view that they
-    /// serve may name more.
+    /// Creates a cluster from the servers in `config`, sorted by name. Their view may list more.
     pub(crate) fn new(config: &Config) -> Result<Self, Failure> {
         Self::of(config, &config.nodes)
     }
 
-    /// These servers.
+    /// Creates a cluster from the given nodes.
     pub(crate) fn of(config: &Config, nodes: &[NodeConfig]) -> Result<Self, Failure> {
         let configured = nodes.iter().map(|node| Node::new(config, node));
         let mut configured = configured.collect::<Result<Vec<_>, _>>()?;
@@ -126,8 +124,7 @@ impl Cluster {
         cluster.inspect_members().await
     }
 
-    /// Inspects every server, all at once; then those that the newest view
-    /// names in addition.
+    /// Inspects all servers concurrently, then any additional members of the newest view.
     async fn inspect_members(&self) -> Result<ClusterSnapshot<'_>, Failure> {
         let mut server_reports = inspect_all(&self.configured).await;
         for others in &self.others {
@@ -167,7 +164,7 @@ impl Cluster {
         Ok(snapshot)
     }
 
-    /// Inspects only these servers, as if they served no view.
+    /// Inspects only the listed servers, ignoring any view that they serve.
     pub(crate) async fn strangers(&self) -> ClusterSnapshot<'_> {
         ClusterSnapshot {
             server_reports: inspect_all(&self.configured).await,
@@ -221,7 +218,7 @@ async fn inspect(server: &Server) -> Result<Seen<'_>, NodeError> {
     })
 }
 
-/// One server, as it was found.
+/// The result of inspecting one server.
 #[derive(Debug)]
 pub(crate) struct ServerReport<'a> {
     /// The name by which the cluster knows the node, or else the configured one.
@@ -246,7 +243,7 @@ impl<'a> ServerReport<'a> {
         self.name == member.name || self.node.server.address() == member.address
     }
 
-    /// Returns true if a server is there, even one that refuses.
+    /// Returns true if the server replied, even with an error.
     fn answers(&self) -> bool {
         let kind = self.error().map(NodeError::kind);
         !matches!(
@@ -255,23 +252,24 @@ impl<'a> ServerReport<'a> {
         )
     }
 
-    /// Why it could not be inspected.
+    /// Returns the error if the inspection failed.
     pub(crate) fn error(&self) -> Option<&NodeError> {
         self.seen.as_ref().err()
     }
 
-    /// Where the node is, if other servers report it.
+    /// Returns the server's address, if it was resolved through Sentinel or Redis Cluster.
     pub(crate) fn place(&self) -> Option<String> {
         self.seen.as_ref().ok()?.look.place()
     }
 
-    /// Two tags of a Redis Cluster differ in it, also on one server.
+    /// Returns the node's incarnation, which differs between two Redis Cluster hash tags even on
+    /// the same server.
     fn incarnation(&self) -> Option<Incarnation> {
         self.seen.as_ref().ok()?.facts.incarnation().ok()
     }
 }
 
-/// The address of a node, and where its server is if other servers report it.
+/// Formats a node's address, followed by its resolved server address if there is one.
 pub(crate) fn located(address: &str, place: Option<&str>) -> String {
     match place {
         Some(place) => format!("{address}, at {place}"),
@@ -279,16 +277,16 @@ pub(crate) fn located(address: &str, place: Option<&str>) -> String {
     }
 }
 
-/// What a server reported, and the connection that it was read from.
+/// A server's reported state, and the connection that it was read from.
 #[derive(Debug)]
 pub(crate) struct Seen<'a> {
     pub(crate) look: Inspector<'a>,
     pub(crate) facts: Facts,
     pub(crate) status: NodeStatus,
     document: Option<Arc<str>>,
-    /// For how long it has served, if it says so.
+    /// How long the node has been serving, if it reports that.
     served_for: Option<Duration>,
-    /// For how long it has been quarantined or sealed.
+    /// How long the node has been quarantined or sealed.
     quarantined_for: Option<Duration>,
     /// Why the server accepts no writes at the moment.
     refusal: Option<NodeError>,
@@ -308,7 +306,7 @@ impl Seen<'_> {
         self.document.is_some()
     }
 
-    /// Returns true if the server is a member of another cluster than that of `view`.
+    /// Returns true if the server is a member of a cluster other than that of `view`.
     fn is_member_outside(&self, view: &View) -> bool {
         let own = self.document.as_deref().and_then(|it| stored_view(it).ok());
         own.is_some_and(|own| {
@@ -316,7 +314,7 @@ impl Seen<'_> {
         })
     }
 
-    /// The view that it serves, if the server may hold locks.
+    /// Returns the view that the server serves, if the server is suitable for locks.
     pub(crate) fn serving(&self) -> Option<ViewId> {
         match self.status.standing() {
             NodeState::Serving(view) if self.facts.check().is_ok() => Some(view),
@@ -325,26 +323,28 @@ impl Seen<'_> {
     }
 }
 
-/// All servers, and the newest view that is served among them.
+/// The reports of all servers, and the newest view that any of them serves.
 #[derive(Debug)]
 pub(crate) struct ClusterSnapshot<'a> {
     pub(crate) server_reports: Vec<ServerReport<'a>>,
     pub(crate) view: Option<View>,
-    /// The members that have no report from their address in the view, and answer there.
+    /// The members that are reachable at their address in the view, but have no report from that
+    /// address.
     answering_unlisted: Vec<String>,
-    /// Those of them that serve the view, so routers use them although the file is outdated.
+    /// The subset of `answering_unlisted` that serves the view. Routers use these members even
+    /// though the file is outdated.
     serving_elsewhere: Vec<Member>,
 }
 
-/// What is known of the view in force.
+/// Returns whether the current view is known, and if not, why.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase", tag = "view")]
 pub(crate) enum ViewState {
-    /// It is served and was read.
+    /// A view is served and was read.
     Served,
-    /// Every server was asked, and serves none.
+    /// Every server replied, and none serves a view.
     None,
-    /// Servers that could not be asked may serve one.
+    /// Some servers could not be queried, and may serve a view.
     Unknown {
         /// The names of their nodes.
         silent: Vec<String>,
@@ -357,7 +357,7 @@ pub(crate) enum ViewState {
 }
 
 impl ClusterSnapshot<'_> {
-    /// The status that the node of this name reported.
+    /// Returns the status that the named node reported.
     pub(crate) fn status(&self, name: &str) -> Option<&NodeStatus> {
         let mut server_reports = self.server_reports.iter();
         let server_report = server_reports.find(|server_report| server_report.name == name)?;
@@ -371,14 +371,14 @@ impl ClusterSnapshot<'_> {
         self.view.as_ref().map(outlook) == Some(VoteOutlook::StartsAnew)
     }
 
-    /// An earlier node that is the same server.
+    /// Returns an earlier node in the list that is the same server.
     pub(crate) fn twin(&self, index: usize) -> Option<&ServerReport<'_>> {
         let own = self.server_reports[index].incarnation()?;
         let mut earlier = self.server_reports[..index].iter();
         earlier.find(|other| other.incarnation().as_ref() == Some(&own))
     }
 
-    /// A node of another name that is the same server as `server_report`. A node whose
+    /// Returns a differently named node that is the same server as `server_report`. A node whose
     /// configured address leads to the wrong server does not count.
     pub(crate) fn same_server(
         &self,
@@ -425,7 +425,7 @@ impl ClusterSnapshot<'_> {
         self.server_reports = members;
     }
 
-    /// What is known of the view in force.
+    /// Returns whether the current view is known, and if not, why.
     pub(crate) fn knowledge(&self) -> ViewState {
         if self.view.is_some() {
             return ViewState::Served;
@@ -434,7 +434,7 @@ impl ClusterSnapshot<'_> {
             .server_reports
             .iter()
             .filter_map(|s| s.seen.as_ref().ok());
-        // A server that must not hold locks may still serve a view.
+        // A server that is unsuitable for locks may still serve a view.
         let views = seen.filter_map(|seen| match seen.status.standing() {
             NodeState::Serving(view) => Some(view),
             NodeState::Absent | NodeState::Quarantined => None,
@@ -452,8 +452,8 @@ impl ClusterSnapshot<'_> {
         }
     }
 
-    /// Members of the view that the configuration does not name. Those that leave
-    /// may be gone.
+    /// Returns the members that are missing from the configuration. Leaving members are ignored,
+    /// because they may already be gone.
     pub(crate) fn unconfigured(&self) -> Vec<String> {
         let next = self.view.as_ref().and_then(View::next);
         let stays = |name: &str| next.is_none_or(|next| next.nodes.iter().any(|n| n.name == name));
@@ -467,7 +467,7 @@ impl ClusterSnapshot<'_> {
     }
 }
 
-/// The newest view that a server serves and whose document is readable.
+/// Returns the newest served view whose document is readable.
 pub(crate) fn newest(server_reports: &[ServerReport<'_>]) -> Option<View> {
     let seen = server_reports.iter().filter_map(|s| s.seen.as_ref().ok());
     let views = seen.filter_map(|seen| {

@@ -1,4 +1,4 @@
-//! Where the configuration comes from: a file, or URLs of nodes in its place.
+//! Selects the configuration source: a file or a list of node URLs.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -17,36 +17,35 @@ use crate::cluster::{Node, ServerReport, key_prefix, newest};
 use crate::connection::impatiently;
 use crate::output::{Exit, Failure};
 
-/// The name of a configuration file that is searched for.
+/// The default name of the configuration file.
 const FILE: &str = "ringlock.toml";
 
-/// How long to wait for further nodes once one has answered what its cluster serves.
+/// How long to wait for the other nodes after one has reported a view.
 const MOMENT: Duration = Duration::from_millis(200);
 
-/// What the command line says about the configuration.
+/// Options that select the configuration.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct SourceOptions {
-    /// The configuration file; RINGLOCK_CONFIG names it too. Without either,
-    /// and without nodes, ringlock.toml is searched for in the current folder,
-    /// in ~/.config/ringlock and in /etc/ringlock.
+    /// The configuration file; can also be set with RINGLOCK_CONFIG. If neither a file nor nodes
+    /// are given, ringlock looks for ringlock.toml in the current directory, ~/.config/ringlock and
+    /// /etc/ringlock.
     #[arg(long, global = true, value_name = "FILE")]
     config: Option<PathBuf>,
 
-    /// The nodes, in place of a configuration file; RINGLOCK_NODES names them
-    /// too.
+    /// Node URLs to use instead of a configuration file; can also be set with RINGLOCK_NODES.
     #[arg(long = "nodes", global = true, value_name = "URL,URL,…")]
     pub(crate) urls: Option<String>,
 }
 
 impl SourceOptions {
-    /// Takes over what was said later.
+    /// Merges in options that appear later on the command line.
     pub(crate) fn add(&mut self, later: Self) {
         self.config = later.config.or_else(|| self.config.take());
         self.urls = later.urls.or_else(|| self.urls.take());
     }
 }
 
-/// Where the configuration comes from, and what says so.
+/// The source of the configuration, and how it was selected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ConfigSource {
     File {
@@ -60,8 +59,8 @@ pub(crate) enum ConfigSource {
 }
 
 impl ConfigSource {
-    /// The command line comes before the environment, and the environment before
-    /// the files that are searched for.
+    /// Selects the source. The order of precedence is the command line, the environment, then the
+    /// default file locations.
     pub(crate) fn choose(options: &SourceOptions) -> Result<Self, Failure> {
         match Self::named(options)? {
             Some(source) => Ok(source),
@@ -69,7 +68,7 @@ impl ConfigSource {
         }
     }
 
-    /// What a configuration says apart from its nodes; the defaults where there is none.
+    /// Returns the settings other than the nodes, or the defaults if there is no configuration.
     pub(crate) fn settings(options: &SourceOptions) -> Result<Config, Failure> {
         let source = match Self::named(options)? {
             Some(source) => Some(source),
@@ -81,7 +80,7 @@ impl ConfigSource {
         }
     }
 
-    /// The one that the command line or the environment names.
+    /// Returns the source given on the command line or in the environment.
     fn named(options: &SourceOptions) -> Result<Option<Self>, Failure> {
         let urls = variable("RINGLOCK_NODES").map(|urls| urls.to_string_lossy().into_owned());
         let given = [
@@ -108,9 +107,8 @@ impl ConfigSource {
                     }));
                 }
                 (Some(_), Some(_)) => {
-                    let message =
-                        format!("{file} and {nodes} are both given, and each replaces the other");
-                    return Err(Failure::new(Exit::Usage, message).next("leave one of them out"));
+                    let message = format!("{file} and {nodes} cannot be used together");
+                    return Err(Failure::new(Exit::Usage, message).next("remove one of them"));
                 }
             }
         }
@@ -137,7 +135,7 @@ impl ConfigSource {
         }
     }
 
-    /// The configuration as it is written, without a look at any server.
+    /// Reads the configuration without contacting any server.
     pub(crate) fn read(&self) -> Result<Config, Failure> {
         match self {
             Self::File { path, .. } => Ok(Config::load(path)?),
@@ -145,27 +143,26 @@ impl ConfigSource {
         }
     }
 
-    /// The same, free of contradictions.
+    /// Reads and validates the configuration.
     pub(crate) fn checked(&self) -> Result<Config, Failure> {
         let config = self.read()?;
         config.check()?;
         Ok(config)
     }
 
-    /// The configuration for a command that manages a cluster, free of
-    /// contradictions.
+    /// Loads and validates the configuration for a command that manages a cluster.
     pub(crate) async fn load(&self) -> Result<Config, Failure> {
         self.complete(self.checked()?).await
     }
 
-    /// Adds what a list of nodes does not say, and their cluster does.
+    /// Completes a URL list with the settings stored in its cluster.
     pub(crate) async fn complete(&self, mut config: Config) -> Result<Config, Failure> {
         let Self::Nodes { .. } = self else {
             return Ok(config);
         };
         impatiently(&mut config);
         let seeds = config.nodes.iter().map(|node| Node::new(&config, node));
-        // Nodes in memory serve no other process.
+        // In-memory nodes cannot be queried from another process.
         let Ok(seeds) = seeds.collect::<Result<Vec<Node>, _>>() else {
             return Ok(config);
         };
@@ -177,8 +174,8 @@ impl ConfigSource {
     }
 }
 
-/// Inspects the nodes. Those that have not answered a moment after the first that
-/// serves a view are left out: the command itself waits for them.
+/// Inspects the nodes. Once one reports a view, nodes that do not reply within [`MOMENT`] are
+/// skipped: the command itself waits for them.
 async fn first_reports(seeds: &[Node]) -> Vec<ServerReport<'_>> {
     let mut looks: FuturesUnordered<_> = seeds.iter().map(ServerReport::of).collect();
     let mut reports = Vec::new();
@@ -193,7 +190,7 @@ async fn first_reports(seeds: &[Node]) -> Vec<ServerReport<'_>> {
             reports.push(report);
         }
     };
-    // What is there by then is enough.
+    // The reports that arrive before the timeout are enough.
     let _ = tokio::time::timeout(MOMENT, rest).await;
     reports
 }
@@ -202,7 +199,7 @@ impl fmt::Display for ConfigSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::File { path, named_by } => write!(f, "{}, {named_by}", path.display()),
-            Self::Nodes { named_by, .. } => write!(f, "the nodes of {named_by}"),
+            Self::Nodes { named_by, .. } => write!(f, "the nodes from {named_by}"),
         }
     }
 }
@@ -217,24 +214,23 @@ fn own_folders() -> Vec<(PathBuf, &'static str)> {
     folders(variable("XDG_CONFIG_HOME"), variable("HOME"))
 }
 
-/// The folders that may have a configuration file, in the order of the search,
-/// each with how it is described.
+/// Returns the directories to search for a configuration file, in order, each with a description.
 fn folders(config_home: Option<OsString>, home: Option<OsString>) -> Vec<(PathBuf, &'static str)> {
-    // A relative path there is invalid, by the specification of the variable.
+    // The XDG specification treats a relative path as invalid.
     let config_home = config_home
         .map(PathBuf::from)
         .filter(|path| path.is_absolute());
     let own = config_home.or_else(|| Some(PathBuf::from(home?).join(".config")));
     let own = own.map(|own| (own.join("ringlock"), "the user's configuration"));
     let folders = [
-        Some((PathBuf::new(), "in the current folder")),
+        Some((PathBuf::new(), "in the current directory")),
         own,
         Some(("/etc/ringlock".into(), "the system's configuration")),
     ];
     folders.into_iter().flatten().collect()
 }
 
-/// The first file that exists. One that cannot be read is not passed over.
+/// Returns the first file that exists, even if it is unreadable.
 fn search(folders: &[(PathBuf, &'static str)]) -> Result<ConfigSource, Failure> {
     let is_there = |path: &Path| {
         let found = path.symlink_metadata().map_err(|error| error.kind());
@@ -248,13 +244,13 @@ fn search(folders: &[(PathBuf, &'static str)]) -> Result<ConfigSource, Failure> 
         }
         missing.push(path.display().to_string());
     }
-    let message = format!("no configuration was found as {}", missing.join(", "));
+    let message = format!("no configuration was found at {}", missing.join(", "));
     Err(Failure::new(Exit::Usage, message).next(
-        "name the nodes with --nodes or RINGLOCK_NODES, or a file with --config or RINGLOCK_CONFIG",
+        "specify the nodes with --nodes or RINGLOCK_NODES, or a file with --config or RINGLOCK_CONFIG",
     ))
 }
 
-/// A path from the environment. Some readers of environment files leave the quotes.
+/// Parses a path from the environment. Some env file loaders leave quotes around the value.
 fn path(value: OsString) -> PathBuf {
     let path = PathBuf::from(value);
     match path
@@ -266,14 +262,14 @@ fn path(value: OsString) -> PathBuf {
     }
 }
 
-/// The configuration that describes the view which the nodes serve: URLs say
-/// neither how the cluster names its nodes nor how many replicas keys have.
+/// Builds a configuration from the served view, because URLs specify neither node names nor replica
+/// counts.
 fn as_served(config: &Config, seeds: &[Node], reports: &[ServerReport<'_>], view: &View) -> Config {
     let topology = view.next().unwrap_or(view.topology());
     let mut others: Vec<(&NodeConfig, &Node)> = config.nodes.iter().zip(seeds).collect();
     let members = topology.nodes.iter().map(|member| {
         let nonce = view.index_of(&member.name).map(|index| view.nonce(index));
-        // Addresses differ from network to network, a nonce does not.
+        // Match by nonce, because a server's address can differ between networks.
         let is_member = |(_, seed): &(&NodeConfig, &Node)| {
             let own = reports.iter().find(|report| report.name == seed.name);
             let own = own.and_then(|report| report.seen.as_ref().ok()?.status.nonce.as_ref());

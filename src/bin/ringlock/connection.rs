@@ -9,22 +9,21 @@ use tokio::sync::watch;
 use crate::cluster::IN_MEMORY;
 use crate::output::{Exit, Failure, Output, span};
 
-/// How long to wait for nodes, at most: an operator needs to learn of an outage
-/// within seconds.
+/// The connect timeout: an operator needs to learn of an outage within seconds.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
 
-/// How much longer a connect may need to say which nodes do not answer.
+/// The extra time that a connect may need to report which nodes are unreachable.
 const VERDICT: Duration = Duration::from_secs(2);
 
-/// A shorter wait is over before anybody has read about it.
+/// Shorter waits are not announced: they would end before the user could read the notice.
 const MIN_ANNOUNCED_WAIT: Duration = Duration::from_secs(1);
 
-/// What to do where no node serves a view. An empty server cannot tell that its cluster has other
-/// nodes, so the operator must check that (D12).
+/// The advice for when no node serves a view. An empty server cannot tell that its cluster has
+/// other nodes, so the operator must check that (D12).
 pub(crate) const INIT_ADVICE: &str = "if the cluster has other nodes, list them too, because initializing only some creates a second cluster; with all nodes listed, check them with `ringlock doctor` and run `ringlock init`";
 
-/// A router that starts no cluster, follows the view that is served, and
-/// reports an outage soon.
+/// Connects a router that never initializes a cluster, adopts the served view, and fails fast in an
+/// outage.
 pub(crate) async fn connect(mut config: Config) -> Result<Router, Failure> {
     refuse_memory(&config)?;
     let is_forbidden = std::mem::replace(&mut config.router.init, Init::Never) == Init::Never;
@@ -33,9 +32,9 @@ pub(crate) async fn connect(mut config: Config) -> Result<Router, Failure> {
     config.router.on_data_loss = OnDataLoss::Continue;
     impatiently(&mut config);
     Router::connect(config).await.map_err(|error| match error {
-        // The error would blame a setting that the user has not made.
+        // The error would blame a setting that the user did not choose.
         Error::Uninitialised { detail } if !is_forbidden && detail.contains("init = \"never\"") => {
-            let message = "the cluster is not initialised: no node serves a view";
+            let message = "the cluster is not initialized: no node serves a view";
             Failure::new(Exit::Failed, message).next(INIT_ADVICE)
         }
         Error::Uninitialised { .. } => {
@@ -45,9 +44,9 @@ pub(crate) async fn connect(mut config: Config) -> Result<Router, Failure> {
     })
 }
 
-/// Connects for one lock. A cluster that is new or has lost its data is started, as the
-/// configuration allows. A `wait` that the user has given also limits that start; without one,
-/// the wait that the start announces comes on top of the configured one.
+/// Connects for one lock, and bootstraps a cluster that is new or has lost its data if the
+/// configuration allows it. An explicit `wait` also limits the bootstrap; otherwise the bootstrap's
+/// wait is added to the configured wait.
 pub(crate) async fn connect_for(
     wait: Option<Duration>,
     config: Config,
@@ -106,17 +105,18 @@ fn announcer(
 
 fn not_ready(remaining: Option<Duration>) -> Failure {
     let left = remaining.map_or_else(String::new, |left| format!(", in {}", span(left)));
-    let message =
-        format!("the cluster is not ready: it serves once all earlier locks have expired{left}");
+    let message = format!(
+        "the cluster is not ready: it starts serving once all earlier locks have expired{left}"
+    );
     Failure::new(Exit::Failed, message)
-        .next("run the command again: the time that the nodes have waited counts")
+        .next("run the command again: the wait continues and does not start over")
 }
 
 pub(crate) fn impatiently(config: &mut Config) {
     config.router.connect_timeout = config.router.connect_timeout.min(PATIENCE);
 }
 
-/// Nodes in memory belong to this process and end with it.
+/// Rejects in-memory nodes, which would exist only in this process.
 pub(crate) fn refuse_memory(config: &Config) -> Result<(), Failure> {
     let mut nodes = config.nodes.iter();
     if nodes.any(|node| node.url.starts_with("memory://")) {

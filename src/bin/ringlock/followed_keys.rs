@@ -1,5 +1,5 @@
-//! A sample of the locked keys, followed from look to look: which of them change
-//! hands, and between which holders.
+//! Tracks a sample of locked keys across polls, to see which keys change holders and who holds
+//! them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,38 +14,37 @@ use crate::key_text::KeyText;
 use crate::locks_view::{LockView, LocksView};
 use crate::output::printable;
 
-/// If more keys are locked than are followed, this many that are merely held make
-/// room for others at each look.
+/// When the sample is full, each poll replaces this many keys whose holder has not changed.
 const REPLACED: usize = 16;
 
-/// A key that was free at so many looks in a row makes room for another, unless it
-/// is known to change hands.
+/// A key is replaced after being free for this many consecutive polls, unless it is known to change
+/// holders.
 const FREE_LOOKS: u32 = 3;
 
 /// How many holders of each key are listed.
 const LISTED_HOLDERS: usize = 3;
 
-/// What the last 32 looks found of a key.
+/// A key's statistics over the last 32 polls.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct FollowedKey {
     #[serde(flatten)]
     pub(crate) key: KeyText,
-    /// How many of the looks found another lease than the look before.
+    /// The number of polls that found a different lease than before.
     pub(crate) changes: u32,
-    /// How many of them found it locked.
+    /// The number of polls that found the key locked.
     pub(crate) seen: u32,
-    /// The labels of the last holders that have one, the newest first.
+    /// The labels of the most recent labeled holders, newest first.
     pub(crate) holders: Vec<String>,
-    /// The nodes that had it at the last look that found it locked.
+    /// The nodes that stored the lock when it was last seen.
     pub(crate) nodes: Vec<String>,
-    /// How long it was still locked then; `null` if it never expires by itself.
+    /// The remaining TTL when the lock was last seen; `null` if it has no expiry.
     pub(crate) remaining_ms: Option<u64>,
     #[serde(skip)]
     pub(crate) is_locked: bool,
 }
 
 impl FollowedKey {
-    /// The label of the last holder that has one.
+    /// Returns the most recent holder label.
     pub(crate) fn holder(&self) -> &str {
         self.holders.first().map_or("-", String::as_str)
     }
@@ -57,20 +56,20 @@ struct Trace {
     /// The lease that was found last.
     last: Option<Entry>,
     looks: u32,
-    /// One bit for each look, the newest one lowest: whether the key was locked,
-    /// and whether by another lease than before.
+    /// Bitmaps with one bit per poll, newest lowest: whether the key was locked, and whether its
+    /// lease had changed.
     locked: u32,
     changed: u32,
 }
 
-/// The keys that are followed.
+/// The tracked keys.
 pub(crate) struct FollowedKeys {
-    /// How many there are at most.
+    /// The maximum number of tracked keys.
     most: usize,
     traces: BTreeMap<Key, Trace>,
-    /// How many there have been.
+    /// The total number of keys tracked so far.
     pub(crate) total: usize,
-    /// Where the next sample of each node continues.
+    /// Each node's scan cursor for the next sample.
     cursors: BTreeMap<String, Cursor>,
 }
 
@@ -84,8 +83,7 @@ impl FollowedKeys {
         }
     }
 
-    /// Looks at the keys that are followed, and at others in place of those that
-    /// are free.
+    /// Polls the tracked keys, and replaces free keys with new ones.
     pub(crate) async fn look(&mut self, snapshot: &mut ClusterSnapshot<'_>) {
         self.make_room();
         self.sample(snapshot).await;
@@ -119,7 +117,7 @@ impl FollowedKeys {
         }
     }
 
-    /// Fills the room that there is, by the same number of keys from each node.
+    /// Fills the sample with the same number of keys from each node.
     async fn sample(&mut self, snapshot: &mut ClusterSnapshot<'_>) {
         let room = self.most - self.traces.len();
         if room == 0 {
@@ -146,20 +144,20 @@ impl FollowedKeys {
         }
     }
 
-    /// What is known of each key, those first that change hands the most often.
+    /// Returns each key's statistics, with the most holder changes first.
     pub(crate) fn reports(&self) -> Vec<FollowedKey> {
         let mut reports: Vec<FollowedKey> = self
             .traces
             .values()
             .map(|trace| trace.report.clone())
             .collect();
-        // Stable: equals stay in the order of their names.
+        // The sort is stable, so ties stay in name order.
         reports.sort_by_key(|key| Reverse((key.changes, key.seen)));
         reports
     }
 }
 
-/// The lock on the most nodes, if several clients have entries.
+/// Returns the lock that is on the most nodes, if several clients have entries.
 fn main_lock<'a>(found: &'a LocksView, key: &Key) -> Option<&'a LockView> {
     let own = found.all.iter().filter(|lock| lock.key == *key);
     own.max_by_key(|lock| lock.on.len())

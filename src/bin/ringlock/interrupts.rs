@@ -6,7 +6,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::output::Exit;
 
-/// SIGINT and SIGTERM, from the moment of its creation.
+/// Catches SIGINT and SIGTERM from the time it is created.
 #[derive(Debug)]
 pub(crate) struct Interrupts {
     int: Signal,
@@ -21,7 +21,7 @@ impl Interrupts {
         })
     }
 
-    /// Waits for either; returns the code to end with.
+    /// Waits for either signal, and returns its exit code.
     pub(crate) async fn recv(&mut self) -> Exit {
         tokio::select! {
             _ = self.int.recv() => Exit::Interrupted,

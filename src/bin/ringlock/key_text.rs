@@ -1,5 +1,5 @@
-//! Keys as they are printed. Other clients may have given them any bytes: programs get
-//! exactly these, and people see what a terminal would obey, or hide.
+//! Formats keys, which may contain arbitrary bytes. Machine-readable output preserves the bytes,
+//! and text output escapes control and invisible characters.
 
 use std::fmt;
 
@@ -7,12 +7,12 @@ use serde::Serialize;
 
 use crate::output::printable;
 
-/// A key in a document.
+/// A key in JSON or YAML output.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct KeyText {
-    /// The key; U+FFFD stands for bytes that are no UTF-8.
+    /// The key, with invalid UTF-8 replaced by U+FFFD.
     key: String,
-    /// All of its bytes in hex, where no text can hold them.
+    /// The key's bytes in hex, if they are not valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     key_hex: Option<String>,
     #[serde(skip)]
@@ -36,7 +36,7 @@ impl KeyText {
 }
 
 impl fmt::Display for KeyText {
-    /// For people.
+    /// Writes the escaped, human-readable form.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&printable(&self.bytes))
     }

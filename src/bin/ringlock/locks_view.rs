@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use crate::cluster::{ClusterSnapshot, ServerReport, State};
 
-/// A node that was not asked, and why.
+/// A skipped node, with the reason.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Skipped {
     pub(crate) node: String,
@@ -23,17 +23,17 @@ pub(crate) struct Skipped {
 #[derive(Clone, Debug)]
 pub(crate) struct LockView {
     pub(crate) key: Key,
-    /// The entry that lasts the longest.
+    /// The entry that expires last.
     pub(crate) entry: Entry,
-    /// The sightings that have it.
+    /// The indexes of the server reports that have the lock.
     pub(crate) on: Vec<usize>,
 }
 
-/// What was found under some keys, on the nodes that may hold locks.
+/// The contents of some keys on the nodes that are suitable for locks.
 #[derive(Debug, Default)]
 pub(crate) struct LocksView {
     pub(crate) all: Vec<LockView>,
-    /// Keys that hold something that is no lock, and the sightings where.
+    /// The keys that hold data other than a lock, each with the index of its server report.
     pub(crate) no_locks: Vec<(Key, usize)>,
     pub(crate) skipped: Vec<Skipped>,
     /// A key that may have more readers than were read.
@@ -41,8 +41,7 @@ pub(crate) struct LocksView {
 }
 
 impl ClusterSnapshot<'_> {
-    /// Asks every node about `keys`. A node that does not answer now is not
-    /// asked again.
+    /// Reads `keys` from every node. A node that fails is excluded from later queries.
     pub(crate) async fn find(&mut self, keys: &[Key]) -> LocksView {
         let skipped = self.leave_unfit();
         let answers = self.ask_all(async |server_report| {
@@ -83,7 +82,7 @@ impl ClusterSnapshot<'_> {
         locks
     }
 
-    /// Removes the nodes that must not hold locks or did not answer.
+    /// Removes the nodes that are unreachable or unsuitable for locks.
     pub(crate) fn leave_unfit(&mut self) -> Vec<Skipped> {
         let states = self.states();
         let mut skipped = Vec::new();
@@ -112,7 +111,7 @@ impl ClusterSnapshot<'_> {
         }
     }
 
-    /// Asks every node at once.
+    /// Queries all nodes concurrently.
     pub(crate) async fn ask_all<T>(
         &mut self,
         question: impl AsyncFn(&mut ServerReport<'_>) -> T,
@@ -132,13 +131,12 @@ impl ClusterSnapshot<'_> {
         })
     }
 
-    /// For each of `keys` the highest fence that can have been granted for it,
-    /// where the nodes that were asked know it: the count of its slot.
+    /// Returns an upper bound on the fencing tokens granted for each key, read from its fence
+    /// counter, if the queried nodes can establish one.
     ///
-    /// Call this after the locks were found. It needs a majority that still
-    /// serves the view (in a joint one, of both topologies), so that no fence
-    /// was granted under a newer view. It also needs enough of the key's
-    /// replicas that no grant went past them.
+    /// Call this after reading the locks. A majority must still serve the view (in both topologies
+    /// of a joint view), so that no token was granted under a newer view. Enough of the key's
+    /// replicas must also reply to intersect every quorum.
     pub(crate) async fn fences_at_most(&mut self, keys: &[Key]) -> Vec<Option<u64>> {
         let unknown = keys.iter().map(|_| None).collect();
         let Some(view) = self.view.clone() else {
@@ -217,7 +215,7 @@ pub(crate) struct Place<'a> {
 }
 
 impl Place<'_> {
-    /// The voters whose nodes reported and are wanted.
+    /// Returns the voters whose server reports satisfy `is_wanted`.
     pub(crate) fn voters(&self, is_wanted: impl Fn(usize) -> bool) -> VoterSet {
         let voters = self.placement.voters().iter();
         voters
@@ -225,7 +223,7 @@ impl Place<'_> {
             .collect()
     }
 
-    /// The report of the node of `voter`.
+    /// Returns the index of the server report for `voter`.
     fn index(&self, voter: Voter) -> Option<usize> {
         let name = &self.view.member(self.placement.node(voter)).name;
         let mut server_reports = self.snapshot.server_reports.iter();
@@ -240,8 +238,8 @@ impl Place<'_> {
             .collect()
     }
 
-    /// How many of each group's nodes are among these voters: one group or, while
-    /// a change is under way, the old and the new.
+    /// Counts `voters` per replica set: one set, or the old and the new one during a membership
+    /// change.
     pub(crate) fn votes(&self, voters: VoterSet) -> Vec<EntryCount> {
         let groups = self.placement.groups();
         let votes = groups.map(|group| EntryCount {

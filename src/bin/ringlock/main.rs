@@ -1,4 +1,4 @@
-//! The program `ringlock`.
+//! The `ringlock` CLI.
 
 mod change_run;
 mod checklist;
@@ -72,10 +72,10 @@ enum Command {
     Bench(bench::Options),
     Completions(completions::Options),
     Man(man::Options),
-    /// A helper process of exec: it ends the command if exec dies.
+    /// Internal helper for exec: kills the command if exec dies.
     #[command(name = exec::supervisor::SUPERVISOR, hide = true)]
     ExecSupervisor(exec::supervisor::Options),
-    /// A helper process of exec: it becomes the command.
+    /// Internal helper for exec: replaces itself with the command.
     #[command(name = exec::supervisor::COMMAND, hide = true)]
     ExecProgram(exec::supervisor::CommandOptions),
 }
@@ -122,7 +122,7 @@ fn run(command: Command, source: &SourceOptions, output: Output) -> Result<ExitC
             return proposed;
         }
         let source = ConfigSource::choose(source)?;
-        // A lock needs no more than nodes to ask, and must not wait for them all.
+        // Locking needs only seed nodes, and must not wait for all of them.
         let command = match command {
             Command::Elect(options) => Command::Exec(Box::new((*options).into())),
             command => command,
@@ -186,7 +186,7 @@ fn refuse(error: &clap::Error) -> ExitCode {
     }
 }
 
-/// The form that a command line asks for although it is wrong.
+/// Guesses the requested output format from a command line that failed to parse.
 fn intended_format() -> Format {
     let own = std::env::args_os().take_while(|argument| argument != "--");
     let own = own.fold(String::new(), |all, one| all + &one.to_string_lossy() + " ");

@@ -1,11 +1,11 @@
-//! A node as a configuration lists it.
+//! Formats a node for a configuration file.
 
 use std::fmt;
 
 use ringlock::proto::membership::topology::Node;
 use serde_json::Value;
 
-/// A node, to be printed as TOML, whose strings may be written as those of JSON.
+/// A node to print as TOML. Strings use JSON escaping, which TOML accepts.
 #[derive(Debug, Default)]
 pub(crate) struct NodeText<'a> {
     pub(crate) name: &'a str,
@@ -17,7 +17,8 @@ pub(crate) struct NodeText<'a> {
 }
 
 impl<'a> NodeText<'a> {
-    /// A member, with all that its place on the ring depends on. Its address has no login.
+    /// Describes a member with every setting that affects its ring position. The address has no
+    /// credentials.
     pub(crate) fn of(node: &'a Node) -> Self {
         Self {
             name: &node.name,

@@ -1,16 +1,16 @@
-//! The library's notices. It writes them to the standard error for programs that have no
-//! subscriber for `tracing`, as this one has none.
+//! Controls the library's notices, which go to stderr when a program has no `tracing` subscriber,
+//! as is the case for the CLI.
 
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber, subscriber};
 
-/// Leaves the notices out, where the standard error is for documents too.
+/// Suppresses the notices, for when stderr carries JSON or YAML.
 pub(crate) fn omit() {
-    // There is no other subscriber, so that this cannot fail.
+    // There is no other subscriber, so this cannot fail.
     let _ = subscriber::set_global_default(Omitted);
 }
 
-/// Takes the events in place of the standard error, and wants none of them.
+/// A subscriber that discards all events, which keeps notices off stderr.
 struct Omitted;
 
 impl Subscriber for Omitted {

@@ -1,5 +1,4 @@
-//! How the program reports its results: for people or as JSON, with an exit
-//! code for scripts.
+//! Output formats, error reports and exit codes.
 
 use std::fmt::{self, Write as _};
 use std::io::{self, Write as _};
@@ -13,7 +12,7 @@ use serde::Serialize;
 
 use crate::table::fold;
 
-/// How a command ends.
+/// The exit status of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Exit {
@@ -34,14 +33,14 @@ pub(crate) enum Exit {
 
 /// Every exit code and what it means.
 pub(crate) const EXITS: [(Exit, &str); 13] = [
-    (Exit::Well, "all is well"),
+    (Exit::Well, "success"),
     (
         Exit::CheckFailed,
         "bench: holders overlapped, a fence decreased, or a release was late",
     ),
     (
         Exit::Usage,
-        "the command line, the configuration or the key is wrong; force, raise-fences: refused, nothing was done",
+        "invalid command line, configuration or key; force, raise-fences: refused, nothing was done",
     ),
     (
         Exit::Failed,
@@ -49,15 +48,15 @@ pub(crate) const EXITS: [(Exit, &str); 13] = [
     ),
     (
         Exit::Degraded,
-        "status, doctor: a problem was found, or a change is under way; readmit: nodes are out; locks: some nodes were left out",
+        "status, doctor: a problem was found, or a change is in progress; readmit: nodes are unavailable; locks: some nodes were skipped",
     ),
     (
         Exit::Outdated,
-        "apply, drain, resume, abort, force: another change was decided first, or it was aborted; make a new plan",
+        "apply, drain, resume, abort, force: another change was committed first, or this one was aborted; make a new plan",
     ),
     (
         Exit::NotLocked,
-        "exec: other clients held the key all the time; the command was not run",
+        "exec: other clients held the key for the whole wait; the command was not run",
     ),
     (
         Exit::LockLost,
@@ -65,11 +64,11 @@ pub(crate) const EXITS: [(Exit, &str); 13] = [
     ),
     (
         Exit::Incomplete,
-        "locks: the list is incomplete; it says why",
+        "locks: the list is incomplete; the output says why",
     ),
     (
         Exit::NotExecutable,
-        "exec: the command is not executable; it was not run; bench: the same of ringlock-bench",
+        "exec: the command is not executable; it was not run; bench: ringlock-bench is not executable",
     ),
     (
         Exit::NotFound,
@@ -77,9 +76,12 @@ pub(crate) const EXITS: [(Exit, &str); 13] = [
     ),
     (
         Exit::Interrupted,
-        "ended by SIGINT; what init, apply, drain, resume, abort, force, readmit or raise-fences had done stays",
+        "interrupted by SIGINT; completed steps of init, apply, drain, resume, abort, force, readmit or raise-fences remain in effect",
     ),
-    (Exit::Terminated, "the same, by SIGTERM"),
+    (
+        Exit::Terminated,
+        "terminated by SIGTERM; otherwise like 130",
+    ),
 ];
 
 /// The exit codes, as `--help` lists them.
@@ -88,7 +90,7 @@ pub(crate) fn exit_codes() -> String {
     for (exit, meaning) in EXITS {
         let _ = write!(text, "\n  {}  {meaning}", exit as u8);
     }
-    text + "\n\nexec otherwise ends with the command's own code, or with 128 + signal if one killed it. Its options --conflict-exit-code, --lost-exit-code and --failed-exit-code replace 6, 7 and 3 where the command itself uses those."
+    text + "\n\nexec otherwise exits with the command's own code, or with 128 + signal if a signal killed it. Its options --conflict-exit-code, --lost-exit-code and --failed-exit-code replace 6, 7 and 3 if the command itself uses those codes."
 }
 
 impl From<Exit> for ExitCode {
@@ -97,7 +99,7 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Why a command could not do what was asked.
+/// A command's error.
 #[derive(Clone, Debug)]
 pub(crate) struct Failure {
     pub(crate) exit: Exit,
@@ -118,7 +120,7 @@ impl Failure {
         }
     }
 
-    /// Ends with this exit code.
+    /// Overrides the exit code.
     pub(crate) fn code(self, code: u8) -> Self {
         Self {
             code: Some(code),
@@ -139,7 +141,7 @@ impl From<ConfigError> for Failure {
         let failure = Self::new(Exit::Usage, format!("{error:#}"));
         match error {
             ConfigError::File { error, .. } if error.kind() != io::ErrorKind::InvalidData => {
-                failure.next("name the file with --config, or in RINGLOCK_CONFIG")
+                failure.next("specify the file with --config, or in RINGLOCK_CONFIG")
             }
             _ => failure.next("correct the configuration; the guide shows every setting"),
         }
@@ -166,7 +168,7 @@ impl From<Error> for Failure {
         match &error {
             error if is_misuse(error) => failure,
             error if lacks_permits(error) => failure
-                .next("wait longer with --wait, or see who has them with `ringlock locks --prefix`"),
+                .next("wait longer with --wait, or see who holds the permits with `ringlock locks --prefix`"),
             error if error.is_contention() => failure
                 .next("wait longer with --wait, or see who holds it with `ringlock locks --key`"),
             error if lacks_data(error) => failure.next(
@@ -177,7 +179,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// Whether the call was refused for what it asked for; the error says what to do.
+/// Returns true if the request itself was invalid. Such errors already include advice.
 fn is_misuse(error: &Error) -> bool {
     matches!(
         error,
@@ -215,26 +217,26 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// The form of a result.
+/// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// Text for people, as wide as the terminal.
+    /// Human-readable text, fitted to the terminal width.
     #[default]
     Table,
     /// One JSON document; errors are JSON too.
     Json,
-    /// The same as YAML.
+    /// Like json, but in YAML.
     Yaml,
-    /// Only the names of what is listed, one in each line: nodes, keys.
+    /// Only the names of the listed nodes or keys, one per line.
     Name,
-    /// The same with a zero byte behind each, for `xargs -0`: a key may have line ends.
+    /// Like name, but NUL-terminated, for `xargs -0`: keys may contain newlines.
     Name0,
 }
 
-/// What the command line says about the form.
+/// Options that select the output format.
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct FormatOptions {
-    /// The form of the result.
+    /// The output format.
     #[arg(short = 'o', long = "output", global = true, value_name = "FORMAT")]
     format: Option<Format>,
 
@@ -244,13 +246,13 @@ pub(crate) struct FormatOptions {
 }
 
 impl FormatOptions {
-    /// Takes over what was said later.
+    /// Merges in options that appear later on the command line.
     pub(crate) fn add(&mut self, later: Self) {
         self.format = later.format.or(self.format);
         self.json |= later.json;
     }
 
-    /// Whether the command line leaves the form open.
+    /// Returns true if no output format was specified.
     pub(crate) fn is_open(self) -> bool {
         self.format.is_none() && !self.json
     }
@@ -261,7 +263,7 @@ impl FormatOptions {
     }
 }
 
-/// Where results go, and in what form.
+/// Prints results in the selected format.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Output {
     pub(crate) format: Format,
@@ -275,13 +277,13 @@ struct ErrorReport<'a> {
     exit_code: u8,
 }
 
-/// A result cannot be written in the form that was asked for.
+/// Returns the failure for a result that cannot be written in the requested format.
 fn unwritten(error: impl fmt::Display) -> Failure {
     Failure::new(Exit::Failed, format!("{error:#}"))
 }
 
 impl Output {
-    /// Whether results are documents for programs, and nothing is for people.
+    /// Returns true if the output is JSON or YAML, with no human-readable text.
     pub(crate) fn is_document(self) -> bool {
         matches!(self.format, Format::Json | Format::Yaml)
     }
@@ -300,8 +302,7 @@ impl Output {
         self.print_text(&text)
     }
 
-    /// One of the documents that follow each other: a line of JSON, or YAML behind the mark
-    /// of its beginning.
+    /// Serializes one document of a stream: a line of JSON, or YAML after a `---` marker.
     pub(crate) fn document<T: Serialize>(self, result: &T) -> Result<String, Failure> {
         match self.format {
             Format::Yaml => {
@@ -312,7 +313,7 @@ impl Output {
         }
     }
 
-    /// Whether only the names of what is listed are printed.
+    /// Returns true if only names are printed.
     pub(crate) fn is_names(self) -> bool {
         matches!(self.format, Format::Name | Format::Name0)
     }
@@ -330,7 +331,7 @@ impl Output {
         let is_for_people = Term::stdout().is_term();
         let names = names(result);
         if self.format == Format::Name && names.iter().any(|name| name.contains(&b'\n')) {
-            self.note("a name has a line end: -o name0 puts a zero byte behind each name");
+            self.note("a name contains a line break: use -o name0 for NUL-terminated names");
         }
         let mut lines = Vec::new();
         for name in names {
@@ -343,7 +344,7 @@ impl Output {
         self.print_bytes(&lines)
     }
 
-    /// Prints a result that is a text already.
+    /// Prints preformatted text.
     pub(crate) fn print_text(self, text: &str) -> Result<(), Failure> {
         self.print_bytes(format!("{}\n", text.trim_end()).as_bytes())
     }
@@ -357,8 +358,7 @@ impl Output {
         }
     }
 
-    /// Prints a note for people on the standard error, in addition to the
-    /// result.
+    /// Prints a human-readable note on stderr.
     pub(crate) fn note(self, text: &str) {
         if !self.is_document() {
             let text = fold(text.trim_end(), &Term::stderr());
@@ -367,7 +367,7 @@ impl Output {
         }
     }
 
-    /// Reports on the standard error why something could not be done.
+    /// Reports a failure on stderr.
     pub(crate) fn fail(self, failure: &Failure) -> ExitCode {
         let Failure {
             exit,
@@ -399,8 +399,8 @@ impl Output {
     }
 }
 
-/// A text for people, whatever bytes it came from. What a terminal obeys, what cannot be
-/// seen, what turns the direction of the text, and what is no UTF-8, is escaped.
+/// Converts bytes to printable text, escaping control, invisible and bidirectional formatting
+/// characters, and invalid UTF-8.
 pub(crate) fn printable(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
@@ -417,12 +417,12 @@ pub(crate) fn printable(bytes: &[u8]) -> String {
     text
 }
 
-/// A span in readable form, to the millisecond.
+/// Formats a duration with millisecond precision.
 pub(crate) fn span(span: Duration) -> String {
     format!("{:?}", Duration::from_millis(millis(span)))
 }
 
-/// A span in whole milliseconds.
+/// Converts a duration to whole milliseconds.
 pub(crate) fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }

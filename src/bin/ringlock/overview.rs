@@ -1,5 +1,4 @@
-//! What a cluster does at this moment: the one source of `top` and
-//! `serve-status`.
+//! Collects the live cluster data for `top` and `serve-status`.
 
 mod change;
 pub(crate) mod figures;
@@ -26,21 +25,20 @@ use crate::connection::impatiently;
 use crate::followed_keys::{FollowedKey, FollowedKeys};
 use crate::output::Failure;
 
-/// Rates need two looks: the second one follows soon.
+/// The delay before the second poll. It is short because rates need two readings.
 const SECOND_LOOK: Duration = Duration::from_millis(500);
 
 const SHORTEST_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
-/// How many keys are followed at most.
+/// The maximum number of tracked keys.
 const FOLLOWED: usize = 128;
 
-/// How often the servers are asked.
+/// The polling options.
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct Pace {
-    /// Time from one look at the servers to the next, from 500ms to 1m. A look
-    /// costs each server 18 commands, up to 20 short scans, and two quick reads
-    /// for each of the keys that are followed, of which there are 128 at most.
+    /// The polling interval, from 500ms to 1m. Each poll costs a server 18 commands, up to 20 short
+    /// scans, and two cheap reads for each of up to 128 tracked keys.
     #[arg(long, default_value = "2s", value_name = "DURATION", value_parser = pause)]
     every: Duration,
 }
@@ -49,25 +47,24 @@ fn pause(text: &str) -> Result<Duration, String> {
     let pause = parse_duration(text)?;
     match (SHORTEST_PAUSE..=LONGEST_PAUSE).contains(&pause) {
         true => Ok(pause),
-        false => Err("look every 500ms to 1m".into()),
+        false => Err("must be between 500ms and 1m".into()),
     }
 }
 
 /// A cluster at one moment.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Overview {
-    /// What the state of the nodes means for locks.
+    /// A summary of lock availability.
     pub(crate) summary: String,
     /// The newest view that is served; `null` if there is none.
     pub(crate) view: Option<String>,
-    /// What is known of that view.
+    /// Whether the view is known, and if not, why.
     pub(crate) knowledge: ViewState,
     /// Sorted by name.
     pub(crate) nodes: Vec<Node>,
-    /// The change that is under way; `null` if the view is stable.
+    /// The membership change in progress; `null` if the view is stable.
     pub(crate) change: Option<Change>,
-    /// A sample of the keys that are locked, those first that change hands the most
-    /// often.
+    /// A sample of the locked keys, with the most holder changes first.
     pub(crate) keys: Vec<FollowedKey>,
     #[serde(skip)]
     pub(crate) served: Option<Arc<View>>,
@@ -79,12 +76,11 @@ pub(crate) struct Node {
     pub(crate) state: State,
     pub(crate) reason: Option<String>,
     pub(crate) round_trip_ms: Option<f64>,
-    /// Keys with an expiry, which are the locks where the database has no other
-    /// use.
+    /// The number of keys with an expiry, which is the number of locks in a dedicated database.
     pub(crate) locks: Option<u64>,
-    /// Keys that routers wait for.
+    /// The number of keys that routers are waiting for.
     pub(crate) watched_keys: Option<u64>,
-    /// The share of all keys that it owns by the ring.
+    /// The fraction of the ring that the node owns.
     pub(crate) ring_share: Option<f64>,
     #[serde(flatten)]
     pub(crate) load: hot::Node,
@@ -96,18 +92,17 @@ impl Overview {
         self.view.is_some() && self.nodes.iter().all(|node| node.state.serves())
     }
 
-    /// How many nodes serve which view.
+    /// Describes the view and how many nodes serve it.
     pub(crate) fn standing(&self) -> String {
         let serving = self.nodes.iter().filter(|node| node.state.serves());
         let (serving, all) = (serving.count(), self.nodes.len());
         self.view.as_ref().map_or_else(
-            || "no view is shown".into(),
+            || "no view is available".into(),
             |view| format!("{serving} of {all} nodes serve view {view}"),
         )
     }
 
-    /// Sums over the nodes that reported, with their names. A key counts on each of
-    /// its replicas.
+    /// Returns labeled totals over the nodes that replied. A key counts on each of its replicas.
     pub(crate) fn totals(&self) -> [(&'static str, String); 4] {
         let sum = |of: fn(&Node) -> Option<f64>| {
             let known = self.nodes.iter().filter_map(of);
@@ -117,16 +112,13 @@ impl Overview {
             ("attempts/s", sum(|node| node.load.attempts_per_second)),
             ("commands/s", sum(|node| node.load.commands_per_second)),
             ("lock entries", sum(|node| node.locks.map(|n| n as f64))),
-            (
-                "waited for",
-                sum(|node| node.watched_keys.map(|n| n as f64)),
-            ),
+            ("awaited", sum(|node| node.watched_keys.map(|n| n as f64))),
         ]
     }
 }
 
-/// Looks at the servers again and again, and hands each overview to `publish`.
-/// Returns only if the configuration does not lead to servers.
+/// Polls the servers and passes each overview to `publish`. Returns only if the configuration
+/// yields no servers to inspect.
 pub(crate) async fn observe(
     mut config: Config,
     pace: Pace,
@@ -135,7 +127,7 @@ pub(crate) async fn observe(
     impatiently(&mut config);
     let mut keys = FollowedKeys::new(FOLLOWED);
     loop {
-        // The servers of one view.
+        // Each iteration observes the servers of one view.
         let cluster = Cluster::new(&config)?;
         let mut next = Instant::now() + SECOND_LOOK;
         let mut observer = Observer::new(Monitor::begin(&cluster).await?);
@@ -154,7 +146,7 @@ struct Observer<'a> {
     monitor: Monitor<'a>,
     view: Option<Arc<View>>,
     change: Option<ChangeObserver>,
-    /// What each server had done at the last look.
+    /// Each server's counters at the last poll.
     pulses: Vec<TimedPulse>,
 }
 
@@ -173,7 +165,7 @@ impl<'a> Observer<'a> {
     async fn look(&mut self, keys: &mut FollowedKeys) -> Overview {
         let snapshot = &mut self.monitor.snapshot;
         let change = self.change.as_mut().map(|change| change.look(snapshot));
-        // Before servers are left out that must not hold locks.
+        // Collect these before the unsuitable servers are removed from the snapshot.
         let (mut nodes, knowledge) = (nodes(snapshot), snapshot.knowledge());
         let out = nodes.iter().filter(|node| node.state.is_out());
         let out = out.filter(|node| !snapshot.serves_elsewhere(&node.load.node));
@@ -210,12 +202,12 @@ impl<'a> Observer<'a> {
     }
 }
 
-/// The nodes, without what takes further questions.
+/// Returns the nodes, without the fields that need further queries.
 fn nodes(snapshot: &ClusterSnapshot<'_>) -> Vec<Node> {
     let view = snapshot.view.as_ref();
     let shares = view.map(|view| view.ring().shares());
     let share = |name: &str| {
-        // A node that only joins owns nothing yet.
+        // A joining node owns no keys yet.
         let share = shares.as_ref()?.get(view?.index_of(name)?.get())?;
         Some(fraction(*share))
     };

@@ -1,5 +1,4 @@
-//! Reports the progress of something that takes time: a bar at a terminal,
-//! lines elsewhere, nothing with `--json`.
+//! Progress reporting: a bar on a terminal, plain lines otherwise, and nothing with `--json`.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
@@ -10,20 +9,20 @@ use ringlock::rebalancer::{Phase, Progress};
 
 use crate::output::{Output, millis, span};
 
-/// What is waited for once nodes that lost their data serve again.
-pub(crate) const RENEWING: &str =
-    "leases that are kept alive are extended on the nodes that are back";
+/// The progress message after nodes that lost their data are serving again.
+pub(crate) const RENEWING: &str = "waiting for leases to be renewed on the readmitted nodes";
 
-const QUARANTINE: &str = "nodes wait for their readmission";
+const QUARANTINE: &str = "waiting for nodes to be readmitted";
 
 /// Reports progress.
 #[derive(Debug)]
 pub(crate) struct ProgressReporter {
     output: Output,
     is_terminal: bool,
-    /// At a terminal, from the first report on: what is printed before stays whole.
+    /// The progress bar on a terminal. It is created at the first report, so that earlier output
+    /// stays intact.
     bar: Option<ProgressBar>,
-    /// The last report, and how long was left when it began.
+    /// The last message, and the remaining time when it was first shown.
     reported: String,
     whole: Duration,
 }
@@ -45,7 +44,7 @@ impl ProgressReporter {
         self.report(&what, progress.remaining);
     }
 
-    /// The same, for the wait for nodes that lost their data.
+    /// Reports the progress of a readmission.
     pub(crate) fn readmission(&mut self, progress: &Progress) {
         match progress.phase {
             Phase::Quarantine => self.report(QUARANTINE, progress.remaining),
@@ -53,7 +52,7 @@ impl ProgressReporter {
         }
     }
 
-    /// Prints a line ahead of the reports of `what`. Without a bar it stands for them.
+    /// Prints a line before the progress reports for `what`. Without a bar, the line replaces them.
     pub(crate) fn introduce(&mut self, line: &str, what: &str) {
         self.output.note(line);
         if !self.is_terminal {
@@ -61,7 +60,7 @@ impl ProgressReporter {
         }
     }
 
-    /// Reports what is going on, and how long it takes at least.
+    /// Reports the current activity and its minimum remaining time.
     pub(crate) fn report(&mut self, what: &str, left: Option<Duration>) {
         let is_new = what != self.reported;
         if is_new {
@@ -90,13 +89,13 @@ impl ProgressReporter {
     }
 }
 
-/// What a change does in this phase.
+/// Describes a phase of a membership change.
 pub(crate) fn in_words(phase: &Phase) -> String {
     match phase {
-        Phase::Beginning => "nodes are prepared".into(),
+        Phase::Beginning => "preparing nodes".into(),
         Phase::Quarantine => QUARANTINE.into(),
-        Phase::Joint => "both replica sets agree until old leases are over".into(),
-        Phase::Settling => "the next view is distributed".into(),
+        Phase::Joint => "using both replica sets until old leases expire".into(),
+        Phase::Settling => "distributing the next view".into(),
         Phase::Renewing => RENEWING.into(),
         phase => phase.to_string(),
     }
@@ -122,8 +121,8 @@ fn bar() -> ProgressBar {
     bar
 }
 
-/// A terminal with room for the `^C` that it shows at an interrupt. It would wrap
-/// a bar of the full width, and half of that would stay.
+/// A terminal that reserves room for an echoed `^C`, which would otherwise wrap a full-width bar
+/// and leave part of it on screen.
 #[derive(Debug)]
 struct Narrower(Term);
 

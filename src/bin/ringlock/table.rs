@@ -1,39 +1,36 @@
-//! Text that fits the terminal: tables that leave out columns, and lines that
-//! break between words.
+//! Fits text to the terminal by hiding table columns and wrapping lines.
 
 use std::fmt;
 
 use console::{Alignment, Term, measure_text_width, pad_str, style};
 
-/// Between two columns.
+/// The column separator.
 const GAP: &str = "  ";
 
-/// The last column is broken into lines of this many characters at least.
+/// The minimum width to which the last column is wrapped.
 const LEAST_WIDTH: usize = 24;
 
-/// Keys with fewer characters could not be told apart.
+/// The minimum width of a truncated cell. Shorter keys could not be told apart.
 const SHORTEST: usize = 12;
 
-/// How many characters a line of the standard output has. `None`: it is no
-/// terminal, and its reader gets every line whole.
+/// Returns the width of stdout, or `None` if it is not a terminal and lines should not be wrapped.
 fn width() -> Option<usize> {
     let (_, columns) = Term::stdout().size_checked()?;
     Some(columns.into())
 }
 
-/// Rows under their heads. It is printed as wide as the terminal allows.
+/// A table with column headers, fitted to the terminal width.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Table {
     heads: Vec<String>,
-    /// The heads of the columns that a narrow terminal does without, the first
-    /// to go first.
+    /// The headers of the columns to hide on a narrow terminal, least important first.
     spare: &'static [&'static str],
-    /// The heads of the columns whose texts may be of any length, and are shortened.
+    /// The headers of the columns that may be truncated.
     long: &'static [&'static str],
     rows: Vec<Vec<String>>,
 }
 
-/// A table with these column heads.
+/// Creates a table with these column headers.
 pub(crate) fn table<H: Into<String>>(heads: impl IntoIterator<Item = H>) -> Table {
     Table {
         heads: heads.into_iter().map(Into::into).collect(),
@@ -42,14 +39,12 @@ pub(crate) fn table<H: Into<String>>(heads: impl IntoIterator<Item = H>) -> Tabl
 }
 
 impl Table {
-    /// Names the columns that a narrow terminal does without, the first to go
-    /// first.
+    /// Sets the columns to hide on a narrow terminal, least important first.
     pub(crate) fn spare(self, spare: &'static [&'static str]) -> Self {
         Self { spare, ..self }
     }
 
-    /// Names the columns whose texts may be of any length: a terminal shows their
-    /// beginnings and ends.
+    /// Sets the columns of unbounded length, which are truncated in the middle on a terminal.
     pub(crate) fn long(self, long: &'static [&'static str]) -> Self {
         Self { long, ..self }
     }
@@ -58,16 +53,16 @@ impl Table {
         self.rows.push(cells.into_iter().map(Into::into).collect());
     }
 
-    /// The table in lines of at most `width` characters, if its words allow it:
-    /// first the last column is broken into lines, then columns are left out, then long
-    /// texts are shortened further, then each row becomes a paragraph.
+    /// Renders the table within `width` characters if possible. It tries, in order: wrapping the
+    /// last column, hiding columns, truncating long cells further, and printing each row as a
+    /// paragraph.
     fn fit(&self, width: usize) -> String {
         // Two such columns leave room for the others.
         let long = (width / 4).max(LEAST_WIDTH);
         self.shortened(long).fit_whole(width)
     }
 
-    /// The same, with no long text of more than `most` characters.
+    /// Returns a copy with long cells truncated to `most` characters.
     fn shortened(&self, most: usize) -> Self {
         let mut table = self.clone();
         for row in &mut table.rows {
@@ -99,7 +94,7 @@ impl Table {
                 let mut lines = self.lines(&shown, others, last);
                 if !missing.is_empty() {
                     lines.push(format!(
-                        "(left out here: {}; -o json has all)",
+                        "(hidden columns: {}; see -o json)",
                         missing.join(", ")
                     ));
                 }
@@ -116,8 +111,8 @@ impl Table {
         }
     }
 
-    /// How long the long texts may be so that the others have room too; `None`: nothing is
-    /// won by that.
+    /// Returns the width for long cells that leaves room for the other columns, or `None` if
+    /// truncating does not help.
     fn room_for_long(&self, shown: &[usize], widths: &[usize], width: usize) -> Option<usize> {
         let columns = shown.iter().zip(widths);
         let (long, others): (Vec<_>, Vec<_>) =
@@ -138,8 +133,8 @@ impl Table {
             .unwrap_or(0)
     }
 
-    /// The rows with only the `shown` columns. `widths` are those of all but the
-    /// last of them, which is broken into lines of `last` characters.
+    /// Renders the `shown` columns. `widths` covers all but the last column, which is wrapped to
+    /// `last` characters.
     fn lines(&self, shown: &[usize], widths: &[usize], last: usize) -> Vec<String> {
         let heads = self
             .heads
@@ -163,7 +158,7 @@ impl Table {
         lines
     }
 
-    /// A paragraph for each row, under its first cell.
+    /// Renders each row as a paragraph headed by its first cell.
     fn paragraphs(&self, width: usize) -> String {
         let paragraphs = self.rows.iter().map(|row| {
             let mut facts = Self::default();
@@ -183,8 +178,8 @@ impl fmt::Display for Table {
     }
 }
 
-/// At most `width` columns of a text: its beginning and its end, because keys of one
-/// service begin alike.
+/// Truncates `text` in the middle to `width` columns. The end is kept because keys often share a
+/// prefix.
 pub(crate) fn shortened(text: &str, width: usize) -> String {
     if measure_text_width(text) <= width {
         return text.into();
@@ -203,7 +198,7 @@ pub(crate) fn shortened(text: &str, width: usize) -> String {
     format!("{head}…{}", tail.chars().rev().collect::<String>())
 }
 
-/// Breaks lines that are too long for the terminal of `term` between words.
+/// Word-wraps `text` to the width of `term`.
 pub(crate) fn fold(text: &str, term: &Term) -> String {
     match term.size_checked() {
         Some((_, columns)) => folded(text, columns.into()),
@@ -276,7 +271,7 @@ mod tests {
                        a     serving  nothing that is worth a\n\
                        \x20              word of it\n\
                        b     absent\n\
-                       (left out here: size; -o json has all)";
+                       (hidden columns: size; see -o json)";
         assert_eq!(nodes().fit(40), without);
         let paragraphs = "a\n  state  serving\n  size   1234567\n\
                           \x20 found  nothing that is worth a\n\

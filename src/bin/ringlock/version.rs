@@ -1,4 +1,4 @@
-//! What `--version` reports.
+//! The output of `--version`.
 
 use std::sync::LazyLock;
 

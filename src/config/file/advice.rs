@@ -80,11 +80,11 @@ impl<'t> Spot<'t> {
                 Some(section) if is_double && section.is_list => {
                     let header = section.header();
                     format!(
-                        "there are several sections `{name}`: write {header} above each of them"
+                        "there are several `{name}` sections: write {header} above each of them"
                     )
                 }
                 Some(_) if is_double => {
-                    format!("there are two sections [{name}]: write all of its settings below one")
+                    format!("duplicate section [{name}]: merge the settings into one section")
                 }
                 Some(section) => format!("a section begins with a line {}", section.header()),
                 None => self.section(sections, name, problem),
@@ -104,26 +104,29 @@ impl<'t> Spot<'t> {
             return "a comment begins with #".into();
         }
         if self.value.is_empty() && !self.line.contains('=') {
-            let line = "a section such as [[node]], a setting such as ttl = \"10s\", or a comment behind #";
-            return format!("a line is {line}");
+            let line =
+                "a section such as [[node]], a setting such as ttl = \"10s\", or a comment after #";
+            return format!("expected {line}");
         }
         let name = shown(self.key.as_bytes(), LONGEST);
         let Some(example) = self.example(sections) else {
             return self.unknown(sections);
         };
         if is_double {
-            return format!("`{name}` is there twice in its section: keep one of the lines");
+            return format!("`{name}` appears twice in its section: keep one of the lines");
         }
         let advice = self.advice(example);
         let is_quoted = self.value.starts_with(['"', '\'']);
         if self.value.starts_with(CURLED) {
-            format!("`{name}` has the quotes of a text processor: write {advice}")
+            format!("`{name}` has typographic quotes: write {advice}")
         } else if is_quoted && self.value.contains('\\') {
-            format!("`{name}` has a \\: write \\\\ for it, or put the text in single quotes, '…'")
+            format!(
+                "`{name}` contains a \\: escape it as \\\\, or put the string in single quotes, '…'"
+            )
         } else if example.is_string() && !is_quoted {
-            format!("`{name}` is a text, and needs quotes: write {advice}")
+            format!("`{name}` is a string and needs quotes: write {advice}")
         } else {
-            format!("`{name}` cannot be read ({problem}): write {advice}")
+            format!("`{name}` cannot be parsed ({problem}): write {advice}")
         }
     }
 
@@ -135,12 +138,12 @@ impl<'t> Spot<'t> {
             let name = shown(name.as_bytes(), LONGEST);
             return match nearest(first, known) {
                 Some(section) => {
-                    format!("there is no section `{name}`: write {}", section.header())
+                    format!("unknown section `{name}`: write {}", section.header())
                 }
                 None => {
                     let all: Vec<String> = sections.iter().map(Section::header).collect();
                     let all = all.join(", ");
-                    format!("there is no section `{name}`; there are {all}")
+                    format!("unknown section `{name}`; the sections are {all}")
                 }
             };
         };
@@ -167,7 +170,7 @@ impl<'t> Spot<'t> {
         if problem.starts_with("unknown field ") {
             let advice = self.advice(example);
             return format!(
-                "this line is in the section `{}` already: write {advice}",
+                "this line is already in the section `{}`: write {advice}",
                 self.section
             );
         }
@@ -178,10 +181,10 @@ impl<'t> Spot<'t> {
         }
         let kind = match example {
             Value::Bool(_) => "true or false, without quotes",
-            Value::Number(_) => "a whole number, without quotes",
-            _ => "a text in quotes",
+            Value::Number(_) => "an integer, without quotes",
+            _ => "a quoted string",
         };
-        format!("`{name}` is {kind}: write {}", self.advice(example))
+        format!("`{name}` must be {kind}: write {}", self.advice(example))
     }
 
     fn example<'s>(&self, sections: &'s [Section]) -> Option<&'s Value> {
@@ -196,13 +199,11 @@ impl<'t> Spot<'t> {
         let settings = own.into_iter().flat_map(|own| &own.settings);
         let is_same = |other: &str| plain(other) == plain(self.key);
         if let Some((known, _)) = settings.clone().find(|(known, _)| is_same(known)) {
-            return format!("`{name}` is written `{known}`");
+            return format!("`{name}` must be spelled `{known}`");
         }
         if let Some(section) = sections.iter().find(|section| is_same(&section.name)) {
             let header = section.header();
-            return format!(
-                "`{name}` is a section: write {header}, and each setting in a line below"
-            );
+            return format!("`{name}` is a section: write {header}, then one setting per line");
         }
         let has_it = |section: &&Section| section.settings.keys().any(|known| is_same(known));
         let others: Vec<String> = sections
@@ -213,7 +214,7 @@ impl<'t> Spot<'t> {
         let place = own.map_or_else(|| "the beginning of the file".into(), Section::header);
         if !others.is_empty() {
             let others = others.join(" or ");
-            return format!("`{name}` is a setting of {others}, and this line belongs to {place}");
+            return format!("`{name}` is a setting of {others}, but this line belongs to {place}");
         }
         let examples = settings
             .clone()
@@ -226,9 +227,12 @@ impl<'t> Spot<'t> {
         let all: Vec<&str> = settings.map(|(known, _)| &**known).collect();
         match all.is_empty() {
             true => {
-                format!("`{name}` stands in no section: write a line such as [router] above it")
+                format!("`{name}` is outside any section: write a line such as [router] above it")
             }
-            false => format!("{place} has no `{name}`; it has {}", all.join(", ")),
+            false => format!(
+                "{place} has no `{name}`; its settings are {}",
+                all.join(", ")
+            ),
         }
     }
 

@@ -32,14 +32,14 @@ impl<'a> Fields<'a> {
                 .replace(['_', '-'], "")
                 .eq_ignore_ascii_case("ondataloss")
             {
-                return Err("has a setting of the whole cluster: write on_data_loss under [router] or in the builder; only a URL that is given in place of a configuration may end in ?on_data_loss=continue".into());
+                return Err("has a cluster-wide setting: write on_data_loss under [router] or in the builder; only a URL that is given in place of a configuration may end in ?on_data_loss=continue".into());
             }
             if is_foreign(name) {
                 continue;
             }
             if !known.contains(&name) {
                 return Err(format!(
-                    "has a query (?…) with other fields than {}: {help}",
+                    "has a query (?…) with parameters other than {}: {help}",
                     known.join(", ")
                 ));
             }

@@ -272,7 +272,7 @@ impl Inspector<'_> {
     pub async fn release(&mut self, key: &Key, found: &Entry) -> Result<Reply, NodeError> {
         let name = self.server.name(key);
         if self.server.is_state(&name) {
-            let message = format!("{key} names ringlock's own state, not a lock");
+            let message = format!("{key} is ringlock's metadata, not a lock");
             return Err(NodeError::new(NodeErrorKind::WrongType, message));
         }
         let mark = MARK.to_string();
@@ -432,7 +432,7 @@ impl Inspector<'_> {
         &mut self,
         question: impl AsyncFnOnce(&mut Exchange<'_>) -> Result<T, NodeError>,
     ) -> Result<T, NodeError> {
-        let closed = || NodeError::new(NodeErrorKind::Closed, "the connection is gone");
+        let closed = || NodeError::new(NodeErrorKind::Closed, "the connection is closed");
         let mut exchange = self.exchange.take().ok_or_else(closed)?;
         let answer = question(&mut exchange);
         let answer = Allowance::of(ANSWER_LIMIT).limit(answer).await;
@@ -551,7 +551,7 @@ pub(crate) fn fuzz(replies: &[u8]) {
     while let Some(found) = readers::found(&mut values, now) {
         let _ = format!("{found:?}");
     }
-    let _ = unexpected_of(replies, "a question");
+    let _ = unexpected_of(replies, "a query");
 }
 
 fn found(values: &mut Replies<'_>) -> Option<Found> {

@@ -184,7 +184,7 @@ async fn sleeps_through_a_change(replicas: usize) {
     paused_process.signal("-CONT");
     assert_eq!(
         paused_process.hear(),
-        "lost: its validity ran out before it was extended; belated: nothing"
+        "lost: it expired before it was extended; belated: nothing"
     );
     for guard in others {
         assert_eq!(guard.loss(), None);

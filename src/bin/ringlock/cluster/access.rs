@@ -1,4 +1,4 @@
-//! Errors for commands that need to see what a cluster serves.
+//! Errors for commands that need to read the cluster's view.
 
 use ringlock::NodeErrorKind;
 
@@ -6,7 +6,7 @@ use crate::cluster::ClusterSnapshot;
 use crate::output::{Exit, Failure};
 
 impl ClusterSnapshot<'_> {
-    /// An error if no server could be asked at all.
+    /// Fails if no server could be queried.
     pub(crate) fn check_any(&self) -> Result<(), Failure> {
         if self
             .server_reports
@@ -20,11 +20,10 @@ impl ClusterSnapshot<'_> {
             Some(format!("node {}: {error}", server_report.name))
         });
         let message = errors.collect::<Vec<_>>().join("; ");
-        Err(Failure::new(Exit::Failed, message).next("check each with `ringlock doctor`"))
+        Err(Failure::new(Exit::Failed, message).next("check each node with `ringlock doctor`"))
     }
 
-    /// An error if no view is known and a server refuses to show the user whether it serves
-    /// one.
+    /// Fails if no view is known and a server denies the user access to its status.
     pub(crate) fn check_allowed(&self) -> Result<(), Failure> {
         let mut errors = self.server_reports.iter().filter_map(|report| {
             let error = report.error()?;
@@ -33,8 +32,9 @@ impl ClusterSnapshot<'_> {
         match errors.next() {
             Some((name, error)) if self.view.is_none() => {
                 let message =
-                    format!("node {name} does not show whether it serves a view: {error}");
-                Err(Failure::new(Exit::Failed, message).next("check each with `ringlock doctor`"))
+                    format!("cannot determine whether node {name} serves a view: {error}");
+                Err(Failure::new(Exit::Failed, message)
+                    .next("check each node with `ringlock doctor`"))
             }
             _ => Ok(()),
         }

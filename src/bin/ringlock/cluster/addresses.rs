@@ -23,8 +23,9 @@ impl ClusterSnapshot<'_> {
         self.serving_elsewhere.iter().any(|it| it.name == name)
     }
 
-    /// Says where the cluster runs, if the configuration has no member's address and a member
-    /// serves. A configured member that is out needs the usual repair, whatever the others serve.
+    /// Describes where the cluster runs, if a member is serving but no member's address is
+    /// configured. An unavailable configured member needs the usual repair, regardless of the other
+    /// members.
     pub(crate) fn served_elsewhere(&self) -> Option<String> {
         let member = self.serving_elsewhere.first();
         let Member { name, address, .. } = member.filter(|_| self.view.is_none())?;
@@ -33,7 +34,7 @@ impl ClusterSnapshot<'_> {
         }
         let [name, address] = [name, address].map(|text| printable(text.as_bytes()));
         Some(format!(
-            "no configured server serves a view, but node {name} does at {address}, and routers use that: correct the url"
+            "no configured server serves a view, but node {name} does at {address}, and routers use that address: correct the url"
         ))
     }
 

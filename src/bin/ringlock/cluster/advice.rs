@@ -1,4 +1,4 @@
-//! The commands that bring a cluster back to health, ready to be run.
+//! Ready-to-run commands that repair a cluster.
 
 use ringlock::proto::escape::shell_word;
 use ringlock::proto::membership::identity::{identifies, is_listed};
@@ -13,22 +13,23 @@ use super::{ClusterSnapshot, Seen, State, ViewState};
 use crate::init_policy;
 
 const READMIT: &str = "ringlock readmit --wait";
-const READMITS: &str = "brings the nodes back and waits for that; a running router does the same";
+const READMITS: &str =
+    "readmits the nodes and waits until they serve; a running router also readmits them";
 const INITIALIZES: &str = "starts the cluster; list all its nodes, because initializing only some creates a second cluster";
 
-/// What an operator can do.
+/// The repair steps for an operator.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Advice {
     /// The commands to run now, in this order.
     pub(crate) next: Vec<String>,
-    /// What each of them does.
+    /// A description of each command in `next`.
     #[serde(skip)]
     effects: Vec<&'static str>,
-    /// The commands to run if the nodes that do not answer never come back.
+    /// The commands to run if the unreachable nodes never return.
     pub(crate) if_lost: Vec<String>,
-    /// The edits of every configuration file that must come before those commands.
+    /// The edits to make in every configuration file before running `if_lost`.
     if_lost_edits: Vec<String>,
-    /// Those nodes.
+    /// The unreachable nodes.
     #[serde(skip)]
     lost: Vec<String>,
 }
@@ -39,7 +40,7 @@ impl Advice {
         self.effects.push(effect);
     }
 
-    /// Returns a line for each thing to do.
+    /// Returns one line per step.
     pub(crate) fn lines(&self) -> Vec<String> {
         let steps = self.next.iter().zip(&self.effects);
         let steps = steps.map(|(command, effect)| format!("next: `{command}` {effect}"));
@@ -59,7 +60,7 @@ impl Advice {
 }
 
 impl ClusterSnapshot<'_> {
-    /// Returns what to do about the cluster, for processes with `config`.
+    /// Returns the repair steps for a cluster whose processes use `config`.
     pub(crate) fn advice(&self, config: &Config) -> Advice {
         let init = config.router.init;
         let init = init_policy::resolve(init, false).unwrap_or(init);
@@ -98,7 +99,8 @@ impl ClusterSnapshot<'_> {
         advice
     }
 
-    /// Returns true if enough members answer with their data to decide the next view.
+    /// Returns true if enough members are reachable and still have their data to vote on the next
+    /// view.
     pub(super) fn can_vote(&self, view: &View) -> bool {
         let status = |name: &str| self.status(name);
         let voters = view.deciders().filter(|&node| {
@@ -206,9 +208,9 @@ impl Advice {
             .push(command + " --i-promise-they-never-return");
     }
 
-    /// Returns the numbers of replicas that `rest` cannot place, by prefix, each lowered to what
-    /// `choose` makes of the most that fit. Records the edits: a file that asks for more replicas
-    /// than the cluster has cannot connect.
+    /// Returns a lower replica count for each prefix whose replicas `rest` cannot place. `choose`
+    /// derives the new count from the maximum that fits. Also records the configuration edits,
+    /// because a router that asks for more replicas than the cluster has cannot connect.
     fn lower_replicas<'t>(
         &mut self,
         rest: &'t Topology,
@@ -237,7 +239,7 @@ fn without(topology: &Topology, lost: &[String]) -> Topology {
     rest
 }
 
-/// Returns the most replicas that `topology` can place, if it cannot place `replicas`.
+/// Returns the maximum number of replicas that `topology` can place, if it cannot place `replicas`.
 fn fewer_replicas(topology: &Topology, replicas: usize) -> Option<usize> {
     let mut counts = (1..=replicas).rev().step_by(2);
     let most = counts.find(|&count| topology.replica_sets(count).is_ok())?;

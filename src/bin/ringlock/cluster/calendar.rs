@@ -1,4 +1,4 @@
-//! Whether fences would keep growing after a total data loss.
+//! Checks whether fencing tokens would keep increasing after a total data loss.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -7,8 +7,9 @@ use ringlock::proto::membership::raise::ahead_of_calendar_until;
 use super::ClusterSnapshot;
 
 impl ClusterSnapshot<'_> {
-    /// Returns the time, in RFC 3339, at which the calendar passes the newest view's epoch.
-    /// `None`: it has passed by this machine's clock and every server's, or there is no view.
+    /// Returns the time, in RFC 3339, at which the time-derived epoch passes the newest view's
+    /// epoch. Returns `None` if there is no view, or if that time has passed on this machine's
+    /// clock and on every server's.
     pub(crate) fn epoch_ahead_until(&self) -> Option<String> {
         let epoch = self.view.as_ref()?.id().epoch;
         let reports = self.server_reports.iter();
@@ -24,6 +25,6 @@ impl ClusterSnapshot<'_> {
 /// Explains a result of [`ClusterSnapshot::epoch_ahead_until`].
 pub(crate) fn epoch_ahead_text(until: &str) -> String {
     format!(
-        "the epoch is ahead of the calendar until {until}: after a total data loss or a restore of older snapshots before then, use `ringlock raise-fences`"
+        "the epoch is ahead of the current time until {until}: after a total data loss or a restore of older snapshots before then, use `ringlock raise-fences`"
     )
 }

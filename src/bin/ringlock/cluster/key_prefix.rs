@@ -1,4 +1,4 @@
-//! Which key prefix a command uses: the same rule as a router's when it connects.
+//! Selects a command's key prefix, by the rule that a router uses when it connects.
 
 use ringlock::proto::membership::cluster_name::encode_key_prefix;
 use ringlock::proto::membership::topology::Topology;

@@ -1,5 +1,4 @@
-//! The servers of a cluster, inspected again and again over the same
-//! connections.
+//! Polls a cluster's servers over persistent connections.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -15,15 +14,15 @@ use crate::output::Failure;
 /// An attempt to reach the server of the report with this index.
 type Attempt<'a> = LocalBoxFuture<'a, (usize, Result<Seen<'a>, NodeError>)>;
 
-/// A snapshot that is kept up to date for as long as its view is in force.
+/// A snapshot that is kept up to date while its view is current.
 ///
-/// A server that stops answering delays one round, by the limit for an answer.
-/// From then on it is reached for between the rounds.
+/// A server that stops responding delays one poll by the reply timeout. After that, the monitor
+/// tries to reconnect between polls.
 pub(crate) struct Monitor<'a> {
     pub(crate) snapshot: ClusterSnapshot<'a>,
-    /// The newest view that was served when it began.
+    /// The newest served view when monitoring started.
     served: Option<ViewId>,
-    /// At most one for each server.
+    /// The pending reconnects, at most one per server.
     attempts: FuturesUnordered<Attempt<'a>>,
     attempted: BTreeSet<usize>,
 }
@@ -40,9 +39,8 @@ impl<'a> Monitor<'a> {
         })
     }
 
-    /// Reaches for the servers that are out, until `next`. Then asks all others
-    /// again. Returns false if another view is served now: the cluster may have
-    /// other servers.
+    /// Tries to reconnect to unreachable servers until `next`, then polls the others. Returns false
+    /// if the view has changed, because the cluster may then have different servers.
     pub(crate) async fn refresh(&mut self, next: Instant) -> bool {
         self.reach_for(next).await;
         let reports = self.snapshot.server_reports.iter_mut();
@@ -80,7 +78,7 @@ impl<'a> Monitor<'a> {
 }
 
 impl Seen<'_> {
-    /// Asks the server again.
+    /// Polls the server again.
     async fn refresh(&mut self) -> Result<(), NodeError> {
         self.facts = self.look.facts().await?;
         (self.status, self.document) = self.look.status(&self.facts).await?;
@@ -89,7 +87,7 @@ impl Seen<'_> {
     }
 }
 
-/// The newest view that a server serves.
+/// Returns the newest view that any server serves.
 fn served(reports: &[ServerReport<'_>]) -> Option<ViewId> {
     let seen = reports
         .iter()

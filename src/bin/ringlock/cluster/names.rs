@@ -1,5 +1,5 @@
-//! The names that a cluster and a configuration have for its nodes: a cluster that was
-//! started from addresses alone has these as names, and a file that is written later others.
+//! Maps configured node names to the cluster's. A cluster created from URLs uses the addresses as
+//! names, and a file written later may use different ones.
 
 use ringlock::Config;
 use ringlock::proto::membership::shortfall::Shortfall;
@@ -7,7 +7,7 @@ use ringlock::proto::membership::view::View;
 
 use super::{ClusterSnapshot, ServerReport, key_prefix};
 
-/// Gives each server the name that its cluster has for it, as its nonce shows.
+/// Renames each server to its name in the cluster, identifying it by its nonce.
 pub(super) fn take_over(view: &View, server_reports: &mut [ServerReport<'_>]) {
     for report in server_reports {
         let Some(nonce) = report
@@ -31,8 +31,7 @@ pub(super) fn take_over(view: &View, server_reports: &mut [ServerReport<'_>]) {
 }
 
 impl ClusterSnapshot<'_> {
-    /// The configuration with the names that the cluster has for its nodes, and with the
-    /// key prefix that it adopts from the cluster.
+    /// Returns the configuration with the cluster's node names and the adopted key prefix.
     pub(crate) fn named(&self, config: &Config) -> Config {
         let mut config = match &self.view {
             Some(view) => key_prefix::adopted(config, view.topology()),
@@ -47,7 +46,7 @@ impl ClusterSnapshot<'_> {
         config
     }
 
-    /// What the cluster lacks of the safety that is configured.
+    /// Returns the ways in which the cluster is less safe than configured.
     pub(crate) fn shortfall(&self, config: &Config) -> Option<Shortfall> {
         let view = self.view.as_ref()?;
         let mut configured = self.named(config).layout();

@@ -1,4 +1,4 @@
-//! The state of a node, as operators see it, and the reason that they are given.
+//! The node states shown to operators, and their explanations.
 
 use std::time::Duration;
 
@@ -19,29 +19,29 @@ use crate::output::{printable, span};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum State {
-    /// It serves the newest view.
+    /// The node serves the newest view.
     Serving,
-    /// It serves it again, and leases may not count on it yet.
+    /// The node is serving again, but existing leases may not be stored on it yet.
     Settling,
-    /// It serves it, and accepts no writes.
+    /// The node serves the newest view, but rejects writes.
     Refusing,
-    /// It serves an older one.
+    /// The node serves an older view.
     Behind,
-    /// Its server serves a view, but not under the nonce that the newest view lists for it.
+    /// The server serves a view, but its nonce differs from the one listed in the newest view.
     Foreign,
-    /// It is quarantined, and waits for readmission.
+    /// The node is waiting for readmission.
     Quarantined,
-    /// It is sealed, and its server has not restarted yet.
+    /// The node is sealed, and its server has not restarted yet.
     Sealed,
-    /// It has no state, or that of another incarnation.
+    /// The node has no state, or the state of another incarnation.
     Absent,
-    /// It did not answer.
+    /// The server did not reply.
     Unreachable,
-    /// It refuses the user.
+    /// The server denies the user access.
     Denied,
-    /// It must not hold locks.
+    /// The server cannot hold locks safely.
     Unsuitable,
-    /// It is configured, but is no member of the newest view.
+    /// The node is configured, but is not a member of the newest view.
     Retired,
 }
 
@@ -73,7 +73,7 @@ impl State {
         !self.serves() && !matches!(self, Self::Behind | Self::Retired)
     }
 
-    /// The word, in a colour at a terminal that has them.
+    /// Returns the state's name, in color if the terminal supports it.
     pub(crate) fn coloured(self) -> String {
         let word = style(self.word());
         let word = match self {
@@ -86,8 +86,7 @@ impl State {
 }
 
 impl ClusterSnapshot<'_> {
-    /// The state of each node in the order of the sightings, with the reason
-    /// where there is one.
+    /// Returns each node's state and optional explanation, in the order of the server reports.
     pub(crate) fn states(&self) -> Vec<(State, Option<String>)> {
         let states = self
             .server_reports
@@ -152,8 +151,9 @@ impl ClusterSnapshot<'_> {
         (seen.lock_denial.as_ref()).filter(|_| all.any(|other| other.lock_denial.is_none()))
     }
 
-    /// Returns the view's address for a node, if the node is configured at another address and
-    /// the server there is not that node. Another address alone is no fault: it may be a tunnel.
+    /// Returns the view's address for a node, if the node is configured at another address and the
+    /// server there is not that node. A different address alone is not an error: it may be a
+    /// tunnel.
     pub(crate) fn address_in_view(&self, report: &ServerReport<'_>) -> Option<&str> {
         let view = self.view.as_ref()?;
         let node = view.index_of(&report.name)?;
@@ -185,7 +185,7 @@ impl ClusterSnapshot<'_> {
     }
 }
 
-/// The state of the node `name`, whose wait ends in `left`.
+/// Returns the state of the node `name`, whose remaining wait is `left`.
 fn state(
     name: &str,
     seen: &Seen<'_>,
@@ -201,7 +201,7 @@ fn state(
     let (state, reason) = match seen.status.standing() {
         NodeState::Serving(view) if is_out && Some(view) == known => (
             State::Retired,
-            "it has left the cluster and knows it: it may be switched off and removed from the configuration".into(),
+            "it was removed from the cluster and has recorded its removal: it can be shut down and removed from the configuration".into(),
         ),
         NodeState::Serving(view) if is_out && newest.is_some_and(|it| seen.is_member_outside(it)) => (
             State::Foreign,
@@ -213,7 +213,7 @@ fn state(
         ),
         _ if is_out => (
             State::Retired,
-            "it is not a member of the cluster: `ringlock plan add` makes it one".into(),
+            "it is not a member of the cluster: add it with `ringlock plan add`".into(),
         ),
         NodeState::Serving(view) if listed.is_some() && listed != seen.status.nonce.as_ref() => (
             State::Foreign,
@@ -226,7 +226,7 @@ fn state(
         }
         NodeState::Serving(view) => (
             State::Behind,
-            format!("it serves view {view}; the next router that connects gives it the newest view"),
+            format!("it serves view {view}; the next router that connects sends it the newest view"),
         ),
         NodeState::Quarantined if seen.is_sealed() => (State::Sealed, sealed(name, left)),
         NodeState::Quarantined => (State::Quarantined, quarantined(left)),
@@ -263,7 +263,7 @@ fn wrong_address(report: &ServerReport<'_>, in_view: &str) -> String {
 
 fn settling(left: Duration) -> String {
     format!(
-        "it serves again, and within {} every lease that is kept alive counts on it: restart no other server before",
+        "it is serving again, and renewed leases will be stored on it within {}: do not restart another server until then",
         span(left)
     )
 }
@@ -276,13 +276,13 @@ fn sealed(name: &str, left: Option<Duration>) -> String {
         )
     });
     format!(
-        "it grants nothing until its server has restarted{expiry}; `ringlock seal --undo {}` cancels it now, if the other nodes that serve are a majority",
+        "it grants nothing until its server has restarted{expiry}; `ringlock seal --undo {}` cancels it now, if the other serving nodes form a majority",
         shell_word(name)
     )
 }
 
 fn quarantined(left: Option<Duration>) -> String {
-    let waits = "it waits to be readmitted and grants nothing";
+    let waits = "it is waiting to be readmitted and grants nothing";
     left.map_or_else(
         || waits.into(),
         |left| {

@@ -1,5 +1,4 @@
-//! How long a node that does not fully serve still has to wait, by the times that its server
-//! has stored.
+//! Computes a recovering node's remaining wait from the times stored on its server.
 
 use std::time::Duration;
 
@@ -12,14 +11,16 @@ use ringlock::proto::time::outwait;
 
 use super::{ClusterSnapshot, Seen, ServerReport};
 
-/// The mean time that a router lets pass before it proposes a readmission.
+/// The mean delay before a router proposes a readmission.
 const MEAN_PROPOSAL_DELAY: Duration = Duration::from_millis(500);
 
-/// A sealed node that has been back for longer has no router that may readmit it at once (M9).
+/// If a sealed node has been back for longer than this, no router is able to readmit it immediately
+/// (M9).
 const SEALED_RETURN_DELAY: Duration = Duration::from_secs(1);
 
 impl ClusterSnapshot<'_> {
-    /// Returns how long a member settles (M6). New nodes have settled when their change ends.
+    /// Returns the time until a member has settled (M6). New nodes have settled when their change
+    /// ends.
     pub(crate) fn settles_in(&self, seen: &Seen<'_>) -> Option<Duration> {
         let view = self.view.as_ref()?;
         let node = identify(view, &seen.status)?;
@@ -31,8 +32,9 @@ impl ClusterSnapshot<'_> {
         time_to_settle(view, nonce, seen.served_for, others.map(|it| it.served_for))
     }
 
-    /// Returns when a member will have settled, or a router that has run since its quarantine or
-    /// seal readmits it. `None` if the member waits for something else than time, or is overdue.
+    /// Returns the time until a member has settled, or is readmitted by a router that has run since
+    /// its quarantine or seal. Returns `None` if the member is overdue or its wait is not
+    /// time-based.
     pub(crate) fn ready_in(&self, report: &ServerReport<'_>) -> Option<Duration> {
         let seen = report.seen.as_ref().ok()?;
         let Some(age) = seen.quarantined_for else {
@@ -56,7 +58,7 @@ impl ClusterSnapshot<'_> {
         wait.checked_sub(age)
     }
 
-    /// Returns the rest of the wait of a bootstrap that has quarantined every member (T2).
+    /// Returns the remaining wait of a bootstrap that has quarantined every member (T2).
     fn bootstrap_ends_in(&self) -> Option<Duration> {
         let stored = self.stored_view();
         let is_member = |report: &&ServerReport<'_>| {

@@ -1,4 +1,4 @@
-//! `ringlock abort`: takes back an unfinished change.
+//! `ringlock abort`: rolls back an unfinished change.
 
 use std::process::ExitCode;
 
@@ -8,19 +8,18 @@ use ringlock::Config;
 use crate::change_run::{self, Patience};
 use crate::output::{Failure, Output};
 
-/// Takes back an unfinished change, whichever client began it; this needs no
-/// waiting.
+/// Roll back an unfinished membership change, whichever client started it.
 ///
-/// A command that is carrying the change out stops with exit code 5. If no
-/// change is under way, nothing is done. An `apply` that still prepares its new
-/// nodes has decided nothing and is not visible: --outdate-plans stops it, too.
+/// The rollback needs no waiting period. A command that is running the change stops with exit code
+/// 5. If no change is in progress, nothing is done. An `apply` that is still preparing its new
+/// nodes has committed nothing and cannot be detected: use --outdate-plans to stop it too.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     #[command(flatten)]
     patience: Patience,
 
-    /// If no change is under way, decide the same topology once more: no plan
-    /// that was made before can then be begun.
+    /// If no change is in progress, commit the current topology again as a new view, which
+    /// invalidates all earlier plans.
     #[arg(long)]
     outdate_plans: bool,
 }

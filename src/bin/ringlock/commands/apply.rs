@@ -1,4 +1,4 @@
-//! `ringlock apply`: makes the change that a plan describes.
+//! `ringlock apply`: applies a planned membership change.
 
 use std::fs::File;
 use std::io;
@@ -11,13 +11,12 @@ use ringlock::{Config, Plan};
 use crate::change_run::{self, Patience};
 use crate::output::{Exit, Failure, Output};
 
-/// Makes the change that a plan describes, while locks stay available.
+/// Apply a planned membership change while locks stay available.
 ///
-/// It may be interrupted at any point and continued with `resume`.
+/// You can interrupt the command at any point and continue with `resume`.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// The plan, as `ringlock plan` saves it with --out or prints it with --json;
-    /// `-` is the standard input.
+    /// The plan file, from `ringlock plan` with --out or --json; `-` reads stdin.
     #[arg(value_name = "PLAN")]
     plan: PathBuf,
 

@@ -1,5 +1,4 @@
-//! `ringlock completions`: the script with which a shell completes the
-//! program's command line.
+//! `ringlock completions`: prints a shell completion script.
 
 use std::process::ExitCode;
 
@@ -8,14 +7,12 @@ use clap_complete::{Shell, generate};
 
 use crate::output::{Failure, Output};
 
-const FILES: &str = "\
-Where shells look for it:
+const FILES: &str = "Install the script as:
   bash  ~/.local/share/bash-completion/completions/ringlock
   fish  ~/.config/fish/completions/ringlock.fish
-  zsh   _ringlock, in a folder of $fpath";
+  zsh   _ringlock, in a directory in $fpath";
 
-/// Prints the script with which a shell completes this program's commands and
-/// options.
+/// Print a shell completion script.
 #[derive(Args, Clone, Copy, Debug)]
 #[command(after_help = FILES)]
 pub(crate) struct Options {
@@ -38,7 +35,7 @@ pub(crate) fn run<C: CommandFactory>(
     Ok(ExitCode::SUCCESS)
 }
 
-/// The command without its hidden subcommands, which the generator would offer.
+/// Removes the hidden subcommands, which the generator would otherwise offer.
 fn visible(command: Command) -> Command {
     let subcommands = command.get_subcommands();
     let subcommands = subcommands.filter(|subcommand| !subcommand.is_hide_set());

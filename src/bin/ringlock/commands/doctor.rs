@@ -1,4 +1,4 @@
-//! `ringlock doctor`: what is wrong, and how to fix it.
+//! `ringlock doctor`: finds problems and suggests fixes.
 
 pub(crate) mod checks;
 mod data_loss;
@@ -18,16 +18,15 @@ use crate::config_source::{ConfigSource, SourceOptions};
 use crate::init_policy;
 use crate::output::{Exit, Failure, Output};
 
-/// How long a server may take to answer that was started right before the command, and how
-/// often it is asked in that time.
+/// The timeout and the retry interval for a server that is still starting.
 const START: Duration = Duration::from_secs(1);
 const START_POLL: Duration = Duration::from_millis(100);
 
-/// Checks configuration and servers, and prints how to fix what is wrong.
+/// Check the configuration and the servers, and suggest fixes.
 ///
-/// On each server it tries the writes of a lock, under names of its own, and
-/// deletes them again. It exits with 0 only if keys can be locked on every node, or the
-/// servers are empty and fit for `ringlock init`.
+/// The command tests a lock's writes on each server, using temporary keys that it then deletes. It
+/// exits with 0 only if keys can be locked on every node, or the servers are empty and ready for
+/// `ringlock init`.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     /// Print nothing: the exit code says whether a check failed.
@@ -94,7 +93,7 @@ async fn servers(setup: &Setup, cluster: &Cluster, report: &mut Report) {
     }
 }
 
-/// Inspects the servers, with a moment for those that are being started.
+/// Inspects the servers, waiting briefly for any that are still starting.
 async fn started(cluster: &Cluster) -> Result<ClusterSnapshot<'_>, Failure> {
     let deadline = Instant::now() + START;
     loop {
@@ -113,7 +112,7 @@ async fn started(cluster: &Cluster) -> Result<ClusterSnapshot<'_>, Failure> {
     }
 }
 
-/// Checks what needs no server. `None` if there is no readable configuration.
+/// Runs the checks that need no server. Returns `None` if the configuration cannot be read.
 async fn configuration(
     options: &Options,
     source: &SourceOptions,
@@ -163,8 +162,7 @@ async fn configuration(
             report.ok("replicas", None, replicas);
             // A running cluster may have such names; a new one refuses them.
             if let Err(error) = config.layout().check_new() {
-                let remedy =
-                    "correct the configuration, and what is served with `ringlock plan relabel`";
+                let remedy = "correct the configuration, and change the cluster's labels with `ringlock plan relabel`";
                 report.warn("labels", None, error.to_string(), remedy);
             }
         }

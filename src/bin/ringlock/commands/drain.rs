@@ -8,13 +8,13 @@ use ringlock::{Change, Config, Plan};
 use crate::change_run::{self, Patience};
 use crate::output::{Failure, Output};
 
-/// Takes a node out of service, while locks stay available.
+/// Take a node out of service while locks stay available.
 ///
-/// This plans and makes one change of membership: the cluster without the node.
-/// Its keys get other nodes. When the command has ended, no lock depends on the
-/// node: stop it, upgrade it, or move it. `ringlock plan add` brings it back.
+/// This plans and applies a membership change that removes the node and moves its keys to other
+/// nodes. When the command has finished, no lock depends on the node, so you can stop, upgrade or
+/// move it. `ringlock plan add` adds it back.
 ///
-/// To plan the same and make it later, use `ringlock plan remove`.
+/// To plan the removal now and apply it later, use `ringlock plan remove`.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     /// The node; it need not be reachable.
@@ -54,10 +54,10 @@ pub(crate) async fn run(
     Ok(code)
 }
 
-/// What the cluster is like without the node.
+/// Describes the effect of removing the node.
 fn meaning(name: &str, plan: &Plan) -> String {
     let mut text = format!(
-        "node {name} leaves the cluster; locks stay available, and held ones stay valid, unless a node is sealed or down"
+        "node {name} will leave the cluster; locks stay available, and held locks stay valid, unless a node is sealed or down"
     );
     for moves in &plan.moves {
         let keys = match moves.prefix.as_str() {
@@ -65,13 +65,13 @@ fn meaning(name: &str, plan: &Plan) -> String {
             prefix => format!("the keys {prefix}*"),
         };
         let share = moves.sets * 100.0;
-        text += &format!("\n{share:.1} % of {keys} get other nodes");
+        text += &format!("\n{share:.1} % of {keys} move to other nodes");
     }
     let (least, most) = plan.duration();
     let left = plan.to.nodes.len();
     text + &format!(
-        "\n{left} nodes are left, and a change of membership needs {} of them\n\
-         it takes {least:.1?} to {most:.1?}; until then `ringlock abort` takes it back",
+        "\n{left} nodes remain, and a membership change needs {} of them\nthe change takes \
+         {least:.1?} to {most:.1?}; until then `ringlock abort` rolls it back",
         left / 2 + 1
     )
 }

@@ -10,47 +10,45 @@ use crate::commands::exec;
 use crate::commands::exec::{Tenure, duration, signal_by_name};
 use crate::output::Exit;
 
-/// Runs a command on one host at a time: the leader. The others wait, and one
-/// of them takes over when the leader resigns, dies or is cut off.
+/// Run a command on one host at a time (leader election).
 ///
-/// It is like exec, with two differences. It waits for as long as it takes, and
-/// keeps the lock for as long. And if the lock is lost, the command gets
-/// --signal and has --grace to end; then this program waits for its next term,
-/// and starts the command again. When the command ends by itself, or after
-/// SIGTERM, SIGINT or SIGQUIT, this program ends with it.
+/// The other candidates wait, and one takes over when the leader resigns, dies or is disconnected.
 ///
-/// The command gets the number of the term in RINGLOCK_FENCE: each one is higher
-/// than all before. `ringlock locks --key NAME` shows the leader and its note.
+/// This differs from exec in two ways. There is no time limit on waiting for the lock or on holding
+/// it. And if the lock is lost, the command receives --signal and has --grace to exit; ringlock
+/// then waits to be elected again and restarts the command. When the command exits on its own, or
+/// after SIGTERM, SIGINT or SIGQUIT, ringlock exits too.
+///
+/// RINGLOCK_FENCE holds the term number, which increases with every term. `ringlock locks --key
+/// NAME` shows the leader and its note.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// The name of the election. It is a lock key.
+    /// The name of the election, used as the lock key.
     name: OsString,
 
-    /// What others read about this candidate, such as its address.
+    /// A note about this candidate that other clients can read, such as its address.
     #[arg(long, value_name = "TEXT")]
     note: Option<String>,
 
-    /// How long there is no leader after one has died. The default is
-    /// router.ttl of the configuration.
+    /// The lease TTL: how long there is no leader after the leader dies. The default is router.ttl.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     ttl: Option<Duration>,
 
-    /// How long nobody else is elected after a leader has lost its term. With at
-    /// least --grace, two commands never run at once.
+    /// How long to delay the next election after a leader loses its term. If this is at least
+    /// --grace, two commands never run at once.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     lock_delay: Option<Duration>,
 
-    /// The signal that the command gets when the term is lost.
+    /// The signal sent to the command when the term is lost.
     #[arg(long, default_value = "TERM", value_parser = signal_by_name)]
     signal: Signal,
 
-    /// How long the command has, after that signal or after SIGTERM, until it
-    /// is killed.
+    /// How long the command has to exit after --signal or SIGTERM before it is killed.
     #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = duration)]
     grace: Duration,
 
-    /// Start the cluster if no node serves a view, although the configuration or
-    /// RINGLOCK_INIT says never.
+    /// Initialize the cluster if no node serves a view, even if the configuration or RINGLOCK_INIT
+    /// says never.
     #[arg(long)]
     init: bool,
 

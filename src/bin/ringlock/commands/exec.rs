@@ -28,57 +28,51 @@ use crate::init_policy;
 use crate::key_text::KeyText;
 use crate::output::{Exit, Failure, Output, printable};
 
-/// Runs a command while holding a lock. The lock is kept alive until the
-/// command ends.
+/// Run a command while holding a lock, which is renewed until the command exits.
 ///
-/// The command gets the fence in RINGLOCK_FENCE and the key in RINGLOCK_KEY. With
-/// --permits, it runs under a permit of a semaphore instead of a lock, and gets the
-/// number of the permit in RINGLOCK_SLOT.
-/// The command is looked up before the lock is acquired.
+/// The command receives the fencing token in RINGLOCK_FENCE and the key in RINGLOCK_KEY. With
+/// --permits, it holds a semaphore permit instead of a lock, and receives the permit number in
+/// RINGLOCK_SLOT. The executable is looked up before the lock is acquired.
 ///
-/// SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2 are passed on to the
-/// command; those that are ignored when this program starts stay ignored. After
-/// SIGTERM the command has --grace to end. If the lock is lost, the command
-/// gets --signal and has --grace to end. When --grace is over, it is killed. In
-/// both cases everything that it started ends with it: this program waits for
-/// these processes, and kills them when --grace is over.
+/// SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2 are forwarded to the command; signals that
+/// are ignored when ringlock starts stay ignored. After SIGTERM the command has --grace to exit. If
+/// the lock is lost, the command receives --signal and has --grace to exit. After --grace it is
+/// killed. In both cases ringlock also waits for the command's descendants, and kills them after
+/// --grace.
 ///
-/// If this program is killed, the command and everything that it started is
-/// killed at once. If this program is stopped, the command gets --signal when
-/// the lease ends. A process that started its own session is spared; one that
-/// runs as another user cannot be signalled. On systems other than Linux only
-/// the process group of the command is known.
+/// If ringlock is killed, the command and its descendants are killed immediately. If ringlock is
+/// suspended, the command receives --signal when the lease expires. A process that started its own
+/// session is not affected; one that runs as another user cannot be signaled. On systems other than
+/// Linux, only the command's process group is tracked.
 ///
-/// In a session with a terminal the command stays in the process group of this
-/// program: it can use the terminal, and Ctrl-C, Ctrl-Z, fg and bg work. A job
-/// that is stopped keeps its lock for the ttl. Without a terminal the command
-/// leads its own process group, which gets every signal.
+/// In a session with a terminal, the command stays in ringlock's process group: it can use the
+/// terminal, and Ctrl-C, Ctrl-Z, fg and bg work. A suspended job keeps its lock for the TTL.
+/// Without a terminal, the command leads its own process group, and every signal is sent to that
+/// group.
 ///
-/// With --json the standard output of the command goes to the standard error,
-/// and the document reports how the command ended.
+/// With --json, the command's stdout is redirected to stderr, and the JSON document reports how the
+/// command exited.
 ///
-/// Of the options of flock(1), -s, -n, -w and -E are supported. Instead of -c use
-/// `-- sh -c '…'`. What flock calls -o always applies: what the command leaves
-/// running does not keep the lock. -F is impossible: this program must stay to keep
-/// the lock alive.
+/// The flock(1) options -s, -n, -w and -E are supported. Instead of -c, use `-- sh -c '…'`. The
+/// behavior of -o always applies: processes that the command leaves running do not keep the lock.
+/// -F is not supported, because ringlock must keep running to renew the lock.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     /// The lock key.
     #[arg(required_unless_present = "permits", conflicts_with = "permits")]
     pub(crate) key: Option<OsString>,
 
-    /// Take a permit of this semaphore: as many commands run at the same time as it has
-    /// permits. `ringlock plan permits` sets their number.
+    /// Acquire a permit of this semaphore, which allows one concurrent command per permit.
+    /// `ringlock plan permits` sets the number of permits.
     #[arg(long, value_name = "NAME")]
     pub(crate) permits: Option<OsString>,
 
-    /// How long to wait for the lock: 5, 0.5, 100ms, 1m; 0 is a single try. The
-    /// default is router.wait of the configuration, plus the wait of a cluster that
-    /// is new or has lost its data.
+    /// How long to wait for the lock: 5, 0.5, 100ms, 1m; 0 tries once. The default is router.wait,
+    /// plus the startup wait of a cluster that is new or has lost its data.
     #[arg(short, long, visible_alias = "timeout", value_name = "DURATION", value_parser = duration)]
     pub(crate) wait: Option<Duration>,
 
-    /// Share the lock with other commands that share it, and with no other.
+    /// Acquire a shared (read) lock, which excludes only exclusive holders.
     #[arg(short, long, conflicts_with = "permits")]
     pub(crate) shared: bool,
 
@@ -86,8 +80,8 @@ pub(crate) struct Options {
     #[arg(short, long, visible_alias = "nb", conflicts_with = "wait")]
     pub(crate) nonblock: bool,
 
-    /// The exit code if other clients held the key all the time. With 0 nothing is printed
-    /// then.
+    /// The exit code if other clients held the key for the whole wait. With 0, no error is printed
+    /// either.
     #[arg(short = 'E', long, value_name = "CODE", default_value_t = Exit::NotLocked as u8)]
     pub(crate) conflict_exit_code: u8,
 
@@ -99,41 +93,38 @@ pub(crate) struct Options {
     #[arg(long, value_name = "CODE", default_value_t = Exit::Failed as u8)]
     pub(crate) failed_exit_code: u8,
 
-    /// How long the lock outlives this program if it dies. The default is
-    /// router.ttl of the configuration.
+    /// The lease TTL: how long the lock stays held if ringlock dies. The default is router.ttl.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) ttl: Option<Duration>,
 
-    /// How long the lock is kept at most; after that it counts as lost. The
-    /// default is router.max_hold of the configuration.
+    /// The maximum hold time, after which the lock counts as lost. The default is router.max_hold.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) max_hold: Option<Duration>,
 
-    /// How long the key stays locked at least, even if the command ends before:
-    /// for a job that several hosts start at about the same time.
+    /// The minimum hold time, even if the command exits earlier. Use it for a job that several
+    /// hosts start at about the same time.
     #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with = "permits")]
     pub(crate) at_least: Option<Duration>,
 
-    /// How long nobody else gets the lock after it was lost. With at least
-    /// --grace, the command never runs beside the next holder's.
+    /// How long other clients must wait for the lock after it is lost. If this is at least --grace,
+    /// the command never overlaps with the next holder's.
     #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with = "permits")]
     pub(crate) lock_delay: Option<Duration>,
 
-    /// What the lock is held for: other clients read it while they wait.
+    /// A note on why the lock is held, which waiting clients can read.
     #[arg(long, value_name = "TEXT")]
     pub(crate) note: Option<String>,
 
-    /// The signal that the command gets when the lock is lost.
+    /// The signal sent to the command when the lock is lost.
     #[arg(long, default_value = "TERM", value_parser = signal_by_name)]
     pub(crate) signal: Signal,
 
-    /// How long the command has, after that signal or after SIGTERM, until it
-    /// is killed.
+    /// How long the command has to exit after --signal or SIGTERM before it is killed.
     #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = duration)]
     pub(crate) grace: Duration,
 
-    /// Start the cluster if no node serves a view, although the configuration or
-    /// RINGLOCK_INIT says never.
+    /// Initialize the cluster if no node serves a view, even if the configuration or RINGLOCK_INIT
+    /// says never.
     #[arg(long)]
     pub(crate) init: bool,
 
@@ -150,13 +141,13 @@ pub(crate) struct Options {
     pub(crate) tenure: Tenure,
 }
 
-/// For how long the lock is held.
+/// Whether the lock is acquired once or repeatedly.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Tenure {
-    /// Until the command ends, or the lock is lost.
+    /// Hold the lock until the command exits or the lock is lost.
     #[default]
     Once,
-    /// The same, but after a loss this program waits for the lock again.
+    /// Like `Once`, but wait for the lock again after losing it.
     Terms,
 }
 
@@ -168,7 +159,7 @@ impl Options {
     }
 }
 
-/// A duration with its unit or, as for flock(1) and sleep(1), a plain number of seconds.
+/// Parses a duration with a unit or, as for flock(1) and sleep(1), a plain number of seconds.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let is_plain = |char: char| char.is_ascii_digit() || char == '.';
     if text.chars().all(is_plain)
@@ -185,14 +176,14 @@ struct Ended {
     #[serde(flatten)]
     key: KeyText,
     fence: u64,
-    /// The same as a string: many JSON parsers round such large numbers.
+    /// The fencing token as a string, because many JSON parsers round such large numbers.
     fence_text: String,
     /// The number of the permit; `null` for a lock.
     slot: Option<u16>,
     /// The exit code of the command; `null` if a signal killed it.
     code: Option<i32>,
     signal: Option<i32>,
-    /// Why the lock was lost while it ran.
+    /// Why the lock was lost while the command ran.
     lost: Option<String>,
     exit_code: u8,
 }
@@ -204,7 +195,7 @@ pub(crate) async fn run(
 ) -> Result<ExitCode, Failure> {
     let done = attempt(options, config, output).await;
     done.or_else(|failure| match failure.exit {
-        // Somebody who calls this no failure wants no mail from cron about it.
+        // Exit code 0 means that a conflict is expected, and any output would make cron send mail.
         Exit::NotLocked if options.conflict_exit_code == 0 && !output.is_document() => {
             Ok(ExitCode::SUCCESS)
         }
@@ -230,7 +221,7 @@ async fn attempt(
         config.router.init = Init::Wait;
     }
     let wait = options.nonblock.then_some(Duration::ZERO).or(options.wait);
-    // The process ends with its command: there is no next caller.
+    // The process exits with its command, so there is no later caller to retain the lease for.
     config.router.retain = Duration::ZERO;
     config.retain.clear();
     program::check(&options.command[0])?;
@@ -238,7 +229,7 @@ async fn attempt(
     // At a terminal, Ctrl-Z stops the whole job: this program and the command.
     let stops: &[Signal] = if is_group { &[Signal::TSTP] } else { &[] };
     let mut signals = Signals::listen(stops)?;
-    // What can fail without the lock runs before the lock is acquired.
+    // Do the fallible setup before acquiring the lock.
     let mut supervisor = Supervisor::spawn(options, is_group, output)?;
     let router = tokio::select! {
         router = connect_for(wait, config, output) => router?,
@@ -252,12 +243,12 @@ async fn attempt(
         {
             let (fence, key) = (granted.0, printable(options.key().as_bytes()));
             output.note(&format!(
-                "term {fence} of {key} is over: {lost}; waiting for the next"
+                "term {fence} of {key} has ended: {lost}; waiting to be elected again"
             ));
             supervisor = Supervisor::spawn(options, is_group, output)?;
             continue;
         }
-        // The entries that the attempts left are taken back before the process ends.
+        // Release any entries left by the attempts before the process exits.
         router.shutdown().await;
         return match turn? {
             Turn::Signalled(signal) => Ok(ExitCode::from(killed_by(signal.as_raw()))),
@@ -266,13 +257,13 @@ async fn attempt(
     }
 }
 
-/// One wait for the lock, and its result.
+/// The outcome of one round of waiting for the lock and running the command.
 enum Turn {
     /// A signal ended the wait.
     Signalled(Signal),
     /// The command has run.
     Over {
-        /// The fence and, of a permit, its number.
+        /// The fencing token, and the permit number for a semaphore.
         granted: (u64, Option<u16>),
         end: End,
         lost: Option<String>,
@@ -333,14 +324,14 @@ fn report(
                 "the lock of {} was lost while the command ran: {lost}",
                 ended.key
             );
-            let next = "check what it wrote last; a resource that checks fences has refused it";
+            let next = "check the command's last writes; a resource that checks fencing tokens has rejected any stale ones";
             Err(Failure::new(Exit::LockLost, message).next(next))
         }
         None => Ok(ExitCode::from(exit_code)),
     }
 }
 
-/// Applies the options to a call; both kinds of calls have the same settings.
+/// Applies the options to a lock or permit builder; both have the same setters.
 macro_rules! with_options {
     ($call:expr, $options:expr, $wait:expr) => {{
         let mut call = $call.keep_alive();

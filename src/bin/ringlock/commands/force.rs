@@ -14,36 +14,33 @@ use crate::commands::init;
 use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output, span};
 
-/// Dangerous: continues without nodes that are lost permanently, where too few
-/// are left to vote.
+/// Dangerous: continue without permanently lost nodes when too few remain for a majority.
 ///
-/// Every other node must answer, and no abandoned one. The others grant no lock
-/// until all leases have expired: max_ttl and view_lease. The command prints
-/// beforehand how long that is. Where it refuses, it changes nothing and ends
-/// with 2.
+/// All remaining nodes must be reachable, and the abandoned nodes must not be. The remaining nodes
+/// grant no locks until all leases have expired, which takes max_ttl + view_lease; the command
+/// prints this time first. If the command refuses, it changes nothing and exits with 2.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// A node that never comes back; may be given several times.
+    /// A node that will never return. Can be repeated.
     #[arg(long, value_name = "NODE", required = true)]
     abandon: Vec<String>,
 
-    /// How many replicas keys have from now on: fewer nodes may require fewer.
+    /// The new number of replicas per key. A smaller cluster may need a lower number.
     #[arg(long, value_name = "N")]
     replicas: Option<usize>,
 
-    /// Your promise that no abandoned node serves a client with its present data,
-    /// from now on: each is stopped, and destroyed or emptied before it starts.
+    /// Promise that no abandoned node will ever serve a client with its current data: each is
+    /// stopped, and will be destroyed, or emptied before it restarts.
     #[arg(long = "i-promise-they-never-return")]
     is_promised: bool,
 
-    /// Continue although enough nodes keep their data to vote. A plan would
-    /// make the same change without stopping any lock.
+    /// Continue even though enough nodes still have their data to vote. A plan would make the same
+    /// change without pausing locks.
     #[arg(long = "stop-all-locks-although-a-vote-is-possible")]
     stops_locks: bool,
 
-    /// Continue although an abandoned node answers: clients that reach it may
-    /// hold locks there that other clients acquire elsewhere. The node is asked
-    /// to stop serving.
+    /// Continue even though an abandoned node is reachable: clients that reach it may hold locks
+    /// there that other clients acquire elsewhere. The node is asked to stop serving.
     #[arg(long = "risk-two-holders-although-abandoned-nodes-answer")]
     risks_holders: bool,
 }
@@ -89,8 +86,9 @@ pub(crate) async fn run(
     let names = options.abandon.join(", ");
     if !options.is_promised {
         let message = format!(
-            "nothing was done: to continue without {names}, you must promise that no abandoned node ever returns \
-             with its present data. If one does, two clients may hold one lock, and fences may decrease"
+            "nothing was done: to continue without {names}, you must promise that no abandoned \
+             node ever returns with its current data. If one does, two clients may hold one \
+             lock, and fencing tokens may decrease"
         );
         return Err(Failure::new(Exit::Usage, message).next(
             "destroy these nodes, or ensure that they are emptied before they start; then add --i-promise-they-never-return",
@@ -133,18 +131,18 @@ pub(crate) async fn run(
     .await;
     changed.map_err(|failure| match silent {
         Some(nodes) => Failure::new(Exit::Usage, format!("nothing was done: {nodes}")).next(
-            "bring these nodes back; or, if they are lost for good as well, name each with --abandon",
+            "bring these nodes back; or, if they are also permanently lost, list each with --abandon",
         ),
         None => failure,
     })
 }
 
-/// Waits before a new cluster starts on the nodes of `left`, none of which remembers a view.
+/// Waits before a new cluster starts on the nodes of `left`, none of which has a stored view.
 async fn wait_for_earlier_locks(left: &Config, output: Output) -> Result<(), Failure> {
     // F1: the abandoned nodes may have granted locks until now, whatever the others can show.
     let wait = outwait(left.router.max_ttl + left.router.view_lease);
     output.note(&format!(
-        "no node remembers the cluster, so the configuration describes it; fencing tokens continue from the current time (see `ringlock raise-fences --help`); waiting {} until all earlier locks have expired",
+        "no node has a stored view, so the cluster is recreated from the configuration; fencing tokens continue from the current time (see `ringlock raise-fences --help`); waiting {} until all earlier locks have expired",
         span(wait)
     ));
     let mut interrupts = Interrupts::listen()?;
@@ -156,7 +154,7 @@ async fn wait_for_earlier_locks(left: &Config, output: Output) -> Result<(), Fai
     }
 }
 
-/// The nodes that are not abandoned and do not answer, where an error names such.
+/// Describes the nodes in `error` that are unreachable but not abandoned, if any.
 fn in_the_way(error: &RebalanceError) -> Option<String> {
     let RebalanceError::Blocked { nodes } = error else {
         return None;
@@ -165,12 +163,13 @@ fn in_the_way(error: &RebalanceError) -> Option<String> {
     Some(nodes.collect::<Vec<_>>().join(", "))
 }
 
-/// Until when nothing can be locked, and what is different afterwards.
+/// Describes how long locking is paused, and what changes afterward.
 fn reported(outlook: &ForceOutlook, now: SystemTime) -> String {
     let until = humantime::format_rfc3339_seconds(now + outlook.wait);
     let mut text = format!(
-        "continuing without {}: no key can be locked before {until}, in {} (max_ttl and view_lease), \
-         while {} stops serving; only clients that still reach an abandoned node may lock keys there",
+        "continuing without {}: no key can be locked before {until}, in {} (max_ttl + \
+         view_lease), while {} stops serving; only clients that still reach an abandoned node \
+         may lock keys there",
         outlook.abandoned.join(", "),
         span(outlook.wait),
         outlook.stopped.join(", "),
@@ -181,7 +180,7 @@ fn reported(outlook: &ForceOutlook, now: SystemTime) -> String {
             prefix => format!("keys {prefix}*"),
         };
         text += &format!(
-            "\n{:.1} % of the {keys} get another owner, {:.1} % another replica set; replicas {} -> {}",
+            "\n{:.1} % of the {keys} change owner, {:.1} % change replica set; replicas {} -> {}",
             moves.owners * 100.0,
             moves.sets * 100.0,
             moves.replicas.0,

@@ -1,4 +1,4 @@
-//! `ringlock init`: gives a new cluster its first view.
+//! `ringlock init`: initializes a cluster.
 
 mod proposal;
 
@@ -17,30 +17,31 @@ use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output};
 use crate::progress::ProgressReporter;
 
-/// Initializes a new cluster as configured, or restarts one whose nodes lost their data.
+/// Initialize a new cluster, or restart one whose nodes lost their data.
 ///
-/// It waits until every earlier lock on the nodes has expired. Name all nodes: empty servers
-/// cannot tell that they were part of a larger cluster, and would become a second one.
+/// The command uses the configured settings, and waits until every earlier lock on the nodes has
+/// expired. List all nodes: empty servers cannot tell that they were part of a larger cluster, and
+/// would form a second one.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     /// Do not wait for max_ttl: you promise that nothing is locked.
     #[arg(long)]
     now: bool,
 
-    /// Instead of that, print a configuration whose nodes are hash tags of this Redis
+    /// Instead of initializing, print a configuration whose nodes are hash tags of this Redis
     /// Cluster, spread over its primaries: redis+cluster://[user:password@]host[:port],…
-    /// Certificates and names are those of the present configuration, if there is one.
+    /// Certificates and names are taken from the current configuration, if there is one.
     #[arg(long, value_name = "URL", conflicts_with = "now")]
     cluster: Option<String>,
 
-    /// How many nodes each primary of the Redis Cluster gets.
+    /// The number of nodes per Redis Cluster primary.
     #[arg(long, value_name = "COUNT", default_value_t = 1, requires = "cluster",
         value_parser = clap::value_parser!(u8).range(1..=8))]
     nodes_per_primary: u8,
 }
 
 impl Options {
-    /// Proposes nodes, if that is what was asked for.
+    /// Prints a proposed node configuration, if `--cluster` was given.
     pub(crate) async fn propose(
         &self,
         source: &SourceOptions,
@@ -81,7 +82,7 @@ pub(crate) async fn run(
     if let Some(served) = served(&config).await? {
         output.report(&served, |served| {
             format!(
-                "the cluster is already initialised: view {} is in force, as configured",
+                "the cluster is already initialized: view {} is active and matches the configuration",
                 served.view
             )
         })?;
@@ -94,12 +95,12 @@ pub(crate) async fn run(
     start(config, output).await
 }
 
-/// Starts the cluster, and reports its view.
+/// Initializes the cluster, and reports its view.
 pub(crate) async fn start(config: Config, output: Output) -> Result<ExitCode, Failure> {
     let begun = Begun::of(&connect(config, output).await?.view());
     output.report(&begun, |begun| {
         format!(
-            "view {} is in force on {}",
+            "cluster initialized with view {} on {}",
             begun.view,
             begun.nodes.join(", ")
         )
@@ -120,15 +121,15 @@ pub(crate) async fn connect(mut config: Config, output: Output) -> Result<Router
     tokio::select! {
         router = builder.connect() => Ok(router?),
         exit = interrupts.recv() => {
-            let message = "interrupted: the cluster has no view yet";
+            let message = "interrupted: the cluster is not initialized yet";
             Err(Failure::new(exit, message)
-                .next("run the command again: the time that the nodes have waited counts"))
+                .next("run the command again: the wait continues and does not start over"))
         }
     }
 }
 
-/// A cluster that has a view keeps it. If the view is as configured, nothing is
-/// done; any other view is an error.
+/// Checks for an existing view, which is never replaced. A view that matches the configuration is
+/// returned; any other view is an error.
 async fn served(config: &Config) -> Result<Option<Begun>, Failure> {
     let cluster = Cluster::new(config)?;
     let snapshot = cluster.snapshot().await?;
@@ -143,12 +144,12 @@ async fn served(config: &Config) -> Result<Option<Begun>, Failure> {
         return Ok(Some(Begun::of(view)));
     }
     let message = format!(
-        "the cluster is already initialised: view {} is in force, and {}",
+        "the cluster is already initialized: view {} is active, and {}",
         view.id(),
         differences.join("; ")
     );
     Err(Failure::new(Exit::Failed, message)
-        .next("change what is served with `ringlock plan`, or correct the configuration"))
+        .next("change the cluster's settings with `ringlock plan`, or correct the configuration"))
 }
 
 fn report(reporter: &mut ProgressReporter, progress: &ConnectProgress) {

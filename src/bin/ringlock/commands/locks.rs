@@ -19,17 +19,17 @@ use crate::locks_view::{EntryCount, LockView, LocksView, Skipped};
 use crate::output::{Exit, Failure, Output, or_dash, printable, span};
 use crate::table::table;
 
-/// Lists which keys are locked, by which holder, and for how long at most.
+/// List locked keys with their holders and maximum remaining time.
 ///
-/// Without --key every node is searched. A list that may be incomplete says so, and the
-/// exit code is 8, or 4 if a node was left out.
+/// Without --key, every node is scanned. If the list may be incomplete, the command says so and
+/// exits with 8, or with 4 if a node was skipped.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     /// Only this key.
     #[arg(long, conflicts_with_all = ["prefix", "limit"])]
     key: Option<OsString>,
 
-    /// Only keys that begin with this.
+    /// Only keys with this prefix.
     #[arg(long)]
     prefix: Option<OsString>,
 
@@ -37,33 +37,33 @@ pub(crate) struct Options {
     #[arg(long, default_value = "1000", value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_LIMIT)))]
     limit: u32,
 
-    /// How long to search at most. A server looks at about a million keys a second, of
-    /// all programs that use its database, and serves others in between.
+    /// The time limit for the scan. A server scans about a million keys per second, including other
+    /// applications' keys in the same database, and keeps serving other clients.
     #[arg(long = "for", default_value = "1m", value_name = "DURATION", value_parser = parse_duration, conflicts_with = "key")]
     time: Duration,
 }
 
-/// The longest list.
+/// The maximum value of `--limit`.
 const MAX_LIMIT: u32 = 100_000;
 
-/// A search says that it takes its time after so long.
+/// The delay before a slow scan prints a notice.
 const SILENT: Duration = Duration::from_secs(2);
 
 #[derive(Serialize)]
 struct Locks {
     locks: Vec<Lock>,
-    /// Keys that were asked for and hold something that is no lock.
+    /// Requested keys that hold data other than a lock.
     no_locks: Vec<NoLock>,
     /// Some nodes have, or may have, more keys than are listed.
     is_cut_short: bool,
-    /// Why that is, and what to do about it.
+    /// Why the list is incomplete, and what to do about it.
     incomplete: Option<String>,
     #[serde(rename = "unasked")]
     skipped: Vec<Skipped>,
     view: Option<String>,
 }
 
-/// An entry in the place of a lock: no acquire of the key succeeds.
+/// Unrelated data at a lock's key, which makes every acquire fail.
 #[derive(Serialize)]
 struct NoLock {
     #[serde(flatten)]
@@ -78,30 +78,30 @@ pub(crate) struct Lock {
     pub(crate) key: KeyText,
     /// The holder's label, if it has one.
     pub(crate) holder: Option<String>,
-    /// What the holder noted about the lock.
+    /// The holder's note.
     pub(crate) note: Option<String>,
     /// Whether another program holds the lock.
     pub(crate) is_foreign: bool,
-    /// Whether its process may keep the lock without a caller: see `router.retain`.
+    /// Whether the holding process may be retaining the lock without using it: see `router.retain`.
     pub(crate) may_be_idle: bool,
     /// Whether the holder shares the key with other readers.
     pub(crate) is_shared: bool,
-    /// `null` if it never expires by itself.
+    /// The remaining TTL; `null` if the lock has no expiry.
     pub(crate) remaining_ms: Option<u64>,
-    /// The nodes that have it.
+    /// The nodes that store the lock.
     pub(crate) on: Vec<String>,
-    /// The nodes that should have it, according to the view.
+    /// The key's replicas according to the view.
     pub(crate) replicas: Option<Vec<String>>,
-    /// How many of these nodes have it.
+    /// The number of replicas that store the lock.
     pub(crate) on_replicas: Option<usize>,
-    /// The same by groups: one or, while a change is under way, two, each of
-    /// which must have a quorum.
+    /// The count per replica set. During a membership change there are two sets, and each needs a
+    /// quorum.
     pub(crate) votes: Option<Vec<EntryCount>>,
-    /// Whether that is enough for a lease.
+    /// Whether the lock is stored on a quorum.
     pub(crate) is_quorum: Option<bool>,
-    /// No fence above this one was granted for the key so far.
+    /// An upper bound on the fencing tokens granted for the key so far.
     pub(crate) fence_at_most: Option<u64>,
-    /// The same as a string: many JSON parsers round such large numbers.
+    /// The fencing token as a string, because many JSON parsers round such large numbers.
     fence_at_most_text: Option<String>,
 }
 
@@ -125,7 +125,7 @@ pub(crate) async fn run(
     let locks = describe(&mut snapshot, &found).await;
     if let (None, Some(key)) = (&incomplete, &found.crowded) {
         incomplete = Some(format!(
-            "incomplete, cut short at {MAX_READERS} readers of {}: there may be more",
+            "incomplete, truncated at {MAX_READERS} readers of {}: there may be more",
             printable(key.as_bytes())
         ));
     }
@@ -157,17 +157,17 @@ pub(crate) async fn run(
     })
 }
 
-/// The keys, each once: readers share one.
+/// Returns the distinct keys; several readers can hold the same key.
 fn names(locks: &Locks) -> Vec<&[u8]> {
     let mut names: Vec<&[u8]> = locks.locks.iter().map(|lock| lock.key.as_bytes()).collect();
     names.dedup();
     names
 }
 
-/// What to do about an entry in the place of a lock.
-pub(crate) const NO_LOCK: &str = "another program's data, and no lock can be there: use another key_prefix, or, if no program needs the data, delete them with DEL";
+/// The advice for a key that holds data other than a lock.
+pub(crate) const NO_LOCK: &str = "another program's data prevents locking there: use another key_prefix, or, if no program needs the data, delete it with DEL";
 
-/// The keys to list, why there may be more, and the nodes that were not asked.
+/// Returns the keys to list, the reason why there may be more, and the skipped nodes.
 async fn scan(
     snapshot: &mut ClusterSnapshot<'_>,
     options: &Options,
@@ -205,7 +205,7 @@ async fn scan(
     is_cut |= keys.len() > limit;
     let incomplete = match (is_unfinished, is_cut) {
         (true, _) => Some(format!(
-            "incomplete, cut short after {}: the servers have more keys to look at; search longer with --for, or ask for one key with --key",
+            "incomplete, stopped after {}: the servers have more keys to scan; scan longer with --for, or look up one key with --key",
             span(options.time)
         )),
         (false, true) => {
@@ -214,7 +214,7 @@ async fn scan(
                 _ => ", or raise --limit",
             };
             Some(format!(
-                "incomplete, cut short at {limit} keys: there are more; name a --prefix{raise}"
+                "incomplete, truncated at {limit} keys: there are more; filter with --prefix{raise}"
             ))
         }
         (false, false) => None,
@@ -222,7 +222,7 @@ async fn scan(
     (keys.into_iter().take(limit).collect(), incomplete, skipped)
 }
 
-/// Says at a terminal that a search takes its time, if it does.
+/// Runs `search`, and prints a notice on a terminal if it is slow.
 async fn announced<T>(search: impl Future<Output = T>, longest: Duration, output: Output) -> T {
     let mut search = pin!(search);
     if let Ok(found) = tokio::time::timeout(SILENT, &mut search).await {
@@ -231,13 +231,13 @@ async fn announced<T>(search: impl Future<Output = T>, longest: Duration, output
     if Term::stderr().is_term() {
         let longest = span(longest);
         output.note(&format!(
-            "the servers have many keys: searching for up to {longest}"
+            "the servers have many keys: scanning for up to {longest}"
         ));
     }
     search.await
 }
 
-/// Goes on with a scan until it is complete, or the time is over.
+/// Continues a scan until it completes or times out.
 async fn finish(
     look: &mut Inspector<'_>,
     begun: Result<Scan, NodeError>,
@@ -250,7 +250,7 @@ async fn finish(
     Ok(scan)
 }
 
-/// The permits in use on each node that answers; empty where semaphores have none.
+/// Scans each reachable node for permits in use. The result is empty if no permits are configured.
 pub(crate) async fn scan_permits(
     snapshot: &mut ClusterSnapshot<'_>,
     prefix: &[u8],
@@ -269,7 +269,7 @@ pub(crate) async fn scan_permits(
     scans.await
 }
 
-/// The locks that were found, as they are reported.
+/// Converts the scanned locks to their output form.
 pub(crate) async fn describe(snapshot: &mut ClusterSnapshot<'_>, found: &LocksView) -> Vec<Lock> {
     let held: Vec<Key> = found.all.iter().map(|h| h.key.clone()).collect();
     let fences = snapshot.fences_at_most(&held).await;
@@ -285,7 +285,7 @@ fn lock(snapshot: &ClusterSnapshot<'_>, holding: &LockView, fence: Option<u64>) 
         .as_ref()
         .map(|place| place.voters(|index| holding.on.contains(&index)));
     let remaining = holding.entry.remaining();
-    // Other programs count no fences.
+    // Other programs' locks have no fencing tokens.
     let fence = fence.filter(|_| !holder.is_foreign());
     Lock {
         key: KeyText::new(holding.key.as_bytes()),
@@ -314,7 +314,7 @@ fn lock(snapshot: &ClusterSnapshot<'_>, holding: &LockView, fence: Option<u64>) 
 }
 
 impl Lock {
-    /// The holder, in words.
+    /// Formats the holder.
     pub(crate) fn who(&self) -> String {
         let who = match (&self.holder, self.is_foreign) {
             (Some(label), _) => printable(label.as_bytes()),
@@ -332,7 +332,7 @@ impl Lock {
         }
     }
 
-    /// How long it lasts, in words.
+    /// Formats the remaining time.
     pub(crate) fn how_long(&self) -> String {
         self.remaining_ms.map_or_else(
             || "forever (no expiry)".into(),
@@ -357,18 +357,11 @@ impl Lock {
     }
 }
 
-/// Leases as a table.
+/// Formats the leases as a table.
 pub(crate) fn rows(locks: &[Lock]) -> String {
-    let heads = [
-        "key",
-        "holder",
-        "remaining",
-        "on",
-        "replicas",
-        "fence at most",
-    ];
+    let heads = ["key", "holder", "remaining", "on", "replicas", "max fence"];
     let mut table = table(heads)
-        .spare(&["on", "fence at most", "replicas"])
+        .spare(&["on", "max fence", "replicas"])
         .long(&["key", "holder"]);
     for lock in locks {
         table.add_row([
@@ -404,10 +397,10 @@ fn human(locks: &Locks) -> String {
     text.join("\n")
 }
 
-/// What the list lacks.
+/// Returns notes on what is missing from the list.
 fn notes(locks: &Locks) -> Vec<String> {
     let left_out =
-        |Skipped { node, reason }: &Skipped| format!("node {node} is left out: {reason}");
+        |Skipped { node, reason }: &Skipped| format!("node {node} was skipped: {reason}");
     let mut notes: Vec<String> = locks.skipped.iter().map(left_out).collect();
     notes.extend(locks.incomplete.clone());
     notes

@@ -8,13 +8,12 @@ use serde::Serialize;
 
 use crate::output::{Exit, Failure, Output};
 
-/// Writes the manual pages: one of the program, and one of each command.
+/// Generate man pages for ringlock and each of its commands.
 ///
-/// `ringlock man ~/.local/share/man/man1` puts them where `man ringlock` finds
-/// them.
+/// `ringlock man ~/.local/share/man/man1` installs them where `man ringlock` finds them.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// The folder; it is created if it is missing.
+    /// The output directory, which is created if necessary.
     #[arg(value_name = "DIR")]
     folder: PathBuf,
 }
@@ -33,7 +32,7 @@ pub(crate) fn run<C: CommandFactory>(
         .and_then(|()| clap_mangen::generate_to(C::command(), folder));
     written.map_err(|error| {
         let message = format!("{}: {error}", folder.display());
-        Failure::new(Exit::Failed, message).next("name a folder that can be written")
+        Failure::new(Exit::Failed, message).next("specify a writable directory")
     })?;
     let written = Written {
         folder: folder.clone(),

@@ -1,5 +1,4 @@
-//! `ringlock plan`: what a change of membership would move, before anything
-//! changes.
+//! `ringlock plan`: previews a membership change without applying it.
 
 mod changes;
 mod order;
@@ -26,13 +25,12 @@ use ringlock::proto::escape::shell_word;
 /// Separates two changes of one plan.
 const AND: &str = "--and";
 
-/// Plans a change of membership, and changes nothing.
+/// Plan a membership change without applying it.
 ///
-/// It prints what the change moves, which nodes must answer, how long it takes,
-/// and what to edit in the configuration files before and after it.
-/// --out saves the plan for `ringlock apply`; --json prints it, and so does
-/// `> plan.json`. Several changes make one plan, and take no longer than one:
-/// `ringlock plan add f --url … --and remove a`.
+/// The command prints which keys move, which nodes must be reachable, how long the change takes,
+/// and what to edit in the configuration files before and after it. --out saves the plan for
+/// `ringlock apply`; --json prints it, and so does `> plan.json`. One plan can combine several
+/// changes, and takes no longer than a single change: `ringlock plan add f --url … --and remove a`.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     #[command(subcommand)]
@@ -41,8 +39,7 @@ pub(crate) struct Options {
     #[command(flatten)]
     saving: Saving,
 
-    /// Another change in the same plan, and more after a further --and. Only options may
-    /// follow it.
+    /// Add another change to the same plan. Can be repeated; otherwise only options may follow it.
     #[arg(
         long,
         global = true,
@@ -52,33 +49,32 @@ pub(crate) struct Options {
     )]
     and: Vec<OsString>,
 
-    /// The changes in `and`.
+    /// The changes parsed from `and`.
     #[arg(skip)]
     further: Vec<Wanted>,
 
-    /// Whether the standard output takes the plan itself, because it is a file or a pipe
-    /// and the command line names no form.
+    /// Whether to print the plan as JSON because stdout is a file or pipe and no format was
+    /// requested.
     #[arg(skip)]
     is_redirected: bool,
 }
 
-/// What applies to the whole plan, wherever it stands on the command line.
+/// Options that apply to the whole plan, wherever they appear on the command line.
 #[derive(Args, Debug, Default)]
 struct Saving {
-    /// Your promise that no client can reach this node: it is switched off, or
-    /// cut off from all clients. The change then need not wait for clients that
-    /// rely on it. May be given several times.
+    /// Promise that no client can reach this node, because it is shut down or isolated. The change
+    /// then need not wait for clients that rely on the node. Can be repeated.
     #[arg(long, global = true, value_name = "NODE")]
     fenced: Vec<String>,
 
-    /// Save the plan in this file, for `ringlock apply`. If there is no plan, the
-    /// file is left as it is.
+    /// Save the plan in this file, for `ringlock apply`. If planning fails, the file is left
+    /// unchanged.
     #[arg(long, global = true, value_name = "FILE")]
     out: Option<PathBuf>,
 }
 
 impl Options {
-    /// Reads what follows `--and`: further changes, and options of the whole command.
+    /// Parses the arguments after `--and`: further changes, and options for the whole command.
     pub(crate) fn read_further(
         &mut self,
         source: &mut SourceOptions,
@@ -92,7 +88,9 @@ impl Options {
                 Failure::new(Exit::Usage, format!("after {AND}: {message}"))
             })?;
             if self.saving.out.is_some() && line.saving.out.is_some() {
-                return Err(Failure::new(Exit::Usage, "--out is given twice").next("keep one"));
+                return Err(
+                    Failure::new(Exit::Usage, "--out is given twice").next("specify it only once")
+                );
             }
             self.saving.out = self.saving.out.take().or(line.saving.out);
             self.saving.fenced.extend(line.saving.fenced);
@@ -182,7 +180,7 @@ fn next_step(order: &ChangeOrder, apply: &str, is_saved: bool) -> String {
     let save = if is_saved {
         "next:"
     } else {
-        "nothing was changed or saved; next: the same with `--out plan.json`, then"
+        "nothing was changed or saved; next: rerun with `--out plan.json`, then"
     };
     if order.before.is_empty() {
         format!("{save} {apply}")
@@ -193,14 +191,14 @@ fn next_step(order: &ChangeOrder, apply: &str, is_saved: bool) -> String {
     }
 }
 
-/// A plan may set only what a configuration may have: each process that starts later has
-/// one with the planned settings. A list of nodes says nothing of their ttl.
+/// Checks that the planned durations are valid in a configuration, because later processes will be
+/// configured with them. A URL list does not reveal the TTL that those processes use.
 fn check_spans(mut config: Config, is_file: bool, plan: &Plan) -> Result<(), Failure> {
     let (ttl, max_ttl) = (config.router.ttl, plan.to.max_ttl());
     if is_file && max_ttl < ttl && max_ttl < plan.from.max_ttl() {
         let [ttl, max_ttl] = [ttl, max_ttl].map(humantime::format_duration);
         let message = format!(
-            "router.ttl is {ttl}, and the planned max_ttl {max_ttl}: no process would start with that configuration"
+            "router.ttl is {ttl}, but the planned max_ttl is {max_ttl}: no process would start with that configuration"
         );
         let next = format!(
             "set ttl = \"{max_ttl}\" or less in the configuration of every process first, or plan a longer max-ttl"
@@ -216,7 +214,7 @@ fn check_spans(mut config: Config, is_file: bool, plan: &Plan) -> Result<(), Fai
     })
 }
 
-/// A promise about an unknown node would mean nothing.
+/// Rejects `--fenced` for an unknown node, where it would have no effect.
 fn check_fenced(fenced: &[String], plan: &Plan) -> Result<(), Failure> {
     let known: BTreeSet<&str> = plan.from.nodes.iter().map(|node| &*node.name).collect();
     match fenced.iter().find(|name| !known.contains(name.as_str())) {
@@ -224,7 +222,7 @@ fn check_fenced(fenced: &[String], plan: &Plan) -> Result<(), Failure> {
             Exit::Usage,
             format!("--fenced {name}: the cluster has no node {name}"),
         )
-        .next("see `ringlock status` for their names")),
+        .next("see `ringlock status` for the node names")),
         None => Ok(()),
     }
 }
@@ -232,6 +230,6 @@ fn check_fenced(fenced: &[String], plan: &Plan) -> Result<(), Failure> {
 fn save(plan: &Plan, path: &Path) -> Result<(), Failure> {
     std::fs::write(path, plan.to_json() + "\n").map_err(|error| {
         let message = format!("{}: {error}", path.display());
-        Failure::new(Exit::Failed, message).next("name a file that can be written with --out")
+        Failure::new(Exit::Failed, message).next("specify a writable file with --out")
     })
 }

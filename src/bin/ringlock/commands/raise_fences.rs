@@ -1,4 +1,4 @@
-//! `ringlock raise-fences`: moves the cluster above a fence that a resource has stored.
+//! `ringlock raise-fences`: makes new fencing tokens higher than one that a resource has stored.
 
 use std::process::ExitCode;
 
@@ -14,22 +14,20 @@ use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output};
 use crate::progress::ProgressReporter;
 
-const READ_EXACTLY: &str =
-    "read the fence from the resource as a 64-bit integer or as text, and pass all of its digits";
+const READ_EXACTLY: &str = "read the fencing token from the resource as a 64-bit integer or as text, and pass all of its digits";
 
-/// Makes every new fence higher than a given one. This cannot be undone.
+/// Make all new fencing tokens higher than a given value. This cannot be undone.
 ///
-/// Use it when resources reject writes after all servers lost their data: the
-/// new cluster may have started below the old fences. Locks stay available, and
-/// leases that were granted earlier keep their fences. The command succeeds
-/// only when every node serves the new epoch, and it is safe to repeat.
+/// Use it when resources reject writes after all servers lost their data: the new cluster may have
+/// started below the old tokens. Locks stay available, and existing leases keep their tokens. The
+/// command succeeds only when every node serves the new epoch, and it is safe to repeat.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// The highest fence that any protected resource has stored.
+    /// The highest fencing token that any protected resource has stored.
     #[arg(value_name = "FENCE", allow_negative_numbers = true, value_parser = parse_fence)]
     above: Fence,
 
-    /// Accept a fence that is more than one year ahead of the calendar.
+    /// Accept a fencing token whose epoch is more than one year ahead of the current time.
     #[arg(long)]
     allow_far_ahead: bool,
 
@@ -72,7 +70,7 @@ pub(crate) async fn run(
     let mut interrupts = Interrupts::listen()?;
     let raise = async {
         if Cluster::new(&config)?.snapshot().await?.has_lost_majority() {
-            let message = "most nodes lost their data, so they cannot vote on a raise";
+            let message = "most nodes lost their data, so they cannot vote to raise the fences";
             let next = "run `ringlock init`, then repeat the command";
             return Err(Failure::new(Exit::Failed, message).next(next));
         }

@@ -17,29 +17,27 @@ use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output};
 use crate::progress::{ProgressReporter, RENEWING};
 
-/// Time between two looks at nodes that settle.
+/// The polling interval while nodes are settling.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
-/// Readmits nodes that lost their data, where no router runs long enough.
+/// Readmit nodes that lost their data, when no long-running router does.
 ///
-/// A node that restarted empty is kept out until every lock that it may have
-/// held has expired; a running router then readmits it. Processes that end
-/// before max_ttl + view_lease, such as those of cron, restart the wait each
-/// time: this command stays. It exits with 0 when the nodes serve and the leases that are
-/// kept alive are on them, so that the next server may be restarted; with 4
-/// where some are out.
+/// A node that restarted empty is quarantined until every lock that it may have held has expired; a
+/// running router then readmits it. Processes that exit before max_ttl + view_lease, such as cron
+/// jobs, restart the wait each time, whereas this command can wait it out. It exits with 0 when the
+/// nodes are serving and renewed leases are stored on them, so that the next server can be
+/// restarted, and with 4 if some nodes are unavailable.
 ///
-/// With --wait it also restarts a cluster that has lost most of its nodes' data, unless init or
-/// RINGLOCK_INIT is never. If no server remembers the cluster, that needs a configuration file.
+/// With --wait it also restarts a cluster in which most nodes lost their data, unless init or
+/// RINGLOCK_INIT is never. If no server has a stored view, that needs a configuration file.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// The nodes; every member if none is named. --wait waits for a server that does not
-    /// answer only if its node is named.
+    /// The nodes to readmit; all members by default. --wait waits for an unreachable server only if
+    /// its node is listed here.
     #[arg(value_name = "NODE")]
     nodes: Vec<String>,
 
-    /// Wait until they are readmitted. Without this flag, list the nodes that
-    /// are out.
+    /// Wait until the nodes are readmitted. Without this flag, only list the unavailable nodes.
     #[arg(long)]
     wait: bool,
 
@@ -49,13 +47,13 @@ pub(crate) struct Options {
 
 #[derive(Serialize)]
 struct Readmitted {
-    /// The view in force.
+    /// The current view.
     view: String,
     /// Nodes that were readmitted.
     readmitted: Vec<String>,
-    /// Nodes that do not serve or that settle, and why.
+    /// The nodes that are not serving or are still settling, with reasons.
     out: Vec<Out>,
-    /// When the last of them has settled, if all serve.
+    /// The time until the last node has settled, if all are serving.
     #[serde(skip)]
     settled_in: Option<Duration>,
 }
@@ -117,7 +115,7 @@ async fn bootstrap_if_lost(config: &Config, is_file: bool, output: Output) -> Re
     init::connect(config.clone(), output).await.map(drop)
 }
 
-/// Lists which of the nodes do not serve, or settle.
+/// Lists the nodes that are not serving or are still settling.
 async fn look(options: &Options, config: &Config) -> Result<Readmitted, Failure> {
     let cluster = Cluster::new(config)?;
     let snapshot = cluster.snapshot().await?;
@@ -158,22 +156,22 @@ async fn look(options: &Options, config: &Config) -> Result<Readmitted, Failure>
     })
 }
 
-/// What to do about nodes that were not readmitted.
+/// Converts a readmission error into a failure with advice.
 fn still_out(error: RebalanceError, router: &Router) -> Failure {
     match error {
-        // Nobody has asked for a change that could be resumed or aborted.
+        // There is no membership change to resume or abort.
         RebalanceError::Blocked { nodes } if router.view().next().is_none() => {
             let nodes = nodes.iter();
             let nodes = nodes.map(|(name, obstacle)| format!("node {name} {obstacle}"));
             let message = nodes.collect::<Vec<_>>().join("; ");
             Failure::new(Exit::Failed, message)
-                .next("start it and repeat the command, or, if it is lost for good, run the commands that `ringlock status` prints")
+                .next("start it and repeat the command, or, if it is permanently lost, run the commands that `ringlock status` prints")
         }
         error => stuck(error, router),
     }
 }
 
-/// Waits until the nodes serve and have settled. `reported` is what was found before.
+/// Waits until the nodes serve and have settled. `reported` is the earlier result.
 async fn wait(
     options: &Options,
     config: &Config,
@@ -191,7 +189,7 @@ async fn wait(
             done.map_err(|error| still_out(error, &router))?;
             reported = look(options, config).await?;
         }
-        // Another router has readmitted them before.
+        // Nodes that another router readmitted earlier may still be settling.
         while let Some(left) = reported.settled_in {
             reporter.report(RENEWING, Some(left));
             tokio::time::sleep(left.min(LOOK_AGAIN)).await;
@@ -202,8 +200,8 @@ async fn wait(
     tokio::select! {
         done = readmit => done,
         exit = interrupts.recv() => {
-            let message = "interrupted: nodes that are out stay out, and the next call starts the wait again";
-            Err(Failure::new(exit, message).next("let it run for max_ttl + view_lease and a few seconds"))
+            let message = "interrupted: the remaining nodes were not readmitted, and the next run restarts the wait";
+            Err(Failure::new(exit, message).next("let the command run for max_ttl + view_lease plus a few seconds"))
         }
     }
 }
@@ -214,7 +212,7 @@ fn human(reported: &Readmitted) -> String {
         lines.push(format!("node {name} is readmitted"));
     }
     for out in &reported.out {
-        let reason = out.reason.as_deref().unwrap_or("it does not serve");
+        let reason = out.reason.as_deref().unwrap_or("it is not serving");
         lines.push(format!(
             "node {} is {}: {reason}",
             out.node,

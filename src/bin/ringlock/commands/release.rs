@@ -1,4 +1,4 @@
-//! `ringlock release`: takes a lock from its holder.
+//! `ringlock release`: forcibly releases a lock.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -18,38 +18,37 @@ use crate::locks_view::{LockView, Skipped};
 use crate::output::{Exit, Failure, Output, or_dash, printable};
 use crate::table::table;
 
-/// Takes a lock from its holder.
+/// Forcibly release another client's lock.
 ///
-/// The holder relies on its lease until it next tries to extend it: within a
-/// third of its ttl if it is kept alive, otherwise at most until the ttl ends.
-/// Until then only resources that check its fence are safe from it. It then
-/// learns that its entry is gone and cannot recreate it: a lease that is taken
-/// by force stays lost. A lease that was granted after this command inspected
-/// the nodes is left alone.
+/// The holder relies on its lease until it next tries to extend it: within a third of the TTL with
+/// automatic renewal, otherwise at most until the TTL expires. Until then, only resources that
+/// check fencing tokens are protected. The holder then finds that its entry is gone and cannot
+/// recreate it: a forcibly released lease stays lost. A lease that was granted after this command
+/// inspected the nodes is not affected.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     /// The lock key.
     key: OsString,
 
-    /// The permit of this number, if the key is that of a semaphore.
+    /// The permit number to release, if the key is a semaphore.
     #[arg(long, value_name = "N")]
     slot: Option<u16>,
 
-    /// Take the lock. Without this flag a held key is an error.
+    /// Release the lock. Without this flag a held key is an error.
     #[arg(long)]
     force: bool,
 
-    /// Only from the holders with this label, of several who share the key.
+    /// Release only the holders with this label, if several share the key.
     #[arg(long, value_name = "LABEL")]
     holder: Option<String>,
 }
 
-/// How often the key is inspected again. Each time but the last, a holder must
-/// have extended its lease between the requests to two nodes.
+/// The maximum number of rechecks. Another round is needed only if a holder extended its lease
+/// between the requests to two nodes.
 const MOST_LOOKS: u32 = 5;
 
-/// Why a lock that was taken from a sealed node does not count as released.
-const SEALED: &str = "it is sealed, and may come back with a copy that has the lock";
+/// Why a lock that was deleted from a sealed node does not count as released.
+const SEALED: &str = "the node is sealed, and may restart from a snapshot that contains the lock";
 
 #[derive(Serialize)]
 struct Released {
@@ -72,18 +71,18 @@ struct Node {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum Outcome {
-    /// Deleted.
+    /// The entry was deleted.
     Released,
-    /// It had no entry.
+    /// The node had no entry.
     Free,
-    /// Its entry expired or was released in between.
+    /// The entry expired or was released in the meantime.
     Gone,
     /// Another client acquired the key in between and still holds it.
     Newer,
-    /// It holds something that is no lock, which is left alone.
+    /// The key holds data other than a lock, which is left untouched.
     #[serde(rename = "no lock")]
     NoLock,
-    /// It could not be asked, or it refused.
+    /// The node was unreachable or rejected the request.
     Failed,
 }
 
@@ -127,7 +126,7 @@ pub(crate) async fn run(
     let mut nodes = take(&mut snapshot, &key, &entries, &found.skipped).await;
     correct(&mut nodes, &snapshot, &found.no_locks);
     let mut is_held_again = take_again(&mut snapshot, &key, &found.all).await;
-    // What could not be deleted was not made again.
+    // An entry whose deletion failed does not count as recreated.
     is_held_again.retain(|&index| nodes[index].outcome != Outcome::Failed);
     let is_done = |index: usize| {
         let is_in_the_way = matches!(nodes[index].outcome, Outcome::Failed | Outcome::NoLock);
@@ -150,7 +149,7 @@ pub(crate) async fn run(
     }
     if is_free {
         let message = format!(
-            "{}: {MAX_READERS} readers were taken from it, and it may have more",
+            "{}: {MAX_READERS} readers were released, and there may be more",
             released.key
         );
         return Err(Failure::new(Exit::Failed, message).next("repeat the command"));
@@ -169,7 +168,7 @@ pub(crate) async fn run(
     Err(too_few(&released))
 }
 
-/// Corrects the outcome where the answer does not tell all.
+/// Corrects the outcomes that the reply alone does not determine.
 fn correct(nodes: &mut [Node], snapshot: &ClusterSnapshot<'_>, no_locks: &[(Key, usize)]) {
     for (node, report) in nodes.iter_mut().zip(&snapshot.server_reports) {
         let is_sealed = report.seen.as_ref().is_ok_and(Seen::is_sealed);
@@ -184,9 +183,9 @@ fn correct(nodes: &mut [Node], snapshot: &ClusterSnapshot<'_>, no_locks: &[(Key,
     }
 }
 
-/// Too few nodes could be asked: the failure names one of the others, and why.
+/// Returns the failure for too few reachable nodes, with one failed node and its error.
 fn too_few(released: &Released) -> Failure {
-    let mut message = format!("{}: too few of its nodes could be asked", released.key);
+    let mut message = format!("{}: too few of its nodes could be queried", released.key);
     let failed = released
         .nodes
         .iter()
@@ -198,13 +197,11 @@ fn too_few(released: &Released) -> Failure {
         .next("try again once they answer; the entries there expire with their ttl")
 }
 
-/// Inspects the key again and takes the entries of the same leases, until there
-/// are none; at most [`MOST_LOOKS`] times. Returns the sightings that still
-/// have an entry.
+/// Inspects the key again and deletes the entries of the same leases, until there are none; at most
+/// [`MOST_LOOKS`] times. Returns the indexes of the server reports that still have an entry.
 ///
-/// The nodes are reached one after the other. A holder that extends its lease
-/// during this finds its entry on a majority, and recreates it on the node that
-/// was reached first.
+/// The nodes are reached one after the other. A holder that extends its lease during this finds its
+/// entry on a majority, and recreates it on the node that was reached first.
 async fn take_again(
     snapshot: &mut ClusterSnapshot<'_>,
     key: &Key,
@@ -226,7 +223,7 @@ async fn take_again(
     Vec::new()
 }
 
-/// The entries to take, for each server report: of readers there may be several.
+/// Returns the entries to delete for each server report. A shared lock may have several.
 fn entries(snapshot: &ClusterSnapshot<'_>, held: &[LockView]) -> Vec<Vec<Entry>> {
     let of = |index: usize| {
         let here = held.iter().filter(|holding| holding.on.contains(&index));
@@ -293,13 +290,12 @@ fn refusal(key: &Key, held: &[Lock]) -> Failure {
     let fence = held.iter().find_map(|lock| lock.fence_at_most);
     let fence = fence.map_or_else(String::new, |fence| format!(" (at most {fence})"));
     let message = format!(
-        "{} is held {}. The holder keeps relying on its lease, and its writes are refused \
-         only by resources that check its fence{fence}",
+        "{} is held {}. The holder keeps relying on its lease, and its writes are rejected only \
+         by resources that check its fencing token{fence}",
         printable(key.as_bytes()),
         holders.collect::<Vec<_>>().join(", and ")
     );
-    Failure::new(Exit::Usage, message)
-        .next("stop the holder, or take the lock from it with --force")
+    Failure::new(Exit::Usage, message).next("stop the holder, or release the lock with --force")
 }
 
 fn human(released: &Released) -> String {

@@ -8,13 +8,13 @@ use ringlock::Config;
 use crate::change_run::{self, Patience};
 use crate::output::{Failure, Output};
 
-/// Completes an unfinished change, whichever client began it.
+/// Complete an unfinished membership change, whichever client started it.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     #[command(flatten)]
     patience: Patience,
-    /// Your promise that no client can reach this node: it is switched off, or
-    /// cut off from every client. This saves a part of the wait.
+    /// Promise that no client can reach this node, because it is shut down or isolated. This
+    /// shortens the wait.
     #[arg(long, value_name = "NODE")]
     fenced: Vec<String>,
 }

@@ -17,13 +17,14 @@ use crate::cluster::Cluster;
 use crate::output::{Failure, Output};
 use crate::table::table;
 
-/// Prints each node's share of the keys.
+/// Show each node's share of the keys.
 ///
-/// It asks the servers for the view that the cluster serves. If none reports one, or with
-/// --offline, the shares are those that a new cluster of this configuration would have.
+/// The command reads the current view from the servers. If no server reports one, or with
+/// --offline, it shows the shares for a new cluster with this configuration.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// Ask no server: use the nodes as configured. A running cluster may have others.
+    /// Use the configured nodes without contacting any server. A running cluster may have different
+    /// nodes.
     #[arg(long)]
     pub(crate) offline: bool,
 
@@ -41,7 +42,7 @@ struct Shares {
     vnodes: u32,
     points: usize,
     nodes: Vec<Share>,
-    /// The largest of the owners' shares divided by the mean, each per weight.
+    /// The largest ownership share divided by the mean, both normalized by weight.
     owner_max_over_mean: f64,
     plot: Option<PathBuf>,
 }
@@ -50,10 +51,9 @@ struct Shares {
 struct Share {
     node: String,
     weight: u32,
-    /// Its share of all keys as their owner; from 0 to 1.
+    /// The fraction of all keys that the node owns, from 0 to 1.
     owner: f64,
-    /// By number of replicas: its share of all keys with that many, as one of
-    /// their replicas.
+    /// For each replica count, the fraction of such keys that have a replica on the node.
     replica: BTreeMap<usize, f64>,
 }
 
@@ -68,7 +68,7 @@ pub(crate) async fn run(
             snapshot.check_allowed()?;
             snapshot.view
         }
-        // Nodes in memory serve no other process.
+        // In-memory nodes cannot be queried from another process.
         _ => None,
     };
     let (source, view) = match served {
@@ -90,7 +90,7 @@ pub(crate) async fn run(
         std::fs::write(path, plot::svg(view.ring())).map_err(|error| {
             let failure = Failure::from(error);
             let message = format!("{}: {}", path.display(), failure.message);
-            Failure { message, ..failure }.next("name a file that can be written with --plot")
+            Failure { message, ..failure }.next("specify a writable file with --plot")
         })?;
     }
     output.list(
@@ -107,7 +107,7 @@ pub(crate) async fn run(
     Ok(ExitCode::SUCCESS)
 }
 
-/// The view that a first start would put in force.
+/// Returns the view that a new cluster with this configuration would have.
 fn configured(config: &Config) -> Result<View, Failure> {
     let topology = config.layout();
     let checked = topology.check_new();
@@ -171,11 +171,11 @@ fn human(shares: &Shares, is_offline: bool) -> String {
     }
     let source = match &shares.view {
         Some(view) => format!("view {view}"),
-        None if is_offline => "as configured; no server was asked".into(),
+        None if is_offline => "as configured; no server was queried".into(),
         None => "no view is served; as configured".into(),
     };
     format!(
-        "{source}\n{rows}\n{} points ({}, {} per weight); largest share over the mean: {:.3}",
+        "{source}\n{rows}\n{} points ({}, {} per weight); largest share / mean: {:.3}",
         shares.points, shares.format, shares.vnodes, shares.owner_max_over_mean
     )
 }

@@ -1,4 +1,4 @@
-//! `ringlock route`: where a key lives.
+//! `ringlock route`: shows the nodes that store a key.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -13,16 +13,17 @@ use crate::key_text::KeyText;
 use crate::output::{Exit, Failure, Output};
 use crate::table::Table;
 
-/// Prints the nodes of a key, and which of them must agree on it.
+/// Show the nodes that store a key, and the quorum that it needs.
 ///
-/// It asks the servers for the view that the cluster serves. With --offline it calculates
-/// what a new cluster of this configuration would do.
+/// The command reads the current view from the servers. With --offline, it computes the route for a
+/// new cluster with this configuration.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     /// The lock key.
     key: OsString,
 
-    /// Ask no server: use the nodes as configured. A running cluster may have others.
+    /// Use the configured nodes without contacting any server. A running cluster may have different
+    /// nodes.
     #[arg(long)]
     pub(crate) offline: bool,
 }
@@ -37,7 +38,7 @@ struct Route {
     replicas: Vec<String>,
     quorum: usize,
     successors: Vec<String>,
-    /// `null` with --offline, as is its epoch.
+    /// The view ID. The view and the epoch are `null` with --offline.
     view: Option<String>,
     epoch: Option<u32>,
 }
@@ -48,14 +49,14 @@ pub(crate) async fn run(
     output: Output,
 ) -> Result<ExitCode, Failure> {
     if options.offline {
-        // The same calculation, by a cluster of this configuration within the process.
+        // Compute the route with an in-memory cluster that has the same configuration.
         for node in &mut config.nodes {
             node.url = "memory://".into();
         }
         config.router.init = Init::Now;
     }
-    // A query for the nodes of a key must not start a cluster. A cluster in
-    // memory belongs to this process.
+    // A route query must not initialize a cluster, except an in-memory one, which is private to
+    // this process.
     let is_embedded = |url: &str| url.starts_with("memory://");
     if !config.nodes.iter().all(|node| is_embedded(&node.url)) {
         config.router.init = Init::Never;
@@ -65,8 +66,9 @@ pub(crate) async fn run(
     let router = Router::connect(config).await.map_err(|error| match error {
         Error::Uninitialised { .. } => Failure::new(Exit::Failed, "no node serves a view yet")
             .next(
-                "`ringlock init` or the first router that connects puts one in force; \
-             `ringlock ring` shows the shares as configured, `ringlock doctor` shows what is wrong",
+                "`ringlock init` or the first router that connects initializes the cluster; \
+                 `ringlock ring` shows the shares as configured, `ringlock doctor` shows what is \
+                 wrong",
             ),
         error => error.into(),
     })?;
@@ -104,7 +106,7 @@ fn human(route: &Route) -> String {
     let view = route.view.as_deref();
     table.add_row([
         "view",
-        view.unwrap_or("none: as configured, no server was asked"),
+        view.unwrap_or("none: as configured, no server was queried"),
     ]);
     table.to_string()
 }

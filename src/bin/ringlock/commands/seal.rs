@@ -19,24 +19,24 @@ use crate::locks_view::{LockView, LocksView};
 use crate::output::{Exit, Failure, Output, millis, span};
 use crate::progress::ProgressReporter;
 
-/// Seals nodes, and exits with 0 once their server may restart or fail over.
+/// Seal nodes for a planned restart or failover; exit code 0 means that it is safe to proceed.
 ///
-/// It waits until every other node serves and has settled, so that the restart costs no lease
-/// on them. Concurrent seals take turns, and repeating a seal is harmless. After any other exit
-/// code, do not stop the server.
+/// The command waits until every other node is serving and has settled, so that no lease on those
+/// nodes is lost in the restart. Concurrent seals run one at a time, and repeating a seal is
+/// harmless. After a nonzero exit code, do not stop the server.
 ///
-/// A sealed node grants and extends nothing. The command prints how soon the server must be
-/// back for its own leases to survive. The server needs its data: stop it with SHUTDOWN SAVE,
-/// or use an append-only file. Any router that has run since before the seal readmits the node at once.
-/// Without such a router the node waits for max_ttl, and without its data for
+/// A sealed node neither grants nor extends locks. The command prints how soon the server must be
+/// back for its own leases to survive. The server must keep its data: stop it with SHUTDOWN SAVE,
+/// or use an append-only file. Any router that has been running since before the seal readmits the
+/// node immediately. Without such a router the node waits for max_ttl, and without its data for
 /// max_ttl + view_lease.
 ///
-/// It needs three nodes; with fewer, set durable = true. For a server that goes for good, use
-/// `ringlock drain`.
+/// Sealing needs at least three nodes; with fewer, set durable = true. To remove a server
+/// permanently, use `ringlock drain`.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// The nodes: several if their machine stops. Other nodes on the same primary
-    /// of a Redis Cluster are added.
+    /// The nodes to seal; list several if their machine is stopping. Other nodes on the same Redis
+    /// Cluster primary are included automatically.
     #[arg(value_name = "NODE", required = true)]
     nodes: Vec<String>,
 
@@ -44,18 +44,17 @@ pub(crate) struct Options {
     #[arg(long, conflicts_with_all = ["restart_takes", "wait", "timeout"])]
     undo: bool,
 
-    /// How long to wait for the other nodes in all, also for those that do not answer.
-    /// With several replicas it must exceed half of max_ttl, and max_ttl after another restart.
-    /// Without it, the command gives up only when a node has been silent or overdue for the
-    /// --patience.
+    /// The total time to wait for the other nodes, including unreachable ones. With several
+    /// replicas it must exceed half of max_ttl, and max_ttl after another restart. Without it, the
+    /// command gives up only when a node has been unresponsive or overdue for --patience.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     timeout: Option<Duration>,
 
-    /// How long the restart takes: locks that end before it is over are listed.
+    /// The expected duration of the restart. Locks that would expire during it are listed.
     #[arg(long, default_value = "5s", value_name = "DURATION", value_parser = parse_duration)]
     restart_takes: Duration,
 
-    /// Seal the node only once these locks have ended or were extended.
+    /// Wait until those locks have ended or been extended before sealing.
     #[arg(long)]
     wait: bool,
 
@@ -63,14 +62,14 @@ pub(crate) struct Options {
     patience: Patience,
 }
 
-/// How many locks of a server are checked, and for how long: the restart budget is running.
+/// Limits on the size and duration of each server's scan, which uses up the restart budget.
 const MAX_LOCKS: usize = 10_000;
 const SCAN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How many of them are listed for people.
+/// The maximum number of locks in the text output.
 const MAX_LISTED: usize = 10;
 
-/// How often `--wait` checks the locks that end.
+/// How often `--wait` polls the expiring locks.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Serialize)]
@@ -78,14 +77,14 @@ struct Sealed {
     nodes: Vec<String>,
     /// When routers cancel the seal, unless the server has stopped.
     lasts_ms: u64,
-    /// When the server must answer again for the leases that are kept alive with the configured
-    /// ttl; `null` if every key has a quorum without these nodes.
+    /// How soon the server must be back for renewed leases with the configured TTL to survive;
+    /// `null` if every key has a quorum without these nodes.
     budget_ms: Option<u64>,
     /// Servers that may lose their data in the restart.
     unsaved: Vec<Warning>,
-    /// Locks that end before the restart is over.
+    /// The locks that expire during the restart.
     ending: Vec<Lock>,
-    /// Servers with locks that `ending` may lack.
+    /// The servers whose locks may be missing from `ending`.
     unlisted: Vec<Warning>,
     #[serde(skip)]
     ttl: Duration,
@@ -137,7 +136,7 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
         if !ending.is_empty() {
             let count = ending.len();
             output.note(&format!(
-                "{count} locks would end during the restart: waiting for them"
+                "{count} locks would expire during the restart: waiting for them"
             ));
             let outlasted = outlast(&mut snapshot, ending, restart_takes);
             // The seal itself reports a timeout that has passed.
@@ -156,7 +155,7 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
     let times = done.await.map_err(refused)?;
     let sealed_at = Instant::now();
     drop(reporter);
-    // Nothing is extended any more, so no further lock can join these.
+    // Sealed nodes no longer extend locks, so this list cannot grow.
     let mut snapshot = only(&cluster, &times.nodes).await?;
     let (all, unlisted) = match times.budget {
         Some(_) => ending(&mut snapshot, restart_takes).await,
@@ -176,7 +175,7 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
     }
     // The process may have been paused since, or the servers slow.
     if sealed_at.elapsed() > times.expires_in / 2 {
-        let failure = Failure::new(Exit::Failed, "the seal was made, but is about to expire");
+        let failure = Failure::new(Exit::Failed, "the seal succeeded, but is about to expire");
         return Err(failure.next("do not stop the server; repeat the command, or cancel the seal with `ringlock seal --undo`"));
     }
     let left = |time: Duration| millis(time.saturating_sub(sealed_at.elapsed()));
@@ -192,7 +191,7 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
     })
 }
 
-/// A snapshot with the servers of these nodes alone.
+/// Returns a snapshot of only the named nodes.
 async fn only<'a>(cluster: &'a Cluster, names: &[String]) -> Result<ClusterSnapshot<'a>, Failure> {
     let mut snapshot = cluster.snapshot().await?;
     snapshot.check_any()?;
@@ -253,8 +252,8 @@ fn ends_within(lock: &LockView, within: Duration) -> bool {
     lock.entry.remaining().is_some_and(|left| left < within)
 }
 
-/// Waits until these locks have ended or last for longer. Some are extended again and again,
-/// and never for long enough.
+/// Waits until these locks have ended or been extended. It cannot wait for them to outlast the
+/// restart, because some are only ever extended by less than that.
 async fn outlast(snapshot: &mut ClusterSnapshot<'_>, mut ending: Vec<LockView>, within: Duration) {
     let until = Instant::now() + within + POLL_INTERVAL;
     while !ending.is_empty() && Instant::now() < until {
@@ -271,7 +270,7 @@ async fn outlast(snapshot: &mut ClusterSnapshot<'_>, mut ending: Vec<LockView>, 
     }
 }
 
-/// Why the server may come back without its data.
+/// Returns the reason why the server may restart without its data, if any.
 async fn unsaved(report: &mut ServerReport<'_>) -> Option<String> {
     let seen = report.seen.as_mut().ok()?;
     if seen.facts.info("aof_enabled") == Some("1") {
@@ -291,7 +290,7 @@ fn refused(error: RebalanceError) -> Failure {
     let is_watched = |(_, why): &(String, SealBlocker)| matches!(why, SealBlocker::Watched(_));
     match error {
         RebalanceError::SealTimedOut { nodes } if nodes.iter().all(is_watched) => failure.next(
-            "do not stop the server; repeat the command with a longer --timeout: with several replicas, a seal first watches the nodes for half of max_ttl, or for max_ttl after one was silent or refused writes",
+            "do not stop the server; repeat the command with a longer --timeout: with several replicas, a seal first watches the nodes for half of max_ttl, or for max_ttl after one was unresponsive or refused writes",
         ),
         RebalanceError::Blocked { .. } | RebalanceError::SealTimedOut { .. } => failure.next(
             "do not stop the server; `ringlock status` shows what to do about these nodes; then repeat the command",
@@ -311,7 +310,7 @@ fn human(sealed: &Sealed) -> String {
     let budget = sealed.budget_ms.map(Duration::from_millis);
     lines.push(match budget {
         Some(budget) => format!(
-            "budget: the server must answer again within {}, or leases there expire although they are kept alive (ttl {})",
+            "budget: the server must answer again within {}, or leases there expire despite automatic renewal (ttl {})",
             span(budget),
             span(sealed.ttl)
         ),
@@ -320,7 +319,7 @@ fn human(sealed: &Sealed) -> String {
     let ending = &sealed.ending;
     if !ending.is_empty() {
         lines.push(format!(
-            "{} locks end before the restart is over, if it takes {}:\n{}",
+            "{} locks expire during the restart, if it takes {}:\n{}",
             ending.len(),
             span(sealed.restart_takes),
             locks::rows(&ending[..ending.len().min(MAX_LISTED)])
@@ -328,7 +327,7 @@ fn human(sealed: &Sealed) -> String {
     }
     for Warning { node, reason } in &sealed.unlisted {
         lines.push(format!(
-            "node {node} may have locks that end sooner and are not listed: {reason}"
+            "node {node} may have locks that expire sooner and are not listed: {reason}"
         ));
     }
     for Warning { node, reason } in &sealed.unsaved {
@@ -338,8 +337,9 @@ fn human(sealed: &Sealed) -> String {
     }
     let nodes: Vec<String> = sealed.nodes.iter().map(|node| shell_word(node)).collect();
     lines.push(format!(
-        "next: restart the server now; running routers cancel the seal if it still runs in {}, and `ringlock seal --undo {}` does so at once\n\
-         a router that is running already readmits the node at once; without one it waits for max_ttl",
+        "next: restart the server now; running routers cancel the seal if the server has not \
+         restarted in {}, and `ringlock seal --undo {}` does so at once\na router that is \
+         already running readmits the node at once; without one the node waits for max_ttl",
         span(Duration::from_millis(sealed.lasts_ms)),
         nodes.join(" ")
     ));

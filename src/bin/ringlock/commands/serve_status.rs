@@ -1,4 +1,4 @@
-//! `ringlock serve-status`: the cluster on a web page, live.
+//! `ringlock serve-status`: serves a live status page.
 
 mod http;
 mod page;
@@ -17,22 +17,21 @@ use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output};
 use crate::overview::{Pace, observe};
 
-/// The word RING on the keys of a telephone.
+/// The default port: RING on a phone keypad.
 const PORT: u16 = 7464;
 
-/// Serves a web page with the ring, the nodes, contended keys and the progress of
-/// a change, live.
+/// Serve a live web page with the ring, the nodes, contended keys and membership changes.
 ///
-/// The page changes nothing, and shows no passwords. It has no login: every client
-/// that can connect can read the names of keys, holders and nodes.
+/// The page is read-only and shows no passwords. It has no authentication: any client that can
+/// connect can read the names of keys, holders and nodes.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Options {
-    /// Where to listen; port 0 takes any that is free.
+    /// The address to listen on; port 0 picks a free port.
     #[arg(long, value_name = "ADDRESS:PORT", default_value_t = SocketAddr::from((Ipv4Addr::LOCALHOST, PORT)))]
     listen: SocketAddr,
 
-    /// A name by which browsers reach the page, in addition to localhost and
-    /// addresses; requests for other names are refused. May be given several times.
+    /// A host name to accept in addition to localhost and IP addresses; requests for other names
+    /// are rejected. Can be repeated.
     #[arg(long, value_name = "NAME")]
     host: Vec<String>,
 
@@ -54,11 +53,11 @@ pub(crate) async fn run(
     let listen = options.listen;
     let listener = TcpListener::bind(listen).await.map_err(|error| {
         Failure::new(Exit::Failed, format!("cannot listen on {listen}: {error}"))
-            .next("name another port with --listen")
+            .next("choose another port with --listen")
     })?;
     if !listen.ip().is_loopback() {
         output.note(&format!(
-            "warning: the page has no login, and {listen} may be reached from other machines: names of keys, holders and nodes can be read there"
+            "warning: the page has no authentication, and {listen} may be reachable from other machines: names of keys, holders and nodes can be read there"
         ));
     }
     let url = format!("http://{}/", listener.local_addr()?);

@@ -1,4 +1,4 @@
-//! `ringlock status`: what each node is and serves.
+//! `ringlock status`: shows each node's state and view.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -22,19 +22,20 @@ pub(crate) mod hot;
 pub(crate) mod outage;
 mod permits;
 
-/// How long the search for hot keys and nodes may take.
+/// The bounds on the sampling time of `--hot`.
 const SHORTEST_LOOK: Duration = Duration::from_millis(200);
 const LONGEST_LOOK: Duration = Duration::from_secs(60);
 
-/// Prints the state of each node, and the commands that repair the cluster.
+/// Show the state of each node, and the commands that repair the cluster.
 ///
-/// It exits with 0 only if every node serves and has settled, no change is under way, and the
-/// configuration lists the cluster's nodes and asks for no more replicas than it has.
+/// The command exits with 0 only if every node is serving and has settled, no change is in
+/// progress, and the configuration lists the cluster's nodes and asks for no more replicas than it
+/// has.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// Observe the servers for a moment: which nodes do more than their share,
-    /// and which keys are contended for. The keys are a sample; each server
-    /// answers up to some thousand quick requests a second for it.
+    /// Sample the servers briefly to find nodes with more than their share of the load, and
+    /// contended keys. The key list is a sample; collecting it sends each server up to a few
+    /// thousand cheap requests per second.
     #[arg(long)]
     hot: bool,
 
@@ -47,59 +48,59 @@ fn time_to_look(text: &str) -> Result<Duration, String> {
     let time = parse_duration(text)?;
     match (SHORTEST_LOOK..=LONGEST_LOOK).contains(&time) {
         true => Ok(time),
-        false => Err("look for 200ms to 1m".into()),
+        false => Err("must be between 200ms and 1m".into()),
     }
 }
 
 #[derive(Serialize)]
 struct Status {
-    /// What the state of the nodes means for locks.
+    /// A summary of lock availability.
     summary: String,
     /// The newest view that is served; `null` if there is none.
     view: Option<String>,
     epoch: Option<u32>,
-    /// Until when a total data loss would lower the fences, in RFC 3339; `null` if the
-    /// calendar has passed the epoch.
+    /// The time, in RFC 3339, until which a total data loss would lower the fencing tokens; `null`
+    /// if the epoch is not ahead of the current time.
     epoch_ahead_until: Option<String>,
     /// What the cluster does after a data loss; `null` if no view is served.
     on_data_loss: Option<OnDataLoss>,
-    /// What is known of that view.
+    /// Whether the view is known, and if not, why.
     knowledge: ViewState,
     is_degraded: bool,
     nodes: Vec<Node>,
-    /// Members of the view that the configuration does not name.
+    /// Members of the view that the configuration does not list.
     unconfigured: Vec<String>,
-    /// What the cluster lacks of the safety that is configured; `null`: nothing.
+    /// How the cluster is less safe than configured; `null` if it is not.
     shortfall: Option<Shortage>,
     /// The keys that cannot be locked, or have fewer replicas, by prefix.
     outages: Vec<Outage>,
-    /// The change that is under way; `null` if the view is stable.
+    /// The membership change in progress; `null` if the view is stable.
     joint: Option<Joint>,
-    /// The semaphores of which permits are in use.
+    /// The semaphores with permits in use.
     permits: Vec<permits::Semaphore>,
     #[serde(flatten)]
     advice: Advice,
-    /// What `--hot` found.
+    /// The results of `--hot`.
     #[serde(skip_serializing_if = "Option::is_none")]
     hot: Option<hot::Hot>,
 }
 
-/// Keys that are kept less safely than configured.
+/// The ways in which the cluster is less safe than configured.
 #[derive(Serialize)]
 struct Shortage {
     lacks: String,
-    /// The commands that change it.
+    /// The commands that fix the shortfall.
     remedy: String,
 }
 
-/// An unfinished change of membership.
+/// An unfinished membership change.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Joint {
     /// The first epoch of the change.
     pub(crate) since: u32,
     pub(crate) joining: Vec<String>,
     pub(crate) leaving: Vec<String>,
-    /// Everything that it changes, one sentence each.
+    /// The topology differences, one sentence each.
     pub(crate) changes: Vec<String>,
 }
 
@@ -124,7 +125,7 @@ impl Joint {
 struct Node {
     node: String,
     address: String,
-    /// The host and port of its server, if other servers report where it is.
+    /// The server's host and port, if resolved through Sentinel or Redis Cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     place: Option<String>,
     state: State,
@@ -135,7 +136,7 @@ struct Node {
     facts: Option<Facts>,
 }
 
-/// What a server that was reached reported.
+/// The details reported by a reachable server.
 #[derive(Serialize)]
 struct Facts {
     serving: Option<String>,
@@ -143,8 +144,7 @@ struct Facts {
     family: &'static str,
     version: String,
     maxmemory_policy: Option<String>,
-    /// By how much its clock is ahead of this machine's, to within half of the
-    /// round trip.
+    /// How far the server's clock is ahead of this machine's, accurate to half a round trip.
     clock_ahead_ms: f64,
     round_trip_ms: f64,
     dbsize: u64,
@@ -299,7 +299,7 @@ fn rows(nodes: &[Node]) -> Table {
     rows
 }
 
-/// The status as a text that begins with what it means for locks.
+/// Formats the status as text, starting with lock availability.
 fn human(status: &Status, meaning: String, steps: &[String]) -> String {
     let mut text = meaning;
     if let Some(view) = &status.view {
@@ -313,7 +313,7 @@ fn human(status: &Status, meaning: String, steps: &[String]) -> String {
     text += &format!("\n{}", rows(&status.nodes));
     if let Some(joint) = &status.joint {
         text += &format!(
-            "\na change is under way since epoch {}: {}",
+            "\na change has been in progress since epoch {}: {}",
             joint.since,
             joint.changes.join("; ")
         );
@@ -342,19 +342,19 @@ fn human(status: &Status, meaning: String, steps: &[String]) -> String {
     steps.iter().fold(text, |text, step| text + "\n" + step)
 }
 
-/// What it means for locks that no view is shown, and why that is.
+/// Explains why no view is known, and whether keys can be locked.
 pub(crate) fn without_view(knowledge: &ViewState) -> String {
     match knowledge {
         ViewState::Unreadable { views } => format!(
-            "it is unknown whether keys can be locked: view {} is served, but this program cannot read its form, or its servers must not hold locks: see `ringlock doctor`",
+            "it is unknown whether keys can be locked: view {} is served, but this program cannot read its format version, or its servers are unsuitable for locks: see `ringlock doctor`",
             views.join(", ")
         ),
         ViewState::Unknown { silent } => format!(
-            "it is unknown whether keys can be locked, because no view is known: {} could not be asked, and no other node serves one",
+            "it is unknown whether keys can be locked, because no view is known: {} could not be queried, and no other node serves one",
             silent.join(", ")
         ),
         ViewState::Served | ViewState::None => {
-            "no key can be locked yet, because no view is served: any router that connects starts the cluster, unless `ringlock doctor` names an obstacle"
+            "no key can be locked yet, because the cluster is not initialized: any router that connects initializes it, unless `ringlock doctor` reports a problem"
                 .into()
         }
     }

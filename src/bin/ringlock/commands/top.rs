@@ -1,4 +1,4 @@
-//! `ringlock top`: the cluster at a terminal, live.
+//! `ringlock top`: a live terminal view of the cluster.
 
 mod screen;
 
@@ -22,10 +22,10 @@ use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output};
 use crate::overview::{Overview, Pace, observe};
 
-/// Shows nodes, rates, contended keys and the progress of a change, live.
+/// Show a live view of nodes, request rates, contended keys and membership changes.
 ///
-/// Keys: q quits, p pauses, s sorts by the next column, the arrows scroll. With
-/// --json each look at the servers is one line, with -o yaml one document.
+/// Keys: q quits, p pauses, s sorts by the next column, the arrows scroll. Each poll of the servers
+/// prints one line with --json, or one document with -o yaml.
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct Options {
     #[command(flatten)]
@@ -41,13 +41,13 @@ pub(crate) async fn run(
 ) -> Result<ExitCode, Failure> {
     let has_terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
     if !output.is_document() && !has_terminal {
-        let message = "top needs a terminal for its input and its output";
+        let message = "top needs a terminal on stdin and stdout";
         return Err(Failure::new(Exit::Usage, message).next(
-            "`ringlock status --hot` prints the same once, `ringlock top --json` a line for each look",
+            "`ringlock status --hot` prints a single report, `ringlock top --json` one line per poll",
         ));
     }
     let mut interrupts = Interrupts::listen()?;
-    // They would end the program and leave the terminal as it is.
+    // Unhandled, these signals would end the process without restoring the terminal.
     let mut hangup = signal(SignalKind::hangup())?;
     let mut quit = signal(SignalKind::quit())?;
     let (sender, overviews) = watch::channel(None);
@@ -69,7 +69,7 @@ pub(crate) async fn run(
     Ok(exit.into())
 }
 
-/// Prints each overview as one document, until the reader has read enough.
+/// Prints each overview as one document, until the reader closes the pipe.
 async fn documents(mut overviews: Overviews, output: Output) -> Result<Exit, Failure> {
     while overviews.changed().await.is_ok() {
         let document = output.document(&*overviews.borrow_and_update())?;
@@ -82,7 +82,7 @@ async fn documents(mut overviews: Overviews, output: Output) -> Result<Exit, Fai
     Ok(Exit::Well)
 }
 
-/// Draws each overview, and follows the keys.
+/// Draws each overview and handles key presses.
 async fn show(mut overviews: Overviews) -> Result<Exit, Failure> {
     let mut terminal = FullScreen::enter()?;
     let mut events = EventStream::new();
@@ -110,7 +110,7 @@ async fn show(mut overviews: Overviews) -> Result<Exit, Failure> {
     }
 }
 
-/// Does what a key asks for; returns how the program ends, if it does.
+/// Handles a key press. Returns the exit status if the key quits.
 fn press(
     key: KeyEvent,
     screen: &mut Screen,
@@ -132,27 +132,27 @@ fn press(
     Ok(None)
 }
 
-/// The terminal's second screen, without echo. Dropping it restores the terminal,
-/// and so does a panic, before its message.
+/// The terminal's alternate screen, without echo. The terminal is restored on drop, and before a
+/// panic message is printed.
 struct FullScreen(DefaultTerminal);
 
 impl FullScreen {
     fn enter() -> io::Result<Self> {
-        // A part of it may have been done.
+        // A failed initialization may have been partly applied.
         ratatui::try_init()
             .inspect_err(|_| ratatui::restore())
             .map(Self)
     }
 
-    /// Stops the program as Ctrl-Z does elsewhere, until the shell continues it.
+    /// Suspends the process, as Ctrl-Z normally does, until the shell resumes it.
     fn suspend(&mut self) -> io::Result<()> {
         ratatui::restore();
         self.0.show_cursor()?;
         kill_current_process_group(Signal::TSTP)?;
         enable_raw_mode()?;
         execute!(io::stdout(), EnterAlternateScreen)?;
-        // A new one draws everything again. Clearing the old one would ask the
-        // terminal for its cursor, which not every terminal answers.
+        // A new `Terminal` redraws everything. Clearing the old one would query the cursor
+        // position, which not every terminal supports.
         self.0 = Terminal::new(CrosstermBackend::new(io::stdout()))?;
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! How far a change of membership has come, by what its nodes report.
+//! Derives the progress of a membership change from the nodes' reports.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,26 +13,25 @@ use crate::cluster::ClusterSnapshot;
 use crate::commands::status::Joint;
 use crate::progress::in_words;
 
-/// What is left once all waits are over.
+/// The stage shown once all waits have ended.
 const NEXT: &str =
-    "the next view can be decided: if no process does so, `ringlock resume` finishes the change";
+    "the next view can be committed: if no process does so, `ringlock resume` finishes the change";
 
-/// A change of membership under way.
+/// A membership change in progress.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Change {
     #[serde(flatten)]
     pub(crate) joint: Joint,
-    /// What it waits for.
+    /// A description of the current stage.
     pub(crate) stage: String,
-    /// Until the next step, at most: the change may have begun before it was
+    /// An upper bound on the time until the next step: the change may have begun before it was
     /// observed.
     pub(crate) remaining_ms: Option<u64>,
-    /// How much of that wait is over, from 0 to 1.
+    /// The elapsed fraction of that wait, from 0 to 1.
     pub(crate) progress: Option<f64>,
 }
 
-/// Follows a change as its coordinator does, by the same rules, and sends
-/// nothing.
+/// Tracks a change with the coordinator's state machine, but sends no requests.
 pub(super) struct ChangeObserver {
     joint: Joint,
     transition: Transition,
@@ -42,7 +41,7 @@ pub(super) struct ChangeObserver {
 }
 
 impl ChangeObserver {
-    /// `None`: the view is stable.
+    /// Returns `None` if the view is stable.
     pub(super) fn new(view: &Arc<View>) -> Option<Self> {
         let goal = Goal::Reach {
             from: view.topology().clone(),
@@ -63,8 +62,7 @@ impl ChangeObserver {
             let status = report.seen.as_ref().ok().map(|seen| seen.status.clone());
             self.transition.saw(now, &report.name, status);
         }
-        // The requests that the step may have are not sent, so their nonces need
-        // not be new.
+        // The step's requests are never sent, so their nonces need not be unique.
         let step = self.transition.next(now, || "observer".into());
         let (stage, remaining) = match step {
             Ok(Move::Wait { until, reason }) => {

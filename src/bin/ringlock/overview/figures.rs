@@ -1,14 +1,14 @@
-//! Figures as both live views show them: short, and a dash where none is known.
+//! Compact number formatting for `top` and `serve-status`. An unknown value is shown as a dash.
 
 use std::time::Duration;
 
 use crate::output::or_dash;
 
-/// A count or a rate, to three digits.
+/// Formats a count or rate with three significant digits.
 pub(crate) fn count(value: Option<f64>) -> String {
     or_dash(value.map(|value| {
         let units = [(1e9, "G"), (1e6, "M"), (1e3, "k")];
-        // From here on a value is written with the next unit.
+        // A value that would round up to 1000 uses the next unit.
         let unit = units.into_iter().find(|(unit, _)| value >= 0.9995 * unit);
         let (value, suffix) = unit.map_or((value, ""), |(unit, suffix)| (value / unit, suffix));
         let digits = match value {
@@ -21,7 +21,7 @@ pub(crate) fn count(value: Option<f64>) -> String {
     }))
 }
 
-/// A part of a whole.
+/// Formats a fraction as a percentage.
 pub(crate) fn percent(part: Option<f64>) -> String {
     or_dash(part.map(|part| format!("{:.0} %", part * 100.0)))
 }
@@ -33,7 +33,7 @@ pub(crate) fn milliseconds(value: Option<f64>) -> String {
     }))
 }
 
-/// How long something still lasts, to the second.
+/// Formats a remaining time in whole seconds.
 pub(crate) fn left(millis: Option<u64>) -> String {
     match millis {
         None => "forever".into(),

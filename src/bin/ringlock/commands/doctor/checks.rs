@@ -1,5 +1,4 @@
-//! The checks, from those of the configuration to those of all servers
-//! together.
+//! Checks of the configuration, of each server, and of the cluster as a whole.
 
 use std::time::{Duration, Instant};
 
@@ -9,20 +8,20 @@ use ringlock::{Config, NodeErrorKind};
 use crate::checklist::Report;
 use crate::cluster::{ClusterSnapshot, Seen, ServerReport, epoch_ahead_text, located};
 
-/// The setting with which a Redis Cluster serves nothing unless it serves every slot.
+/// The setting that stops a whole Redis Cluster when any slot is unavailable.
 const FULL_COVERAGE: &str = "cluster-require-full-coverage";
 
-/// How far a server's clock may be off. Leases need clocks that run at the same
-/// rate, not clocks that agree. But a clock that is far off is likely to be
-/// corrected in one step, and a step forward ends leases too early.
+/// The maximum offset of a server's clock. Leases need clocks that run at the same rate, not clocks
+/// that agree. But a clock that is far off is likely to be corrected in one step, and a step
+/// forward ends leases too early.
 const CLOCK_LIMIT: Duration = Duration::from_millis(100);
 
-/// How often a program that sleeps for a moment is late, and by how much it may be on average.
+/// The number of short sleeps used to measure scheduling latency, and the limit for its mean.
 const NAPS: u32 = 20;
 const NAP: Duration = Duration::from_millis(5);
 const LONGEST_DELAY: Duration = Duration::from_millis(25);
 
-/// The labels that keep replicas apart.
+/// Checks the zone and host labels that keep replicas apart.
 pub(super) fn labels(config: &Config, report: &mut Report) {
     if !config.layout().has_quorums() {
         return;
@@ -40,19 +39,19 @@ pub(super) fn labels(config: &Config, report: &mut Report) {
             machine.is_some() && **machine == machines[index] && !is_apart
         });
         if let Some((other, _)) = twin {
-            let detail = format!("on one machine with node {}", other.name);
+            let detail = format!("on the same machine as node {}", other.name);
             let remedy = "move it, or give both the same host, so that no key has replicas on both";
             report.warn("hosts", Some(&node.name), detail, remedy);
         }
     }
 }
 
-/// What identifies the machine of a node.
+/// Returns an identifier for the node's machine.
 fn machine(config: &Config, node: &ringlock::NodeConfig) -> Option<String> {
     let server = Server::from_config(config, node).ok()??;
     let address = server.address();
     let (scheme, place) = address.split_once("://")?;
-    // Those that it names only report where the node is.
+    // The hosts in a Sentinel or Redis Cluster URL are only used to locate the node.
     if scheme.contains('+') {
         return None;
     }
@@ -64,23 +63,24 @@ fn machine(config: &Config, node: &ringlock::NodeConfig) -> Option<String> {
     })
 }
 
-/// Whether programs on this machine run when they should: one that is late takes its own delay
-/// for a server's.
+/// Checks this machine's scheduling latency. A delayed process can mistake its own delay for a slow
+/// server.
 pub(crate) async fn processor(report: &mut Report) {
     let begun = Instant::now();
     for _ in 0..NAPS {
         tokio::time::sleep(NAP).await;
     }
     let delay = begun.elapsed().saturating_sub(NAPS * NAP) / NAPS;
-    let detail = format!("a program that is due runs {delay:.0?} later");
+    let detail = format!("scheduling latency {delay:.0?}");
     if delay <= LONGEST_DELAY {
         return report.ok("processor", None, detail);
     }
-    let remedy = "give this machine or container more processor time: calls and renewals take longer by as much";
+    let remedy =
+        "give this machine or container more CPU: this latency adds to every call and renewal";
     report.warn("processor", None, detail, remedy);
 }
 
-/// Checks every server by itself.
+/// Checks each server individually.
 pub(crate) async fn servers(snapshot: &mut ClusterSnapshot<'_>, report: &mut Report) {
     let prefix = snapshot
         .view
@@ -104,18 +104,18 @@ pub(crate) async fn servers(snapshot: &mut ClusterSnapshot<'_>, report: &mut Rep
             coverage(name, seen, report).await;
         }
         match seen.look.load_scripts().await {
-            Ok(()) => report.ok("scripts", Some(name), "they can be loaded"),
+            Ok(()) => report.ok("scripts", Some(name), "scripts can be loaded"),
             Err(error) => {
                 let remedy = "let the user run EVALSHA and SCRIPT LOAD";
                 report.fail("scripts", Some(name), error.to_string(), remedy);
             }
         }
         match seen.look.try_writes().await {
-            // The check of its role reports this.
+            // The role check reports this.
             Err(error) if error.kind() == NodeErrorKind::Unsuitable => {}
             // Without a prefix, the user's patterns name the application's keys.
             Ok(()) => match seen.lock_denial.as_ref().filter(|_| has_key_prefix) {
-                None => report.ok("writes", Some(name), "the server takes ringlock's writes"),
+                None => report.ok("writes", Some(name), "the server accepts ringlock's writes"),
                 Some(denial) => {
                     let remedy = "allow the user the commands and key patterns that the guide lists under servers";
                     report.fail("writes", Some(name), denial.to_string(), remedy);
@@ -168,7 +168,7 @@ fn is_reached(server_report: &ServerReport<'_>, report: &mut Report) -> bool {
     false
 }
 
-/// The rules for servers that may hold locks.
+/// Checks that the server is suitable for holding locks.
 fn identity(name: &str, seen: &Seen<'_>, report: &mut Report) {
     let facts = &seen.facts;
     for (check, outcome) in facts.checks() {
@@ -180,8 +180,8 @@ fn identity(name: &str, seen: &Seen<'_>, report: &mut Report) {
         };
         let remedy = match check {
             "version" => "install a newer server",
-            "mode" => "correct the node's url, or name another server",
-            "role" => "name the primary in the node's url",
+            "mode" => "correct the node's url, or use another server",
+            "role" => "point the node's url at the primary",
             _ => {
                 "CONFIG SET maxmemory-policy noeviction (or volatile-lru), and the same in the server's configuration"
             }
@@ -198,16 +198,16 @@ fn clock(name: &str, seen: &Seen<'_>, report: &mut Report) {
     let margin = seen.facts.round_trip() / 2;
     let detail = format!("{:.1} ms ahead of this machine", ahead as f64 / 1e3);
     if Duration::from_micros(ahead.unsigned_abs()) > CLOCK_LIMIT + margin {
-        let remedy = "keep the clocks of all machines with NTP, slewing instead of stepping: a step stops all locks on the server for max_ttl (chrony: makestep at the start only, and maxslewrate at its default or up to 100000)";
+        let remedy = "synchronize the clocks of all machines with NTP, slewing instead of stepping: a step stops all locks on the server for max_ttl (chrony: makestep at startup only, and maxslewrate at its default or up to 100000)";
         report.warn("clock", Some(name), detail, remedy);
     } else {
         report.ok("clock", Some(name), detail);
     }
 }
 
-/// Checks whether the operator's claim that it loses nothing can be true.
+/// Checks that the server's persistence settings justify `durable = true`.
 async fn durable(name: &str, seen: &mut Seen<'_>, report: &mut Report) {
-    let remedy = "set appendonly yes, appendfsync always and maxmemory-policy noeviction, or leave durable out";
+    let remedy = "set appendonly yes, appendfsync always and maxmemory-policy noeviction, or remove the durable setting";
     if let Err(reason) = seen.facts.check_durable() {
         report.fail("durable", Some(name), reason, remedy);
         return;
@@ -235,14 +235,14 @@ async fn coverage(name: &str, seen: &mut Seen<'_>, report: &mut Report) {
         Ok(()) => report.ok(
             "coverage",
             Some(name),
-            "it serves its slots without the others",
+            "the primary keeps serving its slots when other primaries are down",
         ),
         Err((detail, remedy)) => report.warn("coverage", Some(name), detail, remedy),
     }
 }
 
-/// Whether a server of a Redis Cluster serves its slots when others are lost. If not, what is
-/// wrong, and what to do.
+/// Checks that a Redis Cluster primary keeps serving its slots when other primaries are down. The
+/// error holds the problem and its fix.
 pub(crate) async fn partial_coverage(look: &mut Inspector<'_>) -> Result<(), (String, String)> {
     match look.setting(FULL_COVERAGE).await {
         Ok(Some(value)) if value == "yes" => Err((
@@ -257,7 +257,7 @@ pub(crate) async fn partial_coverage(look: &mut Inspector<'_>) -> Result<(), (St
     }
 }
 
-/// Checks what concerns all servers together.
+/// Runs the cluster-wide checks.
 pub(super) fn together(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
     let mut is_double = false;
     for (index, server_report) in snapshot.server_reports.iter().enumerate() {
@@ -269,15 +269,16 @@ pub(super) fn together(config: &Config, snapshot: &ClusterSnapshot<'_>, report: 
         }
     }
     if !is_double {
-        report.ok("own server", None, "no server has two names");
+        report.ok("own server", None, "no two nodes share a server");
     }
     slots(config, snapshot, report);
     families(snapshot, report);
     super::views::check(config, snapshot, report);
     let Some(view) = &snapshot.view else { return };
-    // Every young cluster is ahead of the calendar, so this is no warning.
+    // The epoch of every recently created cluster is ahead of the current time, so this is not a
+    // warning.
     let fences = snapshot.epoch_ahead_until().map_or_else(
-        || "the calendar has passed the epoch: fences survive a total data loss".into(),
+        || "the epoch is not ahead of the current time: fencing tokens keep increasing after a total data loss".into(),
         |until| epoch_ahead_text(&until),
     );
     report.ok("fences", None, fences);
@@ -288,15 +289,16 @@ pub(super) fn together(config: &Config, snapshot: &ClusterSnapshot<'_>, report: 
     differences.sort_by_key(Vec::len);
     let differences = &differences[0];
     for difference in differences {
-        let remedy = "configure all routers alike, or change what is served with `ringlock plan`";
+        let remedy = "give all routers the same configuration, or change the cluster's settings with `ringlock plan`";
         report.fail("topology", None, difference, remedy);
     }
     if differences.is_empty() {
-        report.ok("topology", None, "configured as served");
+        report.ok("topology", None, "the configuration matches the cluster");
     }
 }
 
-/// Replicas of one key must not be slots of one server: it would take several with it.
+/// Checks that a key's replicas are not hash slots on the same server, where they would fail
+/// together.
 fn slots(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
     if !config.layout().has_quorums() {
         return;
@@ -312,14 +314,14 @@ fn slots(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
             place.is_some() && place == other.place() && !is_apart
         });
         if let Some(twin) = twin {
-            let detail = format!("on one server with node {}", twin.name);
+            let detail = format!("on the same server as node {}", twin.name);
             let remedy = "move its slot to another primary, or give both the same host, so that no key has replicas on both";
             report.warn("hosts", Some(name), detail, remedy);
         }
     }
 }
 
-/// The parts of the version that matter: the family and the major version.
+/// Returns the server family and major version.
 pub(crate) fn family(seen: &Seen<'_>) -> String {
     let major = seen.facts.version().split('.').next().unwrap_or_default();
     format!("{} {major}", seen.facts.family())

@@ -1,9 +1,9 @@
 //! The check for failovers that can give a key two holders.
 //!
-//! The other nodes shut a replaced primary out by a majority vote. If half of the nodes or more
-//! have an old primary that still runs and cannot be reached, those servers keep confirming
-//! the old view to the clients on their side of the partition. Only the servers can stop that,
-//! by refusing writes once they have lost a replica.
+//! The other nodes exclude a replaced primary by a majority vote. If half of the nodes or more have
+//! an old primary that still runs and cannot be reached, those servers keep confirming the old view
+//! to the clients on their side of the partition. Only the servers can stop that, by refusing
+//! writes once they have lost a replica.
 
 use ringlock::proto::membership::identity::names_sentinels;
 
@@ -51,7 +51,7 @@ pub(super) async fn check(snapshot: &mut ClusterSnapshot<'_>, report: &mut Repor
         report.ok(CHECK, None, detail);
     } else if 2 * exposed < members {
         let detail = format!(
-            "{can_fail_over} of {members} nodes can fail over, and a majority shuts an old primary out"
+            "{can_fail_over} of {members} nodes can fail over, and a majority can exclude an old primary"
         );
         report.ok(CHECK, None, detail);
     } else {

@@ -1,8 +1,8 @@
-//! The checks that a process knows enough to create its cluster again.
+//! Checks that a process has enough configuration to recreate its cluster safely.
 //!
 //! An empty server cannot tell that it once belonged to a larger cluster. If all servers in a
-//! partial list lose their data, a process that may create a cluster creates a second one on
-//! them. That cannot be prevented then, so it is reported while the cluster is healthy.
+//! partial list lose their data, a process that may create a cluster creates a second one on them.
+//! That cannot be prevented then, so it is reported while the cluster is healthy.
 
 use ringlock::proto::membership::loss_waits::waits_after_loss;
 use ringlock::proto::membership::view::View;
@@ -12,7 +12,8 @@ use crate::checklist::Report;
 
 const CHECK: &str = "node list";
 
-/// `given` are the URLs that the user gave; `config` also has the members that they led to.
+/// Checks that the URL list is complete. `given` holds the user's URLs; `config` also has the
+/// members discovered through them.
 pub(super) fn check(given: &[String], config: &Config, view: &View, report: &mut Report) {
     check_max_ttl(config, view, report);
     let members = &view.next().unwrap_or(view.topology()).nodes;
@@ -23,7 +24,7 @@ pub(super) fn check(given: &[String], config: &Config, view: &View, report: &mut
     let missing = members.iter().filter(|member| !is_given(&member.name));
     let missing: Vec<&str> = missing.map(|member| &*member.address).collect();
     let (named, all) = (members.len() - missing.len(), members.len());
-    let found = format!("the URLs name {named} of {all} nodes");
+    let found = format!("the URLs list {named} of {all} nodes");
     if missing.is_empty() {
         report.ok(CHECK, None, found);
     } else if config.router.init == Init::Never {

@@ -1,4 +1,4 @@
-//! The checks that all servers serve one view, at the addresses that the view names.
+//! Checks that all servers serve the same view, at the addresses listed in that view.
 
 use ringlock::proto::membership::view::View;
 use ringlock::{Config, Init};
@@ -13,7 +13,7 @@ pub(super) fn check(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mu
     };
     let remedy = remedy(config, snapshot);
     if view.next().is_some() {
-        let detail = format!("a change is under way since epoch {}", view.since());
+        let detail = format!("a change has been in progress since epoch {}", view.since());
         report.warn("view", None, detail, remedy.clone());
     }
     for (server_report, (state, reason)) in snapshot.server_reports.iter().zip(snapshot.states()) {
@@ -29,7 +29,7 @@ pub(super) fn check(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mu
                 let remedy = match snapshot.address_in_view(server_report) {
                     Some(address) => format!("set the node's url to {address}, or to another address of that server; if that server is gone, replace the node under a new name with `ringlock plan replace`"),
                     None if !snapshot.is_member(&server_report.name) => "see \"Two clusters\" in the guide's chapter on changing the nodes".into(),
-                    None if state == State::Foreign => "make the node's url lead to its current server; if no other cluster uses this server, empty it, and a running router readmits it".into(),
+                    None if state == State::Foreign => "point the node's url at its current server; if no other cluster uses this server, empty it, and a running router readmits it".into(),
                     None => remedy.clone(),
                 };
                 report.fail("view", name, reason, remedy);
@@ -57,7 +57,8 @@ fn remedy(config: &Config, snapshot: &ClusterSnapshot<'_>) -> String {
 /// Reports why no view is known.
 fn without_view(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
     if let Some(detail) = snapshot.served_elsewhere() {
-        let remedy = "if the node is to move, use its present address to run `ringlock plan move`";
+        let remedy =
+            "to move the node, run `ringlock plan move` with its current address configured";
         return report.fail("view", None, detail, remedy);
     }
     let is_any_reached = snapshot.server_reports.iter().any(|s| s.seen.is_ok());
@@ -68,7 +69,10 @@ fn without_view(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Re
             return report.fail("view", None, detail, remedy);
         }
         ViewState::Unknown { silent } if is_any_reached => {
-            let detail = format!("none is known: {} could not be asked", silent.join(", "));
+            let detail = format!(
+                "no view is known: {} could not be queried",
+                silent.join(", ")
+            );
             return report.warn("view", None, detail, "make every node reachable");
         }
         _ => {}
@@ -83,38 +87,38 @@ fn without_view(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Re
             _ if !unlisted.is_empty() => report.fail(
                 "view",
                 None,
-                format!("none is served here, and the stored view has other members: {unlisted}"),
-                "list those nodes and start them; for one that is gone for good, start an empty server at its address, or see `ringlock force --help`",
+                format!("no configured node serves a view, and the stored view has other members: {unlisted}"),
+                "list those nodes and start them; for one that is permanently lost, start an empty server at its address, or see `ringlock force --help`",
             ),
             Init::Never => report.fail(
                 "view",
                 None,
-                "none is served, and init = \"never\"",
+                "no node serves a view, and init = \"never\"",
                 "if the cluster has other nodes, list them too, because initializing only some creates a second cluster; then run `ringlock init`, with --now if nothing was locked",
             ),
             _ if is_used => report.fail(
                 "view",
                 None,
-                "none is served, so no key can be locked",
+                "no node serves a view, so no key can be locked",
                 remedy(config, snapshot),
             ),
-            // Before the first start, the command checks that the servers are fit for it.
+            // Before the first start, the command checks that the servers are ready for it.
             Init::Wait | Init::Now => report.warn(
                 "view",
                 None,
-                "none is served yet",
-                "`ringlock init` or the first router that connects puts one in force",
+                "the cluster is not initialized yet",
+                "`ringlock init` or the first router that connects initializes the cluster",
             ),
         }
 }
 
-/// Warns of a node that was reached at another address than the view's.
+/// Warns if a node was reached at an address other than the one in the view.
 fn address(view: &View, server_report: &ServerReport<'_>, report: &mut Report) {
     let (name, configured) = (&*server_report.name, server_report.node.server.address());
     let member = view.members().find(|member| member.name == name);
     if let Some(member) = member.filter(|member| member.address != configured) {
         let detail = format!(
-            "the cluster has this node at {}, not at {configured}: after a failover or a data loss, a process with this address needs to reach the cluster's",
+            "the cluster has this node at {}, not at {configured}: after a failover or a data loss, a process with this address needs to reach the cluster's address for the node",
             member.address
         );
         let remedy = "if the node has moved, run `ringlock plan move` and `ringlock apply`; behind a tunnel or NAT, keep a router running that uses the cluster's address";

@@ -12,7 +12,7 @@ pub(super) enum Held {
     Permit(PermitGuard),
 }
 
-/// Calls a method that both have.
+/// Calls the same method on either a lock or a permit.
 macro_rules! of_either {
     ($held:expr, $method:ident) => {
         match $held {
@@ -35,8 +35,8 @@ impl Held {
         of_either!(self, fence).get()
     }
 
-    /// The end of the lease by the supervisor's clock. It may differ from the library's
-    /// after a correction of the time.
+    /// Returns the lease deadline on the supervisor's clock, which may differ from the library's
+    /// clock after a time adjustment.
     pub(super) fn valid_until(&self) -> Instant {
         now() + self.remaining()
     }

@@ -1,4 +1,4 @@
-//! The command, as `exec` sees it: it runs under a supervisor.
+//! The `exec` side of a command that runs under a supervisor process.
 
 use std::ffi::OsString;
 use std::os::fd::OwnedFd;
@@ -23,15 +23,13 @@ use super::supervisor::{SUPERVISOR, this_program};
 use super::wire::{Frame, hand_over, queue};
 use crate::output::{Exit, Failure, Output};
 
-/// The longest and the shortest time between two reports of how long the lease
-/// is valid.
+/// The maximum and minimum interval between lease deadline updates to the supervisor.
 const REPORTS: [Duration; 2] = [Duration::from_secs(1), Duration::from_millis(1)];
 
 /// How often to check whether a killed command is gone.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// Whether there is a terminal that signals this process, whatever its standard
-/// input is.
+/// Returns true if this process has a controlling terminal, even if stdin is redirected.
 pub(super) fn has_terminal() -> bool {
     std::fs::File::open("/dev/tty").is_ok()
 }
@@ -43,7 +41,7 @@ pub(super) enum End {
     Signal(i32),
 }
 
-/// A supervisor that runs no command yet.
+/// A supervisor that has not started its command yet.
 pub(super) struct Supervisor {
     child: Child,
     socket: UnixStream,
@@ -51,10 +49,11 @@ pub(super) struct Supervisor {
 }
 
 impl Supervisor {
-    /// A terminal serves a single process group, which reads from it and gets
-    /// its interrupts. A shell moves that group to the foreground and back.
-    /// There the command stays in the group of this process; without a terminal
-    /// it gets its own group.
+    /// Starts the supervisor.
+    ///
+    /// Only the foreground process group can read from a terminal and receives its signals, and
+    /// shell job control moves whole groups. With a terminal, the command therefore stays in this
+    /// process's group; without one it gets its own.
     pub(super) fn spawn(
         options: &Options,
         is_group: bool,
@@ -75,14 +74,13 @@ impl Supervisor {
             .args(&options.command)
             .env("RINGLOCK_KEY", options.key())
             .stdin(OwnedFd::from(other))
-            // A signal that kills or stops the group of this process spares the
-            // supervisor.
+            // Keep the supervisor safe from signals that kill or stop this process's group.
             .process_group(0);
         if output.is_document() {
             command.stdout(Stdio::from(std::io::stderr()));
         }
         let child = command.spawn().map_err(|error| {
-            let message = format!("the supervisor of the command cannot be started: {error}");
+            let message = format!("cannot start the command's supervisor: {error}");
             Failure::new(Exit::Failed, message)
         })?;
         Ok(Self {
@@ -117,8 +115,8 @@ pub(super) struct Job {
 }
 
 impl Job {
-    /// Waits for the end of the command and passes signals on. Ends the command
-    /// when the lock is lost; then also returns the reason.
+    /// Waits for the command to exit, forwarding signals. If the lock is lost, terminates the
+    /// command and also returns the reason.
     pub(super) async fn finish(
         mut self,
         held: &Held,
@@ -150,7 +148,7 @@ impl Job {
                 signal = signals.next() => self.pass_on(signal),
                 () = sleep_until(report_at), if loss.is_none() => {
                     let [longest, shortest] = REPORTS;
-                    // Four reports while the lease lasts, however late it was
+                    // Send four updates within the remaining validity, however late the lease was
                     // extended.
                     let pause = (held.remaining() / 4).clamp(shortest, longest);
                     self.report(Frame::Until(held.valid_until()));
@@ -164,8 +162,8 @@ impl Job {
 
     fn pass_on(&mut self, signal: Signal) {
         match signal {
-            // In its own group the command would run on while this program is
-            // stopped and lets the lease lapse.
+            // Ignored: in its own group, the command would keep running while this process is
+            // suspended and the lease expires.
             Signal::TSTP => {}
             // The terminal has sent these to the command as well.
             Signal::INT | Signal::QUIT if !self.supervisor.is_group => {}
@@ -173,21 +171,21 @@ impl Job {
         }
     }
 
-    /// A supervisor that reads nothing is stopped; it acts on the last frame
-    /// that it got. One that is gone is noticed by the end of the stream.
+    /// Sends a frame, ignoring errors. A supervisor that is not reading is suspended, and will act
+    /// on the last frame that it received. A dead supervisor is detected by EOF.
     fn report(&mut self, frame: Frame) {
         let _ = frame.write(&mut self.supervisor.socket);
     }
 
-    /// The supervisor is gone: kills the command, and waits until it is dead or
-    /// the lock is lost.
+    /// Kills the command after the supervisor has died, and waits until the command is dead or the
+    /// lock is lost.
     async fn kill(mut self, held: &Held) -> Failure {
         // The supervisor has ended, or is about to.
         let _ = self.supervisor.child.wait().await;
         while let Some(pid) = self.pid {
             // The command may be a child of this process now.
             let _ = rustix::process::waitpid(Some(pid), WaitOptions::NOHANG);
-            // On Linux the system killed it when the supervisor died.
+            // On Linux the kernel killed the command when the supervisor died.
             let (killed, found) = match self.supervisor.is_group {
                 true => (
                     kill_process_group(pid, Signal::KILL),
@@ -201,7 +199,8 @@ impl Job {
             sleep(LOOK).await;
         }
         let message = "the supervisor of the command was killed, and the command with it";
-        Failure::new(Exit::Failed, message).next("check what it wrote last, and start it again")
+        Failure::new(Exit::Failed, message)
+            .next("check the command's last writes, then run it again")
     }
 }
 

@@ -8,11 +8,10 @@ use rustix::fs::{Access, access};
 
 use crate::output::{Exit, Failure};
 
-/// An error if `program` cannot be run, with the exit code that shells use:
-/// 127 if there is none, 126 if it is not executable.
+/// Fails if `program` cannot be run, with the shell's exit codes: 127 if it is not found, 126 if it
+/// is not executable.
 ///
-/// The answer may change before the command is started; the start reports the
-/// same two codes.
+/// The file may change before the command starts; a failed start reports the same two codes.
 pub(super) fn check(program: &OsStr) -> Result<(), Failure> {
     if program.is_empty() {
         return Err(refusal(program, Exit::NotFound));
@@ -29,7 +28,7 @@ pub(super) fn check(program: &OsStr) -> Result<(), Failure> {
     };
     let mut exit = Exit::NotFound;
     for folder in std::env::split_paths(&path) {
-        // An empty entry is the current folder.
+        // An empty entry is the current directory.
         let folder = match folder.as_os_str().is_empty() {
             true => PathBuf::from("."),
             false => folder,
@@ -37,7 +36,7 @@ pub(super) fn check(program: &OsStr) -> Result<(), Failure> {
         match fault(&folder.join(program)) {
             None => return Ok(()),
             Some(Exit::NotFound) => {}
-            // The search continues: a later folder may have an executable one.
+            // Keep searching: a later directory may have an executable file.
             Some(found) => exit = found,
         }
     }
@@ -68,7 +67,7 @@ fn refusal(program: &OsStr, exit: Exit) -> Failure {
 /// The failure of a command that did not start.
 pub(super) fn refuse(program: &OsStr, exit: Exit, why: &str) -> Failure {
     let message = format!("{}: {why}", crate::output::printable(program.as_bytes()));
-    Failure::new(exit, message).next("name a program that can be run after --")
+    Failure::new(exit, message).next("specify an executable program after --")
 }
 
 #[cfg(test)]

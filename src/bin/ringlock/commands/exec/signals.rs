@@ -1,11 +1,11 @@
-//! The signals that `exec` passes on.
+//! The signals that `exec` forwards.
 
 use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The signals that options may name.
+/// The signals that `--signal` accepts.
 const SIGNALS: [(&str, Signal); 8] = [
     ("HUP", Signal::HUP),
     ("INT", Signal::INT),
@@ -17,8 +17,8 @@ const SIGNALS: [(&str, Signal); 8] = [
     ("CONT", Signal::CONT),
 ];
 
-/// The signals that this program passes on, so that they do not end it without
-/// its command.
+/// The signals that are forwarded, so that they do not terminate `exec` and leave the command
+/// running.
 pub(super) const FORWARDED: [Signal; 6] = [
     Signal::INT,
     Signal::TERM,
@@ -68,12 +68,13 @@ impl Signals {
         })
     }
 
-    /// Whether one of them was meant to end this program, whatever its command does.
+    /// Returns true if a received signal asked this process to exit, regardless of what the command
+    /// does.
     pub(super) fn are_final(&self) -> bool {
         self.are_final
     }
 
-    /// The next signal that ends this program. Cancel safe.
+    /// Waits for the next terminating signal. Cancel safe.
     pub(super) async fn end(&mut self) -> Signal {
         loop {
             match self.next().await {
@@ -83,7 +84,7 @@ impl Signals {
         }
     }
 
-    /// The next signal. Cancel safe.
+    /// Waits for the next signal. Cancel safe.
     pub(super) async fn next(&mut self) -> Signal {
         std::future::poll_fn(|context| {
             for (name, stream) in &mut self.streams {
@@ -108,14 +109,13 @@ impl Ignored {
         Self::of_status(&status).unwrap_or_else(Self::by_shell)
     }
 
-    /// As Linux reports it.
+    /// Parses the mask from the contents of Linux's `/proc/PID/status`.
     fn of_status(status: &str) -> Option<Self> {
         let line = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
         u64::from_str_radix(line?.trim(), 16).ok().map(Self)
     }
 
-    /// As a shell finds out: it inherits the ignored signals and cannot trap
-    /// them.
+    /// Detects the mask by running a shell, which inherits ignored signals and cannot trap them.
     fn by_shell() -> Self {
         let names = FORWARDED.map(|signal| signal.as_raw().to_string());
         let script = format!(

@@ -1,15 +1,14 @@
-//! The process between `exec` and its command: it ends the command when `exec`
-//! dies or lets the lease lapse.
+//! The process between `exec` and its command: it terminates the command when `exec` dies or the
+//! lease expires.
 //!
-//! `exec` may be killed with SIGKILL or be stopped; it cannot act then. The
-//! supervisor is its child, holds one end of a socket pair, and is the parent
-//! of the command. The end of the stream means that `exec` is gone.
+//! `exec` may be killed with SIGKILL or be stopped; it cannot act then. The supervisor is its
+//! child, holds one end of a socket pair, and is the parent of the command. EOF on the socket means
+//! that `exec` is gone.
 //!
-//! The supervisor itself may be killed. `exec` then kills the command. If both
-//! are killed at once, Linux kills the command by its parent-death signal. A
-//! process requests that signal for itself, and the request outlives an `exec`
-//! call. The command is therefore started through this program once more
-//! ([`become_command`]).
+//! The supervisor itself may be killed. `exec` then kills the command. If both are killed at once,
+//! Linux kills the command by its parent-death signal. A process requests that signal for itself,
+//! and the request outlives an `exec` call. The command is therefore started through this program
+//! once more ([`become_command`]).
 
 use std::ffi::OsString;
 use std::os::fd::OwnedFd;
@@ -32,43 +31,42 @@ use super::signals::Signals;
 use super::tree::descendants;
 use super::wire::{Frame, hand_over, own_end, queue, take_over};
 
-/// The hidden command that runs a supervisor.
+/// The hidden subcommand that runs a supervisor.
 pub(crate) const SUPERVISOR: &str = "exec-supervisor";
 
-/// The hidden command that becomes the command.
+/// The hidden subcommand that replaces itself with the user's command.
 pub(crate) const COMMAND: &str = "exec-command";
 
-/// A clock that also runs while the machine is suspended, as that of leases does.
+/// A clock that keeps running during system suspend, like the lease clock.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 const CLOCK: ClockId = ClockId::Boottime;
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
 const CLOCK: ClockId = ClockId::Monotonic;
 
-/// How often to check for processes that must end.
+/// The polling interval while waiting for processes to exit.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// How long to go on killing: a process may be stuck in the kernel.
+/// The timeout for killing processes, since one may be stuck in the kernel.
 const KILLING: Duration = Duration::from_secs(5);
 
-/// How often to let the runtime read what has been sent: each read takes more
-/// than `exec` sends in a ttl.
+/// The number of rounds for draining the socket. Each round reads more than `exec` sends in one
+/// TTL.
 const CATCH_UP: usize = 8;
 
-/// The longest sleep before the clock is read again: timers of the runtime
-/// stand still while the machine is suspended.
+/// The maximum sleep between clock readings, because runtime timers pause during system suspend.
 const LONGEST_SLEEP: Duration = Duration::from_secs(1);
 
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// The process group of the command; 0 for its own.
+    /// The process group for the command; 0 creates a new one.
     #[arg(long)]
     group: i32,
 
-    /// The signal that the command gets when the lease lapses.
+    /// The signal sent to the command when the lease expires.
     #[arg(long)]
     signal: i32,
 
-    /// How many milliseconds the command has from then on.
+    /// The grace period after that signal, in milliseconds.
     #[arg(long)]
     grace: u64,
 
@@ -78,7 +76,7 @@ pub(crate) struct Options {
 
 #[derive(Args, Debug)]
 pub(crate) struct CommandOptions {
-    /// The process that must still be the parent.
+    /// The PID of the expected parent process.
     #[arg(long)]
     parent: i32,
 
@@ -86,8 +84,7 @@ pub(crate) struct CommandOptions {
     command: Vec<OsString>,
 }
 
-/// A command that starts this same program again, even if its file was replaced
-/// since.
+/// Returns a command that runs the current executable, even if its file has been replaced.
 pub(super) fn this_program() -> std::io::Result<Command> {
     let mut command = match cfg!(target_os = "linux") {
         true => Command::new("/proc/self/exe"),
@@ -133,8 +130,8 @@ pub(crate) fn run(options: &Options) -> std::io::Result<ExitCode> {
 }
 
 async fn supervise(options: &Options) -> std::io::Result<ExitCode> {
-    // A signal that is sent to every process of a service also reaches `exec`,
-    // which passes it on: the supervisor must survive it.
+    // A signal that is sent to every process of a service also reaches `exec`, which forwards it:
+    // the supervisor must survive it.
     let _handled = Signals::listen(&[])?;
     let mut child_signal = signal(SignalKind::child())?;
     let mut socket = own_end()?;
@@ -192,8 +189,7 @@ async fn supervise(options: &Options) -> std::io::Result<ExitCode> {
         }
     };
     charge.end_rest(&mut orders).await;
-    // The stream is closed: the process that could write to it became the
-    // command or has ended.
+    // The stream is closed: its writer has either executed the command or exited.
     if let Some(unstarted) = report.recv().await {
         unstarted.write(&mut socket)?;
         return Ok(ExitCode::SUCCESS);
@@ -228,7 +224,7 @@ fn start(
         command.env("RINGLOCK_SLOT", slot.to_string());
     }
     let mut child = command.spawn()?;
-    // Otherwise the stream would not end with the process.
+    // Close our copy of the socket, or the child's exit would not cause EOF.
     drop(command);
     if let Err(error) = hand_over(&own, Frame::Granted(fence), stdin) {
         child.kill()?;
@@ -238,24 +234,22 @@ fn start(
     Ok((Pid::from_child(&child), own))
 }
 
-/// The command, and what the supervisor knows about it.
+/// The state of the supervised command.
 struct SupervisedCommand {
     pid: Pid,
-    /// Whether it leads its own process group.
+    /// Whether the command leads its own process group.
     is_group: bool,
     signal: Signal,
     grace: Duration,
-    /// Until when the lease is valid, as far as is known.
+    /// The last known lease deadline.
     until: Instant,
-    /// When it and everything that it started is killed; set once it was asked
-    /// to end.
+    /// When to kill the command and its descendants; set once the command is asked to terminate.
     kill_at: Option<Instant>,
     lapsed: bool,
 }
 
 impl SupervisedCommand {
-    /// Reaps the processes that ended; returns the status of the command if it
-    /// did.
+    /// Reaps exited children, and returns the command's status if it is among them.
     fn reap(&self) -> Option<WaitStatus> {
         let mut status = None;
         while let Ok(Some((pid, ended))) = rustix::process::wait(WaitOptions::NOHANG) {
@@ -274,7 +268,7 @@ impl SupervisedCommand {
                 Some(signal) => self.pass_on(signal),
                 None => {}
             },
-            // It was asked to end already.
+            // The command was already asked to terminate.
             Frame::End(_) if self.lapsed => {}
             Frame::End(number) => {
                 self.end(Signal::from_named_raw(number).unwrap_or(self.signal));
@@ -283,9 +277,9 @@ impl SupervisedCommand {
         }
     }
 
-    /// Reads what `exec` has sent by now: on a busy machine this process may
-    /// have stood still, and the lease may have been extended. One yield lets
-    /// the runtime read the socket, another one lets the queue fill.
+    /// Drains pending frames from `exec`: on a busy machine, the lease may have been extended while
+    /// this process was stalled. One yield lets the runtime read the socket, another one lets the
+    /// queue fill.
     async fn catch_up(&mut self, orders: &mut mpsc::Receiver<Frame>) {
         for _ in 0..CATCH_UP {
             tokio::task::yield_now().await;
@@ -295,7 +289,7 @@ impl SupervisedCommand {
         }
     }
 
-    /// The lease is over, as far as is known.
+    /// Handles the expiry of the last known lease deadline.
     async fn lapse(&mut self, orders: &mut mpsc::Receiver<Frame>) {
         self.catch_up(orders).await;
         if now() >= self.until && self.kill_at.is_none() {
@@ -304,8 +298,8 @@ impl SupervisedCommand {
         }
     }
 
-    /// Asks the command and what it started to end. A stopped process acts on
-    /// the signal before anything else when it is continued.
+    /// Asks the command and its descendants to terminate. A suspended process handles the signal as
+    /// soon as it resumes.
     fn end(&mut self, signal: Signal) {
         self.pass_on(signal);
         for process in descendants(getpid()) {
@@ -320,8 +314,8 @@ impl SupervisedCommand {
         self.kill_at.get_or_insert(now() + self.grace);
     }
 
-    /// Signals the command, with its group if it leads one. A signal that finds
-    /// no process comes too late.
+    /// Signals the command, or its process group if it leads one. Does nothing if the process has
+    /// already exited.
     fn pass_on(&self, signal: Signal) {
         let _ = match self.is_group {
             true => kill_process_group(self.pid, signal),
@@ -329,16 +323,16 @@ impl SupervisedCommand {
         };
     }
 
-    /// Kills everything once, and again soon: processes may have been started
-    /// during the scan.
+    /// Kills all processes and schedules another pass, because new ones may have started during the
+    /// scan.
     fn kill(&mut self) {
         self.pass_on(Signal::KILL);
         self.kill_rest();
         self.kill_at = Some(now() + LOOK);
     }
 
-    /// Kills what the command started. The command may have been reaped; the
-    /// number of its group is not reused while a member lives.
+    /// Kills the command's descendants. This is safe after the command was reaped, because a
+    /// process group ID is not reused while the group has members.
     fn kill_rest(&self) {
         if !cfg!(target_os = "linux") && self.is_group {
             let _ = kill_process_group(self.pid, Signal::KILL);
@@ -348,9 +342,8 @@ impl SupervisedCommand {
         }
     }
 
-    /// If the command was asked to end: waits until nothing is left of what it
-    /// started, and kills the rest when the grace is over. [`KILLING`] bounds
-    /// the wait.
+    /// If the command was asked to terminate, waits for its descendants to exit, and kills any that
+    /// outlive the grace period. [`KILLING`] bounds the wait.
     async fn end_rest(&mut self, orders: &mut mpsc::Receiver<Frame>) {
         let Some(mut kill_at) = self.kill_at else {
             return;

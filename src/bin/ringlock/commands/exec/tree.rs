@@ -2,7 +2,7 @@
 
 use rustix::process::Pid;
 
-/// A living process.
+/// A live process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Process {
     pub(super) pid: Pid,
@@ -12,10 +12,10 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// Reads a line of `/proc/PID/stat`; none for a process that has ended.
+    /// Parses a line of `/proc/PID/stat`. Returns `None` if the process has exited.
     fn read(line: &str) -> Option<Self> {
         let (pid, rest) = line.split_once(" (")?;
-        // The name may itself contain brackets and spaces.
+        // The name may itself contain parentheses and spaces.
         let (_, rest) = rest.rsplit_once(") ")?;
         let mut fields = rest.split(' ');
         if matches!(fields.next()?, "Z" | "X" | "x") {
@@ -31,10 +31,10 @@ impl Process {
     }
 }
 
-/// The living descendants of `root` in its own session. A process that started
-/// its own session detached itself on purpose.
+/// Returns the live descendants of `root` that are in the same session. A process that started its
+/// own session detached itself on purpose.
 ///
-/// This needs a `/proc` that lists them; without one there are none.
+/// This needs a `/proc` that lists them; without one the result is empty.
 pub(super) fn descendants(root: Pid) -> Vec<Process> {
     let Ok(entries) = std::fs::read_dir("/proc") else {
         return Vec::new();

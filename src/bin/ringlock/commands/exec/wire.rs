@@ -17,25 +17,25 @@ use tokio::sync::mpsc;
 /// One message; each has the same length on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Frame {
-    /// To the supervisor: the lock is held, with this fence. The standard input
-    /// of the command is sent with it.
+    /// To the supervisor: the lock is held, with this fencing token. The command's stdin is passed
+    /// along with the frame.
     Granted(u64),
-    /// To the supervisor: what is held is the permit of this number.
+    /// To the supervisor: the number of the held permit.
     Slot(i32),
     /// To the supervisor: the lease is valid until this instant.
     Until(Instant),
-    /// To the supervisor: pass this signal on.
+    /// To the supervisor: forward this signal.
     Signal(i32),
-    /// To the supervisor: end the command, with this signal first.
+    /// To the supervisor: terminate the command, starting with this signal.
     End(i32),
     /// From the supervisor: the process id of the command.
     Started(i32),
-    /// From the supervisor, or from the process that becomes the command: it
-    /// could not be run because of this system error.
+    /// From the supervisor, or from the process that becomes the command: the command could not be
+    /// run because of this system error.
     Unstarted(i32),
-    /// From the supervisor: the lease lapsed, and it ends the command.
+    /// From the supervisor: the lease expired, and the command is being terminated.
     Lapsed,
-    /// From the supervisor: the command ended with this code.
+    /// From the supervisor: the command exited with this code.
     Exited(i32),
     /// From the supervisor: this signal killed the command.
     Killed(i32),
@@ -85,8 +85,7 @@ impl Frame {
         socket.write_all(&self.encode())
     }
 
-    /// The next frame; none at the end of the stream, or if another program
-    /// writes to it.
+    /// Reads the next frame. Returns `None` at EOF, or if the data is not a valid frame.
     pub(super) fn read(socket: &mut UnixStream) -> Option<Self> {
         let mut bytes = [0; LENGTH];
         socket.read_exact(&mut bytes).ok()?;
@@ -94,8 +93,7 @@ impl Frame {
     }
 }
 
-/// The end of the pair that this process was started with, as its standard
-/// input. A command does not inherit it.
+/// Returns the socket that this process received as stdin. The command does not inherit it.
 pub(super) fn own_end() -> std::io::Result<UnixStream> {
     let socket = fcntl_dupfd_cloexec(rustix::stdio::stdin(), 3)?;
     Ok(UnixStream::from(socket))
@@ -120,7 +118,7 @@ pub(super) fn hand_over(socket: &UnixStream, frame: Frame, file: impl AsFd) -> s
     }
 }
 
-/// Receives what [`hand_over`] sent; none if the other end is gone.
+/// Receives the frame and file sent by [`hand_over`]. Returns `None` if the peer is gone.
 pub(super) fn take_over(socket: &UnixStream) -> std::io::Result<Option<(Frame, OwnedFd)>> {
     let mut bytes = [0; LENGTH];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
@@ -144,12 +142,12 @@ pub(super) fn take_over(socket: &UnixStream) -> std::io::Result<Option<(Frame, O
     Ok(Some((frame, file)))
 }
 
-/// How many frames wait for their reader at most; beyond that the socket fills,
-/// and the sender drops further frames.
+/// The maximum number of queued frames; beyond that the socket fills, and the sender drops further
+/// frames.
 const MOST_FRAMES: usize = 16;
 
-/// The frames that arrive on `socket`, as a queue that ends when the other
-/// process is gone. After this call, writing to the socket does not block.
+/// Returns the frames that arrive on `socket`, as a queue that closes when the other process is
+/// gone. After this call, writing to the socket does not block.
 pub(super) fn queue(socket: &UnixStream) -> std::io::Result<mpsc::Receiver<Frame>> {
     socket.set_nonblocking(true)?;
     let mut socket = tokio::net::UnixStream::from_std(socket.try_clone()?)?;

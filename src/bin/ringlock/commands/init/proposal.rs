@@ -1,4 +1,4 @@
-//! The nodes that a Redis Cluster can have: so many at each of its primaries.
+//! Proposes nodes for a Redis Cluster: a fixed number of hash tags per primary.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,16 +12,16 @@ use crate::commands::doctor::checks::partial_coverage;
 use crate::node_text::NodeText;
 use crate::output::{Exit, Failure, Output};
 
-/// Tags that are tried. A primary with a hundredth of the slots has about ten of them.
+/// The number of candidate hash tags. A primary with 1% of the slots gets about ten of them.
 const TAGS: usize = 1024;
 
-/// The variable that stands for the cluster's password.
+/// The environment variable that replaces the password in the output.
 const PASSWORD: &str = "REDIS_PASSWORD";
 
-/// The most servers in the url of a node.
+/// The maximum number of servers in a node's URL.
 const MAX_SERVERS: usize = 9;
 
-/// Nodes as a configuration lists them.
+/// The proposed nodes for a configuration file.
 #[derive(Serialize)]
 struct Proposal {
     nodes: Vec<Proposed>,
@@ -31,14 +31,14 @@ struct Proposal {
 struct Proposed {
     name: String,
     url: String,
-    /// Nodes of one primary have the same: no key has two replicas there.
+    /// The host label. Nodes on one primary share it, so that no key has two replicas there.
     host: String,
-    /// Where the node is now.
+    /// The address of the node's current primary.
     #[serde(skip)]
     primary: String,
 }
 
-/// Prints nodes of the cluster at `url`, which names no tag: `count` at each primary.
+/// Prints `count` nodes per primary of the Redis Cluster at `url`, which has no tag.
 pub(super) async fn run(
     url: &str,
     count: usize,
@@ -50,18 +50,18 @@ pub(super) async fn run(
     let server = |tag| {
         let node = NodeConfig::new("--cluster", url_of(url, tag));
         let server = Server::from_config(config, &node)?;
-        server.ok_or_else(|| Failure::new(Exit::Usage, "the nodes in memory are no Redis Cluster"))
+        server.ok_or_else(|| Failure::new(Exit::Usage, "in-memory nodes are not a Redis Cluster"))
     };
     let servers = tags.iter().map(server).collect::<Result<Vec<_>, _>>()?;
     let seen = async {
         let mut look = servers[0].open().await?;
         let primaries = look.primaries(&servers).await?;
-        // The servers are mostly configured alike; `doctor` asks each.
+        // Servers usually share their settings, so one is checked here; `doctor` checks each.
         Ok::<_, NodeError>((primaries, partial_coverage(&mut look).await))
     };
     let (primaries, coverage) = seen.await.map_err(|error| {
         Failure::new(Exit::Failed, error.to_string())
-            .next("name servers of a Redis Cluster whose slots are all served")
+            .next("specify servers of a Redis Cluster whose slots are all served")
     })?;
     let (url, has_secret) = without_password(url);
     let url = with_servers(&url, &primaries);
@@ -89,16 +89,16 @@ pub(super) async fn run(
         }
         if has_secret {
             output.note(&format!(
-                "the password is not printed: give each router the environment variable {PASSWORD}"
+                "the password is not printed: set the environment variable {PASSWORD} for each router"
             ));
         }
-        output.note("nothing is changed: save this as ringlock.toml, and run `ringlock init`");
+        output.note("nothing was changed: save this as ringlock.toml, and run `ringlock init`");
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// The URL with a variable instead of its password, and whether it has one: others may read the
-/// file that the proposal is written to.
+/// Replaces the URL's password with a variable, because others may read the saved proposal. Also
+/// returns whether there was a password.
 fn without_password(url: &str) -> (String, bool) {
     let parts = url.split_once("://").and_then(|(scheme, rest)| {
         let (login, hosts) = rest.rsplit_once('@')?;
@@ -113,10 +113,9 @@ fn without_password(url: &str) -> (String, bool) {
     }
 }
 
-/// The URL with the primaries in addition to its own servers, which may be gone when a
-/// process starts.
+/// Adds the primaries to the URL, because its original servers may be gone when a process starts.
 fn with_servers(url: &str, primaries: &[String]) -> String {
-    // The whole of it may be in a variable.
+    // The whole URL may be an environment variable.
     let Some((scheme, rest)) = url.split_once("://") else {
         return url.into();
     };

@@ -1,4 +1,4 @@
-//! The changes, as the command line spells them.
+//! The command-line syntax of membership changes.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::preflight::Hosts;
 use crate::config_source::SourceOptions;
 use crate::output::FormatOptions;
 
-/// One change after `--and`, and what else may follow there.
+/// One change after `--and`, with the options that may follow it.
 #[derive(Debug, Parser)]
 #[command(name = "--and", no_binary_name = true, disable_help_flag = true)]
 pub(super) struct Line {
@@ -29,25 +29,25 @@ pub(super) struct Line {
 /// One change.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Wanted {
-    /// A node joins.
+    /// Add a node.
     Add {
-        /// Its name.
+        /// The node's name.
         name: String,
         #[command(flatten)]
         place: Place,
         #[command(flatten)]
         traits: Traits,
     },
-    /// A node leaves; it need not be reachable.
+    /// Remove a node; it need not be reachable.
     Remove {
-        /// Its name.
+        /// The node's name.
         name: String,
     },
-    /// A node leaves, and another one joins with its weight.
+    /// Replace a node with a new node of the same weight.
     Replace {
-        /// The name of the one that leaves; it need not be reachable.
+        /// The node to remove; it need not be reachable.
         name: String,
-        /// The name of the one that joins.
+        /// The name of the new node.
         #[arg(long, value_name = "NEW")]
         by: String,
         #[command(flatten)]
@@ -55,64 +55,63 @@ pub(crate) enum Wanted {
         #[command(flatten)]
         traits: Traits,
     },
-    /// A node gets another share of the keys.
+    /// Change a node's weight, and thus its share of the keys.
     Reweight {
-        /// Its name.
+        /// The node's name.
         name: String,
-        /// Its share, relative to the other nodes'.
+        /// The new weight, relative to the other nodes.
         weight: u32,
     },
-    /// A node moves to another address; it must be the same server with its
-    /// data.
+    /// Change a node's address; it must be the same server with the same data.
     Move {
-        /// Its name.
+        /// The node's name.
         name: String,
         #[command(flatten)]
         place: Place,
     },
-    /// A node's zone or host changes; a label that is not named stays.
+    /// Change a node's zone or host; an omitted label is unchanged.
     Relabel(Labels),
-    /// Keys get another number of replicas.
+    /// Change the number of replicas per key.
     Replicas {
-        /// How many.
+        /// The number of replicas.
         #[arg(required_unless_present = "none")]
         replicas: Option<usize>,
-        /// Only of keys that begin with this prefix.
+        /// Apply only to keys with this prefix.
         #[arg(long)]
         prefix: Option<String>,
-        /// Remove the exception for those keys.
+        /// Remove the override for the prefix.
         #[arg(long, requires = "prefix", conflicts_with = "replicas")]
         none: bool,
     },
-    /// Semaphores get another number of permits.
+    /// Set the number of permits for semaphores.
     Permits {
-        /// Those whose keys begin with this.
+        /// The key prefix of the semaphores.
         prefix: String,
-        /// How many permits each of them has: 1 to 1024.
+        /// The number of permits per semaphore: 1 to 1024.
         #[arg(required_unless_present = "none")]
         permits: Option<u16>,
-        /// They no longer have any.
+        /// Remove the permits for the prefix.
         #[arg(long, conflicts_with = "permits")]
         none: bool,
     },
-    /// The longest ttl changes.
+    /// Change max_ttl, the maximum TTL of a lease.
     MaxTtl {
         #[arg(value_name = "DURATION", value_parser = parse_duration)]
         span: Duration,
     },
-    /// The time for which a router may rely on a confirmed view changes.
+    /// Change view_lease, the time for which a router may rely on a confirmed view.
     ViewLease {
         #[arg(value_name = "DURATION", value_parser = parse_duration)]
         span: Duration,
     },
-    /// Readers may share keys, or no longer; routers that are too old for it stop
-    /// working.
+    /// Enable or disable shared (read) leases. Routers too old to support them stop working.
     SharedLeases {
         #[arg(value_name = "on|off", action = ArgAction::Set, value_parser = BoolishValueParser::new())]
         are_on: bool,
     },
-    /// After a data loss the cluster waits for lost locks to expire, or continues at once. With
-    /// `continue` a key can have two holders, and routers without that setting stop working.
+    /// Choose whether the cluster waits for lost locks to expire after a data loss, or continues
+    /// immediately. With `continue` a key can have two holders, and routers without that setting
+    /// stop working.
     OnDataLoss {
         #[arg(value_name = "wait|continue", value_parser = on_data_loss)]
         setting: OnDataLoss,
@@ -122,46 +121,45 @@ pub(crate) enum Wanted {
 fn on_data_loss(text: &str) -> Result<OnDataLoss, String> {
     let mut settings = [OnDataLoss::Wait, OnDataLoss::Continue].into_iter();
     let found = settings.find(|setting| setting.to_string() == text);
-    found.ok_or_else(|| "write wait or continue".into())
+    found.ok_or_else(|| "expected wait or continue".into())
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Place {
-    /// Where it is reached. If the URL names no user, the node's configured
-    /// user applies or, if the node is not configured, the first configured
-    /// user.
+    /// The node's URL. If the URL has no user, the node's configured user applies or, if the node
+    /// is not configured, the first configured user.
     #[arg(long)]
     url: String,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Traits {
-    /// Its share of the keys, relative to the other nodes'; 1 by default.
+    /// The node's relative share of the keys; 1 by default.
     #[arg(long, value_name = "N")]
     weight: Option<u32>,
-    /// Its failure domain.
+    /// The node's failure domain.
     #[arg(long)]
     zone: Option<String>,
-    /// Its machine. A tag of a Redis Cluster has the host of the members at the same
-    /// primary by default.
+    /// The node's machine. For a Redis Cluster hash tag, the default is the host of the other nodes
+    /// on the same primary.
     #[arg(long)]
     host: Option<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Labels {
-    /// Its name.
+    /// The node's name.
     name: String,
-    /// Its failure domain.
+    /// The node's failure domain.
     #[arg(long, required_unless_present_any = ["no_zone", "host", "no_host"])]
     zone: Option<String>,
-    /// Remove its zone.
+    /// Remove the node's zone label.
     #[arg(long, conflicts_with = "zone")]
     no_zone: bool,
     /// Its machine.
     #[arg(long)]
     host: Option<String>,
-    /// Remove its host.
+    /// Remove the node's host label.
     #[arg(long, conflicts_with = "host")]
     no_host: bool,
 }

@@ -1,5 +1,5 @@
-//! Checks before a plan is applied: whether the joining nodes are fit, and how
-//! many of the locks that are held move.
+//! Preflight checks for a plan: whether the joining nodes are suitable, and how many held locks
+//! move.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use crate::output::Failure;
 /// How many lock keys are inspected on each node, at most.
 const MAX_KEYS: usize = 10_000;
 
-/// The hosts of joining nodes by name, where the plan need not say them.
+/// The inferred host labels of joining nodes, by node name.
 pub(super) type Hosts = BTreeMap<String, String>;
 
 /// Checks every server that the plan introduces, and finds out which hosts they share.
@@ -39,20 +39,21 @@ pub(super) async fn newcomers(
             report.fail("own server", Some(name), detail, remedy);
         }
         family(name, &checks::family(seen), members, &mut report);
-        // The cluster itself wrote what a member holds.
+        // An existing member is expected to hold the cluster's keys.
         if view.index_of(name).is_none() {
             let was_member = seen.status.nonce.is_some();
             match seen.facts.dbsize() {
-                0 => report.ok("empty", Some(name), "it holds nothing"),
+                0 => report.ok("empty", Some(name), "the database is empty"),
                 keys if was_member => {
-                    let detail = format!("it has left a cluster, and holds {keys} keys");
+                    let detail =
+                        format!("the server was removed from a cluster, and holds {keys} keys");
                     report.ok("empty", Some(name), detail);
                 }
                 keys => report.warn(
                     "empty",
                     Some(name),
-                    format!("it holds {keys} keys of something else"),
-                    "empty it, unless it is meant to serve both",
+                    format!("the database holds {keys} unrelated keys"),
+                    "empty the database, unless you intend to share it",
                 ),
             }
         }
@@ -60,9 +61,9 @@ pub(super) async fn newcomers(
     Ok((report, hosts))
 }
 
-/// Checks whether the routers that run can log in to the new nodes. They know the users of
-/// the other nodes, and what their own configuration files say by then. Returns the names of
-/// the nodes that need another login.
+/// Checks whether running routers can log in to the new nodes. Routers know the other nodes'
+/// credentials, and those in their current configuration files. Returns the nodes that need
+/// different credentials.
 pub(super) async fn logins(
     config: &Config,
     newcomers: &[NodeConfig],
@@ -83,30 +84,31 @@ pub(super) async fn logins(
         let (false, Some(as_others)) = (view.index_of(name).is_some(), as_others) else {
             continue;
         };
-        // A server without a password lets everybody in, and refuses the first command.
+        // Without a password the connection succeeds, and the server rejects only the first
+        // command.
         let refusal = match as_others.open().await {
             Ok(mut look) => look.facts().await.err(),
             Err(error) => Some(error),
         };
         let Some(_) = refusal.filter(|error| error.kind() == NodeErrorKind::Denied) else {
-            report.ok("login", Some(name), "as at the other nodes");
+            report.ok("login", Some(name), "same credentials as the other nodes");
             continue;
         };
         other_logins.push(name.to_owned());
-        let detail = "it refuses the user of the other nodes";
+        let detail = "the server rejects the credentials of the other nodes";
         if is_configured {
-            let remedy = "before `ringlock apply`, the configuration file of every router must name it; routers read it again by themselves, and those without a file need a restart";
+            let remedy = "before `ringlock apply`, add the node to the configuration file of every router; routers reload the file automatically, and those without a file need a restart";
             report.warn("login", Some(name), detail, remedy);
         } else {
-            let remedy = "write the node with its user and password into the configuration file of every router first: they read it again by themselves";
+            let remedy = "first add the node with its user and password to the configuration file of every router: routers reload the file automatically";
             report.fail("login", Some(name), detail, remedy);
         }
     }
     Ok(other_logins)
 }
 
-/// A tag of a Redis Cluster has the host of the members at the same primary: its slot may
-/// have moved since somebody wrote down where it is.
+/// Gives each Redis Cluster hash tag the host label of the members on the same primary. A
+/// configured label may be outdated, because slots can move.
 fn shared_hosts(
     joining: &ClusterSnapshot<'_>,
     members: &ClusterSnapshot<'_>,
@@ -156,7 +158,7 @@ fn family(name: &str, own: &str, members: &ClusterSnapshot<'_>, report: &mut Rep
     }
 }
 
-/// How many locks that are held now get other replicas.
+/// Counts the currently held locks whose replicas change.
 pub(super) async fn moving(
     snapshot: &mut ClusterSnapshot<'_>,
     plan: &Plan,
@@ -195,7 +197,7 @@ pub(super) async fn moving(
     Ok(text)
 }
 
-/// The topology as a view that can route keys.
+/// Builds a view from the topology, for routing keys.
 fn read(topology: &Topology) -> Result<View, Failure> {
     let nonces = topology.nodes.iter();
     let nonces = nonces

@@ -1,4 +1,4 @@
-//! A ring as a circle, its arcs in the colours of their owners.
+//! Draws the ring as an SVG circle, with arcs colored by owner.
 //!
 //! Written by hand: plotters cannot draw arcs.
 
@@ -11,13 +11,13 @@ const WIDTH: u32 = 720;
 pub(crate) const CENTRE: f64 = 260.0;
 const RADIUS: f64 = 220.0;
 pub(crate) const STROKE: u32 = 44;
-/// Shorter arcs, in turns, are not drawn: their direction would be lost in the
-/// rounding.
+/// The minimum length of a drawn arc, in turns. Rounding would make a shorter arc's direction
+/// ambiguous.
 const INVISIBLE: f64 = 1e-5;
 const LEGEND_X: u32 = 540;
 const LINE: usize = 22;
 
-/// The ring, clockwise from the top, and the meaning of its colours.
+/// Draws the ring, clockwise from the top, with a legend.
 pub(super) fn svg(ring: &Ring) -> String {
     let height = (2.0 * CENTRE).max((LINE * (ring.len() + 3)) as f64);
     let mut svg = format!(
@@ -53,15 +53,15 @@ pub(super) fn svg(ring: &Ring) -> String {
     svg + "</svg>\n"
 }
 
-/// A stretch with one owner.
+/// A range of the ring with one owner.
 struct Arc {
     owner: NodeIndex,
-    /// Where it begins, in turns.
+    /// The start angle, in turns.
     start: f64,
     turns: f64,
 }
 
-/// Merges neighbouring arcs of one owner.
+/// Merges adjacent arcs with the same owner.
 fn arcs(ring: &Ring) -> Vec<Arc> {
     let mut arcs: Vec<Arc> = Vec::new();
     for (_, owner, range) in ring.arcs() {
@@ -78,8 +78,7 @@ fn arcs(ring: &Ring) -> Vec<Arc> {
     arcs
 }
 
-/// For each member the arcs that it owns, as the outline of an SVG path around
-/// ([`CENTRE`], [`CENTRE`]).
+/// Returns each member's arcs as SVG path data around ([`CENTRE`], [`CENTRE`]).
 pub(crate) fn outlines(ring: &Ring) -> Vec<String> {
     let mut outlines = vec![String::new(); ring.len()];
     for arc in arcs(ring).iter().filter(|arc| arc.turns > INVISIBLE) {
@@ -90,8 +89,7 @@ pub(crate) fn outlines(ring: &Ring) -> Vec<String> {
         };
         let (x, y) = point(arc.start);
         let _ = write!(outline, "M{x:.4} {y:.4}");
-        // In two halves if it is long: an arc that ends where it begins would not
-        // be drawn.
+        // Split a long arc in two: an arc that ends where it begins would not be drawn.
         let ends = if arc.turns > 0.5 {
             &[0.5, 1.0][..]
         } else {
@@ -105,8 +103,8 @@ pub(crate) fn outlines(ring: &Ring) -> Vec<String> {
     outlines
 }
 
-/// Okabe and Ito's colours, which most people can distinguish; then others, a
-/// golden angle apart.
+/// Returns a color from the colorblind-safe Okabe-Ito palette. Further hues are a golden angle
+/// apart.
 pub(crate) fn colour(index: usize) -> String {
     const COLOURS: [&str; 7] = [
         "#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#5a5a5a",

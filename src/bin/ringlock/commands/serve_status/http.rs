@@ -1,5 +1,4 @@
-//! The server of the page: it only reads, and answers only browsers that were
-//! pointed at it.
+//! The read-only HTTP server, which accepts only requests for its own host names.
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -21,25 +20,24 @@ use tokio::sync::{Semaphore, watch};
 
 use super::page::Content;
 
-/// Connections at once; each open page has one.
+/// The maximum number of concurrent connections; each open page uses one.
 const MOST_CONNECTIONS: usize = 64;
 
-/// How long a connection may take to send the head of a request, or be without
-/// one.
+/// The timeout for reading request headers, which also limits idle connections.
 const REQUEST_LIMIT: Duration = Duration::from_secs(10);
 
-/// The largest head of a request.
+/// The maximum size of the request headers, in bytes.
 const MAX_HEAD: usize = 16 << 10;
 
-/// How long no connection is accepted after a failure: the process may have no
-/// file handles left.
+/// The delay after a failed accept: the process may be out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The page takes its parts from this server only, and no other page may embed it.
+/// The content security policy: resources load only from this server, and no other page may embed
+/// this one.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
     connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// Headers of every answer.
+/// The headers of every response.
 const HEADERS: [(header::HeaderName, HeaderValue); 6] = [
     (
         header::CONTENT_SECURITY_POLICY,
@@ -66,7 +64,7 @@ const HEADERS: [(header::HeaderName, HeaderValue); 6] = [
 
 type Body = UnsyncBoxBody<Bytes, Infallible>;
 
-/// What all connections share.
+/// State shared by all connections.
 struct Site {
     pages: watch::Receiver<Arc<Content>>,
     /// The names of this server in addition to `localhost`.
@@ -86,8 +84,8 @@ pub(super) async fn serve(
             continue;
         };
         let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
-            // A new connection has room for it; if not, closing it is answer
-            // enough.
+            // The response fits in a new socket's buffer. If the write fails, closing the
+            // connection is enough.
             let _ = stream.try_write(
                 b"HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nContent-Length: 26\r\n\r\ntoo many open connections\n",
             );
@@ -116,10 +114,10 @@ pub(super) async fn serve(
 impl Site {
     fn answer(&self, request: &Request<Incoming>) -> Response<Body> {
         let mut answer = if !self.is_own(host(request).as_ref()) {
-            let text = "this name is not the server's own: use its address, or start it with --host NAME\n";
+            let text = "host name not allowed: use the server's IP address, or start it with --host NAME\n";
             refuse(StatusCode::MISDIRECTED_REQUEST, text)
         } else if ![Method::GET, Method::HEAD].contains(request.method()) {
-            let mut answer = refuse(StatusCode::METHOD_NOT_ALLOWED, "this server only reads\n");
+            let mut answer = refuse(StatusCode::METHOD_NOT_ALLOWED, "this server is read-only\n");
             let allowed = HeaderValue::from_static("GET, HEAD");
             answer.headers_mut().insert(header::ALLOW, allowed);
             answer
@@ -130,9 +128,9 @@ impl Site {
         answer
     }
 
-    /// Whether the browser was pointed at this server by a name that only leads
-    /// here. The owner of any other name may have pointed it here to let his own
-    /// page read this one (DNS rebinding). An address cannot be pointed elsewhere.
+    /// Returns true if `host` is an allowed name or an IP address. The owner of any other name
+    /// could point it at this server so that their own page can read this one (DNS rebinding). An
+    /// IP address cannot be rebound.
     fn is_own(&self, host: Option<&Authority>) -> bool {
         host.is_some_and(|host| {
             let host = host.host();
@@ -152,12 +150,11 @@ impl Site {
             "/page.css" => whole("text/css", include_str!("page.css")),
             "/page.js" => whole("text/javascript", include_str!("page.js")),
             "/events" => self.events(),
-            _ => refuse(StatusCode::NOT_FOUND, "there is no such page\n"),
+            _ => refuse(StatusCode::NOT_FOUND, "page not found\n"),
         }
     }
 
-    /// The content of the page now and after each look. A client that reads slowly
-    /// misses some.
+    /// Streams the page content, now and after each poll. A slow client skips updates.
     fn events(&self) -> Response<Body> {
         let mut pages = self.pages.clone();
         pages.mark_changed();
@@ -171,7 +168,7 @@ impl Site {
     }
 }
 
-/// The name under which the client looks for the server.
+/// Returns the host that the request is addressed to.
 fn host(request: &Request<Incoming>) -> Option<Authority> {
     let host = request.headers().get(header::HOST)?;
     Authority::try_from(host.as_bytes()).ok()

@@ -1,4 +1,4 @@
-// The server sends the content of the page again after each look at the nodes.
+// The server sends the content of the page again after each poll of the nodes.
 "use strict";
 
 // Changes only what differs, so that selections and scroll positions stay.
@@ -26,5 +26,5 @@ events.onmessage = (event) => {
   document.title = document.querySelector("main").dataset.title;
   document.body.className = "live";
 };
-// The browser connects again by itself.
+// The browser reconnects automatically.
 events.onerror = () => { document.body.className = "lost"; };

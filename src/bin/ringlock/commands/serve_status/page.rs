@@ -1,5 +1,5 @@
-//! The page, written by templates that escape what they are given: the names of
-//! keys and holders come from other clients.
+//! Renders the page. The templates escape all values, because key and holder names come from other
+//! clients.
 
 use hyper::body::Bytes;
 use maud::{DOCTYPE, Markup, html};
@@ -11,14 +11,14 @@ use crate::overview::figures::{count, left, milliseconds, percent};
 use crate::overview::{Change, Node, Overview};
 use crate::table::shortened;
 
-/// The most characters of a key or a holder; a pointer that rests on it shows the whole.
+/// The maximum displayed length of a key or holder; a tooltip shows the full text.
 const LONGEST: usize = 32;
 
 /// The page and its data at one moment.
 pub(super) struct Content {
     /// The element `main`.
     main: Markup,
-    /// The same with an empty ring: a ring has thousands of arcs, and changes rarely.
+    /// Like `main`, but with an empty ring: a ring has thousands of arcs, and changes rarely.
     /// `page.js` keeps the ring that it has.
     without_ring: Markup,
     ring: Markup,
@@ -27,7 +27,7 @@ pub(super) struct Content {
 
 impl Default for Content {
     fn default() -> Self {
-        let main = html! { main data-title="ringlock" { p { "asking the servers …" } } };
+        let main = html! { main data-title="ringlock" { p { "querying the servers …" } } };
         Self {
             without_ring: main.clone(),
             main,
@@ -44,7 +44,7 @@ impl Content {
             main: main(overview, &ring),
             without_ring: main(overview, &html! { svg #ring {} }),
             ring,
-            // It has only fields that can be written.
+            // Serializing these fields cannot fail.
             json: serde_json::to_vec(overview).unwrap_or_default().into(),
         }
     }
@@ -63,7 +63,7 @@ impl Content {
                     script src="page.js" defer {}
                 }
                 body {
-                    p.warning role="status" { "The connection is lost: this is the last state that arrived." }
+                    p.warning role="status" { "Connection lost: showing the last state received." }
                     (self.main)
                 }
             }
@@ -71,8 +71,8 @@ impl Content {
         page.into()
     }
 
-    /// The content as an event of a stream, in which a line ends a field, for a
-    /// client that has `last`.
+    /// Encodes the content as a server-sent event, one field per line, for a client that already
+    /// has `last`.
     pub(super) fn event(&self, last: Option<&Self>) -> Bytes {
         let has_ring = last.is_some_and(|last| last.ring.0 == self.ring.0);
         let main = if has_ring {
@@ -129,7 +129,7 @@ fn under_way(change: &Change) -> Markup {
     }
 }
 
-/// The ring, each node's arcs in its colour; faded where it does not serve.
+/// Renders the ring with each node's arcs in its color, faded if the node is not serving.
 fn ring(overview: &Overview) -> Markup {
     let Some(view) = &overview.served else {
         return html! {};
@@ -167,9 +167,9 @@ fn nodes_table(overview: &Overview) -> Markup {
                 th { "state" }
                 th.number { "attempts/s" }
                 th.number { "share" }
-                th.number.minor { "by the ring" }
+                th.number.minor { "ring share" }
                 th.number { "locks" }
-                th.number.minor { "waited for" }
+                th.number.minor { "awaited" }
                 th.number.minor { "round trip" }
                 th.number.minor { "commands/s" }
                 th.number.minor { "cpu" }
@@ -230,7 +230,7 @@ fn keys_table(overview: &Overview) -> Markup {
                 } }
                 tbody { @for key in &overview.keys { (row(key)) } }
             }
-            p.note { "A sample of the locked keys; changes of holder within the last 32 looks." }
+            p.note { "A sample of the locked keys; holder changes within the last 32 polls." }
         }
     }
 }

@@ -1,5 +1,4 @@
-//! Which nodes do more than their share, and which keys are contended for, as
-//! observed by repeated reads of the servers for a moment.
+//! Finds overloaded nodes and contended keys by polling the servers briefly.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,16 +15,16 @@ use crate::followed_keys::{FollowedKey, FollowedKeys};
 use crate::output::{or_dash, span};
 use crate::table::table;
 
-/// The time from one look to the next, and how many looks there are at most.
+/// The polling interval and the maximum number of polls.
 const PACE: Duration = Duration::from_millis(250);
 const MOST_LOOKS: u32 = 30;
 
-/// How many keys are followed at most, and how many of them are reported.
+/// The maximum numbers of tracked keys and of reported keys.
 const SAMPLE: usize = 500;
 const REPORTED: usize = 10;
 
-/// A node is hot if it has this many times its share, of at least this many
-/// attempts. Fewer attempts prove nothing.
+/// A node is hot if its attempts exceed its expected share by this factor. The minimum number of
+/// attempts rules out noise.
 const HOT_RATIO: f64 = 1.5;
 const LEAST_ATTEMPTS: u64 = 100;
 
@@ -34,30 +33,28 @@ pub(super) struct Hot {
     looked_for_ms: u64,
     looks: u32,
     nodes: Vec<Node>,
-    /// Keys that changed holders, the most frequent first; then keys that were
-    /// held at every look.
+    /// Keys that changed holders, the most frequent first; then keys that were held at every poll.
     keys: Vec<FollowedKey>,
-    /// How many locked keys were followed. They are a sample: a short lease is
-    /// seen by chance, and of very many keys only some are followed.
+    /// The number of tracked keys. They are a sample: short leases are seen only by chance, and the
+    /// sample size is limited.
     sampled_keys: usize,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct Node {
     pub(crate) node: String,
-    /// Attempts at keys, granted or not; `null` if the node does not serve the
-    /// view or moved to another view in between.
+    /// The rate of acquire attempts, granted or not; `null` if the node does not serve the view or
+    /// moved to another view in between.
     pub(crate) attempts_per_second: Option<f64>,
-    /// Its share of the attempts at all nodes.
+    /// The node's share of all attempts.
     pub(crate) share: Option<f64>,
-    /// The share that its place on the ring predicts; `null` while a change of
-    /// membership is under way.
+    /// The share expected from the ring; `null` during a membership change.
     expected_share: Option<f64>,
     pub(crate) is_hot: bool,
     pub(crate) commands_per_second: Option<f64>,
-    /// As a share of one processor.
+    /// CPU usage as a fraction of one core.
     pub(crate) cpu: Option<f64>,
-    /// The part of the ring with the most attempts, if parts are counted.
+    /// The arc of the ring with the most attempts, if attempts are counted per arc.
     hottest_arc: Option<HottestArc>,
 }
 
@@ -76,11 +73,11 @@ struct HottestArc {
     arc: u32,
     part: u16,
     replicas: u8,
-    /// Its share of the node's attempts.
+    /// The arc's share of the node's attempts.
     share: f64,
 }
 
-/// A pulse and the instant of its reading.
+/// A reading of a server's counters, with its timestamp.
 pub(crate) type TimedPulse = Option<(Instant, Pulse)>;
 
 /// Observes the servers for `time`.
@@ -92,7 +89,7 @@ pub(super) async fn look(snapshot: &mut ClusterSnapshot<'_>, time: Duration) -> 
         .collect();
     let view = snapshot.view.clone();
     let id = view.as_ref().map(View::id);
-    // Nodes that must not hold locks are not asked.
+    // Skip the nodes that are unsuitable for locks.
     let _ = snapshot.leave_unfit();
     let began = Instant::now();
     let before = pulses(snapshot, id).await;
@@ -115,7 +112,7 @@ pub(super) async fn look(snapshot: &mut ClusterSnapshot<'_>, time: Duration) -> 
     }
 }
 
-/// What each server has done up to now.
+/// Reads each server's cumulative counters.
 pub(crate) async fn pulses(
     snapshot: &mut ClusterSnapshot<'_>,
     view: Option<ViewId>,
@@ -128,7 +125,7 @@ pub(crate) async fn pulses(
     felt.await
 }
 
-/// The keys that changed hands, and those that were locked at every look.
+/// Returns the keys that changed holders or were locked at every poll.
 fn hottest(followed: &FollowedKeys, looks: u32) -> Vec<FollowedKey> {
     let mut keys = followed.reports();
     keys.retain(|key| key.changes > 0 || key.seen == looks);
@@ -136,7 +133,7 @@ fn hottest(followed: &FollowedKeys, looks: u32) -> Vec<FollowedKey> {
     keys
 }
 
-/// By how much each slot's counter on a node has grown.
+/// The increase of each fence counter on a node.
 type Growth = BTreeMap<FenceCounterId, u64>;
 
 fn growth((before, after): &(TimedPulse, TimedPulse)) -> Option<Growth> {
@@ -149,7 +146,7 @@ fn growth((before, after): &(TimedPulse, TimedPulse)) -> Option<Growth> {
     Some(grown.filter(|(_, grown)| *grown > 0).collect())
 }
 
-/// What each node did between two pulses.
+/// Computes each node's load between two readings.
 pub(crate) fn nodes(
     names: &[String],
     view: Option<&View>,
@@ -186,10 +183,9 @@ pub(crate) fn nodes(
     nodes.collect()
 }
 
-/// How many of the attempts each node should have had, by the ring. Attempts at
-/// keys with one owner count by the share of keys that the node owns, attempts
-/// at keys with more replicas by the share that it is a replica of. Nodes whose
-/// counters are unknown are left out.
+/// Computes each node's expected attempts from the ring. Attempts on sharded keys are weighted by
+/// the node's share as an owner, and attempts on quorum keys by its share as a replica. Nodes with
+/// unknown counters are skipped.
 fn expected(names: &[String], view: &View, grown: &[Option<Growth>]) -> Option<Vec<f64>> {
     if view.next().is_some() {
         return None;
@@ -229,7 +225,7 @@ fn hottest_arc(grown: &Growth) -> Option<HottestArc> {
     })
 }
 
-/// The change of a node between two pulses.
+/// The change in a node's counters between two readings.
 struct Rate<'a> {
     before: &'a Pulse,
     after: &'a Pulse,
@@ -268,13 +264,13 @@ pub(super) fn human(hot: &Hot) -> String {
         "node",
         "attempts",
         "share",
-        "by the ring",
+        "ring share",
         "",
         "commands",
         "cpu",
         "hottest arc",
     ];
-    let mut rows = table(heads).spare(&["hottest arc", "cpu", "commands", "by the ring"]);
+    let mut rows = table(heads).spare(&["hottest arc", "cpu", "commands", "ring share"]);
     for node in &hot.nodes {
         let arc = node.hottest_arc.as_ref();
         rows.add_row([
@@ -293,11 +289,11 @@ pub(super) fn human(hot: &Hot) -> String {
         ]);
     }
     let time = span(Duration::from_millis(hot.looked_for_ms));
-    let mut text = format!("\n\nobserved for {time}, {} looks\n{rows}", hot.looks);
+    let mut text = format!("\n\nobserved for {time}, {} polls\n{rows}", hot.looks);
     if hot.keys.is_empty() {
-        text += "\nno key was seen to change hands, or to be held all the time";
+        text += "\nno sampled key changed holders or was held the whole time";
     } else {
-        let heads = ["key", "changed hands", "seen held", "holders", "on"];
+        let heads = ["key", "holder changes", "seen held", "holders", "on"];
         let mut rows = table(heads)
             .spare(&["on", "seen held"])
             .long(&["key", "holders"]);
@@ -313,7 +309,7 @@ pub(super) fn human(hot: &Hot) -> String {
         text += &format!("\n{rows}");
     }
     text + &format!(
-        "\na sample: {} locked keys were followed; a router reports its own with hot_keys()",
+        "\nsampled {} locked keys; a router reports its own contended keys with hot_keys()",
         hot.sampled_keys
     )
 }

@@ -1,5 +1,4 @@
-//! The keys that nodes which are out leave without a lock, or with fewer
-//! replicas.
+//! Computes which keys cannot be locked, or have fewer replicas, because of unavailable nodes.
 
 use std::collections::BTreeSet;
 
@@ -13,11 +12,11 @@ use serde::Serialize;
 /// A larger share is shown as 100.0 %.
 const ALL: f64 = 0.9995;
 
-/// What the nodes that are out mean for all keys.
+/// The effect of unavailable nodes on all keys.
 pub(crate) struct Service {
-    /// In one sentence.
+    /// A one-sentence summary.
     pub(crate) summary: String,
-    /// For the keys of each prefix that has an outage.
+    /// The details for each affected key prefix.
     pub(super) outages: Vec<Outage>,
 }
 
@@ -27,7 +26,7 @@ impl Service {
         let lost = view.members().filter(|node| out.contains(&*node.name));
         let lost = lost.count();
         let verb = if lost == 1 { "is" } else { "are" };
-        let why = format!("{lost} of {} nodes {verb} out", view.len());
+        let why = format!("{lost} of {} nodes {verb} unavailable", view.len());
         let blocked = outages.iter().find(|outage| outage.blocked > 0.0);
         let summary = match blocked {
             _ if lost == 0 => "all keys can be locked".into(),
@@ -47,7 +46,7 @@ impl Service {
         Self { summary, outages }
     }
 
-    /// The summary, and what it leaves open.
+    /// Formats the summary and any details that it does not cover.
     pub(super) fn human(&self) -> String {
         let mut text = self.summary.clone();
         let is_stopped = self.outages.iter().all(|outage| outage.blocked > ALL);
@@ -60,14 +59,14 @@ impl Service {
     }
 }
 
-/// What nodes that are out mean for the keys of one prefix.
+/// The effect of unavailable nodes on the keys of one prefix.
 #[derive(Debug, PartialEq, Serialize)]
 pub(super) struct Outage {
-    /// What the keys begin with; empty for those without an override.
+    /// The key prefix; empty for keys without an override.
     prefix: String,
     replicas: usize,
-    /// The share of these keys that cannot be locked, because most of their
-    /// replicas are out; from 0 to 1.
+    /// The share of these keys that cannot be locked, because most of their replicas are
+    /// unavailable; from 0 to 1.
     blocked: f64,
     /// The share that can be locked, but has lost replicas.
     weakened: f64,
@@ -79,9 +78,8 @@ impl Outage {
     }
 }
 
-/// The outage for each prefix, also where there is none. While a change of membership is
-/// under way a key needs both topologies, and that with the larger outage
-/// counts.
+/// Returns the outage for every prefix, including unaffected ones. During a membership change a key
+/// needs both topologies, so the larger outage is reported.
 fn outages(view: &View, out: &BTreeSet<&str>) -> Vec<Outage> {
     let is_up = |node| !out.contains(&*view.member(node).name);
     let topologies = [Some(view.topology()), view.next()];
@@ -99,7 +97,7 @@ fn outages(view: &View, out: &BTreeSet<&str>) -> Vec<Outage> {
         }
     }
     if !view.is_confirmed_by(is_up) {
-        // Too few are left to show that no other view is in force.
+        // Too few nodes remain to confirm that the view is current.
         let all = found.iter_mut();
         all.for_each(|outage| (outage.blocked, outage.weakened) = (1.0, 0.0));
     }
@@ -108,7 +106,7 @@ fn outages(view: &View, out: &BTreeSet<&str>) -> Vec<Outage> {
 
 fn outage(topology: &Topology, prefix: &str, replicas: usize, out: &BTreeSet<&str>) -> Outage {
     let (mut blocked, mut weakened) = (0, 0);
-    // A view that is served has sets for each of its numbers of replicas.
+    // A served view has replica sets for each of its replica counts.
     if let Ok(sets) = topology.replica_sets(replicas) {
         let ring = sets.ring();
         for (segment, _, range) in ring.arcs() {
@@ -182,9 +180,12 @@ mod tests {
         assert!((0.2..0.5).contains(&single.blocked), "{single:?}");
         assert_eq!((single.weakened, quorum.blocked), (0.0, 0.0));
         assert!((quorum.weakened - 1.0).abs() < 1e-9, "{quorum:?}");
-        // One of three cannot show that no other view is in force.
+        // One node of three cannot confirm that the view is current.
         let both = Service::of(&view, &["a", "b"].into());
-        assert_eq!(both.human(), "no key can be locked: 2 of 3 nodes are out");
+        assert_eq!(
+            both.human(),
+            "no key can be locked: 2 of 3 nodes are unavailable"
+        );
         assert!(both.outages.iter().all(|outage| outage.blocked == 1.0));
     }
 }

@@ -10,24 +10,24 @@ use crate::cluster::ClusterSnapshot;
 use crate::commands::locks::scan_permits;
 use crate::key_text::KeyText;
 
-/// The most permits in use that are counted.
+/// The maximum number of permits to count.
 const MOST: usize = 100_000;
 
-/// A semaphore of which permits are in use.
+/// A semaphore with permits in use.
 #[derive(Serialize)]
 pub(super) struct Semaphore {
     #[serde(flatten)]
     key: KeyText,
     in_use: usize,
-    /// How many there are; `null`: there are none now.
+    /// The configured number of permits; `null` if none are configured anymore.
     permits: Option<u16>,
     /// Whether more may be in use.
     is_cut_short: bool,
 }
 
-/// Counts the permits that a quorum of their nodes has.
+/// Counts the permits that are stored on a quorum.
 pub(super) async fn in_use(snapshot: &mut ClusterSnapshot<'_>) -> Vec<Semaphore> {
-    // It answers promptly in every database: one call to each server.
+    // One call per server keeps `status` fast on a database of any size.
     let scans = scan_permits(snapshot, b"", MOST, Instant::now()).await;
     let scans: Vec<_> = scans.into_iter().flatten().filter_map(Result::ok).collect();
     let is_cut_short = scans.iter().any(|scan| scan.is_cut);

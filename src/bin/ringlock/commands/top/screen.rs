@@ -1,4 +1,4 @@
-//! What `top` draws.
+//! Renders the screen of `top`.
 
 use std::cmp::Reverse;
 
@@ -15,10 +15,10 @@ use crate::overview::figures::{count, left, milliseconds, percent};
 use crate::overview::{Change, Node, Overview};
 use crate::table::{shortened, wrap};
 
-/// Reasons of nodes that are shown at once.
+/// The maximum number of node state explanations on screen.
 const MOST_REASONS: usize = 3;
 
-/// Lines that the description of a change may take.
+/// The maximum number of lines that describe a change.
 const MAX_CHANGE_LINES: usize = 3;
 
 /// The column by which the nodes are sorted.
@@ -68,7 +68,7 @@ struct Column<T> {
     text: fn(&T) -> String,
 }
 
-/// The longest name of a node that is shown whole.
+/// The maximum length of a node name before it is truncated.
 const LONGEST_NAME: usize = 32;
 
 /// The columns of the nodes, the most important first: a narrow terminal shows
@@ -84,7 +84,7 @@ const NODES: [Column<Node>; 10] = [
         percent(node.load.share) + is_hot
     }),
     number("LOCKS", 6, |node| count(node.locks.map(|n| n as f64))),
-    number("WAITED FOR", 10, |node| {
+    number("AWAITED", 10, |node| {
         count(node.watched_keys.map(|n| n as f64))
     }),
     number("ROUND TRIP", 10, |node| milliseconds(node.round_trip_ms)),
@@ -96,7 +96,7 @@ const NODES: [Column<Node>; 10] = [
 ];
 
 const KEYS: [Column<FollowedKey>; 5] = [
-    // It has the width that the others leave.
+    // This column takes the remaining width.
     column("KEY", 20, |key| key.key.to_string()),
     number("CHANGES", 7, |key| key.changes.to_string()),
     number("LEFT", 7, |key| left(key.remaining_ms)),
@@ -130,7 +130,7 @@ impl<T> Column<T> {
     }
 }
 
-/// The row of a thing, of which the first column has the width `first`.
+/// Builds the table row for `thing`. `first` is the width of the first column.
 fn row<T>(columns: &[Column<T>], first: u16, thing: &T) -> Row<'static> {
     let cells = columns.iter().enumerate().map(|(index, column)| {
         let width = if index == 0 { first } else { column.width };
@@ -167,14 +167,14 @@ impl Screen {
             Layout::vertical([Constraint::Fill(1), Constraint::Length(1)]).areas(frame.area());
         frame.render_widget(self.foot(), foot);
         let Some(overview) = &self.overview else {
-            frame.render_widget("asking the servers …", body);
+            frame.render_widget("querying the servers …", body);
             return;
         };
         let summary = summary(overview, body.width);
         let reasons = reasons(overview, body.width);
         let change = overview.change.as_ref();
         let change_lines = change.map_or_else(Vec::new, |it| describe_change(it, body.width));
-        // Half of the screen at most, so that keys are seen in a large cluster.
+        // Use at most half of the screen, so that keys stay visible in a large cluster.
         let nodes = (overview.nodes.len() as u16 + 1)
             .min(body.height / 2)
             .max(2);
@@ -219,12 +219,12 @@ impl Screen {
             Order::Attempts => sorted.sort_by(|a, b| attempts(b).total_cmp(&attempts(a))),
             Order::Locks => sorted.sort_by_key(|node| Reverse(node.locks)),
         }
-        // Nodes that have no other name have that of their address.
+        // Names can be long: an unnamed node uses its address.
         let longest = nodes.iter().map(|node| node.load.node.chars().count());
         let longest = longest.max().unwrap_or(0).min(LONGEST_NAME) as u16;
         let extra = longest.saturating_sub(NODES[0].width);
         let shown = fitting(&NODES, area.width.saturating_sub(extra));
-        // The last page is full.
+        // Limit scrolling so that the last page is full.
         let page = usize::from(area.height.saturating_sub(1));
         let first = self.first.min(sorted.len().saturating_sub(page));
         let rows = sorted.into_iter().skip(first).map(|node| {
@@ -269,7 +269,7 @@ fn styled(text: &str, style: Style, width: u16) -> Vec<Line<'static>> {
     lines.map(|line| Span::styled(line, style).into()).collect()
 }
 
-/// What it means for locks, the totals, and the view.
+/// Renders lock availability, the totals and the view.
 fn summary(overview: &Overview, width: u16) -> Vec<Line<'static>> {
     let colour = match overview.is_well() {
         true => Color::Green,
@@ -312,7 +312,7 @@ fn draw_progress(frame: &mut Frame<'_>, gauge: Rect, change: &Change) {
     }
 }
 
-/// Why nodes do not serve.
+/// Renders the reasons why nodes are not serving.
 fn reasons(overview: &Overview, width: u16) -> Vec<Line<'static>> {
     let nodes = overview.nodes.iter();
     let mut all = nodes.filter_map(|node| Some((node, node.reason.as_ref()?)));
@@ -358,7 +358,7 @@ fn draw_keys(frame: &mut Frame<'_>, area: Rect, overview: &Overview) {
     frame.render_widget(Table::new(rows, widths).header(heads(shown)), area);
 }
 
-/// The columns that have room, from the first on.
+/// Returns the leading columns that fit in `width`.
 fn fitting<T>(columns: &[Column<T>], width: u16) -> &[Column<T>] {
     let mut taken = 0;
     let fits = |column: &&Column<T>| {
@@ -437,7 +437,7 @@ mod tests {
                 leaving: Vec::new(),
                 changes: vec!["add node d".into()],
             },
-            stage: "both replica sets agree until old leases are over".into(),
+            stage: "using both replica sets until old leases expire".into(),
             remaining_ms: Some(12_000),
             progress: Some(0.6),
         };
@@ -478,7 +478,7 @@ change since epoch 2: add node d
 both replica sets agree until old leases are over
 12s at most ━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌
 
-NODE       STATE       ATTEMPTS/S     SHARE  LOCKS WAITED FOR ROUND TRIP   RING
+NODE       STATE       ATTEMPTS/S     SHARE  LOCKS    AWAITED ROUND TRIP   RING
 a          serving            300      20 %  12.0k          3    0.21 ms   33 %
 b          serving          1.20k  80 % HOT  12.0k          3    0.21 ms   33 %
 c          unreachable          -         -      -          -          -   33 %
@@ -515,7 +515,7 @@ q quit  p pause  s sort: name  ↑↓ scroll";
         for (width, height) in [(1, 1), (20, 5), (300, 3)] {
             drawn(&screen(), width, height);
         }
-        assert!(drawn(&Screen::default(), 80, 24)[0].contains("asking"));
+        assert!(drawn(&Screen::default(), 80, 24)[0].contains("querying"));
     }
 
     #[test]
@@ -608,6 +608,6 @@ q quit  p pause  s sort: name  ↑↓ scroll";
         );
         screen.pause();
         screen.take(None);
-        assert!(drawn(&screen, 80, 24)[0].contains("asking"));
+        assert!(drawn(&screen, 80, 24)[0].contains("querying"));
     }
 }
