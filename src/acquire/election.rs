@@ -69,7 +69,7 @@ impl Election {
 /// [`lost`](Guard::lost) and [`loss`](Guard::loss).
 ///
 /// Dropping it resigns.
-#[must_use = "a term that is dropped is over"]
+#[must_use = "dropping a term ends it"]
 pub struct Term(Guard);
 
 impl Term {

@@ -100,7 +100,7 @@ pub(crate) async fn establish(
             Round::Refused(cause) if is_permanent(&cause) => return Err(Error::InitRefused(cause)),
             Round::Refused(cause) => Some(Error::InitRefused(cause)),
             Round::Silent { causes, .. } if causes.is_empty() => Some(Error::Uninitialised {
-                detail: "another router is initialising it and has not finished".into(),
+                detail: "another router is initializing it and has not finished".into(),
             }),
             Round::Silent { answered, causes } => {
                 if let Some(cause) = causes.iter().find(|cause| cause.is_evicting()) {

@@ -108,9 +108,9 @@ mod tests {
         new.nodes[0].name = "c".into();
         new.nodes[1].address = "redis://elsewhere".into();
         let expected = [
-            "router.replicas is 1 now and 3 then",
+            "router.replicas is 1 now and 3 after the change",
             "node a leaves",
-            "the address of node b is  now and redis://elsewhere then",
+            "the address of node b is  now and redis://elsewhere after the change",
             "node c joins",
         ];
         assert_eq!(old.changes_to(&new), expected);

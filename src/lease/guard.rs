@@ -36,7 +36,7 @@ use crate::telemetry::events;
 /// until it succeeds or the ttl has freed the key. [`release`](Self::release) does
 /// the same and returns the result. A lease is not re-entrant: another acquire of
 /// its key waits like any other.
-#[must_use = "a guard that is dropped releases its lease"]
+#[must_use = "dropping a guard releases its lease"]
 #[doc(alias("lease", "LockGuard", "MutexGuard"))]
 pub struct Guard {
     lease: Arc<Lease>,

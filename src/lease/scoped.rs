@@ -133,7 +133,7 @@ impl<T> fmt::Display for WithError<T> {
             Self::NotRun(error) => error.fmt(f),
             Self::Lost { key, reason, .. } => write!(
                 f,
-                "the work under {key} is done, but its lease was over before: {reason}"
+                "the work under {key} finished, but its lease had already ended: {reason}"
             ),
         }
     }

@@ -39,7 +39,7 @@ pub enum Interest {
 /// A future that resolves when a key may have become free on one node. Dropping it cancels the
 /// watch.
 #[derive(Debug)]
-#[must_use = "a watch that is dropped sees nothing"]
+#[must_use = "dropping a watch stops it"]
 pub struct Watch {
     seen: oneshot::Receiver<WatchEvent>,
     list: Arc<Watchers>,

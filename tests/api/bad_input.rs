@@ -581,7 +581,7 @@ async fn servers_that_must_not_hold_locks() {
     let cases = [
         (
             RedisServer::start_with(&["--replicaof", "127.0.0.1", &port]),
-            ["is a replica", "name the primary"],
+            ["is a replica", "connect to the primary"],
         ),
         (
             evicting("allkeys-lru"),
@@ -640,7 +640,7 @@ async fn a_primary_that_is_demoted() {
     assert_reported!(
         ask(&node, acquire("k2", 1), GRACE).await.unwrap_err(),
         error if error.kind() == NodeErrorKind::Unsuitable,
-        ["is a replica", "name the primary"]
+        ["is a replica", "connect to the primary"]
     );
     replicaof(["NO", "ONE"]);
     // Its replication history is a different one now: its entries may be gone.

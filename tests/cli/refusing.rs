@@ -16,7 +16,7 @@ const KINDS: [(Provoke, &str); 5] = [
     (too_few_replicas, "min-replicas-to-write"),
     (no_memory, "raise its maxmemory"),
     (full_disk, "cannot persist"),
-    (read_only, "name the primary"),
+    (read_only, "connect to the primary"),
     (loading, "still loading its data"),
 ];
 

@@ -70,7 +70,7 @@ async fn a_first_start_by_an_address_overtakes_no_other() {
 async fn a_text_that_is_no_address_says_what_one_looks_like() {
     for (text, problem) in [
         ("ringlock.toml", "has no scheme: write redis://"),
-        ("redis://", "names no host"),
+        ("redis://", "has no host"),
         (
             "redis://127.0.0.1, http://127.0.0.1",
             "node 2 of the addresses",
@@ -84,5 +84,5 @@ async fn a_text_that_is_no_address_says_what_one_looks_like() {
         assert!(error.to_string().contains(problem), "{error}");
     }
     let error = Router::connect("").await.unwrap_err().to_string();
-    assert!(error.contains("name at least one"), "{error}");
+    assert!(error.contains("at least one is required"), "{error}");
 }

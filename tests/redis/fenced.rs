@@ -301,14 +301,14 @@ fn what_a_script_cannot_do_is_refused_before_anything_is_sent() {
     }
     let long = format!("DEL{}", " a".repeat(7_900));
     for (command, advice) in [
-        ("blpop a 0", "does not wait"),
-        ("XREAD BLOCK 0 STREAMS a 0", "leave out BLOCK"),
-        ("MULTI", "one step already"),
-        ("EVAL x 0", "one by one"),
-        ("SUBSCRIBE a", "on its own"),
-        ("SELECT 1", "on its own"),
-        ("CONFIG GET a", "manages the server"),
-        (&long, "make several commands of it"),
+        ("blpop a 0", "nonblocking variant"),
+        ("XREAD BLOCK 0 STREAMS a 0", "omit BLOCK"),
+        ("MULTI", "already runs as a single step"),
+        ("EVAL x 0", "its commands individually"),
+        ("SUBSCRIBE a", "send it separately"),
+        ("SELECT 1", "send it separately"),
+        ("CONFIG GET a", "administrative command"),
+        (&long, "split it into several commands"),
     ] {
         let mut parts = command.split(' ');
         let mut pipe = pipe();
@@ -350,7 +350,10 @@ fn missing_rights_are_named() {
         assert!(error.to_string().contains("+eval +get +set"), "{error}");
         server.set_user("app", &["+eval"]);
         let error = write("order:1").unwrap_err();
-        assert!(error.to_string().contains("that of the fence"), "{error}");
+        assert!(
+            error.to_string().contains("the name of the fence key"),
+            "{error}"
+        );
         assert_eq!(error.kind(), ErrorKind::Server(ServerErrorKind::NoPerm));
         server.set_user("app", &["~{order:*"]);
         write("order:1").unwrap();
@@ -429,5 +432,8 @@ fn fences_and_keys_are_arguments_and_fences_are_answers() {
         .arg("none")
         .query::<Fence>(&mut client)
         .unwrap_err();
-    assert!(error.to_string().contains("not a fence"), "{error}");
+    assert!(
+        error.to_string().contains("invalid fencing token"),
+        "{error}"
+    );
 }

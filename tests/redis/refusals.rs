@@ -97,7 +97,7 @@ fn cases() -> Vec<Case> {
         &["ACL SETUSER locker +@all"],
     );
     let (snapshots, slow) = (Cause::Snapshots, Cause::SlowScript);
-    let primary = (Unsuitable, "name the primary");
+    let primary = (Unsuitable, "connect to the primary");
     let replicas = (NotReady, "min-replicas-to-write");
     let memory = (Overloaded, "raise its maxmemory");
     let rights = (Denied, "ACL denies");

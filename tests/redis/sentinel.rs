@@ -383,7 +383,10 @@ async fn what_is_wrong_is_reported() {
     };
     let error = refused(&watched.url_of("nobody")).await;
     assert_eq!(kind(&error), Some(NodeErrorKind::Unsuitable));
-    reported(&error, &["knows no service \"nobody\"", "correct the url"]);
+    reported(
+        &error,
+        &["does not know the service \"nobody\"", "correct the url"],
+    );
 
     let url = watched.url();
     let (bare, _) = url.split_once('?').unwrap();
@@ -420,7 +423,7 @@ async fn what_is_wrong_is_reported() {
     assert!(matches!(error, Error::Unreachable { .. }), "{error:?}");
     reported(
         &error,
-        &["no sentinel names the primary of main", "cannot reach"],
+        &["no sentinel reports the primary of main", "cannot reach"],
     );
 }
 

@@ -389,7 +389,7 @@ async fn a_certificate_that_is_its_own_authority() {
     assert_reported(
         &error,
         NodeErrorKind::Unsuitable,
-        &["authority's own", "tls.ca"],
+        &["is a CA certificate", "tls.ca"],
     );
 
     make("elsewhere", &["db.example"], Term::Running);

@@ -28,7 +28,7 @@ const CONFIGURED: Sides = Sides {
 
 const PASSAGE: Sides = Sides {
     old: "now",
-    new: "then",
+    new: "after the change",
     only_old: "leaves",
     only_new: "joins",
     with_addresses: true,

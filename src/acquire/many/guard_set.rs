@@ -27,7 +27,7 @@ use crate::proto::time::Instant;
 ///
 /// Dropping the set releases all leases in the background, like dropping a
 /// [`Guard`].
-#[must_use = "a set of guards that is dropped releases its leases"]
+#[must_use = "dropping a guard set releases its leases"]
 pub struct GuardSet {
     /// Never empty, and sorted by key.
     guards: Vec<Guard>,

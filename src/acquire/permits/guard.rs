@@ -14,7 +14,7 @@ use crate::proto::time::Instant;
 ///
 /// Like a lock, the permit is valid while [`remaining`](Self::remaining) is above zero. Dropping
 /// the guard releases the permit in the background.
-#[must_use = "a permit that is dropped is released"]
+#[must_use = "dropping a permit releases it"]
 pub struct PermitGuard {
     leases: GuardSet,
 }

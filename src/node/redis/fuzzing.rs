@@ -3,7 +3,7 @@
 #![allow(
     clippy::expect_used,
     clippy::panic,
-    reason = "a target panics where it finds something"
+    reason = "a fuzz target reports a bug by panicking"
 )]
 
 use std::collections::VecDeque;

@@ -95,7 +95,7 @@ fn a_key_of_another_slot_that_the_user_may_only_write_is_refused_first() {
         .fenced(&own, fence(1))
         .exec(&mut data)
         .unwrap_err();
-    assert!(error.to_string().contains("one hash slot"), "{error}");
+    assert!(error.to_string().contains("a single hash slot"), "{error}");
     assert_eq!(query::<Option<u32>>(&mut data, &format!("GET {own}")), None);
 }
 
@@ -179,7 +179,12 @@ fn a_foreign_key_on_the_same_valkey_server_is_refused_first() {
         .cmd("COPY")
         .arg(&[&other, &own]);
     let refused = transaction.fenced(&own, fence(1)).exec(&mut data);
-    assert!(refused.unwrap_err().to_string().contains("one hash slot"));
+    assert!(
+        refused
+            .unwrap_err()
+            .to_string()
+            .contains("a single hash slot")
+    );
     assert_eq!(query::<u32>(&mut data, &format!("GET {own}")), 1);
     write.fenced(&own, fence(1)).exec(&mut data).unwrap();
 }

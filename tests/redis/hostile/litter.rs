@@ -95,7 +95,7 @@ async fn damaged_state_is_reported_as_such() {
         let error = router.try_acquire("k").await.unwrap_err();
         let text = reported(&error);
         assert!(
-            text.contains("ringlock's own state") && text.contains("delete all of it"),
+            text.contains("ringlock's metadata") && text.contains("delete all of it"),
             "{text}"
         );
         let Error::NoQuorum { causes, .. } = &error else {

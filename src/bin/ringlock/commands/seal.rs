@@ -252,8 +252,8 @@ fn ends_within(lock: &LockView, within: Duration) -> bool {
     lock.entry.remaining().is_some_and(|left| left < within)
 }
 
-/// Waits until these locks have ended or been extended. It cannot wait for them to outlast the
-/// restart, because some are only ever extended by less than that.
+/// Waits until these locks have ended or been extended beyond `within`. The wait is bounded,
+/// because a lock with a short TTL can be renewed forever without reaching that point.
 async fn outlast(snapshot: &mut ClusterSnapshot<'_>, mut ending: Vec<LockView>, within: Duration) {
     let until = Instant::now() + within + POLL_INTERVAL;
     while !ending.is_empty() && Instant::now() < until {

@@ -86,7 +86,7 @@ pub(crate) fn deliver(answers: &mut Completions) {
 fn slow(kind: NodeErrorKind, message: &str, usual: &str) -> NodeError {
     let message = match lateness::notable() {
         Some(delay) => format!(
-            "{message}: this process gets too little processor time, and was {delay:.0?} late itself"
+            "{message}: this process is short of CPU time, with a scheduling latency of {delay:.0?}"
         ),
         None => format!("{message}{usual}"),
     };
@@ -100,17 +100,17 @@ pub(crate) fn unasked() -> NodeError {
 }
 
 pub(crate) fn overloaded() -> NodeError {
-    let message = "too many requests wait for this node";
+    let message = "too many requests are queued for this node";
     slow(
         NodeErrorKind::Overloaded,
         message,
-        ": it is slower than its callers",
+        ": it cannot keep up with its callers",
     )
 }
 
 pub(crate) fn unsent_in_time() -> NodeError {
     let message = "the request was not sent in time";
-    let usual = ": too many requests wait for the node";
+    let usual = ": too many requests are queued for the node";
     slow(NodeErrorKind::Overloaded, message, usual).unsent()
 }
 

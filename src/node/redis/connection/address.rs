@@ -88,12 +88,15 @@ impl Address {
         match (user, &options.password) {
             (None, None) => return Ok(address),
             (Some(_), None) => {
-                return Err("comes with a username but no password_file: give both".into());
+                return Err("has a username but no password_file: set both".into());
             }
             _ => {}
         }
         if address.username.is_some() || address.password.is_some() {
-            return Err("names a user, and the node has a password_file: keep one of them".into());
+            return Err(
+                "includes a user, but the node also has a password_file: use only one of them"
+                    .into(),
+            );
         }
         address.username = user.cloned();
         address.password.clone_from(&options.password);
@@ -126,7 +129,7 @@ impl Address {
                 username,
                 password,
                 whence: format!(
-                    "whether this user may log in, or write another one for {later}: it is read again for the next attempt"
+                    "whether this user may log in, or configure another user for {later}: the file is reloaded for the next attempt"
                 ),
             });
         };
@@ -351,7 +354,7 @@ mod tests {
         ] {
             let twice = of(url, with_file()).err().unwrap();
             assert!(
-                twice.contains("keep one") && !twice.contains("s3cret"),
+                twice.contains("use only one") && !twice.contains("s3cret"),
                 "{url}"
             );
         }

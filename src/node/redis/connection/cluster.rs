@@ -36,7 +36,7 @@ impl Slot {
             .first(&learned, &limit, ask)
             .await
             .map_err(|error| {
-                let message = format!("no server locates the tag {}: {error}", self.tag);
+                let message = format!("cannot locate the hash tag {}: {error}", self.tag);
                 NodeError::new(error.kind(), message)
             })
     }

@@ -37,7 +37,7 @@ pub(crate) fn bad_credentials(whence: &str, error: &ErrorReply<'_>) -> NodeError
     let code = error.code;
     NodeError::new(
         NodeErrorKind::Denied,
-        format!("the server refuses the credentials: check {whence} ({code})"),
+        format!("the server rejects the credentials: check {whence} ({code})"),
     )
 }
 

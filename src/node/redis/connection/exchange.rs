@@ -114,7 +114,7 @@ impl<'a> Exchange<'a> {
             // The rest of the push has not arrived.
             Some(b'>') => Err(NodeError::new(
                 NodeErrorKind::Unreachable,
-                "the server's data was flushed while it was checked: the check is repeated",
+                "the server's data was flushed during the identity check: checking again",
             )),
             Some(_) => Err(no_reply(self.address)),
         }
@@ -131,7 +131,7 @@ impl<'a> Exchange<'a> {
         let error = broken(self.address, error);
         match self.address.place {
             Place::Tcp { .. } if !self.has_answered => {
-                let hint = "before it answered: if it speaks TLS on that port, write rediss://";
+                let hint = "before it answered: if it uses TLS on that port, write rediss://";
                 NodeError::new(error.kind(), format!("{error}, {hint}"))
             }
             _ => error,

@@ -83,7 +83,7 @@ pub(crate) async fn connect(
     if address.is_located() && identity.check_role().is_err() {
         return Err(NodeError::new(
             NodeErrorKind::Unreachable,
-            format!("{address} is a replica now: no other primary has been named yet"),
+            format!("{address} is a replica now: no new primary has been announced yet"),
         ));
     }
     identity.check()?;

@@ -26,7 +26,7 @@ impl Service {
             .first(&[], &limit, |one| self.ask(one, &limit));
         asked.await.map_err(|error| {
             let name = &self.name;
-            let message = format!("no sentinel names the primary of {name}: {error}");
+            let message = format!("no sentinel reports the primary of {name}: {error}");
             NodeError::new(error.kind(), message)
         })
     }
@@ -54,7 +54,7 @@ impl Service {
                 }
             }
             Some(Value::Nil) => unfit(&format!(
-                "knows no service {:?}: correct the url",
+                "does not know the service {:?}: correct the url",
                 self.name
             )),
             Some(Value::Error(line)) => match ErrorReply::of(line) {
@@ -66,7 +66,7 @@ impl Service {
                 }
                 error => match error.explain_unquoted() {
                     Some(error) if error.kind().is_transient() => Err(error),
-                    _ => unfit("is not a sentinel: name sentinels, or write redis://"),
+                    _ => unfit("is not a sentinel: list sentinel addresses, or write redis://"),
                 },
             },
             _ => Err(misfit("SENTINEL")),

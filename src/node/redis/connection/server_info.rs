@@ -177,7 +177,7 @@ impl Identity {
                 let advice = match mode {
                     "standalone" => "write redis://host:port",
                     "sentinel" => {
-                        "write redis+sentinel://host:port/service for the server that it watches"
+                        "write redis+sentinel://host:port/service for the server that it monitors"
                     }
                     "cluster" => {
                         "write redis+cluster://host:port?tag=NAME: a node is then one hash tag of the cluster"
@@ -192,7 +192,7 @@ impl Identity {
     pub(crate) fn check_role(&self) -> Result<(), NodeError> {
         match self.fact("role") {
             Some("master") => Ok(()),
-            _ => unsuitable("the server is a replica: name the primary".into()),
+            _ => unsuitable("the server is a replica: connect to the primary".into()),
         }
     }
 
@@ -203,7 +203,7 @@ impl Identity {
         }
         let policy = self.fact("maxmemory_policy").unwrap_or("unknown");
         unsuitable(format!(
-            "maxmemory-policy is {policy}, which can evict ringlock's own state: set it to noeviction or volatile-lru, and restart the server if it has evicted keys; or use another server"
+            "maxmemory-policy is {policy}, which can evict ringlock's metadata: set it to noeviction or volatile-lru, and restart the server if it has evicted keys; or use another server"
         ))
     }
 
@@ -263,7 +263,7 @@ impl Identity {
             true => Err(lost_data("the server has evicted keys, possibly locks")),
             false => Err(NodeError::new(
                 NodeErrorKind::LostData,
-                "the server has another replication id: if it was a replica in the meantime, it grants nothing until it is readmitted, after max_ttl + view_lease; if it only got its first replica, it serves on",
+                "the server's replication ID has changed: if it was a replica in the meantime, it grants nothing until it is readmitted, after max_ttl + view_lease; if it only got its first replica, it keeps serving",
             )),
         }
     }

@@ -47,7 +47,7 @@ impl Stream {
             Place::Tcp { host, port } => Ok(Self::Tcp(open_tcp(host, *port, attempt).await?)),
             #[cfg(unix)]
             Place::Unix(path) => {
-                attempt.comes_to("the server accepts no connection");
+                attempt.comes_to("the server does not accept connections");
                 Ok(Self::Unix(UnixStream::connect(path).await?))
             }
             #[cfg(windows)]
@@ -107,7 +107,7 @@ async fn open_tls(
         let name = tls::server_name(host)?;
         let stream = open_tcp(host, port, attempt).await?;
         attempt.comes_to(
-            "the server does not answer the TLS handshake; if it speaks no TLS on that port, write redis://",
+            "the server does not answer the TLS handshake; if it does not use TLS on that port, write redis://",
         );
         let stream = connector.connect(name, stream).await?;
         Ok(Stream::Tls(Box::new(stream)))
@@ -128,9 +128,9 @@ async fn open_tcp(host: &str, port: u16, attempt: &Attempt) -> io::Result<TcpStr
     loop {
         let until = clock::now() + LOOK_UP_AGAIN;
         let opened = clock::within(Some(until), async {
-            attempt.comes_to("the lookup of its host takes too long");
+            attempt.comes_to("the DNS lookup timed out");
             let found = tokio::net::lookup_host((host, port)).await?;
-            attempt.comes_to("the server accepts no connection");
+            attempt.comes_to("the server does not accept connections");
             open_any(by_turns(found)).await
         });
         if let Some(opened) = opened.await {

@@ -117,7 +117,7 @@ impl Verifier {
         });
         if store.is_empty() {
             return Err(io::Error::other(
-                "no certificate authority is known: name one as tls.ca",
+                "no CA certificates were found: set tls.ca",
             ));
         }
         let usual = WebPkiServerVerifier::builder_with_provider(store, provider);
@@ -159,7 +159,7 @@ impl Verifier {
 pub(crate) fn server_name(host: &str) -> io::Result<ServerName<'static>> {
     // An IPv6 zone is local to this machine.
     let name = host.split('%').next().unwrap_or(host);
-    let no_host = |_| io::Error::other(format!("no certificate can be for {name:?}"));
+    let no_host = |_| io::Error::other(format!("{name:?} is not a valid TLS server name"));
     ServerName::try_from(name.to_owned()).map_err(no_host)
 }
 
@@ -273,7 +273,7 @@ pub(crate) fn remedy(error: &io::Error) -> Option<(NodeErrorKind, &'static str)>
         )),
         Error::InvalidCertificate(problem) => unfit(of_certificate(problem)),
         Error::InvalidMessage(_) => {
-            unfit("the server speaks no TLS on that port: write redis://, or its TLS port")
+            unfit("the server does not use TLS on that port: write redis://, or its TLS port")
         }
         Error::AlertReceived(
             Alert::CertificateRequired
@@ -287,7 +287,7 @@ pub(crate) fn remedy(error: &io::Error) -> Option<(NodeErrorKind, &'static str)>
             | Alert::DecryptError,
         ) => Some((
             NodeErrorKind::Denied,
-            "the server wants a client's certificate that it trusts: name one as tls.certificate, and tls.key",
+            "the server requires a trusted client certificate: set tls.certificate and tls.key",
         )),
         _ => None,
     }
@@ -297,22 +297,22 @@ fn of_certificate(problem: &CertificateError) -> &'static str {
     use CertificateError as Problem;
     match problem {
         Problem::UnknownIssuer | Problem::BadSignature => {
-            "the server's certificate is from an untrusted authority: name that authority as tls.ca"
+            "the server's certificate is from an untrusted authority: set tls.ca to that authority's certificate"
         }
         Problem::NotValidForName | Problem::NotValidForNameContext { .. } => {
-            "the server's certificate is for another host: write one of its names in the url or as tls.name, or give the server a certificate of its own name"
+            "the server's certificate is for another host: use one of its names in the url or as tls.name, or give the server a certificate for its host name"
         }
         Problem::NotValidYet | Problem::NotValidYetContext { .. } => {
             "the server's certificate is not valid yet: correct the clock of this machine, or of the machine that issued it"
         }
         other => match CertificateFault::of(other) {
             Some(CertificateFault::Authority) => {
-                "the server's certificate is an authority's own: name that certificate as tls.ca, or give the server one that the authority has signed"
+                "the server's certificate is a CA certificate: set tls.ca to that certificate, or give the server one that the CA has signed"
             }
             Some(CertificateFault::OldVersion) => {
-                "the server's certificate is of X.509 version 1, which cannot name hosts: give the server one of version 3 with a subjectAltName"
+                "the server's certificate is X.509 version 1, which cannot list host names: use a version 3 certificate with a subjectAltName"
             }
-            None => "the server's certificate is not accepted: give it another",
+            None => "the server's certificate was rejected: replace it",
         },
     }
 }

@@ -215,7 +215,7 @@ fn is_another(now: &NodeStatus, before: &NodeStatus) -> bool {
 fn another_server() -> NodeError {
     NodeError::new(
         NodeErrorKind::Unreachable,
-        "another server answers, or the server has changed its identity: it is checked again",
+        "another server answers, or the server has changed its identity: checking it again",
     )
 }
 

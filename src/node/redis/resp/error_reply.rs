@@ -77,7 +77,7 @@ const RULES: [Rule; 17] = [
         Codes(&["NOAUTH", "WRONGPASS"]),
         Denied,
         Ends,
-        "the server refuses the credentials: check user and password in the node's url",
+        "the server rejects the credentials: check user and password in the node's url",
     ),
     rule(
         Codes(&["NOPERM"]),
@@ -95,19 +95,19 @@ const RULES: [Rule; 17] = [
         Codes(&["DENIED"]),
         Denied,
         Ends,
-        "the server runs in protected mode and serves only its own machine: give it a password, or set protected-mode no",
+        "the server runs in protected mode and accepts only local connections: give it a password, or set protected-mode no",
     ),
     rule(
         Codes(&["READONLY", "MASTERDOWN", "REDIRECT"]),
         Unsuitable,
         Ends,
-        "the server is a replica: name the primary",
+        "the server is a replica: connect to the primary",
     ),
     rule(
         Codes(&["MOVED", "ASK", "CLUSTERDOWN", "TRYAGAIN"]),
         NotReady,
         Ends,
-        "the cluster is moving the node's slot to another server, or has none for it: it is located again",
+        "Redis Cluster is moving the node's slot to another server, or no server has the slot: locating it again",
     ),
     rule(
         Codes(&["LOADING"]),
@@ -119,13 +119,13 @@ const RULES: [Rule; 17] = [
         Codes(&["BUSY"]),
         NotReady,
         Stays,
-        "a script or function occupies the server: wait for its end, or stop it with SCRIPT KILL or FUNCTION KILL",
+        "the server is busy running a script or function: wait for it to finish, or stop it with SCRIPT KILL or FUNCTION KILL",
     ),
     rule(
         Words(&["Script killed by user"]),
         NotReady,
         Stays,
-        "the server's operator stopped a script of ringlock",
+        "an operator killed a ringlock script on the server",
     ),
     rule(
         Codes(&["NOREPLICAS"]),
@@ -143,7 +143,7 @@ const RULES: [Rule; 17] = [
         Codes(&["NOSCRIPT"]),
         NotReady,
         Stays,
-        "the server's scripts were flushed; they are loaded again",
+        "the server's scripts were flushed; reloading them",
     ),
     rule(
         Codes(&["OOM"]),
@@ -264,7 +264,7 @@ impl<'a> ErrorReply<'a> {
         }
         self.with(
             NodeErrorKind::WrongType,
-            "ringlock's own state on the server is damaged: delete all of it, the keys that end in !id, !m and !c, and the node is readmitted",
+            "ringlock's metadata on the server is corrupt: delete all of it, the keys that end in !id, !m and !c, and the node will be readmitted",
         )
     }
 
@@ -366,7 +366,7 @@ mod tests {
                 ),
                 Unsuitable,
                 true,
-                "name the primary",
+                "connect to the primary",
             ),
             (
                 script("", "NOREPLICAS", "Not enough good replicas to write"),
@@ -439,10 +439,7 @@ mod tests {
             let reply = ErrorReply::of(text.as_bytes());
             let state = reply.explain_state();
             assert_eq!(state.kind(), WrongType, "{text}");
-            assert!(
-                state.to_string().contains("ringlock's own state"),
-                "{state}"
-            );
+            assert!(state.to_string().contains("ringlock's metadata"), "{state}");
         }
         assert!(
             ErrorReply::of(b"ERR Error running script (call to f_49): @user_script:1: WRONGTYPE x")
