@@ -43,7 +43,7 @@ impl fmt::Display for ConnectProgress {
             }
             Self::FirstStart { wait } => write!(
                 f,
-                "new cluster: waiting {:?} for any locks that its servers may have lost to expire; if nothing was locked on them, `ringlock init --now` skips the wait",
+                "new cluster: waiting {:?} until any locks that its servers may have forgotten have expired; if nothing was locked on them, `ringlock init --now` skips the wait",
                 whole_millis(*wait)
             ),
             Self::Waiting { remaining } => write!(

@@ -174,9 +174,9 @@ mod tests {
             ("shared_leases = \"off\"", "write shared_leases = false"),
             ("label = 7", "a quoted string: write label = \"7\""),
             ("label = \"C:\\x\"", "single quotes"),
-            ("max-ttl = \"3s\"", "`max-ttl` is written `max_ttl`"),
-            ("maxTtl = \"3s\"", "`maxTtl` is written `max_ttl`"),
-            ("max ttl = \"3s\"", "`max ttl` is written `max_ttl`"),
+            ("max-ttl = \"3s\"", "`max-ttl` must be spelled `max_ttl`"),
+            ("maxTtl = \"3s\"", "`maxTtl` must be spelled `max_ttl`"),
+            ("max ttl = \"3s\"", "`max ttl` must be spelled `max_ttl`"),
             (
                 "replica = 3",
                 "[router] has no `replica`: did you mean `replicas`, as in replicas = 1?",
@@ -190,7 +190,7 @@ mod tests {
                 "prefix = \"a/\"",
                 "[[override]] or [[permits]] or [[retain]]",
             ),
-            ("colour = 3", "[router] has no `colour`; it has "),
+            ("colour = 3", "[router] has no `colour`; its settings are "),
             ("```", "expected a section such as [[node]]"),
             ("// ttl = \"3s\"", "a comment begins with #"),
         ];

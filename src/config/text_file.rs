@@ -97,8 +97,8 @@ pub(crate) mod tests {
     fn what_is_no_text_is_named() {
         for (bytes, longest, problem) in [
             (&b"a\nM\xfcller"[..], 99, "line 2 is neither UTF-8"),
-            (b"\xff\xfea", 99, "damaged"),
-            (b"\xff\xfe\x00\xdc", 99, "damaged"),
+            (b"\xff\xfea", 99, "malformed"),
+            (b"\xff\xfe\x00\xdc", 99, "malformed"),
             (b"abc", 2, "longer than 2 bytes"),
         ] {
             let error = read(bytes, longest).unwrap_err().to_string();

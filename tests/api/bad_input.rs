@@ -81,7 +81,7 @@ async fn keys() {
         assert_reported!(
             refused(&[b'x'; 1025]).await,
             Error::Key(KeyError::TooLong { len: 1025 }),
-            ["1025", "1024", "digest"]
+            ["1025", "1024", "hash of the key"]
         );
         assert_reported!(router.route("").unwrap_err(), Error::Key(_), ["empty"]);
         drop(prompt(router.try_acquire([b'x'; 1024])).await.unwrap());

@@ -55,7 +55,7 @@ fn an_abort_stops_an_apply_that_runs() {
         let view = run.json()["to"].as_str().unwrap().to_owned();
         let stopped = running.end();
         assert_eq!(stopped.code, 5, "{stopped:?}");
-        for reported in ["taken back by", &*view, "make a new plan"] {
+        for reported in ["rolled back by", &*view, "make a new plan"] {
             assert!(stopped.stderr.contains(reported), "{reported}: {stopped:?}");
         }
         assert_eq!(testbed.epoch(), first + 2, "joint and back, no more");

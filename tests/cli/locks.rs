@@ -251,7 +251,7 @@ fn release_wants_to_be_forced() {
     }
     let run = testbed.run(&["release", "k"]);
     assert_eq!(run.code, 2, "{run:?}");
-    for part in ["web-1:42", "web-2:43", "fence", "--force"] {
+    for part in ["web-1:42", "web-2:43", "fencing token", "--force"] {
         assert!(run.stderr.contains(part), "{part}: {run:?}");
     }
     assert!(testbed.get(0, "k").is_some());

@@ -247,7 +247,7 @@ fn status_reports_which_keys_are_affected() {
         (&0.0.into(), &1.0.into())
     );
     assert!(
-        human.contains("of the keys cannot be locked: 1 of 3 nodes is out\n"),
+        human.contains("of the keys cannot be locked: 1 of 3 nodes is unavailable\n"),
         "{human}"
     );
     assert!(

@@ -49,7 +49,7 @@ fn it_says_what_follows() {
     // What is deleted there now may come back with a copy of the data.
     let run = testbed.run(&["release", &format!("{key}-"), "--force"]);
     assert_eq!(run.code, 3, "{run:?}");
-    assert!(run.stdout.contains("it is sealed"), "{run:?}");
+    assert!(run.stdout.contains("the node is sealed"), "{run:?}");
     let run = testbed.run(&["seal", "--undo", "a"]);
     assert_eq!(run.code, 0, "{run:?}");
     testbed.both(&["status"], 0);

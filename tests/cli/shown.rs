@@ -246,7 +246,11 @@ fn status_begins_with_what_it_means_for_locks() {
     testbed.init();
     says(&testbed, 0, "all keys can be locked");
     testbed.servers[4].kill();
-    says(&testbed, 4, "all keys can be locked; 1 of 5 nodes is out");
+    says(
+        &testbed,
+        4,
+        "all keys can be locked; 1 of 5 nodes is unavailable",
+    );
     testbed.servers[3].kill();
     testbed.servers[2].kill();
     says(

@@ -84,14 +84,14 @@ fn the_command_line_comes_before_the_environment_and_that_before_files() {
         (
             &[("RINGLOCK_NODES", &**a), ("HOME", "/")],
             &[],
-            "the nodes of RINGLOCK_NODES",
+            "the nodes from RINGLOCK_NODES",
         ),
         (
             &[("RINGLOCK_NODES", b), nowhere],
             &["--config", &file],
             "--config",
         ),
-        (&[nowhere], &["--nodes", a], "the nodes of --nodes"),
+        (&[nowhere], &["--nodes", a], "the nodes from --nodes"),
         (
             &[("RINGLOCK_CONFIG", ""), ("HOME", &home)],
             &[],

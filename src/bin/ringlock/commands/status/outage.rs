@@ -170,7 +170,7 @@ mod tests {
         };
         let text = one_is_out.human();
         assert!(
-            text.contains("% of the keys cannot be locked: 1 of 3 nodes is out\n"),
+            text.contains("% of the keys cannot be locked: 1 of 3 nodes is unavailable\n"),
             "{text}"
         );
         assert!(

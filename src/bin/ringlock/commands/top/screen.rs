@@ -442,7 +442,7 @@ mod tests {
             progress: Some(0.6),
         };
         let overview = Overview {
-            summary: "33.3 % of the keys cannot be locked: 1 of 3 nodes is out".into(),
+            summary: "33.3 % of the keys cannot be locked: 1 of 3 nodes is unavailable".into(),
             view: Some("2:0123456789abcdef0123456789abcdef".into()),
             knowledge: ViewState::Served,
             nodes: vec![
@@ -471,11 +471,11 @@ mod tests {
     #[test]
     fn it_fits_a_terminal_of_80_columns() {
         let expected = "\
-33.3 % of the keys cannot be locked: 1 of 3 nodes is out
-1.50k attempts/s, - commands/s, 24.0k lock entries, 6 waited for
+33.3 % of the keys cannot be locked: 1 of 3 nodes is unavailable
+1.50k attempts/s, - commands/s, 24.0k lock entries, 6 awaited
 2 of 3 nodes serve view 2:0123456789abcdef0123456789abcdef
 change since epoch 2: add node d
-both replica sets agree until old leases are over
+using both replica sets until old leases expire
 12s at most ━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌
 
 NODE       STATE       ATTEMPTS/S     SHARE  LOCKS    AWAITED ROUND TRIP   RING
