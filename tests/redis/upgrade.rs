@@ -536,7 +536,7 @@ async fn a_view_of_a_later_version_is_reported_by_its_form() {
             .await
             .expect_err("the nodes serve another view");
         assert!(!error.is_contention(), "{error}");
-        if format!("{error:#}").contains("form 4") {
+        if format!("{error:#}").contains("format version 4") {
             assert!(format!("{error:#}").contains("upgrade"), "{error}");
             break;
         }
@@ -559,7 +559,10 @@ async fn a_view_of_a_later_version_is_reported_by_its_form() {
         .await
         .expect_err("it cannot read the view");
     let text = format!("{error:#}");
-    assert!(text.contains("form 4") && text.contains("form 3"), "{text}");
+    assert!(
+        text.contains("format version 4") && text.contains("format version 3"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -568,7 +571,7 @@ fn a_plan_of_a_later_version_is_reported_by_its_form() {
         recorded("plan.json").replacen("\"ringlock_plan\": 1", "\"ringlock_plan\": 4, \"x\": 1", 1);
     let error = Plan::from_json(&text).unwrap_err().to_string();
     assert!(
-        error.contains("form 4") && error.contains("make a new plan"),
+        error.contains("format version 4") && error.contains("make a new plan"),
         "{error}"
     );
 }

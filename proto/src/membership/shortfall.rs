@@ -357,7 +357,7 @@ mod tests {
         let remedy = found.remedy();
         assert!(!remedy.contains('`'), "no command helps: {remedy}");
         assert!(
-            remedy.contains("leave a out") && remedy.contains("replicas = 1"),
+            remedy.contains("remove a from it") && remedy.contains("replicas = 1"),
             "{remedy}"
         );
     }

@@ -826,7 +826,10 @@ mod tests {
                 ),
                 "{refused}"
             );
-            assert!(refused.to_string().contains("form 4"), "{refused}");
+            assert!(
+                refused.to_string().contains("format version 4"),
+                "{refused}"
+            );
         }
     }
 
