@@ -34,11 +34,11 @@ fn it_says_what_follows() {
     assert_eq!(run.code, 0, "{run:?}");
     for part in [
         "sealed: a",
-        "1 locks end before",
+        "1 locks expire during",
         &key,
         "SHUTDOWN SAVE",
         "budget: the server must answer again within",
-        "routers cancel the seal if it still runs in 1",
+        "routers cancel the seal if the server has not restarted in 1",
         "`ringlock seal --undo a`",
     ] {
         assert!(run.stdout.contains(part), "{part}: {run:?}");
@@ -49,7 +49,7 @@ fn it_says_what_follows() {
     // What is deleted there now may come back with a copy of the data.
     let run = testbed.run(&["release", &format!("{key}-"), "--force"]);
     assert_eq!(run.code, 3, "{run:?}");
-    assert!(run.stdout.contains("it is sealed"), "{run:?}");
+    assert!(run.stdout.contains("the node is sealed"), "{run:?}");
     let run = testbed.run(&["seal", "--undo", "a"]);
     assert_eq!(run.code, 0, "{run:?}");
     testbed.both(&["status"], 0);

@@ -59,7 +59,8 @@ fn the_readmes_configuration_works_as_copied() {
     let run = testbed.run_in(&[], &["doctor"]);
     assert_eq!(run.code, 0, "{run:?}");
     assert!(
-        run.stdout.contains("ringlock.toml, in the current folder"),
+        run.stdout
+            .contains("ringlock.toml, in the current directory"),
         "{run:?}"
     );
 }
@@ -83,14 +84,14 @@ fn the_command_line_comes_before_the_environment_and_that_before_files() {
         (
             &[("RINGLOCK_NODES", &**a), ("HOME", "/")],
             &[],
-            "the nodes of RINGLOCK_NODES",
+            "the nodes from RINGLOCK_NODES",
         ),
         (
             &[("RINGLOCK_NODES", b), nowhere],
             &["--config", &file],
             "--config",
         ),
-        (&[nowhere], &["--nodes", a], "the nodes of --nodes"),
+        (&[nowhere], &["--nodes", a], "the nodes from --nodes"),
         (
             &[("RINGLOCK_CONFIG", ""), ("HOME", &home)],
             &[],
