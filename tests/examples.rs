@@ -129,6 +129,7 @@ fn invoice(address: &str, order: &str) -> (String, Value) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "metrics"), ignore = "its example needs --all-features")]
 fn the_service_tells_clients_whether_to_try_again() {
     let mut place = Place::new("10s");
     let mut service = Example::start_in(place.folder.path(), "service", &[]);
@@ -169,6 +170,7 @@ fn the_service_tells_clients_whether_to_try_again() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "metrics"), ignore = "its example needs --all-features")]
 fn the_service_finishes_its_requests_before_it_ends() {
     let place = Place::new("10s");
     let locks = place.locks();
@@ -248,7 +250,11 @@ fn the_tours_go_to_their_ends() {
     assert_eq!(writers.says("successor: wrote version "), "1");
     writers.says("sleeper: refused, ");
     writers.succeeds();
+}
 
+#[test]
+#[cfg_attr(not(feature = "metrics"), ignore = "its example needs --all-features")]
+fn an_object_store_rejects_a_stale_writer() {
     let mut writers = Example::start("fenced_object", &[]);
     writers.says("refused: fence ");
     assert_eq!(writers.says("the report is "), "\"approved\"");
@@ -256,6 +262,7 @@ fn the_tours_go_to_their_ends() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "metrics"), ignore = "its example needs --all-features")]
 fn prometheus_reads_what_the_callers_do() {
     let mut example = Example::start("prometheus", &[]);
     let url = example.says("http://");

@@ -43,6 +43,7 @@ async fn one_leader_follows_the_other_under_a_higher_number() {
 
 /// A term is not bounded by `max_hold`, and a candidate waits out an outage.
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn a_term_ends_with_its_lease_and_the_next_one_follows() {
     let cluster = Cluster::start(Arm::Memory, 1);
     let builder = cluster.builder().configure(|config| {

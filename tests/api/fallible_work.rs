@@ -27,6 +27,7 @@ async fn any_error_of_the_work_is_one_of_the_call() {
 
 /// A caller that goes on after `?` has worked alone.
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn a_lease_that_was_over_before_the_work_is_an_error() {
     let router = Router::in_memory(1).await.unwrap();
     let brief = || router.acquire(KEY).max_hold(ms(300));

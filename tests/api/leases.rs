@@ -578,6 +578,7 @@ async fn a_lapsed_lease_is_released_at_the_lapse() {
 /// The lease is granted and lapses while the task of its caller does not run, as on a busy
 /// machine, and the answer of a third node finds that first.
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn a_lease_that_lapsed_before_its_caller_ran_blocks_no_other() {
     const TTL: Duration = Duration::from_millis(200);
     let late = [1, 2].map(|index| {

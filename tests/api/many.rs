@@ -104,6 +104,7 @@ async fn results_arrive_as_they_become_known() {
 /// Attempts at the keys of a node that does not answer do not use up the places
 /// of other keys.
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn a_hanging_node_delays_only_its_own_keys() {
     let cluster = Cluster::start(Arm::Memory, 3);
     let router = cluster.router(1).await;
@@ -434,6 +435,7 @@ async fn leases_outlast_the_wait_for_the_others() {
 /// If a key is lost while the set is incomplete, the call waits for it again,
 /// in order.
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn a_lease_lost_on_the_way_is_taken_again() {
     const TTL: Duration = Duration::from_millis(400);
     let cluster = Cluster::start(Arm::Memory, 1);

@@ -62,6 +62,7 @@ fn blocking_calls_return_the_error_of_the_work_or_the_loss() {
 }
 
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn a_lost_lease_is_never_a_success() {
     let router = builder().connect().await.unwrap();
     let one = || router.acquire(KEY).max_hold(ms(300));
@@ -95,6 +96,7 @@ async fn anyhow_and_boxed_errors_keep_their_cause_in_a_spawned_task() {
 /// The guide's rule for telling a busy key from an outage. The clock is paused, because a
 /// short wait on a busy machine can end before any node has answered.
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn every_call_tells_contention_from_an_outage_in_the_same_way() {
     async fn behind_another_reader(router: &Router) -> Error {
         let read = |wait| router.acquire(KEY).shared().wait(ms(wait)).into_future();
@@ -135,6 +137,7 @@ async fn every_call_tells_contention_from_an_outage_in_the_same_way() {
 
 /// Each caller gets its turn when the one before it gives up, with too little time for an answer.
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn the_last_of_many_waiters_still_report_contention() {
     let node = MemoryNode::new("a");
     let builder = || Router::builder().memory_node(node.clone());

@@ -294,6 +294,7 @@ async fn a_writer_that_gives_up_lets_readers_in_again() {
 
 /// By a paused clock, so that the second reader is in time to join the first.
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn a_reader_learns_that_its_lease_is_over() {
     let cluster = Cluster::start(Arm::Memory, 1);
     let router = cluster.router(1).await;

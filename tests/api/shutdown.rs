@@ -189,6 +189,7 @@ async fn a_set_that_waits_gives_its_keys_back_before_the_report() {
 
 /// More releases than may wait for a node are given up.
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn releases_that_were_given_up_are_reported_until_their_keys_expire() {
     let node = MemoryNode::new("a");
     let builder = Router::builder().memory_node(node.clone());

@@ -42,6 +42,7 @@ async fn routers(cluster: &Cluster) -> Vec<Router> {
 
 /// Nodes that are lost at once, of so many.
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn they_ask_little_more_where_nodes_are_lost() {
     for (nodes, lost) in [(1, 1), (2, 1), (3, 1), (3, 2), (3, 3), (5, 1)] {
         for is_back in [true, false] {
@@ -62,6 +63,7 @@ async fn they_ask_little_more_where_nodes_are_lost() {
 
 /// Little is asked, and yet callers need not wait for the next question of their router.
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn who_waits_is_served_once_the_locks_of_before_have_expired() {
     for (nodes, lost) in [(1, 1), (3, 1), (3, 3)] {
         let mut cluster = Cluster::start(Arm::Memory, nodes);

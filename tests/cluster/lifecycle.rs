@@ -435,6 +435,7 @@ async fn a_newer_view_is_followed_and_a_lower_never() {
 /// Leases are extended in the newer view only, and must not lapse because of a node
 /// that hangs.
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn a_newer_view_is_followed_without_the_node_that_hangs() {
     let cluster = Cluster::start(Arm::Memory, 3);
     let router = short(cluster.builder())

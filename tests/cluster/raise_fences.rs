@@ -68,6 +68,7 @@ async fn concurrent_raises_end_above_the_higher_fence() {
 }
 
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn a_raise_succeeds_only_when_every_member_has_adopted_it() {
     let cluster = Cluster::start(Arm::Memory, 3);
     let router = cluster.router(3).await;
@@ -97,6 +98,7 @@ async fn a_raise_succeeds_only_when_every_member_has_adopted_it() {
 }
 
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn a_member_that_lost_its_data_is_readmitted_first() {
     let mut cluster = Cluster::start(Arm::Memory, 3);
     let router = cluster.router(1).await;

@@ -179,6 +179,7 @@ async fn scene_after(
 }
 
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn a_coordinator_dies_at_every_step() {
     let mut steps = 0;
     // A change has about thirty steps.
@@ -204,6 +205,7 @@ async fn a_coordinator_dies_at_every_step() {
 }
 
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn a_dropped_change_can_be_taken_back() {
     let scene = Scene::new();
     let router = scene.router(&Fate::immortal()).await;
@@ -308,6 +310,7 @@ enum TakesBack {
 }
 
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn an_abort_wins_over_a_running_change() {
     use Begins::{Apply, Resume};
     use TakesBack::{Abort, OutdatePlans, Two};
@@ -336,6 +339,7 @@ async fn an_abort_wins_over_a_running_change() {
 /// The process that aborts dies at each of its steps: its decisions hold, and
 /// otherwise the change goes on.
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn an_aborting_coordinator_dies_at_every_step() {
     let deaths = (1..12).flat_map(|step| [(step, false), (step, true)]);
     let ends = join_all(deaths.map(|(step, is_done)| abort_dies_at(step, is_done))).await;
@@ -449,6 +453,7 @@ async fn race(seed: u64) {
 }
 
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn two_coordinators() {
     let seed = seed();
     let races = stream::iter(0..200).map(|index| race(seed.wrapping_add(index)));

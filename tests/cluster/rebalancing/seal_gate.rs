@@ -149,6 +149,7 @@ async fn a_seal_watches_a_node_anew_that_has_refused_writes() {
 
 /// Routers would cancel that seal before its server has stopped.
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn a_seal_that_is_about_to_expire_is_renewed() {
     let cluster = Cluster::start(Arm::Memory, 3);
     let router = connect(&cluster, 1, LONG_TTL).await;
