@@ -2,7 +2,7 @@
 
 pub(crate) mod acquiring;
 mod candidate;
-mod contest;
+mod call;
 pub(crate) mod election;
 pub(crate) mod failure;
 mod fifo;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::acquire::Acquire;
-use crate::acquire::contest::Contest;
+use crate::acquire::call::Contest;
 use crate::cluster::nodes::ViewNodes;
 use crate::lease::readers::JOINED_FOR;
 use crate::lease::state::Lease;

@@ -7,7 +7,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use crate::error::Error;
 
 mod all;
-mod contest;
+mod call;
 mod each;
 mod guard_set;
 

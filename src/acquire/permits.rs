@@ -1,6 +1,6 @@
 //! Semaphores, and the builder that acquires their permits.
 
-mod contest;
+mod call;
 mod guard;
 
 use std::fmt;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::MutexGuard;
 
 use crate::acquire::Acquire;
-use crate::acquire::contest::Contest;
+use crate::acquire::call::Contest;
 use crate::clock;
 use crate::error::Error;
 use crate::lease::guard::{Granted, Guard};

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 
 use crate::acquire::Acquire;
-use crate::acquire::contest::{Contest, MAX_RESTARTS, ROUNDS, Turn, count_grant, settle};
+use crate::acquire::call::{Contest, MAX_RESTARTS, ROUNDS, Turn, count_grant, settle};
 use crate::acquire::failure::FailedAttempt;
 use crate::acquire::permits::AcquirePermit;
 use crate::acquire::retry::Limits;

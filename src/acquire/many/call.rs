@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use crate::acquire::Acquire;
-use crate::acquire::contest::{Contest, Turn};
+use crate::acquire::call::{Contest, Turn};
 use crate::acquire::failure::FailedAttempt;
 use crate::acquire::many::WINDOW;
 use crate::acquire::many::guard_set::extend_each;
