@@ -20,7 +20,7 @@ pub(crate) mod scoped;
 pub(crate) mod sharing;
 pub(crate) mod shutdown;
 pub(crate) mod state;
-pub(crate) mod streak;
+pub(crate) mod fairness;
 mod unqueued;
 
 pub use guard::{Guard, Released};

@@ -7,7 +7,7 @@
 //! - **Reusing**: if the previous turn left a suitable idle lease, the call takes that lease over
 //!   and finishes without a request (I1).
 //! - **Yielding**: if this process has just held the key, the call joins the FIFO queue of waiting
-//!   processes (`fifo.rs`). Without such a queue, it may pause instead (`lease/streak.rs`).
+//!   processes (`fifo.rs`). Without such a queue, it may pause instead (`lease/fairness.rs`).
 //! - **Attempting**: the call asks the key's nodes for a lease.
 //! - **Waiting**: after a transient failure, the call waits (`fifo.rs`, `wait.rs`) and attempts
 //!   again, until it reaches its deadline or attempt limit.

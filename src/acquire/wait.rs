@@ -32,7 +32,7 @@ use ringlock_ring::NodeIndex;
 
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
-use crate::lease::streak::MOST_LOOKS;
+use crate::lease::fairness::MOST_LOOKS;
 use crate::node::{Watch, WatchEvent};
 use crate::proto::backoff::Backoff;
 use crate::proto::lease::{Holder, Key, RecallId};

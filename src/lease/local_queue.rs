@@ -7,7 +7,7 @@
 //!
 //! Other processes never see the key free during such a handoff. Each turn therefore counts the
 //! consecutive grants before it, and its owner lets waiting processes go first: through their FIFO
-//! queue (`acquire/fifo.rs`) or, as a fallback, by pausing (`streak.rs`).
+//! queue (`acquire/fifo.rs`) or, as a fallback, by pausing (`fairness.rs`).
 //!
 //! A queue also stores the last attempt's error, which callers report if they time out in it.
 //!
@@ -50,7 +50,7 @@ use crate::error::Error;
 use crate::lease::local_queue::queue::{Blocker, Callers, Queue};
 use crate::lease::local_queue::ticket::{NONE, Ticket};
 use crate::lease::local_queue::wait::QueueWait;
-use crate::lease::streak::{RecentStreaks, Streak};
+use crate::lease::fairness::{RecentStreaks, Streak};
 use crate::proto::lease::Key;
 use crate::proto::time::Instant;
 use crate::runtime::given_hash::GivenHash;

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use crate::error::Error;
 use crate::lease::local_queue::Expires;
 use crate::lease::state::Lease;
-use crate::lease::streak::interest;
+use crate::lease::fairness::interest;
 use crate::node::{Interest, Node};
 use crate::proto::lease::{Key, Ttl};
 use crate::proto::time::{Instant, valid_until as end_of};

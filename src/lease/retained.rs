@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::lease::local_queue::Place;
 use crate::lease::retained::reuse_history::{ReuseHistory, WORTH_A_RECALL};
-use crate::lease::streak::Streak;
+use crate::lease::fairness::Streak;
 use crate::proto::lease::{COUNTER_LIMIT, Fence, RecallId, Ttl};
 use crate::proto::membership::view::View;
 use crate::proto::time::{Instant, drift, valid_until};

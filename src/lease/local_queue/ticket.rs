@@ -7,7 +7,7 @@ use crate::clock;
 use crate::error::Error;
 use crate::lease::local_queue::QueueHistory;
 use crate::lease::local_queue::{Expires, LocalQueue, Place};
-use crate::lease::streak::Streak;
+use crate::lease::fairness::Streak;
 use crate::proto::time::Instant;
 
 /// The right to contend for a key, and then to hold it.

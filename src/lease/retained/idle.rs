@@ -17,7 +17,7 @@ use crate::lease::retained::{Retained, Retention};
 use crate::lease::scheduler::Due;
 use crate::lease::sharing::Sharing;
 use crate::lease::state::{Lease, State};
-use crate::lease::streak::Streak;
+use crate::lease::fairness::Streak;
 use crate::node::RecallSink;
 use crate::proto::lease::{Fence, Key, RecallId, Ttl};
 use crate::proto::lease_record::tenure::{KeepAlive, Tenure};
