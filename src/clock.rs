@@ -1,6 +1,6 @@
 //! The only module that reads the clock.
 
-mod allowance;
+mod timeout;
 #[cfg(any(target_os = "linux", target_os = "android"))]
 mod corrections;
 pub(crate) mod paused;
@@ -12,7 +12,7 @@ use rustix::time::{ClockId, Timespec, clock_gettime};
 
 use crate::proto::time::Instant;
 
-pub(crate) use allowance::Allowance;
+pub(crate) use timeout::Allowance;
 
 /// The longest time that a timer sleeps before the clock is read again: the
 /// runtime's timers stop while the machine is suspended.
