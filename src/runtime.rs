@@ -7,7 +7,7 @@ pub(crate) mod given_hash;
     not(feature = "redis"),
     allow(dead_code, reason = "only connections to servers notice it")
 )]
-pub(crate) mod lateness;
+pub(crate) mod stall;
 pub(crate) mod lifecycle;
 pub(crate) mod origin;
 pub(crate) mod random;

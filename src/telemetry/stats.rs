@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::error::{Error, Loss};
-use crate::runtime::lateness;
+use crate::runtime::stall;
 use crate::runtime::stripes::Striped;
 use crate::telemetry::handles::{ARE_ON, Count, Level};
 use crate::telemetry::hot_keys::HotKeys;
@@ -156,7 +156,7 @@ impl Counters {
             release_failures: self.release_failures.sum(),
             held: self.held.level(),
             waiting: self.waiting.level(),
-            late_ms: u64::try_from(lateness::recent().as_millis()).unwrap_or(u64::MAX),
+            late_ms: u64::try_from(stall::recent().as_millis()).unwrap_or(u64::MAX),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::node::ReplyTo;
 use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Request};
 use crate::proto::time::Instant;
-use crate::runtime::lateness;
+use crate::runtime::stall;
 
 const NO_ANSWER: &str = "no answer within the node timeout";
 
@@ -84,7 +84,7 @@ pub(crate) fn deliver(answers: &mut Completions) {
 
 /// Creates an error that blames a recent stall of this process, or else the `usual` cause.
 fn slow(kind: NodeErrorKind, message: &str, usual: &str) -> NodeError {
-    let message = match lateness::notable() {
+    let message = match stall::notable() {
         Some(delay) => format!(
             "{message}: this process is short of CPU time, with a scheduling latency of {delay:.0?}"
         ),

@@ -49,7 +49,7 @@ use crate::node::redis::pipeline::script_reload::without_released;
 use crate::node::redis::pipeline::writer::Writer;
 use crate::proto::node::message::{NodeError, Reply, Request};
 use crate::proto::time::Instant;
-use crate::runtime::lateness;
+use crate::runtime::stall;
 use crate::runtime::origin::ProcessOrigin;
 use crate::telemetry::metrics::PipelineMeter;
 
@@ -435,7 +435,7 @@ impl Pipeline {
     /// Records and returns the scheduling latency of a timer that was `due` and ran at `now`.
     pub(crate) fn late(&self, due: Instant, now: Instant) -> Duration {
         let delay = now.saturating_since(due);
-        lateness::note(delay, now);
+        stall::note(delay, now);
         self.meter.delay.note_span(delay);
         delay
     }
