@@ -9,7 +9,7 @@ pub(crate) mod given_hash;
 )]
 pub(crate) mod stall;
 pub(crate) mod lifecycle;
-pub(crate) mod origin;
+pub(crate) mod fork;
 pub(crate) mod random;
 pub(crate) mod shrink;
 pub(crate) mod stripes;

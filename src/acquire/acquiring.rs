@@ -8,7 +8,7 @@ use tracing::Span;
 
 use crate::error::Error;
 use crate::proto::lease::Fence;
-use crate::runtime::origin::ProcessOrigin;
+use crate::runtime::fork::ProcessOrigin;
 use crate::runtime::task::{Boxed, SameProcess};
 use crate::telemetry::events;
 

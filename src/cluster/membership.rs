@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::cluster::registry::NodeRegistry;
 use crate::proto::membership::view::View;
-use crate::runtime::origin::ProcessOrigin;
+use crate::runtime::fork::ProcessOrigin;
 use crate::telemetry::events;
 use crate::telemetry::stats::Counters;
 

@@ -8,7 +8,7 @@ use tokio::runtime::{Handle, Id};
 use crate::clock;
 use crate::error::Error;
 use crate::proto::time::Instant;
-use crate::runtime::origin::ProcessOrigin;
+use crate::runtime::fork::ProcessOrigin;
 
 /// The router is open.
 const OPEN: u8 = 0;

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker};
 
 use tokio::task::JoinHandle;
 
-use crate::runtime::origin::ProcessOrigin;
+use crate::runtime::fork::ProcessOrigin;
 
 /// Spawns `work` on the current runtime, and calls `over` once it has ended: done,
 /// aborted, panicked, or dropped with its runtime.

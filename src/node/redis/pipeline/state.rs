@@ -50,7 +50,7 @@ use crate::node::redis::pipeline::writer::Writer;
 use crate::proto::node::message::{NodeError, Reply, Request};
 use crate::proto::time::Instant;
 use crate::runtime::stall;
-use crate::runtime::origin::ProcessOrigin;
+use crate::runtime::fork::ProcessOrigin;
 use crate::telemetry::metrics::PipelineMeter;
 
 /// The maximum number of writes that one caller makes for others before the node's task takes over.

@@ -19,7 +19,7 @@ use crate::proto::lease::{Key, RecallId};
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 use crate::proto::node::wait_queue::{WaiterId, WaiterProfile};
 use crate::proto::time::Instant;
-use crate::runtime::origin::ProcessOrigin;
+use crate::runtime::fork::ProcessOrigin;
 use crate::telemetry::events;
 
 /// The reply timeout. Also the time after which waiters fall back to polling during a connect,
