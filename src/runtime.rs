@@ -2,7 +2,7 @@
 //! per-thread striping, table shrinking, precomputed hashes, stall detection, and a router's
 //! lifecycle.
 
-pub(crate) mod given_hash;
+pub(crate) mod identity_hasher;
 #[cfg_attr(
     not(feature = "redis"),
     allow(dead_code, reason = "only connections to servers notice it")

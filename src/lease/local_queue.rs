@@ -53,7 +53,7 @@ use crate::lease::local_queue::wait::QueueWait;
 use crate::lease::fairness::{RecentStreaks, Streak};
 use crate::proto::lease::Key;
 use crate::proto::time::Instant;
-use crate::runtime::given_hash::GivenHash;
+use crate::runtime::identity_hasher::GivenHash;
 use crate::runtime::shrink::shrink_if_sparse;
 use crate::telemetry::stats::Counters;
 

@@ -31,7 +31,7 @@ use crate::node::redis::pipeline::congestion;
 use crate::proto::lease::Token;
 use crate::proto::node::message::Request;
 use crate::proto::time::Instant;
-use crate::runtime::given_hash::GivenHash;
+use crate::runtime::identity_hasher::GivenHash;
 
 /// The maximum number of requests in a batch. They take a server about 0.1 ms, and a larger batch
 /// gains nothing.
