@@ -11,7 +11,7 @@ pub(crate) mod membership;
 pub(crate) mod nodes;
 mod observations;
 pub(crate) mod options;
-mod pace;
+mod timing;
 pub(crate) mod progress;
 pub(crate) mod proposer;
 mod recheck;

@@ -5,7 +5,7 @@ use ringlock_ring::NodeIndex;
 use crate::clock;
 use crate::cluster::driver;
 use crate::cluster::nodes::{Returning, ViewNodes};
-use crate::cluster::pace::STAND_BY;
+use crate::cluster::timing::STAND_BY;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::proto::membership::loss_waits::waits_after_loss;
 use crate::proto::membership::transition::Transition;

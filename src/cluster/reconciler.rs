@@ -70,7 +70,7 @@ use crate::cluster::membership::Membership;
 use crate::cluster::nodes::{NodeHandle, Outlook, ViewNodes};
 use crate::cluster::observations;
 use crate::cluster::options::ConnectOptions;
-use crate::cluster::pace::{PACE, SLOWEST, Turn, any_returns, idle_until, stand_by};
+use crate::cluster::timing::{PACE, SLOWEST, Turn, any_returns, idle_until, stand_by};
 use crate::cluster::progress::{ConnectProgress, Listener};
 use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
