@@ -30,7 +30,7 @@
 
 mod acquire;
 mod guard;
-mod home;
+mod runtime;
 mod permits;
 
 use std::fmt;
@@ -39,7 +39,7 @@ use std::time::Duration;
 
 pub use self::acquire::{Acquire, AcquireAll, AcquireMany, Outcomes};
 pub use self::guard::{Guard, GuardSet};
-use self::home::Home;
+use self::runtime::Home;
 pub use self::permits::{AcquirePermit, PermitGuard, Permits};
 use crate::acquire::inspect::HeldKey;
 use crate::config::IntoConfig;

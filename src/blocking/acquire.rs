@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::acquire::settings::settings;
 use crate::blocking::guard::{Guard, GuardSet};
-use crate::blocking::home::Home;
+use crate::blocking::runtime::Home;
 use crate::blocking::permits::AcquirePermit;
 use crate::error::Error;
 use crate::lease::scoped::{Fallible, WithError, flatten, settle};

@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use crate::blocking::guard::Held;
-use crate::blocking::home::Home;
+use crate::blocking::runtime::Home;
 use crate::error::{Error, Loss};
 use crate::lease::guard::Released;
 use crate::lease::scoped::{Fallible, WithError, flatten, settle};
