@@ -71,7 +71,7 @@ pub mod node;
 pub mod rebalancer;
 #[cfg(feature = "redis-1-blocking")]
 pub mod redis;
-mod released;
+mod deprecated;
 mod router;
 mod runtime;
 mod telemetry;

@@ -35,7 +35,7 @@ const FLOORS: [&[&str]; 14] = [
     &["lease"],
     &["acquire"],
     &["rebalancer"],
-    &["router", "released", "fuzzing", "guide"],
+    &["router", "deprecated", "fuzzing", "guide"],
     &["blocking"],
     &["redis"],
 ];
