@@ -17,13 +17,13 @@
 //! servers, a server adopts only a view that lists its nonce, and a quarantine is a
 //! compare-and-set that fails on a server that has adopted a view.
 
-mod calendar;
+mod clock_epoch;
 mod goal;
 mod server;
 
 use std::time::Duration;
 
-use self::calendar::agreed_epoch;
+use self::clock_epoch::agreed_epoch;
 pub use self::goal::{Goal, diverges};
 pub use self::server::{History, Report};
 use self::server::{Server, end_of_wait, idle_start};

@@ -3,7 +3,7 @@
 mod access;
 mod addresses;
 mod advice;
-mod calendar;
+mod clock_epoch;
 pub(crate) mod key_prefix;
 pub(crate) mod monitor;
 mod names;
@@ -27,7 +27,7 @@ use ringlock::{Config, NodeConfig, NodeError, NodeErrorKind, ViewId};
 use serde::Serialize;
 
 pub(crate) use self::advice::Advice;
-pub(crate) use self::calendar::epoch_ahead_text;
+pub(crate) use self::clock_epoch::epoch_ahead_text;
 pub(crate) use self::state::State;
 use crate::output::{Exit, Failure};
 
