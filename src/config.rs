@@ -10,7 +10,7 @@ use ringlock_ring::{DEFAULT_VNODES, Format};
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::proto::lease::{Ttl, TtlError};
-use crate::proto::look::trimmed;
+use crate::proto::confusables::trimmed;
 use crate::proto::membership::topology::{
     LONGEST_SPAN, Node, Override, PermitLimit, Topology, TopologyError,
 };

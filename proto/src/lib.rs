@@ -39,7 +39,7 @@ pub mod escape;
 mod hex;
 pub mod lease;
 pub mod lease_record;
-pub mod look;
+pub mod confusables;
 pub mod membership;
 pub mod node;
 pub mod operation;

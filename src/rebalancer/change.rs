@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::RebalanceError;
 use crate::config::{NodeConfig, OnDataLoss};
-use crate::proto::look::trimmed;
+use crate::proto::confusables::trimmed;
 use crate::proto::membership::topology::{Node, Override, PermitLimit, Topology};
 
 /// A change to a cluster's topology. A plan with several changes takes no longer than a plan with

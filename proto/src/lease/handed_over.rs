@@ -6,7 +6,7 @@ use std::str::FromStr;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::lease::{Key, MAX_KEY_BYTES, Token};
-use crate::look::is_unseen;
+use crate::confusables::is_unseen;
 
 /// The prefix of a serialized lease, including the format version.
 const BEGINNING: &str = "ringlock-lease:1:";

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::look::{look, trimmed};
+use crate::confusables::{look, trimmed};
 use crate::membership::topology::{Layout, Node, Topology, TopologyError};
 
 /// The name of a label, and a function that reads the label from a node.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use crate::escape::shell_word;
-use crate::look::trimmed;
+use crate::confusables::trimmed;
 use crate::membership::topology::{Node, Topology};
 use crate::quorum::majority;
 

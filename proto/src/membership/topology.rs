@@ -8,7 +8,7 @@ use ringlock_ring::{Format, Member, NodeIndex, ReplicaSets, Ring, RingError, Seg
 use serde::{Deserialize, Serialize};
 
 use crate::lease::{Key, MAX_KEY_BYTES, MAX_PERMITS};
-use crate::look::trimmed;
+use crate::confusables::trimmed;
 use crate::membership::data_loss::OnDataLoss;
 use crate::node::message::ViewId;
 use crate::quorum::MAX_REPLICAS;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::look::trimmed;
+use crate::confusables::trimmed;
 use crate::membership::topology::{Node, Override, PermitLimit, Topology};
 
 /// The values of a setting by prefix.

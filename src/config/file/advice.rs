@@ -10,7 +10,7 @@ use super::sample::{Section, sections};
 use crate::config::shown_url::without_passwords;
 use crate::config::{ConfigError, parse_duration};
 use crate::proto::escape::shown;
-use crate::proto::look::is_unseen;
+use crate::proto::confusables::is_unseen;
 
 /// Quote characters from word processors and other languages, which TOML does not accept.
 const CURLED: [char; 10] = ['“', '”', '„', '‟', '‘', '’', '‚', '«', '»', '`'];
