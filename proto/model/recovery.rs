@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringlock_proto::membership::bootstrap::{self, Bootstrap, History, Report, Step};
-use ringlock_proto::membership::new_start::{VoteOutlook, vote_outlook};
+use ringlock_proto::membership::recovery::{VoteOutlook, vote_outlook};
 use ringlock_proto::membership::paxos::{BallotOutcome, BallotRun, Proposal};
 use ringlock_proto::membership::transition::{Goal, Move, Transition};
 use ringlock_proto::membership::view::View;

@@ -13,7 +13,7 @@ use ringlock_proto::membership::bootstrap::{
 };
 use ringlock_proto::membership::former_primary::was_stopped;
 use ringlock_proto::membership::identity::{stored_view, vouches_for};
-use ringlock_proto::membership::new_start::{VoteOutlook, vote_outlook};
+use ringlock_proto::membership::recovery::{VoteOutlook, vote_outlook};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{NodeStatus, Reply, Request};

@@ -8,7 +8,7 @@ pub mod former_primary;
 pub mod identity;
 pub mod labels;
 pub mod loss_waits;
-pub mod new_start;
+pub mod recovery;
 mod observation;
 mod obstacle;
 pub mod paxos;

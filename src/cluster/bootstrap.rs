@@ -18,7 +18,7 @@ use crate::error::{Cause, Error, NodeCause};
 use crate::node;
 use crate::proto::membership::bootstrap::{Bootstrap, Goal, History, Report, Step, StopReason};
 use crate::proto::membership::identity::stored_view;
-use crate::proto::membership::new_start::RestartObstacle;
+use crate::proto::membership::recovery::RestartObstacle;
 use crate::proto::membership::topology::Node;
 use crate::proto::membership::transition::adopt;
 use crate::proto::membership::view::View;

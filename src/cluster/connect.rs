@@ -18,7 +18,7 @@ use crate::config::{ConfigError, Init};
 use crate::error::{Cause, Error, NodeCause};
 use crate::proto::membership::bootstrap::Goal;
 use crate::proto::membership::identity::{keeps_address, vouches_for};
-use crate::proto::membership::new_start::{RestartObstacle, VoteOutlook, vote_outlook};
+use crate::proto::membership::recovery::{RestartObstacle, VoteOutlook, vote_outlook};
 use crate::proto::membership::quarantine_record::QuarantineRecord;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{NodeErrorKind, NodeStatus};

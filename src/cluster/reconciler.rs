@@ -81,7 +81,7 @@ use crate::cluster::snapshot::{ClusterSnapshot, STEP_TIMEOUT};
 use crate::config::Init;
 use crate::error::{Cause, Error, KeptOut};
 use crate::proto::membership::loss_waits::waits_after_loss;
-use crate::proto::membership::new_start::{RestartObstacle, START_LEAP, VoteOutlook, vote_outlook};
+use crate::proto::membership::recovery::{RestartObstacle, START_LEAP, VoteOutlook, vote_outlook};
 use crate::proto::membership::transition::{Goal, Move, Transition};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::ViewId;

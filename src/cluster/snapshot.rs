@@ -13,7 +13,7 @@ use crate::cluster::nodes::NodeHandle;
 use crate::error::{Cause, Error, NodeCause};
 use crate::node;
 use crate::proto::membership::identity::{identify, is_listed, stored_view, supersedes};
-use crate::proto::membership::new_start::{VoteOutlook, vote_outlook};
+use crate::proto::membership::recovery::{VoteOutlook, vote_outlook};
 use crate::proto::membership::topology::TopologyError;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{

@@ -28,7 +28,7 @@ pub use self::goal::{Goal, diverges};
 pub use self::server::{History, Report};
 use self::server::{Server, end_of_wait, idle_start};
 use crate::lease::EPOCH_LEAP;
-use crate::membership::new_start::START_LEAP;
+use crate::membership::recovery::START_LEAP;
 use crate::membership::quarantine_record::{QuarantineRecord, Requirements};
 use crate::membership::requests::{adopt_under, quarantine, quarantine_with_view};
 use crate::membership::topology::{Node, TopologyError};

@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use crate::lease::{COUNTER_LIMIT, EPOCH_LIMIT, Fence};
-use crate::membership::new_start::calendar_epoch;
+use crate::membership::recovery::calendar_epoch;
 
 /// The highest epoch that a raise may reach. The top eighth of the range is reserved for
 /// membership changes and readmissions.

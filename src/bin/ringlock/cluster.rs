@@ -18,7 +18,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use ringlock::node::redis::inspect::{Facts, Inspector, Server};
 use ringlock::proto::membership::identity::{identify, stored_view};
-use ringlock::proto::membership::new_start::{VoteOutlook, vote_outlook};
+use ringlock::proto::membership::recovery::{VoteOutlook, vote_outlook};
 use ringlock::proto::membership::seal::is_sealed;
 use ringlock::proto::membership::topology::Node as Member;
 use ringlock::proto::membership::view::View;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::membership::new_start::calendar_epoch;
+use crate::membership::recovery::calendar_epoch;
 
 /// Clocks that differ by more than this disagree. The time-derived epoch advances once per hour.
 const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(3600);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::membership::former_primary::was_stopped;
-use crate::membership::new_start::START_LEAP;
+use crate::membership::recovery::START_LEAP;
 use crate::membership::quarantine_record::{QuarantineRecord, Requirements, is_for_new_cluster};
 use crate::node::message::{NodeState, NodeStatus, Nonce, PriorState};
 use crate::time::{Instant, certainly_passed};

@@ -5,7 +5,7 @@ mod servers;
 use self::servers::Servers;
 use super::*;
 use crate::membership::data_loss::OnDataLoss;
-use crate::membership::new_start::calendar_epoch;
+use crate::membership::recovery::calendar_epoch;
 use crate::membership::topology::{PermitLimit, Topology};
 use crate::membership::transition::adopt;
 use crate::node::lock_table::LockTable;

@@ -2,7 +2,7 @@
 
 use ringlock::proto::escape::shell_word;
 use ringlock::proto::membership::identity::{identifies, is_listed};
-use ringlock::proto::membership::new_start::{VoteOutlook, vote_outlook};
+use ringlock::proto::membership::recovery::{VoteOutlook, vote_outlook};
 use ringlock::proto::membership::topology::{Node, Topology};
 use ringlock::proto::membership::view::View;
 use ringlock::proto::quorum::majority;
