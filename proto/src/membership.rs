@@ -20,7 +20,7 @@ pub mod seal;
 pub mod seal_gate;
 pub mod settling;
 pub mod shortfall;
-mod takeback;
+mod abort;
 pub mod topology;
 pub mod topology_diff;
 pub mod transition;

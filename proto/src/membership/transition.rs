@@ -44,7 +44,7 @@ use ringlock_ring::NodeIndex;
 use crate::membership::observation::NodeObservation;
 pub use crate::membership::obstacle::Obstacle;
 pub use crate::membership::requests::{adopt, adopt_under, quarantine, seal};
-use crate::membership::takeback::TransitionStop;
+use crate::membership::abort::TransitionStop;
 use crate::membership::topology::{Topology, TopologyError};
 use crate::membership::view::{Nonces, View};
 use crate::node::message::{NodeState, NodeStatus, Nonce, Request, ViewId};
