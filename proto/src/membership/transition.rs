@@ -34,7 +34,7 @@
 //!   at any point, and several can run concurrently.
 //! - A coordinator never restarts a change that was rolled back (P7).
 
-mod returns;
+mod readmission;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
