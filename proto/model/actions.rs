@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ringlock_proto::driver::{Action, Driver, Moment};
 use ringlock_proto::lease::{Loss, Token};
-use ringlock_proto::lease_record::tenure::{Afterwards, Ending, Timed};
+use ringlock_proto::lease_record::state::{Afterwards, Ending, Timed};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::{Answer, Request};
 use ringlock_proto::operation::machine::{Event, Step};

@@ -6,7 +6,7 @@ use ringlock_proto::confirmation::Confirmations;
 use ringlock_proto::driver::Driver;
 use ringlock_proto::lease::Token;
 use ringlock_proto::lease_record::reserve::Reserve;
-use ringlock_proto::lease_record::tenure::{Tenure, Terms};
+use ringlock_proto::lease_record::state::{Tenure, Terms};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::{Answer, NodeError, NodeErrorKind, Reply, Request};
 use ringlock_proto::operation::acquire::{AcquireParams, Attempt};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ringlock_proto::driver::Driver;
 use ringlock_proto::lease::{Token, Ttl};
 use ringlock_proto::lease_record::record::LeaseRecord;
-use ringlock_proto::lease_record::tenure::Tenure;
+use ringlock_proto::lease_record::state::Tenure;
 use ringlock_proto::membership::view::View;
 use ringlock_proto::time::Instant;
 

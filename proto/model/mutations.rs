@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ringlock_proto::confirmation::Confirmations;
 use ringlock_proto::lease::{Fence, Ttl};
-use ringlock_proto::lease_record::tenure::Tenure;
+use ringlock_proto::lease_record::state::Tenure;
 use ringlock_proto::membership::recovery::START_LEAP;
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;

@@ -8,7 +8,7 @@ use ringlock_ring::NodeIndex;
 
 use crate::lease::{Holder, Loss};
 use crate::lease_record::position::InView;
-use crate::lease_record::tenure::{Ending, Tenure};
+use crate::lease_record::state::{Ending, Tenure};
 use crate::node::message::{Answer, NodeError, NodeErrorKind, Reply, Request};
 use crate::operation::known::Known;
 use crate::operation::machine::{Effects, Event, Machine, Step};

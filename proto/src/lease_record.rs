@@ -9,4 +9,4 @@ pub mod renewal;
 pub mod reserve;
 #[cfg(test)]
 pub(crate) mod samples;
-pub mod tenure;
+pub mod state;

@@ -45,7 +45,7 @@ use crate::lease::owner_attempt::PendingAttempt;
 use crate::lease::retained::idle::NextHolder;
 use crate::lease::state::Lease;
 use crate::proto::lease::Key;
-use crate::proto::lease_record::tenure::Tenure;
+use crate::proto::lease_record::state::Tenure;
 use crate::proto::node::wait_queue::WaiterProfile;
 use crate::proto::operation::acquire::{Denied, Grant};
 use crate::proto::time::Instant;

@@ -11,7 +11,7 @@ use crate::lease::readers::JOINED_FOR;
 use crate::lease::state::Lease;
 use crate::proto::lease::{Mode, RecallId, Token, Ttl, with_note};
 use crate::proto::lease_record::reserve::Reserve;
-use crate::proto::lease_record::tenure::{KeepAlive, Terms};
+use crate::proto::lease_record::state::{KeepAlive, Terms};
 use crate::proto::time::Instant;
 
 /// The maximum lifetime of a waiting writer's intent, which keeps new readers out (W2).

@@ -10,7 +10,7 @@ use crate::cluster::nodes::ViewNodes;
 use crate::error::{Cause, Error, Loss, NodeCause};
 use crate::lease::state::Lease;
 use crate::proto::lease::Holder;
-use crate::proto::lease_record::tenure::Tenure;
+use crate::proto::lease_record::state::Tenure;
 use crate::proto::node::message::{CurrentHolder, NodeErrorKind};
 use crate::proto::operation::acquire::{Denied, DenyReason};
 use crate::proto::operation::machine::Refusal;

@@ -14,7 +14,7 @@ use crate::lease::local_queue::QueueHistory;
 use crate::lease::readers::{ReadTerms, SharedKey};
 use crate::lease::state::Lease;
 use crate::proto::lease::Key;
-use crate::proto::lease_record::tenure::Tenure;
+use crate::proto::lease_record::state::Tenure;
 use crate::telemetry::stats::CallMetrics;
 
 impl Acquire {

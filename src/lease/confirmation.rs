@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use crate::lease::scheduler::Due;
 use crate::lease::state::Lease;
-use crate::proto::lease_record::tenure::CONFIRMATION_DELAY;
+use crate::proto::lease_record::state::CONFIRMATION_DELAY;
 use crate::proto::time::Instant;
 
 /// The maximum number of pending confirmations per router.

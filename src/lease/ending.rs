@@ -35,7 +35,7 @@ use crate::lease::local_queue::ticket::HeldTurn;
 use crate::lease::scheduler::{Due, Outstanding};
 use crate::lease::state::Lease;
 use crate::lease::fairness::Streak;
-use crate::proto::lease_record::tenure::{Afterwards, Ending, Tenure};
+use crate::proto::lease_record::state::{Afterwards, Ending, Tenure};
 use crate::proto::time::Instant;
 use crate::telemetry::events;
 

@@ -14,7 +14,7 @@ use crate::lease::local_queue::ticket::Ticket;
 use crate::lease::renewal::Renewals;
 use crate::lease::state::Lease;
 use crate::proto::lease::{Fence, HandedOver, Key, Ttl};
-use crate::proto::lease_record::tenure::Tenure;
+use crate::proto::lease_record::state::Tenure;
 use crate::proto::node::message::ViewId;
 use crate::proto::operation::extend::ExtendOutcome;
 use crate::proto::operation::machine::Refusal;

@@ -13,7 +13,7 @@ use crate::lease::operation::{Operation, OperationFuture};
 use crate::lease::state::{Lease, Phase, Verdict};
 use crate::node::{ReplyTo, Sink};
 use crate::proto::lease::Token;
-use crate::proto::lease_record::tenure::Tenure;
+use crate::proto::lease_record::state::Tenure;
 use crate::proto::node::message::{Answer, Request};
 use crate::proto::operation::acquire::{Denied, Grant, has_made_nothing};
 use crate::proto::operation::owner_attempt::OwnerAttempt;

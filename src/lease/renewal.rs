@@ -16,7 +16,7 @@ use crate::lease::retained::Retained;
 use crate::lease::scheduler::Due;
 use crate::lease::state::Lease;
 use crate::proto::lease::Ttl;
-use crate::proto::lease_record::tenure::{Tenure, Timed};
+use crate::proto::lease_record::state::{Tenure, Timed};
 use crate::proto::operation::extend::{Extend, ExtendParams};
 use crate::proto::operation::running::Running;
 use crate::proto::time::Instant;

@@ -17,7 +17,7 @@ use crate::lease::retained::{BLOCK, Retained};
 use crate::lease::scheduler::Outstanding;
 use crate::lease::sharing::Sharing;
 use crate::proto::lease::{Key, Mode, Token, Ttl};
-use crate::proto::lease_record::tenure::{Tenure, Terms};
+use crate::proto::lease_record::state::{Tenure, Terms};
 use crate::proto::operation::acquire::{AcquireParams, Denied, Grant};
 use crate::proto::operation::release::ReleaseVotes;
 use crate::proto::time::Instant;

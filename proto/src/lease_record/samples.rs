@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::lease::{Fence, FenceBlock, Key, Ttl};
-use crate::lease_record::tenure::{Tenure, Terms};
+use crate::lease_record::state::{Tenure, Terms};
 use crate::membership::topology::Topology;
 use crate::membership::view::{Nonces, View};
 use crate::operation::acquire::Grant;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rand::RngExt;
 use ringlock_proto::backoff::Backoff;
 use ringlock_proto::lease::{Fence, Loss, Token, Ttl};
-use ringlock_proto::lease_record::tenure::{KeepAlive, Tenure, Terms, Timed};
+use ringlock_proto::lease_record::state::{KeepAlive, Tenure, Terms, Timed};
 use ringlock_proto::operation::acquire::{Attempt, Denied, DenyReason, Grant};
 use ringlock_proto::operation::extend::{Extend, ExtendOutcome};
 use ringlock_proto::operation::machine::Refusal;

@@ -20,7 +20,7 @@ use crate::lease::state::{Lease, State};
 use crate::lease::fairness::Streak;
 use crate::node::RecallSink;
 use crate::proto::lease::{Fence, Key, RecallId, Ttl};
-use crate::proto::lease_record::tenure::{KeepAlive, Tenure};
+use crate::proto::lease_record::state::{KeepAlive, Tenure};
 use crate::proto::time::Instant;
 
 /// The idle leases of one router, which are in the queues of their keys.
