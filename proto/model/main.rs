@@ -54,7 +54,7 @@ mod faults;
 mod fences;
 mod forgotten;
 mod graced;
-mod hasty;
+mod mid_extend;
 mod lease;
 mod losses;
 mod memory;

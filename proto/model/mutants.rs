@@ -25,7 +25,7 @@ use crate::deployments::{
 };
 use crate::forgotten::{APART, CONFIGURED, FLUSHED, PROMOTED, RIVAL_NEWCOMERS};
 use crate::graced::{GRACE, GRACE_OF_THREE};
-use crate::hasty::{HASTY, HASTY_RETAINED};
+use crate::mid_extend::{HASTY, HASTY_RETAINED};
 use crate::losses::{
     LOST_AFTER_CHANGE, LOST_IN_CHANGE, NEVER_STUCK, OWNER_LAST, OWNER_LEFT, OWNER_LOST,
     REPLICAS_LOST, RIVAL_STARTS, RIVAL_VIEWS,
