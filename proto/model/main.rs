@@ -53,7 +53,7 @@ mod deployments;
 mod faults;
 mod fences;
 mod forgotten;
-mod graced;
+mod grace;
 mod mid_extend;
 mod lease;
 mod losses;

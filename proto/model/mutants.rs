@@ -24,7 +24,7 @@ use crate::deployments::{
     RETIRED_URL, SLOW_CLOCK, SLOW_CLOCKS, STALE_FILE, STALE_FILE_ALONE, STOPPED_LATE,
 };
 use crate::forgotten::{APART, CONFIGURED, FLUSHED, PROMOTED, RIVAL_NEWCOMERS};
-use crate::graced::{GRACE, GRACE_OF_THREE};
+use crate::grace::{GRACE, GRACE_OF_THREE};
 use crate::mid_extend::{HASTY, HASTY_RETAINED};
 use crate::losses::{
     LOST_AFTER_CHANGE, LOST_IN_CHANGE, NEVER_STUCK, OWNER_LAST, OWNER_LEFT, OWNER_LOST,
