@@ -57,7 +57,7 @@ mod grace;
 mod mid_extend;
 mod lease;
 mod losses;
-mod memory;
+mod data_age;
 mod mutants;
 mod mutations;
 mod network;

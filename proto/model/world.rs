@@ -18,7 +18,7 @@ use crate::coordinator::{Coordinator, Order};
 use crate::cow::Shared;
 use crate::faults;
 use crate::fences::Fences;
-use crate::memory::Memory;
+use crate::data_age::Memory;
 use crate::network::{Address, Kind, Message};
 use crate::properties::Claim;
 use crate::scenario::{Aim, Change, Loss, Mutant, Scenario, at, span, ttl};
