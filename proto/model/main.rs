@@ -77,7 +77,7 @@ mod sealers;
 mod shared;
 mod shared_servers;
 mod sharing;
-mod starter;
+mod bootstrap;
 mod steps;
 mod transfer;
 mod transferred;

@@ -22,7 +22,7 @@ use crate::data_age::Memory;
 use crate::network::{Address, Kind, Message};
 use crate::properties::Claim;
 use crate::scenario::{Aim, Change, Loss, Mutant, Scenario, at, span, ttl};
-use crate::starter::Starter;
+use crate::bootstrap::Starter;
 use crate::transfer::Transfer;
 
 /// A scenario under the checker.
