@@ -8,7 +8,7 @@ use fred::prelude::{
 };
 use ringlock_bench::Fault;
 use ringlock_bench::contenders::bare::RELEASE;
-use ringlock_bench::contenders::patient::{Busy, Patient};
+use ringlock_bench::contenders::retrying::{Busy, Patient};
 use ringlock_bench::contenders::{TTL_MS, token};
 use ringlock_bench::keys::KeySpace;
 use ringlock_bench::load::{Locker, ReleaseOutcome};

@@ -6,7 +6,7 @@ pub(crate) mod fleet;
 pub(crate) mod foreign;
 pub(crate) mod in_process;
 pub(crate) mod one_thread;
-pub mod patient;
+pub mod retrying;
 pub(crate) mod routed;
 pub(crate) mod scripted;
 pub(crate) mod signal;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use redis::aio::MultiplexedConnection;
 
-use super::patient::Busy;
+use super::retrying::Busy;
 use super::{TTL_MS, client, token};
 use crate::Fault;
 use crate::keys::KeySpace;

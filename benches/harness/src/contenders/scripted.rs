@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use redis::aio::MultiplexedConnection;
 use tokio::task::JoinSet;
 
-use super::patient::Busy;
+use super::retrying::Busy;
 use super::{TTL_MS, client, token};
 use crate::Fault;
 use crate::keys::KeySpace;

@@ -10,7 +10,7 @@ use super::restarts::{TASKS, Trial, configure, play, start};
 use crate::Fault;
 use crate::contenders::fleet::{Fleet, ROUTERS};
 use crate::contenders::foreign::{Foreign, SEMAPHORE};
-use crate::contenders::patient::Patient;
+use crate::contenders::retrying::Patient;
 use crate::contenders::routed::{Routed, outcome};
 use crate::contenders::scripted::Scripted;
 use crate::keys::KeySpace;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::throughput::ceiling_entry;
 use crate::Fault;
 use crate::contenders::bare::Bare;
-use crate::contenders::patient::Patient;
+use crate::contenders::retrying::Patient;
 use crate::load::{Checked, Contender};
 use crate::peers::Site;
 use crate::report::comparison::Comparison;
