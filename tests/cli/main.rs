@@ -9,7 +9,7 @@
     reason = "a test that cannot go on fails, and tells how far it came"
 )]
 
-mod as_configured;
+mod config_drift;
 mod as_written;
 mod bench;
 mod change_order;
