@@ -10,7 +10,7 @@
 )]
 
 mod config_drift;
-mod as_written;
+mod input_syntax;
 mod bench;
 mod change_order;
 mod compose;
