@@ -16,7 +16,7 @@ mod change_order;
 mod compose;
 mod elect;
 mod exec;
-mod exec_ends;
+mod exec_termination;
 mod exec_stays;
 mod exec_terminal;
 mod failover;
