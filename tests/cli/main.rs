@@ -17,7 +17,7 @@ mod compose;
 mod elect;
 mod exec;
 mod exec_termination;
-mod exec_stays;
+mod exec_min_hold;
 mod exec_terminal;
 mod failover;
 mod hand;
