@@ -20,7 +20,7 @@ mod exec_termination;
 mod exec_min_hold;
 mod exec_terminal;
 mod failover;
-mod hand;
+mod interventions;
 mod hot;
 mod installation;
 mod joining;
