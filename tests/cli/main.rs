@@ -26,7 +26,7 @@ mod installation;
 mod joining;
 mod key_prefix;
 mod kubernetes;
-mod live;
+mod top;
 mod live_page;
 mod locks;
 mod look;
