@@ -27,7 +27,7 @@ mod joining;
 mod key_prefix;
 mod kubernetes;
 mod top;
-mod live_page;
+mod serve_status;
 mod locks;
 mod look;
 mod lost_clusters;
