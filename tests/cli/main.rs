@@ -29,7 +29,7 @@ mod kubernetes;
 mod top;
 mod serve_status;
 mod locks;
-mod look;
+mod read_only;
 mod lost_clusters;
 mod membership;
 mod node_lists;
