@@ -46,7 +46,7 @@ mod retained;
 mod rights;
 mod rolling_restarts;
 mod sealed;
-mod shown;
+mod display;
 mod snapshots;
 mod sources;
 mod tcp_server;
