@@ -43,7 +43,7 @@ mod refusing;
 mod renewed_leases;
 mod restarts;
 mod retained;
-mod rights;
+mod permissions;
 mod rolling_restarts;
 mod sealed;
 mod display;
