@@ -26,7 +26,7 @@ mod read_storm;
 mod refusals;
 mod sentinel;
 mod slots;
-mod standstill;
+mod stalls;
 #[cfg(feature = "tls")]
 mod tls;
 mod traffic;
