@@ -5,6 +5,6 @@
 
 mod impostors;
 mod lies;
-mod litter;
+mod foreign_data;
 mod secrets;
 mod shifted;
