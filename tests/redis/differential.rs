@@ -26,7 +26,7 @@
 //!
 //! `RINGLOCK_SEED` repeats a run.
 
-mod dice;
+mod generator;
 mod pair;
 mod state;
 
@@ -41,7 +41,7 @@ use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{Inbox, ask, now};
 use ringlock_test_support::{RedisServer, amount, seed};
 
-use dice::{Dice, KEYS, MANY_KEYS, document};
+use generator::{Dice, KEYS, MANY_KEYS, document};
 use pair::{DEADLINE, Pair};
 
 /// Prints the counts.

@@ -14,7 +14,7 @@ use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{ask, now};
 use ringlock_test_support::{RedisServer, pause_since};
 
-use super::dice::{Step, ttl};
+use super::generator::{Step, ttl};
 use super::state::{Image, incarnation, stored_key};
 
 /// No request may time out: that would be a difference.

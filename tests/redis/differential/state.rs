@@ -10,7 +10,7 @@ use ringlock::proto::node::message::{Accepted, Ballot, Incarnation, NodeStatus, 
 use ringlock::proto::time::left_of_ttl;
 use ringlock_test_support::node::now;
 
-use super::dice::{MANY_KEYS, numbered};
+use super::generator::{MANY_KEYS, numbered};
 use super::pair::TOLERANCE;
 
 pub(super) fn incarnation(client: &mut redis::Connection) -> Incarnation {
