@@ -103,7 +103,7 @@ impl Lease {
                 }
             }
             // R5: releasing now would cut the minimum hold time or grace period short.
-            Afterwards::KeptUntil(until) => LapseWatch::start(self, until),
+            Afterwards::KeptUntil(until) => LapseTimer::start(self, until),
             // H1: a release would let a third client take the key before the adopter.
             Afterwards::HandedOver => {
                 if let Some(retained) = &self.retained {
@@ -212,9 +212,9 @@ impl Expires for Lease {
 /// A timer that releases a lease which is not being kept alive: at its expiry, if an entry would
 /// long outlive it (B12), or after its minimum hold time or grace period (R5).
 #[derive(Debug)]
-pub(super) struct LapseWatch(Arc<Lease>);
+pub(super) struct LapseTimer(Arc<Lease>);
 
-impl LapseWatch {
+impl LapseTimer {
     /// Schedules the timer. Beyond [`MAX_LAPSE_WATCHES`] timers, the entry's TTL frees the key.
     pub(super) fn start(lease: &Arc<Lease>, due: Instant) {
         let watches = &lease.context.lapse_watches;
@@ -227,14 +227,14 @@ impl LapseWatch {
     }
 }
 
-impl Drop for LapseWatch {
+impl Drop for LapseTimer {
     fn drop(&mut self) {
         let watches = &self.0.context.lapse_watches;
         watches.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-impl Due for LapseWatch {
+impl Due for LapseTimer {
     fn run(self: Arc<Self>, now: Instant) -> Option<Instant> {
         Arc::clone(&self.0).run(now)
     }

@@ -14,7 +14,7 @@ use ringlock_ring::NodeIndex;
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
 use crate::lease::confirmation::Confirmation;
-use crate::lease::ending::LapseWatch;
+use crate::lease::ending::LapseTimer;
 use crate::lease::scheduler::Outstanding;
 use crate::lease::state::Lease;
 use crate::node::{ReplyTo, Sink};
@@ -127,7 +127,7 @@ impl Operation {
             MutexGuard::unlocked(&mut core, || match action {
                 Action::Ask(node, step, request) => self.ask(node, step, request, now),
                 Action::Release(node, undo) => lease.release_at(at, node, undo),
-                Action::Wake(due) => LapseWatch::start(lease, due),
+                Action::Wake(due) => LapseTimer::start(lease, due),
                 Action::Confirm(due) => Confirmation::schedule(lease, due),
                 Action::End(ending) => lease.settle(ending, now),
             });
