@@ -22,7 +22,7 @@ use tokio::sync::Semaphore;
 
 pub use crate::acquire::acquiring::Acquiring;
 use crate::acquire::retry::{Limits, RetryPolicy};
-use crate::config::LEAST_HOLD;
+use crate::config::MIN_HOLD;
 use crate::error::{Error, Loss};
 use crate::lease::guard::{Granted, Guard};
 use crate::lease::leases::Leases;
@@ -193,7 +193,7 @@ impl Acquire {
             }
             Ok::<_, Error>((ttl, nodes.node_timeout(ttl)))
         })?;
-        if let Some(max_hold) = rare.max_hold.filter(|&max_hold| max_hold < LEAST_HOLD) {
+        if let Some(max_hold) = rare.max_hold.filter(|&max_hold| max_hold < MIN_HOLD) {
             return Err(Error::MaxHold { max_hold });
         }
         Ok(Limits {

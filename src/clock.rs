@@ -16,7 +16,7 @@ pub(crate) use timeout::Allowance;
 
 /// The longest time that a timer sleeps before the clock is read again: the
 /// runtime's timers stop while the machine is suspended.
-const LONGEST_SLEEP: Duration = Duration::from_secs(1);
+const MAX_SLEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the current time of the monotonic clock that measures leases.
 pub(crate) fn now() -> Instant {
@@ -38,7 +38,7 @@ fn real() -> Instant {
 #[cfg(any(target_os = "linux", target_os = "android"))]
 fn corrected_by() -> i64 {
     /// The maximum time for three uninterrupted clock reads, in nanoseconds.
-    const QUICK: u64 = 2_000;
+    const MAX_READ_NANOS: u64 = 2_000;
     const TRIES: usize = 8;
 
     let read = |clock| nanos(clock_gettime(clock));
@@ -52,7 +52,7 @@ fn corrected_by() -> i64 {
             shortest = took;
             sum = corrected.cast_signed() - (before + took / 2).cast_signed();
         }
-        if took < QUICK {
+        if took < MAX_READ_NANOS {
             break;
         }
         before = after;
@@ -105,7 +105,7 @@ pub(crate) async fn sleep_until(deadline: Instant) {
         if left.is_zero() {
             return;
         }
-        tokio::time::sleep(left.min(LONGEST_SLEEP)).await;
+        tokio::time::sleep(left.min(MAX_SLEEP_INTERVAL)).await;
     }
 }
 

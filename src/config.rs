@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use crate::proto::lease::{Ttl, TtlError};
 use crate::proto::confusables::trimmed;
 use crate::proto::membership::topology::{
-    LONGEST_SPAN, Node, Override, PermitLimit, Topology, TopologyError,
+    MAX_DURATION, Node, Override, PermitLimit, Topology, TopologyError,
 };
 use crate::proto::membership::view::View;
 
@@ -213,10 +213,10 @@ impl Default for RouterConfig {
 const MAX_LOCAL_HANDOFFS: u32 = 16;
 
 /// The minimum `max_hold`. A shorter lease would end before its caller could use it.
-pub(crate) const LEAST_HOLD: Duration = Duration::from_millis(10);
+pub(crate) const MIN_HOLD: Duration = Duration::from_millis(10);
 
 /// The shortest node timeout.
-const LEAST_NODE_TIMEOUT: Duration = Duration::from_millis(1);
+const MIN_NODE_TIMEOUT: Duration = Duration::from_millis(1);
 
 impl RouterConfig {
     /// Returns the lower of `max_local_handoffs` and its deprecated alias. If either is out of
@@ -442,14 +442,14 @@ impl Config {
                 remedy: "must be at most 16: other processes wait for that many handoffs",
             });
         }
-        if self.router.max_hold < LEAST_HOLD {
+        if self.router.max_hold < MIN_HOLD {
             return Err(ConfigError::Setting {
                 setting: "router.max_hold",
                 value: format!("{:?}", self.router.max_hold),
                 remedy: "must be at least 10ms: a shorter one ends a lease before it can be used",
             });
         }
-        let node_timeouts = LEAST_NODE_TIMEOUT..=*ttl / 2;
+        let node_timeouts = MIN_NODE_TIMEOUT..=*ttl / 2;
         if let Some(value) = self.router.node_timeout
             && !node_timeouts.contains(&value)
         {
@@ -497,7 +497,7 @@ impl Config {
 
 /// Checks that a `max_ttl` or `view_lease` is between 100 ms and 24 hours.
 pub(crate) fn bounded(setting: &'static str, value: Duration) -> Result<(), ConfigError> {
-    if (Duration::from_millis(100)..=LONGEST_SPAN).contains(&value) {
+    if (Duration::from_millis(100)..=MAX_DURATION).contains(&value) {
         return Ok(());
     }
     Err(ConfigError::Setting {

@@ -55,7 +55,7 @@ pub fn run(name: &str, bytes: &[u8]) {
 
 /// The size of a ring, in points, above which building it only takes longer and
 /// tests nothing new.
-const MANY_POINTS: u64 = 1 << 14;
+const MAX_POINTS: u64 = 1 << 14;
 
 /// Fuzzes configuration parsing and validation. A parse error must name its line.
 fn config(bytes: &[u8]) {
@@ -69,7 +69,7 @@ fn config(bytes: &[u8]) {
                 .iter()
                 .map(|node| u64::from(node.weight))
                 .sum::<u64>();
-            if weights.saturating_mul(u64::from(config.ring.vnodes)) < MANY_POINTS
+            if weights.saturating_mul(u64::from(config.ring.vnodes)) < MAX_POINTS
                 && let Err(error) = config.check()
             {
                 assert!(!error.to_string().is_empty());
@@ -160,7 +160,7 @@ fn is_large(text: &str) -> bool {
         });
         values.max().unwrap_or(1)
     };
-    most("vnodes").saturating_mul(most("weight")) > MANY_POINTS
+    most("vnodes").saturating_mul(most("weight")) > MAX_POINTS
 }
 
 /// Fuzzes the parsing of plan files.
@@ -206,7 +206,7 @@ mod tests {
     use super::*;
 
     /// The minimum number of files in a corpus.
-    const SOME: usize = 8;
+    const MIN_CORPUS_FILES: usize = 8;
 
     fn corpus(name: &str) -> Vec<Vec<u8>> {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -217,7 +217,7 @@ mod tests {
         let mut files: Vec<_> = files.map(|file| file.unwrap().path()).collect();
         files.sort();
         assert!(
-            files.len() >= SOME,
+            files.len() >= MIN_CORPUS_FILES,
             "{} has {} files",
             folder.display(),
             files.len()

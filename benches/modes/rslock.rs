@@ -11,7 +11,7 @@ use ringlock_bench::peers::{Kind, Making, Peer, Site};
 use rslock::{Lock, LockManager};
 
 /// rslock's default maximum retry delay.
-const PAUSE: Duration = Duration::from_millis(200);
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 pub(crate) const PEER: Peer = Peer {
     name: "rslock",
@@ -26,7 +26,7 @@ fn make(site: Site) -> Making {
         let mut manager = LockManager::from_clients(clients.collect::<Result<_, _>>()?);
         // The default is three attempts. These last about 30 s, which still bounds the wait for a
         // dead node.
-        manager.set_retry(300, PAUSE);
+        manager.set_retry(300, MAX_RETRY_DELAY);
         Ok(Rslock { manager, keys })
     }))
 }

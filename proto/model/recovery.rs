@@ -19,7 +19,7 @@ use crate::scenario::{Mutant, at};
 use crate::world::{Explored, World};
 
 /// Steps within which an undisturbed coordinator must reach that state.
-const PATIENCE: usize = 40;
+const MAX_RECOVERY_STEPS: usize = 40;
 
 impl Explored {
     /// Whether an undisturbed coordinator that reaches every node fails to readmit
@@ -76,7 +76,7 @@ impl<'a> Recovery<'a> {
     fn succeeds(mut self) -> bool {
         self.start_again();
         let mut now = mutations::coordinator_clock(0);
-        for _ in 0..PATIENCE {
+        for _ in 0..MAX_RECOVERY_STEPS {
             for name in self.transition.everybody() {
                 let status = faults::status(&self.nodes[home_of(&name)]);
                 self.transition.saw(now, &name, Some(status));
@@ -139,7 +139,7 @@ impl<'a> Recovery<'a> {
     /// Runs an undisturbed bootstrap, and returns its view.
     fn bootstrap(&mut self, mut bootstrap: Bootstrap, homes: &[usize]) -> Option<View> {
         let mut now = at(0);
-        for step in 0..PATIENCE {
+        for step in 0..MAX_RECOVERY_STEPS {
             match bootstrap
                 .next(|| format!("nonce-rescue-start-{step}").into())
                 .unwrap()

@@ -16,7 +16,7 @@ use crate::quorum::Placement;
 use crate::time::Instant;
 
 /// The smallest advance that is recorded. Limits writes to timestamps that all threads share.
-const GRAIN: Duration = Duration::from_millis(1);
+const MIN_UPDATE_INTERVAL: Duration = Duration::from_millis(1);
 
 /// When each node of one view last confirmed it.
 #[derive(Debug)]
@@ -40,7 +40,7 @@ impl Confirmations {
     /// Records that `node` replied, under exactly this view, to a request sent at `sent_at`.
     #[inline]
     pub fn saw(&self, node: NodeIndex, sent_at: Instant) {
-        if sent_at > self.seen_at(node) + GRAIN {
+        if sent_at > self.seen_at(node) + MIN_UPDATE_INTERVAL {
             self.seen_at[node.get()].fetch_max(sent_at.as_nanos(), Ordering::Relaxed);
         }
     }
@@ -183,7 +183,7 @@ mod tests {
         (0..5).for_each(|index| seen.saw(node(index), T0));
         let half = T0 + view.view_lease() / 2;
         assert_eq!(seen.probes(&view, &placement, half), []);
-        let later = half + GRAIN;
+        let later = half + MIN_UPDATE_INTERVAL;
         assert_eq!(seen.probes(&view, &placement, later), outside);
         seen.saw(outside[0], later);
         assert_eq!(seen.probes(&view, &placement, later), outside[1..]);
@@ -196,7 +196,7 @@ mod tests {
         let other = seen.clone();
         let _ = seen.confirmed_at(&view, T0);
         assert_eq!(seen, other);
-        other.saw(node(0), T0 + 2 * GRAIN);
+        other.saw(node(0), T0 + 2 * MIN_UPDATE_INTERVAL);
         assert_ne!(seen, other);
     }
 }

@@ -10,7 +10,7 @@ use crate::node::message::FenceCounterId;
 pub const MAX_REPLICAS: usize = 9;
 
 /// The maximum number of voters in a placement, which has two groups during a membership change.
-const MAX_SEATS: usize = 2 * MAX_REPLICAS;
+const MAX_VOTERS: usize = 2 * MAX_REPLICAS;
 
 /// Returns the size of a majority of `n`.
 #[inline]
@@ -159,7 +159,7 @@ pub enum Verdict {
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Placement {
     slot: FenceCounterId,
-    nodes: [NodeIndex; MAX_SEATS],
+    nodes: [NodeIndex; MAX_VOTERS],
     groups: [VoterSet; 2],
 }
 
@@ -171,7 +171,7 @@ impl Placement {
         let &[owner] = group else {
             return Self::joint(slot, group, &[]);
         };
-        let mut nodes = [NodeIndex::new(0); MAX_SEATS];
+        let mut nodes = [NodeIndex::new(0); MAX_VOTERS];
         nodes[0] = owner;
         Self {
             slot,
@@ -184,7 +184,7 @@ impl Placement {
     pub fn joint(slot: FenceCounterId, old: &[NodeIndex], new: &[NodeIndex]) -> Self {
         let mut placement = Self {
             slot,
-            nodes: [NodeIndex::new(0); MAX_SEATS],
+            nodes: [NodeIndex::new(0); MAX_VOTERS],
             groups: [VoterSet::NONE; 2],
         };
         let mut seated = 0;

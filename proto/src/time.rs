@@ -59,38 +59,38 @@ fn nanos(span: Duration) -> u64 {
 
 /// The fixed part of [`drift`]: 1 ms for the granularity of server expiry, and 1 ms for the
 /// caller's timer.
-const DRIFT_FLOOR: Duration = Duration::from_millis(2);
+const MIN_DRIFT: Duration = Duration::from_millis(2);
 
 /// Returns how far two clocks may diverge over `span`: 1% plus 2 ms, the customary Redlock
 /// allowance.
 #[inline]
 pub fn drift(span: Duration) -> Duration {
-    span / 100 + DRIFT_FLOOR
+    span / 100 + MIN_DRIFT
 }
 
 /// The reciprocal of the maximum rate at which a time service slews a server's clock. Linux allows
 /// at most 10%, and chrony's default is 8.3%.
-pub(crate) const MOST_CORRECTED: u32 = 10;
+pub(crate) const MAX_SLEW_DIVISOR: u32 = 10;
 
 /// Returns the server-side expiry for a lease of `ttl`. The extra 10% lets the entries outlast the
 /// lease even while the server's clock is being slewed (N18).
 #[inline]
 pub fn kept_for(ttl: Duration) -> Duration {
-    ttl.saturating_add(ttl / MOST_CORRECTED)
+    ttl.saturating_add(ttl / MAX_SLEW_DIVISOR)
 }
 
 /// Converts an entry's remaining server-side expiry to the remaining TTL, by removing the slew
 /// margin.
 #[inline]
 pub fn left_of_ttl(kept: Duration) -> Duration {
-    kept - kept / (MOST_CORRECTED + 1)
+    kept - kept / (MAX_SLEW_DIVISOR + 1)
 }
 
 /// Returns how much a server's clock may gain on a client's over `span` before entries could expire
 /// earlier than their lease.
 #[inline]
 pub fn server_drift(span: Duration) -> Duration {
-    span / MOST_CORRECTED + drift(span)
+    span / MAX_SLEW_DIVISOR + drift(span)
 }
 
 /// Returns the minimum time that has passed on every client's clock when a server has measured

@@ -57,11 +57,11 @@ use crate::telemetry::stats::CallMetrics;
 pub(crate) const MAX_RESTARTS: u32 = 16;
 
 /// The maximum duration of an attempt, in node timeouts: two rounds, plus the view probes.
-pub(crate) const ROUNDS: u32 = 3;
+pub(crate) const MAX_ATTEMPT_ROUNDS: u32 = 3;
 
 /// How long a single-attempt call may restart under a newer view, in node timeouts. The last round
 /// may run after that time.
-const LOOKS: u32 = 2;
+const MAX_RESTART_ROUNDS: u32 = 2;
 
 /// A caller's turn in the key's local queue. `None` means that the caller attempts out of turn: it
 /// bypasses a caller that is still trying, or a holder whose lease has ended.
@@ -312,7 +312,7 @@ impl Contest<'_> {
             true => {
                 // Node timeouts fire on the router's runtime. If that runtime has stopped, a caller
                 // on another one would wait forever without its own timer.
-                let limit = now + ROUNDS * lease.view_nodes.node_timeout(self.limits.ttl);
+                let limit = now + MAX_ATTEMPT_ROUNDS * lease.view_nodes.node_timeout(self.limits.ttl);
                 let attempt = Box::pin(clock::within(Some(limit), attempt));
                 attempt.await.flatten()
             }
@@ -351,7 +351,7 @@ impl Contest<'_> {
         // A single attempt also restarts under a newer view, but not without limit.
         let restart_by = limits
             .deadline
-            .unwrap_or_else(|| limits.started + LOOKS * failed.view_nodes.node_timeout(limits.ttl));
+            .unwrap_or_else(|| limits.started + MAX_RESTART_ROUNDS * failed.view_nodes.node_timeout(limits.ttl));
         loop {
             // A closed router has closed its nodes, so further attempts could only fail.
             call.leases.lifecycle().check()?;

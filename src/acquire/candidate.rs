@@ -15,7 +15,7 @@ use crate::proto::lease_record::state::{KeepAlive, Terms};
 use crate::proto::time::Instant;
 
 /// The maximum lifetime of a waiting writer's intent, which keeps new readers out (W2).
-const INTENT: Duration = Duration::from_secs(1);
+const MAX_INTENT_TTL: Duration = Duration::from_secs(1);
 
 impl Acquire {
     /// Returns the holder's label, followed by its note if it has one.
@@ -94,8 +94,8 @@ impl Contest<'_> {
             return Mode::Exclusive;
         }
         let rest = self.limits.deadline.map(|end| end.saturating_since(now));
-        let life = rest.map_or(INTENT, |rest| rest.min(INTENT));
-        Ttl::new(life, INTENT).map_or(Mode::Exclusive, Mode::Intent)
+        let life = rest.map_or(MAX_INTENT_TTL, |rest| rest.min(MAX_INTENT_TTL));
+        Ttl::new(life, MAX_INTENT_TTL).map_or(Mode::Exclusive, Mode::Intent)
     }
 
     /// Returns the extra TTL of a shared lease, during which other readers can join it.

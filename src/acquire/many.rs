@@ -21,7 +21,7 @@ const MAX_KEYS: usize = 16_384;
 
 /// The maximum number of operations of one call in flight. It is enough to fill a
 /// node's batches, and a node answers this many well within its timeout.
-const WINDOW: usize = 1_024;
+const MAX_IN_FLIGHT: usize = 1_024;
 
 fn check_count(given: usize) -> Result<(), Error> {
     if given > MAX_KEYS {
@@ -31,14 +31,14 @@ fn check_count(given: usize) -> Result<(), Error> {
     Ok(())
 }
 
-/// Completes all of `operations`, [`WINDOW`] of them at a time.
+/// Completes all of `operations`, [`MAX_IN_FLIGHT`] of them at a time.
 async fn complete<F: Future>(
     mut operations: impl Iterator<Item = F>,
     mut each: impl FnMut(F::Output),
 ) {
     let mut under_way = FuturesUnordered::new();
     loop {
-        let room = WINDOW - under_way.len();
+        let room = MAX_IN_FLIGHT - under_way.len();
         under_way.extend(operations.by_ref().take(room));
         match under_way.next().await {
             Some(output) => each(output),

@@ -11,7 +11,7 @@ use crate::proto::time::Instant;
 
 /// The minimum time for the first attempt, from the start of the call, even if the
 /// wait is shorter: with less time no node could answer.
-const LEAST_ATTEMPT: Duration = Duration::from_millis(50);
+const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The limits of all attempts of a call that has started.
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +27,7 @@ pub(crate) struct Limits {
 impl Limits {
     /// Returns when to stop waiting for nodes, unless the node timeout comes first.
     pub(crate) fn answer_by(&self) -> Option<Instant> {
-        let least = self.started + LEAST_ATTEMPT;
+        let least = self.started + MIN_ATTEMPT_TIMEOUT;
         self.deadline.map(|deadline| deadline.max(least))
     }
 

@@ -32,7 +32,7 @@ use ringlock_ring::NodeIndex;
 
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
-use crate::lease::fairness::MOST_LOOKS;
+use crate::lease::fairness::MAX_FREE_READS;
 use crate::node::{Watch, WatchEvent};
 use crate::proto::backoff::Backoff;
 use crate::proto::lease::{Holder, Key, RecallId};
@@ -59,10 +59,10 @@ const RENEW_INTENT: Duration = Duration::from_millis(333);
 const TICK: Duration = Duration::from_millis(1);
 
 /// The shortest `retry_delay`: a shorter one would only load the nodes.
-const LEAST_RETRY_DELAY: Duration = Duration::from_millis(5);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// The shortest pause between two attempts that no notification triggered.
-const LEAST_PAUSE: Duration = Duration::from_millis(1);
+const MIN_POLL_DELAY: Duration = Duration::from_millis(1);
 
 /// Returns the time until the server expires this holder's entry. Servers keep ringlock's entries
 /// for longer than the reported TTL (N18), so a retry at that TTL would be too early.
@@ -445,7 +445,7 @@ impl RetryPacer {
         conflict.leave_notes(view_nodes, keys);
         conflict.recall(view_nodes, keys);
         self.unreported += 1;
-        let retry_delay = self.retry_delay.map(|delay| delay.max(LEAST_RETRY_DELAY));
+        let retry_delay = self.retry_delay.map(|delay| delay.max(MIN_RETRY_DELAY));
         let bounds = match retry_delay {
             Some(delay) => Backoff {
                 base: delay,
@@ -456,7 +456,7 @@ impl RetryPacer {
         };
         let pause = bounds
             .wait(self.unreported, rand::random())
-            .max(LEAST_PAUSE);
+            .max(MIN_POLL_DELAY);
         let resume = clock::now() + pause;
         let resume = free_at.map_or(resume, |free_at| resume.min(free_at));
         if deadline.is_some_and(|deadline| resume >= deadline) {
@@ -482,7 +482,7 @@ impl RetryPacer {
     fn looks(&mut self) -> u32 {
         self.looks_first |= self.next_event == Some(WatchEvent::Changed);
         if self.looks_first {
-            rand::random_range(1..=MOST_LOOKS)
+            rand::random_range(1..=MAX_FREE_READS)
         } else {
             0
         }

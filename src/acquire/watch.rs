@@ -21,7 +21,7 @@ use crate::runtime::task::{Boxed, SameProcess};
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// The minimum time between two polls. A key may change hands thousands of times per second.
-const LEAST_PAUSE: Duration = Duration::from_millis(50);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A stream of a key's holders; see [`Router::watch`](crate::Router::watch).
 #[must_use = "a stream does nothing until it is polled"]
@@ -125,7 +125,7 @@ impl KeyWatch {
             }
         });
         clock::within(Some(now + LOOK_EVERY), changed).await;
-        clock::sleep_until(now + LEAST_PAUSE).await;
+        clock::sleep_until(now + MIN_POLL_INTERVAL).await;
     }
 }
 

@@ -5,7 +5,7 @@ use ringlock_ring::NodeIndex;
 use crate::clock;
 use crate::cluster::driver;
 use crate::cluster::nodes::{Returning, ViewNodes};
-use crate::cluster::timing::STAND_BY;
+use crate::cluster::timing::MAX_PROPOSAL_DELAY;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::proto::membership::loss_waits::waits_after_loss;
 use crate::proto::membership::transition::Transition;
@@ -43,7 +43,7 @@ pub(crate) fn record(
         .filter_map(|(name, at)| {
             Some(Returning {
                 node: view.index_of(name)?,
-                due: at + STAND_BY,
+                due: at + MAX_PROPOSAL_DELAY,
                 is_sealed: transition.keeps_entries(name),
             })
         });

@@ -70,7 +70,7 @@ use crate::cluster::membership::Membership;
 use crate::cluster::nodes::{NodeHandle, Outlook, ViewNodes};
 use crate::cluster::observations;
 use crate::cluster::options::ConnectOptions;
-use crate::cluster::timing::{PACE, SLOWEST, Turn, any_returns, idle_until, stand_by};
+use crate::cluster::timing::{MIN_POLL_INTERVAL, MAX_BACKOFF_EXPONENT, Turn, any_returns, idle_until, stand_by};
 use crate::cluster::progress::{ConnectProgress, Listener};
 use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
@@ -212,7 +212,7 @@ impl Reconciler {
             // Back off while requested checks achieve nothing. Otherwise, during an outage, failing
             // calls would make every router poll every node at the maximum rate.
             fruitless = match is_wanted && !is_fruitful {
-                true => SLOWEST.min(fruitless + 1),
+                true => MAX_BACKOFF_EXPONENT.min(fruitless + 1),
                 false => 0,
             };
             // Switch views before waking the callers, or they would retry under the stale view.
@@ -231,10 +231,10 @@ impl Reconciler {
             let sealed = (view_nodes.handles().iter()).filter(|it| transition.is_sealed(&it.name));
             let node_returns = any_returns(sealed, &transition, looked_at);
             drop(view_nodes);
-            clock::sleep_until(looked_at + PACE).await;
+            clock::sleep_until(looked_at + MIN_POLL_INTERVAL).await;
             // Cut the backoff short when a step is due or a sealed node reconnects. A sealed node
             // extends no lease until it is readmitted (M7), so a delay could cost leases.
-            let next = due.min(looked_at + PACE * (1 << fruitless));
+            let next = due.min(looked_at + MIN_POLL_INTERVAL * (1 << fruitless));
             clock::within(Some(next), node_returns).await;
         }
     }
@@ -495,7 +495,7 @@ impl Reconciler {
         next_step.has_helped = stepped.is_adopted;
         match stepped.next {
             // A request changed a node's state, so poll again before choosing the next step.
-            None => next_step.due = Some(now + PACE),
+            None => next_step.due = Some(now + MIN_POLL_INTERVAL),
             Some(Move::Wait { until, .. }) => next_step.due = Some(until),
             Some(Move::Propose(view)) => {
                 // M2: all routers reach this step at about the same time. Without jitter, their
@@ -555,7 +555,7 @@ impl Reconciler {
                 self.hand_out(view_nodes, *view)
             }
             Vote::Overtaken => Ok(NextStep {
-                due: Some(clock::now() + PACE),
+                due: Some(clock::now() + MIN_POLL_INTERVAL),
                 ..NextStep::default()
             }),
             Vote::TooFew { voted, refusals } => {

@@ -19,17 +19,17 @@ use crate::proto::time::Instant;
 
 /// The minimum interval between two checks. It doubles after each requested check that makes no
 /// progress.
-pub(crate) const PACE: Duration = Duration::from_millis(20);
+pub(crate) const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The maximum number of times that the interval doubles, which caps it at 640 ms.
-pub(crate) const SLOWEST: u32 = 5;
+pub(crate) const MAX_BACKOFF_EXPONENT: u32 = 5;
 
 /// The maximum random delay before a proposal, so that routers rarely propose at the same time.
-pub(crate) const STAND_BY: Duration = Duration::from_secs(1);
+pub(crate) const MAX_PROPOSAL_DELAY: Duration = Duration::from_secs(1);
 
 /// The maximum delay before an urgent proposal: readmitting a sealed node, excluding a node that
 /// lost its data (which starts its wait), or any proposal with `on_data_loss = "continue"`.
-const BRIEF_STAND_BY: Duration = Duration::from_millis(50);
+const MAX_URGENT_PROPOSAL_DELAY: Duration = Duration::from_millis(50);
 
 /// A timer that delays a proposal by a random time.
 #[derive(Debug, Default)]
@@ -60,9 +60,9 @@ pub(crate) fn stand_by(view: &View, next: &View) -> Duration {
         after.is_some_and(|after| after != before && is_unbroken(after, before))
     };
     if !waits_after_loss(view) || is_exclusion(next) || (0..view.len()).any(is_sealed) {
-        BRIEF_STAND_BY
+        MAX_URGENT_PROPOSAL_DELAY
     } else {
-        STAND_BY
+        MAX_PROPOSAL_DELAY
     }
 }
 

@@ -121,12 +121,12 @@ impl Password {
 #[cfg(feature = "redis")]
 fn read(path: &std::path::Path) -> Result<String, String> {
     /// The maximum size of a password file, in bytes.
-    const LONGEST: u64 = 64 * 1024;
+    const MAX_FILE_SIZE: u64 = 64 * 1024;
     let about = |problem: &dyn fmt::Display| {
         let path = path.display();
         format!("the password_file {path} cannot be read: {problem}")
     };
-    let text = std::fs::File::open(path).and_then(|file| text_file::read(file, LONGEST));
+    let text = std::fs::File::open(path).and_then(|file| text_file::read(file, MAX_FILE_SIZE));
     let text = text.map_err(|error| about(&error))?;
     match text.trim_end_matches(['\r', '\n']) {
         "" => Err(about(&"it is empty")),

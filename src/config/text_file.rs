@@ -4,7 +4,7 @@
 use std::io::{self, ErrorKind, Read};
 
 /// The maximum size of a configuration or plan file, enough for tens of thousands of nodes.
-pub(crate) const LONGEST: u64 = 16 << 20;
+pub(crate) const MAX_FILE_SIZE: u64 = 16 << 20;
 
 /// Reads all of `source`, which may have at most `longest` bytes.
 pub(crate) fn read(source: impl Read, longest: u64) -> io::Result<String> {
@@ -87,7 +87,7 @@ pub(crate) mod tests {
     fn one_text_however_it_is_saved() {
         let text = "# J\u{fc}rgen \u{1f980}\nreplicas = 3\n";
         for (how, bytes) in saved(text) {
-            let read = read(&*bytes, LONGEST).unwrap();
+            let read = read(&*bytes, MAX_FILE_SIZE).unwrap();
             assert_eq!(read.replace("\r\n", "\n"), text, "{how}");
         }
         assert_eq!(read(&b""[..], 0).unwrap(), "");

@@ -40,7 +40,7 @@ use crate::proto::time::Instant;
 use crate::telemetry::events;
 
 /// The maximum number of expiry timers per router for leases without keep-alive (B12).
-const MAX_LAPSE_WATCHES: usize = 65_536;
+const MAX_LAPSE_TIMERS: usize = 65_536;
 
 impl Lease {
     /// Returns why the lease has ended, or `None` if it is valid. Ends and releases an expired
@@ -215,10 +215,10 @@ impl Expires for Lease {
 pub(super) struct LapseTimer(Arc<Lease>);
 
 impl LapseTimer {
-    /// Schedules the timer. Beyond [`MAX_LAPSE_WATCHES`] timers, the entry's TTL frees the key.
+    /// Schedules the timer. Beyond [`MAX_LAPSE_TIMERS`] timers, the entry's TTL frees the key.
     pub(super) fn start(lease: &Arc<Lease>, due: Instant) {
         let watches = &lease.context.lapse_watches;
-        let is_full = watches.fetch_add(1, Ordering::Relaxed) >= MAX_LAPSE_WATCHES;
+        let is_full = watches.fetch_add(1, Ordering::Relaxed) >= MAX_LAPSE_TIMERS;
         let watch = Self(Arc::clone(lease));
         if !is_full {
             let scheduler = &lease.context.scheduler;

@@ -25,22 +25,22 @@ use crate::proto::time::Instant;
 /// The maximum number of doublings of the pause, which doubles twice after each pause that no other
 /// process used. If hints cannot be read, the interval between pauses doubles instead, up to
 /// `max_local_handoffs` grants times two to this power.
-const MOST_DOUBLINGS: u8 = 6;
+const MAX_DOUBLINGS: u8 = 6;
 
 /// The maximum number of reads of a key before an attempt at it, if the key changes
 /// hands in other processes. A read costs a server less than a failed attempt. The
 /// count is random because servers notify waiters in a fixed order.
-pub(crate) const MOST_LOOKS: u32 = 3;
+pub(crate) const MAX_FREE_READS: u32 = 3;
 
 /// The minimum pause in which other processes can make an attempt.
-const MIN_YIELD: Duration = Duration::from_micros(200);
+const MIN_YIELD_DELAY: Duration = Duration::from_micros(200);
 
 /// The maximum length of that pause.
-const MAX_YIELD: Duration = Duration::from_millis(500);
+const MAX_YIELD_DELAY: Duration = Duration::from_millis(500);
 
 /// The minimum time for which a streak is remembered if other processes may want the key. On a busy
 /// machine, neither process may be scheduled for a while.
-const LEAST_REMINDER: Duration = Duration::from_millis(10);
+const MIN_CONTENDED_STREAK_TTL: Duration = Duration::from_millis(10);
 
 /// How long a streak may last before the process looks for a wait queue, even if it has had fewer
 /// than `max_local_handoffs` grants.
@@ -48,7 +48,7 @@ const TURN_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Round trips that other processes need to be notified that a key is free, to read
 /// whether it still is, and to attempt it.
-const YIELD_ROUND_TRIPS: u32 = 1 + MOST_LOOKS;
+const YIELD_ROUND_TRIPS: u32 = 1 + MAX_FREE_READS;
 
 /// Grants of one key to one process, with no chance for others in between.
 #[derive(Clone, Copy, Debug, Default)]
@@ -162,8 +162,8 @@ impl Streak {
 
     fn pause_for(&mut self, interest: Interest, max_local_handoffs: u32) -> Option<Duration> {
         let most = max_local_handoffs.max(1);
-        let doublings = self.pauses.min(MOST_DOUBLINGS);
-        let twice = (2 * doublings).min(MOST_DOUBLINGS);
+        let doublings = self.pauses.min(MAX_DOUBLINGS);
+        let twice = (2 * doublings).min(MAX_DOUBLINGS);
         let yield_time = yield_time(self.rtt());
         let pause = match interest {
             Interest::Nobody => {
@@ -172,7 +172,7 @@ impl Streak {
                 return None;
             }
             // Doubled, so that slower processes also have time for an attempt.
-            Interest::Somebody => (2 * yield_time * (1 << twice)).min(MAX_YIELD),
+            Interest::Somebody => (2 * yield_time * (1 << twice)).min(MAX_YIELD_DELAY),
             Interest::Unknown if u32::from(self.grants) < most << doublings => return None,
             Interest::Unknown => yield_time,
         };
@@ -184,7 +184,7 @@ impl Streak {
 
 /// Returns the base pause, given the round-trip time of this process's last attempt.
 fn yield_time(trip: Duration) -> Duration {
-    (YIELD_ROUND_TRIPS * trip).clamp(MIN_YIELD, MAX_YIELD)
+    (YIELD_ROUND_TRIPS * trip).clamp(MIN_YIELD_DELAY, MAX_YIELD_DELAY)
 }
 
 /// Returns whether other processes wait for `key`, by calling `ask` on its nodes. A waiter has left
@@ -254,7 +254,7 @@ impl RecentStreaks {
         let trip = streak.rtt();
         let until = match streak.demand {
             Demand::None => now + yield_time(trip),
-            _ => now + yield_time(trip).max(LEAST_REMINDER),
+            _ => now + yield_time(trip).max(MIN_CONTENDED_STREAK_TTL),
         };
         let set = self.set(hash);
         let index = set.iter().position(|slot| slot.hash == hash);
@@ -341,7 +341,7 @@ mod tests {
         for unused in 0..3 {
             let recalled = Streak::retained(Duration::ZERO, unused, true);
             streaks.keep(1, recalled, NOW);
-            let mut next = streaks.resume(1, NOW + LEAST_REMINDER / 2);
+            let mut next = streaks.resume(1, NOW + MIN_CONTENDED_STREAK_TTL / 2);
             assert!(next.is_due(16) && next.is_recalled());
             let pause = next.pause_for(Interest::Somebody, 16).unwrap();
             assert!(pause > last && next.pauses() == unused + 1);

@@ -69,7 +69,7 @@ impl From<&Guard> for Fence {
 }
 
 /// The maximum number of times that an extend restarts under a newer view.
-const EXTEND_RESTARTS: u32 = 4;
+const MAX_EXTEND_RESTARTS: u32 = 4;
 
 /// The result of a release. No variant is an error: the work under the lease is
 /// done.
@@ -334,7 +334,7 @@ impl Guard {
             }
             let is_stale = |(_, refusal): &(_, Refusal)| refusal.is_stale();
             restarts += 1;
-            let is_behind = refusals.iter().any(is_stale) && restarts <= EXTEND_RESTARTS;
+            let is_behind = refusals.iter().any(is_stale) && restarts <= MAX_EXTEND_RESTARTS;
             if !(is_behind && view_nodes.catch_up(Some(valid_until)).await?) {
                 return Err(view_nodes.no_quorum(&lease.key, kept, &placement, refusals));
             }

@@ -16,14 +16,14 @@ use crate::proto::time::{Instant, valid_until as end_of};
 use crate::runtime::shrink::shrink_if_sparse;
 
 /// The headroom by which the table may grow before keys without readers are purged.
-const LEAST_KEPT: usize = 64;
+const MIN_PURGE_SIZE: usize = 64;
 
 /// A shared lease lasts longer than requested by its TTL divided by this number. Readers that join
 /// within the extra time still get their full TTL.
 pub(crate) const JOINED_FOR: u32 = 4;
 
 /// The keys that one router's callers read. The table holds at most twice as many keys as had
-/// readers at the last purge, plus [`LEAST_KEPT`].
+/// readers at the last purge, plus [`MIN_PURGE_SIZE`].
 #[derive(Debug, Default)]
 pub(crate) struct SharedKeys {
     keys: Mutex<Keys>,
@@ -41,7 +41,7 @@ impl Keys {
     fn purge(&mut self) {
         self.keys
             .retain(|_, known| Arc::strong_count(known) > 1 || known.is_read());
-        self.purge_at = 2 * self.keys.len() + LEAST_KEPT;
+        self.purge_at = 2 * self.keys.len() + MIN_PURGE_SIZE;
         shrink_if_sparse(&mut self.keys);
     }
 }

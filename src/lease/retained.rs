@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU8, AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::lease::local_queue::Place;
-use crate::lease::retained::reuse_history::{ReuseHistory, WORTH_A_RECALL};
+use crate::lease::retained::reuse_history::{ReuseHistory, MIN_HOLDERS_PER_RECALL};
 use crate::lease::fairness::Streak;
 use crate::proto::lease::{COUNTER_LIMIT, Fence, RecallId, Ttl};
 use crate::proto::membership::view::View;
@@ -20,7 +20,7 @@ use crate::runtime::random;
 const MAX_RETAINED: usize = 65_536;
 
 /// The minimum retention time that is worthwhile.
-const LEAST_RETAIN: Duration = Duration::from_millis(1);
+const MIN_RETENTION: Duration = Duration::from_millis(1);
 
 /// The number of fencing tokens that a retained lease reserves, one per caller. At a million such
 /// leases per second, a counter lasts over half a day, and the epoch is renewed earlier (B16).
@@ -28,7 +28,7 @@ pub(crate) const BLOCK: u16 = 256;
 
 /// The counter value above which no more blocks are reserved, so that blocks use at most half of an
 /// epoch's fencing tokens.
-const LAST_BLOCK: u64 = COUNTER_LIMIT / 2;
+const MAX_BLOCK_COUNTER: u64 = COUNTER_LIMIT / 2;
 
 /// The state that all retained leases of one router share.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ pub(crate) struct Retention {
     history: ReuseHistory,
     /// The number of leases that are idle or may become idle.
     open: AtomicUsize,
-    /// The last epoch in which a fence counter exceeded [`LAST_BLOCK`].
+    /// The last epoch in which a fence counter exceeded [`MAX_BLOCK_COUNTER`].
     worn_epoch: AtomicU32,
 }
 
@@ -65,7 +65,7 @@ impl Retention {
     ) -> Option<Arc<Retained>> {
         let retain = retain.min(view.max_ttl().saturating_sub(ttl.get()));
         let is_worn = self.worn_epoch.load(Ordering::Relaxed) == view.id().epoch;
-        if retain < LEAST_RETAIN || is_worn || !self.history.is_next_retained(place.short()) {
+        if retain < MIN_RETENTION || is_worn || !self.history.is_next_retained(place.short()) {
             return None;
         }
         if self.open.fetch_add(1, Ordering::Relaxed) >= MAX_RETAINED {
@@ -151,7 +151,7 @@ impl Retained {
     /// Counts a new holder; returns whether it is the first.
     pub(crate) fn count_holder(&self, fence: Fence) -> bool {
         let is_first = self.holders.fetch_add(1, Ordering::Relaxed) == 0;
-        if is_first && fence.counter() > LAST_BLOCK {
+        if is_first && fence.counter() > MAX_BLOCK_COUNTER {
             let worn_epoch = &self.retention.worn_epoch;
             worn_epoch.store(fence.epoch(), Ordering::Relaxed);
         }
@@ -171,7 +171,7 @@ impl Retained {
     /// retained.
     pub(crate) fn yields_as(&self) -> Option<Streak> {
         let is_recalled = self.is_recalled();
-        let least = if is_recalled { WORTH_A_RECALL } else { 2 };
+        let least = if is_recalled { MIN_HOLDERS_PER_RECALL } else { 2 };
         let is_due = self.holders.load(Ordering::Relaxed) >= least;
         let trip = Duration::from_micros(self.trip.load(Ordering::Relaxed).into());
         is_due.then(|| Streak::retained(trip, self.pauses.load(Ordering::Relaxed), is_recalled))
@@ -193,7 +193,7 @@ impl Retained {
     /// Ends retention because another process waits for the key.
     pub(crate) fn recall(&self) {
         if self.move_on(RECALLED) {
-            let was_worth_it = self.holders.load(Ordering::Relaxed) >= WORTH_A_RECALL;
+            let was_worth_it = self.holders.load(Ordering::Relaxed) >= MIN_HOLDERS_PER_RECALL;
             let history = &self.retention.history;
             history.ended(self.place.short(), was_worth_it);
         }

@@ -28,7 +28,7 @@ use crate::runtime::random;
 const NOTE_LIFE: Duration = Duration::from_secs(1);
 
 /// The minimum number of waiter hints before expired ones are purged.
-const LEAST_NOTES: usize = 64;
+const MIN_PURGE_SIZE: usize = 64;
 
 /// A lock node in memory, for embedding, for experiments, and for tests of your
 /// own code: it can be stopped, wiped, slowed down and hung.
@@ -77,7 +77,7 @@ impl State {
     fn note(&mut self, key: &Key, now: Instant) {
         if self.notes.len() >= self.purge_at {
             self.notes.retain(|_, until| *until > now);
-            self.purge_at = 2 * self.notes.len() + LEAST_NOTES;
+            self.purge_at = 2 * self.notes.len() + MIN_PURGE_SIZE;
         }
         self.notes.insert(key.clone(), now + NOTE_LIFE);
     }
@@ -101,7 +101,7 @@ impl MemoryNode {
             requests: 0,
             state_since: clock::now(),
             notes: HashMap::new(),
-            purge_at: LEAST_NOTES,
+            purge_at: MIN_PURGE_SIZE,
             recalls: Vec::new(),
         };
         Self {

@@ -118,7 +118,7 @@ impl Plan {
     /// # Errors
     /// As [`from_json`](Self::from_json), also if `source` cannot be read.
     pub fn read(source: impl io::Read) -> Result<Self, RebalanceError> {
-        let text = text_file::read(source, text_file::LONGEST);
+        let text = text_file::read(source, text_file::MAX_FILE_SIZE);
         let text = text.map_err(|error| RebalanceError::Unreadable {
             detail: error.to_string(),
         })?;

@@ -12,7 +12,7 @@ use crate::proto::time::Instant;
 const RECENT: usize = 5;
 
 /// The smallest delay that can explain a timeout: the lower bound of the default node timeout.
-const NOTABLE: Duration = Duration::from_millis(50);
+const MIN_NOTABLE_DELAY: Duration = Duration::from_millis(50);
 
 static WORST: Mutex<Worst> = Mutex::new(Worst::NONE);
 
@@ -52,7 +52,7 @@ pub(crate) fn recent() -> Duration {
 
 /// Returns the recent maximum delay if it is long enough to explain a timeout.
 pub(crate) fn notable() -> Option<Duration> {
-    Some(recent()).filter(|&delay| delay >= NOTABLE)
+    Some(recent()).filter(|&delay| delay >= MIN_NOTABLE_DELAY)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use crate::proto::time::Instant;
 
 /// The capacity of a sketch. Any key with more than 1/128 of the recorded events is guaranteed to
 /// be tracked. With keys of maximum length, the two sketches use 256 KiB.
-const KEYS: usize = 128;
+const MAX_KEYS: usize = 128;
 
 /// The length of a counting window. The previous window is kept too.
 const SPAN: Duration = Duration::from_secs(60);
@@ -81,7 +81,7 @@ impl HotKeys {
         });
         let mut keys: Vec<HotKey> = keys.collect();
         keys.sort_by(|a, b| b.times.cmp(&a.times).then_with(|| a.key.cmp(&b.key)));
-        keys.truncate(KEYS);
+        keys.truncate(MAX_KEYS);
         keys
     }
 }
@@ -109,7 +109,7 @@ impl Sketch {
             return;
         }
         let mut excess = 0;
-        if self.0.len() >= KEYS {
+        if self.0.len() >= MAX_KEYS {
             let least = self.0.iter().min_by_key(|(_, tally)| tally.times);
             let least = least.map(|(key, tally)| (key.clone(), tally.times));
             if let Some((least, times)) = least {
@@ -145,13 +145,13 @@ mod tests {
                 total += 1;
             }
         }
-        assert_eq!(sketch.0.len(), KEYS);
+        assert_eq!(sketch.0.len(), MAX_KEYS);
         let hot = sketch.0[&key("hot")];
         assert!(
             hot.times >= 1000 && hot.times - hot.excess <= 1000,
             "{hot:?}"
         );
-        assert!(hot.excess <= total / KEYS as u64, "{hot:?}");
+        assert!(hot.excess <= total / MAX_KEYS as u64, "{hot:?}");
         let sum: u64 = sketch.0.values().map(|tally| tally.times).sum();
         assert_eq!(sum, total, "each occasion is counted once");
     }

@@ -17,11 +17,11 @@ pub(crate) fn unless_heard(notice: &impl fmt::Display) {
 }
 
 /// The shortest wait that gets a notice.
-const MOMENT: Duration = Duration::from_secs(1);
+const MIN_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 /// Prints the notice for a wait of at least a second, if there is no `tracing` subscriber.
 pub(crate) fn of_wait(wait: Duration, notice: &impl fmt::Display) {
-    if wait >= MOMENT {
+    if wait >= MIN_NOTICE_DELAY {
         unless_heard(notice);
     }
 }

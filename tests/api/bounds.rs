@@ -132,12 +132,12 @@ async fn calls(router: &Router, setting: &Setting, value: Duration) -> [(Outcome
 }
 
 /// The shortest time that nodes have to answer.
-const LEAST_ATTEMPT: Duration = Duration::from_millis(50);
+const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Whether the outcome is as expected. On a busy machine, a server that takes
 /// longer than it was given is accepted as an outage.
 fn is_as_expected(arm: Arm, expected: Outcome, got: (Outcome, Duration)) -> bool {
-    let was_late = arm == Arm::Redis && got.1 >= LEAST_ATTEMPT;
+    let was_late = arm == Arm::Redis && got.1 >= MIN_ATTEMPT_TIMEOUT;
     got.0 == expected || was_late && got.0 == Outcome::Outage
 }
 
@@ -204,7 +204,7 @@ async fn no_wait_is_a_single_try() {
                 let took = started.elapsed();
                 assert_eq!(router.stats().attempts - before, 1);
                 // Without a wait, a node has its whole timeout to answer.
-                let is_late = wait == NANO && took >= LEAST_ATTEMPT;
+                let is_late = wait == NANO && took >= MIN_ATTEMPT_TIMEOUT;
                 let Ok(_guard) = guard else {
                     assert!(is_late, "{arm:?} n={replicas} {wait:?}: {guard:?}");
                     continue;
@@ -220,7 +220,7 @@ async fn no_wait_is_a_single_try() {
                         all.await.unwrap_err(),
                         many.await.remove(0).1.unwrap_err(),
                     ];
-                    let is_late = wait == NANO && started.elapsed() >= LEAST_ATTEMPT;
+                    let is_late = wait == NANO && started.elapsed() >= MIN_ATTEMPT_TIMEOUT;
                     for error in errors {
                         let reported = outcome::<()>(Err(error.clone()));
                         let fits = reported == Outcome::Contended || is_late;

@@ -409,17 +409,17 @@ async fn idle_leases_end_in_the_second_half_of_their_time() {
 #[tokio::test(start_paused = true)]
 #[ignore = "long: scripts/nightly.sh"]
 async fn so_many_idle_leases_are_kept_and_no_more() {
-    const MOST: usize = 65_536;
+    const MAX_IDLE: usize = 65_536;
     const AT_ONCE: usize = 16_384;
     let node = MemoryNode::new("a");
     let builder = Router::builder().memory_node(node.clone());
     let router = builder.retain(10 * SECOND).connect().await.unwrap();
-    for first in (0..=MOST).step_by(AT_ONCE) {
+    for first in (0..=MAX_IDLE).step_by(AT_ONCE) {
         let taken = router.acquire_many(first..first + AT_ONCE).await;
         assert!(taken.iter().all(|(_, result)| result.is_ok()));
     }
     assert!(router.drained().await);
-    assert_eq!(node.locked().len(), MOST);
+    assert_eq!(node.locked().len(), MAX_IDLE);
 }
 
 /// In memory. On a server the request to the owner takes one more.

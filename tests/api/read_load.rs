@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 const ROUND_TRIP: Duration = Duration::from_millis(2);
 
 /// The longest time for which a reader holds the key.
-const LONGEST_READ: Duration = Duration::from_millis(40);
+const MAX_READ: Duration = Duration::from_millis(40);
 
 /// Nodes with a delay, and routers that stand for processes.
 async fn processes(
@@ -47,7 +47,7 @@ async fn pause(longest: Duration) {
 async fn read_for_ever(router: Router) {
     loop {
         let guard = router.acquire(KEY).shared().await.unwrap();
-        pause(LONGEST_READ).await;
+        pause(MAX_READ).await;
         guard.release().await.unwrap();
         pause(ms(5)).await;
     }
@@ -72,7 +72,7 @@ async fn a_writer_waits_for_one_read_and_four_round_trips() {
         waits.sort_unstable();
         let (median, late) = (waits[100], waits[198]);
         println!("n={nodes}: {median:?}, p99 {late:?}, most {:?}", waits[199]);
-        assert!(late <= LONGEST_READ + 4 * ROUND_TRIP, "n={nodes}: {late:?}");
+        assert!(late <= MAX_READ + 4 * ROUND_TRIP, "n={nodes}: {late:?}");
     }
 }
 
@@ -92,7 +92,7 @@ async fn requests_a_call(routers: usize, writes: f64, retain: Duration) -> f64 {
                         true => acquire.await,
                         false => acquire.shared().await,
                     };
-                    pause(LONGEST_READ).await;
+                    pause(MAX_READ).await;
                     drop(guard.unwrap());
                 }
             });

@@ -14,7 +14,7 @@ const ROUTERS: usize = 50;
 const SPAN: Duration = Duration::from_secs(30);
 
 /// How much more than usual the routers may ask in trouble.
-const MOST: u64 = 3;
+const MAX_LOAD_FACTOR: u64 = 3;
 
 /// How many requests have reached the nodes.
 fn asked(cluster: &Cluster) -> u64 {
@@ -55,7 +55,7 @@ async fn they_ask_little_more_where_nodes_are_lost() {
             let asked = requests(&cluster).await;
             let what = format!("{lost} of {nodes}, back without data: {is_back}");
             println!("{what}: {asked} requests, usually {usual}");
-            assert!(asked <= MOST * usual, "{what}: {asked}, usually {usual}");
+            assert!(asked <= MAX_LOAD_FACTOR * usual, "{what}: {asked}, usually {usual}");
             drop(routers);
         }
     }
@@ -127,5 +127,5 @@ async fn they_ask_little_more_where_a_server_refuses_writes() {
     config.arg(&refuse).exec(&mut server.client()).unwrap();
     let asked = asked().await;
     println!("{asked} commands, usually {usual}");
-    assert!(asked <= MOST * usual, "{asked}, usually {usual}");
+    assert!(asked <= MAX_LOAD_FACTOR * usual, "{asked}, usually {usual}");
 }

@@ -16,7 +16,7 @@ use ringlock_test_support::{KEY, MARGIN, RedisServer, eventually, ms, name};
 
 /// The longest time that a change without a push may go unnoticed, and a little
 /// more.
-const UNSEEN: Duration = Duration::from_millis(110);
+const MAX_DETECTION_DELAY: Duration = Duration::from_millis(110);
 
 const LONG: Duration = Duration::from_secs(60);
 
@@ -290,7 +290,7 @@ async fn nobody_gains(edition: Edition, upset: Upset, reported: Reported, is_bus
         Some(hammer) => hammer.end().await,
         None if holder(server).is_some() != (upset == RoleOnly) => panic!("{tag}: no upset"),
         None if upset.is_pushed() || reported == Reported::Denied => {}
-        None => tokio::time::sleep(UNSEEN).await,
+        None => tokio::time::sleep(MAX_DETECTION_DELAY).await,
     }
     let deadline = now() + GRACE;
     for (index, node) in holders.iter().enumerate() {
@@ -413,7 +413,7 @@ async fn a_first_replica_is_no_loss_of_data() {
         assert!(is_granted(&ask(&node, acquire("a", 1), LONG).await));
         let (replica, _) = RedisServer::start_edition_on_tcp(edition, &[]);
         follow(&replica, port).await;
-        tokio::time::sleep(UNSEEN).await;
+        tokio::time::sleep(MAX_DETECTION_DELAY).await;
         let error = ask(&node, acquire("b", 1), LONG).await.unwrap_err();
         assert_eq!(
             error.kind(),
@@ -478,7 +478,7 @@ async fn a_policy_or_role_that_changes_is_reported_with_what_to_do() {
             run(&server, &["CONFIG", "SET", "maxmemory", "256mb"]);
             for policy in ["allkeys-random", "allkeys-lru"] {
                 run(&server, &["CONFIG", "SET", "maxmemory-policy", policy]);
-                tokio::time::sleep(UNSEEN).await;
+                tokio::time::sleep(MAX_DETECTION_DELAY).await;
                 let error = ask(&*node, acquire("b", 1), LONG).await.unwrap_err();
                 assert_eq!(error.kind(), NodeErrorKind::Unsuitable, "{error}");
                 let text = error.to_string();
@@ -494,7 +494,7 @@ async fn a_policy_or_role_that_changes_is_reported_with_what_to_do() {
                 granted_again(&node, "b").await;
             }
             run(&server, &["REPLICAOF", "127.0.0.1", "1"]);
-            tokio::time::sleep(UNSEEN).await;
+            tokio::time::sleep(MAX_DETECTION_DELAY).await;
             let error = ask(&*node, acquire("c", 1), LONG).await.unwrap_err();
             assert_eq!(error.kind(), NodeErrorKind::Unsuitable, "{error}");
             assert!(error.to_string().contains("replica"), "{error}");
@@ -535,7 +535,7 @@ async fn durable_servers_are_no_exception() {
         let node = RedisNode::new(&server.url(), durable()).unwrap();
         assert!(is_granted(&ask(&node, acquire(KEY, 1), LONG).await));
         pair.upset(upset).await;
-        tokio::time::sleep(UNSEEN).await;
+        tokio::time::sleep(MAX_DETECTION_DELAY).await;
         let deadline = now() + GRACE;
         loop {
             let answer = ask(&node, acquire(KEY, 2), LONG).await;

@@ -18,7 +18,7 @@ use crate::settings::{PERMITS, SEMAPHORE};
 pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
 
 /// The fewest members, so that one absent member is a minority.
-const FEWEST: usize = 5;
+const MIN_MEMBERS: usize = 5;
 
 pub(crate) async fn change(reported: Reported, log: Arc<Log>, is_over: Arc<AtomicBool>) {
     let mut random = StdRng::seed_from_u64(reported.seed);
@@ -102,7 +102,7 @@ fn draw(router: &Router, reported: &Reported, random: &mut StdRng) -> Change {
             by: reported.node(name, url),
         },
         (5..7, Some((name, url))) => Change::Add(reported.node(name, url)),
-        (5..8, _) if members.len() > FEWEST => Change::Remove {
+        (5..8, _) if members.len() > MIN_MEMBERS => Change::Remove {
             node: member.clone(),
         },
         _ => Change::Reweight {

@@ -19,16 +19,16 @@ use ringlock_test_support::wait_until;
 
 /// How long a fault is delayed until few enough nodes are in trouble; then it
 /// is left out.
-const PATIENCE: Duration = Duration::from_secs(3);
+const MAX_FAULT_DELAY: Duration = Duration::from_secs(3);
 
 /// Longer than any planned fault lasts, including the restart of its server.
 const MAX_FAULT_DURATION: Duration = Duration::from_secs(60);
 
 /// The longest lag of a replica.
-const MOST_LAG: Duration = Duration::from_secs(1);
+const MAX_LAG: Duration = Duration::from_secs(1);
 
 /// The most bytes that are cut off a log.
-const MOST_CUT: u64 = 4_000;
+const MAX_CUT: u64 = 4_000;
 
 /// Injects faults into the testbed and the processes.
 pub(crate) struct FaultInjector {
@@ -202,7 +202,7 @@ impl FaultInjector {
 
     /// Waits until a node may be struck, so that a majority stays well.
     fn admit(&self, node: &str, planned: &Planned) -> bool {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + MAX_FAULT_DELAY;
         loop {
             {
                 let mut active = self.active.lock();
@@ -267,7 +267,7 @@ impl FaultInjector {
             }
             Fault::Promoted { .. } => {
                 let mut id = 0;
-                let lag = span.min(MOST_LAG);
+                let lag = span.min(MAX_LAG);
                 let promoted = place.server.lock().promote(lag, || id = self.struck(fault));
                 if let Err(error) = promoted {
                     println!("no replica to promote: {error}");
@@ -333,7 +333,7 @@ impl FaultInjector {
             server.kill();
             match back {
                 Back::Whole => {}
-                Back::Truncated => server.truncate(1 + planned.chance % MOST_CUT),
+                Back::Truncated => server.truncate(1 + planned.chance % MAX_CUT),
                 Back::Empty => server.wipe(),
             }
         };

@@ -13,7 +13,7 @@ use crate::layout::Layout;
 use crate::settings::{CALM, MAX_TTL, MEMBERS, Preset, Settings, VIEW_LEASE, WORKERS};
 
 /// The shortest time in which a node that lost its data is let in again.
-pub(crate) const RECOVERY: Duration = Duration::from_secs(5).saturating_add(VIEW_LEASE);
+pub(crate) const MIN_READMISSION_DELAY: Duration = Duration::from_secs(5).saturating_add(VIEW_LEASE);
 
 /// One fault of the plan.
 #[derive(Clone, Debug)]
@@ -157,7 +157,7 @@ pub(crate) fn plan(settings: &Settings, has_shim: bool) -> Vec<Planned> {
         if kind != Kind::Step || at >= steps_from {
             let one = draw(kind, at, &layout, &mut random);
             if kind == Kind::Step {
-                steps_from = at + one.span + RECOVERY;
+                steps_from = at + one.span + MIN_READMISSION_DELAY;
             }
             planned.push(one);
         }

@@ -13,7 +13,7 @@ use ringlock::proto::membership::view::View;
 use ringlock::{Error, Init, Router};
 
 use crate::anchors::Anchors;
-use crate::fault_schedule::RECOVERY;
+use crate::fault_schedule::MIN_READMISSION_DELAY;
 use crate::layout::Layout;
 use crate::log::Log;
 use crate::observer::{self, Sight};
@@ -184,7 +184,7 @@ impl Testbed {
         let troubled = self.troubled();
         let members = self.members();
         let is_shaken = |(name, place): &(&String, &Place)| {
-            !members.contains(name) && place.sight.was_struck(RECOVERY)
+            !members.contains(name) && place.sight.was_struck(MIN_READMISSION_DELAY)
         };
         let shaken = self.places.iter().filter(is_shaken);
         let shaken = shaken.map(|(name, _)| name.clone());

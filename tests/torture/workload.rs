@@ -19,7 +19,7 @@ use crate::recorder::{Manner, Recorder, culprit};
 use crate::settings::{HOT_KEYS, KEYS, MAX_TTL, PERMITS, SEMAPHORE, key, permit};
 
 /// The shortest ttl.
-const LEAST_TTL: u64 = 300;
+const MIN_TTL: u64 = 300;
 
 /// Keys of a call for many: as many as a label has room for.
 const MANY: usize = 4;
@@ -42,7 +42,7 @@ impl LeaseHandle {
     }
 
     async fn once(&mut self) {
-        let ttl = self.millis(LEAST_TTL..MAX_TTL.as_millis() as u64 + 1);
+        let ttl = self.millis(MIN_TTL..MAX_TTL.as_millis() as u64 + 1);
         let most = if self.random.random_bool(0.3) {
             4_000
         } else {
@@ -86,7 +86,7 @@ impl LeaseHandle {
             }
             // The holder sleeps past its lease, and writes then.
             _ => {
-                let ttl = self.millis(LEAST_TTL..800);
+                let ttl = self.millis(MIN_TTL..800);
                 manner.hold = ttl.mul_f64(self.random.random_range(1.0..3.0));
                 manner.writes_late = true;
                 self.take(&key, ttl, wait, acquire.ttl(ttl), manner).await;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use crate::time::{Instant, MOST_CORRECTED, drift};
+use crate::time::{Instant, MAX_SLEW_DIVISOR, drift};
 
 /// The minimum validity after subtracting clock drift. A shorter lease would expire before its
 /// caller could use it.
-const LEAST_VALIDITY: Duration = Duration::from_millis(10);
+const MIN_VALIDITY: Duration = Duration::from_millis(10);
 
 /// The time to live of an entry, in whole milliseconds. It must cover its drift allowance plus 10
 /// ms.
@@ -59,7 +59,7 @@ impl Ttl {
     /// [`TtlError::TooShort`] and [`TtlError::TooLong`].
     pub fn new(ttl: Duration, max: Duration) -> Result<Self, TtlError> {
         let drift = drift(ttl);
-        if ttl < drift + LEAST_VALIDITY {
+        if ttl < drift + MIN_VALIDITY {
             return Err(TtlError::TooShort { ttl, drift });
         }
         match u32::try_from(ttl.as_millis()) {
@@ -97,7 +97,7 @@ impl Ttl {
     pub fn kept_millis(self) -> u64 {
         let corrected = match self.outlasts {
             true => 0,
-            false => self.millis.div_ceil(MOST_CORRECTED),
+            false => self.millis.div_ceil(MAX_SLEW_DIVISOR),
         };
         u64::from(self.millis) + u64::from(corrected)
     }

@@ -10,7 +10,7 @@ use crate::membership::topology::Topology;
 const PREFIX_MARK: char = '/';
 
 /// Maximum recorded length of an escaped prefix; far below `MAX_TEXT`.
-const LONGEST_PREFIX: usize = 256;
+const MAX_PREFIX_LEN: usize = 256;
 
 #[doc(hidden)]
 impl Topology {
@@ -76,9 +76,9 @@ impl Topology {
 /// Returns `prefix` as a topology records it: see [`Topology::key_prefix`].
 pub fn encode_key_prefix(prefix: &str) -> String {
     let mut text: String = prefix.escape_default().collect();
-    if text.len() > LONGEST_PREFIX {
+    if text.len() > MAX_PREFIX_LEN {
         // The escaped text is ASCII only.
-        text.truncate(LONGEST_PREFIX);
+        text.truncate(MAX_PREFIX_LEN);
         text += &format!("#{:016x}", xxh3_64(prefix.as_bytes()));
     }
     text

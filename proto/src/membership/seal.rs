@@ -21,11 +21,11 @@ const SEALED: &str = "-sealed";
 
 /// The maximum number of earlier nonces that a nonce embeds. A lease must be extended at least once
 /// within this many planned restarts of a node.
-const EARLIER: usize = 3;
+const MAX_LINEAGE_LEN: usize = 3;
 
 /// Returns the nonce that seals a node whose nonce is `own`. `fresh` must never have been used.
 pub fn sealed(own: &str, fresh: &str) -> Nonce {
-    let mut line: Vec<&str> = own.rsplit(THEN).take(EARLIER).collect();
+    let mut line: Vec<&str> = own.rsplit(THEN).take(MAX_LINEAGE_LEN).collect();
     line.reverse();
     format!("{}{THEN}{fresh}{SEALED}", line.join(">")).into()
 }
@@ -111,6 +111,6 @@ mod tests {
             line.push(Nonce::clone(&nonce));
         }
         let unbroken = |known: &&Nonce| is_unbroken(known, &nonce);
-        assert_eq!(line.iter().filter(unbroken).count(), 1 + EARLIER);
+        assert_eq!(line.iter().filter(unbroken).count(), 1 + MAX_LINEAGE_LEN);
     }
 }

@@ -99,7 +99,7 @@ const CONTINUE_MARK: &str = "continue!";
 pub const MAX_TEXT: usize = 512;
 
 /// The upper limit for `max_ttl` and `view_lease`, because membership changes wait for both.
-pub const LONGEST_SPAN: Duration = Duration::from_secs(24 * 3600);
+pub const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
 
 /// Why a topology is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -179,7 +179,7 @@ pub enum TopologyError {
         nodes: [String; 2],
     },
     /// `max_ttl` or `view_lease` is too long. Membership changes wait for both.
-    #[error("{what} = {span:?} is more than {LONGEST_SPAN:?}")]
+    #[error("{what} = {span:?} is more than {MAX_DURATION:?}")]
     Span {
         /// The name of the setting.
         what: &'static str,
@@ -469,7 +469,7 @@ fn check_spans(topology: &Topology) -> Result<(), TopologyError> {
         ("max_ttl", topology.max_ttl()),
         ("view_lease", topology.view_lease()),
     ];
-    match spans.into_iter().find(|(_, span)| *span > LONGEST_SPAN) {
+    match spans.into_iter().find(|(_, span)| *span > MAX_DURATION) {
         Some((what, span)) => Err(TopologyError::Span { what, span }),
         None => Ok(()),
     }

@@ -22,11 +22,11 @@ use crate::quorum::{Placement, blocking, majority};
 /// Minimum number of fence counters over which the keys of one replica count are
 /// spread: two concurrent operations then rarely share one, and a quorum's
 /// counters rarely differ. Costs a node some 60 bytes each.
-const QUORUM_SLOTS: usize = 4096;
+const MIN_QUORUM_COUNTERS: usize = 4096;
 
 /// The maximum number of arcs in a joint view's fence counter IDs. Rings of different formats share
 /// no arcs, so a counter for every pair of arcs would be too many.
-const JOINT_ARCS: u64 = 1 << 16;
+const MAX_JOINT_ARCS: u64 = 1 << 16;
 
 /// The newest format version of the view document. Newer versions are rejected.
 ///
@@ -426,7 +426,7 @@ impl View {
     }
 
     fn parts(&self) -> usize {
-        QUORUM_SLOTS.div_ceil(self.layout.ring.segments())
+        MIN_QUORUM_COUNTERS.div_ceil(self.layout.ring.segments())
     }
 
     /// Returns true if the nodes that fail `is_reached` have no quorum for any key in the old
@@ -466,7 +466,7 @@ impl Next {
             pair[8..].copy_from_slice(&(new.segment.get() as u64).to_le_bytes());
             FenceCounterId {
                 replicas: (old.replicas << 4 | new.replicas) as u8,
-                arc: (xxh3_64(&pair) % JOINT_ARCS) as u32,
+                arc: (xxh3_64(&pair) % MAX_JOINT_ARCS) as u32,
                 part: part_of(old.position, parts),
             }
         };

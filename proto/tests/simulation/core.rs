@@ -28,10 +28,10 @@ pub(crate) struct Clock {
 }
 
 /// Any two clocks that nothing corrects stay just within the allowed 1 %.
-pub(crate) const MOST_FAST: i64 = 4_900;
+pub(crate) const MAX_DRIFT: i64 = 4_900;
 
 /// What a correction adds to the rate of a server's clock, or takes off it, at most.
-const MOST_CORRECTED: i64 = 100_000;
+const MAX_SLEW: i64 = 100_000;
 
 const MILLION: i128 = 1_000_000;
 
@@ -39,9 +39,9 @@ impl Clock {
     pub(crate) fn drawn(random: &mut SmallRng) -> Self {
         // Mostly at the limits.
         let fast = match random.random_range(0..4) {
-            0 => MOST_FAST,
-            1 => -MOST_FAST,
-            _ => random.random_range(-MOST_FAST..=MOST_FAST),
+            0 => MAX_DRIFT,
+            1 => -MAX_DRIFT,
+            _ => random.random_range(-MAX_DRIFT..=MAX_DRIFT),
         };
         Self {
             fast,
@@ -53,8 +53,8 @@ impl Clock {
     pub(crate) fn corrected(random: &mut SmallRng) -> Self {
         let correction = match random.random_range(0..4) {
             0 => 0,
-            1 | 2 => MOST_CORRECTED,
-            _ => random.random_range(-MOST_CORRECTED..=MOST_CORRECTED),
+            1 | 2 => MAX_SLEW,
+            _ => random.random_range(-MAX_SLEW..=MAX_SLEW),
         };
         let mut clock = Self::drawn(random);
         clock.fast += correction;

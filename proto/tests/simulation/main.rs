@@ -63,7 +63,7 @@ use crate::report::Tally;
 const SEEDS: u64 = 100;
 
 /// A mutant is caught within so many.
-const MOST_SEEDS: u64 = 500;
+const MAX_SEEDS: u64 = 500;
 
 fn setting(name: &str) -> Option<u64> {
     let value = std::env::var(name).ok()?;
@@ -133,12 +133,12 @@ fn replay() {
 fn every_mutant_is_caught() {
     for mutant in Mutant::ALL {
         let begun = Instant::now();
-        let (tally, broken) = run_all(MOST_SEEDS, Some(mutant), true);
+        let (tally, broken) = run_all(MAX_SEEDS, Some(mutant), true);
         let (runs, elapsed) = (tally.runs, begun.elapsed());
         println!(
             "{mutant:?}: {runs} seeds, {elapsed:?}, {:?}",
             broken.first()
         );
-        assert!(!broken.is_empty(), "{mutant:?} survives {MOST_SEEDS} seeds");
+        assert!(!broken.is_empty(), "{mutant:?} survives {MAX_SEEDS} seeds");
     }
 }

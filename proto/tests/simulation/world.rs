@@ -17,10 +17,10 @@ use crate::report::{Fault, Tally};
 use crate::server::{Server, index_of};
 
 /// Maximum duration of a run after the last fault.
-const LONGEST_END: Time = 90 * SECOND;
+const MAX_RECOVERY_TIME: Time = 90 * SECOND;
 
 /// Maximum number of coordinators active at the same time.
-const MOST_COORDINATORS: usize = 5;
+const MAX_COORDINATORS: usize = 5;
 
 /// Keys that are acquired at the same time at the end.
 const SWEEPERS: usize = 24;
@@ -62,7 +62,7 @@ pub(crate) fn run(seed: u64, mutant: Option<Mutant>, is_traced: bool) -> (Histor
 
 impl World {
     fn is_over(&self) -> bool {
-        self.core.swept == self.core.keys.len() || self.core.now > self.healed_at + LONGEST_END
+        self.core.swept == self.core.keys.len() || self.core.now > self.healed_at + MAX_RECOVERY_TIME
     }
 
     fn happen(&mut self, event: Event) {
@@ -160,7 +160,7 @@ impl World {
 
     fn coordinate(&mut self, intent: Intent, clock: Option<Clock>) {
         let running = self.coordinators.iter().filter(|other| !other.is_over());
-        if running.count() >= MOST_COORDINATORS {
+        if running.count() >= MAX_COORDINATORS {
             return;
         }
         let role = Role::Coordinator(self.coordinators.len());

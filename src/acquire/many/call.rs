@@ -12,7 +12,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use crate::acquire::Acquire;
 use crate::acquire::call::{Contest, Turn};
 use crate::acquire::failure::FailedAttempt;
-use crate::acquire::many::WINDOW;
+use crate::acquire::many::MAX_IN_FLIGHT;
 use crate::acquire::many::guard_set::extend_each;
 use crate::acquire::retry::{Limits, give_way};
 use crate::clock;
@@ -26,11 +26,11 @@ use crate::proto::lease::Key;
 
 /// The minimum number of concurrent attempts in a round that follows a busy key. The window shrinks
 /// because every lease beyond the next busy key must be released again.
-const LEAST_WINDOW: usize = 64;
+const MIN_WINDOW: usize = 64;
 
 /// The shortest pause between two checks of the leases that are kept alive during
 /// the wait.
-const LEAST_PAUSE: Duration = Duration::from_millis(1);
+const MIN_RENEWAL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Why a round did not lock its first missing key.
 enum Missing {
@@ -80,7 +80,7 @@ impl SetContest {
     pub(crate) async fn win(&self, keys: &[Key]) -> Result<Option<Vec<Guard>>, Error> {
         debug_assert!(keys.is_sorted(), "one lock order prevents deadlocks");
         let mut guards = Vec::with_capacity(keys.len());
-        let mut width = WINDOW;
+        let mut width = MAX_IN_FLIGHT;
         loop {
             self.each.leases.lifecycle().check()?;
             let round = self.round(&keys[guards.len()..], width);
@@ -88,7 +88,7 @@ impl SetContest {
                 return Ok(None);
             };
             let (more, obstacle) = round?;
-            width = (2 * more.len()).clamp(LEAST_WINDOW, WINDOW);
+            width = (2 * more.len()).clamp(MIN_WINDOW, MAX_IN_FLIGHT);
             guards.extend(more);
             let (Some(missing), Some(obstacle)) = (keys.get(guards.len()), obstacle) else {
                 break;
@@ -295,7 +295,7 @@ impl SetContest {
             return std::future::pending().await;
         };
         loop {
-            let soon = clock::now() + LEAST_PAUSE;
+            let soon = clock::now() + MIN_RENEWAL_INTERVAL;
             clock::sleep_until(soon.max(end - self.fresh())).await;
             match self.freshen(guards).await {
                 Ok(()) => {}

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 
 use crate::acquire::Acquire;
-use crate::acquire::call::{Contest, MAX_RESTARTS, ROUNDS, Turn, count_grant, settle};
+use crate::acquire::call::{Contest, MAX_RESTARTS, MAX_ATTEMPT_ROUNDS, Turn, count_grant, settle};
 use crate::acquire::failure::FailedAttempt;
 use crate::acquire::permits::AcquirePermit;
 use crate::acquire::retry::Limits;
@@ -33,7 +33,7 @@ const MAX_PICKS: u32 = 4;
 
 /// The maximum number of permits that a waiter watches. In a larger semaphore, one of this many is
 /// released soon enough.
-const MOST_WATCHED: u16 = 64;
+const MAX_WATCHED_PERMITS: u16 = 64;
 
 /// One acquire call for permits.
 struct PermitContest {
@@ -162,7 +162,7 @@ impl PermitContest {
         let _waiting = self.each.leases.counters().waiting.enter();
         let Refused { failed, limit, .. } = obstacle;
         let first = rand::random_range(0..*limit);
-        let watched = (0..*limit.min(&MOST_WATCHED)).map(|offset| (first + offset) % limit);
+        let watched = (0..*limit.min(&MAX_WATCHED_PERMITS)).map(|offset| (first + offset) % limit);
         let watched = watched.map(|number| self.semaphore.permit(Permit::Number(number)));
         let watched: Vec<Key> = watched.collect();
         let life = self.each.leases.lifecycle();
@@ -237,7 +237,7 @@ impl PermitContest {
         let machine = PermitAttempt::new(lease.params(), choice);
         let machine = Running::Permits(Box::new(machine));
         let attempt = Operation::start(machine, &lease, Arc::clone(&lease.view_nodes), answer_by);
-        let by = now + ROUNDS * lease.view_nodes.node_timeout(self.limits.ttl);
+        let by = now + MAX_ATTEMPT_ROUNDS * lease.view_nodes.node_timeout(self.limits.ttl);
         let refused = |failed, free| Refused {
             failed,
             limit: choice.limit,

@@ -11,7 +11,7 @@ use crate::output::Failure;
 use crate::table::table;
 
 /// The maximum number of distinct findings listed per check, each with its nodes.
-const MOST_FINDINGS: usize = 2;
+const MAX_FINDINGS: usize = 2;
 
 /// The outcome of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default, Serialize)]
@@ -217,7 +217,7 @@ fn found(entries: &[&Check]) -> String {
     match findings.as_slice() {
         [one] if is_ok => one.clone(),
         [one] => nodes(one),
-        all if all.len() > MOST_FINDINGS => format!("on {} nodes", entries.len()),
+        all if all.len() > MAX_FINDINGS => format!("on {} nodes", entries.len()),
         all => {
             let all = all.iter();
             let all = all.map(|finding| format!("{}: {finding}", nodes(finding)));

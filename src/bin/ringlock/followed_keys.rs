@@ -19,7 +19,7 @@ const REPLACED: usize = 16;
 
 /// A key is replaced after being free for this many consecutive polls, unless it is known to change
 /// holders.
-const FREE_LOOKS: u32 = 3;
+const MAX_FREE_POLLS: u32 = 3;
 
 /// How many holders of each key are listed.
 const LISTED_HOLDERS: usize = 3;
@@ -103,8 +103,8 @@ impl FollowedKeys {
 
     fn make_room(&mut self) {
         self.traces.retain(|_, trace| {
-            let is_free = trace.locked.trailing_zeros() >= FREE_LOOKS;
-            trace.changed != 0 || trace.looks < FREE_LOOKS || !is_free
+            let is_free = trace.locked.trailing_zeros() >= MAX_FREE_POLLS;
+            trace.changed != 0 || trace.looks < MAX_FREE_POLLS || !is_free
         });
         if self.traces.len() < self.most {
             return;

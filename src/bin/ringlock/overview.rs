@@ -28,11 +28,11 @@ use crate::output::Failure;
 /// The delay before the second poll. It is short because rates need two readings.
 const SECOND_LOOK: Duration = Duration::from_millis(500);
 
-const SHORTEST_PAUSE: Duration = Duration::from_millis(500);
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The maximum number of tracked keys.
-const FOLLOWED: usize = 128;
+const MAX_FOLLOWED_KEYS: usize = 128;
 
 /// The polling options.
 #[derive(Args, Clone, Copy, Debug)]
@@ -45,7 +45,7 @@ pub(crate) struct Pace {
 
 fn pause(text: &str) -> Result<Duration, String> {
     let pause = parse_duration(text)?;
-    match (SHORTEST_PAUSE..=LONGEST_PAUSE).contains(&pause) {
+    match (MIN_POLL_INTERVAL..=MAX_POLL_INTERVAL).contains(&pause) {
         true => Ok(pause),
         false => Err("must be between 500ms and 1m".into()),
     }
@@ -125,7 +125,7 @@ pub(crate) async fn observe(
     mut publish: impl FnMut(Overview),
 ) -> Result<Infallible, Failure> {
     impatiently(&mut config);
-    let mut keys = FollowedKeys::new(FOLLOWED);
+    let mut keys = FollowedKeys::new(MAX_FOLLOWED_KEYS);
     loop {
         // Each iteration observes the servers of one view.
         let cluster = Cluster::new(&config)?;

@@ -8,10 +8,10 @@ use console::{Alignment, Term, measure_text_width, pad_str, style};
 const GAP: &str = "  ";
 
 /// The minimum width to which the last column is wrapped.
-const LEAST_WIDTH: usize = 24;
+const MIN_WRAP_WIDTH: usize = 24;
 
 /// The minimum width of a truncated cell. Shorter keys could not be told apart.
-const SHORTEST: usize = 12;
+const MIN_TRUNCATED_WIDTH: usize = 12;
 
 /// Returns the width of stdout, or `None` if it is not a terminal and lines should not be wrapped.
 fn width() -> Option<usize> {
@@ -58,7 +58,7 @@ impl Table {
     /// paragraph.
     fn fit(&self, width: usize) -> String {
         // Two such columns leave room for the others.
-        let long = (width / 4).max(LEAST_WIDTH);
+        let long = (width / 4).max(MIN_WRAP_WIDTH);
         self.shortened(long).fit_whole(width)
     }
 
@@ -89,8 +89,8 @@ impl Table {
                 return String::new();
             };
             let taken: usize = others.iter().map(|width| width + GAP.len()).sum();
-            if taken + last.min(&LEAST_WIDTH) <= width || self.heads.is_empty() {
-                let last = width.saturating_sub(taken).max(LEAST_WIDTH);
+            if taken + last.min(&MIN_WRAP_WIDTH) <= width || self.heads.is_empty() {
+                let last = width.saturating_sub(taken).max(MIN_WRAP_WIDTH);
                 let mut lines = self.lines(&shown, others, last);
                 if !missing.is_empty() {
                     lines.push(format!(
@@ -121,7 +121,7 @@ impl Table {
         let room = width.checked_sub(others)?.checked_div(long.len())?;
         let most = room.checked_sub(GAP.len())?;
         let is_longer = long.iter().any(|(_, width)| **width > most);
-        (most >= SHORTEST && is_longer).then_some(most)
+        (most >= MIN_TRUNCATED_WIDTH && is_longer).then_some(most)
     }
 
     fn width_of(&self, column: usize) -> usize {

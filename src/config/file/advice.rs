@@ -16,10 +16,10 @@ use crate::proto::confusables::is_unseen;
 const CURLED: [char; 10] = ['“', '”', '„', '‟', '‘', '’', '‚', '«', '»', '`'];
 
 /// The minimum similarity, from 0 to 1, at which a name counts as a typo of another.
-const ALIKE: f64 = 0.85;
+const MIN_SIMILARITY: f64 = 0.85;
 
 /// The maximum length of a name or value that is echoed.
-const LONGEST: usize = 64;
+const MAX_ECHO_LEN: usize = 64;
 
 /// Creates the error for invalid TOML.
 pub(super) fn on_syntax(text: &str, error: &Error) -> ConfigError {
@@ -108,7 +108,7 @@ impl<'t> Spot<'t> {
                 "a section such as [[node]], a setting such as ttl = \"10s\", or a comment after #";
             return format!("expected {line}");
         }
-        let name = shown(self.key.as_bytes(), LONGEST);
+        let name = shown(self.key.as_bytes(), MAX_ECHO_LEN);
         let Some(example) = self.example(sections) else {
             return self.unknown(sections);
         };
@@ -135,7 +135,7 @@ impl<'t> Spot<'t> {
         let Some(section) = sections.iter().find(|section| section.name == name) else {
             let (first, _) = name.split_once('.').unwrap_or((name, ""));
             let known = sections.iter().map(|section| (&*section.name, section));
-            let name = shown(name.as_bytes(), LONGEST);
+            let name = shown(name.as_bytes(), MAX_ECHO_LEN);
             return match nearest(first, known) {
                 Some(section) => {
                     format!("unknown section `{name}`: write {}", section.header())
@@ -194,7 +194,7 @@ impl<'t> Spot<'t> {
 
     /// Suggests a fix for an unknown setting name.
     fn unknown(&self, sections: &[Section]) -> String {
-        let name = shown(self.key.as_bytes(), LONGEST);
+        let name = shown(self.key.as_bytes(), MAX_ECHO_LEN);
         let own = sections.iter().find(|own| own.name == self.section);
         let settings = own.into_iter().flat_map(|own| &own.settings);
         let is_same = |other: &str| plain(other) == plain(self.key);
@@ -252,7 +252,7 @@ impl<'t> Spot<'t> {
             }
             _ => {
                 let is_part = |char: char| char.is_alphanumeric() || "-_.:/ ".contains(char);
-                let is_plain = value.chars().all(is_part) && (1..LONGEST).contains(&value.len());
+                let is_plain = value.chars().all(is_part) && (1..MAX_ECHO_LEN).contains(&value.len());
                 let is_public = match self.key {
                     "url" => value.contains("://") && without_passwords(value) == value,
                     "password_file" => value.starts_with('/'),
@@ -303,5 +303,5 @@ fn plain(name: &str) -> String {
 fn nearest<'n, T>(name: &str, all: impl Iterator<Item = (&'n str, T)>) -> Option<T> {
     let rated = all.map(|(known, it)| (strsim::jaro_winkler(&plain(name), &plain(known)), it));
     let best = rated.max_by(|(one, _), (other, _)| one.total_cmp(other))?;
-    (best.0 >= ALIKE).then_some(best.1)
+    (best.0 >= MIN_SIMILARITY).then_some(best.1)
 }

@@ -8,12 +8,12 @@ const PLACES: usize = 1 << 14;
 
 /// The number of holders at which the saved requests outweigh a recall, which costs two requests
 /// and delays another process.
-pub(super) const WORTH_A_RECALL: u32 = 4;
+pub(super) const MIN_HOLDERS_PER_RECALL: u32 = 4;
 
 /// The minimum and maximum number of attempts that skip retention after an early recall, as powers
 /// of two.
-const LEAST_CAUTION: u8 = 3;
-const MOST_CAUTION: u8 = 10;
+const MIN_BACKOFF_EXPONENT: u8 = 3;
+const MAX_BACKOFF_EXPONENT: u8 = 10;
 
 /// The histories of a router's keys. They are only a heuristic, so concurrent updates may be lost.
 #[derive(Debug, Default)]
@@ -60,8 +60,8 @@ impl ReuseHistory {
             if was_worth_it {
                 history.caution = history.caution.saturating_sub(1);
             } else {
-                history.skipped = 1 << (LEAST_CAUTION + history.caution);
-                history.caution = (history.caution + 1).min(MOST_CAUTION - LEAST_CAUTION);
+                history.skipped = 1 << (MIN_BACKOFF_EXPONENT + history.caution);
+                history.caution = (history.caution + 1).min(MAX_BACKOFF_EXPONENT - MIN_BACKOFF_EXPONENT);
             }
         });
     }
@@ -100,14 +100,14 @@ mod tests {
             history.ended(7, false);
         }
         let skipped = || (0..).take_while(|_| !history.is_next_retained(7)).count();
-        assert_eq!(skipped(), 1 << MOST_CAUTION);
+        assert_eq!(skipped(), 1 << MAX_BACKOFF_EXPONENT);
         assert!(history.is_next_retained(8));
         // Leases that were reused often enough reduce the backoff again.
-        for _ in 0..=MOST_CAUTION {
+        for _ in 0..=MAX_BACKOFF_EXPONENT {
             history.ended(7, true);
         }
         history.ended(7, false);
-        assert_eq!(skipped(), 1 << LEAST_CAUTION);
+        assert_eq!(skipped(), 1 << MIN_BACKOFF_EXPONENT);
     }
 
     #[test]

@@ -59,7 +59,7 @@ impl<'a> Bytes<'a> {
 }
 
 /// Longer than any message of ours, including what it quotes.
-const LONGEST_MESSAGE: usize = 2048;
+const MAX_MESSAGE_LEN: usize = 2048;
 
 /// Records the answer to each request.
 #[derive(Default)]
@@ -172,7 +172,7 @@ pub(crate) fn replies(bytes: &mut Bytes<'_>) {
 /// Asserts that `message` is harmless on a terminal and in a log.
 #[track_caller]
 fn is_fit_to_show(message: &str) {
-    assert!(message.len() < LONGEST_MESSAGE, "{} bytes", message.len());
+    assert!(message.len() < MAX_MESSAGE_LEN, "{} bytes", message.len());
     assert!(!message.chars().any(char::is_control), "{message:?}");
 }
 

@@ -47,7 +47,7 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 const CLOCK_READINGS: usize = 3;
 
 /// The number of keys that are read per round trip.
-const KEYS_AT_ONCE: usize = 256;
+const MAX_BATCH_KEYS: usize = 256;
 
 /// The timeout and poll interval for a router to release a recalled idle lease. The router does not
 /// release a lease that a caller is using.
@@ -59,8 +59,8 @@ const MARK: u32 = 0;
 
 /// The maximum number of bytes read from a value. A value of this length or more is not treated as
 /// a lock, not even another client's.
-const LONGEST_VALUE: usize = 4096;
-const _: () = assert!(LONGEST_VALUE > 2 * Token::MAX_STORED);
+const MAX_VALUE_LEN: usize = 4096;
+const _: () = assert!(MAX_VALUE_LEN > 2 * Token::MAX_STORED);
 
 /// Returns the key count of `database` from `INFO keyspace`, which omits empty databases.
 fn keys_in(database: u64, keyspace: &str) -> u64 {
@@ -200,8 +200,8 @@ impl Inspector<'_> {
     /// A dropped call changes nothing on the server.
     pub async fn find(&mut self, keys: &[Key]) -> Result<Vec<Found>, NodeError> {
         let mut all = Vec::new();
-        let last = (LONGEST_VALUE - 1).to_string();
-        for keys in keys.chunks(KEYS_AT_ONCE) {
+        let last = (MAX_VALUE_LEN - 1).to_string();
+        for keys in keys.chunks(MAX_BATCH_KEYS) {
             let names: Vec<Vec<u8>> = keys.iter().map(|key| self.server.name(key)).collect();
             let write = |out: &mut Vec<u8>| {
                 for name in &names {
@@ -239,7 +239,7 @@ impl Inspector<'_> {
     ) -> Result<Option<Vec<u64>>, NodeError> {
         let (id, counters) = (self.server.state("id"), self.server.state("c"));
         let mut all = Vec::new();
-        for slots in slots.chunks(KEYS_AT_ONCE) {
+        for slots in slots.chunks(MAX_BATCH_KEYS) {
             let fields: Vec<String> = slots.iter().map(ToString::to_string).collect();
             let mut read = vec![&b"HMGET"[..], &counters];
             read.extend(fields.iter().map(String::as_bytes));
@@ -412,7 +412,7 @@ impl Inspector<'_> {
             Some(Value::List(2)) => {
                 let value = values.bulk().and_then(|_| values.bulk());
                 let value = value.ok_or_else(|| misfit("CONFIG GET"))?;
-                Ok(Some(shown(value, LONGEST_VALUE)))
+                Ok(Some(shown(value, MAX_VALUE_LEN)))
             }
             other => Err(unexpected(other, "CONFIG GET")),
         }
@@ -560,7 +560,7 @@ fn found(values: &mut Replies<'_>) -> Option<Found> {
     match value {
         Value::Error(line) if ErrorReply::of(line).is_no_lock() => Some(Found::NoLock),
         Value::Bulk(_) if left == -2 => Some(Found::Free),
-        Value::Bulk(value) if value.len() >= LONGEST_VALUE => Some(Found::NoLock),
+        Value::Bulk(value) if value.len() >= MAX_VALUE_LEN => Some(Found::NoLock),
         Value::Bulk(value) => Some(Found::Held(Entry {
             value: value.to_vec(),
             remaining: u64::try_from(left)

@@ -13,7 +13,7 @@ use crate::checker::verdicts::{Claim, Verdicts};
 use crate::history::{Fault, MS, Refusal, Time};
 
 /// A request with a shorter wait may be refused by chance.
-const LEAST_WAIT: Time = 300 * MS;
+const MIN_WAIT: Time = 300 * MS;
 
 /// A call made its last attempt within this time before its end; a refusal is
 /// not judged if the machine stalled then.
@@ -216,7 +216,7 @@ fn is_well(timeline: &Timeline<'_>, sights: &Sights, call: &Call) -> bool {
     // the longest ttl may as well be a step.
     let is_excused = timeline.rules.is_slewed && call.met_a_hold;
     !is_excused
-        && call.wait >= LEAST_WAIT
+        && call.wait >= MIN_WAIT
         && !timeline.stalls.touch(last_attempt, call.done)
         && well >= timeline.quorum()
         && all_well >= confirming

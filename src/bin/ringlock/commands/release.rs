@@ -45,7 +45,7 @@ pub(crate) struct Options {
 
 /// The maximum number of rechecks. Another round is needed only if a holder extended its lease
 /// between the requests to two nodes.
-const MOST_LOOKS: u32 = 5;
+const MAX_RECHECKS: u32 = 5;
 
 /// Why a lock that was deleted from a sealed node does not count as released.
 const SEALED: &str = "the node is sealed, and may restart from a snapshot that contains the lock";
@@ -198,7 +198,7 @@ fn too_few(released: &Released) -> Failure {
 }
 
 /// Inspects the key again and deletes the entries of the same leases, until there are none; at most
-/// [`MOST_LOOKS`] times. Returns the indexes of the server reports that still have an entry.
+/// [`MAX_RECHECKS`] times. Returns the indexes of the server reports that still have an entry.
 ///
 /// The nodes are reached one after the other. A holder that extends its lease during this finds its
 /// entry on a majority, and recreates it on the node that was reached first.
@@ -214,7 +214,7 @@ async fn take_again(
     for look in 1.. {
         let mut again = snapshot.find(std::slice::from_ref(key)).await.all;
         again.retain(is_taken);
-        if again.is_empty() || look > MOST_LOOKS {
+        if again.is_empty() || look > MAX_RECHECKS {
             return again.into_iter().flat_map(|holding| holding.on).collect();
         }
         let entries = entries(snapshot, &again);

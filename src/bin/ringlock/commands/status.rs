@@ -23,8 +23,8 @@ pub(crate) mod outage;
 mod permits;
 
 /// The bounds on the sampling time of `--hot`.
-const SHORTEST_LOOK: Duration = Duration::from_millis(200);
-const LONGEST_LOOK: Duration = Duration::from_secs(60);
+const MIN_SAMPLE_TIME: Duration = Duration::from_millis(200);
+const MAX_SAMPLE_TIME: Duration = Duration::from_secs(60);
 
 /// Show the state of each node, and the commands that repair the cluster.
 ///
@@ -46,7 +46,7 @@ pub(crate) struct Options {
 
 fn time_to_look(text: &str) -> Result<Duration, String> {
     let time = parse_duration(text)?;
-    match (SHORTEST_LOOK..=LONGEST_LOOK).contains(&time) {
+    match (MIN_SAMPLE_TIME..=MAX_SAMPLE_TIME).contains(&time) {
         true => Ok(time),
         false => Err("must be between 200ms and 1m".into()),
     }

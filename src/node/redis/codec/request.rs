@@ -11,7 +11,7 @@ const NO_ANSWER: &str = "no answer within the node timeout";
 
 /// The time allowed for an identity check even beyond the caller's limit (C5). After a stall, a
 /// process finds timely replies whose check has become too old.
-const LEAST_CHECK: Duration = Duration::from_millis(50);
+const MIN_CHECK_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// A request that has not been answered yet.
 ///
@@ -44,11 +44,11 @@ impl PendingRequest {
     }
 
     /// Extends the deadline of a request whose reply waits for an identity check (C5). The check
-    /// gets as much time as the request had, but at most [`LEAST_CHECK`] beyond the caller's limit.
+    /// gets as much time as the request had, but at most [`MIN_CHECK_TIMEOUT`] beyond the caller's limit.
     pub(crate) fn await_check(&mut self, sent_at: Instant, now: Instant) {
         let again = now + self.deadline.saturating_since(sent_at);
         let limit = self.reply.limit().unwrap_or(Instant::MAX);
-        self.deadline = self.deadline.max(again.min(limit.max(now + LEAST_CHECK)));
+        self.deadline = self.deadline.max(again.min(limit.max(now + MIN_CHECK_TIMEOUT)));
     }
 
     /// Returns the latest time at which the answer is still useful.

@@ -20,7 +20,7 @@ use crate::proto::time::Instant;
 const HEAD_START: Duration = Duration::from_millis(250);
 
 /// The minimum duration of an attempt. It continues even if the router's connect has timed out.
-const LEAST: Duration = Duration::from_secs(2);
+const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An attempt at a connection.
 #[derive(Debug)]
@@ -71,7 +71,7 @@ impl Attempt {
 
 /// How long an attempt may take.
 pub(crate) fn limit(connect_timeout: Duration) -> Duration {
-    (connect_timeout / 10).saturating_mul(9).max(LEAST)
+    (connect_timeout / 10).saturating_mul(9).max(MIN_ATTEMPT_TIMEOUT)
 }
 
 /// Starts each of `ways` as soon as those before have failed, or some time
@@ -101,10 +101,10 @@ where
 }
 
 /// Connections of one attempt that may be open at a time.
-const MOST_AT_ONCE: u32 = 3;
+const MAX_PARALLEL_CONNECTIONS: u32 = 3;
 
 /// Opens a connection, and another one in parallel each time that `total` divided
-/// by [`MOST_AT_ONCE`] passes without a result: a connection that was opened while
+/// by [`MAX_PARALLEL_CONNECTIONS`] passes without a result: a connection that was opened while
 /// the network lost its state stays silent after the network has recovered. The
 /// first result counts.
 pub(crate) async fn backed_if_silent<T, F>(total: Duration, open: impl Fn() -> F) -> T
@@ -112,8 +112,8 @@ where
     F: Future<Output = T>,
 {
     let mut opened = FuturesUnordered::from_iter([open()]);
-    for _ in 1..MOST_AT_ONCE {
-        let silence = clock::now() + total / MOST_AT_ONCE;
+    for _ in 1..MAX_PARALLEL_CONNECTIONS {
+        let silence = clock::now() + total / MAX_PARALLEL_CONNECTIONS;
         if let Some(Some(result)) = clock::within(Some(silence), opened.next()).await {
             return result;
         }

@@ -13,7 +13,7 @@ use crate::proto::node::message::{FenceCounterId, NodeError, ViewId};
 
 /// The maximum number of fence counters to read, about a megabyte. A view has a few thousand,
 /// except during a membership change.
-const MOST_COUNTERS: i64 = 30_000;
+const MAX_COUNTERS: i64 = 30_000;
 
 /// The maximum number of SCAN calls per sample, which covers about 20,000 keys.
 const SAMPLE_ROUNDS: usize = 20;
@@ -61,7 +61,7 @@ impl Inspector<'_> {
             .ask(|out| command(out, &[b"HLEN", &counters]), 1)
             .await?;
         let len = Replies::of(&answer).int();
-        let are_few = len.ok_or_else(|| unexpected_of(&answer, "HLEN"))? <= MOST_COUNTERS;
+        let are_few = len.ok_or_else(|| unexpected_of(&answer, "HLEN"))? <= MAX_COUNTERS;
         let write = |out: &mut Vec<u8>| {
             command(out, &[b"INFO", b"stats"]);
             command(out, &[b"INFO", b"cpu"]);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::node::redis::codec::ask::INTENT;
-use crate::node::redis::inspect::{Entry, Found, Inspector, KEYS_AT_ONCE, unexpected_of};
+use crate::node::redis::inspect::{Entry, Found, Inspector, MAX_BATCH_KEYS, unexpected_of};
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::ErrorReply;
 use crate::node::redis::resp::parser::{Replies, Value};
@@ -27,7 +27,7 @@ impl Inspector<'_> {
         let others: Vec<usize> = others.map(|(index, _)| index).collect();
         // Fetch one extra member, which may be a writer's intent.
         let last = MAX_READERS.to_string();
-        for others in others.chunks(KEYS_AT_ONCE) {
+        for others in others.chunks(MAX_BATCH_KEYS) {
             let write = |out: &mut Vec<u8>| {
                 command(out, &[b"TIME"]);
                 for &index in others {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::proto::time::Instant;
 
 /// The largest window for a nearby server, in batches.
-pub(crate) const MOST: u32 = 16;
+pub(crate) const MAX_NEARBY_BATCHES: u32 = 16;
 
 /// The largest window for any server, in batches.
 pub(crate) const MAX_DISTANT_BATCHES: u32 = 64;
@@ -78,11 +78,11 @@ pub(crate) struct Window {
 impl Default for Window {
     fn default() -> Self {
         Self {
-            batches: MOST,
+            batches: MAX_NEARBY_BATCHES,
             in_time: 0,
             quickest: Duration::MAX,
             min_rtt: None,
-            limit: MOST,
+            limit: MAX_NEARBY_BATCHES,
             expected: Duration::ZERO,
             pace: Duration::ZERO,
             shrunk_at: Instant::default(),
@@ -113,7 +113,7 @@ impl Window {
 
     fn set_min_rtt(&mut self, rtt: Duration) {
         let batches = rtt.div_duration_f32(BATCH_INTERVAL) as u32;
-        self.limit = batches.clamp(MOST, MAX_DISTANT_BATCHES);
+        self.limit = batches.clamp(MAX_NEARBY_BATCHES, MAX_DISTANT_BATCHES);
         self.batches = match self.min_rtt.replace(rtt) {
             None => self.limit,
             Some(_) => self.batches.min(self.limit),
@@ -182,7 +182,7 @@ mod tests {
             Duration::from_micros(700),
             500,
         );
-        assert!(window.has_room(MOST as usize - 1) && !window.has_room(MOST as usize));
+        assert!(window.has_room(MAX_NEARBY_BATCHES as usize - 1) && !window.has_room(MAX_NEARBY_BATCHES as usize));
     }
 
     #[test]
@@ -196,7 +196,7 @@ mod tests {
         assert!(window.pace() >= slow);
         let later = start + Duration::from_secs(60);
         last_took(&mut window, later, Duration::from_micros(100), 500);
-        assert!(window.has_room(MOST as usize - 1));
+        assert!(window.has_room(MAX_NEARBY_BATCHES as usize - 1));
         assert!(window.pace() < Duration::from_millis(5));
     }
 
@@ -230,7 +230,7 @@ mod tests {
             let sent_at = Instant::default() + Duration::from_millis(10 * batch);
             window.answered(Trip::new(sent_at), sent_at + Duration::from_millis(80));
         }
-        assert!(window.has_room(MOST as usize - 1));
+        assert!(window.has_room(MAX_NEARBY_BATCHES as usize - 1));
     }
 
     /// Nor does it make the round trip look shorter, so that the usual one would be slow.
@@ -246,7 +246,7 @@ mod tests {
                 trip.excuse(sent_at + BEAT, now);
             }
             window.answered(trip, now);
-            assert!(window.has_room(MOST as usize - 1), "{window:?}");
+            assert!(window.has_room(MAX_NEARBY_BATCHES as usize - 1), "{window:?}");
         }
         assert!(window.pace() < round_trip + SLACK, "{window:?}");
         assert!(window.expected() > standstill / 2, "{window:?}");

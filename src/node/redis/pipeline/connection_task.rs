@@ -22,8 +22,8 @@ use crate::telemetry::events;
 
 /// The bounds of how long requests wait for a connection. They then fail with the step that the
 /// attempt has reached, while the attempt continues.
-const LEAST_PATIENCE: Duration = Duration::from_millis(900);
-const MOST_PATIENCE: Duration = Duration::from_secs(2);
+const MIN_CONNECT_WAIT: Duration = Duration::from_millis(900);
+const MAX_CONNECT_WAIT: Duration = Duration::from_secs(2);
 
 /// The interval of the heartbeat that detects stalls of this process during a connect.
 const BEAT: Duration = Duration::from_millis(100);
@@ -166,7 +166,7 @@ impl ConnectionTask {
     async fn connect(&self) -> Result<Connection, NodeError> {
         let attempt = Attempt::begin(self.options.connect_timeout);
         let patience = self.options.connect_timeout / 2;
-        let patience = patience.clamp(LEAST_PATIENCE, MOST_PATIENCE);
+        let patience = patience.clamp(MIN_CONNECT_WAIT, MAX_CONNECT_WAIT);
         let mut report_at = Some(clock::now() + patience);
         let connecting =
             attempt::backed_if_silent(attempt::limit(self.options.connect_timeout), || {

@@ -54,7 +54,7 @@ use crate::runtime::fork::ProcessOrigin;
 use crate::telemetry::metrics::PipelineMeter;
 
 /// The maximum number of writes that one caller makes for others before the node's task takes over.
-const MAX_LED: usize = 8;
+const MAX_WRITES_PER_CALLER: usize = 8;
 
 /// The queue of one node, and the sending end of its connection.
 #[derive(Debug, Default)]
@@ -203,7 +203,7 @@ impl Pipeline {
         let mut answers = Completions::new();
         let mut led = 0;
         loop {
-            if led == MAX_LED {
+            if led == MAX_WRITES_PER_CALLER {
                 self.attention.notify_one();
                 break;
             }

@@ -23,10 +23,10 @@ use crate::proto::time::Instant;
 pub(crate) const NOTE_LIFE: Duration = Duration::from_secs(1);
 
 /// The headroom by which each table may grow before old entries are purged.
-const LEAST_KEPT: usize = 256;
+const MIN_PURGE_SIZE: usize = 256;
 
 /// The maximum number of delayed rereads that a connection sends in one batch.
-const LOOKS_AT_ONCE: usize = 32;
+const MAX_REREAD_BATCH: usize = 32;
 
 /// The minimum time after a full batch of rereads, which limits them to 3,200 per second.
 const LOOKS_APART: Duration = Duration::from_millis(10);
@@ -91,7 +91,7 @@ impl Signs {
         if self.known.len() >= self.purge_at {
             // Purged entries are read again on demand.
             self.known.retain(|_, sign| *sign == Sign::Asked);
-            self.purge_at = 2 * self.known.len() + LEAST_KEPT;
+            self.purge_at = 2 * self.known.len() + MIN_PURGE_SIZE;
         }
         self.known.insert(key.clone(), Sign::Asked);
         (Interest::Unknown, true)
@@ -123,7 +123,7 @@ impl Hints {
         }
         if self.left.len() >= self.left_purge {
             self.left.retain(|_, until| now < *until);
-            self.left_purge = 2 * self.left.len() + LEAST_KEPT;
+            self.left_purge = 2 * self.left.len() + MIN_PURGE_SIZE;
         }
         self.left.insert(key.clone(), now + NOTE_LIFE / 2);
         true
@@ -174,7 +174,7 @@ impl Hints {
     /// Removes and returns a batch of keys that are due for a reread and still have a waiter.
     pub(crate) fn looks(&mut self, now: Instant, is_watched: impl Fn(&Key) -> bool) -> Vec<Key> {
         let mut keys = Vec::new();
-        while keys.len() < LOOKS_AT_ONCE && self.next_look().is_some_and(|at| at <= now) {
+        while keys.len() < MAX_REREAD_BATCH && self.next_look().is_some_and(|at| at <= now) {
             let Some((_, key)) = self.due.pop_first() else {
                 break;
             };
@@ -184,7 +184,7 @@ impl Hints {
                 self.looks.remove(&key);
             }
         }
-        if keys.len() == LOOKS_AT_ONCE {
+        if keys.len() == MAX_REREAD_BATCH {
             self.rests_until = now + LOOKS_APART;
         }
         keys
@@ -195,7 +195,7 @@ impl Hints {
         if self.looks.len() >= self.looks_purge {
             self.looks
                 .retain(|key, look| look.is_due || is_watched(key));
-            self.looks_purge = 2 * self.looks.len() + LEAST_KEPT;
+            self.looks_purge = 2 * self.looks.len() + MIN_PURGE_SIZE;
         }
     }
 
@@ -249,7 +249,7 @@ mod tests {
         for number in 0..10_000 {
             hints.leave(&key(&number.to_string()), at(1000 * number));
         }
-        assert!(hints.left.len() <= 2 * LEAST_KEPT, "{}", hints.left.len());
+        assert!(hints.left.len() <= 2 * MIN_PURGE_SIZE, "{}", hints.left.len());
     }
 
     #[test]
@@ -292,7 +292,7 @@ mod tests {
             }
         }
         let total: usize = looks.iter().sum();
-        assert!(total <= 3_200 * 10 + LOOKS_AT_ONCE, "{total} looks");
+        assert!(total <= 3_200 * 10 + MAX_REREAD_BATCH, "{total} looks");
         let (least, most) = (looks.iter().min(), looks.iter().max());
         // At least every 256 ms if the connection had time for all.
         assert!(least > Some(&20) && most < Some(&90), "{least:?} {most:?}");

@@ -37,7 +37,7 @@ pub(super) const REFUSAL_PAUSE: Duration = Duration::from_secs(60);
 pub(super) const FAILURE_PAUSE: Duration = Duration::from_millis(250);
 
 /// The maximum number of unsent commands. Beyond it, new watches are refused.
-pub(super) const MAX_WANTED: usize = 65_536;
+pub(super) const MAX_UNSENT: usize = 65_536;
 
 /// Tracks the keys of one server.
 pub(crate) struct Tracker {
@@ -57,7 +57,7 @@ pub(crate) struct Tracker {
 }
 
 pub(super) struct State {
-    /// The unsent commands, limited by [`MAX_WANTED`].
+    /// The unsent commands, limited by [`MAX_UNSENT`].
     pub(super) wanted: Vec<Ask>,
     pub(super) hints: Hints,
     pub(super) recalls: Subscription,
@@ -130,7 +130,7 @@ impl State {
     /// Returns true if no command is accepted now: the tracker is closed, full or backing off.
     fn is_blind(&self) -> bool {
         self.is_closed
-            || self.wanted.len() >= MAX_WANTED
+            || self.wanted.len() >= MAX_UNSENT
             || self.blind_until > Instant::default() && clock::now() < self.blind_until
     }
 

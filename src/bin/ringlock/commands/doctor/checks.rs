@@ -14,12 +14,12 @@ const FULL_COVERAGE: &str = "cluster-require-full-coverage";
 /// The maximum offset of a server's clock. Leases need clocks that run at the same rate, not clocks
 /// that agree. But a clock that is far off is likely to be corrected in one step, and a step
 /// forward ends leases too early.
-const CLOCK_LIMIT: Duration = Duration::from_millis(100);
+const MAX_CLOCK_OFFSET: Duration = Duration::from_millis(100);
 
 /// The number of short sleeps used to measure scheduling latency, and the limit for its mean.
 const NAPS: u32 = 20;
 const NAP: Duration = Duration::from_millis(5);
-const LONGEST_DELAY: Duration = Duration::from_millis(25);
+const MAX_SCHEDULING_DELAY: Duration = Duration::from_millis(25);
 
 /// Checks the zone and host labels that keep replicas apart.
 pub(super) fn labels(config: &Config, report: &mut Report) {
@@ -72,7 +72,7 @@ pub(crate) async fn processor(report: &mut Report) {
     }
     let delay = begun.elapsed().saturating_sub(NAPS * NAP) / NAPS;
     let detail = format!("scheduling latency {delay:.0?}");
-    if delay <= LONGEST_DELAY {
+    if delay <= MAX_SCHEDULING_DELAY {
         return report.ok("processor", None, detail);
     }
     let remedy =
@@ -197,7 +197,7 @@ fn clock(name: &str, seen: &Seen<'_>, report: &mut Report) {
     let ahead = seen.facts.clock_ahead_us();
     let margin = seen.facts.round_trip() / 2;
     let detail = format!("{:.1} ms ahead of this machine", ahead as f64 / 1e3);
-    if Duration::from_micros(ahead.unsigned_abs()) > CLOCK_LIMIT + margin {
+    if Duration::from_micros(ahead.unsigned_abs()) > MAX_CLOCK_OFFSET + margin {
         let remedy = "synchronize the clocks of all machines with NTP, slewing instead of stepping: a step stops all locks on the server for max_ttl (chrony: makestep at startup only, and maxslewrate at its default or up to 100000)";
         report.warn("clock", Some(name), detail, remedy);
     } else {

@@ -54,7 +54,7 @@ const KILLING: Duration = Duration::from_secs(5);
 const CATCH_UP: usize = 8;
 
 /// The maximum sleep between clock readings, because runtime timers pause during system suspend.
-const LONGEST_SLEEP: Duration = Duration::from_secs(1);
+const MAX_SLEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Args, Debug)]
 pub(crate) struct Options {
@@ -387,7 +387,7 @@ async fn sleep_until(deadline: Instant) {
         if left.is_zero() {
             return;
         }
-        tokio::time::sleep(left.min(LONGEST_SLEEP)).await;
+        tokio::time::sleep(left.min(MAX_SLEEP_INTERVAL)).await;
     }
 }
 

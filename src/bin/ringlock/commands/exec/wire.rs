@@ -144,14 +144,14 @@ pub(super) fn take_over(socket: &UnixStream) -> std::io::Result<Option<(Frame, O
 
 /// The maximum number of queued frames; beyond that the socket fills, and the sender drops further
 /// frames.
-const MOST_FRAMES: usize = 16;
+const MAX_QUEUED_FRAMES: usize = 16;
 
 /// Returns the frames that arrive on `socket`, as a queue that closes when the other process is
 /// gone. After this call, writing to the socket does not block.
 pub(super) fn queue(socket: &UnixStream) -> std::io::Result<mpsc::Receiver<Frame>> {
     socket.set_nonblocking(true)?;
     let mut socket = tokio::net::UnixStream::from_std(socket.try_clone()?)?;
-    let (have_read, frames) = mpsc::channel(MOST_FRAMES);
+    let (have_read, frames) = mpsc::channel(MAX_QUEUED_FRAMES);
     tokio::spawn(async move {
         let mut bytes = [0; LENGTH];
         while socket.read_exact(&mut bytes).await.is_ok() {

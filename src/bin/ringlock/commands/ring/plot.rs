@@ -13,7 +13,7 @@ const RADIUS: f64 = 220.0;
 pub(crate) const STROKE: u32 = 44;
 /// The minimum length of a drawn arc, in turns. Rounding would make a shorter arc's direction
 /// ambiguous.
-const INVISIBLE: f64 = 1e-5;
+const MIN_ARC_TURNS: f64 = 1e-5;
 const LEGEND_X: u32 = 540;
 const LINE: usize = 22;
 
@@ -81,7 +81,7 @@ fn arcs(ring: &Ring) -> Vec<Arc> {
 /// Returns each member's arcs as SVG path data around ([`CENTRE`], [`CENTRE`]).
 pub(crate) fn outlines(ring: &Ring) -> Vec<String> {
     let mut outlines = vec![String::new(); ring.len()];
-    for arc in arcs(ring).iter().filter(|arc| arc.turns > INVISIBLE) {
+    for arc in arcs(ring).iter().filter(|arc| arc.turns > MIN_ARC_TURNS) {
         let outline = &mut outlines[arc.owner.get()];
         let point = |turns: f64| {
             let (sin, cos) = (turns * TAU).sin_cos();

@@ -21,13 +21,13 @@ use tokio::sync::{Semaphore, watch};
 use super::page::Content;
 
 /// The maximum number of concurrent connections; each open page uses one.
-const MOST_CONNECTIONS: usize = 64;
+const MAX_CONNECTIONS: usize = 64;
 
 /// The timeout for reading request headers, which also limits idle connections.
 const REQUEST_LIMIT: Duration = Duration::from_secs(10);
 
 /// The maximum size of the request headers, in bytes.
-const MAX_HEAD: usize = 16 << 10;
+const MAX_HEADER_BYTES: usize = 16 << 10;
 
 /// The delay after a failed accept: the process may be out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -77,7 +77,7 @@ pub(super) async fn serve(
     names: Box<[String]>,
 ) -> Infallible {
     let site = Arc::new(Site { pages, names });
-    let places = Arc::new(Semaphore::new(MOST_CONNECTIONS));
+    let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -101,7 +101,7 @@ pub(super) async fn serve(
             connection
                 .timer(TokioTimer::new())
                 .header_read_timeout(REQUEST_LIMIT)
-                .max_header_size(MAX_HEAD);
+                .max_header_size(MAX_HEADER_BYTES);
             // The client ended the connection, or sent no request.
             let _ = connection
                 .serve_connection(TokioIo::new(stream), service)

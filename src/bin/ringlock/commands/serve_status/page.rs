@@ -12,7 +12,7 @@ use crate::overview::{Change, Node, Overview};
 use crate::table::shortened;
 
 /// The maximum displayed length of a key or holder; a tooltip shows the full text.
-const LONGEST: usize = 32;
+const MAX_NAME_WIDTH: usize = 32;
 
 /// The page and its data at one moment.
 pub(super) struct Content {
@@ -207,10 +207,10 @@ fn keys_table(overview: &Overview) -> Markup {
     let row = |key: &FollowedKey| {
         html! {
             tr {
-                th scope="row" title=(key.key) { (shortened(&key.key.to_string(), LONGEST)) }
+                th scope="row" title=(key.key) { (shortened(&key.key.to_string(), MAX_NAME_WIDTH)) }
                 td.number { (key.changes) }
                 td.number { (left(key.remaining_ms)) }
-                td title=(key.holder()) { (shortened(key.holder(), LONGEST)) }
+                td title=(key.holder()) { (shortened(key.holder(), MAX_NAME_WIDTH)) }
                 td.minor { (key.nodes.join(", ")) }
             }
         }

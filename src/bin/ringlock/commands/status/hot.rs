@@ -17,16 +17,16 @@ use crate::table::table;
 
 /// The polling interval and the maximum number of polls.
 const PACE: Duration = Duration::from_millis(250);
-const MOST_LOOKS: u32 = 30;
+const MAX_POLLS: u32 = 30;
 
 /// The maximum numbers of tracked keys and of reported keys.
-const SAMPLE: usize = 500;
-const REPORTED: usize = 10;
+const MAX_FOLLOWED_KEYS: usize = 500;
+const MAX_REPORTED_KEYS: usize = 10;
 
 /// A node is hot if its attempts exceed its expected share by this factor. The minimum number of
 /// attempts rules out noise.
 const HOT_RATIO: f64 = 1.5;
-const LEAST_ATTEMPTS: u64 = 100;
+const MIN_ATTEMPTS: u64 = 100;
 
 #[derive(Serialize)]
 pub(super) struct Hot {
@@ -94,8 +94,8 @@ pub(super) async fn look(snapshot: &mut ClusterSnapshot<'_>, time: Duration) -> 
     let began = Instant::now();
     let before = pulses(snapshot, id).await;
     let looks = (time.as_millis() / PACE.as_millis()) as u32;
-    let looks = looks.clamp(2, MOST_LOOKS);
-    let mut keys = FollowedKeys::new(SAMPLE);
+    let looks = looks.clamp(2, MAX_POLLS);
+    let mut keys = FollowedKeys::new(MAX_FOLLOWED_KEYS);
     for look in 0..looks {
         keys.look(snapshot).await;
         let next = began + time * (look + 1) / looks;
@@ -129,7 +129,7 @@ pub(crate) async fn pulses(
 fn hottest(followed: &FollowedKeys, looks: u32) -> Vec<FollowedKey> {
     let mut keys = followed.reports();
     keys.retain(|key| key.changes > 0 || key.seen == looks);
-    keys.truncate(REPORTED);
+    keys.truncate(MAX_REPORTED_KEYS);
     keys
 }
 
@@ -163,7 +163,7 @@ pub(crate) fn nodes(
         let due = expected.as_ref().map(|expected| expected[index]);
         let due = due.filter(|_| attempts.is_some());
         let is_hot = attempts.zip(due).is_some_and(|(attempts, due)| {
-            attempts >= LEAST_ATTEMPTS && attempts as f64 > HOT_RATIO * due
+            attempts >= MIN_ATTEMPTS && attempts as f64 > HOT_RATIO * due
         });
         let rate = Rate::of(&felt[index]);
         Node {

@@ -11,7 +11,7 @@ use crate::commands::locks::scan_permits;
 use crate::key_text::KeyText;
 
 /// The maximum number of permits to count.
-const MOST: usize = 100_000;
+const MAX_COUNTED_PERMITS: usize = 100_000;
 
 /// A semaphore with permits in use.
 #[derive(Serialize)]
@@ -28,7 +28,7 @@ pub(super) struct Semaphore {
 /// Counts the permits that are stored on a quorum.
 pub(super) async fn in_use(snapshot: &mut ClusterSnapshot<'_>) -> Vec<Semaphore> {
     // One call per server keeps `status` fast on a database of any size.
-    let scans = scan_permits(snapshot, b"", MOST, Instant::now()).await;
+    let scans = scan_permits(snapshot, b"", MAX_COUNTED_PERMITS, Instant::now()).await;
     let scans: Vec<_> = scans.into_iter().flatten().filter_map(Result::ok).collect();
     let is_cut_short = scans.iter().any(|scan| scan.is_cut);
     let keys: BTreeSet<Key> = scans.into_iter().flat_map(|scan| scan.keys).collect();

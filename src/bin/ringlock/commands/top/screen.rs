@@ -16,7 +16,7 @@ use crate::overview::{Change, Node, Overview};
 use crate::table::{shortened, wrap};
 
 /// The maximum number of node state explanations on screen.
-const MOST_REASONS: usize = 3;
+const MAX_REASONS: usize = 3;
 
 /// The maximum number of lines that describe a change.
 const MAX_CHANGE_LINES: usize = 3;
@@ -69,7 +69,7 @@ struct Column<T> {
 }
 
 /// The maximum length of a node name before it is truncated.
-const LONGEST_NAME: usize = 32;
+const MAX_NAME_WIDTH: usize = 32;
 
 /// The columns of the nodes, the most important first: a narrow terminal shows
 /// only the first ones.
@@ -221,7 +221,7 @@ impl Screen {
         }
         // Names can be long: an unnamed node uses its address.
         let longest = nodes.iter().map(|node| node.load.node.chars().count());
-        let longest = longest.max().unwrap_or(0).min(LONGEST_NAME) as u16;
+        let longest = longest.max().unwrap_or(0).min(MAX_NAME_WIDTH) as u16;
         let extra = longest.saturating_sub(NODES[0].width);
         let shown = fitting(&NODES, area.width.saturating_sub(extra));
         // Limit scrolling so that the last page is full.
@@ -317,7 +317,7 @@ fn reasons(overview: &Overview, width: u16) -> Vec<Line<'static>> {
     let nodes = overview.nodes.iter();
     let mut all = nodes.filter_map(|node| Some((node, node.reason.as_ref()?)));
     let mut lines = Vec::new();
-    for (node, reason) in all.by_ref().take(MOST_REASONS) {
+    for (node, reason) in all.by_ref().take(MAX_REASONS) {
         let name = format!("{}:", node.load.node);
         for line in wrapped(&format!("{name} {reason}"), width) {
             lines.push(match line.strip_prefix(&name) {
