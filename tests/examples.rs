@@ -76,12 +76,12 @@ impl Drop for Example {
 }
 
 /// A server, and a folder with the configuration that names it.
-struct Place {
+struct Fixture {
     server: RedisServer,
     folder: TempDir,
 }
 
-impl Place {
+impl Fixture {
     fn new(ttl: &str) -> Self {
         let (server, folder) = (RedisServer::start(), tempfile::tempdir().unwrap());
         let place = Self { server, folder };
@@ -131,7 +131,7 @@ fn invoice(address: &str, order: &str) -> (String, Value) {
 #[test]
 #[cfg_attr(not(feature = "metrics"), ignore = "its example needs --all-features")]
 fn the_service_tells_clients_whether_to_try_again() {
-    let mut place = Place::new("10s");
+    let mut place = Fixture::new("10s");
     let mut service = Example::start_in(place.folder.path(), "service", &[]);
     let address = service.says("listening on http://");
     let (head, body) = invoice(&address, "42");
@@ -172,7 +172,7 @@ fn the_service_tells_clients_whether_to_try_again() {
 #[test]
 #[cfg_attr(not(feature = "metrics"), ignore = "its example needs --all-features")]
 fn the_service_finishes_its_requests_before_it_ends() {
-    let place = Place::new("10s");
+    let place = Fixture::new("10s");
     let locks = place.locks();
     for ending in ["TERM", "INT"] {
         let mut service = Example::start_in(place.folder.path(), "service", &[]);
@@ -189,7 +189,7 @@ fn the_service_finishes_its_requests_before_it_ends() {
 
 #[test]
 fn one_worker_works_and_another_takes_over() {
-    let place = Place::new("2s");
+    let place = Fixture::new("2s");
     let file = place.file();
     let start = || Example::start("worker", &[file.to_str().unwrap()]);
     let mut first = start();

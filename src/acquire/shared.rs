@@ -59,7 +59,7 @@ impl Acquire {
     pub(super) async fn read(&self, metrics: &mut CallMetrics) -> Result<Guard, Error> {
         let contest = self.contest()?;
         self.check_shared(contest.key)?;
-        let place = self.leases.shared_keys.place(contest.key);
+        let place = self.leases.shared_keys.get_or_insert(contest.key);
         if let Some(guard) = contest.join_readers(&place, metrics) {
             return Ok(guard);
         }

@@ -37,14 +37,14 @@ const UNESCAPED: &str = "has a / or a ? in its user or password: write %2F or %3
 /// The parsed URL of a Redis node.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct NodeUrl {
-    pub(crate) place: Place,
+    pub(crate) location: ServerLocation,
     pub(crate) login: Option<Login>,
     pub(crate) database: u64,
 }
 
 /// The location of the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum ServerLocation {
     Host {
         at: Endpoint,
         is_tls: bool,
@@ -127,7 +127,7 @@ impl NodeUrl {
         let fields = Fields::of(query, &["protocol"], HELP)?;
         check_protocol(&fields)?;
         Ok(Self {
-            place: Place::Host { at, is_tls },
+            location: ServerLocation::Host { at, is_tls },
             login: own.map_or(Ok(None), login)?,
             database: database(path)?,
         })
@@ -145,7 +145,7 @@ impl NodeUrl {
             value.map(|value| decoded(&value)).transpose()
         };
         Ok(Self {
-            place: Place::Socket(path),
+            location: ServerLocation::Socket(path),
             login: Login::of(text("user")?, text("pass")?),
             database: database(fields.get("db").unwrap_or_default())?,
         })
@@ -169,7 +169,7 @@ impl NodeUrl {
             return Err("has a sentinel_user without its sentinel_password".into());
         }
         Ok(Self {
-            place: Place::Service {
+            location: ServerLocation::Service {
                 name: name.into(),
                 sentinels: sentinels.ok_or_else(malformed)?,
                 login: Login::of(user, password),
@@ -195,7 +195,7 @@ impl NodeUrl {
             ));
         }
         Ok(Self {
-            place: Place::Slot {
+            location: ServerLocation::Slot {
                 tag: tag.into(),
                 seeds: locators(hosts, PORT, "servers")?.ok_or_else(malformed)?,
                 is_tls,
@@ -216,8 +216,8 @@ impl NodeUrl {
             }
         };
         take(&mut self.login, &other.login);
-        if let (Place::Service { login: own, .. }, Place::Service { login: other, .. }) =
-            (&mut self.place, &other.place)
+        if let (ServerLocation::Service { login: own, .. }, ServerLocation::Service { login: other, .. }) =
+            (&mut self.location, &other.location)
         {
             take(own, other);
         }
@@ -233,17 +233,17 @@ impl NodeUrl {
         let login = self.login.as_ref().filter(|_| with_logins);
         let mut text = String::new();
         let mut query = Vec::new();
-        match &self.place {
-            Place::Host { at, is_tls } => {
+        match &self.location {
+            ServerLocation::Host { at, is_tls } => {
                 text.push_str(if *is_tls { "rediss://" } else { "redis://" });
                 text.extend(login.map(Login::in_authority));
                 text.push_str(&at.to_string());
             }
-            Place::Socket(path) => {
+            ServerLocation::Socket(path) => {
                 text.push_str("unix://");
                 text.push_str(&printed(path));
             }
-            Place::Service {
+            ServerLocation::Service {
                 name,
                 sentinels,
                 login: at_sentinels,
@@ -259,7 +259,7 @@ impl NodeUrl {
                 let names = ["sentinel_user", "sentinel_password"];
                 query.extend(at_sentinels.map(|login| login.in_query(names)));
             }
-            Place::Slot { tag, seeds, is_tls } => {
+            ServerLocation::Slot { tag, seeds, is_tls } => {
                 let scheme = if *is_tls { "rediss" } else { "redis" };
                 text = format!("{scheme}+cluster://");
                 text.extend(login.map(Login::in_authority));
@@ -267,8 +267,8 @@ impl NodeUrl {
                 query.push(format!("tag={tag}"));
             }
         }
-        match &self.place {
-            Place::Socket(_) => {
+        match &self.location {
+            ServerLocation::Socket(_) => {
                 let number = (self.database != 0).then(|| format!("db={}", self.database));
                 query.extend(number);
                 query.extend(login.map(|login| login.in_query(["user", "pass"])));
@@ -515,8 +515,8 @@ mod tests {
             assert!(parse(&parse(url).with_logins()).login == expected, "{url}");
         }
         let at_sentinels =
-            |query: &str| match parse(&format!("redis+sentinel://h,i/m?{query}")).place {
-                Place::Service { login, .. } => login,
+            |query: &str| match parse(&format!("redis+sentinel://h,i/m?{query}")).location {
+                ServerLocation::Service { login, .. } => login,
                 _ => panic!("{query}"),
             };
         let you = at_sentinels("sentinel_user=you&sentinel_password=a@b+c");
@@ -620,7 +620,7 @@ mod tests {
         ] {
             let parsed = parse(url);
             let path = PathBuf::from(OsString::from_vec(path.to_vec()));
-            assert!(parsed.place == Place::Socket(path));
+            assert!(parsed.location == ServerLocation::Socket(path));
             assert_eq!(parsed.to_string(), url);
         }
     }
@@ -645,20 +645,20 @@ mod tests {
         parts.prop_map(|(user, password)| Login::of(user, password))
     }
 
-    fn places() -> impl Strategy<Value = Place> {
+    fn places() -> impl Strategy<Value = ServerLocation> {
         let is_tls = any::<bool>().prop_map(|is_tls| is_tls && cfg!(feature = "tls-no-provider"));
         let path = proptest::collection::vec(1_u8.., 0..30)
             .prop_map(|name| PathBuf::from(OsString::from_vec([b"/", &*name].concat())));
         prop_oneof![
-            (endpoints(), is_tls.clone()).prop_map(|(at, is_tls)| Place::Host { at, is_tls }),
-            path.prop_map(Place::Socket),
+            (endpoints(), is_tls.clone()).prop_map(|(at, is_tls)| ServerLocation::Host { at, is_tls }),
+            path.prop_map(ServerLocation::Socket),
             (
                 "[a-zA-Z0-9._-]{1,12}",
                 proptest::collection::vec(endpoints(), 1..=MAX_LOCATORS),
                 logins(),
                 is_tls.clone()
             )
-                .prop_map(|(name, sentinels, login, is_tls)| Place::Service {
+                .prop_map(|(name, sentinels, login, is_tls)| ServerLocation::Service {
                     name,
                     sentinels,
                     login,
@@ -669,7 +669,7 @@ mod tests {
                 proptest::collection::vec(endpoints(), 1..=MAX_LOCATORS),
                 is_tls
             )
-                .prop_map(|(tag, seeds, is_tls)| Place::Slot { tag, seeds, is_tls }),
+                .prop_map(|(tag, seeds, is_tls)| ServerLocation::Slot { tag, seeds, is_tls }),
         ]
     }
 
@@ -703,7 +703,7 @@ mod tests {
             login in logins(),
             database in prop_oneof![Just(0), any::<u64>()],
         ) {
-            let url = NodeUrl { place, login, database };
+            let url = NodeUrl { location: place, login, database };
             let whole = url.with_logins();
             prop_assert!(!whole.contains("${"), "{}", whole);
             prop_assert!(NodeUrl::parse(&whole) == Ok(url.clone()), "{}", whole);

@@ -96,7 +96,7 @@ pub(crate) struct LocalQueue<H: Expires> {
 /// The queues of some of the keys.
 #[derive(Debug)]
 struct Shard<H: Expires> {
-    queues: HashMap<Place, Queue<H>, BuildHasherDefault<GivenHash>>,
+    queues: HashMap<QueueId, Queue<H>, BuildHasherDefault<GivenHash>>,
     /// The number of the last turn.
     turns: u64,
     /// The streaks of keys that no longer have a queue.
@@ -117,16 +117,16 @@ impl<H: Expires> Default for Shard<H> {
 /// Identifies a key's queue: a seeded 128-bit hash, computed once per turn. A collision would only
 /// make the callers of two keys take turns, because an idle lease is reused only for its own key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place([u64; 2]);
+pub(crate) struct QueueId([u64; 2]);
 
-impl Place {
+impl QueueId {
     /// Returns 64 bits of the hash, for tables that tolerate collisions.
     pub(crate) fn short(self) -> u64 {
         self.0[0]
     }
 }
 
-impl Hash for Place {
+impl Hash for QueueId {
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write_u64(self.short());
     }
@@ -163,29 +163,29 @@ impl<H: Expires> LocalQueue<H> {
     }
 
     /// Returns the hash that identifies the queue of `key`.
-    pub(crate) fn place(&self, key: &Key) -> Place {
+    pub(crate) fn queue_id(&self, key: &Key) -> QueueId {
         // O11: a semaphore and a lock with the same name must not share a queue.
         let seed = self.seed ^ u64::from(key.as_permit().is_some());
         let hash = xxh3_128_with_seed(key.as_bytes(), seed);
-        Place([(hash >> 64) as u64, hash as u64])
+        QueueId([(hash >> 64) as u64, hash as u64])
     }
 
-    fn shard(&self, place: Place) -> &Mutex<Shard<H>> {
+    fn shard(&self, queue_id: QueueId) -> &Mutex<Shard<H>> {
         // The map uses the other bits.
-        &self.shards[(place.short() >> 32) as usize % SHARDS]
+        &self.shards[(queue_id.short() >> 32) as usize % SHARDS]
     }
 
     /// Takes the turn if it is free, along with any idle lease. Otherwise returns the key's queue.
     fn admit<'a>(
         self: &Arc<Self>,
         shard: &'a mut Shard<H>,
-        place: Place,
+        queue_id: QueueId,
         now: Instant,
     ) -> Result<Ticket<H>, &'a mut Queue<H>> {
-        match shard.queues.entry(place) {
+        match shard.queues.entry(queue_id) {
             Entry::Vacant(vacant) => {
-                let mut ticket = self.ticket(place, &mut shard.turns);
-                ticket.streak = shard.streaks.resume(place.short(), now);
+                let mut ticket = self.ticket(queue_id, &mut shard.turns);
+                ticket.streak = shard.streaks.resume(queue_id.short(), now);
                 vacant.insert(Queue::of(&ticket));
                 Ok(ticket)
             }
@@ -194,7 +194,7 @@ impl<H: Expires> LocalQueue<H> {
                 let Some(idle) = queue.idle.take() else {
                     return Err(queue);
                 };
-                let mut ticket = self.ticket(place, &mut shard.turns);
+                let mut ticket = self.ticket(queue_id, &mut shard.turns);
                 ticket.idle = Some(idle);
                 queue.ticket = ticket.number;
                 queue.holder = Weak::new();
@@ -206,10 +206,10 @@ impl<H: Expires> LocalQueue<H> {
     /// Returns true if a local caller waits for `key` or holds it exclusively. `is_open` tells
     /// whether readers may join a holder.
     pub(crate) fn is_wanted(&self, key: &Key, is_open: impl FnOnce(&H) -> bool) -> bool {
-        let place = self.place(key);
+        let queue_id = self.queue_id(key);
         let holder = {
-            let shard = self.shard(place).lock();
-            match shard.queues.get(&place) {
+            let shard = self.shard(queue_id).lock();
+            match shard.queues.get(&queue_id) {
                 None => return false,
                 Some(queue) if queue.waiters().next().is_some() => return true,
                 Some(queue) => queue.present_holder(),
@@ -225,9 +225,9 @@ impl<H: Expires> LocalQueue<H> {
         key: &Key,
         now: Instant,
     ) -> Result<Ticket<H>, Blocker<H>> {
-        let place = self.place(key);
-        let mut shard = self.shard(place).lock();
-        self.admit(&mut shard, place, now).map_err(|queue| {
+        let queue_id = self.queue_id(key);
+        let mut shard = self.shard(queue_id).lock();
+        self.admit(&mut shard, queue_id, now).map_err(|queue| {
             self.counters.hot.note(key);
             queue.ahead(queue.ticket)
         })
@@ -240,10 +240,10 @@ impl<H: Expires> LocalQueue<H> {
         deadline: Option<Instant>,
         now: Instant,
     ) -> Admission<H> {
-        let place = self.place(key);
+        let queue_id = self.queue_id(key);
         let (receiver, watch, since) = {
-            let mut shard = self.shard(place).lock();
-            match self.admit(&mut shard, place, now) {
+            let mut shard = self.shard(queue_id).lock();
+            match self.admit(&mut shard, queue_id, now) {
                 Ok(ticket) => return Admission::Settled(Ok(ticket)),
                 Err(queue) if self.is_closed.load(Ordering::Acquire) => {
                     return Admission::Settled(Err(queue.ahead(queue.ticket)));
@@ -254,7 +254,7 @@ impl<H: Expires> LocalQueue<H> {
         self.counters.hot.note(key);
         Admission::Wait(QueueWait {
             queues: Arc::clone(self),
-            place,
+            place: queue_id,
             receiver,
             watch,
             since,
@@ -264,11 +264,11 @@ impl<H: Expires> LocalQueue<H> {
 
     /// Returns the number of local callers that wait for `key`, and whether its lease is idle.
     pub(crate) fn callers(&self, key: &Key) -> Callers {
-        let place = self.place(key);
-        let shard = self.shard(place).lock();
+        let queue_id = self.queue_id(key);
+        let shard = self.shard(queue_id).lock();
         shard
             .queues
-            .get(&place)
+            .get(&queue_id)
             .map(Queue::callers)
             .unwrap_or_default()
     }
@@ -276,9 +276,9 @@ impl<H: Expires> LocalQueue<H> {
     /// Returns the error of this process's last attempt at `key`, if the process has not held the
     /// key since and some caller still wants it.
     pub(crate) fn last_failure(&self, key: &Key) -> Option<Arc<Error>> {
-        let place = self.place(key);
-        let shard = self.shard(place).lock();
-        shard.queues.get(&place)?.last_failure().map(Arc::clone)
+        let queue_id = self.queue_id(key);
+        let shard = self.shard(queue_id).lock();
+        shard.queues.get(&queue_id)?.last_failure().map(Arc::clone)
     }
 
     /// Returns the holders of all keys.
@@ -310,36 +310,36 @@ impl<H: Expires> LocalQueue<H> {
     }
 
     /// Returns the blocker of a caller that has been queued since turn `since`.
-    fn ahead(&self, place: Place, since: u64) -> Blocker<H> {
-        let shard = self.shard(place).lock();
-        let queue = shard.queues.get(&place);
+    fn ahead(&self, queue_id: QueueId, since: u64) -> Blocker<H> {
+        let shard = self.shard(queue_id).lock();
+        let queue = shard.queues.get(&queue_id);
         queue.map_or(Blocker::Contender(QueueHistory::Held), |queue| {
             queue.ahead(since)
         })
     }
 
     /// Returns the key's history for a caller that has been queued since turn `since`.
-    fn met(&self, place: Place, since: u64) -> QueueHistory {
-        let shard = self.shard(place).lock();
-        let queue = shard.queues.get(&place);
+    fn met(&self, queue_id: QueueId, since: u64) -> QueueHistory {
+        let shard = self.shard(queue_id).lock();
+        let queue = shard.queues.get(&queue_id);
         queue.map_or(QueueHistory::Held, |queue| queue.met(since))
     }
 
-    /// Changes the queue of `place`, if turn `number` is still the current one.
-    fn on_turn(&self, place: Place, number: u64, change: impl FnOnce(&mut Queue<H>)) {
-        let mut shard = self.shard(place).lock();
-        let queue = shard.queues.get_mut(&place);
+    /// Changes the queue of `queue_id`, if turn `number` is still the current one.
+    fn on_turn(&self, queue_id: QueueId, number: u64, change: impl FnOnce(&mut Queue<H>)) {
+        let mut shard = self.shard(queue_id).lock();
+        let queue = shard.queues.get_mut(&queue_id);
         if let Some(queue) = queue.filter(|queue| queue.ticket == number) {
             change(queue);
         }
     }
 
     /// Increments `turns` and creates the ticket of the new turn.
-    fn ticket(self: &Arc<Self>, place: Place, turns: &mut u64) -> Ticket<H> {
+    fn ticket(self: &Arc<Self>, queue_id: QueueId, turns: &mut u64) -> Ticket<H> {
         *turns += 1;
         Ticket {
             queues: Arc::clone(self),
-            place,
+            place: queue_id,
             number: *turns,
             streak: Streak::default(),
             since: NONE,
@@ -348,27 +348,27 @@ impl<H: Expires> LocalQueue<H> {
         }
     }
 
-    fn holder(&self, place: Place) -> Option<Arc<H>> {
-        let shard = self.shard(place).lock();
-        shard.queues.get(&place)?.present_holder()
+    fn holder(&self, queue_id: QueueId) -> Option<Arc<H>> {
+        let shard = self.shard(queue_id).lock();
+        shard.queues.get(&queue_id)?.present_holder()
     }
 
     /// Ends the turn of a holder whose lease has expired (B12). Otherwise a guard that is never
     /// dropped would block the local waiters forever.
-    fn evict_lapsed(self: &Arc<Self>, place: Place) {
+    fn evict_lapsed(self: &Arc<Self>, queue_id: QueueId) {
         let now = clock::now();
         let present = {
-            let shard = self.shard(place).lock();
+            let shard = self.shard(queue_id).lock();
             shard
                 .queues
-                .get(&place)
+                .get(&queue_id)
                 .map(|queue| (queue.ticket, queue.present_holder()))
         };
         // Outside the lock: ending or dropping a lease passes its turn, which locks the shard.
         if let Some((ticket, Some(holder))) = present
             && holder.is_over(now)
         {
-            self.pass_on(place, ticket, Streak::default(), None, now);
+            self.pass_on(queue_id, ticket, Streak::default(), None, now);
         }
     }
 
@@ -376,7 +376,7 @@ impl<H: Expires> LocalQueue<H> {
     /// waiter that has not given up. The `idle` lease goes to the next turn, whenever that begins.
     fn pass_on(
         self: &Arc<Self>,
-        place: Place,
+        queue_id: QueueId,
         number: u64,
         streak: Streak,
         mut idle: Option<Arc<H>>,
@@ -385,7 +385,7 @@ impl<H: Expires> LocalQueue<H> {
         debug_assert_ne!(number, NONE, "a turn is passed on only once");
         let mut ended = number;
         loop {
-            let mut shard = self.shard(place).lock();
+            let mut shard = self.shard(queue_id).lock();
             // Read under the lock, or a lease could become idle after a shutdown's `end_all_idle`
             // has visited this shard, and miss its release.
             let is_closed = self.is_closed.load(Ordering::Acquire);
@@ -400,7 +400,7 @@ impl<H: Expires> LocalQueue<H> {
                 turns,
                 streaks,
             } = &mut *shard;
-            let mut entry = match queues.entry(place) {
+            let mut entry = match queues.entry(queue_id) {
                 Entry::Occupied(entry) if entry.get().ticket == ended => entry,
                 // The turn has already ended, for example because a waiter saw the lease expire.
                 _ => break,
@@ -412,11 +412,11 @@ impl<H: Expires> LocalQueue<H> {
                 } else {
                     entry.remove();
                     shrink_if_sparse(queues);
-                    streaks.keep(place.short(), streak, now);
+                    streaks.keep(queue_id.short(), streak, now);
                 }
                 return;
             };
-            let mut ticket = self.ticket(place, turns);
+            let mut ticket = self.ticket(queue_id, turns);
             ticket.streak = streak;
             ticket.is_handed = idle.is_some();
             queue.hand_over(idle.take());

@@ -66,7 +66,7 @@ struct Offer {
 }
 
 impl SharedKeys {
-    pub(crate) fn place(&self, key: &Key) -> Arc<SharedKey> {
+    pub(crate) fn get_or_insert(&self, key: &Key) -> Arc<SharedKey> {
         self.is_used.store(true, Ordering::Relaxed);
         let mut table = self.keys.lock();
         if let Some(known) = table.keys.get(key) {

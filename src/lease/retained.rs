@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::lease::local_queue::Place;
+use crate::lease::local_queue::QueueId;
 use crate::lease::retained::reuse_history::{ReuseHistory, MIN_HOLDERS_PER_RECALL};
 use crate::lease::fairness::Streak;
 use crate::proto::lease::{COUNTER_LIMIT, Fence, RecallId, Ttl};
@@ -58,14 +58,14 @@ impl Retention {
     /// not be retained. Each caller gets `ttl`, so `retain` is capped at `max_ttl` minus `ttl`.
     pub(crate) fn plan(
         self: &Arc<Self>,
-        place: Place,
+        queue_id: QueueId,
         (ttl, retain): (Ttl, Duration),
         view: &View,
         now: Instant,
     ) -> Option<Arc<Retained>> {
         let retain = retain.min(view.max_ttl().saturating_sub(ttl.get()));
         let is_worn = self.worn_epoch.load(Ordering::Relaxed) == view.id().epoch;
-        if retain < MIN_RETENTION || is_worn || !self.history.is_next_retained(place.short()) {
+        if retain < MIN_RETENTION || is_worn || !self.history.is_next_retained(queue_id.short()) {
             return None;
         }
         if self.open.fetch_add(1, Ordering::Relaxed) >= MAX_RETAINED {
@@ -79,7 +79,7 @@ impl Retention {
             .mul_f64(1.0 - rand::random::<f64>() / 2.0);
         Some(Arc::new(Retained {
             retention: Arc::clone(self),
-            place,
+            place: queue_id,
             ttl,
             lasts_until: valid_until(now, ttl.get()),
             until: now + kept,
@@ -96,7 +96,7 @@ impl Retention {
 pub(crate) struct Retained {
     retention: Arc<Retention>,
     /// The hash that identifies the key's local queue.
-    pub(crate) place: Place,
+    pub(crate) place: QueueId,
     /// The TTL of the entries: the caller's TTL plus the retention time.
     pub(crate) ttl: Ttl,
     /// Until when the entries are valid.

@@ -2,7 +2,7 @@
 
 use redis::{Client, ConnectionAddr, ConnectionInfo};
 
-use crate::config::node_url::{Endpoint, Login, NodeUrl, Place};
+use crate::config::node_url::{Endpoint, Login, NodeUrl, ServerLocation};
 use crate::config::{Config, ConfigError, IntoConfig, NodeConfig};
 use crate::router::RouterBuilder;
 
@@ -74,14 +74,14 @@ impl NodeConfig {
 }
 
 fn url(connection: &ConnectionInfo) -> Result<NodeUrl, &'static str> {
-    let host = |host: &str, port, is_tls| Place::Host {
+    let host = |host: &str, port, is_tls| ServerLocation::Host {
         at: Endpoint {
             host: host.to_owned(),
             port,
         },
         is_tls,
     };
-    let place = match connection.addr() {
+    let location = match connection.addr() {
         ConnectionAddr::Tcp(name, port) => host(name, *port, false),
         ConnectionAddr::TcpTls { insecure: true, .. } => return Err(INSECURE),
         ConnectionAddr::TcpTls {
@@ -91,7 +91,7 @@ fn url(connection: &ConnectionInfo) -> Result<NodeUrl, &'static str> {
         ConnectionAddr::TcpTls {
             host: name, port, ..
         } => host(name, *port, true),
-        ConnectionAddr::Unix(path) => Place::Socket(path.clone()),
+        ConnectionAddr::Unix(path) => ServerLocation::Socket(path.clone()),
         _ => {
             return Err(
                 "has an address type that ringlock does not support: add the node with its url",
@@ -105,7 +105,7 @@ fn url(connection: &ConnectionInfo) -> Result<NodeUrl, &'static str> {
         password: password.to_owned(),
     });
     Ok(NodeUrl {
-        place,
+        location,
         login,
         database: u64::try_from(settings.db()).map_err(|_| "has a negative database number")?,
     })

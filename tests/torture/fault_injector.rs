@@ -13,7 +13,7 @@ use crate::history::{Action, Back, Fault};
 use crate::log::Log;
 use crate::processes::Processes;
 use crate::server::Server;
-use crate::testbed::{Place, Testbed};
+use crate::testbed::{ServerSite, Testbed};
 use ringlock_test_support::proxy::Mode;
 use ringlock_test_support::wait_until;
 
@@ -116,7 +116,7 @@ impl FaultInjector {
 
     /// Runs a deployment event at `node`, once no planned fault is active there. Planned faults
     /// continue at the other nodes and at the workers.
-    pub(crate) fn with_node<T>(&self, node: &str, event: impl FnOnce(&Place) -> T) -> T {
+    pub(crate) fn with_node<T>(&self, node: &str, event: impl FnOnce(&ServerSite) -> T) -> T {
         wait_until(MAX_FAULT_DURATION, "the node has no fault", || {
             self.active.lock().insert(node.into())
         });
@@ -238,7 +238,7 @@ impl FaultInjector {
         (others == 1 || 2 * others < voters) && (!planned.fault.erases() || troubled.len() < voters)
     }
 
-    fn strike(&self, place: &Place, planned: &Planned) {
+    fn strike(&self, place: &ServerSite, planned: &Planned) {
         let (fault, span) = (planned.fault.clone(), planned.span);
         let is_odd = planned.chance.is_multiple_of(2);
         let either = |one, other| if is_odd { one } else { other };
@@ -308,7 +308,7 @@ impl FaultInjector {
     /// Changes a server, and undoes it `span` later.
     fn during(
         &self,
-        place: &Place,
+        place: &ServerSite,
         fault: Fault,
         span: Duration,
         begin: impl FnOnce(&mut Server),
@@ -322,7 +322,7 @@ impl FaultInjector {
         self.log.write(Action::Mended { id });
     }
 
-    fn kill(&self, place: &Place, node: &str, back: Back, planned: &Planned) {
+    fn kill(&self, place: &ServerSite, node: &str, back: Back, planned: &Planned) {
         // A node that lost data it promised to keep would be lying.
         let back = match back {
             Back::Truncated if self.testbed.layout.is_durable(node) => Back::Whole,
@@ -341,7 +341,7 @@ impl FaultInjector {
         self.during(place, fault, planned.span, strike, Server::spawn);
     }
 
-    fn network(&self, place: &Place, planned: &Planned, mode: Mode) {
+    fn network(&self, place: &ServerSite, planned: &Planned, mode: Mode) {
         let id = self.struck(planned.fault.clone());
         place.proxy.set(mode);
         std::thread::sleep(planned.span);
@@ -349,7 +349,7 @@ impl FaultInjector {
         self.log.write(Action::Mended { id });
     }
 
-    fn order(&self, place: &Place, fault: Fault, orders: &[Cmd]) {
+    fn order(&self, place: &ServerSite, fault: Fault, orders: &[Cmd]) {
         let server = place.server.lock();
         let id = self.struck(fault);
         for order in orders {

@@ -11,14 +11,14 @@ use crate::worker::LEAVE;
 
 /// A place, and its process.
 #[derive(Debug)]
-struct Place {
+struct ProcessSlot {
     role: Role,
     process: Mutex<Process>,
 }
 
 /// All of them.
 pub(crate) struct Processes {
-    places: Vec<Place>,
+    places: Vec<ProcessSlot>,
     next: Mutex<u32>,
     /// The settings of the next process, except for its role and number.
     brief: Box<dyn Fn() -> Reported + Send + Sync>,
@@ -37,7 +37,7 @@ impl Processes {
         };
         for role in roles {
             let process = Mutex::new(processes.hire(role));
-            processes.places.push(Place { role, process });
+            processes.places.push(ProcessSlot { role, process });
         }
         processes
     }
@@ -55,7 +55,7 @@ impl Processes {
     }
 
     /// The place that a number in the plan refers to.
-    fn place(&self, worker: u32) -> &Place {
+    fn place(&self, worker: u32) -> &ProcessSlot {
         &self.places[worker as usize % self.places.len()]
     }
 

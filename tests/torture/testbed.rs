@@ -29,7 +29,7 @@ use ringlock_test_support::shim::{self, Shim};
 const HEALING: Duration = Duration::from_secs(30);
 
 /// One server and its surroundings.
-pub(crate) struct Place {
+pub(crate) struct ServerSite {
     pub(crate) server: Mutex<Server>,
     pub(crate) proxy: Proxy,
     pub(crate) sight: Arc<Sight>,
@@ -39,7 +39,7 @@ pub(crate) struct Place {
     pub(crate) sentinel: Option<Sentinel>,
 }
 
-impl Place {
+impl ServerSite {
     /// Returns the URL by which clients reach the node.
     fn url(&self) -> String {
         let sentinel = self.sentinel.as_ref();
@@ -49,7 +49,7 @@ impl Place {
 
 /// All servers.
 pub(crate) struct Testbed {
-    pub(crate) places: BTreeMap<String, Place>,
+    pub(crate) places: BTreeMap<String, ServerSite>,
     pub(crate) layout: Layout,
     pub(crate) anchors: Anchors,
     /// `None` during an outage without routers.
@@ -93,7 +93,7 @@ impl Testbed {
             let server = Mutex::new(server);
             places.insert(
                 name,
-                Place {
+                ServerSite {
                     server,
                     proxy,
                     sight,
@@ -183,7 +183,7 @@ impl Testbed {
     pub(crate) fn at_risk(&self) -> BTreeSet<String> {
         let troubled = self.troubled();
         let members = self.members();
-        let is_shaken = |(name, place): &(&String, &Place)| {
+        let is_shaken = |(name, place): &(&String, &ServerSite)| {
             !members.contains(name) && place.sight.was_struck(MIN_READMISSION_DELAY)
         };
         let shaken = self.places.iter().filter(is_shaken);

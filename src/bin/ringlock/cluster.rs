@@ -258,7 +258,7 @@ impl<'a> ServerReport<'a> {
     }
 
     /// Returns the server's address, if it was resolved through Sentinel or Redis Cluster.
-    pub(crate) fn place(&self) -> Option<String> {
+    pub(crate) fn resolved_address(&self) -> Option<String> {
         self.seen.as_ref().ok()?.look.place()
     }
 

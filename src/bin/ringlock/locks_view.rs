@@ -121,10 +121,10 @@ impl ClusterSnapshot<'_> {
     }
 
     /// The placement of the key in the view, and the reports of its voters.
-    pub(crate) fn place(&self, key: &Key) -> Option<Place<'_>> {
+    pub(crate) fn place(&self, key: &Key) -> Option<KeyPlacement<'_>> {
         let view = self.view.as_ref()?;
         let placement = view.place(key);
-        Some(Place {
+        Some(KeyPlacement {
             snapshot: self,
             view,
             placement,
@@ -208,13 +208,13 @@ pub(crate) struct EntryCount {
 
 /// The placement of a key, in terms of a snapshot.
 #[derive(Debug)]
-pub(crate) struct Place<'a> {
+pub(crate) struct KeyPlacement<'a> {
     snapshot: &'a ClusterSnapshot<'a>,
     view: &'a View,
     pub(crate) placement: Placement,
 }
 
-impl Place<'_> {
+impl KeyPlacement<'_> {
     /// Returns the voters whose server reports satisfy `is_wanted`.
     pub(crate) fn voters(&self, is_wanted: impl Fn(usize) -> bool) -> VoterSet {
         let voters = self.placement.voters().iter();

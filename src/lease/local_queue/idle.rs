@@ -14,18 +14,18 @@ impl<H: Expires> LocalQueue<H> {
     /// a held lease for release when its holder finishes. The recall also applies to an attempt in
     /// flight, because others can see a lease before its caller learns of the grant.
     pub(crate) fn recall(&self, key: &Key) {
-        let place = self.place(key);
-        let mut shard = self.shard(place).lock();
+        let queue_id = self.queue_id(key);
+        let mut shard = self.shard(queue_id).lock();
         let Shard {
             queues, streaks, ..
         } = &mut *shard;
-        let Entry::Occupied(mut entry) = queues.entry(place) else {
+        let Entry::Occupied(mut entry) = queues.entry(queue_id) else {
             return;
         };
         let queue = entry.get_mut();
         if let Some(idle) = &queue.idle {
             if let Some(way) = idle.recall() {
-                streaks.keep(place.short(), way, clock::now());
+                streaks.keep(queue_id.short(), way, clock::now());
             }
             let idle = entry.remove().idle;
             drop(shard);
@@ -45,9 +45,9 @@ impl<H: Expires> LocalQueue<H> {
     /// Releases the idle lease of `key` if it matches the predicate. If a caller holds the matching
     /// lease, returns the lease instead.
     pub(crate) fn end_idle_if(&self, key: &Key, is_meant: impl Fn(&H) -> bool) -> Option<Arc<H>> {
-        let place = self.place(key);
-        let mut shard = self.shard(place).lock();
-        let Entry::Occupied(mut entry) = shard.queues.entry(place) else {
+        let queue_id = self.queue_id(key);
+        let mut shard = self.shard(queue_id).lock();
+        let Entry::Occupied(mut entry) = shard.queues.entry(queue_id) else {
             return None;
         };
         let queue = entry.get_mut();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::clock;
 use crate::error::Error;
 use crate::lease::local_queue::QueueHistory;
-use crate::lease::local_queue::{Expires, LocalQueue, Place};
+use crate::lease::local_queue::{Expires, LocalQueue, QueueId};
 use crate::lease::fairness::Streak;
 use crate::proto::time::Instant;
 
@@ -14,7 +14,7 @@ use crate::proto::time::Instant;
 #[derive(Debug)]
 pub(crate) struct Ticket<H: Expires> {
     pub(super) queues: Arc<LocalQueue<H>>,
-    pub(super) place: Place,
+    pub(super) place: QueueId,
     /// The turn number, or [`NONE`] once the ticket no longer owns the turn.
     pub(super) number: u64,
     /// The consecutive grants before this turn.
@@ -31,7 +31,7 @@ pub(crate) struct Ticket<H: Expires> {
 #[derive(Debug)]
 pub(crate) struct HeldTurn<H: Expires> {
     pub(super) queues: Arc<LocalQueue<H>>,
-    place: Place,
+    place: QueueId,
     pub(super) number: u64,
     streak: Streak,
 }

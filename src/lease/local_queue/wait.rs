@@ -7,13 +7,13 @@ use tokio::sync::oneshot;
 use crate::clock;
 use crate::lease::local_queue::queue::{Blocker, Watch};
 use crate::lease::local_queue::ticket::Ticket;
-use crate::lease::local_queue::{Expires, LocalQueue, Place};
+use crate::lease::local_queue::{Expires, LocalQueue, QueueId};
 use crate::proto::time::Instant;
 
 /// A caller that waits in a key's local queue.
 pub(crate) struct QueueWait<H: Expires> {
     pub(super) queues: Arc<LocalQueue<H>>,
-    pub(super) place: Place,
+    pub(super) place: QueueId,
     pub(super) receiver: oneshot::Receiver<Ticket<H>>,
     pub(super) watch: Watch,
     /// The turn that was current when the caller joined.

@@ -57,7 +57,7 @@ impl IdleLeases {
         let queues = self.queues.upgrade()?;
         let is_heard = self.is_heard(key, view_nodes);
         let retention = is_heard.then_some(&self.retention)?;
-        retention.plan(queues.place(key), times, &view_nodes.view, now)
+        retention.plan(queues.queue_id(key), times, &view_nodes.view, now)
     }
 
     /// Returns true if this router is subscribed to recalls on a quorum of the key's nodes. Any set

@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// The number of hash buckets. Keys in the same bucket share one history.
-const PLACES: usize = 1 << 14;
+const BUCKETS: usize = 1 << 14;
 
 /// The number of holders at which the saved requests outweigh a recall, which costs two requests
 /// and delays another process.
@@ -68,15 +68,15 @@ impl ReuseHistory {
 
     fn change(&self, hash: u64, change: impl FnOnce(&mut KeyHistory)) {
         let places = self.0.get_or_init(|| {
-            let places = (0..PLACES).map(|_| AtomicU32::default());
+            let places = (0..BUCKETS).map(|_| AtomicU32::default());
             places.collect()
         });
-        let place = &places[hash as usize % PLACES];
-        let before = place.load(Ordering::Relaxed);
+        let queue_id = &places[hash as usize % BUCKETS];
+        let before = queue_id.load(Ordering::Relaxed);
         let mut history = KeyHistory::of(before);
         change(&mut history);
         if history.packed() != before {
-            place.store(history.packed(), Ordering::Relaxed);
+            queue_id.store(history.packed(), Ordering::Relaxed);
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::fault_injector::FaultInjector;
 use crate::history::{Action, AfterSeal, Fault, Restart, Setup};
 use crate::sentinel::Sentinel;
 use crate::server::Standby;
-use crate::testbed::Place;
+use crate::testbed::ServerSite;
 
 /// How a node's replica is promoted.
 enum Promotion<'a> {
@@ -72,7 +72,7 @@ pub(super) fn seal(
 }
 
 /// Waits until the node has a replica in sync.
-fn prepare(place: &Place) -> Result<Promotion<'_>, String> {
+fn prepare(place: &ServerSite) -> Result<Promotion<'_>, String> {
     if let Some(sentinel) = &place.sentinel {
         sentinel.wait_for_replica();
         return Ok(Promotion::Sentinel(sentinel));
@@ -88,7 +88,7 @@ fn prepare(place: &Place) -> Result<Promotion<'_>, String> {
 /// Promotes the replica, and returns once the old primary is killed or demoted.
 fn promote(
     injector: &FaultInjector,
-    place: &Place,
+    place: &ServerSite,
     promotion: Promotion<'_>,
     event: &NodeEvent,
 ) -> Result<(), String> {
@@ -120,7 +120,7 @@ fn promote(
     Ok(())
 }
 
-fn restart(place: &Place, with: Restart, downtime: Duration) {
+fn restart(place: &ServerSite, with: Restart, downtime: Duration) {
     let mut server = place.server.lock();
     server.save();
     server.kill();

@@ -231,7 +231,7 @@ fn nodes(snapshot: &ClusterSnapshot<'_>) -> Vec<Node> {
     let nodes = reports.map(|(report, (state, reason))| Node {
         node: report.name.clone(),
         address: report.node.server.address(),
-        place: report.place(),
+        place: report.resolved_address(),
         state,
         reason,
         ready_in_ms: snapshot.ready_in(report).map(millis),

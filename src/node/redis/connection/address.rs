@@ -13,7 +13,7 @@ use crate::node::redis::options::RedisOptions;
 
 /// A server, as a node's URL and options name it.
 pub(crate) struct Address {
-    pub(crate) place: Place,
+    pub(crate) target: ConnectTarget,
     pub(crate) username: Option<String>,
     pub(crate) password: Option<Password>,
     /// Where to reload the credentials from.
@@ -36,7 +36,7 @@ pub(crate) struct CurrentLogin {
 }
 
 /// Where to connect to.
-pub(crate) enum Place {
+pub(crate) enum ConnectTarget {
     Tcp {
         host: String,
         port: u16,
@@ -150,10 +150,10 @@ impl Address {
     }
 
     /// Returns the address of the server at `place`, with this node's login and database.
-    pub(crate) fn with_place(&self, place: Place) -> Self {
+    pub(crate) fn with_target(&self, target: ConnectTarget) -> Self {
         Self {
-            shown: place.to_string(),
-            place,
+            shown: target.to_string(),
+            target,
             username: self.username.clone(),
             password: self.password.clone(),
             later_login: self.later_login.clone(),
@@ -165,41 +165,41 @@ impl Address {
 
     /// Returns true if the server is found through Sentinel or Redis Cluster.
     pub(crate) fn is_located(&self) -> bool {
-        matches!(self.place, Place::Service(_) | Place::Slot(_))
+        matches!(self.target, ConnectTarget::Service(_) | ConnectTarget::Slot(_))
     }
 
     /// The hash tag that all names of the node begin with.
     pub(crate) fn tag(&self) -> Option<&str> {
-        match &self.place {
-            Place::Slot(slot) => Some(&slot.tag),
+        match &self.target {
+            ConnectTarget::Slot(slot) => Some(&slot.tag),
             _ => None,
         }
     }
 
     fn of_url(url: NodeUrl, options: &RedisOptions) -> Self {
         let shown = url.to_string();
-        let names = match &url.place {
-            node_url::Place::Service { sentinels: at, .. }
-            | node_url::Place::Slot { seeds: at, .. } => {
+        let names = match &url.location {
+            node_url::ServerLocation::Service { sentinels: at, .. }
+            | node_url::ServerLocation::Slot { seeds: at, .. } => {
                 at.iter().map(|server| server.host.clone()).collect()
             }
-            node_url::Place::Host { .. } | node_url::Place::Socket(_) => Vec::new(),
+            node_url::ServerLocation::Host { .. } | node_url::ServerLocation::Socket(_) => Vec::new(),
         };
-        let place = match url.place {
-            node_url::Place::Host { at, is_tls } => Place::at(at, is_tls),
-            node_url::Place::Socket(path) => Place::Unix(path),
-            node_url::Place::Service {
+        let target = match url.location {
+            node_url::ServerLocation::Host { at, is_tls } => ConnectTarget::at(at, is_tls),
+            node_url::ServerLocation::Socket(path) => ConnectTarget::Unix(path),
+            node_url::ServerLocation::Service {
                 name,
                 sentinels,
                 login,
                 is_tls,
             } => {
                 let sentinel = |at| {
-                    let place = node_url::Place::Host { at, is_tls };
+                    let target = node_url::ServerLocation::Host { at, is_tls };
                     let (login, database) = (login.clone(), 0);
                     Self::of_url(
                         NodeUrl {
-                            place,
+                            location: target,
                             login,
                             database,
                         },
@@ -207,14 +207,14 @@ impl Address {
                     )
                 };
                 let sentinels = sentinels.into_iter().map(sentinel).collect();
-                Place::Service(Service {
+                ConnectTarget::Service(Service {
                     name,
                     sentinels: Locators::new(sentinels),
                     is_refusal_logged: AtomicBool::new(false),
                     is_tls,
                 })
             }
-            node_url::Place::Slot { tag, seeds, is_tls } => Place::Slot(Slot {
+            node_url::ServerLocation::Slot { tag, seeds, is_tls } => ConnectTarget::Slot(Slot {
                 name: format!("{}!id", tagged(Some(&tag), &options.namespace)),
                 tag,
                 servers: Locators::new(seeds),
@@ -227,7 +227,7 @@ impl Address {
             None => (None, None),
         };
         Self {
-            place,
+            target,
             username,
             password,
             later_login: None,
@@ -239,7 +239,7 @@ impl Address {
     }
 }
 
-impl Place {
+impl ConnectTarget {
     pub(crate) fn at(Endpoint { host, port }: Endpoint, is_tls: bool) -> Self {
         match is_tls {
             true => Self::Tls { host, port },
@@ -287,7 +287,7 @@ impl fmt::Display for Address {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for ConnectTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self, self.endpoint()) {
             (Self::Unix(path), _) => write!(f, "unix://{}", path.display()),
@@ -316,7 +316,7 @@ mod tests {
         let address = address.unwrap();
         assert_eq!(address.username.as_deref(), Some("me"));
         assert_eq!(address.password, Some(Password::written("")));
-        let Place::Service(service) = &address.place else {
+        let ConnectTarget::Service(service) = &address.target else {
             panic!("{address}");
         };
         for sentinel in &service.sentinels.all {

@@ -7,7 +7,7 @@
 //! and thus grants nothing.
 
 use crate::config::node_url::{Endpoint, MAX_LOCATORS};
-use crate::node::redis::connection::address::{Address, Place, Slot};
+use crate::node::redis::connection::address::{Address, ConnectTarget, Slot};
 use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::resp::encoder::command;
@@ -27,7 +27,7 @@ impl Slot {
         &self,
         address: &Address,
         attempt: &Attempt,
-    ) -> Result<Place, NodeError> {
+    ) -> Result<ConnectTarget, NodeError> {
         attempt.comes_to("the servers of its cluster do not answer");
         let limit = Attempt::until(attempt.half_way());
         let learned = self.learned.lock().clone();
@@ -47,8 +47,8 @@ impl Slot {
         server: &Endpoint,
         address: &Address,
         attempt: &Attempt,
-    ) -> Result<Place, NodeError> {
-        let place = Place::at(server.clone(), self.is_tls);
+    ) -> Result<ConnectTarget, NodeError> {
+        let place = ConnectTarget::at(server.clone(), self.is_tls);
         let mut exchange = Exchange::open_at(address, &place, attempt).await?;
         let own = self.name.trim_start_matches(|char| char != '}');
         let others = (0..NAMES).map(|number| format!("{{{number}{own}"));
@@ -58,7 +58,7 @@ impl Slot {
         // Another slot may be migrating, or be denied to the user.
         let others = found.filter_map(Result::ok).flatten();
         self.learn(others.chain([server.clone()]));
-        Ok(primary.map_or(place, |moved| Place::at(moved, self.is_tls)))
+        Ok(primary.map_or(place, |moved| ConnectTarget::at(moved, self.is_tls)))
     }
 
     /// The URL may name a single server, and that one may be gone at the next attempt.

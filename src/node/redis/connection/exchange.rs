@@ -8,7 +8,7 @@ use crate::config::Password;
 use crate::config::node_url::{Endpoint, Login};
 use crate::node::redis::codec::capabilities::Dialect;
 use crate::node::redis::codec::scripts::unpacked;
-use crate::node::redis::connection::address::{Address, Place};
+use crate::node::redis::connection::address::{Address, ConnectTarget};
 use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::connection::error::{
     bad_credentials, broken, failed, no_reply, unreachable,
@@ -33,16 +33,16 @@ pub(crate) struct Exchange<'a> {
 }
 
 impl<'a> Exchange<'a> {
-    /// Opens a stream to `place`, where the server of `address` is, and logs in.
+    /// Opens a stream to `target`, where the server of `address` is, and logs in.
     pub(crate) async fn open_at(
         address: &'a Address,
-        place: &Place,
+        target: &ConnectTarget,
         attempt: &Attempt,
     ) -> Result<Self, NodeError> {
-        let stream = Stream::open(place, address, attempt).await;
+        let stream = Stream::open(target, address, attempt).await;
         let stream = stream.map_err(|error| match address.is_located() {
             true => failed(
-                format!("cannot reach {address} at {place}: {error}"),
+                format!("cannot reach {address} at {target}: {error}"),
                 &error,
             ),
             false => unreachable(address, &error),
@@ -50,7 +50,7 @@ impl<'a> Exchange<'a> {
         let mut exchange = Self {
             stream,
             address,
-            server: place.endpoint(),
+            server: target.endpoint(),
             has_answered: false,
             is_doubtful: false,
         };
@@ -129,8 +129,8 @@ impl<'a> Exchange<'a> {
 
     fn broken(&self, error: &io::Error) -> NodeError {
         let error = broken(self.address, error);
-        match self.address.place {
-            Place::Tcp { .. } if !self.has_answered => {
+        match self.address.target {
+            ConnectTarget::Tcp { .. } if !self.has_answered => {
                 let hint = "before it answered: if it uses TLS on that port, write rediss://";
                 NodeError::new(error.kind(), format!("{error}, {hint}"))
             }

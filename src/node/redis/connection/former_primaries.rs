@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 
 use crate::clock;
 use crate::config::node_url::Endpoint;
-use crate::node::redis::connection::address::{Address, Place, Service};
+use crate::node::redis::connection::address::{Address, ConnectTarget, Service};
 use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::resp::encoder::command;
@@ -30,7 +30,7 @@ const MAX_SERVERS: usize = 256;
 /// Returns the servers of the service at `address` that are primaries although the sentinels
 /// name another one. Servers and sentinels that do not answer are left out.
 pub(crate) async fn former_primaries(address: &Address) -> Vec<Address> {
-    let Place::Service(service) = &address.place else {
+    let ConnectTarget::Service(service) = &address.target else {
         return Vec::new();
     };
     let attempt = Attempt::until(clock::now() + SENTINEL_TIMEOUT);
@@ -48,7 +48,7 @@ pub(crate) async fn former_primaries(address: &Address) -> Vec<Address> {
     }
     let attempt = Attempt::until(clock::now() + SERVER_TIMEOUT);
     let run_id = async |server: Endpoint| {
-        let address = address.with_place(Place::at(server, service.is_tls));
+        let address = address.with_target(ConnectTarget::at(server, service.is_tls));
         let identity = async {
             let mut exchange = Exchange::open(&address, &attempt).await.ok()?;
             exchange.introduce().await.ok()
@@ -70,7 +70,7 @@ impl Service {
     /// Returns every server of the service that `sentinel` knows. While a failover is in
     /// progress the old primary is still the service's master, and afterward a replica.
     async fn servers(&self, sentinel: &Address, attempt: &Attempt) -> Option<Vec<Endpoint>> {
-        let opened = Exchange::open_at(sentinel, &sentinel.place, attempt).await;
+        let opened = Exchange::open_at(sentinel, &sentinel.target, attempt).await;
         let write = |out: &mut Vec<u8>| {
             for question in [&b"MASTER"[..], b"REPLICAS"] {
                 command(out, &[b"SENTINEL", question, self.name.as_bytes()]);

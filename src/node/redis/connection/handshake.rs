@@ -12,7 +12,7 @@ use crate::node::redis::codec::capabilities::{Capabilities, DeleteIf, Dialect};
 use crate::node::redis::codec::control::asked_status;
 use crate::node::redis::codec::scripts::{BUNDLE, Script, Scripts};
 use crate::node::redis::codec::stamp::{self, AllowedEvictions};
-use crate::node::redis::connection::address::{Address, Place};
+use crate::node::redis::connection::address::{Address, ConnectTarget};
 use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::connection::clock_monitor;
 use crate::node::redis::connection::exchange::Exchange;
@@ -197,10 +197,10 @@ fn decode_probe(reply: &[u8]) -> Result<Option<Capabilities>, NodeError> {
 
 impl Address {
     /// Asks where the primary is now. `None` if the address names its server itself.
-    pub(crate) async fn locate(&self, attempt: &Attempt) -> Result<Option<Place>, NodeError> {
-        match &self.place {
-            Place::Service(service) => service.primary(attempt).await.map(Some),
-            Place::Slot(slot) => slot.primary(self, attempt).await.map(Some),
+    pub(crate) async fn locate(&self, attempt: &Attempt) -> Result<Option<ConnectTarget>, NodeError> {
+        match &self.target {
+            ConnectTarget::Service(service) => service.primary(attempt).await.map(Some),
+            ConnectTarget::Slot(slot) => slot.primary(self, attempt).await.map(Some),
             _ => Ok(None),
         }
     }
@@ -210,7 +210,7 @@ impl<'a> Exchange<'a> {
     /// Opens a stream to `address` and logs in.
     pub(crate) async fn open(address: &'a Address, attempt: &Attempt) -> Result<Self, NodeError> {
         let primary = address.locate(attempt).await?;
-        Self::open_at(address, primary.as_ref().unwrap_or(&address.place), attempt).await
+        Self::open_at(address, primary.as_ref().unwrap_or(&address.target), attempt).await
     }
 
     /// Uploads all scripts, with the probe last.

@@ -5,7 +5,7 @@
 use std::fmt;
 use std::sync::atomic::Ordering;
 
-use crate::node::redis::connection::address::{Locators, Place};
+use crate::node::redis::connection::address::{Locators, ConnectTarget};
 use crate::node::redis::connection::attempt::{Attempt, staggered};
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 
@@ -19,9 +19,9 @@ impl<T: fmt::Display> Locators<T> {
         more: &'a [T],
         attempt: &'a Attempt,
         ask: impl Fn(&'a T) -> F,
-    ) -> Result<Place, NodeError>
+    ) -> Result<ConnectTarget, NodeError>
     where
-        F: Future<Output = Result<Place, NodeError>>,
+        F: Future<Output = Result<ConnectTarget, NodeError>>,
     {
         let all: Vec<&'a T> = self.all.iter().chain(more).collect();
         let count = all.len();

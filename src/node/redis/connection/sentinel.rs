@@ -5,7 +5,7 @@
 //! anything.
 
 use crate::config::node_url::Endpoint;
-use crate::node::redis::connection::address::{Address, Place, Service};
+use crate::node::redis::connection::address::{Address, ConnectTarget, Service};
 use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::resp::encoder::command;
@@ -18,7 +18,7 @@ impl Service {
     ///
     /// The sentinels have half of the attempt's time: the rest is for the
     /// server.
-    pub(crate) async fn primary(&self, attempt: &Attempt) -> Result<Place, NodeError> {
+    pub(crate) async fn primary(&self, attempt: &Attempt) -> Result<ConnectTarget, NodeError> {
         attempt.comes_to("its sentinels do not answer");
         let limit = Attempt::until(attempt.half_way());
         let asked = self
@@ -31,8 +31,8 @@ impl Service {
         })
     }
 
-    async fn ask(&self, sentinel: &Address, attempt: &Attempt) -> Result<Place, NodeError> {
-        let mut exchange = Exchange::open_at(sentinel, &sentinel.place, attempt).await?;
+    async fn ask(&self, sentinel: &Address, attempt: &Attempt) -> Result<ConnectTarget, NodeError> {
+        let mut exchange = Exchange::open_at(sentinel, &sentinel.target, attempt).await?;
         let question = [
             b"SENTINEL",
             &b"GET-MASTER-ADDR-BY-NAME"[..],
@@ -49,7 +49,7 @@ impl Service {
                 let mut text = || Some(String::from_utf8_lossy(values.bulk()?).into_owned());
                 let (host, port) = (text(), text().and_then(|port| port.parse().ok()));
                 match (host, port) {
-                    (Some(host), Some(port)) => Ok(Place::at(Endpoint { host, port }, self.is_tls)),
+                    (Some(host), Some(port)) => Ok(ConnectTarget::at(Endpoint { host, port }, self.is_tls)),
                     _ => Err(misfit("SENTINEL")),
                 }
             }

@@ -13,7 +13,7 @@ use tokio::net::{TcpStream, tcp};
 use tokio::net::{UnixStream, unix};
 
 use crate::clock;
-use crate::node::redis::connection::address::{Address, Place};
+use crate::node::redis::connection::address::{Address, ConnectTarget};
 use crate::node::redis::connection::attempt::{Attempt, staggered};
 use crate::proto::node::message::NodeErrorKind;
 
@@ -35,28 +35,28 @@ pub(crate) enum Stream {
 }
 
 impl Stream {
-    /// Opens a stream to `place`, where the server of `address` is.
+    /// Opens a stream to `target`, where the server of `address` is.
     pub(crate) async fn open(
-        place: &Place,
+        target: &ConnectTarget,
         address: &Address,
         attempt: &Attempt,
     ) -> io::Result<Self> {
         #[cfg(not(feature = "tls-no-provider"))]
         let _ = address;
-        match place {
-            Place::Tcp { host, port } => Ok(Self::Tcp(open_tcp(host, *port, attempt).await?)),
+        match target {
+            ConnectTarget::Tcp { host, port } => Ok(Self::Tcp(open_tcp(host, *port, attempt).await?)),
             #[cfg(unix)]
-            Place::Unix(path) => {
+            ConnectTarget::Unix(path) => {
                 attempt.comes_to("the server does not accept connections");
                 Ok(Self::Unix(UnixStream::connect(path).await?))
             }
             #[cfg(windows)]
-            Place::Unix(_) => Err(io::ErrorKind::Unsupported.into()),
+            ConnectTarget::Unix(_) => Err(io::ErrorKind::Unsupported.into()),
             #[cfg(feature = "tls-no-provider")]
-            Place::Tls { host, port } => open_tls(host, *port, address, attempt).await,
+            ConnectTarget::Tls { host, port } => open_tls(host, *port, address, attempt).await,
             #[cfg(not(feature = "tls-no-provider"))]
-            Place::Tls { .. } => Err(io::Error::other("needs the feature `tls`")),
-            Place::Service(_) | Place::Slot(_) => Err(io::Error::other("its primary is not known")),
+            ConnectTarget::Tls { .. } => Err(io::Error::other("needs the feature `tls`")),
+            ConnectTarget::Service(_) | ConnectTarget::Slot(_) => Err(io::Error::other("its primary is not known")),
         }
     }
 

@@ -13,7 +13,7 @@
 //! - A release never overtakes the acquire of its token (C8), which would leave an entry that
 //!   nobody releases. If that acquire is still queued, either both are dropped
 //!   ([`Queue::withdraw`]) or the release joins `ordinary` behind it.
-//! - The index of an acquire in `ordinary` is its `Place::number` minus `went`. A removal from the
+//! - The index of an acquire in `ordinary` is its `QueuePosition::number` minus `went`. A removal from the
 //!   middle therefore leaves a `None`, and `vacant` counts those.
 //! - `expires` is no later than any queued deadline.
 //!
@@ -61,7 +61,7 @@ pub(crate) struct Queue {
     /// How many elements of `ordinary` are `None`.
     vacant: usize,
     /// The acquires in `ordinary`, by the random bits of their tokens.
-    wanted: HashMap<u128, Place, BuildHasherDefault<GivenHash>>,
+    wanted: HashMap<u128, QueuePosition, BuildHasherDefault<GivenHash>>,
     /// No request has an earlier deadline.
     expires: Instant,
     /// Emptied vectors of batches that have been answered.
@@ -70,7 +70,7 @@ pub(crate) struct Queue {
 
 /// The position of a queued acquire.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct QueuePosition {
     /// Its sequence number in `ordinary`.
     number: usize,
     /// The server may have an entry of the token even if this acquire is never sent, so the release
@@ -166,7 +166,7 @@ impl Queue {
     /// Records what [`Self::withdraw`] needs to know about `request`.
     fn note(&mut self, request: &Request) {
         if let Some(token) = request.acquirer() {
-            let place = Place {
+            let place = QueuePosition {
                 number: self.went.wrapping_add(self.ordinary.len()),
                 // A swap takes over an existing entry.
                 has_entry: matches!(request, Request::Swap(_)),
@@ -175,7 +175,7 @@ impl Queue {
             if self.wanted.insert(token.random(), place).is_some() {
                 let has_entry = true;
                 self.wanted
-                    .insert(token.random(), Place { has_entry, ..place });
+                    .insert(token.random(), QueuePosition { has_entry, ..place });
             }
         } else if let Request::Extend { token, .. } = request
             && let Some(place) = self.wanted.get_mut(&token.random())

@@ -145,7 +145,7 @@ fn is_reached(server_report: &ServerReport<'_>, report: &mut Report) -> bool {
     let name = Some(&*server_report.name);
     let address = server_report.node.server.address();
     let Err(error) = &server_report.seen else {
-        let detail = located(&address, server_report.place().as_deref());
+        let detail = located(&address, server_report.resolved_address().as_deref());
         report.ok("reachable", name, detail);
         report.ok("credentials", name, "accepted");
         return true;
@@ -308,10 +308,10 @@ fn slots(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
         node.and_then(|node| node.host.as_deref())
     };
     for (index, server_report) in snapshot.server_reports.iter().enumerate() {
-        let (name, place) = (&*server_report.name, server_report.place());
+        let (name, place) = (&*server_report.name, server_report.resolved_address());
         let twin = snapshot.server_reports[..index].iter().find(|other| {
             let is_apart = host(name).is_some() && host(name) == host(&other.name);
-            place.is_some() && place == other.place() && !is_apart
+            place.is_some() && place == other.resolved_address() && !is_apart
         });
         if let Some(twin) = twin {
             let detail = format!("on the same server as node {}", twin.name);

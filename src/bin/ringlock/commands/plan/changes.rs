@@ -34,7 +34,7 @@ pub(crate) enum Wanted {
         /// The node's name.
         name: String,
         #[command(flatten)]
-        place: Place,
+        place: UrlOptions,
         #[command(flatten)]
         traits: Traits,
     },
@@ -51,7 +51,7 @@ pub(crate) enum Wanted {
         #[arg(long, value_name = "NEW")]
         by: String,
         #[command(flatten)]
-        place: Place,
+        place: UrlOptions,
         #[command(flatten)]
         traits: Traits,
     },
@@ -67,7 +67,7 @@ pub(crate) enum Wanted {
         /// The node's name.
         name: String,
         #[command(flatten)]
-        place: Place,
+        place: UrlOptions,
     },
     /// Change a node's zone or host; an omitted label is unchanged.
     Relabel(Labels),
@@ -125,7 +125,7 @@ fn on_data_loss(text: &str) -> Result<OnDataLoss, String> {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Place {
+pub(crate) struct UrlOptions {
     /// The node's URL. If the URL has no user, the node's configured user applies or, if the node
     /// is not configured, the first configured user.
     #[arg(long)]
@@ -222,7 +222,7 @@ impl Wanted {
     }
 }
 
-impl Place {
+impl UrlOptions {
     fn of(&self, name: &str, config: &Config) -> NodeConfig {
         config.reach_at(name, &self.url)
     }

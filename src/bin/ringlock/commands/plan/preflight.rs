@@ -121,11 +121,11 @@ fn shared_hosts(
         .filter(is_tag)
         .filter_map(|report| {
             let member = view.member(view.index_of(&report.name)?);
-            Some((report.place()?, member.host.as_deref()?))
+            Some((report.resolved_address()?, member.host.as_deref()?))
         })
         .collect();
     let host = |report: &ServerReport<'_>| {
-        let place = report.place()?;
+        let place = report.resolved_address()?;
         let host = known.iter().find(|(other, _)| *other == place);
         let host = host.map_or_else(|| place.clone(), |(_, host)| (*host).to_owned());
         Some((report.name.clone(), host))
