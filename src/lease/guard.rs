@@ -225,10 +225,10 @@ impl Guard {
 
     /// Returns true in a forked child of the process that owns the lease.
     fn is_elsewhere(&self) -> bool {
-        self.life().origin.is_elsewhere()
+        self.lifecycle().origin.is_elsewhere()
     }
 
-    fn life(&self) -> &Lifecycle {
+    fn lifecycle(&self) -> &Lifecycle {
         &self.lease.context.lifecycle
     }
 
@@ -247,7 +247,7 @@ impl Guard {
     pub fn lost(&self) -> impl Future<Output = Loss> + Send + 'static {
         let lease = Arc::clone(&self.lease);
         let ended = Box::pin(async move { lease.ended().await });
-        SameProcess::new(&self.life().origin, ended, || Loss::Forked)
+        SameProcess::new(&self.lifecycle().origin, ended, || Loss::Forked)
     }
 
     /// Returns a stream of the new deadlines after future extends, whether manual or by
@@ -296,7 +296,7 @@ impl Guard {
     /// # Cancel safety
     /// Like [`extend`](Self::extend).
     pub async fn extend_to(&self, ttl: Duration) -> Result<(), Error> {
-        self.life().check_tasks()?;
+        self.lifecycle().check_tasks()?;
         let lease = &self.lease;
         let lost = |reason| {
             let key = lease.key.clone();
@@ -311,13 +311,13 @@ impl Guard {
             let valid_until = lease.read(Tenure::valid_until);
             let limit = valid_until + lease.view_nodes.node_timeout(lease.ttl);
             let Some(Outcome::Extend(extended)) = extend.by(limit).await else {
-                self.life().check_tasks()?;
+                self.lifecycle().check_tasks()?;
                 return Err(Error::Closed);
             };
             // The tasks may have stopped in between.
             let is_extended = matches!(extended, ExtendOutcome::Extended(_));
             if !is_extended {
-                self.life().check_tasks()?;
+                self.lifecycle().check_tasks()?;
             }
             let (kept, refusals) = match extended {
                 // By now another extend may have found that the lease is lost.
@@ -354,7 +354,7 @@ impl Guard {
     /// # Cancel safety
     /// Like [`extend`](Self::extend).
     pub async fn downgrade(&self) -> Result<(), Error> {
-        self.life().check_tasks()?;
+        self.lifecycle().check_tasks()?;
         self.leases.add_unqueued(&self.lease);
         self.lease.sharing.begin();
         let extended = self.extend().await;
@@ -375,7 +375,7 @@ impl Guard {
     /// A dropped call still releases the lease.
     #[doc(alias = "unlock")]
     pub async fn release(self) -> Result<Released, Error> {
-        self.life().check_origin()?;
+        self.lifecycle().check_origin()?;
         let (released, _) = self.end().await;
         Ok(released)
     }
@@ -407,7 +407,7 @@ impl Guard {
     /// [`Error::Lost`]: the lease had already ended. [`Error::Unadoptable`]: the lease is
     /// [shared](Self::is_shared), and is released. [`Error::Forked`]: called in a forked child.
     pub fn hand_over(mut self) -> Result<String, Error> {
-        self.life().check_origin()?;
+        self.lifecycle().check_origin()?;
         let (lease, now) = (Arc::clone(&self.lease), clock::now());
         if self.is_shared() {
             let key = lease.key.clone();
@@ -425,7 +425,7 @@ impl Guard {
 
     /// Like `release`, but also returns the reason if the lease had already ended.
     pub(crate) async fn give_back(self) -> Result<(Released, Option<Loss>), Error> {
-        self.life().check_origin()?;
+        self.lifecycle().check_origin()?;
         Ok(self.end().await)
     }
 
@@ -446,7 +446,7 @@ impl Guard {
         let loss = self.leave(now);
         let limit = now + 2 * lease.view_nodes.node_timeout(lease.ttl);
         let outcome = poll_fn(|context| lease.poll_released(context));
-        let outcome = match self.life().answered(outcome, limit).await {
+        let outcome = match self.lifecycle().answered(outcome, limit).await {
             // No release was sent: the entries are kept, or other readers still hold them.
             Some(None) => None,
             Some(outcome) => outcome,

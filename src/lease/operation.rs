@@ -99,7 +99,7 @@ impl Operation {
         }
     }
 
-    fn life(&self) -> &Lifecycle {
+    fn lifecycle(&self) -> &Lifecycle {
         &self.lease.context.lifecycle
     }
 
@@ -209,7 +209,7 @@ impl OperationFuture {
     /// [`Lifecycle::answered`].
     pub(crate) async fn by(self, limit: Instant) -> Option<Outcome> {
         let operation = Arc::clone(&self.operation);
-        operation.life().answered(self, limit).await.flatten()
+        operation.lifecycle().answered(self, limit).await.flatten()
     }
 }
 
@@ -218,7 +218,7 @@ impl Future for OperationFuture {
     type Output = Option<Outcome>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        if self.operation.life().origin.is_elsewhere() {
+        if self.operation.lifecycle().origin.is_elsewhere() {
             return Poll::Ready(None);
         }
         let mut core = self.operation.core.lock();
@@ -237,7 +237,7 @@ impl Future for OperationFuture {
 impl Drop for OperationFuture {
     fn drop(&mut self) {
         let operation = &self.operation;
-        if operation.life().origin.is_elsewhere() {
+        if operation.lifecycle().origin.is_elsewhere() {
             std::mem::forget(Arc::clone(operation));
         } else if !self.is_over {
             operation.feed(clock::now(), Event::Abandoned);
