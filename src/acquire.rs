@@ -83,7 +83,7 @@ pub struct Acquire {
     /// Boxed to keep the future small: there may be very many waiters.
     pub(crate) key: Result<Key, Box<Error>>,
     pub(crate) ttl: Option<Duration>,
-    pub(crate) patience: RetryPolicy,
+    pub(crate) retry: RetryPolicy,
     /// `Some` if keep-alive is on; the inner value is the interval, if one was set.
     pub(crate) keep_alive: Option<Option<Duration>>,
     /// Boxed, because few calls have any: an acquire is moved several times.
@@ -135,7 +135,7 @@ impl RareSettings {
 
 impl Acquire {
     pub(crate) fn new(leases: Arc<Leases>, key: impl IntoKey, is_single: bool) -> Self {
-        let patience = RetryPolicy {
+        let retry = RetryPolicy {
             wait: (!is_single).then_some(leases.defaults.wait),
             attempts: is_single.then_some(1),
             retry_delay: None,
@@ -148,7 +148,7 @@ impl Acquire {
             leases,
             key,
             ttl: None,
-            patience,
+            retry,
             keep_alive: None,
             rare: None,
         }
@@ -199,8 +199,8 @@ impl Acquire {
         Ok(Limits {
             ttl,
             started,
-            deadline: self.patience.deadline(started, node_timeout),
-            is_single: self.patience.is_single,
+            deadline: self.retry.deadline(started, node_timeout),
+            is_single: self.retry.is_single,
         })
     }
 
@@ -220,7 +220,7 @@ impl Acquire {
         let mut one = self.clone();
         one.key = Ok(key);
         let rare = one.rare_mut();
-        rare.started = self.patience.wait.map(|_| started);
+        rare.started = self.retry.wait.map(|_| started);
         rare.pace = Some(Arc::clone(pace));
         one
     }
@@ -235,11 +235,11 @@ impl Acquire {
     /// single attempt, like [`Router::try_acquire`](crate::Router::try_acquire). The first attempt
     /// gets 50 ms for its replies, even if the wait is shorter.
     pub fn wait(mut self, wait: Duration) -> Self {
-        if self.patience.is_single {
-            self.patience.attempts = None;
+        if self.retry.is_single {
+            self.retry.attempts = None;
         }
-        self.patience.is_single = false;
-        self.patience.wait = Some(wait);
+        self.retry.is_single = false;
+        self.retry.wait = Some(wait);
         self
     }
 
@@ -248,9 +248,9 @@ impl Acquire {
     /// queue of waiting processes. Each pause is a random fraction of a limit that doubles from 8
     /// to 256 ms, unless [`retry_delay`](Self::retry_delay) sets it.
     pub fn attempts(mut self, attempts: u32) -> Self {
-        self.patience.attempts = Some(attempts.max(1));
-        self.patience.is_single = false;
-        self.patience.wait = None;
+        self.retry.attempts = Some(attempts.max(1));
+        self.retry.is_single = false;
+        self.retry.wait = None;
         self
     }
 
@@ -258,7 +258,7 @@ impl Acquire {
     /// pause between attempts is a random fraction of `delay`, and at least 1 ms. A `delay` below 5
     /// ms counts as 5 ms.
     pub fn retry_delay(mut self, delay: Duration) -> Self {
-        self.patience.retry_delay = Some(delay);
+        self.retry.retry_delay = Some(delay);
         self
     }
 

@@ -229,7 +229,7 @@ pub trait Sink: Send + Sync {
 pub struct ReplyTo {
     sink: Option<SinkRef>,
     ticket: u32,
-    patience: Patience,
+    reply_timeout: ReplyTimeout,
 }
 
 /// The extended timeout for a reply from a busy node. A request's deadline applies to a silent
@@ -240,7 +240,7 @@ pub struct ReplyTo {
     not(feature = "redis"),
     expect(dead_code, reason = "nodes in memory are never busy")
 )]
-pub(crate) struct Patience {
+pub(crate) struct ReplyTimeout {
     /// How long the node may be silent, in milliseconds.
     silence: u32,
     latest: Instant,
@@ -248,7 +248,7 @@ pub(crate) struct Patience {
     is_limited: bool,
 }
 
-impl Patience {
+impl ReplyTimeout {
     pub(crate) fn new(silence: Duration, latest: Instant, is_limited: bool) -> Self {
         Self {
             silence: u32::try_from(silence.as_millis()).unwrap_or(u32::MAX),
@@ -279,32 +279,32 @@ impl ReplyTo {
         Self {
             sink: Some(SinkRef(sink)),
             ticket,
-            patience: Patience::default(),
+            reply_timeout: ReplyTimeout::default(),
         }
     }
 
     /// Allows waiting past the deadline while the node answers other requests.
-    pub(crate) fn with(mut self, patience: Patience) -> Self {
-        self.patience = patience;
+    pub(crate) fn with(mut self, reply_timeout: ReplyTimeout) -> Self {
+        self.reply_timeout = reply_timeout;
         self
     }
 
     /// Returns when to stop waiting for a node whose last reply arrived at `heard_at`.
     #[cfg(feature = "redis")]
     pub(crate) fn waits_until(&self, heard_at: Instant) -> Instant {
-        self.patience.end(heard_at)
+        self.reply_timeout.end(heard_at)
     }
 
     /// Returns the time after which the answer is useless.
     #[cfg(feature = "redis")]
     pub(crate) fn latest(&self) -> Instant {
-        self.patience.latest
+        self.reply_timeout.latest
     }
 
     /// Returns the time after which the answer is useless, if the caller has set a time limit.
     #[cfg(feature = "redis")]
     pub(crate) fn limit(&self) -> Option<Instant> {
-        self.patience.is_limited.then_some(self.patience.latest)
+        self.reply_timeout.is_limited.then_some(self.reply_timeout.latest)
     }
 
     /// Creates a destination that discards the answer.
@@ -312,7 +312,7 @@ impl ReplyTo {
         Self {
             sink: None,
             ticket: 0,
-            patience: Patience::default(),
+            reply_timeout: ReplyTimeout::default(),
         }
     }
 

@@ -58,7 +58,7 @@ const DEFAULT_PATIENCE: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug)]
 pub struct Rebalancer {
     leases: Arc<Leases>,
-    patience: Option<Duration>,
+    blocked_timeout: Option<Duration>,
     fenced: BTreeSet<String>,
     risks: force::Risks,
 }
@@ -118,7 +118,7 @@ impl Rebalancer {
     pub(crate) fn new(leases: Arc<Leases>) -> Self {
         Self {
             leases,
-            patience: None,
+            blocked_timeout: None,
             fenced: BTreeSet::new(),
             risks: force::Risks::default(),
         }
@@ -126,8 +126,8 @@ impl Rebalancer {
 
     /// Sets how long nodes may block a change before the call fails. The default is 30 seconds.
     #[must_use]
-    pub fn patience(mut self, patience: Duration) -> Self {
-        self.patience = Some(patience);
+    pub fn patience(mut self, blocked_timeout: Duration) -> Self {
+        self.blocked_timeout = Some(blocked_timeout);
         self
     }
 

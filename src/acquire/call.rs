@@ -134,7 +134,7 @@ impl Contest<'_> {
     /// Returns true if the call must not wait behind other local callers. An adoption must not,
     /// because those callers are waiting for the very lease that it adopts.
     fn is_direct(&self) -> bool {
-        self.call.patience.is_one_try() || self.call.rare().instead_of.is_some()
+        self.call.retry.is_one_try() || self.call.rare().instead_of.is_some()
     }
 
     /// Converts the local queue's result into a turn, or into the call's error.
@@ -218,7 +218,7 @@ impl Contest<'_> {
     }
 
     fn may_queue(&self) -> bool {
-        self.call.patience.is_event_driven() && !self.is_direct()
+        self.call.retry.is_event_driven() && !self.is_direct()
     }
 
     fn waiter(&self, rtt: Duration) -> Box<Waiter<'_>> {
@@ -275,7 +275,7 @@ impl Contest<'_> {
     /// Returns true if the call will wait for readers of this process. A writer can then set its
     /// intent (W2) in the first attempt.
     fn meets_readers(&self) -> bool {
-        !self.call.patience.is_one_try() && self.call.leases.shared_keys.are_read(self.key)
+        !self.call.retry.is_one_try() && self.call.leases.shared_keys.are_read(self.key)
     }
 
     /// Returns how long to yield the key to other processes, if this process has reached its limit
@@ -343,7 +343,7 @@ impl Contest<'_> {
         let Self { call, limits, .. } = *self;
         let mut waiter = waiter.unwrap_or_else(|| self.waiter(failed.elapsed()));
         let _waiting = call.leases.counters().waiting.enter();
-        let mut pacer = call.patience.pacer();
+        let mut pacer = call.retry.pacer();
         let (mut attempts, mut restarts) = (1, 0);
         let mut waits_for_readers = self.meets_readers();
         // The error that preceded the latest attempt.
@@ -415,10 +415,10 @@ impl Contest<'_> {
     /// Returns the deadline of the wait for the next attempt: `Some(None)` if the wait is
     /// unlimited, and `None` if the limits allow no further attempt.
     fn next_attempt_by(&self, attempts: u32, failed: &FailedAttempt) -> Option<Option<Instant>> {
-        let patience = &self.call.patience;
+        let retry = &self.call.retry;
         let deadline = self.limits.deadline;
         let is_late = deadline.is_some_and(|deadline| clock::now() >= deadline);
-        let is_last = patience
+        let is_last = retry
             .most_attempts()
             .is_some_and(|most| attempts >= most);
         if !is_late && !is_last {
@@ -426,7 +426,7 @@ impl Contest<'_> {
         }
         // I4: a recall frees an idle lease at once, so even a single-attempt call retries once.
         // Otherwise `try_acquire` would fail on a key that nobody is using.
-        let is_free_soon = attempts == 1 && patience.is_one_try() && failed.conflict.may_be_idle();
+        let is_free_soon = attempts == 1 && retry.is_one_try() && failed.conflict.may_be_idle();
         let soon = || clock::now() + failed.view_nodes.node_timeout(self.limits.ttl);
         is_free_soon.then(|| Some(soon()))
     }
@@ -444,7 +444,7 @@ impl Contest<'_> {
                     .or_else(|| inherited().map(QueueHistory::Failed));
                 met.map(|met| self.error_of(&met))
             }
-            None if self.call.patience.is_one_try() => None,
+            None if self.call.retry.is_one_try() => None,
             None => Some(self.error_of(&QueueHistory::Held)),
         }
     }

@@ -64,7 +64,7 @@ impl Acquire {
             return Ok(guard);
         }
         // One reader of this process queues with its writers. The others join its lease.
-        let (_first, inherited) = match self.patience.is_one_try() {
+        let (_first, inherited) = match self.retry.is_one_try() {
             true => (None, None),
             false => {
                 let (first, inherited) = contest.become_first(&place).await?;

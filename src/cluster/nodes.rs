@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use crate::clock;
 use crate::cluster::refresh::RefreshSignal;
 use crate::error::{Cause, Error, KeptOut, NodeCause};
-use crate::node::{Node, Patience, ReplyTo};
+use crate::node::{Node, ReplyTimeout, ReplyTo};
 use crate::proto::confirmation::Confirmations;
 use crate::proto::lease::{Key, RENEWED_AT, Ttl};
 use crate::proto::lease_record::position::InView;
@@ -265,10 +265,10 @@ impl ViewNodes {
     /// A busy node has until `limit`, or twice the node timeout if the caller does not want to
     /// wait. Both are capped at half the TTL, because a later grant is of little use.
     #[inline]
-    pub(crate) fn patience(&self, ttl: Ttl, now: Instant, limit: Option<Instant>) -> Patience {
+    pub(crate) fn reply_timeout(&self, ttl: Ttl, now: Instant, limit: Option<Instant>) -> ReplyTimeout {
         let silence = self.node_timeout(ttl);
         let latest = limit.unwrap_or_else(|| now + 2 * silence);
-        Patience::new(silence, latest.min(now + half(ttl)), limit.is_some())
+        ReplyTimeout::new(silence, latest.min(now + half(ttl)), limit.is_some())
     }
 
     pub(crate) fn causes(&self, refusals: Vec<(NodeIndex, Refusal)>) -> Vec<NodeCause> {

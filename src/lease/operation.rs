@@ -157,9 +157,9 @@ impl Operation {
     fn ask(self: &Arc<Self>, node: NodeIndex, step: Step, request: Request, now: Instant) {
         let (at, ttl) = (&self.at, self.lease.ttl);
         let deadline = at.deadline(ttl, now, self.limit);
-        let patience = at.patience(ttl, now, self.limit);
+        let reply_timeout = at.reply_timeout(ttl, now, self.limit);
         let sink = Arc::clone(self) as Arc<dyn Sink>;
-        let reply = ReplyTo::new(sink, ticket(node, step, now > self.t0)).with(patience);
+        let reply = ReplyTo::new(sink, ticket(node, step, now > self.t0)).with(reply_timeout);
         at.handle(node).ask(request, deadline, reply);
     }
 }

@@ -133,9 +133,9 @@ fn ask_owner(lease: &Arc<Lease>, limit: Option<Instant>) -> bool {
         count,
     };
     let deadline = at.deadline(lease.ttl, t0, limit);
-    let patience = at.patience(lease.ttl, t0, limit);
+    let reply_timeout = at.reply_timeout(lease.ttl, t0, limit);
     let sink = Arc::clone(lease) as Arc<dyn Sink>;
-    let reply = ReplyTo::new(sink, ATTEMPT | owner.get() as u32).with(patience);
+    let reply = ReplyTo::new(sink, ATTEMPT | owner.get() as u32).with(reply_timeout);
     at.handle(owner).ask(request, deadline, reply);
     true
 }

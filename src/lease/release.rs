@@ -42,11 +42,11 @@ impl Lease {
         let elsewhere = record.elsewhere(now, |at, node| Arc::as_ptr(&at.handle(node).node).addr());
         drop(state);
         let deadline = last.deadline(self.ttl, now, None);
-        let patience = last.patience(self.ttl, now, Some(now + self.ttl.get()));
+        let reply_timeout = last.reply_timeout(self.ttl, now, Some(now + self.ttl.get()));
         for &node in placement.nodes() {
             let (key, token) = (self.key.clone(), self.present_token());
             let sink = Arc::clone(self) as Arc<dyn Sink>;
-            let reply = ReplyTo::new(sink, node.get() as u32).with(patience);
+            let reply = ReplyTo::new(sink, node.get() as u32).with(reply_timeout);
             last.handle(node)
                 .ask(Request::Release { key, token }, deadline, reply);
         }
@@ -170,9 +170,9 @@ impl PendingRelease {
         let (lease, at, now) = (&self.lease, &self.at, clock::now());
         let owed = self.owed.lock();
         let request = owed.request(lease.key.clone(), lease.present_token());
-        let patience = at.patience(lease.ttl, now, Some(owed.until()));
+        let reply_timeout = at.reply_timeout(lease.ttl, now, Some(owed.until()));
         drop(owed);
-        let reply = ReplyTo::new(Arc::clone(self) as Arc<dyn Sink>, 0).with(patience);
+        let reply = ReplyTo::new(Arc::clone(self) as Arc<dyn Sink>, 0).with(reply_timeout);
         at.handle(self.node)
             .ask(request, at.deadline(lease.ttl, now, None), reply);
     }

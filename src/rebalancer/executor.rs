@@ -231,7 +231,7 @@ impl<'a> Executor<'a> {
     fn persist(&mut self, error: RebalanceError) -> Result<Duration, RebalanceError> {
         let now = clock::now();
         let since = *self.blocked_since.get_or_insert(now);
-        if now >= since + self.rebalancer.patience.unwrap_or(DEFAULT_PATIENCE) {
+        if now >= since + self.rebalancer.blocked_timeout.unwrap_or(DEFAULT_PATIENCE) {
             return Err(error);
         }
         let is_behind = |(_, obstacle): &(String, Obstacle)| {

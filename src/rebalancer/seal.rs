@@ -127,7 +127,7 @@ impl Rebalancer {
         mut progress: impl FnMut(&Progress),
     ) -> Result<Sealed, RebalanceError> {
         let mut watch = AnswerWatch::default();
-        let mut wait = SealWait::new(timeout, self.patience);
+        let mut wait = SealWait::new(timeout, self.blocked_timeout);
         let (mut round, mut failed_rounds) = (1, 0);
         loop {
             let view_nodes = self.with_members(&named).await?;
@@ -364,7 +364,7 @@ async fn run_round(
 struct SealWait {
     began: Instant,
     deadline: Option<Instant>,
-    patience: Option<Duration>,
+    blocked_timeout: Option<Duration>,
     /// When the wait became stuck, meaning that it is not expected to end by itself.
     stuck_since: Option<Instant>,
     /// The latest view, and when this call first saw it.
@@ -374,12 +374,12 @@ struct SealWait {
 impl SealWait {
     /// Starts the wait. An explicit timeout disables the default limit on being stuck, because
     /// another caller's server may be down for a long time.
-    fn new(timeout: Option<Duration>, patience: Option<Duration>) -> Self {
+    fn new(timeout: Option<Duration>, blocked_timeout: Option<Duration>) -> Self {
         let began = clock::now();
         Self {
             began,
             deadline: timeout.map(|timeout| began + timeout),
-            patience: patience.or(timeout.is_none().then_some(super::DEFAULT_PATIENCE)),
+            blocked_timeout: blocked_timeout.or(timeout.is_none().then_some(super::DEFAULT_PATIENCE)),
             stuck_since: None,
             view: None,
         }
@@ -410,8 +410,8 @@ impl SealWait {
             || (nodes.iter())
                 .any(|(_, why)| matches!(why, SealBlocker::Silent | SealBlocker::Refuses));
         self.stuck_since = is_stuck.then(|| self.stuck_since.unwrap_or(now));
-        match self.stuck_since.zip(self.patience) {
-            Some((since, patience)) if now >= since + patience => Err(RebalanceError::Blocked {
+        match self.stuck_since.zip(self.blocked_timeout) {
+            Some((since, blocked_timeout)) if now >= since + blocked_timeout => Err(RebalanceError::Blocked {
                 nodes: obstacles(&nodes),
             }),
             _ => Ok(()),

@@ -198,7 +198,7 @@ impl AcquireAll {
                 guards.iter().for_each(|guard| guard.begin(None));
                 return Ok(GuardSet::new(guards));
             }
-            if contest.each.patience.is_one_try() {
+            if contest.each.retry.is_one_try() {
                 return Err(call.failed(contest.too_slow(&keys)));
             }
         }

@@ -94,7 +94,7 @@ impl SetContest {
                 break;
             };
             let mut locking = pin!(self.lock(missing, obstacle));
-            let holds_others = !guards.is_empty() && !self.each.patience.is_one_try();
+            let holds_others = !guards.is_empty() && !self.each.retry.is_one_try();
             let locked = tokio::select! {
                 biased;
                 locked = self.keeping(&guards, locking.as_mut()) => locked,

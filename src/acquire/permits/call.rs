@@ -96,7 +96,7 @@ impl PermitContest {
             picks = 0;
             let error = self.explained(&obstacle);
             let give_up = |error| self.limits.give_up(attempts, error);
-            if self.each.patience.is_one_try() || !error.is_transient() {
+            if self.each.retry.is_one_try() || !error.is_transient() {
                 return Err(give_up(error));
             }
             if turn.is_none() {
@@ -124,7 +124,7 @@ impl PermitContest {
     /// Returns true if the call must queue behind local callers that are already waiting.
     fn is_crowded(&self) -> bool {
         let queues = &self.each.leases.queues;
-        !self.each.patience.is_one_try() && queues.last_failure(&self.queue()).is_some()
+        !self.each.retry.is_one_try() && queues.last_failure(&self.queue()).is_some()
     }
 
     /// Returns the single-key call for `key`, which names a permit or the semaphore's queue.

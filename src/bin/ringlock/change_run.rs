@@ -18,13 +18,13 @@ use crate::progress::ProgressReporter;
 
 /// Options shared by the commands that run a membership change.
 #[derive(Args, Clone, Copy, Debug, Default)]
-pub(crate) struct Patience {
+pub(crate) struct ChangeOptions {
     /// How long nodes may block the change before the command gives up. The default is 30s.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     patience: Option<Duration>,
 }
 
-impl Patience {
+impl ChangeOptions {
     pub(crate) fn of(self, rebalancer: Rebalancer) -> Rebalancer {
         match self.patience {
             Some(patience) => rebalancer.patience(patience),
@@ -62,7 +62,7 @@ pub(crate) type Watch<'a> = &'a mut dyn FnMut(&Progress);
 pub(crate) async fn run(
     config: Config,
     output: Output,
-    patience: Patience,
+    change_options: ChangeOptions,
     act: impl AsyncFnOnce(&Rebalancer, Watch<'_>) -> Result<Report, RebalanceError>,
 ) -> Result<ExitCode, Failure> {
     let mut interrupts = Interrupts::listen()?;
@@ -70,7 +70,7 @@ pub(crate) async fn run(
         router = connect(config.clone()) => router?,
         exit = interrupts.recv() => return Err(interrupted(exit, None)),
     };
-    let rebalancer = patience.of(router.rebalancer());
+    let rebalancer = change_options.of(router.rebalancer());
     let mut reporter = ProgressReporter::new(output);
     let mut watch = |progress: &Progress| reporter.change(progress);
     let done = tokio::select! {

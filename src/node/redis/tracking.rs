@@ -50,9 +50,9 @@ impl Tracker {
         tokio::pin!(connecting);
         loop {
             let now = clock::now();
-            let patience = (now + ANSWER_LIMIT).min(attempt.deadline);
-            let is_last = patience == attempt.deadline;
-            match clock::within(Some(patience), &mut connecting).await {
+            let wait_until = (now + ANSWER_LIMIT).min(attempt.deadline);
+            let is_last = wait_until == attempt.deadline;
+            match clock::within(Some(wait_until), &mut connecting).await {
                 Some(connected) => return connected,
                 None if is_last || self.state.lock().is_closed => {
                     return Err(attempt.late(&self.address));

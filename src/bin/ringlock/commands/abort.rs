@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::Args;
 use ringlock::Config;
 
-use crate::change_run::{self, Patience};
+use crate::change_run::{self, ChangeOptions};
 use crate::output::{Failure, Output};
 
 /// Roll back an unfinished membership change, whichever client started it.
@@ -16,7 +16,7 @@ use crate::output::{Failure, Output};
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     #[command(flatten)]
-    patience: Patience,
+    change_options: ChangeOptions,
 
     /// If no change is in progress, commit the current topology again as a new view, which
     /// invalidates all earlier plans.
@@ -32,7 +32,7 @@ pub(crate) async fn run(
     change_run::run(
         config,
         output,
-        options.patience,
+        options.change_options,
         async |rebalancer, watch| match options.outdate_plans {
             true => rebalancer.outdate_plans(watch).await,
             false => rebalancer.abort(watch).await,

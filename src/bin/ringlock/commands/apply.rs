@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use clap::Args;
 use ringlock::{Config, Plan};
 
-use crate::change_run::{self, Patience};
+use crate::change_run::{self, ChangeOptions};
 use crate::output::{Exit, Failure, Output};
 
 /// Apply a planned membership change while locks stay available.
@@ -21,7 +21,7 @@ pub(crate) struct Options {
     plan: PathBuf,
 
     #[command(flatten)]
-    patience: Patience,
+    change_options: ChangeOptions,
 }
 
 pub(crate) async fn run(
@@ -33,7 +33,7 @@ pub(crate) async fn run(
     change_run::run(
         config,
         output,
-        options.patience,
+        options.change_options,
         async |rebalancer, watch| rebalancer.apply(&plan, watch).await,
     )
     .await

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::Args;
 use ringlock::{Change, Config, Plan};
 
-use crate::change_run::{self, Patience};
+use crate::change_run::{self, ChangeOptions};
 use crate::output::{Failure, Output};
 
 /// Take a node out of service while locks stay available.
@@ -22,7 +22,7 @@ pub(crate) struct Options {
     name: String,
 
     #[command(flatten)]
-    patience: Patience,
+    change_options: ChangeOptions,
 }
 
 pub(crate) async fn run(
@@ -34,7 +34,7 @@ pub(crate) async fn run(
     let code = change_run::run(
         config,
         output,
-        options.patience,
+        options.change_options,
         async |rebalancer, watch| {
             let node = options.name.clone();
             let plan = rebalancer.plan([Change::Remove { node }]).await?;

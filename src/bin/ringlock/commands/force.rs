@@ -8,7 +8,7 @@ use ringlock::proto::time::outwait;
 use ringlock::rebalancer::{ForceOutlook, RebalanceError};
 use ringlock::{Change, Config, Init};
 
-use crate::change_run::{self, Patience};
+use crate::change_run::{self, ChangeOptions};
 use crate::cluster::{Cluster, ServerReport};
 use crate::commands::init;
 use crate::interrupts::Interrupts;
@@ -109,7 +109,7 @@ pub(crate) async fn run(
     let changed = change_run::run(
         config.accepting_stored_view(),
         output,
-        Patience::default(),
+        ChangeOptions::default(),
         async |rebalancer, watch| {
             let mut rebalancer = rebalancer.clone();
             if options.stops_locks {

@@ -7,7 +7,7 @@ use ringlock::rebalancer::{Phase, Progress, RaiseLimit, RaiseRefusal, RebalanceE
 use ringlock::{Config, Fence};
 use serde::Serialize;
 
-use crate::change_run::Patience;
+use crate::change_run::ChangeOptions;
 use crate::cluster::Cluster;
 use crate::connection::connect;
 use crate::interrupts::Interrupts;
@@ -32,7 +32,7 @@ pub(crate) struct Options {
     allow_far_ahead: bool,
 
     #[command(flatten)]
-    patience: Patience,
+    change_options: ChangeOptions,
 }
 
 fn parse_fence(text: &str) -> Result<Fence, String> {
@@ -75,7 +75,7 @@ pub(crate) async fn run(
             return Err(Failure::new(Exit::Failed, message).next(next));
         }
         let router = connect(config).await?;
-        let rebalancer = options.patience.of(router.rebalancer());
+        let rebalancer = options.change_options.of(router.rebalancer());
         let mut reporter = ProgressReporter::new(output);
         let watch = |progress: &Progress| {
             // That phase prepares the nodes of a membership change; a raise has none.

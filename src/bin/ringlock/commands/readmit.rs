@@ -8,7 +8,7 @@ use ringlock::rebalancer::{Progress, RebalanceError};
 use ringlock::{Config, Init, Router};
 use serde::Serialize;
 
-use crate::change_run::{Patience, stuck};
+use crate::change_run::{ChangeOptions, stuck};
 use crate::cluster::{Cluster, Seen, State, ViewState};
 use crate::commands::init;
 use crate::connection::{INIT_ADVICE, connect, refuse_memory};
@@ -42,7 +42,7 @@ pub(crate) struct Options {
     wait: bool,
 
     #[command(flatten)]
-    patience: Patience,
+    change_options: ChangeOptions,
 }
 
 #[derive(Serialize)]
@@ -183,7 +183,7 @@ async fn wait(
     let readmit = async {
         if reported.settled_in.is_none() {
             let router = connect(config.clone()).await?;
-            let rebalancer = options.patience.of(router.rebalancer());
+            let rebalancer = options.change_options.of(router.rebalancer());
             let watch = |progress: &Progress| reporter.readmission(progress);
             let done = rebalancer.readmit(options.nodes.clone(), watch).await;
             done.map_err(|error| still_out(error, &router))?;

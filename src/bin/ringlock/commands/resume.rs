@@ -5,14 +5,14 @@ use std::process::ExitCode;
 use clap::Args;
 use ringlock::Config;
 
-use crate::change_run::{self, Patience};
+use crate::change_run::{self, ChangeOptions};
 use crate::output::{Failure, Output};
 
 /// Complete an unfinished membership change, whichever client started it.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     #[command(flatten)]
-    patience: Patience,
+    change_options: ChangeOptions,
     /// Promise that no client can reach this node, because it is shut down or isolated. This
     /// shortens the wait.
     #[arg(long, value_name = "NODE")]
@@ -27,7 +27,7 @@ pub(crate) async fn run(
     change_run::run(
         config,
         output,
-        options.patience,
+        options.change_options,
         async |rebalancer, watch| {
             let fenced = options.fenced.iter().cloned();
             rebalancer.clone().fenced(fenced).resume(watch).await

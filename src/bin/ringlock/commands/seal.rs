@@ -10,7 +10,7 @@ use ringlock::{Config, parse_duration};
 use serde::Serialize;
 
 use super::locks::{self, Lock, scan_permits};
-use crate::change_run::{self, Patience};
+use crate::change_run::{self, ChangeOptions};
 use crate::cluster::{Cluster, ClusterSnapshot, ServerReport};
 use crate::config_source::ConfigSource;
 use crate::connection::{connect, refuse_memory};
@@ -59,7 +59,7 @@ pub(crate) struct Options {
     wait: bool,
 
     #[command(flatten)]
-    patience: Patience,
+    change_options: ChangeOptions,
 }
 
 /// Limits on the size and duration of each server's scan, which uses up the restart budget.
@@ -109,7 +109,7 @@ pub(crate) async fn run(
         return change_run::run(
             config,
             output,
-            options.patience,
+            options.change_options,
             async |rebalancer, watch| rebalancer.unseal(nodes, watch).await,
         )
         .await;
@@ -144,7 +144,7 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
         }
     }
     let router = connect(config.clone()).await?;
-    let rebalancer = options.patience.of(router.rebalancer());
+    let rebalancer = options.change_options.of(router.rebalancer());
     let mut reporter = ProgressReporter::new(output);
     let watch = |progress: &Progress| match progress.phase {
         Phase::Queued(_) => reporter.report(&progress.phase.to_string(), progress.remaining),

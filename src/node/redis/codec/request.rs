@@ -136,7 +136,7 @@ pub(crate) fn forked() -> NodeError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::Patience;
+    use crate::node::ReplyTimeout;
 
     #[test]
     fn a_check_has_the_time_of_its_request_within_the_limit_of_its_caller() {
@@ -147,10 +147,10 @@ mod tests {
             ("after a standstill", true, 900, 950),
             ("the same without a limit", false, 900, 1_200),
         ] {
-            let patience = Patience::new(Duration::from_millis(300), at(500), is_limited);
+            let reply_timeout = ReplyTimeout::new(Duration::from_millis(300), at(500), is_limited);
             let mut pending = PendingRequest {
                 deadline: at(300),
-                reply: ReplyTo::nobody().with(patience),
+                reply: ReplyTo::nobody().with(reply_timeout),
                 ..PendingRequest::default()
             };
             pending.await_check(at(0), at(read_at));

@@ -165,9 +165,9 @@ impl ConnectionTask {
     /// One attempt to connect. Waiting requests still expire at their deadlines.
     async fn connect(&self) -> Result<Connection, NodeError> {
         let attempt = Attempt::begin(self.options.connect_timeout);
-        let patience = self.options.connect_timeout / 2;
-        let patience = patience.clamp(MIN_CONNECT_WAIT, MAX_CONNECT_WAIT);
-        let mut report_at = Some(clock::now() + patience);
+        let max_wait = self.options.connect_timeout / 2;
+        let max_wait = max_wait.clamp(MIN_CONNECT_WAIT, MAX_CONNECT_WAIT);
+        let mut report_at = Some(clock::now() + max_wait);
         let connecting =
             attempt::backed_if_silent(attempt::limit(self.options.connect_timeout), || {
                 connect(&self.address, &self.options, &attempt)

@@ -340,7 +340,7 @@ enum Line {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::{Patience, ReplyTo};
+    use crate::node::{ReplyTimeout, ReplyTo};
     use crate::proto::lease::{Key, Ttl};
     use crate::proto::node::message::{FenceCounterId, IfMissing, ViewId};
 
@@ -547,9 +547,9 @@ mod tests {
     #[test]
     fn who_waits_for_a_server_that_answers_others_has_more_time() {
         let mut queue = Queue::default();
-        let patience = Patience::new(Duration::from_millis(5), at(20), false);
+        let reply_timeout = ReplyTimeout::new(Duration::from_millis(5), at(20), false);
         queue.push(PendingRequest {
-            reply: ReplyTo::nobody().with(patience),
+            reply: ReplyTo::nobody().with(reply_timeout),
             ..pending(acquire("a"), 5)
         });
         assert!(queue.expire(at(6), at(3)).is_empty());
@@ -561,7 +561,7 @@ mod tests {
             "nobody waits any more"
         );
         queue.push(PendingRequest {
-            reply: ReplyTo::nobody().with(patience),
+            reply: ReplyTo::nobody().with(reply_timeout),
             ..pending(acquire("a"), 5)
         });
         assert_eq!(queue.expire(at(8), at(3)).len(), 1, "the server is silent");
