@@ -100,7 +100,7 @@ struct RareSettings {
     label: Option<Option<Arc<str>>>,
     note: Option<Arc<str>>,
     /// The token of the lease to adopt.
-    instead_of: Option<Token>,
+    previous_token: Option<Token>,
     /// The minimum hold time, counted from the grant. `grace` counts from the lease's expiry.
     at_least: Duration,
     grace: Duration,
@@ -119,7 +119,7 @@ impl RareSettings {
         retain: None,
         label: None,
         note: None,
-        instead_of: None,
+        previous_token: None,
         at_least: Duration::ZERO,
         grace: Duration::ZERO,
         started: None,
@@ -161,7 +161,7 @@ impl Acquire {
         match lease {
             Ok(HandedOver { key, token }) => {
                 acquire.key = Ok(key);
-                acquire.rare_mut().instead_of = Some(token);
+                acquire.rare_mut().previous_token = Some(token);
             }
             Err(error) => acquire.key = Err(Box::new(error.into())),
         }

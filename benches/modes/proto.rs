@@ -97,7 +97,7 @@ fn params(view: &View, key: &Key, serial: u128) -> AcquireParams {
         view_lease: TTL,
         key: key.clone(),
         token: Token::new(serial, None),
-        instead_of: None,
+        previous_token: None,
         ttl: Ttl::new(TTL, TTL).unwrap(),
         fences: 1,
         placement: view.place(key),

@@ -124,7 +124,7 @@ impl Client {
 
     /// Starts an attempt, which takes the place of a lease that was handed over, if one is
     /// given.
-    pub(crate) fn attempt(&mut self, context: &mut Context<'_>, instead_of: Option<Token>) {
+    pub(crate) fn attempt(&mut self, context: &mut Context<'_>, previous_token: Option<Token>) {
         let scenario = &context.model.scenario;
         self.attempts += 1;
         let fresh = if scenario.is(Mutant::TokenPerClient) {
@@ -150,7 +150,7 @@ impl Client {
         let placement = mutations::placement(scenario, &self.view);
         let tenure = Tenure::new(Arc::clone(&self.view), placement, context.now(), terms);
         let attempt = Attempt::new(AcquireParams {
-            instead_of,
+            previous_token,
             fences: scenario.fences,
             ..tenure.attempt(key(), token)
         });

@@ -68,7 +68,7 @@ impl Client {
                     return;
                 };
                 let is_shared = machine.params().token.mode().is_shared();
-                if machine.params().instead_of.is_some() {
+                if machine.params().previous_token.is_some() {
                     self.check_adoption(context);
                 }
                 let fence = grant.fences.current();

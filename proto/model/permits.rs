@@ -187,7 +187,7 @@ impl Explored {
             view_lease: view.view_lease(),
             key: key().permit(permit),
             token: self.crowd.token(who, caller.attempts),
-            instead_of: None,
+            previous_token: None,
             ttl: ttl(1, span(2)),
             fences: 1,
             placement,

@@ -134,7 +134,7 @@ impl Contest<'_> {
     /// Returns true if the call must not wait behind other local callers. An adoption must not,
     /// because those callers are waiting for the very lease that it adopts.
     fn is_direct(&self) -> bool {
-        self.call.retry.is_one_try() || self.call.rare().instead_of.is_some()
+        self.call.retry.is_one_try() || self.call.rare().previous_token.is_some()
     }
 
     /// Converts the local queue's result into a turn, or into the call's error.
@@ -172,7 +172,7 @@ impl Contest<'_> {
         let rare = self.call.rare();
         // Queues are indexed by hash, so the lease could be another key's. A minimum hold time or
         // grace period needs longer-lived entries (R5), and an adoption needs a SWAP (H2).
-        if idle.key != *self.key || rare.has_reserve() || rare.instead_of.is_some() {
+        if idle.key != *self.key || rare.has_reserve() || rare.previous_token.is_some() {
             idle.end_idle();
             return None;
         }
@@ -304,7 +304,7 @@ impl Contest<'_> {
         };
         let now = clock::now();
         let lease = self.candidate(self.call.leases.nodes(), waits_for_readers, now);
-        let instead_of = self.call.rare().instead_of.as_ref();
+        let instead_of = self.call.rare().previous_token.as_ref();
         let is_guest = self.call.leases.lifecycle().is_guest();
         let attempt = PendingAttempt::start(&lease, instead_of, self.answer_by(is_guest, now));
         let outcome = match is_guest {
@@ -468,7 +468,7 @@ impl Contest<'_> {
 
     /// Translates `error` if the call is an adoption: the lease is lost if others hold the key.
     fn adopting(&self, error: Error) -> Error {
-        match self.call.rare().instead_of {
+        match self.call.rare().previous_token {
             Some(_) => of_adoption(error),
             None => error,
         }

@@ -44,7 +44,7 @@ impl Acquire {
 
     pub(super) fn is_shared(&self) -> bool {
         let rare = self.rare();
-        rare.is_shared && rare.instead_of.is_none()
+        rare.is_shared && rare.previous_token.is_none()
     }
 
     /// Fails unless the cluster's view allows shared leases (W7).

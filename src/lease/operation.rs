@@ -51,7 +51,7 @@ struct Core {
 }
 
 impl Operation {
-    /// Starts an attempt to acquire `lease`, waiting for no node past `limit`. With `instead_of`,
+    /// Starts an attempt to acquire `lease`, waiting for no node past `limit`. With `previous_token`,
     /// the attempt adopts that token's entries (H2).
     // Inlined, like its callees, so that the state machine is built in place and not moved.
     #[inline]
@@ -61,7 +61,7 @@ impl Operation {
         limit: Option<Instant>,
     ) -> OperationFuture {
         let mut params = lease.params();
-        params.instead_of = instead_of.cloned();
+        params.previous_token = instead_of.cloned();
         let attempt = Running::Attempt(Attempt::new(params));
         Self::start(attempt, lease, Arc::clone(&lease.view_nodes), limit)
     }

@@ -211,7 +211,7 @@ impl<V: InView + Clone> Tenure<V> {
             view_lease: view.view_lease(),
             key,
             token,
-            instead_of: None,
+            previous_token: None,
             ttl: self.entry_ttl(),
             fences: 1,
             placement: self.base().placement,

@@ -471,7 +471,7 @@ impl Machine for Attempt {
         } = self.params;
         let (key, token) = (self.params.key.clone(), self.params.token.clone());
         let slot = self.params.placement.slot();
-        match (step, &self.params.instead_of) {
+        match (step, &self.params.previous_token) {
             (Step::WriteBack, _) => Request::Extend {
                 view,
                 key,
@@ -556,7 +556,7 @@ mod tests {
             view_lease: Duration::from_secs(5),
             key: Key::new("k").unwrap(),
             token: Token::new(7, None),
-            instead_of: None,
+            previous_token: None,
             ttl: Ttl::new(TTL, TTL).unwrap(),
             fences: 1,
             placement,
@@ -940,7 +940,7 @@ mod tests {
         let placement = overlapping();
         let from = Token::new(6, None);
         let mut attempt = Attempt::new(AcquireParams {
-            instead_of: Some(from.clone()),
+            previous_token: Some(from.clone()),
             ..params(placement)
         });
         let _ = attempt.on(T0, T0, Event::Start { probes: Vec::new() });
@@ -967,7 +967,7 @@ mod tests {
         let placement = overlapping();
         let before = Token::new(6, None);
         let mut attempt = Attempt::new(AcquireParams {
-            instead_of: Some(before.clone()),
+            previous_token: Some(before.clone()),
             ..params(placement)
         });
         let _ = attempt.on(T0, T0, Event::Start { probes: Vec::new() });

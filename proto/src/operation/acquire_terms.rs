@@ -23,7 +23,7 @@ pub struct AcquireParams {
     /// A random token that is unique to this attempt (G1).
     pub token: Token,
     /// The previous holder's token, if the attempt adopts a handed-over lease (H2).
-    pub instead_of: Option<Token>,
+    pub previous_token: Option<Token>,
     /// The TTL of the entries.
     pub ttl: Ttl,
     /// How many fences to ask for, from 1 to [`MAX_BLOCK`](crate::lease::MAX_BLOCK).
@@ -38,7 +38,7 @@ impl AcquireParams {
     /// Returns the SWAP that restores the previous holder's token, or `None` if the attempt is not
     /// an adoption.
     pub(super) fn gives_back(&self) -> Option<Request> {
-        let before = self.instead_of.as_ref()?;
+        let before = self.previous_token.as_ref()?;
         Some(Request::Swap(Box::new(Swap {
             view: self.view,
             key: self.key.clone(),

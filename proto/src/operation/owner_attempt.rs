@@ -156,7 +156,7 @@ mod tests {
                             view_lease,
                             key: Key::new("k").unwrap(),
                             token: Token::new(7, None),
-                            instead_of: None,
+                            previous_token: None,
                             ttl,
                             fences,
                             placement,

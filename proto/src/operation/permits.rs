@@ -230,7 +230,7 @@ mod tests {
                 .unwrap()
                 .permit(PermitAttempt::permit(&placement, first)),
             token: Token::new(7, None),
-            instead_of: None,
+            previous_token: None,
             ttl: Ttl::new(ttl, ttl).unwrap(),
             fences: 1,
             placement,

@@ -136,7 +136,7 @@ mod tests {
             view_lease,
             key: key.clone(),
             token: token.clone(),
-            instead_of: None,
+            previous_token: None,
             ttl,
             fences: 1,
             placement,

@@ -123,7 +123,7 @@ fn params(placement: Placement) -> AcquireParams {
         view_lease: VIEW_LEASE,
         key: Key::new("k").unwrap(),
         token: Token::new(7, None),
-        instead_of: None,
+        previous_token: None,
         ttl: Ttl::new(TTL, TTL).unwrap(),
         fences: 1,
         placement,
