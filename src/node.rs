@@ -346,7 +346,7 @@ impl Drop for ReplyTo {
 
 /// How long a caller waits past a request's deadline. The node's tasks normally report the timeout,
 /// but their runtime may be stalled.
-const BACKSTOP: Duration = Duration::from_millis(250);
+const STALLED_RUNTIME_MARGIN: Duration = Duration::from_millis(250);
 
 /// Submits one request and waits for its answer.
 ///
@@ -359,7 +359,7 @@ pub(crate) async fn call(node: &dyn Node, request: Request, deadline: Instant) -
         ReplyTo::new(Arc::clone(&slot) as Arc<dyn Sink>, 0),
     );
     let answer = std::future::poll_fn(|context| slot.poll(context));
-    let answer = Allowance::until(deadline.max(clock::now()) + BACKSTOP)
+    let answer = Allowance::until(deadline.max(clock::now()) + STALLED_RUNTIME_MARGIN)
         .limit(answer)
         .await;
     answer.unwrap_or_else(|| {

@@ -52,7 +52,7 @@ use crate::rebalancer::error::obstacles;
 use crate::rebalancer::executor::Executor;
 
 /// How long nodes may block a change before the call gives up.
-const DEFAULT_PATIENCE: Duration = Duration::from_secs(30);
+const DEFAULT_BLOCKED_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Plans and applies membership changes; see the [module documentation](self).
 #[derive(Clone, Debug)]

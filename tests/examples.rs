@@ -17,7 +17,7 @@ use std::time::Instant;
 use ringlock::Config;
 use ringlock::blocking::Router;
 use ringlock_test_support::process::signal;
-use ringlock_test_support::{PROMPTLY, RedisServer, ms};
+use ringlock_test_support::{TEST_TIMEOUT, RedisServer, ms};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -104,7 +104,7 @@ impl Fixture {
 
 #[track_caller]
 fn until(condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + PROMPTLY;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     while !condition() {
         assert!(Instant::now() < deadline, "it did not come about");
         thread::sleep(ms(1));

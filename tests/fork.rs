@@ -30,10 +30,10 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
 /// Longer than anything takes on a busy machine.
-const LIMIT: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Longer than a call takes that does not wait.
-const AT_ONCE: Duration = Duration::from_secs(5);
+const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Scene = fn(&Stage);
 
@@ -107,7 +107,7 @@ fn play(name: &str, shim: &Path) {
         .env("RINGLOCK_FORK_DIRECTORY", directory.path())
         .spawn()
         .unwrap();
-    let deadline = Instant::now() + 2 * LIMIT;
+    let deadline = Instant::now() + 2 * TEST_TIMEOUT;
     let status = loop {
         if let Some(status) = player.try_wait().unwrap() {
             break status;
@@ -136,7 +136,7 @@ fn fork(child: impl FnOnce()) -> Pid {
 
 /// Waits for the end of a child, which must succeed.
 fn assert_done(child: Pid) {
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         if let Some((_, status)) = waitpid(Some(child), WaitOptions::NOHANG).unwrap() {
             assert_eq!(status.exit_status(), Some(0), "{status:?}");
@@ -188,7 +188,7 @@ fn no_two_processes_draw_one_token(stage: &Stage) {
             };
             std::fs::write(file(name), reported).unwrap();
             // It holds the key until all have tried.
-            let deadline = Instant::now() + LIMIT;
+            let deadline = Instant::now() + TEST_TIMEOUT;
             while !is_there("done") {
                 assert!(Instant::now() < deadline, "{name} is left alone");
                 tokio::time::sleep(Duration::from_millis(2)).await;
@@ -196,7 +196,7 @@ fn no_two_processes_draw_one_token(stage: &Stage) {
         });
     };
     let reported = |name: &str| {
-        let deadline = Instant::now() + LIMIT;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         while !is_there(name) {
             assert!(Instant::now() < deadline, "{name} says nothing");
             std::thread::sleep(Duration::from_millis(2));
@@ -307,7 +307,7 @@ fn leaves_alone(stage: &Stage, runtime: Runtime, drops_runtime: bool) {
             router.acquire_all(["x", "y"]).ttl(ttl).await.unwrap(),
         )
     });
-    let waiting = router.acquire("plain").wait(LIMIT).into_future();
+    let waiting = router.acquire("plain").wait(TEST_TIMEOUT).into_future();
     let mut waiting = pin!(waiting);
     let mut lost = pin!(kept.lost());
     runtime.block_on(async {
@@ -365,7 +365,7 @@ fn leaves_alone(stage: &Stage, runtime: Runtime, drops_runtime: bool) {
 
 /// Runs `calls`, which must not take long.
 fn runtime_runs<T>(runtime: &Runtime, calls: impl Future<Output = T>) -> T {
-    runtime.block_on(async { timeout(AT_ONCE, calls).await.expect("it hangs") })
+    runtime.block_on(async { timeout(IMMEDIATE_TIMEOUT, calls).await.expect("it hangs") })
 }
 
 /// Checks the calls of a router and a guard that the process has from its
@@ -375,8 +375,8 @@ async fn every_call_is_refused(router: &Router, guard: &Guard) {
         |error: Option<Error>| assert!(matches!(error, Some(Error::Forked)), "{error:?}");
     assert!(router.is_closed());
     is_forked(router.try_acquire("z").await.err());
-    is_forked(router.acquire("z").wait(LIMIT).await.err());
-    is_forked(router.acquire("plain").wait(LIMIT).await.err());
+    is_forked(router.acquire("z").wait(TEST_TIMEOUT).await.err());
+    is_forked(router.acquire("plain").wait(TEST_TIMEOUT).await.err());
     is_forked(router.acquire_all(["z", "x"]).await.err());
     for (_, outcome) in router.acquire_many(["z", "x"]).await {
         is_forked(outcome.err());

@@ -44,19 +44,19 @@ use crate::runtime::lifecycle::Lifecycle;
 
 /// The maximum time between attempts while watching, because a watch may fail silently. Jitter
 /// shortens it by up to a quarter, so that waiters do not all retry at once.
-const LONGEST_WATCH: Duration = Duration::from_secs(5);
+const WATCH_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The maximum time between attempts if the lease may be idle. A recall can be lost, so each retry
 /// repeats it (I4).
-const LONGEST_RECALL: Duration = Duration::from_secs(1);
+const RECALL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The maximum time between attempts while readers hold the key. A writer's intent, which keeps new
 /// readers out, lasts one second and is renewed after half of that (W2).
-const RENEW_INTENT: Duration = Duration::from_millis(333);
+const INTENT_RENEWAL_INTERVAL: Duration = Duration::from_millis(333);
 
 /// A server reports the remaining time in whole milliseconds. The entry is gone
 /// when the next millisecond has begun.
-const TICK: Duration = Duration::from_millis(1);
+const EXPIRY_MARGIN: Duration = Duration::from_millis(1);
 
 /// The shortest `retry_delay`: a shorter one would only load the nodes.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(5);
@@ -76,7 +76,7 @@ fn free_in(rival: &CurrentHolder) -> Option<Duration> {
 
 /// Returns how long a waiter that hears nothing waits for its next attempt.
 pub(super) fn unprompted_retry_delay() -> Duration {
-    with_jitter(LONGEST_WATCH)
+    with_jitter(WATCH_RETRY_INTERVAL)
 }
 
 fn with_jitter(longest: Duration) -> Duration {
@@ -420,7 +420,7 @@ impl RetryPacer {
         }
         let free_at = conflict
             .free_in
-            .map(|free_in| clock::now() + free_in + TICK);
+            .map(|free_in| clock::now() + free_in + EXPIRY_MARGIN);
         let is_watched = self.retry_delay.is_none() && !self.is_counted;
         if is_watched && let Some(watching) = conflict.watch(view_nodes, keys) {
             // I4: recall only after starting the watch, so that the watch sees the release.
@@ -499,9 +499,9 @@ impl RetryPacer {
     ) -> Option<WatchEvent> {
         let began = clock::now();
         let longest = match conflict.may_be_idle() {
-            _ if conflict.is_shared => RENEW_INTENT,
-            true => LONGEST_RECALL,
-            false => LONGEST_WATCH,
+            _ if conflict.is_shared => INTENT_RENEWAL_INTERVAL,
+            true => RECALL_RETRY_INTERVAL,
+            false => WATCH_RETRY_INTERVAL,
         };
         let looks_again = began + with_jitter(longest);
         let until = [free_at, deadline].into_iter().flatten();

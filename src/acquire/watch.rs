@@ -18,7 +18,7 @@ use crate::runtime::task::{Boxed, SameProcess};
 
 /// The polling interval for a key that is free, or whose nodes cannot notify. A watched key is
 /// polled too, because a watch may fail silently.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The minimum time between two polls. A key may change hands thousands of times per second.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -124,7 +124,7 @@ impl KeyWatch {
                 false => Poll::Pending,
             }
         });
-        clock::within(Some(now + LOOK_EVERY), changed).await;
+        clock::within(Some(now + POLL_INTERVAL), changed).await;
         clock::sleep_until(now + MIN_POLL_INTERVAL).await;
     }
 }

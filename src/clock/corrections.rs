@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 /// The interval between slew measurements, in nanoseconds. The slew within one interval is
 /// negligible, so only `CLOCK_BOOTTIME` is read in between.
-const READ_EVERY: u64 = 1_000_000;
+const READ_INTERVAL: u64 = 1_000_000;
 
 /// The divisor for the maximum slew rate: 1/200, or half the allowed drift of 1%.
 const FOLLOWED: u64 = 200;
@@ -66,7 +66,7 @@ impl Corrections {
         let withheld = (sum - followed).cast_unsigned();
         self.withheld.store(withheld, Ordering::Relaxed);
         self.read_again_at
-            .store(now + READ_EVERY, Ordering::Relaxed);
+            .store(now + READ_INTERVAL, Ordering::Relaxed);
     }
 }
 

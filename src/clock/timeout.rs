@@ -12,7 +12,7 @@ use crate::proto::time::Instant;
 /// The interval at which a timeout checks for a stall. Only a delay beyond one further interval is
 /// discounted. Each stall therefore consumes two intervals, and the timeout always expires
 /// eventually.
-const BEAT: Duration = Duration::from_millis(50);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A timeout whose deadline is postponed when this process stalls.
 #[derive(Debug)]
@@ -43,9 +43,9 @@ impl Allowance {
     pub(crate) async fn limit<F: Future>(&mut self, future: F) -> Option<F::Output> {
         let mut future = pin!(future);
         loop {
-            let beat = clock::now() + BEAT;
+            let beat = clock::now() + STALL_CHECK_INTERVAL;
             let output = clock::within(Some(beat.min(self.end)), &mut future).await;
-            self.end = self.end + clock::now().saturating_since(beat + BEAT);
+            self.end = self.end + clock::now().saturating_since(beat + STALL_CHECK_INTERVAL);
             if output.is_some() || self.is_spent() {
                 return output;
             }

@@ -23,7 +23,7 @@ use crate::proto::time::Instant;
 use crate::telemetry::metrics::NodeMeter;
 
 /// The timeout for a refresh of the cluster state, long enough for the slowest refresh.
-const LOOK_LIMIT: Duration = Duration::from_secs(2);
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node with its name and metrics.
 #[derive(Clone, Debug)]
@@ -131,7 +131,7 @@ impl ViewNodes {
         if self.newest().is_some() {
             return Ok(true);
         }
-        let limit = clock::now() + LOOK_LIMIT;
+        let limit = clock::now() + REFRESH_TIMEOUT;
         let deadline = deadline.map_or(limit, |deadline| deadline.min(limit));
         let look = self.refresh.look(Some(deadline)).await.unwrap_or_default();
         match look.error {

@@ -24,7 +24,7 @@ use crate::runtime::random;
 const MAX_BALLOTS: u32 = 32;
 
 /// The backoff after a preempted ballot, which lets one of the competing proposers finish.
-const OUTBID: Backoff = Backoff {
+const PREEMPTED_DELAY: Backoff = Backoff {
     base: Duration::from_millis(10),
     cap: Duration::from_millis(500),
 };
@@ -72,7 +72,7 @@ pub(crate) async fn decide(
             }
             BallotOutcome::Preempted(higher) => {
                 round = higher.round.saturating_add(1);
-                let wait = OUTBID.wait(ballots, rand::random());
+                let wait = PREEMPTED_DELAY.wait(ballots, rand::random());
                 clock::sleep_until(clock::now() + wait).await;
             }
         }

@@ -93,7 +93,7 @@ use crate::telemetry::events;
 
 /// The minimum delay before a failed bootstrap is retried. The retry needs a check, so it happens
 /// this soon only if a caller requests one.
-const START_AGAIN: Duration = Duration::from_secs(2);
+const BOOTSTRAP_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// How long a single check keeps driving a readmission that has no quarantine wait (A1).
 const READMISSION_TIMEOUT: Duration = Duration::from_millis(500);
@@ -284,7 +284,7 @@ impl Reconciler {
                 {
                     view_nodes.refuses(node, error.clone());
                 }
-                self.start_at = clock::now() + START_AGAIN;
+                self.start_at = clock::now() + BOOTSTRAP_RETRY_DELAY;
                 return false;
             }
             Ok(Ok(Outcome::Interrupted)) | Err(_) => {}

@@ -28,7 +28,7 @@ pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long to wait for the remaining nodes once a majority has replied. This keeps a hung node
 /// from delaying the check of a working cluster.
-const GRACE: Duration = Duration::from_millis(250);
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Sends `request(index)` to every node, in parallel.
 pub(crate) async fn ask_all(
@@ -102,14 +102,14 @@ impl<'p> ClusterSnapshot<'p> {
 
     /// Polls all nodes, but waits only briefly once a majority has replied.
     pub(crate) async fn of_most(handles: &'p [NodeHandle]) -> Self {
-        Self::within(handles, |_| GRACE).await
+        Self::within(handles, |_| STRAGGLER_TIMEOUT).await
     }
 
     /// Polls all nodes. If any serves a view, a majority of replies suffices, because only a
     /// bootstrap needs every node.
     pub(crate) async fn of_seeds(handles: &'p [NodeHandle]) -> Self {
         Self::within(handles, |answer| match served(answer) {
-            Some(_) => GRACE,
+            Some(_) => STRAGGLER_TIMEOUT,
             None => STEP_TIMEOUT,
         })
         .await
@@ -122,7 +122,7 @@ impl<'p> ClusterSnapshot<'p> {
         let epoch = known.id().epoch;
         Self::within(handles, |answer| match served(answer) {
             Some(view) if view.epoch > epoch => Duration::ZERO,
-            _ => GRACE,
+            _ => STRAGGLER_TIMEOUT,
         })
         .await
     }

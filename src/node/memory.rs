@@ -25,7 +25,7 @@ use crate::proto::time::Instant;
 use crate::runtime::random;
 
 /// The TTL of a waiter hint.
-const NOTE_LIFE: Duration = Duration::from_secs(1);
+const WAITER_HINT_TTL: Duration = Duration::from_secs(1);
 
 /// The minimum number of waiter hints before expired ones are purged.
 const MIN_PURGE_SIZE: usize = 64;
@@ -50,7 +50,7 @@ struct State {
     /// When the node last began to serve, or was quarantined.
     state_since: Instant,
     /// The expiry time of each key's waiter hint. Purging bounds the table to about twice the
-    /// number of keys announced within [`NOTE_LIFE`].
+    /// number of keys announced within [`WAITER_HINT_TTL`].
     notes: HashMap<Key, Instant>,
     purge_at: usize,
     /// The recall subscription of each live router that retains leases.
@@ -79,7 +79,7 @@ impl State {
             self.notes.retain(|_, until| *until > now);
             self.purge_at = 2 * self.notes.len() + MIN_PURGE_SIZE;
         }
-        self.notes.insert(key.clone(), now + NOTE_LIFE);
+        self.notes.insert(key.clone(), now + WAITER_HINT_TTL);
     }
 }
 

@@ -56,7 +56,7 @@ pub use self::options::{Encoding, RedisOptions};
 const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The timeout of a query on a dedicated connection.
-const QUESTION_TIMEOUT: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A Redis or Valkey server as a lock node.
 pub struct RedisNode {
@@ -127,7 +127,7 @@ impl RedisNode {
         &self,
         question: impl AsyncFnOnce(&mut Exchange<'_>) -> Result<T, NodeError>,
     ) -> Result<T, NodeError> {
-        let attempt = Attempt::until(clock::now() + QUESTION_TIMEOUT);
+        let attempt = Attempt::until(clock::now() + QUERY_TIMEOUT);
         let answer = async { question(&mut Exchange::open(&self.address, &attempt).await?).await };
         let answer = attempt.limit(answer).await;
         answer.unwrap_or_else(|| Err(attempt.late(&self.address)))
@@ -140,7 +140,7 @@ impl RedisNode {
             clock::sleep_until(clock::now() + FAILOVER_POLL_INTERVAL).await;
             let (asked_at, attempt) = (
                 clock::now(),
-                Attempt::until(clock::now() + QUESTION_TIMEOUT),
+                Attempt::until(clock::now() + QUERY_TIMEOUT),
             );
             let found = attempt.limit(self.address.locate(&attempt)).await;
             let server = self.pipeline.server();

@@ -18,10 +18,10 @@ use crate::lease::leases::Leases;
 const KEY: &str = "ringlock/abort";
 
 /// The maximum TTL of the note. The interrupted coordinator polls every half second.
-const STAYS: Duration = Duration::from_secs(3);
+const NOTE_TTL: Duration = Duration::from_secs(3);
 
 /// The timeout for writing or reading the note, which must not hold up the abort.
-const LIMIT: Duration = Duration::from_secs(1);
+const NOTE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A written note, which expires automatically.
 pub(crate) struct Note(Option<Guard>);
@@ -29,11 +29,11 @@ pub(crate) struct Note(Option<Guard>);
 impl Note {
     /// Writes the note, ignoring failures.
     pub(crate) async fn leave(leases: &Arc<Leases>) -> Self {
-        let ttl = STAYS.min(leases.membership.max_ttl());
+        let ttl = NOTE_TTL.min(leases.membership.max_ttl());
         let lock = Acquire::new(Arc::clone(leases), KEY, true)
             .ttl(ttl)
             .into_future();
-        let guard = Allowance::of(LIMIT).limit(lock).await;
+        let guard = Allowance::of(NOTE_TIMEOUT).limit(lock).await;
         Self(guard.and_then(Result::ok))
     }
 }
@@ -45,7 +45,7 @@ impl Drop for Note {
         if let (Some(guard), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
             let guard = ManuallyDrop::new(guard);
             runtime.spawn(async move {
-                clock::sleep_until(clock::now() + STAYS).await;
+                clock::sleep_until(clock::now() + NOTE_TTL).await;
                 drop(ManuallyDrop::into_inner(guard));
             });
         }
@@ -54,11 +54,11 @@ impl Drop for Note {
 
 /// Returns the label of the router that wrote a note in the last few seconds, if any.
 pub(crate) async fn author(leases: &Arc<Leases>) -> Option<String> {
-    let ttl = STAYS.min(leases.membership.max_ttl());
+    let ttl = NOTE_TTL.min(leases.membership.max_ttl());
     let lock = Acquire::new(Arc::clone(leases), KEY, true)
         .ttl(ttl)
         .into_future();
-    match Allowance::of(LIMIT).limit(lock).await? {
+    match Allowance::of(NOTE_TIMEOUT).limit(lock).await? {
         Err(Error::Contended {
             holder: Some(holder),
             ..

@@ -20,14 +20,14 @@ use crate::proto::operation::machine::Refusal;
 use crate::proto::quorum::majority;
 use crate::proto::time::Instant;
 use crate::rebalancer::{
-    DEFAULT_PATIENCE, Phase, Progress, RebalanceError, Rebalancer, Report, abort_note,
+    DEFAULT_BLOCKED_TIMEOUT, Phase, Progress, RebalanceError, Rebalancer, Report, abort_note,
 };
 
 /// The poll interval while the change is waiting or blocked.
-pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(500);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The poll interval while a node is expected to catch up immediately.
-const LOOK_SOON: Duration = Duration::from_millis(20);
+const FAST_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A change in progress.
 pub(crate) struct Executor<'a> {
@@ -112,7 +112,7 @@ impl<'a> Executor<'a> {
             let announce = |next: &Move| progress(&progress_at(start, &view, next));
             let stepped = driver::step(&mut self.transition, &handles, announce).await?;
             let pause = match stepped.next {
-                None => LOOK_SOON,
+                None => FAST_POLL_INTERVAL,
                 Some(Move::Send(requests)) => {
                     let behind = |(name, _): (String, _)| (name, Obstacle::Behind);
                     let nodes = requests.into_iter().map(behind).collect();
@@ -124,7 +124,7 @@ impl<'a> Executor<'a> {
                 }
                 Some(Move::Wait { until, .. }) => {
                     self.blocked_since = None;
-                    until.saturating_since(clock::now()).min(LOOK_AGAIN)
+                    until.saturating_since(clock::now()).min(POLL_INTERVAL)
                 }
                 Some(Move::Propose(proposal)) => self.propose(&proposal, &handles).await?,
                 Some(Move::Blocked(nodes)) => self.persist(RebalanceError::Blocked { nodes })?,
@@ -207,9 +207,9 @@ impl<'a> Executor<'a> {
             Vote::Decided(view) => {
                 self.blocked_since = None;
                 self.follow(*view, handles)?;
-                Ok(LOOK_SOON)
+                Ok(FAST_POLL_INTERVAL)
             }
-            Vote::Overtaken => Ok(LOOK_SOON),
+            Vote::Overtaken => Ok(FAST_POLL_INTERVAL),
             Vote::TooFew { voted, refusals } => {
                 self.persist(too_few_votes(&view, handles, voted, refusals))
             }
@@ -231,7 +231,7 @@ impl<'a> Executor<'a> {
     fn persist(&mut self, error: RebalanceError) -> Result<Duration, RebalanceError> {
         let now = clock::now();
         let since = *self.blocked_since.get_or_insert(now);
-        if now >= since + self.rebalancer.blocked_timeout.unwrap_or(DEFAULT_PATIENCE) {
+        if now >= since + self.rebalancer.blocked_timeout.unwrap_or(DEFAULT_BLOCKED_TIMEOUT) {
             return Err(error);
         }
         let is_behind = |(_, obstacle): &(String, Obstacle)| {
@@ -239,7 +239,7 @@ impl<'a> Executor<'a> {
         };
         let is_soon =
             matches!(&error, RebalanceError::Blocked { nodes } if nodes.iter().all(is_behind));
-        Ok(if is_soon { LOOK_SOON } else { LOOK_AGAIN })
+        Ok(if is_soon { FAST_POLL_INTERVAL } else { POLL_INTERVAL })
     }
 
     /// Sends the final view to the removed nodes, and reports which of them acknowledged it.

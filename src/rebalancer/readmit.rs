@@ -8,7 +8,7 @@ use crate::clock;
 use crate::proto::membership::placeholder::excluded_at;
 use crate::proto::membership::transition::Goal;
 use crate::proto::membership::view::View;
-use crate::rebalancer::executor::{Executor, LOOK_AGAIN};
+use crate::rebalancer::executor::{Executor, POLL_INTERVAL};
 
 impl Rebalancer {
     /// Readmits the members that lost their data, after waiting out their quarantine.
@@ -75,7 +75,7 @@ impl Rebalancer {
                 elapsed: report.elapsed,
                 remaining: Some(until.saturating_since(now)),
             });
-            clock::sleep_until(until.min(now + LOOK_AGAIN)).await;
+            clock::sleep_until(until.min(now + POLL_INTERVAL)).await;
         }
     }
 }

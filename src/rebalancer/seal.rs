@@ -36,7 +36,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const CLUSTER_START_DELAY: Duration = Duration::from_secs(2);
 
 /// The pause after a round that another caller has preempted.
-const PREEMPTED: Backoff = Backoff {
+const PREEMPTED_DELAY: Backoff = Backoff {
     base: Duration::from_millis(20),
     cap: Duration::from_millis(500),
 };
@@ -164,7 +164,7 @@ impl Rebalancer {
                         };
                         failed_rounds += 1;
                         wait.check(view, vec![(node, SealBlocker::Refuses)], true)?;
-                        let pause = PREEMPTED.wait(failed_rounds, rand::random());
+                        let pause = PREEMPTED_DELAY.wait(failed_rounds, rand::random());
                         clock::sleep_until(clock::now() + pause).await;
                         continue;
                     }
@@ -379,7 +379,7 @@ impl SealWait {
         Self {
             began,
             deadline: timeout.map(|timeout| began + timeout),
-            blocked_timeout: blocked_timeout.or(timeout.is_none().then_some(super::DEFAULT_PATIENCE)),
+            blocked_timeout: blocked_timeout.or(timeout.is_none().then_some(super::DEFAULT_BLOCKED_TIMEOUT)),
             stuck_since: None,
             view: None,
         }

@@ -50,7 +50,7 @@ const SUPPLY: usize = 16;
 /// Two copies of a snapshot share the buffered bits, just as they share every attempt in flight.
 /// The buffer adds at most one millisecond of attempts, whose requests go to connections that at
 /// least one copy has lost.
-const FRESH: Duration = Duration::from_millis(1);
+const BUFFER_TTL: Duration = Duration::from_millis(1);
 
 /// A buffer of random bits for one router's tokens. A forked child never uses its copy, because the
 /// router rejects all calls there.
@@ -73,7 +73,7 @@ impl TokenBits {
 
 impl Supply {
     fn next(&mut self, now: Instant, draw: impl FnOnce() -> [u128; SUPPLY]) -> u128 {
-        if self.left == 0 || now > self.drawn_at + FRESH {
+        if self.left == 0 || now > self.drawn_at + BUFFER_TTL {
             (self.numbers, self.left, self.drawn_at) = (draw(), SUPPLY, now);
         }
         self.left -= 1;

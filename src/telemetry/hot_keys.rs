@@ -16,7 +16,7 @@ use crate::proto::time::Instant;
 const MAX_KEYS: usize = 128;
 
 /// The length of a counting window. The previous window is kept too.
-const SPAN: Duration = Duration::from_secs(60);
+const ROTATION_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A key that callers of this router contended for; see
 /// [`Router::hot_keys`](crate::Router::hot_keys).
@@ -94,11 +94,11 @@ impl Spans {
         }
         let last = std::mem::take(&mut self.now);
         // Discard a window that ended more than one window length ago.
-        self.before = match now < self.ends + SPAN {
+        self.before = match now < self.ends + ROTATION_INTERVAL {
             true => last,
             false => Sketch::default(),
         };
-        self.ends = now + SPAN;
+        self.ends = now + ROTATION_INTERVAL;
     }
 }
 
@@ -159,10 +159,10 @@ mod tests {
     #[test]
     fn old_keys_are_forgotten() {
         let mut spans = Spans::default();
-        let at = |span: u32| Instant::from_nanos(1) + SPAN * span;
+        let at = |span: u32| Instant::from_nanos(1) + ROTATION_INTERVAL * span;
         spans.turn(at(1));
         spans.now.note(&key("k"));
-        spans.turn(at(1) + SPAN / 2);
+        spans.turn(at(1) + ROTATION_INTERVAL / 2);
         assert_eq!(spans.now.0.len(), 1);
         spans.turn(at(2));
         assert_eq!((spans.now.0.len(), spans.before.0.len()), (0, 1));

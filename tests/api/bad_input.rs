@@ -19,7 +19,7 @@ use ringlock::{
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::fake::{Answers, FakeServer};
 use ringlock_test_support::node::{
-    GRACE, Inbox, VIEW, acquire, adopt, ask, extend, now, quarantine, release, serving,
+    DEADLINE_MARGIN, Inbox, VIEW, acquire, adopt, ask, extend, now, quarantine, release, serving,
 };
 use ringlock_test_support::process::free_port;
 use ringlock_test_support::{ARMS, Arm, Cluster, RedisServer, TestNode, seed};
@@ -27,11 +27,11 @@ use ringlock_test_support::{ARMS, Arm, Cluster, RedisServer, TestNode, seed};
 const SECRET: &str = "s3cret";
 
 /// The connect timeout of routers that cannot connect.
-const PATIENCE: Duration = Duration::from_millis(300);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Awaits a future that must complete soon.
 async fn prompt<T>(what: impl IntoFuture<Output = T>) -> T {
-    let in_time = tokio::time::timeout(GRACE, what.into_future()).await;
+    let in_time = tokio::time::timeout(DEADLINE_MARGIN, what.into_future()).await;
     in_time.expect("an outcome in time")
 }
 
@@ -56,7 +56,7 @@ macro_rules! assert_reported {
 }
 
 fn builder() -> RouterBuilder {
-    let impatient = |config: &mut Config| config.router.connect_timeout = PATIENCE;
+    let impatient = |config: &mut Config| config.router.connect_timeout = CONNECT_TIMEOUT;
     Router::builder().init(Init::Now).configure(impatient)
 }
 
@@ -430,7 +430,7 @@ async fn a_server_that_quotes_the_password() {
         .replace("redis://", &format!("redis://:{SECRET}@"));
     let node = RedisNode::new(&url, RedisOptions::default()).unwrap();
     assert!(!format!("{node:?} {}", node.address()).contains(SECRET));
-    reported(&ask(&node, Request::Status, PATIENCE).await.unwrap_err());
+    reported(&ask(&node, Request::Status, CONNECT_TIMEOUT).await.unwrap_err());
 }
 
 /// The error of the first request that the user may not make: an acquire by script,
@@ -503,7 +503,7 @@ async fn rights_within_scripts() {
     ];
     let (server, port) = RedisServer::start_on_tcp(&rights);
     let all_rights = serving(&server.url(), RedisOptions::default()).await;
-    let taken = ask(&all_rights, acquire("k", 1), GRACE).await;
+    let taken = ask(&all_rights, acquire("k", 1), DEADLINE_MARGIN).await;
     assert_eq!(taken, Ok(Reply::Granted { counter: 1 }));
     let url = format!("redis://locker:{SECRET}@127.0.0.1:{port}");
     for encoding in [Encoding::Script, Encoding::Pipeline] {
@@ -514,7 +514,7 @@ async fn rights_within_scripts() {
             release("k", 1),
         ] {
             assert_reported!(
-                ask(&node, request, GRACE).await.unwrap_err(),
+                ask(&node, request, DEADLINE_MARGIN).await.unwrap_err(),
                 error if error.kind() == NodeErrorKind::Denied,
                 ["the server's ACL denies"]
             );
@@ -628,7 +628,7 @@ async fn a_primary_that_is_demoted() {
     let server = RedisServer::start();
     let node = serving(&server.url(), RedisOptions::default()).await;
     let mut client = server.client();
-    let taken = ask(&node, acquire("k", 1), GRACE).await;
+    let taken = ask(&node, acquire("k", 1), DEADLINE_MARGIN).await;
     assert_eq!(taken, Ok(Reply::Granted { counter: 1 }));
     let mut replicaof = |arguments: [&str; 2]| {
         redis::cmd("REPLICAOF")
@@ -638,14 +638,14 @@ async fn a_primary_that_is_demoted() {
     };
     replicaof(["127.0.0.1", "1"]);
     assert_reported!(
-        ask(&node, acquire("k2", 1), GRACE).await.unwrap_err(),
+        ask(&node, acquire("k2", 1), DEADLINE_MARGIN).await.unwrap_err(),
         error if error.kind() == NodeErrorKind::Unsuitable,
         ["is a replica", "connect to the primary"]
     );
     replicaof(["NO", "ONE"]);
     // Its replication history is a different one now: its entries may be gone.
     let status = loop {
-        match ask(&node, Request::Status, GRACE).await {
+        match ask(&node, Request::Status, DEADLINE_MARGIN).await {
             Ok(Reply::Status(status)) => break status,
             Err(error) => assert_eq!(error.kind(), NodeErrorKind::Unsuitable, "{error}"),
             other => panic!("{other:?}"),
@@ -653,7 +653,7 @@ async fn a_primary_that_is_demoted() {
     };
     assert_eq!(status.standing(), NodeState::Absent);
     assert_eq!(
-        ask(&node, acquire("k2", 1), GRACE).await,
+        ask(&node, acquire("k2", 1), DEADLINE_MARGIN).await,
         Ok(Reply::Stale(None))
     );
 }
@@ -712,7 +712,7 @@ async fn servers_that_are_not_redis() {
     for (answers, kind) in cases {
         let fake = FakeServer::answering(answers.clone()).await;
         let node = RedisNode::new(&fake.url(), RedisOptions::default()).unwrap();
-        let error = ask(&node, Request::Status, PATIENCE).await.unwrap_err();
+        let error = ask(&node, Request::Status, CONNECT_TIMEOUT).await.unwrap_err();
         assert_alive(&error);
         assert_eq!(error.kind(), kind, "{error}");
         assert_reported!(
@@ -761,11 +761,11 @@ async fn replies_that_do_not_fit() {
                 fake.answer(Answers::Truth);
                 let options = RedisOptions::default().encoding(encoding);
                 let node = RedisNode::new(&fake.url(), options).unwrap();
-                let status = ask(&node, Request::Status, GRACE).await;
+                let status = ask(&node, Request::Status, DEADLINE_MARGIN).await;
                 assert!(matches!(status, Ok(Reply::Status(_))), "{status:?}");
                 // Six of them cover the several replies of a transaction.
                 fake.answer(Answers::Last(misfit.repeat(6)));
-                match ask(&node, request.clone(), GRACE).await {
+                match ask(&node, request.clone(), DEADLINE_MARGIN).await {
                     Err(error) => assert_alive(&error),
                     // This one fits: an empty text is no view.
                     Ok(Reply::Stale(None)) if misfit == b"$0\r\n\r\n" => {}
@@ -794,7 +794,7 @@ async fn answers_nonsense(server: &RedisServer, rng: &mut StdRng) {
     for _ in 0..60 {
         fake.answer(Answers::Truth);
         let node = RedisNode::new(&fake.url(), RedisOptions::default()).unwrap();
-        ask(&node, Request::Status, GRACE).await.unwrap();
+        ask(&node, Request::Status, DEADLINE_MARGIN).await.unwrap();
         let mut nonsense = Vec::new();
         (0..rng.random_range(1..60)).for_each(|_| value(rng, 0, &mut nonsense));
         nonsense.truncate(rng.random_range(1..=nonsense.len()));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ringlock::blocking::Router;
 use ringlock::{Error, Loss, Released, WithError};
-use ringlock_test_support::{ARMS, Arm, BRIEF_HOLD, Cluster, KEY, PROMPTLY};
+use ringlock_test_support::{ARMS, Arm, BRIEF_TTL, Cluster, KEY, TEST_TIMEOUT};
 
 fn connect(cluster: &Cluster) -> Router {
     Router::build(cluster.builder().replicas(3)).unwrap()
@@ -14,7 +14,7 @@ fn connect(cluster: &Cluster) -> Router {
 
 /// Increments a number in two steps, which only a lock makes safe.
 fn count(router: &Router, number: &AtomicU64) {
-    let counting = router.acquire(KEY).wait(12 * PROMPTLY).with(|_| {
+    let counting = router.acquire(KEY).wait(12 * TEST_TIMEOUT).with(|_| {
         let seen = number.load(Ordering::Relaxed);
         std::thread::yield_now();
         number.store(seen + 1, Ordering::Relaxed);
@@ -41,18 +41,18 @@ fn a_guard_does_what_the_async_one_does() {
     for arm in ARMS {
         let cluster = Cluster::start(arm, 3);
         let (router, other) = (connect(&cluster), connect(&cluster));
-        let guard = router.acquire(KEY).ttl(PROMPTLY).lock().unwrap();
+        let guard = router.acquire(KEY).ttl(TEST_TIMEOUT).lock().unwrap();
         let end = guard.valid_until();
         guard.extend().unwrap();
         assert!(guard.valid_until() > end, "{arm:?}");
-        guard.extend_to(3 * PROMPTLY).unwrap();
-        assert!(guard.remaining() > PROMPTLY, "{arm:?}");
+        guard.extend_to(3 * TEST_TIMEOUT).unwrap();
+        assert!(guard.remaining() > TEST_TIMEOUT, "{arm:?}");
         assert!(other.try_acquire(KEY).lock().unwrap_err().is_contention());
         assert_eq!(guard.release().unwrap(), Released::InTime);
 
-        let short = other.acquire(KEY).max_hold(BRIEF_HOLD).keep_alive();
+        let short = other.acquire(KEY).max_hold(BRIEF_TTL).keep_alive();
         assert_eq!(short.lock().unwrap().lost(), Loss::MaxHold);
-        let late = other.acquire(KEY).max_hold(BRIEF_HOLD).with(|lease| {
+        let late = other.acquire(KEY).max_hold(BRIEF_TTL).with(|lease| {
             lease.lost();
             7
         });
@@ -69,7 +69,7 @@ fn permits_are_taken_by_blocking_calls() {
         let router = Router::build(cluster.builder().replicas(3).permits(KEY, 2)).unwrap();
         let permits = router.permits(KEY);
         assert_eq!(permits.limit().unwrap(), 2);
-        let both = permits.acquire().weight(2).ttl(PROMPTLY).lock().unwrap();
+        let both = permits.acquire().weight(2).ttl(TEST_TIMEOUT).lock().unwrap();
         let (slots, end) = (both.slots().map(|(slot, _)| slot), both.valid_until());
         assert!(slots.eq([0, 1]), "{arm:?}");
         both.extend().unwrap();
@@ -78,7 +78,7 @@ fn permits_are_taken_by_blocking_calls() {
         assert_eq!(both.release().unwrap(), Released::InTime);
 
         assert!(permits.with(|permit| permit.slot()).unwrap() < 2);
-        let short = permits.acquire().max_hold(BRIEF_HOLD);
+        let short = permits.acquire().max_hold(BRIEF_TTL);
         let late = short.with(|permit| permit.lost());
         let Err(WithError::Lost { output, .. }) = late else {
             panic!("{arm:?}: {late:?}");

@@ -13,7 +13,7 @@ use ringlock::{
 };
 use ringlock_test_support::node::{Inbox, now};
 use ringlock_test_support::{
-    ARMS, Arm, BRIEF_HOLD, Cluster, KEY, MARGIN, PROMPTLY, TestNode, amount, eventually, ms,
+    ARMS, Arm, BRIEF_TTL, Cluster, KEY, MARGIN, TEST_TIMEOUT, TestNode, amount, eventually, ms,
 };
 use tokio::time::timeout;
 
@@ -142,7 +142,7 @@ fn is_as_expected(arm: Arm, expected: Outcome, got: (Outcome, Duration)) -> bool
 }
 
 async fn in_time<F: IntoFuture>(what: impl Debug, future: F) -> F::Output {
-    let limited = timeout(2 * PROMPTLY, future.into_future()).await;
+    let limited = timeout(2 * TEST_TIMEOUT, future.into_future()).await;
     limited.unwrap_or_else(|_| panic!("{what:?} hangs"))
 }
 
@@ -176,7 +176,7 @@ async fn every_setting_of_a_call_at_its_ends() {
                     // A release waits for a majority. An entry at the third node would be
                     // contention to a call that one more node is late for.
                     let are_free = || cluster.locked().is_empty();
-                    eventually(PROMPTLY, "no node has an entry", are_free).await;
+                    eventually(TEST_TIMEOUT, "no node has an entry", are_free).await;
                 }
             }
             assert!(in_time("shutdown", router.shutdown()).await);
@@ -192,7 +192,7 @@ async fn no_wait_is_a_single_try() {
         for replicas in [1, 3] {
             let cluster = Cluster::start(arm, 3);
             // Longer than any step may take.
-            let connect = || cluster.builder().replicas(replicas).node_timeout(PROMPTLY);
+            let connect = || cluster.builder().replicas(replicas).node_timeout(TEST_TIMEOUT);
             let router = connect().connect().await.unwrap();
             let other = connect().connect().await.unwrap();
             let times = |wait| (0..amount(15, 50)).map(move |number| (wait, number));
@@ -270,13 +270,13 @@ async fn counted_attempts_with_any_pause_come_to_an_end() {
                 drop(in_time(what, many.retry_delay(delay).into_future()).await);
             }
             // Even the longest pause ends with the rival's lease.
-            let guard = other.acquire(KEY).ttl(BRIEF_HOLD).await.unwrap();
+            let guard = other.acquire(KEY).ttl(BRIEF_TTL).await.unwrap();
             std::mem::forget(guard);
             let acquire = router.acquire(KEY).attempts(2).retry_delay(delay);
             let granted = in_time((arm, delay), acquire.into_future()).await;
             let expected = delay == Duration::MAX;
             assert_eq!(granted.is_ok(), expected, "{arm:?} {delay:?}: {granted:?}");
-            tokio::time::sleep(BRIEF_HOLD + ms(100)).await;
+            tokio::time::sleep(BRIEF_TTL + ms(100)).await;
         }
         // Where no lease will end, the pause ends at once.
         if let TestNode::Memory(node) = &cluster.nodes[0] {

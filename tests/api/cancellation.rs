@@ -14,7 +14,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use ringlock::{Acquire, Init, MemoryNode, Released, Router, RouterBuilder};
 use ringlock_test_support::{
-    Arm, BRIEF_HOLD, Cluster, KEY, PROMPTLY, RedisServer, TestNode, amount, eventually, name,
+    Arm, BRIEF_TTL, Cluster, KEY, TEST_TIMEOUT, RedisServer, TestNode, amount, eventually, name,
 };
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
@@ -77,7 +77,7 @@ async fn cut_off<F: Future>(future: F, cut: Cut) -> Option<F::Output> {
 }
 
 /// How long to wait for a key that does not become free.
-const IN_VAIN: Duration = Duration::from_millis(20);
+const BUSY_KEY_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// A future of the public API, and its surroundings.
 #[derive(Clone, Copy, Debug)]
@@ -182,19 +182,19 @@ impl Bench {
             Call::Acquire => cut_off(acquire().into_future(), cut).await.is_some(),
             Call::AcquireBehindOwn => {
                 let _guard = acquire().await.unwrap();
-                let waiting = acquire().wait(IN_VAIN).into_future();
+                let waiting = acquire().wait(BUSY_KEY_TIMEOUT).into_future();
                 cut_off(waiting, cut).await.is_some()
             }
             Call::AcquireBehindOther => self.wait_behind_other(acquire(), cut).await,
             Call::PollBehindOther => {
-                let polling = acquire().retry_delay(IN_VAIN / 8);
+                let polling = acquire().retry_delay(BUSY_KEY_TIMEOUT / 8);
                 self.wait_behind_other(polling, cut).await
             }
             Call::AcquireBeforeAnother => {
                 // Spawned: it queues behind the first poll of the first call.
-                let second = tokio::spawn(acquire().wait(PROMPTLY).into_future());
+                let second = tokio::spawn(acquire().wait(TEST_TIMEOUT).into_future());
                 let is_over = cut_off(acquire().into_future(), cut).await.is_some();
-                let guard = timeout(PROMPTLY, second).await.expect("its turn");
+                let guard = timeout(TEST_TIMEOUT, second).await.expect("its turn");
                 drop(guard.unwrap().expect("the key"));
                 is_over
             }
@@ -231,7 +231,7 @@ impl Bench {
                 cut_off(guard.release(), cut).await.is_some()
             }
             Call::Lost => {
-                let guard = acquire().ttl(BRIEF_HOLD).await.unwrap();
+                let guard = acquire().ttl(BRIEF_TTL).await.unwrap();
                 cut_off(guard.lost(), cut).await.is_some()
             }
             Call::Drained => {
@@ -280,7 +280,7 @@ impl Bench {
                 cut_off(guards.release(), cut).await.is_some()
             }
             Call::LostAll => {
-                let guards = acquire().ttl(BRIEF_HOLD).await.unwrap();
+                let guards = acquire().ttl(BRIEF_TTL).await.unwrap();
                 cut_off(guards.lost(), cut).await.is_some()
             }
             Call::AcquireMany => {
@@ -297,7 +297,7 @@ impl Bench {
 
     async fn wait_behind_other(&self, acquire: Acquire, cut: Cut) -> bool {
         let guard = self.other.acquire(KEY).await.unwrap();
-        let waiting = acquire.wait(IN_VAIN).into_future();
+        let waiting = acquire.wait(BUSY_KEY_TIMEOUT).into_future();
         let is_over = cut_off(waiting, cut).await.is_some();
         assert_eq!(guard.release().await.unwrap(), Released::InTime);
         is_over
@@ -311,7 +311,7 @@ impl Bench {
         }
         assert_eq!(self.locked(), [""; 0], "{of:?} left it locked");
         let again = self.router.acquire(KEY).attempts(1).into_future();
-        let guard = timeout(PROMPTLY, again).await.expect("no queue is stuck");
+        let guard = timeout(TEST_TIMEOUT, again).await.expect("no queue is stuck");
         let guard = guard.unwrap_or_else(|error| panic!("after {of:?}: {error}"));
         assert_eq!(guard.release().await.unwrap(), Released::InTime, "{of:?}");
         assert!(self.router.drained().await);
@@ -432,7 +432,7 @@ impl Ground {
     async fn assert_closed(&self) {
         for server in self.servers() {
             let mut client = server.client();
-            eventually(PROMPTLY, "all connections are closed", || {
+            eventually(TEST_TIMEOUT, "all connections are closed", || {
                 let list: String = redis::cmd("CLIENT").arg("LIST").query(&mut client).unwrap();
                 list.lines().count() == 1
             })
@@ -482,7 +482,7 @@ async fn drop_connect_everywhere(arm: Arm, nodes: usize) {
             let is_over = first.is_some();
             drop(first.transpose().unwrap());
             // The first may have died as the referee of a first start.
-            let router = timeout(12 * PROMPTLY, builder().connect()).await;
+            let router = timeout(12 * TEST_TIMEOUT, builder().connect()).await;
             let router = router.expect("no connect for ever");
             let router = router.unwrap_or_else(|error| panic!("{cut:?}: {error:#}"));
             let guard = router.acquire(KEY).await;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ringlock::{Loss, Released, Router};
-use ringlock_test_support::{ARMS, Arm, Cluster, PROMPTLY, eventually, ms};
+use ringlock_test_support::{ARMS, Arm, Cluster, TEST_TIMEOUT, eventually, ms};
 use tokio::time::timeout;
 
 const NAME: &str = "scheduler";
@@ -20,7 +20,7 @@ async fn one_leader_follows_the_other_under_a_higher_number() {
             let [first, second] = routers.each_ref().map(|router| router.election(NAME));
             let mut leaders = second.observe();
             let mut leader = async || {
-                let next = timeout(PROMPTLY, leaders.next()).await.expect("a leader");
+                let next = timeout(TEST_TIMEOUT, leaders.next()).await.expect("a leader");
                 let held = next.expect("it goes on").unwrap();
                 held.and_then(|held| held.holder.note().map(ToOwned::to_owned))
             };
@@ -29,11 +29,11 @@ async fn one_leader_follows_the_other_under_a_higher_number() {
             assert_eq!(leader().await.as_deref(), Some("10.0.0.1:80"), "{arm:?}");
             let follower = second.clone();
             let elected = tokio::spawn(async move { follower.campaign("10.0.0.2:80").await });
-            eventually(PROMPTLY, "it waits", || routers[1].stats().waiting == 1).await;
+            eventually(TEST_TIMEOUT, "it waits", || routers[1].stats().waiting == 1).await;
             assert_eq!(term.loss(), None);
             let number = term.number();
             assert_eq!(term.resign().await.unwrap(), Released::InTime);
-            let elected = timeout(PROMPTLY, elected).await.expect("a leader");
+            let elected = timeout(TEST_TIMEOUT, elected).await.expect("a leader");
             let next = elected.unwrap().unwrap();
             assert!(next.number() > number, "{arm:?} n={replicas}");
             while leader().await.as_deref() != Some("10.0.0.2:80") {}
@@ -63,6 +63,6 @@ async fn a_term_ends_with_its_lease_and_the_next_one_follows() {
     tokio::time::sleep(ms(300)).await;
     assert!(!elected.is_finished());
     cluster.nodes[0].start();
-    let elected = timeout(PROMPTLY, elected).await.expect("a leader");
+    let elected = timeout(TEST_TIMEOUT, elected).await.expect("a leader");
     assert!(elected.unwrap().unwrap().number() > number);
 }

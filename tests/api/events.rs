@@ -11,7 +11,7 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_core::span::Current;
 
-use ringlock_test_support::{BRIEF_HOLD, PROMPTLY, RedisServer, ms, name};
+use ringlock_test_support::{BRIEF_TTL, TEST_TIMEOUT, RedisServer, ms, name};
 
 /// An event, or a span with its fields at its close.
 #[derive(Clone, Debug)]
@@ -246,7 +246,7 @@ fn a_lease_is_reported_from_its_grant_to_its_end() {
         let guard = router.acquire("elsewhere").await.unwrap();
         guard.hand_over().unwrap();
 
-        let guard = router.acquire("lost").ttl(BRIEF_HOLD).await.unwrap();
+        let guard = router.acquire("lost").ttl(BRIEF_TTL).await.unwrap();
         node.stop();
         guard.extend().await.unwrap_err();
         guard.lost().await;
@@ -290,7 +290,7 @@ fn a_lease_is_reported_from_its_grant_to_its_end() {
 fn nothing_is_reported_at_info_while_nothing_happens() {
     let listener = reported(async |listener| {
         let nodes: Vec<MemoryNode> = (0..3).map(|index| MemoryNode::new(name(index))).collect();
-        let builder = in_memory(&nodes, 3).ttl(PROMPTLY);
+        let builder = in_memory(&nodes, 3).ttl(TEST_TIMEOUT);
         let router = builder.connect().await.unwrap();
         listener.reported.lock().unwrap().clear();
         for _ in 0..100 {
@@ -339,7 +339,7 @@ fn a_server_is_reported_from_its_connection_to_its_loss() {
                 tokio::time::sleep(ms(5)).await;
             }
         };
-        tokio::time::timeout(ringlock_test_support::PROMPTLY, reported)
+        tokio::time::timeout(ringlock_test_support::TEST_TIMEOUT, reported)
             .await
             .unwrap();
         drop(router);
@@ -393,7 +393,7 @@ fn a_node_that_lost_its_data_is_reported_until_it_is_back() {
                 tokio::time::sleep(ms(5)).await;
             }
         };
-        tokio::time::timeout(ringlock_test_support::PROMPTLY, back)
+        tokio::time::timeout(ringlock_test_support::TEST_TIMEOUT, back)
             .await
             .unwrap();
         router.shutdown().await;

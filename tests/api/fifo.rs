@@ -7,7 +7,7 @@ use redis::Commands;
 use ringlock::{Fence, Guard, Init, Router};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{
-    ARMS, Arm, Cluster, KEY, PROMPTLY, RedisServer, TestNode, eventually, least_user, ms,
+    ARMS, Arm, Cluster, KEY, TEST_TIMEOUT, RedisServer, TestNode, eventually, least_user, ms,
     queue_rights,
 };
 use tokio::task::{JoinHandle, JoinSet};
@@ -40,7 +40,7 @@ async fn until_queued(nodes: &[&TestNode], count: usize) {
         // An in-memory node queues a waiter in the poll in which its attempt fails.
         TestNode::Memory(_) => true,
     };
-    eventually(PROMPTLY, "queued", || nodes.iter().any(has_all)).await;
+    eventually(TEST_TIMEOUT, "queued", || nodes.iter().any(has_all)).await;
 }
 
 /// Starts a waiter that releases the key at once, and returns when its first attempt has failed.
@@ -54,7 +54,7 @@ async fn start_waiter(router: Router) -> JoinHandle<Fence> {
         own.shutdown().await;
         fence
     });
-    eventually(PROMPTLY, "it waits", || router.stats().contended > 0).await;
+    eventually(TEST_TIMEOUT, "it waits", || router.stats().contended > 0).await;
     waiter
 }
 
@@ -117,7 +117,7 @@ async fn the_next_node_keeps_the_queue_while_the_owner_is_down() {
         for router in &routers {
             let acquire = router.acquire(KEY).wait(WAIT);
             waiters.push(tokio::spawn(async { acquire.await.unwrap().fence() }));
-            eventually(PROMPTLY, "it waits", || router.stats().contended > 0).await;
+            eventually(TEST_TIMEOUT, "it waits", || router.stats().contended > 0).await;
             until_queued(&others, waiters.len()).await;
         }
         assert_served_in_order(holder, waiters).await;
@@ -150,7 +150,7 @@ async fn a_process_that_releases_rejoins_at_the_tail() {
                     }
                 });
             }
-            eventually(PROMPTLY, "it waits", || router.stats().contended > 0).await;
+            eventually(TEST_TIMEOUT, "it waits", || router.stats().contended > 0).await;
             until_queued(&[&cluster.nodes[0]], process + 1).await;
         }
         drop(holder);
@@ -264,7 +264,7 @@ async fn the_queue_is_suspended_for_a_user_who_may_not_join_it() {
             }
         });
     }
-    eventually(PROMPTLY, "they queue", || queued_at(&server) >= 2).await;
+    eventually(TEST_TIMEOUT, "they queue", || queued_at(&server) >= 2).await;
     assert_eq!(server.denied(), [""; 0], "the guide's rights suffice");
     let outsider = connect("outsider", Vec::new()).await;
     let mut client = server.client();
@@ -279,7 +279,7 @@ async fn the_queue_is_suspended_for_a_user_who_may_not_join_it() {
         }
     };
     timeout(WAIT, served).await.expect("the queue is suspended");
-    eventually(PROMPTLY, "they queue again", || queued_at(&server) >= 2).await;
+    eventually(TEST_TIMEOUT, "they queue again", || queued_at(&server) >= 2).await;
 }
 
 #[tokio::test]
@@ -384,7 +384,7 @@ async fn a_queue_leaves_no_tracked_key_on_the_server() {
             guard = hold(&router).await;
         }
         let mut client = server(&cluster).client();
-        eventually(PROMPTLY, "nothing is tracked", || {
+        eventually(TEST_TIMEOUT, "nothing is tracked", || {
             let stats: String = redis::cmd("INFO").arg("stats").query(&mut client).unwrap();
             stats.contains("tracking_total_keys:0")
         })

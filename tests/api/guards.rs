@@ -1,6 +1,6 @@
 //! What a guard tells about its lease.
 
-use ringlock_test_support::{ARMS, Cluster, KEY, PROMPTLY, eventually, ms};
+use ringlock_test_support::{ARMS, Cluster, KEY, TEST_TIMEOUT, eventually, ms};
 use tokio::time::timeout;
 
 #[tokio::test]
@@ -10,10 +10,10 @@ async fn a_guard_counts_the_attempts_that_it_took() {
         let (router, other) = (cluster.router(1).await, cluster.router(1).await);
         let held = other.acquire(KEY).await.unwrap();
         assert_eq!(held.attempts(), 1);
-        let polling = router.acquire(KEY).wait(4 * PROMPTLY).retry_delay(ms(5));
+        let polling = router.acquire(KEY).wait(4 * TEST_TIMEOUT).retry_delay(ms(5));
         let polling = tokio::spawn(polling.into_future());
         let many = || router.stats().attempts >= 3;
-        eventually(PROMPTLY, "it has tried three times", many).await;
+        eventually(TEST_TIMEOUT, "it has tried three times", many).await;
         held.release().await.unwrap();
         let guard = polling.await.unwrap().unwrap();
         assert_eq!(u64::from(guard.attempts()), router.stats().attempts);
@@ -31,17 +31,17 @@ async fn extends_are_reported_with_the_new_deadline() {
         let before = guard.deadline();
         let mut renewals = guard.renewals();
         guard.extend().await.unwrap();
-        let first = timeout(PROMPTLY, renewals.next()).await.unwrap().unwrap();
+        let first = timeout(TEST_TIMEOUT, renewals.next()).await.unwrap().unwrap();
         assert!(first > before, "{arm:?}");
         let (next, extended) = tokio::join!(renewals.next(), guard.extend());
         extended.unwrap();
         assert!(next.unwrap() > first, "{arm:?}");
         guard.release().await.unwrap();
-        assert_eq!(timeout(PROMPTLY, renewals.next()).await, Ok(None));
+        assert_eq!(timeout(TEST_TIMEOUT, renewals.next()).await, Ok(None));
         let kept = router.acquire(KEY).keep_alive_every(ms(20)).await.unwrap();
         let mut renewals = kept.renewals();
         for _ in 0..3 {
-            assert!(timeout(PROMPTLY, renewals.next()).await.unwrap().is_some());
+            assert!(timeout(TEST_TIMEOUT, renewals.next()).await.unwrap().is_some());
         }
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ringlock::{Error, Loss, Router};
 use ringlock_test_support::{
-    ARMS, Arm, BRIEF_HOLD, Cluster, KEY, PROMPTLY, TestNode, eventually, ms,
+    ARMS, Arm, BRIEF_TTL, Cluster, KEY, TEST_TIMEOUT, TestNode, eventually, ms,
 };
 use tokio::time::timeout;
 
@@ -42,7 +42,7 @@ async fn one_adopter_gets_the_lease_under_a_higher_fence() {
             won.release().await.unwrap();
             // A majority has answered. The others may still have the adopter's entry.
             let is_free = || cluster.locked().is_empty();
-            eventually(PROMPTLY, "every node has released it", is_free).await;
+            eventually(TEST_TIMEOUT, "every node has released it", is_free).await;
             assert_eq!(loss(other.adopt(&text).await), Loss::Gone);
             assert!(other.try_acquire(KEY).await.is_ok());
         }
@@ -55,14 +55,14 @@ async fn waiters_get_the_key_after_the_adopter() {
     for arm in ARMS {
         let cluster = Cluster::start(arm, 3);
         let (router, other) = (cluster.router(3).await, cluster.router(3).await);
-        let guard = router.acquire(KEY).ttl(PROMPTLY).await.unwrap();
+        let guard = router.acquire(KEY).ttl(TEST_TIMEOUT).await.unwrap();
         let wait = |router: &Router| {
-            let waiting = router.acquire(KEY).wait(4 * PROMPTLY).into_future();
+            let waiting = router.acquire(KEY).wait(4 * TEST_TIMEOUT).into_future();
             tokio::spawn(async move { waiting.await.unwrap().fence() })
         };
         let waiting = [wait(&router), wait(&other)];
         let count = || router.stats().waiting + other.stats().waiting;
-        eventually(PROMPTLY, "they wait", || count() == 2).await;
+        eventually(TEST_TIMEOUT, "they wait", || count() == 2).await;
         let text = guard.hand_over().unwrap();
         let adopted = other.adopt(&text).keep_alive().await.unwrap();
         let fence = adopted.fence();
@@ -72,7 +72,7 @@ async fn waiters_get_the_key_after_the_adopter() {
         );
         adopted.release().await.unwrap();
         for waiting in waiting {
-            let next = timeout(PROMPTLY, waiting).await.expect("its turn");
+            let next = timeout(TEST_TIMEOUT, waiting).await.expect("its turn");
             assert!(next.unwrap() > fence);
         }
     }
@@ -85,7 +85,7 @@ async fn a_lease_outlasts_its_router() {
         for replicas in [1, 3] {
             let cluster = Cluster::start(arm, 3);
             let router = cluster.router(replicas).await;
-            let guard = router.acquire(KEY).ttl(4 * PROMPTLY).keep_alive().await;
+            let guard = router.acquire(KEY).ttl(4 * TEST_TIMEOUT).keep_alive().await;
             let (fence, text) = guard
                 .map(|guard| (guard.fence(), guard.hand_over()))
                 .unwrap();
@@ -102,7 +102,7 @@ async fn a_lease_that_nobody_adopts_frees_its_key() {
     for arm in ARMS {
         let cluster = Cluster::start(arm, 3);
         let (router, other) = (cluster.router(3).await, cluster.router(3).await);
-        let guard = router.acquire(KEY).ttl(BRIEF_HOLD).await.unwrap();
+        let guard = router.acquire(KEY).ttl(BRIEF_TTL).await.unwrap();
         let text = guard.hand_over().unwrap();
         let next = other.acquire(KEY).await.unwrap();
         assert_eq!(loss(router.adopt(&text).await), Loss::TakenOver);
@@ -120,11 +120,11 @@ async fn a_lease_is_adopted_without_a_minority_of_its_nodes() {
     for arm in ARMS {
         let cluster = Cluster::start(arm, 3);
         let (router, other) = (cluster.router(3).await, cluster.router(3).await);
-        let guard = router.acquire(KEY).ttl(4 * PROMPTLY).await.unwrap();
+        let guard = router.acquire(KEY).ttl(4 * TEST_TIMEOUT).await.unwrap();
         let fence = guard.fence();
         let text = guard.hand_over().unwrap();
         cluster.nodes[1].stop();
-        let adopted = other.adopt(&text).wait(PROMPTLY).await.unwrap();
+        let adopted = other.adopt(&text).wait(TEST_TIMEOUT).await.unwrap();
         assert!(adopted.fence() > fence, "{arm:?}");
         cluster.nodes[1].start();
     }
@@ -141,7 +141,7 @@ async fn an_adoption_that_fails_gives_the_lease_back() {
     for arm in ARMS {
         let cluster = Cluster::start(arm, 3);
         let (router, other) = (cluster.router(3).await, cluster.router(3).await);
-        let guard = router.acquire(KEY).ttl(5 * PROMPTLY).note("first");
+        let guard = router.acquire(KEY).ttl(5 * TEST_TIMEOUT).note("first");
         let guard = guard.await.unwrap();
         let fence = guard.fence();
         let text = guard.hand_over().unwrap();
@@ -153,7 +153,7 @@ async fn an_adoption_that_fails_gives_the_lease_back() {
         stopped.iter().for_each(TestNode::start);
         // Nodes that were asked carry it out only now, and then give it back too.
         let given_back = Some(("first".to_owned(), true));
-        timeout(PROMPTLY, async {
+        timeout(TEST_TIMEOUT, async {
             while noted(&router).await != given_back {
                 tokio::time::sleep(ms(1)).await;
             }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ringlock::{Error, HeldKey, Holders, Loss};
-use ringlock_test_support::{ARMS, Arm, Cluster, KEY, PROMPTLY, eventually, ms};
+use ringlock_test_support::{ARMS, Arm, Cluster, KEY, TEST_TIMEOUT, eventually, ms};
 use tokio::time::timeout;
 
 const TTL: Duration = Duration::from_secs(20);
@@ -22,7 +22,7 @@ async fn it_names_the_holder_and_takes_nothing() {
             let guard = acquire.ttl(TTL).await.unwrap();
             let waiting = other.acquire(KEY).into_future();
             let waiting = tokio::spawn(async move { waiting.await.unwrap().fence() });
-            eventually(PROMPTLY, "a caller waits", || other.stats().waiting > 0).await;
+            eventually(TEST_TIMEOUT, "a caller waits", || other.stats().waiting > 0).await;
             let held = other.inspect(KEY).await.unwrap().expect("it is held");
             let HeldKey {
                 holder, remaining, ..
@@ -33,7 +33,7 @@ async fn it_names_the_holder_and_takes_nothing() {
             );
             let remaining = remaining.expect("a ttl");
             assert!(
-                remaining <= TTL && remaining > TTL - PROMPTLY,
+                remaining <= TTL && remaining > TTL - TEST_TIMEOUT,
                 "{remaining:?}"
             );
             assert_eq!((held.is_idle, held.waiters), (Some(false), 1), "{arm:?}");
@@ -43,7 +43,7 @@ async fn it_names_the_holder_and_takes_nothing() {
             assert_eq!(guard.loss(), None);
             let fence = guard.fence();
             guard.release().await.unwrap();
-            assert!(timeout(PROMPTLY, waiting).await.unwrap().unwrap() > fence);
+            assert!(timeout(TEST_TIMEOUT, waiting).await.unwrap().unwrap() > fence);
         }
     }
 }
@@ -89,7 +89,7 @@ async fn an_idle_lease_is_reported_as_one() {
 }
 
 async fn next(holders: &mut Holders) -> Option<String> {
-    let next = timeout(PROMPTLY, holders.next()).await.expect("a change");
+    let next = timeout(TEST_TIMEOUT, holders.next()).await.expect("a change");
     let held = next.expect("it goes on").unwrap();
     held.map(|held| held.holder.to_string())
 }
@@ -122,14 +122,14 @@ async fn a_watch_outlasts_an_outage_and_ends_with_its_router() {
     let mut holders = router.watch(KEY);
     assert_eq!(next(&mut holders).await, None);
     cluster.nodes[0].stop();
-    let outage = timeout(PROMPTLY, holders.next()).await.unwrap().unwrap();
+    let outage = timeout(TEST_TIMEOUT, holders.next()).await.unwrap().unwrap();
     assert!(matches!(outage, Err(Error::NoQuorum { .. })), "{outage:?}");
     let silent = timeout(ms(100), holders.next()).await;
     assert!(silent.is_err(), "an outage is reported once");
     cluster.nodes[0].start();
     assert_eq!(next(&mut holders).await, None);
     router.shutdown().await;
-    let closed = timeout(PROMPTLY, holders.next()).await.unwrap();
+    let closed = timeout(TEST_TIMEOUT, holders.next()).await.unwrap();
     assert!(matches!(closed, Some(Err(Error::Closed))), "{closed:?}");
     assert!(holders.next().await.is_none());
 }

@@ -9,7 +9,7 @@ use ringlock::proto::node::message::Request;
 use ringlock::{Error, Guard, Init, Instant, Key, Loss, MemoryNode, Released, Router, WithError};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{
-    ARMS, Arm, BRIEF_HOLD, Cluster, KEY, MARGIN, PROMPTLY, RedisServer, TestNode, eventually,
+    ARMS, Arm, BRIEF_TTL, Cluster, KEY, MARGIN, TEST_TIMEOUT, RedisServer, TestNode, eventually,
     is_waiting, ms, name,
 };
 use rustix::time::{ClockId, clock_gettime};
@@ -75,7 +75,7 @@ async fn the_interval_of_extends_can_be_chosen() {
         let many = || router.stats().extended >= 20;
         // An extend per node timeout, which is a second, would be four times
         // too slow.
-        eventually(PROMPTLY, "it is extended every 20 ms", many).await;
+        eventually(TEST_TIMEOUT, "it is extended every 20 ms", many).await;
     }
 }
 
@@ -110,16 +110,16 @@ async fn a_lease_is_kept_alive_up_to_max_hold() {
             let router = cluster.router(replicas).await;
             let other = cluster.router(replicas).await;
             let acquire = router.acquire(KEY).ttl(Duration::from_secs(20));
-            let acquire = acquire.keep_alive_every(ms(20)).max_hold(BRIEF_HOLD);
+            let acquire = acquire.keep_alive_every(ms(20)).max_hold(BRIEF_TTL);
             let started = now();
             let guard = acquire.await.unwrap();
             // Not the ttl: nothing extends the lease past this.
-            assert!(guard.remaining() <= BRIEF_HOLD, "{:?}", guard.remaining());
-            assert!(guard.valid_until() <= now() + BRIEF_HOLD);
-            let loss = timeout(PROMPTLY, guard.lost()).await.expect("the end");
+            assert!(guard.remaining() <= BRIEF_TTL, "{:?}", guard.remaining());
+            assert!(guard.valid_until() <= now() + BRIEF_TTL);
+            let loss = timeout(TEST_TIMEOUT, guard.lost()).await.expect("the end");
             let took = now().saturating_since(started);
             assert_eq!(loss, Loss::MaxHold, "{arm:?}");
-            assert!(took >= BRIEF_HOLD && took < BRIEF_HOLD + MARGIN, "{took:?}");
+            assert!(took >= BRIEF_TTL && took < BRIEF_TTL + MARGIN, "{took:?}");
             assert_eq!(guard.remaining(), Duration::ZERO);
             assert!(matches!(
                 guard.extend().await,
@@ -130,7 +130,7 @@ async fn a_lease_is_kept_alive_up_to_max_hold() {
             ));
             // Its entries are released, though the guard lives and its ttl is
             // long.
-            let next = other.acquire(KEY).wait(PROMPTLY).await;
+            let next = other.acquire(KEY).wait(TEST_TIMEOUT).await;
             let next = next.unwrap_or_else(|error| panic!("{arm:?}: {error}"));
             assert!(next.fence() > guard.fence());
             assert_eq!(guard.release().await.unwrap(), Released::TooLate);
@@ -167,7 +167,7 @@ async fn the_loss_is_signalled_in_time_with_all_nodes_down() {
             for ((signal, guard), timer) in watched.into_iter().zip(timers) {
                 let due = guard.valid_until();
                 let ((), timer) = timer.await.unwrap();
-                let (loss, at) = timeout(PROMPTLY, signal).await.unwrap().unwrap();
+                let (loss, at) = timeout(TEST_TIMEOUT, signal).await.unwrap().unwrap();
                 assert_eq!(loss, Loss::Expired, "{arm:?}");
                 assert!(at >= due, "{arm:?}: lost before its time");
                 latest = latest.max(at.saturating_since(due));
@@ -226,7 +226,7 @@ async fn a_lease_that_another_took_over_is_lost_at_the_next_extend() {
                     );
                     assert!(is_taken, "{arm:?} n={replicas}: {error}");
                 }
-                let loss = timeout(PROMPTLY, watching).await.unwrap().unwrap();
+                let loss = timeout(TEST_TIMEOUT, watching).await.unwrap().unwrap();
                 // An extend of the keeper may find the key free in between.
                 let is_reported = loss == Loss::TakenOver || is_kept && loss == Loss::Gone;
                 assert!(is_reported, "{arm:?} n={replicas}: {loss:?}");
@@ -246,7 +246,7 @@ async fn an_extend_after_the_lapse_is_refused_for_good() {
         for replicas in [1, 3] {
             let cluster = Cluster::start(arm, 3);
             let router = cluster.router(replicas).await;
-            let guard = router.acquire(KEY).ttl(BRIEF_HOLD).await.unwrap();
+            let guard = router.acquire(KEY).ttl(BRIEF_TTL).await.unwrap();
             sleep_until(guard.valid_until() + ms(1)).await;
             // The first time, the call itself finds the lapse: nothing has
             // inspected the lease before.
@@ -347,7 +347,7 @@ async fn a_release_reports_whether_it_came_in_time() {
             assert_eq!(guard.release().await.unwrap(), Released::InTime);
 
             // Lapsed, and not taken by another holder.
-            let guard = router.acquire(KEY).ttl(BRIEF_HOLD).await.unwrap();
+            let guard = router.acquire(KEY).ttl(BRIEF_TTL).await.unwrap();
             sleep_until(guard.valid_until() + ms(1)).await;
             assert_eq!(guard.release().await.unwrap(), Released::TooLate);
 
@@ -370,7 +370,7 @@ async fn a_release_reports_whether_it_came_in_time() {
             assert_eq!(guard.release().await.unwrap(), Released::Unknown);
             cluster.nodes.iter().for_each(TestNode::start);
             let freed = || cluster.locked().is_empty();
-            eventually(PROMPTLY, "the release gets through", freed).await;
+            eventually(TEST_TIMEOUT, "the release gets through", freed).await;
         }
     }
 }
@@ -394,14 +394,14 @@ async fn the_last_handle_ends_the_tasks_and_still_releases() {
             drop(clone);
             drop(last);
             let freed = || cluster.locked().is_empty();
-            eventually(PROMPTLY, "the key is released", freed).await;
+            eventually(TEST_TIMEOUT, "the key is released", freed).await;
             let ended = || {
                 let alive = tokio::runtime::Handle::current()
                     .metrics()
                     .num_alive_tasks();
                 alive == before
             };
-            eventually(PROMPTLY, "the router's tasks end", ended).await;
+            eventually(TEST_TIMEOUT, "the router's tasks end", ended).await;
         }
     }
 }
@@ -411,7 +411,7 @@ async fn scoped_work_learns_when_its_lease_was_lost() {
     for arm in ARMS {
         let cluster = Cluster::start(arm, 3);
         let router = cluster.router(3).await;
-        let acquire = router.acquire(KEY).max_hold(BRIEF_HOLD);
+        let acquire = router.acquire(KEY).max_hold(BRIEF_TTL);
         let outcome = acquire.with(async |lease| lease.lost().await).await;
         let is_lost = matches!(
             outcome,
@@ -564,7 +564,7 @@ async fn a_lapsed_lease_is_released_at_the_lapse() {
             assert_eq!(nodes[2].locked().len(), 1, "after the lapse: {is_after}");
             sleep_until(lapse).await;
             let is_free = || nodes[2].locked().is_empty();
-            eventually(PROMPTLY, "the late entry is gone", is_free).await;
+            eventually(TEST_TIMEOUT, "the late entry is gone", is_free).await;
             let left = (arrives + TTL).saturating_since(now());
             assert!(left > TTL / 8, "after the lapse: {is_after}, {left:?} left");
             assert_eq!(guard.release().await.unwrap(), Released::TooLate);
@@ -597,7 +597,7 @@ async fn a_lease_that_lapsed_before_its_caller_ran_blocks_no_other() {
     tokio::time::sleep(TTL).await;
     late[1].let_go();
     let is_free = || late[1].node.locked().is_empty();
-    eventually(PROMPTLY, "the lapse is found", is_free).await;
+    eventually(TEST_TIMEOUT, "the lapse is found", is_free).await;
     let guard = call.await.unwrap();
     assert_eq!(guard.loss(), Some(Loss::Expired));
     drop(guard);
@@ -626,7 +626,7 @@ async fn a_guard_dropped_amid_an_extend_leaves_nothing_locked() {
         let router = builder.connect().await.unwrap();
         let guard = router.acquire(KEY).keep_alive_every(ms(20)).await.unwrap();
         *victim.lock() = Some(guard);
-        eventually(PROMPTLY, "an extend is due", || victim.lock().is_none()).await;
+        eventually(TEST_TIMEOUT, "an extend is due", || victim.lock().is_none()).await;
         assert!(router.drained().await);
         for node in &nodes {
             assert_eq!(node.locked(), [], "n={replicas}: {}", node.name());
@@ -690,7 +690,7 @@ async fn a_lease_forced_out_stays_out() {
             assert!(guard.loss().is_some(), "{case}");
             assert_eq!(guard.remaining(), Duration::ZERO, "{case}");
             let is_free = || cluster.locked().is_empty();
-            eventually(PROMPTLY, "nothing is left of it", is_free).await;
+            eventually(TEST_TIMEOUT, "nothing is left of it", is_free).await;
             assert_eq!(guard.release().await.unwrap(), Released::TooLate, "{case}");
         }
     }
@@ -745,7 +745,7 @@ async fn a_holder_that_is_forced_out_learns_of_it_within_a_third_of_the_ttl() {
                 false => None,
             };
             let lost = timed(guard.lost());
-            let (loss, at) = timeout(PROMPTLY, lost).await.expect("the end");
+            let (loss, at) = timeout(TEST_TIMEOUT, lost).await.expect("the end");
             let took = at.saturating_since(forced_at);
             println!("{arm:?} n={nodes}, ttl {SHORT_TTL:?}: {loss:?} told after {took:?}");
             assert!(took < SHORT_TTL / 3 + MARGIN, "{took:?}");
@@ -839,9 +839,9 @@ async fn an_entry_without_expiry_is_repaired_or_reported() {
         let attempts = router.stats().attempts - before;
         assert!(attempts <= 12, "{edition:?}: {attempts} attempts in 300 ms");
         // The waiter is notified when the entry is deleted by hand.
-        let waits = tokio::spawn(router.acquire(KEY).wait(3 * PROMPTLY).into_future());
+        let waits = tokio::spawn(router.acquire(KEY).wait(3 * TEST_TIMEOUT).into_future());
         let is_waiting = || router.stats().waiting == 1;
-        eventually(PROMPTLY, "somebody waits", is_waiting).await;
+        eventually(TEST_TIMEOUT, "somebody waits", is_waiting).await;
         assert_eq!(ask("DEL", &[]), Some(1), "{edition:?}");
         let guard = waits.await.unwrap().unwrap();
         assert_eq!(guard.release().await.unwrap(), Released::InTime);

@@ -10,7 +10,7 @@ use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use ringlock::{Error, Fence, GuardSet, Key, KeyError, Loss, Released, Router, WithError};
 use ringlock_test_support::{
-    ARMS, Arm, BRIEF_HOLD, Cluster, PROMPTLY, RENEWED_TTL, TestNode, amount, ms, seed,
+    ARMS, Arm, BRIEF_TTL, Cluster, TEST_TIMEOUT, RENEWED_TTL, TestNode, amount, ms, seed,
 };
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -85,7 +85,7 @@ async fn results_arrive_as_they_become_known() {
         let keys = names(amount(400, 2_000));
         let busy = &keys[0];
         let mut theirs = Some(other.acquire(busy).keep_alive().await.unwrap());
-        let mut outcomes = router.acquire_many(&keys).wait(2 * PROMPTLY).outcomes();
+        let mut outcomes = router.acquire_many(&keys).wait(2 * TEST_TIMEOUT).outcomes();
         let mut guards = BTreeMap::new();
         while let Some((key, result)) = outcomes.next().await {
             guards.insert(key, result.unwrap());
@@ -247,7 +247,7 @@ async fn contend(arm: Arm, replicas: usize) {
                 keys.shuffle(&mut random);
                 keys.truncate(random.random_range(2..=5));
                 let names = keys.iter().map(|key| format!("{key}"));
-                let acquire = router.acquire_all(names).wait(6 * PROMPTLY);
+                let acquire = router.acquire_all(names).wait(6 * TEST_TIMEOUT);
                 let guards = acquire.retry_delay(ms(10)).await;
                 let guards = guards.unwrap_or_else(|e| panic!("{caller}/{round} {keys:?}: {e}"));
                 holders.visit(caller, &keys.into_iter().collect()).await;
@@ -319,10 +319,10 @@ async fn a_busy_key_is_waited_for_whatever_is_behind_it() {
     assert!(busy < stuck);
     let theirs = other.acquire(busy).await.unwrap();
     cluster.memory(1).hang();
-    let acquire = router.acquire_all([stuck, busy]).wait(2 * PROMPTLY);
+    let acquire = router.acquire_all([stuck, busy]).wait(2 * TEST_TIMEOUT);
     let acquiring = tokio::spawn(acquire.into_future());
     let is_waiting = || router.stats().waiting == 1;
-    ringlock_test_support::eventually(PROMPTLY, "it waits for the holder", is_waiting).await;
+    ringlock_test_support::eventually(TEST_TIMEOUT, "it waits for the holder", is_waiting).await;
     assert_eq!(
         router.stats().failed,
         0,
@@ -409,10 +409,10 @@ async fn leases_outlast_the_wait_for_the_others() {
         let other = cluster.router(replicas).await;
         let theirs = other.acquire("c").await.unwrap();
         let acquire = router.acquire_all(["a", "b", "c", "d"]).ttl(TTL);
-        let acquiring = tokio::spawn(acquire.wait(2 * PROMPTLY).into_future());
+        let acquiring = tokio::spawn(acquire.wait(2 * TEST_TIMEOUT).into_future());
         // Each of two leases, three times a ttl.
         let is_outlasted = || router.stats().extended >= 8;
-        ringlock_test_support::eventually(2 * PROMPTLY, "a ttl is over", is_outlasted).await;
+        ringlock_test_support::eventually(2 * TEST_TIMEOUT, "a ttl is over", is_outlasted).await;
         assert!(!acquiring.is_finished(), "{arm:?}");
         assert!(
             locked(&cluster).contains(&"a".to_owned()),
@@ -445,9 +445,9 @@ async fn a_lease_lost_on_the_way_is_taken_again() {
     let acquire = router
         .acquire_all(["a", "b", "c"])
         .ttl(TTL)
-        .wait(2 * PROMPTLY);
+        .wait(2 * TEST_TIMEOUT);
     let acquiring = tokio::spawn(acquire.into_future());
-    ringlock_test_support::eventually(PROMPTLY, "the first are locked", || {
+    ringlock_test_support::eventually(TEST_TIMEOUT, "the first are locked", || {
         locked(&cluster).len() == 3
     })
     .await;
@@ -458,7 +458,7 @@ async fn a_lease_lost_on_the_way_is_taken_again() {
         }
     });
     let thief = other.acquire("b").ttl(2 * TTL).await.unwrap();
-    ringlock_test_support::eventually(PROMPTLY, "the loss is seen", || router.stats().lost == 1)
+    ringlock_test_support::eventually(TEST_TIMEOUT, "the loss is seen", || router.stats().lost == 1)
         .await;
     drop(theirs);
     assert!(!acquiring.is_finished());
@@ -512,7 +512,7 @@ async fn an_outage_of_one_key_leaves_the_others_free() {
             Outage::MetBySibling => {
                 let sibling = tokio::spawn(router.acquire(stuck).wait(LONG).into_future());
                 let has_failed = || router.stats().failed > 0;
-                ringlock_test_support::eventually(PROMPTLY, "it has failed", has_failed).await;
+                ringlock_test_support::eventually(TEST_TIMEOUT, "it has failed", has_failed).await;
                 Some(sibling)
             }
             _ => None,
@@ -523,12 +523,12 @@ async fn an_outage_of_one_key_leaves_the_others_free() {
             Outage::DuringTheWait => router.stats().contended > 0,
             _ => router.stats().granted > 0,
         };
-        ringlock_test_support::eventually(PROMPTLY, "the set waits", is_waiting).await;
+        ringlock_test_support::eventually(TEST_TIMEOUT, "the set waits", is_waiting).await;
         cluster.memory(1).stop();
 
         for caller in [&router, &other] {
             for key in [early, late] {
-                let guard = caller.acquire(key).wait(PROMPTLY).await;
+                let guard = caller.acquire(key).wait(TEST_TIMEOUT).await;
                 let guard = guard.unwrap_or_else(|error| panic!("{outage:?}: {error}"));
                 assert_eq!(guard.release().await.unwrap(), Released::InTime);
             }
@@ -569,7 +569,7 @@ async fn a_lost_lease_loses_the_set() {
             matches!(&error, Error::Lost { key, .. } if key.as_bytes() == b"b"),
             "{error}"
         );
-        let (key, loss) = timeout(PROMPTLY, lost).await.expect("the signal").unwrap();
+        let (key, loss) = timeout(TEST_TIMEOUT, lost).await.expect("the signal").unwrap();
         assert_eq!((key.as_bytes(), loss), (&b"b"[..], Loss::TakenOver));
         assert_eq!(guards.loss(), Some((&key, Loss::TakenOver)));
         assert_eq!(guards.remaining(), Duration::ZERO);
@@ -584,9 +584,9 @@ async fn a_lost_lease_loses_the_set() {
 async fn a_set_is_over_when_its_first_lease_is() {
     let cluster = Cluster::start(Arm::Memory, 3);
     let router = cluster.router(1).await;
-    let guards = router.acquire_all(names(50)).ttl(BRIEF_HOLD).await.unwrap();
+    let guards = router.acquire_all(names(50)).ttl(BRIEF_TTL).await.unwrap();
     let end = guards.valid_until();
-    let (key, loss) = timeout(PROMPTLY, guards.lost()).await.expect("the end");
+    let (key, loss) = timeout(TEST_TIMEOUT, guards.lost()).await.expect("the end");
     assert_eq!(loss, Loss::Expired);
     assert!(
         ringlock_test_support::node::now() >= end,
@@ -605,7 +605,7 @@ async fn a_set_with_a_short_max_hold_is_not_extended_while_it_gathers() {
         let (router, other) = (cluster.router(1).await, cluster.router(1).await);
         let held = other.acquire("b").await.unwrap();
         let acquire = router.acquire_all(["a", "b"]).ttl(Duration::from_secs(20));
-        let acquire = acquire.keep_alive().max_hold(PROMPTLY).wait(PROMPTLY);
+        let acquire = acquire.keep_alive().max_hold(TEST_TIMEOUT).wait(TEST_TIMEOUT);
         let release = async {
             tokio::time::sleep(ms(200)).await;
             held.release().await.unwrap()
@@ -613,7 +613,7 @@ async fn a_set_with_a_short_max_hold_is_not_extended_while_it_gathers() {
         let (guards, _) = tokio::join!(acquire.into_future(), release);
         let guards = guards.unwrap();
         assert_eq!(router.stats().extended, 0, "{arm:?}");
-        assert!(guards.remaining() <= PROMPTLY, "{arm:?}");
+        assert!(guards.remaining() <= TEST_TIMEOUT, "{arm:?}");
         assert_eq!(guards.release().await.unwrap(), Released::InTime);
     }
 }
@@ -634,7 +634,7 @@ async fn keep_alive_holds_the_set_past_its_ttl() {
             .unwrap();
         let measure = router
             .acquire(&once[0])
-            .ttl(TTL + BRIEF_HOLD)
+            .ttl(TTL + BRIEF_TTL)
             .await
             .unwrap();
         measure.lost().await;
@@ -642,7 +642,7 @@ async fn keep_alive_holds_the_set_past_its_ttl() {
         assert_eq!(guards.release().await.unwrap(), Released::InTime);
 
         let all = router.acquire_all(kept).ttl(TTL);
-        let measure = router.acquire(&once[0]).ttl(TTL + BRIEF_HOLD);
+        let measure = router.acquire(&once[0]).ttl(TTL + BRIEF_TTL);
         let fences = all
             .with(async |guards| {
                 measure.await.unwrap().lost().await;
@@ -652,7 +652,7 @@ async fn keep_alive_holds_the_set_past_its_ttl() {
         assert_eq!(fences.unwrap(), kept.len(), "{arm:?}");
         assert_free(&cluster, &router).await;
 
-        let brief = router.acquire_all(kept).ttl(TTL).max_hold(BRIEF_HOLD);
+        let brief = router.acquire_all(kept).ttl(TTL).max_hold(BRIEF_TTL);
         let outcome = brief.with(async |guards| guards.lost().await).await;
         let is_max_hold = |error: &WithError<(Key, Loss)>| {
             matches!(

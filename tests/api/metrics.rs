@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use metrics_exporter_prometheus::PrometheusHandle;
 use ringlock::{Error, Init, Loss, MemoryNode, Router, RouterBuilder};
 
-use ringlock_test_support::{BRIEF_HOLD, KEY, RedisServer, is_waiting, ms, name};
+use ringlock_test_support::{BRIEF_TTL, KEY, RedisServer, is_waiting, ms, name};
 
 /// What the recorders have recorded so far.
 struct Record {
@@ -274,7 +274,7 @@ fn leases_count_by_how_they_end() {
         drop(guard);
         let guard = router
             .acquire(KEY)
-            .max_hold(BRIEF_HOLD)
+            .max_hold(BRIEF_TTL)
             .keep_alive()
             .await
             .unwrap();
@@ -314,7 +314,7 @@ fn nodes_and_views_are_seen() {
                     tokio::time::sleep(ms(5)).await;
                 }
             };
-            tokio::time::timeout(ringlock_test_support::PROMPTLY, seen)
+            tokio::time::timeout(ringlock_test_support::TEST_TIMEOUT, seen)
                 .await
                 .expect(is);
         };
@@ -368,7 +368,7 @@ fn a_server_has_its_batches_and_connections_counted() {
                 tokio::time::sleep(ms(5)).await;
             }
         };
-        tokio::time::timeout(ringlock_test_support::PROMPTLY, reported)
+        tokio::time::timeout(ringlock_test_support::TEST_TIMEOUT, reported)
             .await
             .unwrap();
         assert_eq!(of_a("ringlock_node_connected"), 0.0);

@@ -17,7 +17,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// How late a timer may be by its own clock.
-const TICK: Duration = Duration::from_millis(2);
+const TIMER_MARGIN: Duration = Duration::from_millis(2);
 
 /// Two routers of one cluster.
 async fn routers(replicas: usize) -> (Router, Router) {
@@ -79,7 +79,7 @@ async fn a_lease_is_kept_alive_up_to_max_hold() {
     assert_eq!(guard.lost().await, Loss::MaxHold);
     let held = begun.elapsed();
     assert!(
-        held >= 10 * MINUTE && held <= 10 * MINUTE + TICK,
+        held >= 10 * MINUTE && held <= 10 * MINUTE + TIMER_MARGIN,
         "{held:?}"
     );
     // Several extends between two polls are one.
@@ -94,7 +94,7 @@ async fn a_wait_ends_in_time() {
     let begun = Instant::now();
     let error = other.acquire(KEY).wait(2 * SECOND).await.unwrap_err();
     let took = begun.elapsed();
-    assert!(took >= 2 * SECOND && took <= 2 * SECOND + TICK, "{took:?}");
+    assert!(took >= 2 * SECOND && took <= 2 * SECOND + TIMER_MARGIN, "{took:?}");
     let Error::TimedOut { waited, last, .. } = error else {
         panic!("{error:?}");
     };
@@ -235,7 +235,7 @@ async fn nodes_have_a_twentieth_of_the_ttl_to_answer() {
         let silent = router.try_acquire(KEY).ttl(ms(ttl)).await.unwrap_err();
         let took = begun.elapsed();
         assert!(!silent.is_contention(), "{silent}");
-        assert!(took >= limit && took <= limit + TICK, "{ttl}: {took:?}");
+        assert!(took >= limit && took <= limit + TIMER_MARGIN, "{ttl}: {took:?}");
     }
 }
 
@@ -313,7 +313,7 @@ async fn a_long_node_timeout_costs_no_renewal() {
         node.stop();
         sleep(ttl * 3 / 4).await;
         node.start();
-        let renewed = timeout(ttl / 10 + TICK, renewals.next()).await;
+        let renewed = timeout(ttl / 10 + TIMER_MARGIN, renewals.next()).await;
         assert!(matches!(renewed, Ok(Some(_))), "{node_timeout:?}");
     }
 }
@@ -374,7 +374,7 @@ async fn an_acquire_is_as_slow_as_the_last_node_of_its_majority() {
         let guard = router.acquire(KEY).await.unwrap();
         let took = begun.elapsed();
         assert!(
-            took >= slowest && took <= slowest + TICK,
+            took >= slowest && took <= slowest + TIMER_MARGIN,
             "n={replicas}: {took:?}"
         );
         drop(guard);
@@ -391,7 +391,7 @@ async fn idle_leases_end_in_the_second_half_of_their_time() {
     for key in 0..KEYS {
         drop(router.acquire(key).await.unwrap());
     }
-    assert!(begun.elapsed() <= TICK);
+    assert!(begun.elapsed() <= TIMER_MARGIN);
     // The nodes would keep it for as long if the process died.
     let kept = router.inspect(0).await.unwrap().unwrap().remaining;
     assert!(kept > Some(14 * SECOND), "{kept:?}");
@@ -440,7 +440,7 @@ async fn a_key_that_another_process_keeps_takes_two_round_trips_more() {
         drop(other.acquire(key).await.unwrap());
         took.push(begun.elapsed());
     }
-    assert!(took[1] <= took[0] + 2 * ROUND_TRIP + TICK, "{took:?}");
+    assert!(took[1] <= took[0] + 2 * ROUND_TRIP + TIMER_MARGIN, "{took:?}");
 }
 
 /// Nobody takes back what it left with the readers.
@@ -467,7 +467,7 @@ async fn a_writer_that_is_gone_keeps_readers_out_for_a_second_at_most() {
         };
         let took = begun.elapsed();
         assert!(
-            took > ms(500) && took <= SECOND + TICK,
+            took > ms(500) && took <= SECOND + TIMER_MARGIN,
             "n={replicas}: {took:?}"
         );
         assert_eq!((read.loss(), late.loss()), (None, None));
@@ -494,7 +494,7 @@ async fn a_key_that_is_kept_again_and_again_is_left_to_who_waits() {
         }
         let (took, leases) = (begun.elapsed(), router.stats().granted);
         assert_eq!((leases, router.stats().reused), (2, CALLERS - 2));
-        assert_eq!(took > 2 * TICK, is_wanted, "{took:?}");
+        assert_eq!(took > 2 * TIMER_MARGIN, is_wanted, "{took:?}");
     }
 }
 
@@ -518,7 +518,7 @@ async fn a_set_is_given_up_in_time_while_a_node_hangs() {
     let acquire = router.acquire_all([early, late]).ttl(TTL).wait(WAIT);
     let began = Instant::now();
     let acquiring = tokio::spawn(acquire.into_future());
-    sleep(TICK).await;
+    sleep(TIMER_MARGIN).await;
     assert!(cluster.locked().contains(early));
     cluster.memory(0).hang();
     // By then a third of the ttl has passed.
@@ -526,7 +526,7 @@ async fn a_set_is_given_up_in_time_while_a_node_hangs() {
     theirs.release().await.unwrap();
     let error = acquiring.await.unwrap().unwrap_err();
     let took = began.elapsed();
-    assert!(took <= WAIT + TICK, "{took:?}");
+    assert!(took <= WAIT + TIMER_MARGIN, "{took:?}");
     assert!(matches!(error, Error::TimedOut { .. }), "{error}");
     assert!(!error.is_contention(), "{error}");
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use ringlock::{Error, Loss, PermitGuard, Released, Router, WithError};
 use ringlock_test_support::{
-    ARMS, Arm, BRIEF_HOLD, Cluster, PROMPTLY, TestNode, eventually, is_waiting, ms,
+    ARMS, Arm, BRIEF_TTL, Cluster, TEST_TIMEOUT, TestNode, eventually, is_waiting, ms,
 };
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -102,7 +102,7 @@ async fn a_crowd_never_holds_more_than_there_are() {
             callers.spawn(async move {
                 for round in 0..4 {
                     let weight = 1 + (caller + round) % 2;
-                    let call = permits.acquire().weight(weight).wait(6 * PROMPTLY);
+                    let call = permits.acquire().weight(weight).wait(6 * TEST_TIMEOUT);
                     if (caller + round) % 7 == 0 {
                         let _ = timeout(ms(2), call.into_future()).await;
                         continue;
@@ -145,16 +145,16 @@ async fn a_waiter_gets_the_first_permit_that_is_freed() {
         let ttl = Duration::from_secs(25);
         let held = one.permits(KEY).acquire().weight(PERMITS).ttl(ttl).await;
         let waiting = [&other, &other, &one].map(|router| {
-            let call = router.permits(KEY).acquire().wait(4 * PROMPTLY);
+            let call = router.permits(KEY).acquire().wait(4 * TEST_TIMEOUT);
             tokio::spawn(call.into_future())
         });
-        eventually(PROMPTLY, "all wait", || {
+        eventually(TEST_TIMEOUT, "all wait", || {
             one.stats().waiting + other.stats().waiting >= 3
         })
         .await;
         drop(held.unwrap());
         for call in waiting {
-            let permit = timeout(2 * PROMPTLY, call).await.expect("it is free");
+            let permit = timeout(2 * TEST_TIMEOUT, call).await.expect("it is free");
             drop(permit.unwrap().unwrap());
         }
         for router in [&one, &other] {
@@ -177,12 +177,12 @@ async fn waiters_of_one_process_get_permits_in_their_order() {
         for number in 0..20 {
             let (permits, order) = (router.permits(KEY), Arc::clone(&order));
             waiters.spawn(async move {
-                let permit = permits.acquire().wait(4 * PROMPTLY).await.unwrap();
+                let permit = permits.acquire().wait(4 * TEST_TIMEOUT).await.unwrap();
                 order.lock().push(number);
                 permit.release().await.unwrap();
             });
             let queued = || router.stats().waiting > number;
-            eventually(PROMPTLY, "it waits", queued).await;
+            eventually(TEST_TIMEOUT, "it waits", queued).await;
         }
         drop(held.unwrap());
         waiters.join_all().await;
@@ -286,7 +286,7 @@ async fn dropped_calls_leave_no_permit_taken() {
             let refused = permits.try_acquire().await.unwrap_err();
             assert!(!refused.is_contention(), "{refused}");
             node.start();
-            eventually(PROMPTLY, "what the node took is released", || {
+            eventually(TEST_TIMEOUT, "what the node took is released", || {
                 locked(&cluster).is_empty()
             })
             .await;
@@ -331,7 +331,7 @@ async fn work_under_a_permit_is_told_of_its_loss() {
     let lost = permits
         .acquire()
         .ttl(ms(500))
-        .max_hold(BRIEF_HOLD)
+        .max_hold(BRIEF_TTL)
         .with(work)
         .await;
     let Err(WithError::Lost { output, .. }) = lost else {

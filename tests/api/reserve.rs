@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use ringlock::{Error, Loss, Released};
 use ringlock_test_support::node::now;
-use ringlock_test_support::{ARMS, Arm, BRIEF_HOLD, Cluster, KEY, MARGIN, PROMPTLY, ms};
+use ringlock_test_support::{ARMS, Arm, BRIEF_TTL, Cluster, KEY, MARGIN, TEST_TIMEOUT, ms};
 use tokio::time::timeout;
 
 const LONG: Duration = Duration::from_secs(20);
 
 /// A server counts the life of an entry in whole milliseconds.
-const TICK: Duration = Duration::from_millis(2);
+const ROUNDING_MARGIN: Duration = Duration::from_millis(2);
 
 /// What the nodes would keep if the process died now.
 async fn remaining(router: &ringlock::Router) -> Duration {
@@ -35,10 +35,10 @@ async fn a_key_stays_locked_for_its_least_time() {
                 let fence = guard.fence();
                 assert!(guard.remaining() <= ttl);
                 assert_eq!(guard.release().await.unwrap(), Released::InTime);
-                let next = timeout(PROMPTLY, other.acquire(KEY).into_future()).await;
+                let next = timeout(TEST_TIMEOUT, other.acquire(KEY).into_future()).await;
                 assert!(next.unwrap().unwrap().fence() > fence);
                 let took = now().saturating_since(started);
-                assert!(took + TICK >= least, "{arm:?} n={replicas}: {took:?}");
+                assert!(took + ROUNDING_MARGIN >= least, "{arm:?} n={replicas}: {took:?}");
             }
             // After it, a release frees the key at once.
             let guard = router.acquire(KEY).at_least(ms(20)).await.unwrap();
@@ -48,7 +48,7 @@ async fn a_key_stays_locked_for_its_least_time() {
             // Should the process die, the servers hold it for as long.
             let short = router.acquire(KEY).ttl(ttl).at_least(LONG);
             drop(short.await.unwrap());
-            assert!(remaining(&other).await > LONG - PROMPTLY, "{arm:?}");
+            assert!(remaining(&other).await > LONG - TEST_TIMEOUT, "{arm:?}");
         }
     }
 }
@@ -73,7 +73,7 @@ async fn nobody_gets_the_key_for_a_while_after_a_lapse() {
             assert_eq!(guard.release().await.unwrap(), Released::TooLate);
             drop(other.acquire(KEY).await.unwrap());
             let took = now().saturating_since(end);
-            assert!(took + TICK >= grace, "{arm:?} n={replicas}: {took:?}");
+            assert!(took + ROUNDING_MARGIN >= grace, "{arm:?} n={replicas}: {took:?}");
 
             let released = router.acquire(KEY).grace(LONG / 2);
             released.await.unwrap().release().await.unwrap();
@@ -87,13 +87,13 @@ async fn an_extend_proves_the_ttl_and_not_the_grace() {
     for arm in ARMS {
         let cluster = Cluster::start(arm, 3);
         let router = cluster.router(3).await;
-        let guard = router.acquire(KEY).ttl(PROMPTLY).grace(LONG).await.unwrap();
+        let guard = router.acquire(KEY).ttl(TEST_TIMEOUT).grace(LONG).await.unwrap();
         let end = guard.valid_until();
         guard.extend().await.unwrap();
         assert!(guard.valid_until() > end, "{arm:?}");
-        assert!(guard.remaining() <= PROMPTLY, "{:?}", guard.remaining());
-        let limited = router.acquire("other").ttl(PROMPTLY).grace(LONG);
-        let limited = limited.max_hold(BRIEF_HOLD).keep_alive().await.unwrap();
+        assert!(guard.remaining() <= TEST_TIMEOUT, "{:?}", guard.remaining());
+        let limited = router.acquire("other").ttl(TEST_TIMEOUT).grace(LONG);
+        let limited = limited.max_hold(BRIEF_TTL).keep_alive().await.unwrap();
         assert_eq!(limited.lost().await, Loss::MaxHold);
         assert!(router.inspect("other").await.unwrap().is_some(), "{arm:?}");
     }

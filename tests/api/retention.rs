@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use ringlock::{Fence, Loss, Released, Router, Stats};
-use ringlock_test_support::{ARMS, Arm, Cluster, KEY, PROMPTLY, eventually, ms, name};
+use ringlock_test_support::{ARMS, Arm, Cluster, KEY, TEST_TIMEOUT, eventually, ms, name};
 use tokio::time::timeout;
 
 /// Longer than any test waits for a key that is recalled.
@@ -19,7 +19,7 @@ async fn keeping(cluster: &Cluster, replicas: usize) -> Router {
     let router = builder.connect().await.unwrap();
     // Each server is asked for the subscription by the first acquire of one of its keys.
     let mut cold: BTreeSet<_> = (0..cluster.nodes.len()).map(name).collect();
-    let deadline = Instant::now() + PROMPTLY;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     for key in (0_u64..).map(|key| format!("warm/{}", key % 100)) {
         let owner = router.route(&key).unwrap().owner;
         if cold.contains(&*owner) {
@@ -44,7 +44,7 @@ async fn keeping(cluster: &Cluster, replicas: usize) -> Router {
 /// Has `router` keep `key`, and returns the last fence. Keys may share a history: after the
 /// recall of one, the next leases of the other are not retained.
 async fn kept(router: &Router, cluster: &Cluster, key: &str) -> Fence {
-    let deadline = Instant::now() + PROMPTLY;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let fence = router.acquire(key).await.unwrap().fence();
         if is_locked(cluster, key) {
@@ -128,7 +128,7 @@ async fn another_process_gets_an_idle_key_at_once() {
                         }
                     }
                 };
-                let got = timeout(PROMPTLY, got).await.expect("it is recalled");
+                let got = timeout(TEST_TIMEOUT, got).await.expect("it is recalled");
                 assert!(got.unwrap() > before, "{arm:?} n={replicas} {way}");
             }
             assert_eq!(router.stats().recalled, 4, "{arm:?} n={replicas}");
@@ -149,7 +149,7 @@ async fn a_lease_in_use_is_released_at_the_end_of_its_caller() {
         let fence = guard.fence();
         let waiting = tokio::spawn(async move { other.acquire(KEY).await });
         drop(guard);
-        let next = timeout(PROMPTLY, waiting).await.expect("it is released");
+        let next = timeout(TEST_TIMEOUT, waiting).await.expect("it is released");
         assert!(next.unwrap().unwrap().fence() > fence);
     }
 }
@@ -179,7 +179,7 @@ async fn readers_take_over_what_their_process_keeps() {
             assert_eq!(router.stats().attempts, attempts, "{what}");
 
             let one = router.acquire(KEY).shared().await.unwrap();
-            let read = timeout(PROMPTLY, other.acquire(KEY).shared()).await;
+            let read = timeout(TEST_TIMEOUT, other.acquire(KEY).shared()).await;
             let read = read.expect("readers have company").unwrap();
             assert!(read.fence() > fence && other.try_acquire(KEY).await.is_err());
             one.extend().await.unwrap();
@@ -188,7 +188,7 @@ async fn readers_take_over_what_their_process_keeps() {
             assert!(router.try_acquire(KEY).await.is_err(), "{what}");
             let highest = read.fence();
             drop(read);
-            let next = timeout(PROMPTLY, router.acquire(KEY)).await.unwrap();
+            let next = timeout(TEST_TIMEOUT, router.acquire(KEY)).await.unwrap();
             assert!(next.unwrap().fence() > highest, "{what}");
             assert_eq!(router.stats().held, 0, "{what}");
         }
@@ -203,9 +203,9 @@ async fn readers_that_cannot_join_others_of_their_process_need_not_wait() {
         drop(router.acquire(KEY).ttl(ms(5_000)).await.unwrap());
         let brief = router.acquire(KEY).shared().ttl(ms(5_000)).await.unwrap();
         let longer = router.acquire(KEY).shared().ttl(ms(28_000));
-        let longer = timeout(PROMPTLY, longer).await.expect("it is let in");
+        let longer = timeout(TEST_TIMEOUT, longer).await.expect("it is let in");
         let lasting = router.acquire(KEY).shared().keep_alive();
-        let lasting = timeout(PROMPTLY, lasting).await.expect("it is let in");
+        let lasting = timeout(TEST_TIMEOUT, lasting).await.expect("it is let in");
         assert!(longer.unwrap().remaining() > ms(27_000));
         assert_eq!((brief.loss(), lasting.unwrap().loss()), (None, None));
     }
@@ -219,7 +219,7 @@ async fn an_idle_lease_is_released_in_time() {
         let started = Instant::now();
         drop(router.acquire(KEY).retain(ms(300)).await.unwrap());
         assert!(is_locked(&cluster, KEY) || started.elapsed() > ms(140));
-        eventually(PROMPTLY, "it is released", || !is_locked(&cluster, KEY)).await;
+        eventually(TEST_TIMEOUT, "it is released", || !is_locked(&cluster, KEY)).await;
         assert!(started.elapsed() > ms(140));
         // Not at all, for this call.
         drop(router.acquire(KEY).retain(Duration::ZERO).await.unwrap());
@@ -267,7 +267,7 @@ async fn each_caller_has_a_lease_of_its_own() {
     assert_eq!(second.loss(), None);
     // Its own limit ends it, and with it the lease.
     assert_eq!(second.lost().await, Loss::MaxHold);
-    eventually(PROMPTLY, "it is released", || !is_locked(&cluster, KEY)).await;
+    eventually(TEST_TIMEOUT, "it is released", || !is_locked(&cluster, KEY)).await;
     assert_eq!(router.stats().held, 0);
 }
 
@@ -294,7 +294,7 @@ async fn a_kept_key_has_one_holder_at_a_time() {
                     (2, _) => router.acquire(KEY).keep_alive(),
                     _ => router.acquire(KEY),
                 };
-                let guard = call.wait(PROMPTLY).await.unwrap();
+                let guard = call.wait(TEST_TIMEOUT).await.unwrap();
                 assert_eq!(holders.fetch_add(1, Ordering::SeqCst), 0);
                 let fence = guard.fence().get();
                 assert!(last.swap(fence, Ordering::SeqCst) < fence);
@@ -352,7 +352,7 @@ async fn a_task_that_locks_a_kept_key_again_and_again_lets_others_run() {
     let cluster = Cluster::start(Arm::Memory, 1);
     let router = keeping(&cluster, 1).await;
     let other = tokio::spawn(async {});
-    let deadline = Instant::now() + PROMPTLY;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     while !other.is_finished() {
         assert!(Instant::now() < deadline);
         drop(router.acquire(KEY).await.unwrap());
@@ -381,9 +381,9 @@ async fn a_set_that_waited_for_its_turn_needs_no_request() {
     let cluster = Cluster::start(Arm::Memory, 1);
     let router = keeping(&cluster, 1).await;
     let first = router.acquire(KEY).await.unwrap();
-    let set = router.acquire_all([KEY]).wait(PROMPTLY).into_future();
+    let set = router.acquire_all([KEY]).wait(TEST_TIMEOUT).into_future();
     let set = tokio::spawn(set);
-    eventually(PROMPTLY, "it queues", || router.stats().waiting == 1).await;
+    eventually(TEST_TIMEOUT, "it queues", || router.stats().waiting == 1).await;
     let (before, fence) = (router.stats(), first.fence());
     assert_eq!(first.release().await.unwrap(), Released::InTime);
     let guards = set.await.unwrap().unwrap();

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use ringlock::rebalancer::RebalanceError;
 use ringlock::{Change, Error, Guard, Loss, Released, Router, WithError};
 use ringlock_test_support::{
-    ARMS, Arm, Cluster, KEY, MARGIN, PROMPTLY, RENEWED_TTL, TestNode, eventually, ms, node,
+    ARMS, Arm, Cluster, KEY, MARGIN, TEST_TIMEOUT, RENEWED_TTL, TestNode, eventually, ms, node,
 };
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
@@ -44,7 +44,7 @@ fn waiters(
             .retry_delay(LONG),
     ];
     let waiters = calls.map(|call| runtime.spawn(call.into_future()));
-    runtime.block_on(eventually(PROMPTLY, "all wait", || {
+    runtime.block_on(eventually(TEST_TIMEOUT, "all wait", || {
         router.stats().waiting == 5
     }));
     waiters.into()
@@ -52,7 +52,7 @@ fn waiters(
 
 async fn are_closed(waiters: Vec<JoinHandle<Result<Guard, Error>>>, of: &str) {
     for waiter in waiters {
-        let outcome = timeout(PROMPTLY, waiter).await;
+        let outcome = timeout(TEST_TIMEOUT, waiter).await;
         let outcome = outcome
             .unwrap_or_else(|_| panic!("{of}: it waits on"))
             .unwrap();
@@ -87,7 +87,7 @@ async fn every_call_is_closed(router: &Router, of: &str) {
         matches!(resumed, Err(RebalanceError::Cluster(Error::Closed))),
         "{of}: {resumed:?}"
     );
-    assert!(begun.elapsed() < PROMPTLY, "{of}: {:?}", begun.elapsed());
+    assert!(begun.elapsed() < TEST_TIMEOUT, "{of}: {:?}", begun.elapsed());
 }
 
 /// Ends the runtime `home` once calls of the guest wait for tasks that run
@@ -149,11 +149,11 @@ fn a_router_whose_runtime_has_ended_says_so() {
         guest.block_on(async {
             are_closed(waiting, of).await;
             every_call_is_closed(&router, of).await;
-            let extended = timeout(PROMPTLY, kept.extend()).await.expect(of);
+            let extended = timeout(TEST_TIMEOUT, kept.extend()).await.expect(of);
             assert!(matches!(extended, Err(Error::Closed)), "{of}: {extended:?}");
             // Nothing keeps it alive; the loss is signalled in time.
             let end = kept.valid_until();
-            let loss = timeout(PROMPTLY, kept.lost()).await.expect(of);
+            let loss = timeout(TEST_TIMEOUT, kept.lost()).await.expect(of);
             assert_eq!(loss, Loss::Expired, "{of}");
             assert!(node::now() < end + MARGIN, "{of}");
         });
@@ -161,9 +161,9 @@ fn a_router_whose_runtime_has_ended_says_so() {
         drop(dropped);
         guest.block_on(async {
             for released in [
-                timeout(PROMPTLY, plain.release()).await.expect(of),
-                timeout(PROMPTLY, set.release()).await.expect(of),
-                timeout(PROMPTLY, kept.release()).await.expect(of),
+                timeout(TEST_TIMEOUT, plain.release()).await.expect(of),
+                timeout(TEST_TIMEOUT, set.release()).await.expect(of),
+                timeout(TEST_TIMEOUT, kept.release()).await.expect(of),
             ] {
                 // An in-memory node has no connection to lose.
                 let is_reported = match arm {
@@ -176,9 +176,9 @@ fn a_router_whose_runtime_has_ended_says_so() {
                 };
                 assert!(is_reported, "{of}");
             }
-            let drained = timeout(PROMPTLY, router.drained()).await.expect(of);
+            let drained = timeout(TEST_TIMEOUT, router.drained()).await.expect(of);
             assert_eq!(drained, arm == Arm::Memory, "{of}");
-            let shut = timeout(PROMPTLY, router.shutdown()).await.expect(of);
+            let shut = timeout(TEST_TIMEOUT, router.shutdown()).await.expect(of);
             assert_eq!(shut, arm == Arm::Memory, "{of}");
         });
     }
@@ -197,17 +197,17 @@ fn no_call_waits_for_a_stopped_runtime() {
             (guard, router.acquire("other").ttl(ttl).await.unwrap())
         });
         guest.block_on(async {
-            let single = timeout(PROMPTLY, router.try_acquire("new").ttl(ttl)).await;
+            let single = timeout(TEST_TIMEOUT, router.try_acquire("new").ttl(ttl)).await;
             let single = single.expect("a single attempt waits");
             assert!(matches!(single, Err(Error::Closed)), "{single:?}");
-            let waiting = timeout(PROMPTLY, router.acquire("next").ttl(ttl).wait(ms(500))).await;
+            let waiting = timeout(TEST_TIMEOUT, router.acquire("next").ttl(ttl).wait(ms(500))).await;
             assert!(waiting.expect("a wait of half a second is longer").is_err());
-            let extended = timeout(PROMPTLY, guard.extend()).await;
+            let extended = timeout(TEST_TIMEOUT, guard.extend()).await;
             assert!(extended.expect("an extend waits").is_err());
-            let released = timeout(PROMPTLY, released.release()).await;
+            let released = timeout(TEST_TIMEOUT, released.release()).await;
             let released = released.expect("a release waits").unwrap();
             assert_ne!(released, Released::InTime);
-            let view = timeout(PROMPTLY, router.rebalancer().resume(|_| ())).await;
+            let view = timeout(TEST_TIMEOUT, router.rebalancer().resume(|_| ())).await;
             assert!(view.expect("the rebalancer waits").is_err());
         });
         // Driven again, it answers: it was not dead.

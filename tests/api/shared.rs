@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use ringlock::{Change, Error, Guard, Loss, MemoryNode, Released, Router, blocking};
-use ringlock_test_support::{ARMS, Arm, Cluster, KEY, PROMPTLY, ms};
+use ringlock_test_support::{ARMS, Arm, Cluster, KEY, TEST_TIMEOUT, ms};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
@@ -77,7 +77,7 @@ async fn a_writer_is_not_starved_by_readers() {
                 readers.spawn(read_on(routers[index % 2].clone(), Arc::clone(&stop)));
             }
             tokio::time::sleep(ms(30)).await;
-            let written = timeout(PROMPTLY, writer.acquire(KEY).wait(PROMPTLY)).await;
+            let written = timeout(TEST_TIMEOUT, writer.acquire(KEY).wait(TEST_TIMEOUT)).await;
             let written = written.unwrap_or_else(|_| panic!("{what}: starved"));
             stop.store(true, Ordering::Relaxed);
             drop(written.unwrap());
@@ -191,7 +191,7 @@ async fn a_reader_gets_what_its_process_keeps() {
 }
 
 /// Less than after a notification that never comes.
-const NOTIFIED: Duration = Duration::from_secs(3);
+const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A caller that has waited for an exclusive holder for five seconds, and then asked again:
 /// only what it reads of the key makes it ask once more.
@@ -205,7 +205,7 @@ async fn waiting(cluster: &Cluster, replicas: usize, is_reader: bool) -> (Guard,
     let waiter = tokio::spawn(acquire.into_future());
     let begun = Instant::now();
     while router.stats().attempts < 3 {
-        assert!(begun.elapsed() < 2 * PROMPTLY, "it does not ask again");
+        assert!(begun.elapsed() < 2 * TEST_TIMEOUT, "it does not ask again");
         held.extend().await.unwrap();
         tokio::time::sleep(ms(10)).await;
     }
@@ -218,7 +218,7 @@ async fn a_reader_joins_readers(replicas: usize) {
     let cluster = Cluster::start(Arm::Redis, replicas);
     let (held, reader) = waiting(&cluster, replicas, true).await;
     held.downgrade().await.unwrap();
-    let read = timeout(NOTIFIED, reader).await.expect("it is let in");
+    let read = timeout(NOTIFICATION_TIMEOUT, reader).await.expect("it is let in");
     drop((read.unwrap().unwrap(), held));
 }
 
@@ -228,10 +228,10 @@ async fn a_writer_tells_readers(replicas: usize) {
     held.downgrade().await.unwrap();
     let (begun, other) = (Instant::now(), cluster.router(replicas).await);
     while other.try_acquire(KEY).shared().await.is_ok() {
-        assert!(begun.elapsed() < NOTIFIED, "no reader hears of the writer");
+        assert!(begun.elapsed() < NOTIFICATION_TIMEOUT, "no reader hears of the writer");
     }
     drop(held);
-    drop(timeout(PROMPTLY, writer).await.unwrap().unwrap().unwrap());
+    drop(timeout(TEST_TIMEOUT, writer).await.unwrap().unwrap().unwrap());
 }
 
 /// Readers that follow each other leave no moment in which the key is free. All at once:
@@ -285,7 +285,7 @@ async fn a_writer_that_gives_up_lets_readers_in_again() {
         let read = router.acquire(KEY).shared().await.unwrap();
         let refused = other.acquire(KEY).wait(ms(100)).await.unwrap_err();
         assert!(refused.is_contention(), "{what}: {refused}");
-        let late = timeout(PROMPTLY, other.acquire(KEY).shared()).await;
+        let late = timeout(TEST_TIMEOUT, other.acquire(KEY).shared()).await;
         drop(late.unwrap().unwrap());
         drop(read);
     })

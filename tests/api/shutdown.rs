@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::select_all;
 use futures_util::{FutureExt, TryFutureExt};
 use ringlock::{Error, Loss, MemoryNode, Router, blocking};
-use ringlock_test_support::{ARMS, Arm, Cluster, KEY, PROMPTLY, eventually, ms};
+use ringlock_test_support::{ARMS, Arm, Cluster, KEY, TEST_TIMEOUT, eventually, ms};
 use tokio::time::timeout;
 
 const LONG: Duration = Duration::from_secs(30);
@@ -26,7 +26,7 @@ async fn holders_finish_while_waiters_are_refused() {
         guard.extend().await.unwrap();
         assert!(!shutdown.is_finished());
         drop(guard);
-        let report = timeout(PROMPTLY, shutdown).await.unwrap().unwrap();
+        let report = timeout(TEST_TIMEOUT, shutdown).await.unwrap().unwrap();
         assert!(report.is_clean(), "{arm:?}: {report:?}");
         assert_eq!(cluster.locked(), [""; 0], "{arm:?}");
     }
@@ -78,7 +78,7 @@ async fn revoked_work_fails_and_its_grace_keeps_the_key() {
 async fn an_expired_guard_is_no_holder() {
     let router = Router::in_memory(1).await.unwrap();
     let _forgotten = router.acquire(KEY).ttl(ms(300)).await.unwrap();
-    let report = timeout(PROMPTLY, router.graceful_shutdown(Duration::MAX)).await;
+    let report = timeout(TEST_TIMEOUT, router.graceful_shutdown(Duration::MAX)).await;
     assert!(report.unwrap().is_clean());
 }
 
@@ -86,10 +86,10 @@ async fn an_expired_guard_is_no_holder() {
 async fn an_attempt_in_flight_leaves_no_key_locked() {
     let node = MemoryNode::new("a");
     let builder = Router::builder().memory_node(node.clone());
-    let router = builder.node_timeout(PROMPTLY).connect().await.unwrap();
+    let router = builder.node_timeout(TEST_TIMEOUT).connect().await.unwrap();
     node.set_delay(ms(100));
     let late = tokio::spawn(router.acquire(KEY).into_future());
-    eventually(PROMPTLY, "it is sent", || router.stats().attempts == 1).await;
+    eventually(TEST_TIMEOUT, "it is sent", || router.stats().attempts == 1).await;
     let report = router.graceful_shutdown(Duration::ZERO).await;
     assert_eq!((report.revoked.len(), report.all_released), (1, true));
     assert_eq!(late.await.unwrap().unwrap().loss(), Some(Loss::Shutdown));
@@ -135,14 +135,14 @@ async fn no_waiter_gets_a_key_after_a_clean_report() {
                 .map_ok(drop)
                 .boxed(),
         ];
-        let all_wait = eventually(PROMPTLY, "all wait", || router.stats().waiting == 6);
+        let all_wait = eventually(TEST_TIMEOUT, "all wait", || router.stats().waiting == 6);
         tokio::select! {
             (ended, index, _) = select_all(&mut waiters) => panic!("{index}: {ended:?}"),
             () = all_wait => {}
         }
         drop((local, remote, permit));
         assert!(other.drained().await);
-        let report = timeout(PROMPTLY, router.graceful_shutdown(LONG)).await;
+        let report = timeout(TEST_TIMEOUT, router.graceful_shutdown(LONG)).await;
         assert!(report.unwrap().is_clean(), "{arm:?}");
         for (index, waiter) in waiters.into_iter().enumerate() {
             let ended = waiter.await;
@@ -162,7 +162,7 @@ async fn a_retained_lease_that_was_passed_to_a_waiter_is_released() {
                 drop(router.acquire(KEY).await.unwrap());
             }
         };
-        timeout(PROMPTLY, retained).await.unwrap();
+        timeout(TEST_TIMEOUT, retained).await.unwrap();
         let guard = router.acquire(KEY).await.unwrap();
         let mut waiter = router.acquire(KEY).into_future();
         assert!((&mut waiter).now_or_never().is_none());
@@ -180,7 +180,7 @@ async fn a_set_that_waits_gives_its_keys_back_before_the_report() {
     let (router, other) = (cluster.router(1).await, cluster.router(1).await);
     let _last = other.acquire("z").keep_alive().await.unwrap();
     let set = tokio::spawn(router.acquire_all(["a", "z"]).into_future());
-    eventually(PROMPTLY, "it waits", || router.stats().waiting == 1).await;
+    eventually(TEST_TIMEOUT, "it waits", || router.stats().waiting == 1).await;
     assert_eq!(cluster.locked().len(), 2);
     assert!(router.graceful_shutdown(LONG).await.is_clean());
     assert_eq!(cluster.locked().len(), 1);
@@ -200,7 +200,7 @@ async fn releases_that_were_given_up_are_reported_until_their_keys_expire() {
     }
     node.stop();
     drop(guards);
-    eventually(PROMPTLY, "given up", || router.stats().release_failures > 0).await;
+    eventually(TEST_TIMEOUT, "given up", || router.stats().release_failures > 0).await;
     node.start();
     let given_up = router.stats().release_failures as usize;
     eventually(LONG, "the others", || node.locked().len() <= given_up).await;

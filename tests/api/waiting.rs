@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use ringlock::{Cause, Error, Loss, MemoryNode, NodeErrorKind, Router};
 use ringlock_test_support::{
-    ARMS, Arm, Cluster, KEY, MARGIN, PROMPTLY, TestNode, eventually, is_waiting, ms,
+    ARMS, Arm, Cluster, KEY, MARGIN, TEST_TIMEOUT, TestNode, eventually, is_waiting, ms,
 };
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -36,7 +36,7 @@ async fn waiters_of_one_process_are_served_in_order() {
         for number in 0..50 {
             let (router, order) = (router.clone(), Arc::clone(&order));
             waiters.spawn(async move {
-                let guard = router.acquire(KEY).wait(PROMPTLY).await.unwrap();
+                let guard = router.acquire(KEY).wait(TEST_TIMEOUT).await.unwrap();
                 order.lock().unwrap().push((number, guard.fence()));
                 guard.release().await.unwrap();
             });
@@ -64,13 +64,13 @@ async fn a_waiter_that_gives_up_passes_its_turn_on() {
         let guard = router.acquire(KEY).await.unwrap();
         let dropped = tokio::spawn(router.acquire(KEY).into_future());
         let timed_out = tokio::spawn(router.acquire(KEY).wait(ms(20)).into_future());
-        let patient = tokio::spawn(router.acquire(KEY).wait(PROMPTLY).into_future());
+        let patient = tokio::spawn(router.acquire(KEY).wait(TEST_TIMEOUT).into_future());
         let_others_run().await;
         dropped.abort();
         let error = timed_out.await.unwrap().unwrap_err();
         assert!(error.is_contention(), "{arm:?}: {error}");
         drop(guard);
-        let guard = timeout(PROMPTLY, patient).await.expect("its turn");
+        let guard = timeout(TEST_TIMEOUT, patient).await.expect("its turn");
         drop(guard.unwrap().unwrap());
     }
 }
@@ -112,11 +112,11 @@ async fn thousands_that_give_up_cost_neither_stack_nor_memory() {
         waiters.spawn(router.acquire(KEY).into_future());
     }
     let_others_run().await;
-    let last = tokio::spawn(router.acquire(KEY).wait(PROMPTLY).into_future());
+    let last = tokio::spawn(router.acquire(KEY).wait(TEST_TIMEOUT).into_future());
     let_others_run().await;
     waiters.shutdown().await;
     drop(guard);
-    let guard = timeout(PROMPTLY, last).await.expect("its turn");
+    let guard = timeout(TEST_TIMEOUT, last).await.expect("its turn");
     drop(guard.unwrap().unwrap());
     assert_eq!(router.stats().attempts, 2, "the others made no attempts");
 
@@ -130,7 +130,7 @@ async fn thousands_that_give_up_cost_neither_stack_nor_memory() {
     }
     drop(guard);
     drop(waiting);
-    timeout(PROMPTLY, router.acquire(KEY))
+    timeout(TEST_TIMEOUT, router.acquire(KEY))
         .await
         .unwrap()
         .unwrap()
@@ -149,7 +149,7 @@ async fn a_lapsed_holder_blocks_no_waiter() {
         let guard = router.acquire(KEY).ttl(ms(150)).await.unwrap();
         let waiters: Vec<_> = (0..3)
             .map(|_| {
-                let waiting = router.acquire(KEY).ttl(ms(150)).wait(PROMPTLY);
+                let waiting = router.acquire(KEY).ttl(ms(150)).wait(TEST_TIMEOUT);
                 tokio::spawn(waiting.into_future())
             })
             .collect();
@@ -181,7 +181,7 @@ async fn a_waiter_behind_a_contender_learns_of_its_lease() {
         let contender = tokio::spawn(contending.into_future());
         let_others_run().await;
         let waiters: Vec<_> = (0..3)
-            .map(|_| tokio::spawn(router.acquire(KEY).wait(PROMPTLY).into_future()))
+            .map(|_| tokio::spawn(router.acquire(KEY).wait(TEST_TIMEOUT).into_future()))
             .collect();
         let_others_run().await;
         guard.release().await.unwrap();
@@ -239,7 +239,7 @@ async fn an_attempt_that_the_wait_cuts_short_is_no_outage() {
             .wait(ms(100))
             .into_future();
         assert!(is_waiting(&mut waiting).await);
-        memory(&cluster).for_each(|node| node.set_delay(PROMPTLY));
+        memory(&cluster).for_each(|node| node.set_delay(TEST_TIMEOUT));
         let contended = other.stats().contended;
         assert!(contended > 0, "the first attempt is over");
         let error = waiting.await.unwrap_err();
@@ -342,7 +342,7 @@ async fn contention_names_the_holder_and_what_is_left() {
                 assert_eq!(note, Some("job 17 on host x"));
                 let remaining = remaining.expect("what is left");
                 assert!(
-                    remaining <= ttl && remaining > ttl - PROMPTLY,
+                    remaining <= ttl && remaining > ttl - TEST_TIMEOUT,
                     "{remaining:?}"
                 );
                 let named = "nightly report (job 17 on host x)";
@@ -479,7 +479,7 @@ async fn a_crowd_gets_through() {
             for _ in 0..40 {
                 let (router, inside) = (router.clone(), Arc::clone(&inside));
                 crowd.spawn(async move {
-                    let acquire = router.acquire(KEY).wait(6 * PROMPTLY);
+                    let acquire = router.acquire(KEY).wait(6 * TEST_TIMEOUT);
                     let guard = acquire.retry_delay(ms(4)).await.unwrap();
                     assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0);
                     tokio::task::yield_now().await;
@@ -503,10 +503,10 @@ async fn a_guard_that_is_dropped_ends_its_lease_for_watchers() {
     let_others_run().await;
     drop(guard);
     assert_eq!(
-        timeout(PROMPTLY, lost).await.unwrap().unwrap(),
+        timeout(TEST_TIMEOUT, lost).await.unwrap().unwrap(),
         Loss::Released
     );
-    eventually(PROMPTLY, "the release is counted", || {
+    eventually(TEST_TIMEOUT, "the release is counted", || {
         router.stats().released == 1
     })
     .await;
@@ -541,7 +541,7 @@ async fn a_set_that_queued_until_the_end_learns_that_the_key_was_held() {
     let _guard = holder.acquire(KEY).await.unwrap();
     // None has the 500 ms that nodes may take.
     let first = tokio::spawn(router.acquire(KEY).wait(ms(100)).into_future());
-    eventually(PROMPTLY, "it has tried", || router.stats().contended > 0).await;
+    eventually(TEST_TIMEOUT, "it has tried", || router.stats().contended > 0).await;
     let together = router.acquire_all([KEY, "orders/43"]).wait(ms(400));
     let together = tokio::spawn(together.into_future());
     let_others_run().await;
@@ -592,7 +592,7 @@ async fn a_lost_lease_gives_its_turn_to_the_next() {
         let router = cluster.router(1).await;
         let ttl = Duration::from_secs(30);
         let guard = router.acquire(KEY).ttl(ttl).await.unwrap();
-        let waiting = router.acquire(KEY).wait(PROMPTLY);
+        let waiting = router.acquire(KEY).wait(TEST_TIMEOUT);
         let waiting = tokio::spawn(waiting.into_future());
         let_others_run().await;
         match &cluster.nodes[0] {
@@ -641,9 +641,9 @@ async fn an_outage_that_a_sibling_met_is_reported_to_those_behind_it() {
             let cluster = Cluster::start(arm, 3);
             let router = cluster.router(replicas).await;
             let down = take_majority_down(&cluster, &router, true);
-            let alone = router.acquire(KEY).wait(12 * PROMPTLY).into_future();
+            let alone = router.acquire(KEY).wait(12 * TEST_TIMEOUT).into_future();
             let together = router.acquire_all([KEY, "orders/43"]);
-            let together = together.wait(12 * PROMPTLY).into_future();
+            let together = together.wait(12 * TEST_TIMEOUT).into_future();
             let siblings = [
                 tokio::spawn(async { drop(alone.await) }),
                 tokio::spawn(async { drop(together.await) }),
@@ -651,7 +651,7 @@ async fn an_outage_that_a_sibling_met_is_reported_to_those_behind_it() {
             // The second sibling queues behind the first.
             for sibling in siblings {
                 let before = router.stats().failed;
-                eventually(PROMPTLY, "the sibling has failed", || {
+                eventually(TEST_TIMEOUT, "the sibling has failed", || {
                     router.stats().failed > before
                 })
                 .await;
@@ -682,7 +682,7 @@ async fn silence_is_not_reported_as_contention() {
         let cluster = Cluster::start(Arm::Memory, 3);
         let router = cluster.router(replicas).await;
         memory(&cluster).for_each(MemoryNode::hang);
-        let mut sibling = router.acquire(KEY).wait(PROMPTLY).into_future();
+        let mut sibling = router.acquire(KEY).wait(TEST_TIMEOUT).into_future();
         assert!(is_waiting(&mut sibling).await);
         for error in give_up_in_line(&router, KEY, ms(10)).await {
             assert!(!error.is_contention(), "n={replicas}: {error}");
@@ -703,10 +703,10 @@ async fn a_holder_that_a_sibling_met_is_reported_to_those_behind_it() {
             let holder = cluster.router(replicas).await;
             let router = cluster.router(replicas).await;
             let _guard = holder.acquire(KEY).label("nightly").await.unwrap();
-            let mut alone = router.acquire(KEY).wait(PROMPTLY).into_future();
+            let mut alone = router.acquire(KEY).wait(TEST_TIMEOUT).into_future();
             assert!(is_waiting(&mut alone).await);
             let alone = tokio::spawn(alone);
-            eventually(PROMPTLY, "it has tried", || router.stats().contended > 0).await;
+            eventually(TEST_TIMEOUT, "it has tried", || router.stats().contended > 0).await;
             for error in give_up_in_line(&router, KEY, ms(10)).await {
                 let Error::Contended { holder, .. } = &error else {
                     panic!("{arm:?} n={replicas}: {error}");
@@ -720,10 +720,10 @@ async fn a_holder_that_a_sibling_met_is_reported_to_those_behind_it() {
             // A call for many keys that waits for one of them, and has locked the one
             // before it.
             let other = "orders/41";
-            let together = router.acquire_all([KEY, other]).wait(PROMPTLY);
+            let together = router.acquire_all([KEY, other]).wait(TEST_TIMEOUT);
             let together = tokio::spawn(together.into_future());
             let before = router.stats().contended;
-            eventually(PROMPTLY, "it has tried", || {
+            eventually(TEST_TIMEOUT, "it has tried", || {
                 router.stats().contended > before
             })
             .await;

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 
 use ringlock::{Error, Fence, Guard, Init, Router};
 use ringlock_test_support::{
-    ARMS, Arm, Cluster, KEY, MARGIN, PROMPTLY, RedisServer, TestNode, eventually, ms,
+    ARMS, Arm, Cluster, KEY, MARGIN, TEST_TIMEOUT, RedisServer, TestNode, eventually, ms,
 };
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{timeout, timeout_at};
 
 /// Longer than any pause between two polls.
-const POLLS_WOULD_SHOW: Duration = Duration::from_millis(600);
+const QUIET_INTERVAL: Duration = Duration::from_millis(600);
 
 /// A waiter that watches a key and hears nothing tries again after 3.75 to 5 s.
 const MIN_UNPROMPTED_RETRY_DELAY: Duration = Duration::from_millis(3_750);
@@ -54,9 +54,9 @@ fn total(cluster: &Cluster, count: fn(&TestNode) -> u64) -> u64 {
 
 /// A waiter for the key; returns once it watches this many nodes.
 async fn waiter(cluster: &Cluster, router: &Router, nodes: u64) -> Waiter {
-    let acquire = router.acquire(KEY).wait(12 * PROMPTLY);
+    let acquire = router.acquire(KEY).wait(12 * TEST_TIMEOUT);
     let waiter = tokio::spawn(acquire.into_future());
-    eventually(PROMPTLY, "the key is watched", || {
+    eventually(TEST_TIMEOUT, "the key is watched", || {
         total(cluster, watched) == nodes
     })
     .await;
@@ -66,7 +66,7 @@ async fn waiter(cluster: &Cluster, router: &Router, nodes: u64) -> Waiter {
 type Waiter = JoinHandle<Result<Guard, Error>>;
 
 async fn finish(waiter: Waiter) -> Guard {
-    let done = timeout(PROMPTLY, waiter).await.expect("woken in time");
+    let done = timeout(TEST_TIMEOUT, waiter).await.expect("woken in time");
     done.unwrap().unwrap()
 }
 
@@ -80,7 +80,7 @@ async fn a_waiter_sends_nothing_until_the_key_is_released() {
             let guard = holder.acquire(KEY).await.unwrap();
             let waiter = waiter(&cluster, &router, replicas as u64).await;
             let before = total(&cluster, asked);
-            tokio::time::sleep(POLLS_WOULD_SHOW).await;
+            tokio::time::sleep(QUIET_INTERVAL).await;
             assert_eq!(total(&cluster, asked), before, "{arm:?} n={replicas}");
 
             let released = Instant::now();
@@ -124,11 +124,11 @@ async fn a_minority_that_is_free_wakes_nobody() {
         let before = total(&cluster, watched);
         let is_watched = |node: &&TestNode| watched(node) > 0;
         cluster.nodes.iter().find(is_watched).unwrap().delete(KEY);
-        eventually(PROMPTLY, "it is told", || {
+        eventually(TEST_TIMEOUT, "it is told", || {
             total(&cluster, watched) == before - 1
         })
         .await;
-        tokio::time::sleep(POLLS_WOULD_SHOW).await;
+        tokio::time::sleep(QUIET_INTERVAL).await;
         assert_eq!(router.stats().attempts, 1, "{arm:?}");
         cluster.nodes.iter().find(is_watched).unwrap().delete(KEY);
         drop(finish(waiter).await);
@@ -152,11 +152,11 @@ async fn a_leftover_on_a_minority_delays_no_wake_up() {
             let others = || (0..3).filter(|&node| node != leftover);
             others().for_each(|node| cluster.nodes[node].delete(KEY));
             for _ in 0..4 {
-                let guard = holder.acquire(KEY).wait(PROMPTLY).await.unwrap();
+                let guard = holder.acquire(KEY).wait(TEST_TIMEOUT).await.unwrap();
                 let before = router.stats().attempts;
-                let acquire = router.acquire(KEY).wait(12 * PROMPTLY);
+                let acquire = router.acquire(KEY).wait(12 * TEST_TIMEOUT);
                 let waiter = tokio::spawn(acquire.into_future());
-                eventually(PROMPTLY, "it waits", || {
+                eventually(TEST_TIMEOUT, "it waits", || {
                     router.stats().attempts > before && total(&cluster, watched) > 1
                 })
                 .await;
@@ -198,12 +198,12 @@ async fn needless_wake_ups_do_not_cause_each_other() {
         }
         for number in numbers {
             let acquire = router.acquire(format!("{KEY}/{number}"));
-            waiters.push(tokio::spawn(acquire.wait(12 * PROMPTLY).into_future()));
+            waiters.push(tokio::spawn(acquire.wait(12 * TEST_TIMEOUT).into_future()));
         }
         (guards, waiters)
     };
     let (_guards, crowd) = hold_and_wait(0..WAITERS).await;
-    eventually(PROMPTLY, "all have tried", || {
+    eventually(TEST_TIMEOUT, "all have tried", || {
         router.stats().attempts >= WAITERS as u64
     })
     .await;
@@ -221,7 +221,7 @@ async fn needless_wake_ups_do_not_cause_each_other() {
     // On this runtime of one thread, none of them has run yet.
     let first_retry = tokio::time::Instant::now() + MIN_UNPROMPTED_RETRY_DELAY;
     // The server forgets their keys several times meanwhile.
-    tokio::time::sleep(POLLS_WOULD_SHOW).await;
+    tokio::time::sleep(QUIET_INTERVAL).await;
     let released = Instant::now();
     drop(guards);
     let mut waiters: JoinSet<_> = waiters.into_iter().collect();
@@ -268,11 +268,11 @@ async fn a_flush_wakes_all_waiters() {
     let keys = [KEY, "another"];
     let _guards = holder.acquire_all(keys).await.unwrap();
     let waiters = routers.iter().zip(keys).map(|(router, key)| {
-        let acquire = router.acquire(key).wait(12 * PROMPTLY);
+        let acquire = router.acquire(key).wait(12 * TEST_TIMEOUT);
         tokio::spawn(acquire.into_future())
     });
     let waiters: Vec<Waiter> = waiters.collect();
-    eventually(PROMPTLY, "both keys are watched", || {
+    eventually(TEST_TIMEOUT, "both keys are watched", || {
         total(&cluster, watched) == 2
     })
     .await;
@@ -281,7 +281,7 @@ async fn a_flush_wakes_all_waiters() {
     };
     redis::cmd("FLUSHALL").exec(&mut server.client()).unwrap();
     for router in &routers {
-        eventually(PROMPTLY, "it tries again", || router.stats().attempts > 1).await;
+        eventually(TEST_TIMEOUT, "it tries again", || router.stats().attempts > 1).await;
     }
     waiters.iter().for_each(Waiter::abort);
 }
@@ -314,14 +314,14 @@ async fn a_waiter_outlives_its_tracking_connection() {
     kill.unwrap();
     // It polls until it watches again.
     let mut second = None;
-    eventually(PROMPTLY, "it watches again", || {
+    eventually(TEST_TIMEOUT, "it watches again", || {
         second = tracking();
         second.is_some() && watched(&cluster.nodes[0]) == 1
     })
     .await;
     assert_ne!(second, Some(first));
     let before = asked(&cluster.nodes[0]);
-    tokio::time::sleep(POLLS_WOULD_SHOW).await;
+    tokio::time::sleep(QUIET_INTERVAL).await;
     assert_eq!(asked(&cluster.nodes[0]), before, "it polls still");
     guard.release().await.unwrap();
     drop(finish(waiter).await);
@@ -342,8 +342,8 @@ async fn where_tracking_is_forbidden_waiters_poll() {
     };
     let (holder, router) = (connect().await.unwrap(), connect().await.unwrap());
     let guard = holder.acquire(KEY).await.unwrap();
-    let waiter = tokio::spawn(router.acquire(KEY).wait(12 * PROMPTLY).into_future());
-    eventually(PROMPTLY, "it polls", || router.stats().attempts > 4).await;
+    let waiter = tokio::spawn(router.acquire(KEY).wait(12 * TEST_TIMEOUT).into_future());
+    eventually(TEST_TIMEOUT, "it polls", || router.stats().attempts > 4).await;
     assert_eq!(info(&server, "stats", "tracking_total_keys"), 0);
     guard.release().await.unwrap();
     drop(finish(waiter).await);
@@ -435,7 +435,7 @@ async fn all_waiters_in_two_queues_get_the_key() {
                 for _ in 0..WAITERS {
                     let (router, grants) = (router.clone(), Arc::clone(&grants));
                     crowd.spawn(async move {
-                        let guard = router.acquire(KEY).wait(12 * PROMPTLY).await.unwrap();
+                        let guard = router.acquire(KEY).wait(12 * TEST_TIMEOUT).await.unwrap();
                         grants.take(side, guard, Duration::ZERO).await;
                     });
                 }
@@ -475,7 +475,7 @@ async fn two_queues_share_a_key() {
                     let (router, grants) = (router.clone(), Arc::clone(&grants));
                     crowd.spawn(async move {
                         loop {
-                            let guard = router.acquire(KEY).wait(12 * PROMPTLY).await.unwrap();
+                            let guard = router.acquire(KEY).wait(12 * TEST_TIMEOUT).await.unwrap();
                             if grants.take(side, guard, hold).await >= GRANTS {
                                 return;
                             }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, test_kill_process};
 
 use crate::testbed::{Testbed, until};
-use ringlock_test_support::PROMPTLY;
+use ringlock_test_support::TEST_TIMEOUT;
 
 /// Runs a program on its own terminal and forwards the bytes.
 const CARRIER: &str = "import pty, sys; pty.spawn(sys.argv[1:])";
@@ -78,7 +78,7 @@ impl Terminal {
     /// the text before it.
     #[track_caller]
     pub(crate) fn expect(&mut self, mark: &str) -> String {
-        let deadline = Instant::now() + PROMPTLY.max(Duration::from_secs(10));
+        let deadline = Instant::now() + TEST_TIMEOUT.max(Duration::from_secs(10));
         loop {
             if let Some(at) = self.text.find(mark) {
                 let rest = self.text.split_off(at + mark.len());

@@ -12,7 +12,7 @@ use crate::testbed::{Job, Testbed, until};
 const TTL: &str = "3s";
 
 /// How long a command may outlive `exec` at most, on a busy machine.
-const BOUND: Duration = Duration::from_secs(1);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Appends the time and its process id to `file` every few milliseconds.
 fn beats(file: &Path) -> String {
@@ -93,7 +93,7 @@ fn a_command_does_not_outlive_exec() {
                 granted.saturating_sub(killed)
             );
             assert!(last < granted, "two at once");
-            assert!(last.saturating_sub(killed) < BOUND);
+            assert!(last.saturating_sub(killed) < EXIT_TIMEOUT);
             assert!(pids.iter().all(|pid| is_dead(*pid)), "{pids:?}");
         }
     }
@@ -111,7 +111,7 @@ fn a_command_does_not_outlive_its_supervisor() {
     assert!(run.stderr.contains("supervisor"), "{run:?}");
     assert_eq!(testbed.get(0, "k"), None, "it was released");
     let (pids, last) = read(&file);
-    assert!(last.saturating_sub(killed) < BOUND);
+    assert!(last.saturating_sub(killed) < EXIT_TIMEOUT);
     assert!(pids.iter().all(|pid| is_dead(*pid)), "{pids:?}");
 }
 
@@ -135,7 +135,7 @@ fn a_command_does_not_outlive_both() {
     job.child.wait().unwrap();
     let granted = next_holder(&testbed);
     let (pids, last) = read(&file);
-    assert!(last < granted && last.saturating_sub(killed) < BOUND);
+    assert!(last < granted && last.saturating_sub(killed) < EXIT_TIMEOUT);
     assert!(is_dead(pids[0]));
 }
 

@@ -4,7 +4,7 @@
 use std::time::Instant;
 
 use ringlock::Router;
-use ringlock_test_support::{Arm, Cluster, PROMPTLY, RedisServer, TestNode, ms, pause_since};
+use ringlock_test_support::{Arm, Cluster, TEST_TIMEOUT, RedisServer, TestNode, ms, pause_since};
 
 use crate::testbed::Testbed;
 
@@ -41,7 +41,7 @@ fn full_disk(server: &mut RedisServer) {
     std::fs::create_dir_all(path.join("in the way")).unwrap();
     run(server, &["CONFIG", "SET", "save", "3600 1"]);
     run(server, &["BGSAVE"]);
-    let deadline = Instant::now() + PROMPTLY;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     while redis::cmd("SET")
         .arg(&["x", "y"])
         .exec(&mut server.client())
@@ -76,7 +76,7 @@ async fn refused(router: &Router, key: &str, reason: &str) {
         if text.as_ref().is_some_and(|text| text.contains(reason)) {
             return;
         }
-        assert!(begun.elapsed() < PROMPTLY, "not {reason}, but {text:?}");
+        assert!(begun.elapsed() < TEST_TIMEOUT, "not {reason}, but {text:?}");
         tokio::time::sleep(pause_since(begun)).await;
     }
 }

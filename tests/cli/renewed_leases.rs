@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ringlock::Config;
 use ringlock::blocking::{Guard, Router};
-use ringlock_test_support::{PROMPTLY, wait_until};
+use ringlock_test_support::{TEST_TIMEOUT, wait_until};
 
 /// The number of leases that each router holds on each node.
 const LEASES_PER_NODE: usize = 3;
@@ -47,7 +47,7 @@ impl RenewedLeases {
     /// Waits until every lease is renewed once more or lost, and describes the lost ones.
     pub(crate) fn losses(&self) -> Vec<String> {
         let ends: Vec<_> = self.all().map(|guard| guard.valid_until()).collect();
-        wait_until(self.ttl + PROMPTLY, "each lease is renewed or lost", || {
+        wait_until(self.ttl + TEST_TIMEOUT, "each lease is renewed or lost", || {
             let mut leases = self.all().zip(&ends);
             leases.all(|(guard, end)| guard.valid_until() > *end || guard.loss().is_some())
         });

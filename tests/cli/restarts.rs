@@ -16,7 +16,7 @@ const WITH_SNAPSHOTS: &[&str] = &["--save", "900 1"];
 const WITH_A_LOG: &[&str] = &["--appendonly", "yes", "--appendfsync", "always"];
 
 /// A restart takes three times the `max_ttl`, and the machine may be busy.
-const RESTART: Duration = Duration::from_secs(60);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Servers, of which the first three are a cluster, and leases that are kept alive.
 struct Scene {
@@ -72,7 +72,7 @@ impl Scene {
         self.testbed.servers[server].restart();
         let begun = Instant::now();
         while self.testbed.run(&["status"]).code != 0 {
-            assert!(begun.elapsed() < RESTART, "{}", name(server));
+            assert!(begun.elapsed() < RESTART_TIMEOUT, "{}", name(server));
             // Each look is a process, and five scenes look at once.
             std::thread::sleep(ms(500));
         }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use ringlock::{Init, Router};
 use ringlock_test_support::{
-    KEY, PROMPTLY, RedisServer, least_user, operators_rights, retention_rights,
+    KEY, TEST_TIMEOUT, RedisServer, least_user, operators_rights, retention_rights,
 };
 
 use crate::testbed::Testbed;
@@ -22,7 +22,7 @@ async fn router(testbed: &Testbed) -> Router {
 async fn retain(owner: &Router, testbed: &Testbed) {
     let begun = Instant::now();
     while testbed.get(0, KEY).is_none() {
-        assert!(begun.elapsed() < PROMPTLY, "no lease is retained");
+        assert!(begun.elapsed() < TEST_TIMEOUT, "no lease is retained");
         owner.acquire(KEY).await.unwrap().release().await.unwrap();
     }
 }

@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::testbed::{TOKEN, Testbed, until};
-use ringlock_test_support::{PROMPTLY, RedisServer};
+use ringlock_test_support::{TEST_TIMEOUT, RedisServer};
 
 /// A running `serve-status`.
 struct Site {
@@ -47,7 +47,7 @@ impl Site {
 
     fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(&self.address).unwrap();
-        stream.set_read_timeout(Some(2 * PROMPTLY)).unwrap();
+        stream.set_read_timeout(Some(2 * TEST_TIMEOUT)).unwrap();
         stream
     }
 

@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use ringlock_test_support::{PROMPTLY, RedisServer, name, wait_until};
+use ringlock_test_support::{TEST_TIMEOUT, RedisServer, name, wait_until};
 
 pub(crate) const TOKEN: &str = "000000000000000000000000000000ab web-1:42";
 pub(crate) const OTHER: &str = "000000000000000000000000000000cd web-2:43";
@@ -207,7 +207,7 @@ impl Drop for Job {
 
 /// Polls until `condition` holds.
 pub(crate) fn until(what: &str, condition: impl FnMut() -> bool) {
-    wait_until(PROMPTLY, what, condition);
+    wait_until(TEST_TIMEOUT, what, condition);
 }
 
 pub(crate) fn names(list: &Value) -> Vec<&str> {

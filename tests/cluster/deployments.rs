@@ -18,7 +18,7 @@ const MAX_TTL: Duration = RENEWED_TTL;
 const VIEW_LEASE: Duration = Duration::from_secs(2);
 
 /// Longer than a readmission takes on a busy machine.
-const RETURN: Duration = Duration::from_secs(30);
+const READMISSION_TIMEOUT: Duration = Duration::from_secs(30);
 
 const WITH_SNAPSHOTS: &[&str] = &["--save", "900 1"];
 
@@ -51,7 +51,7 @@ async fn until_refused(router: &Router, text: &str) {
         if format!("{error:#}").contains(text) {
             return;
         }
-        assert!(begun.elapsed() < RETURN, "{error:#}");
+        assert!(begun.elapsed() < READMISSION_TIMEOUT, "{error:#}");
         tokio::time::sleep(ms(20)).await;
     }
 }
@@ -74,7 +74,7 @@ fn nonce(server: &RedisServer) -> Option<String> {
 
 /// Waits for `key`, and asserts that `first` had ended by then.
 async fn succeed(router: &Router, key: &str, first: &Guard) -> Guard {
-    let second = router.acquire(key).wait(RETURN).await.unwrap();
+    let second = router.acquire(key).wait(READMISSION_TIMEOUT).await.unwrap();
     assert_eq!(first.remaining(), Duration::ZERO, "two holders");
     assert!(second.fence() > first.fence());
     second
@@ -107,7 +107,7 @@ async fn a_client_that_is_cut_off_with_the_old_primary_loses_its_lease_first() {
     let view = rival.view();
     second.release().await.unwrap();
     links.iter().for_each(|link| link.set(Mode::Pass));
-    let third = holder.acquire(&key).wait(RETURN).await.unwrap();
+    let third = holder.acquire(&key).wait(READMISSION_TIMEOUT).await.unwrap();
     assert_eq!(third.fence().epoch(), view.id().epoch);
     assert!(rival.try_acquire(&key).await.unwrap_err().is_contention());
 }
@@ -125,7 +125,7 @@ async fn an_address_that_leads_back_to_the_excluded_server_recovers() {
     target.set(servers[3].socket());
     address.hang_up();
     let is_excluded = || excluded_at(&router.view().nonces()["a"]).is_some();
-    eventually(RETURN, "the node is excluded", is_excluded).await;
+    eventually(READMISSION_TIMEOUT, "the node is excluded", is_excluded).await;
     target.set(servers[0].socket());
     address.hang_up();
     drop(succeed(&router, &key, &first).await);
@@ -233,7 +233,7 @@ async fn a_shorter_max_ttl_does_not_shorten_the_wait() {
         servers[0].shut_down();
         if arguments.is_empty() {
             servers[0].spawn();
-            eventually(RETURN, "it is quarantined", || nonce(&servers[0]).is_some()).await;
+            eventually(READMISSION_TIMEOUT, "it is quarantined", || nonce(&servers[0]).is_some()).await;
             long.shutdown().await;
         } else {
             long.shutdown().await;
@@ -252,7 +252,7 @@ async fn a_shorter_max_ttl_does_not_shorten_the_wait() {
 async fn one_url_of_a_server_with_a_snapshot_leads_to_its_cluster() {
     let (mut servers, urls) = servers(3, WITH_SNAPSHOTS);
     let first = builder(&urls).replicas(3).connect().await.unwrap().view();
-    wait_until(RETURN, "all have a view", || {
+    wait_until(READMISSION_TIMEOUT, "all have a view", || {
         let has_view = |server: &RedisServer| {
             redis::cmd("EXISTS")
                 .arg("ringlock!id")
@@ -285,7 +285,7 @@ async fn a_router_with_the_default_key_prefix_adopts_the_clusters() {
     let own = own.connect().await.unwrap();
     // The prefix outlives a bootstrap.
     servers[0].flush();
-    let _held = own.acquire(KEY).wait(RETURN).keep_alive().await.unwrap();
+    let _held = own.acquire(KEY).wait(READMISSION_TIMEOUT).keep_alive().await.unwrap();
     for router in [by_urls(&urls), builder(&urls)] {
         let router = router.connect().await.unwrap();
         assert!(router.try_acquire(KEY).await.unwrap_err().is_contention());
@@ -325,7 +325,7 @@ async fn an_interrupted_restart_is_finished_with_the_settings_of_the_cluster() {
     let own = own.connect().await.unwrap();
     let topology = own.view().topology().clone();
     servers[0].restart();
-    eventually(RETURN, "it is quarantined", || nonce(&servers[0]).is_some()).await;
+    eventually(READMISSION_TIMEOUT, "it is quarantined", || nonce(&servers[0]).is_some()).await;
     own.shutdown().await;
     let outdated = builder(&urls).configure(permits(3));
     let view = outdated.connect().await.unwrap().view();
@@ -349,7 +349,7 @@ async fn a_router_that_names_the_old_primary_follows_the_address_in_the_view() {
     let held = current
         .acquire(KEY)
         .keep_alive()
-        .wait(RETURN)
+        .wait(READMISSION_TIMEOUT)
         .await
         .unwrap();
     servers[0].restart();
@@ -418,6 +418,6 @@ async fn a_sealed_server_that_evicts_after_its_restart_waits() {
     }
     link.set(Mode::Pass);
     let key = key_of(&watcher, "a");
-    let guard = watcher.acquire(key).wait(RETURN).await.unwrap();
+    let guard = watcher.acquire(key).wait(READMISSION_TIMEOUT).await.unwrap();
     assert_eq!(guard.fence().epoch(), before + 2, "it was excluded first");
 }

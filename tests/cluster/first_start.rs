@@ -7,7 +7,7 @@ use ringlock::proto::node::message::Nonce;
 use ringlock::{ConnectProgress, Init, Router, RouterBuilder};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{
-    ARMS, Arm, Cluster, KEY, PROMPTLY, RedisCluster, RedisServer, TestNode, least_user, ms, name,
+    ARMS, Arm, Cluster, KEY, TEST_TIMEOUT, RedisCluster, RedisServer, TestNode, least_user, ms, name,
     node,
 };
 use tokio::sync::mpsc;
@@ -147,9 +147,9 @@ async fn the_operators_word_ends_the_wait_of_others() {
     let first = cluster.builder().init(Init::Wait).connect();
     let first = tokio::spawn(first);
     while nonce(&cluster.nodes[2]).await.is_none() {}
-    let second = timeout(PROMPTLY, cluster.builder().init(Init::Now).connect());
+    let second = timeout(TEST_TIMEOUT, cluster.builder().init(Init::Now).connect());
     let second = second.await.expect("no wait").unwrap();
-    let first = timeout(PROMPTLY, first).await.expect("no wait");
+    let first = timeout(TEST_TIMEOUT, first).await.expect("no wait");
     let first = first.unwrap().unwrap();
     assert_eq!(first.route(KEY).unwrap(), second.route(KEY).unwrap());
 }

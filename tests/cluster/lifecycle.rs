@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use crate::paused_router::RouterRuntime;
 
 /// Longer than anything may take on a busy machine.
-const PROMPTLY: Duration = Duration::from_secs(10);
+const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A short longest ttl: a first start waits for it.
 const MAX_TTL: Duration = Duration::from_millis(300);
@@ -28,7 +28,7 @@ const VIEW_LEASE: Duration = Duration::from_secs(1);
 
 /// Sends a request to a node directly, without a router.
 async fn ask(node: &TestNode, request: Request) -> Reply {
-    let answer = node::ask(&*node::direct(node), request, PROMPTLY).await;
+    let answer = node::ask(&*node::direct(node), request, TEST_TIMEOUT).await;
     answer.unwrap()
 }
 
@@ -44,7 +44,7 @@ async fn serving(node: &TestNode) -> Option<ViewId> {
 async fn status_until(node: &TestNode, what: &str, condition: impl Fn(&NodeStatus) -> bool) {
     let begun = Instant::now();
     while !condition(&status(node).await) {
-        assert!(begun.elapsed() < PROMPTLY, "the node is not {what}");
+        assert!(begun.elapsed() < TEST_TIMEOUT, "the node is not {what}");
         tokio::task::yield_now().await;
     }
 }
@@ -79,7 +79,7 @@ async fn acquire_until<T>(
             Ok(found) => return found,
             Err(last) => last,
         };
-        assert!(begun.elapsed() < PROMPTLY, "not {what}, but {last}");
+        assert!(begun.elapsed() < TEST_TIMEOUT, "not {what}, but {last}");
         tokio::time::sleep(pause_since(begun)).await;
     }
 }
@@ -164,7 +164,7 @@ async fn a_new_cluster_waits_until_old_locks_have_expired() {
     }
     let router = waiting.await.unwrap().unwrap();
     let took = started.elapsed();
-    assert!(took >= MAX_TTL && took < MAX_TTL + PROMPTLY / 2, "{took:?}");
+    assert!(took >= MAX_TTL && took < MAX_TTL + TEST_TIMEOUT / 2, "{took:?}");
     drop(router.try_acquire(KEY).await.unwrap());
 }
 
@@ -173,11 +173,11 @@ async fn a_new_cluster_starts_at_once_on_the_operators_word() {
     for arm in ARMS {
         let cluster = Cluster::start(arm, 3);
         // If it waited, it would wait for half a minute.
-        let router = timeout(PROMPTLY, cluster.router(3)).await.expect("no wait");
+        let router = timeout(TEST_TIMEOUT, cluster.router(3)).await.expect("no wait");
         drop(router.try_acquire(KEY).await.unwrap());
     }
     // In memory there is nothing to wait for.
-    let embedded = timeout(PROMPTLY, Router::in_memory(3)).await;
+    let embedded = timeout(TEST_TIMEOUT, Router::in_memory(3)).await;
     drop(embedded.expect("no wait").unwrap());
 }
 
@@ -272,7 +272,7 @@ async fn taken_over(arm: Arm) {
     let dead = status(&cluster.nodes[0]).await;
     assert_eq!(dead.standing(), NodeState::Quarantined, "{arm:?}");
     delay_answers(&cluster, Duration::ZERO);
-    let router = timeout(2 * PROMPTLY, builder().connect());
+    let router = timeout(2 * TEST_TIMEOUT, builder().connect());
     let router = router.await.expect("it takes over").unwrap();
     drop(router.try_acquire(KEY).await.unwrap());
     for node in &cluster.nodes {
@@ -475,7 +475,7 @@ async fn a_router_that_comes_later_takes_the_view_as_it_is() {
         // Init applies to a new cluster only; this one is not new.
         for init in [Init::Wait, Init::Now, Init::Never] {
             let later = cluster.builder().replicas(3).init(init);
-            let later = timeout(PROMPTLY, later.connect()).await.expect("no wait");
+            let later = timeout(TEST_TIMEOUT, later.connect()).await.expect("no wait");
             let later = later.unwrap();
             assert_eq!(later.route(KEY).unwrap(), first.route(KEY).unwrap());
             assert!(later.try_acquire(KEY).await.unwrap_err().is_contention());
@@ -493,7 +493,7 @@ async fn a_router_comes_while_a_minority_is_down() {
         let cluster = Cluster::start(arm, 3);
         let first = cluster.router(3).await;
         cluster.nodes[1].stop();
-        let later = timeout(PROMPTLY, cluster.router(3))
+        let later = timeout(TEST_TIMEOUT, cluster.router(3))
             .await
             .expect("a router");
         drop(later.acquire(KEY).await.unwrap());
@@ -752,7 +752,7 @@ async fn a_majority_that_lost_its_data_starts_again_above_its_fences() {
                     // one that kept its data, until that node is stopped.
                     let begun = Instant::now();
                     loop {
-                        assert!(begun.elapsed() < PROMPTLY, "{what}: no new epoch");
+                        assert!(begun.elapsed() < TEST_TIMEOUT, "{what}: no new epoch");
                         let guard = granted(router, KEY).await;
                         assert!(guard.fence() > highest, "{what}");
                         highest = guard.fence();
@@ -795,7 +795,7 @@ async fn a_router_that_comes_starts_a_lost_cluster_again() {
         for _ in 0..3 {
             starting.spawn(short(cluster.builder()).init(Init::Wait).connect());
         }
-        let routers = timeout(2 * PROMPTLY, starting.join_all()).await;
+        let routers = timeout(2 * TEST_TIMEOUT, starting.join_all()).await;
         let routers = routers
             .expect("they connect")
             .into_iter()

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use redis::Commands;
 use ringlock::{Error, Router};
-use ringlock_test_support::{KEY, PROMPTLY, RedisServer, eventually, is_waiting, name, wait_until};
+use ringlock_test_support::{KEY, TEST_TIMEOUT, RedisServer, eventually, is_waiting, name, wait_until};
 
 const TTL: Duration = Duration::from_secs(30);
 
@@ -55,7 +55,7 @@ async fn start() -> ([RedisServer; 3], Router) {
         builder = builder.node(name(index), server.url());
     }
     let builder = builder.shared_leases().permits("api/", 2);
-    let router = builder.ttl(TTL).node_timeout(PROMPTLY).connect().await;
+    let router = builder.ttl(TTL).node_timeout(TEST_TIMEOUT).connect().await;
     let router = router.unwrap();
     for kind in KINDS {
         drop(kind.acquire(&router).await);
@@ -84,7 +84,7 @@ async fn any_server_may_die_once_all_have_the_entry() {
         let (mut servers, router) = start().await;
         let guard = router.acquire(KEY).await.unwrap();
         // Blocking, so that the router reads no answer meanwhile.
-        wait_until(PROMPTLY, "all have the entry", || {
+        wait_until(TEST_TIMEOUT, "all have the entry", || {
             servers.iter().all(has_entry)
         });
         servers[victim].kill();
@@ -115,7 +115,7 @@ async fn a_server_whose_counter_is_ahead_counts_after_one_confirmation() {
         servers[SLOW].freeze();
         let extend = kind.acquire(&router).await;
         servers[SLOW].thaw();
-        eventually(PROMPTLY, "the leases are confirmed", || {
+        eventually(TEST_TIMEOUT, "the leases are confirmed", || {
             router.stats().extended == before + kind.leases()
         })
         .await;
@@ -139,11 +139,11 @@ async fn a_server_that_was_busy_gets_the_entry_and_the_deadline_stays() {
     let guard = router.acquire(KEY).await.unwrap();
     let deadline = guard.valid_until();
     // Blocking, so that the confirmation begins after the rival's entry is gone.
-    wait_until(PROMPTLY, "it has refused", || {
+    wait_until(TEST_TIMEOUT, "it has refused", || {
         counters(&mut client) > counted
     });
     let () = client.del(&entry).unwrap();
-    eventually(PROMPTLY, "the entry is created and confirmed", || {
+    eventually(TEST_TIMEOUT, "the entry is created and confirmed", || {
         router.stats().extended == extended + 2
     })
     .await;

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use ringlock::{Change, Error, Guard, Init, OnDataLoss, Router, RouterBuilder};
 use ringlock_test_support::cache::{MemoryPressure, VOLATILE, evict_all};
-use ringlock_test_support::{KEY, PROMPTLY, RedisServer, ms, name};
+use ringlock_test_support::{KEY, TEST_TIMEOUT, RedisServer, ms, name};
 
 /// How many keys the first router holds during the event.
 const HELD_KEYS: usize = 8;
 
-/// A `max_ttl` that no test outlasts: a lock within [`PROMPTLY`] has not waited for it.
+/// A `max_ttl` that no test outlasts: a lock within [`TEST_TIMEOUT`] has not waited for it.
 const LONG_TTL: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,7 +104,7 @@ async fn run(event: Event, setting: OnDataLoss, max_ttl: Duration) -> Outcome {
         + if pressure.is_some() {
             ms(500)
         } else {
-            PROMPTLY
+            TEST_TIMEOUT
         };
     let mut overlaps = 0;
     let first_lock = loop {

@@ -28,7 +28,7 @@ async fn raise(
         .await
 }
 
-const PATIENT: Duration = Duration::from_secs(30);
+const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::test]
 async fn every_router_grants_higher_fences_and_held_leases_survive() {
@@ -39,7 +39,7 @@ async fn every_router_grants_higher_fences_and_held_leases_survive() {
         let held = client.acquire("held").keep_alive().await.unwrap();
         let stored = epochs_above(held.fence(), 1_024);
 
-        let report = raise(&operator, stored, PATIENT).await.unwrap();
+        let report = raise(&operator, stored, LONG_TIMEOUT).await.unwrap();
         assert_eq!(report.from.epoch, held.fence().epoch());
         assert_eq!(report.to.epoch, stored.epoch() + 1);
         for key in 0..12 {
@@ -49,7 +49,7 @@ async fn every_router_grants_higher_fences_and_held_leases_survive() {
         let refused = operator.try_acquire("held").await.unwrap_err();
         assert!(refused.is_contention(), "{refused}");
 
-        let repeated = raise(&client, stored, PATIENT).await.unwrap();
+        let repeated = raise(&client, stored, LONG_TIMEOUT).await.unwrap();
         assert_eq!((repeated.from, repeated.to), (report.to, report.to));
     }
 }
@@ -61,7 +61,7 @@ async fn concurrent_raises_end_above_the_higher_fence() {
     let granted = fence(&first, "k").await;
     let (low, high) = (epochs_above(granted, 10), epochs_above(granted, 20));
     let (to_low, to_high) =
-        tokio::join!(raise(&first, low, PATIENT), raise(&second, high, PATIENT));
+        tokio::join!(raise(&first, low, LONG_TIMEOUT), raise(&second, high, LONG_TIMEOUT));
     assert!(to_low.unwrap().to.epoch > low.epoch());
     assert_eq!(to_high.unwrap().to.epoch, high.epoch() + 1);
     assert!(fence(&first, "k").await > high);
@@ -93,7 +93,7 @@ async fn a_raise_succeeds_only_when_every_member_has_adopted_it() {
     }
 
     cluster.nodes[2].start();
-    let report = raise(&router, stored, PATIENT).await.unwrap();
+    let report = raise(&router, stored, LONG_TIMEOUT).await.unwrap();
     assert_eq!(report.to.epoch, stored.epoch() + 1);
 }
 
@@ -104,7 +104,7 @@ async fn a_member_that_lost_its_data_is_readmitted_first() {
     let router = cluster.router(1).await;
     let stored = epochs_above(fence(&router, "k").await, 100);
     cluster.nodes[2].wipe();
-    let report = raise(&router, stored, PATIENT).await.unwrap();
+    let report = raise(&router, stored, LONG_TIMEOUT).await.unwrap();
     assert!(report.elapsed >= router.view().max_ttl(), "{report:?}");
     for key in 0..12 {
         let guard = router.try_acquire(format!("k{key}")).await.unwrap();

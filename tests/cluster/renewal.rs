@@ -8,7 +8,7 @@ use ringlock::proto::lease::RENEWED_AT;
 use ringlock_test_support::{Arm, Cluster, TestNode, eventually};
 
 /// Routers wait up to a second for each other before one of them proposes the epoch.
-const PROMPTLY: Duration = Duration::from_secs(10);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn epoch(router: &Router) -> u32 {
     router.route("k").unwrap().view.epoch
@@ -52,7 +52,7 @@ async fn an_epoch_is_renewed_long_before_its_counts_end() {
             (first, RENEWED_AT + 1)
         );
         for router in &routers {
-            eventually(PROMPTLY, "the epoch is renewed", || {
+            eventually(RENEWAL_TIMEOUT, "the epoch is renewed", || {
                 epoch(router) == first + 1
             })
             .await;

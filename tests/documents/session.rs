@@ -20,7 +20,7 @@ use crate::shape::same_shape;
 const PORTS: std::ops::RangeInclusive<u16> = 7001..=7011;
 
 /// Longer than any page takes, on a busy machine too.
-const LIMIT: Duration = Duration::from_secs(15 * 60);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// The start of a command that has the loopback addresses for itself; empty where
 /// the system does not let an ordinary user have that.
@@ -207,7 +207,7 @@ fn differences(block: &Block, printed: &str, at: &str) -> String {
 }
 
 fn wait(mut shell: Child) -> Result<ExitStatus, String> {
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + PAGE_TIMEOUT;
     loop {
         match shell.try_wait() {
             Ok(Some(status)) => return Ok(status),
@@ -216,7 +216,7 @@ fn wait(mut shell: Child) -> Result<ExitStatus, String> {
                 let group = Pid::from_child(&shell);
                 let _ = kill_process_group(group, Signal::KILL);
                 let _ = shell.wait();
-                return Err(format!("it did not end in {LIMIT:?}"));
+                return Err(format!("it did not end in {PAGE_TIMEOUT:?}"));
             }
             Err(error) => return Err(error.to_string()),
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ringlock::{Cause, Error, Init, NodeErrorKind, Router};
 use ringlock_test_support::node::now;
 use ringlock_test_support::shim::{self, Shim};
-use ringlock_test_support::{KEY, PROMPTLY, RedisServer, eventually, ms, name};
+use ringlock_test_support::{KEY, TEST_TIMEOUT, RedisServer, eventually, ms, name};
 use tempfile::TempDir;
 
 /// Long enough for a busy machine, and short enough that tests can wait for it.
@@ -66,7 +66,7 @@ fn stepped(error: &Error) -> usize {
 
 /// Tries other keys until `nodes` nodes are benched.
 async fn until_benched(router: &Router, nodes: usize) -> Error {
-    let deadline = now() + PROMPTLY;
+    let deadline = now() + TEST_TIMEOUT;
     for attempt in 0_u32.. {
         let key = format!("other-{attempt}");
         match router.try_acquire(&key).await {
@@ -179,7 +179,7 @@ async fn one_step_of_three_goes_unfelt_and_two_stop_all() {
 
     let held = router.acquire(KEY).await.unwrap();
     // A grant needs two replies. A third entry that was written after the step would survive it.
-    eventually(PROMPTLY, "every server has the entry", || {
+    eventually(TEST_TIMEOUT, "every server has the entry", || {
         servers.iter().all(|clockwork| {
             let mut exists = redis::cmd("EXISTS");
             let exists = exists.arg(format!("ringlock:{KEY}"));

@@ -12,8 +12,8 @@ use ringlock::{
     RouterBuilder,
 };
 use ringlock_test_support::edition::Edition;
-use ringlock_test_support::node::GRACE;
-use ringlock_test_support::{KEY, PROMPTLY, RedisServer, eventually, pause_since};
+use ringlock_test_support::node::DEADLINE_MARGIN;
+use ringlock_test_support::{KEY, TEST_TIMEOUT, RedisServer, eventually, pause_since};
 use tempfile::TempDir;
 
 /// A server with a user whose password changes, and the file that contains the
@@ -80,7 +80,7 @@ impl Vault {
 async fn extends_again(guard: &Guard) {
     let begun = Instant::now();
     while let Err(error) = guard.extend().await {
-        assert!(begun.elapsed() < GRACE, "{error}");
+        assert!(begun.elapsed() < DEADLINE_MARGIN, "{error}");
         tokio::time::sleep(pause_since(begun)).await;
     }
 }
@@ -95,7 +95,7 @@ async fn is_denied(guard: &Guard) -> String {
         {
             return format!("{error:#}");
         }
-        assert!(begun.elapsed() < GRACE, "it is not refused");
+        assert!(begun.elapsed() < DEADLINE_MARGIN, "it is not refused");
         tokio::time::sleep(pause_since(begun)).await;
     }
 }
@@ -133,11 +133,11 @@ async fn a_password_changes_under_a_lease() {
     vault.change("fourth");
     extends_again(&guard).await;
     // A connection that logs in again notifies waiters too.
-    let waiting = tokio::spawn(other.acquire(KEY).wait(12 * PROMPTLY).into_future());
+    let waiting = tokio::spawn(other.acquire(KEY).wait(12 * TEST_TIMEOUT).into_future());
     let has_met_the_holder = || other.stats().contended > 0;
-    eventually(GRACE, "the waiter finds the key held", has_met_the_holder).await;
+    eventually(DEADLINE_MARGIN, "the waiter finds the key held", has_met_the_holder).await;
     assert_eq!(guard.release().await.unwrap(), Released::InTime);
-    let granted = tokio::time::timeout(GRACE, waiting).await;
+    let granted = tokio::time::timeout(DEADLINE_MARGIN, waiting).await;
     drop(granted.expect("the waiter was not woken").unwrap().unwrap());
     let late = vault.builder().connect().await.unwrap();
     drop(late.acquire(KEY).await.unwrap());
@@ -256,7 +256,7 @@ async fn a_user_without_a_password() {
             router.shutdown().await;
             // Its connections are closed before those of the next router are
             // counted.
-            eventually(PROMPTLY, "it has hung up", || {
+            eventually(TEST_TIMEOUT, "it has hung up", || {
                 self::users(&server).is_empty()
             })
             .await;
@@ -298,7 +298,7 @@ async fn a_user_without_a_password_elsewhere() {
             let look = inspected.open().await.unwrap();
             assert_eq!(users(&server), ["bob"], "{name} at {address}");
             drop(look);
-            eventually(PROMPTLY, "it has hung up", || users(&server).is_empty()).await;
+            eventually(TEST_TIMEOUT, "it has hung up", || users(&server).is_empty()).await;
         }
         let bob = Credentials::of_url(&format!("redis://bob@127.0.0.1:{port}")).unwrap();
         for credentials in [bob, Credentials::new(Some("bob"), None)] {
@@ -306,7 +306,7 @@ async fn a_user_without_a_password_elsewhere() {
             let look = inspected.open().await.unwrap();
             assert_eq!(users(&server), ["bob"], "{address}");
             drop(look);
-            eventually(PROMPTLY, "it has hung up", || users(&server).is_empty()).await;
+            eventually(TEST_TIMEOUT, "it has hung up", || users(&server).is_empty()).await;
         }
     }
     let mut half = options();

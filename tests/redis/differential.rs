@@ -42,7 +42,7 @@ use ringlock_test_support::node::{Inbox, ask, now};
 use ringlock_test_support::{RedisServer, amount, seed};
 
 use generator::{Dice, KEYS, MANY_KEYS, document};
-use pair::{DEADLINE, Pair};
+use pair::{REQUEST_TIMEOUT, Pair};
 
 /// Prints the counts.
 fn report(what: &str, pair: &Pair, started: Instant) {
@@ -211,9 +211,9 @@ async fn batches(
         let inbox = Inbox::new(requests.len());
         for (index, request) in requests.into_iter().enumerate() {
             pair.node
-                .submit(request, now() + DEADLINE, inbox.slot(index));
+                .submit(request, now() + REQUEST_TIMEOUT, inbox.slot(index));
         }
-        let answers = inbox.all(DEADLINE).await;
+        let answers = inbox.all(REQUEST_TIMEOUT).await;
         let numbered = answers.iter().enumerate();
         numbered.for_each(|(number, got)| pair.compare(number, got));
         pair.compare_states().await;
@@ -261,9 +261,9 @@ async fn a_takeover_keeps_the_time_in_quarantine() {
                 expected_view: serving,
                 nonce: to.into(),
             };
-            assert_eq!(ask(&node, request, DEADLINE).await, Ok(Reply::Done));
+            assert_eq!(ask(&node, request, REQUEST_TIMEOUT).await, Ok(Reply::Done));
         };
-        let span = async || match ask(&node, Request::PriorState, DEADLINE).await {
+        let span = async || match ask(&node, Request::PriorState, REQUEST_TIMEOUT).await {
             Ok(Reply::PriorState(past)) => (past.epoch, past.quarantined_for),
             other => panic!("{edition:?}: {other:?}"),
         };
@@ -286,11 +286,11 @@ async fn a_takeover_keeps_the_time_in_quarantine() {
         };
         assert_eq!(span().await, (0, None));
         quarantine(None, None, "n1").await;
-        assert!(span().await.1.expect("a span") < DEADLINE);
+        assert!(span().await.1.expect("a span") < REQUEST_TIMEOUT);
         since(Some(1_000));
         quarantine(Some("n1"), None, "n2").await;
         assert_eq!(since(None), Some(1_000));
-        assert!(span().await.1.expect("a span") > DEADLINE);
+        assert!(span().await.1.expect("a span") > REQUEST_TIMEOUT);
         let view = ViewId {
             epoch: 7,
             digest: 1,
@@ -300,7 +300,7 @@ async fn a_takeover_keeps_the_time_in_quarantine() {
             document: document(view),
             nonce: "n2".into(),
         };
-        assert_eq!(ask(&node, adopt, DEADLINE).await, Ok(Reply::Done));
+        assert_eq!(ask(&node, adopt, REQUEST_TIMEOUT).await, Ok(Reply::Done));
         assert_eq!((since(None), span().await), (None, (7, None)));
         // A leftover of a version that does not know the field: it does not
         // count.
@@ -308,7 +308,7 @@ async fn a_takeover_keeps_the_time_in_quarantine() {
         assert_eq!(span().await, (7, None));
         quarantine(Some("n2"), Some(view), "n3").await;
         let (epoch, in_quarantine) = span().await;
-        assert!(in_quarantine.expect("a span") < DEADLINE);
+        assert!(in_quarantine.expect("a span") < REQUEST_TIMEOUT);
         assert_eq!(epoch, 7);
         // Nor does another incarnation's record.
         since(Some(1_000));

@@ -4,7 +4,7 @@
 use redis::Commands;
 use ringlock::node::redis::{RedisNode, RedisOptions};
 use ringlock::proto::node::message::Reply;
-use ringlock_test_support::node::{GRACE, acquire, adopt, ask, quarantine_as, release};
+use ringlock_test_support::node::{DEADLINE_MARGIN, acquire, adopt, ask, quarantine_as, release};
 use ringlock_test_support::{KEY, RedisServer};
 
 const MEMBER: &str = "ringlock!m";
@@ -42,15 +42,15 @@ fn evict(server: &RedisServer) -> String {
 async fn admit(server: &RedisServer) {
     let node = RedisNode::new(&server.url(), RedisOptions::default()).unwrap();
     quarantine_as(&node, "n").await;
-    assert_eq!(ask(&node, adopt(), GRACE).await, Ok(Reply::Done));
+    assert_eq!(ask(&node, adopt(), DEADLINE_MARGIN).await, Ok(Reply::Done));
 }
 
 /// Whether a router that connects now takes the state for the server's own.
 async fn is_own(server: &RedisServer) -> bool {
     let node = RedisNode::new(&server.url(), RedisOptions::default()).unwrap();
-    match ask(&node, acquire(KEY, 1), GRACE).await {
+    match ask(&node, acquire(KEY, 1), DEADLINE_MARGIN).await {
         Ok(Reply::Granted { .. }) => {
-            let answer = ask(&node, release(KEY, 1), GRACE).await;
+            let answer = ask(&node, release(KEY, 1), DEADLINE_MARGIN).await;
             assert_eq!(answer, Ok(Reply::Released));
             true
         }

@@ -10,7 +10,7 @@ use ringlock::node::redis::{Encoding, RedisNode, RedisOptions};
 use ringlock::proto::node::message::{Answer, Ballot, NodeErrorKind, NodeState, Reply, Request};
 use ringlock::{Init, Router};
 use ringlock_test_support::edition::Edition;
-use ringlock_test_support::node::{GRACE, VIEW, acquire, ask, now, release, serving};
+use ringlock_test_support::node::{DEADLINE_MARGIN, VIEW, acquire, ask, now, release, serving};
 use ringlock_test_support::proxy::{Mode, Proxy};
 use ringlock_test_support::{KEY, MARGIN, RedisServer, eventually, ms, name};
 
@@ -292,7 +292,7 @@ async fn nobody_gains(edition: Edition, upset: Upset, reported: Reported, is_bus
         None if upset.is_pushed() || reported == Reported::Denied => {}
         None => tokio::time::sleep(MAX_DETECTION_DELAY).await,
     }
-    let deadline = now() + GRACE;
+    let deadline = now() + DEADLINE_MARGIN;
     for (index, node) in holders.iter().enumerate() {
         let vote = ask(&**node, prepare(), LONG).await;
         assert!(!matches!(vote, Ok(Reply::Promised(_))), "{tag}: {vote:?}");
@@ -508,7 +508,7 @@ async fn a_policy_or_role_that_changes_is_reported_with_what_to_do() {
 
 /// Waits for a grant of the reconnected node, and releases it.
 async fn granted_again(node: &RedisNode, key: &str) {
-    let deadline = now() + GRACE;
+    let deadline = now() + DEADLINE_MARGIN;
     loop {
         match ask(node, acquire(key, 1), LONG).await {
             Ok(Reply::Granted { .. }) => break,
@@ -536,7 +536,7 @@ async fn durable_servers_are_no_exception() {
         assert!(is_granted(&ask(&node, acquire(KEY, 1), LONG).await));
         pair.upset(upset).await;
         tokio::time::sleep(MAX_DETECTION_DELAY).await;
-        let deadline = now() + GRACE;
+        let deadline = now() + DEADLINE_MARGIN;
         loop {
             let answer = ask(&node, acquire(KEY, 2), LONG).await;
             assert!(!is_granted(&answer), "{upset:?}: {answer:?}");

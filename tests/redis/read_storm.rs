@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use ringlock::Router;
-use ringlock_test_support::{Arm, Cluster, KEY, MARGIN, PROMPTLY, amount, ms};
+use ringlock_test_support::{Arm, Cluster, KEY, MARGIN, TEST_TIMEOUT, amount, ms};
 use tokio::task::JoinSet;
 
 const READERS: usize = 64;
@@ -49,7 +49,7 @@ async fn a_writer_waits_for_the_readers_that_are_there() {
             trips.push(begun.elapsed());
             free.release().await.unwrap();
             let begun = Instant::now();
-            let written = router.acquire(KEY).wait(PROMPTLY).await;
+            let written = router.acquire(KEY).wait(TEST_TIMEOUT).await;
             waits.push(begun.elapsed());
             written.expect("it is not starved").release().await.unwrap();
         }

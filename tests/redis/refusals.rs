@@ -12,7 +12,7 @@ use ringlock::proto::lease::{Key, Token, Ttl};
 use ringlock::proto::node::message::{Answer, Ballot, FenceCounterId, IfMissing, Reply, Request};
 use ringlock::{Init, NodeError, NodeErrorKind, Released, Router};
 use ringlock_test_support::edition::Edition;
-use ringlock_test_support::node::{GRACE, Inbox, VIEW, acquire, ask, now, release, serving};
+use ringlock_test_support::node::{DEADLINE_MARGIN, Inbox, VIEW, acquire, ask, now, release, serving};
 use ringlock_test_support::{RedisServer, amount, pause_since, wait_until};
 
 const LONG: Duration = Duration::from_secs(60);
@@ -136,7 +136,7 @@ fn provoke(cause: &Cause, server: &RedisServer) -> Option<JoinHandle<()>> {
                 .exec(&mut admin)
                 .unwrap();
             run(&mut admin, &["BGSAVE"]);
-            wait_until(GRACE, "the snapshot fails", || {
+            wait_until(DEADLINE_MARGIN, "the snapshot fails", || {
                 let info: String = redis::cmd("INFO")
                     .arg("persistence")
                     .query(&mut admin)
@@ -153,7 +153,7 @@ fn provoke(cause: &Cause, server: &RedisServer) -> Option<JoinHandle<()>> {
                     .exec(&mut slow);
                 assert!(endless.is_err(), "it ended");
             });
-            wait_until(GRACE, "the script is slow", || {
+            wait_until(DEADLINE_MARGIN, "the script is slow", || {
                 redis::cmd("PING").exec(&mut admin).is_err()
             });
             return Some(script);
@@ -189,7 +189,7 @@ async fn asked_until(
         if is_it(&answer) {
             return answer;
         }
-        assert!(begun.elapsed() < GRACE, "{what}: {answer:?}");
+        assert!(begun.elapsed() < DEADLINE_MARGIN, "{what}: {answer:?}");
         tokio::time::sleep(pause_since(begun)).await;
     }
 }
@@ -417,7 +417,7 @@ async fn scripts_that_are_flushed_all_the_time() {
             let flusher = Flusher::on([&server]);
             let mut rounds = 0;
             let mut wrong = Vec::new();
-            let deadline = Instant::now() + GRACE;
+            let deadline = Instant::now() + DEADLINE_MARGIN;
             // Continues until scripts were missing for certain.
             while rounds < amount(20, 100) as u32 || unloaded(&server) == 0 {
                 wrong.extend(round(&node, rounds).await);

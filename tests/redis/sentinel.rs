@@ -10,14 +10,14 @@ use ringlock::{
 };
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::process::{ServerProcess, free_port};
-use ringlock_test_support::{MARGIN, PROMPTLY, RedisServer, ms, pause_since, wait_until};
+use ringlock_test_support::{MARGIN, TEST_TIMEOUT, RedisServer, ms, pause_since, wait_until};
 use tempfile::TempDir;
 
 /// The name of the service.
 const SERVICE: &str = "main";
 
 /// Longer than a failover takes on a busy machine.
-const FAILOVER: Duration = Duration::from_secs(40);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(40);
 
 const MAX_TTL: Duration = Duration::from_secs(3);
 
@@ -51,7 +51,7 @@ impl Sentinel {
         );
         std::fs::write(&file, settings).unwrap();
         let mut process = ServerProcess::sentinel(Edition::System.program(), &file);
-        let started = process.start(&[], PROMPTLY, || connect(port).map(drop));
+        let started = process.start(&[], TEST_TIMEOUT, || connect(port).map(drop));
         started.expect("a sentinel");
         Self {
             process,
@@ -103,7 +103,7 @@ impl Watched {
             .chain(of_primary.iter().map(String::as_str))
             .collect();
         let (replica, _) = RedisServer::start_on_tcp(&arguments);
-        wait_until(PROMPTLY, "the replica is in sync", || {
+        wait_until(TEST_TIMEOUT, "the replica is in sync", || {
             fact(&replica, "master_link_status").as_deref() == Some("up")
         });
         let quorum = sentinels / 2 + 1;
@@ -113,7 +113,7 @@ impl Watched {
         for sentinel in &sentinels {
             // A sentinel that does not know the others and the replica yet
             // decides nothing.
-            wait_until(FAILOVER, "a sentinel knows the replica", || {
+            wait_until(FAILOVER_TIMEOUT, "a sentinel knows the replica", || {
                 let is_fit = |replica: &HashMap<String, String>| {
                     replica["flags"] == "slave" && replica["master-link-status"] == "ok"
                 };
@@ -122,7 +122,7 @@ impl Watched {
         }
         let others = sentinels.len() - 1;
         for sentinel in &sentinels {
-            wait_until(FAILOVER, "the sentinels know each other", || {
+            wait_until(FAILOVER_TIMEOUT, "the sentinels know each other", || {
                 let mut question = redis::cmd("SENTINEL");
                 question.arg("SENTINELS").arg(SERVICE);
                 let known: Vec<redis::Value> = question.query(&mut sentinel.client()).unwrap();
@@ -194,7 +194,7 @@ async fn granted(router: &Router, key: &str) -> Guard {
     loop {
         match router.try_acquire(key).await {
             Ok(guard) => return guard,
-            Err(error) => assert!(begun.elapsed() < FAILOVER, "{error}"),
+            Err(error) => assert!(begun.elapsed() < FAILOVER_TIMEOUT, "{error}"),
         }
         tokio::time::sleep(pause_since(begun)).await;
     }
@@ -209,7 +209,7 @@ async fn fails_over(mut watched: Watched, builder: impl Fn() -> RouterBuilder) {
     let first = router.acquire(&key).await.unwrap();
     let before = first.fence();
     assert_eq!(first.release().await.unwrap(), Released::InTime);
-    wait_until(PROMPTLY, "the replica has the state", || {
+    wait_until(TEST_TIMEOUT, "the replica has the state", || {
         let exists = redis::cmd("EXISTS")
             .arg("ringlock!id")
             .query(&mut admin(&watched.replica));
@@ -220,7 +220,7 @@ async fn fails_over(mut watched: Watched, builder: impl Fn() -> RouterBuilder) {
     assert!(last > before);
     watched.primary.kill();
     let killed_at = Instant::now();
-    wait_until(FAILOVER, "the replica is promoted", || {
+    wait_until(FAILOVER_TIMEOUT, "the replica is promoted", || {
         fact(&watched.replica, "role").as_deref() == Some("master")
     });
     let promoted = killed_at.elapsed();
@@ -236,13 +236,13 @@ async fn fails_over(mut watched: Watched, builder: impl Fn() -> RouterBuilder) {
     assert!(held.loss().is_some(), "two hold it");
     assert!(next.fence() > last, "{:?} after {last:?}", next.fence());
     // The routers follow by themselves, including tracking.
-    let waiting = tokio::spawn(router.acquire(&key).wait(12 * PROMPTLY).into_future());
-    wait_until(PROMPTLY, "somebody is told when it is free", || {
+    let waiting = tokio::spawn(router.acquire(&key).wait(12 * TEST_TIMEOUT).into_future());
+    wait_until(TEST_TIMEOUT, "somebody is told when it is free", || {
         fact(&watched.replica, "tracking_total_keys").as_deref() == Some("1")
     });
     let fence = next.fence();
     assert_eq!(next.release().await.unwrap(), Released::InTime);
-    let woken = tokio::time::timeout(PROMPTLY, waiting).await;
+    let woken = tokio::time::timeout(TEST_TIMEOUT, waiting).await;
     let woken = woken.expect("woken up").unwrap().unwrap();
     assert!(woken.fence() > fence);
     assert_eq!(woken.release().await.unwrap(), Released::InTime);
@@ -295,7 +295,7 @@ async fn a_failover_on_request() {
         .arg(&["FAILOVER", SERVICE])
         .exec(&mut watched.sentinels[0].client())
         .unwrap();
-    wait_until(FAILOVER, "the primary is a replica", || {
+    wait_until(FAILOVER_TIMEOUT, "the primary is a replica", || {
         fact(&watched.primary, "role").as_deref() == Some("slave")
     });
     let next = granted(&router, &key).await;
@@ -323,7 +323,7 @@ async fn a_failover_of_a_sealed_node() {
     let sealed = router.rebalancer().seal(["a".to_owned()], |_| {}).await;
     sealed.unwrap();
     // A new replica gets no commands until it has acknowledged its first copy.
-    wait_until(PROMPTLY, "the replica has the seal", || {
+    wait_until(TEST_TIMEOUT, "the replica has the seal", || {
         let mut client = watched.replica.client();
         redis::cmd("AUTH").arg(PASSWORD).exec(&mut client).unwrap();
         let mut nonce = redis::cmd("HGET");
@@ -336,7 +336,7 @@ async fn a_failover_of_a_sealed_node() {
         .arg(&["FAILOVER", SERVICE])
         .exec(&mut watched.sentinels[0].client())
         .unwrap();
-    wait_until(FAILOVER, "the node serves", || {
+    wait_until(FAILOVER_TIMEOUT, "the node serves", || {
         router.view().id().epoch > before
     });
     println!("it serves after {:?}", begun.elapsed());
@@ -351,10 +351,10 @@ async fn a_failover_of_a_sealed_node() {
 /// Why a router cannot connect; the error must arrive in time, without a
 /// password.
 async fn refused(url: &str) -> Error {
-    const PATIENCE: Duration = Duration::from_millis(1_500);
+    const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
     let builder = builder().node("a", url);
-    let builder = builder.configure(|config| config.router.connect_timeout = PATIENCE);
-    let connecting = tokio::time::timeout(PATIENCE + PROMPTLY + MARGIN, builder.connect());
+    let builder = builder.configure(|config| config.router.connect_timeout = CONNECT_TIMEOUT);
+    let connecting = tokio::time::timeout(CONNECT_TIMEOUT + TEST_TIMEOUT + MARGIN, builder.connect());
     let error = connecting.await.expect("in time").unwrap_err();
     let text = format!("{error:#}");
     assert!(
@@ -465,7 +465,7 @@ fn fail_over_on_request(watched: &Watched) {
         .arg(&["FAILOVER", SERVICE])
         .exec(&mut sentinel)
         .unwrap();
-    wait_until(FAILOVER, "the sentinel names the replica", || {
+    wait_until(FAILOVER_TIMEOUT, "the sentinel names the replica", || {
         let mut question = redis::cmd("SENTINEL");
         question.arg(&["GET-MASTER-ADDR-BY-NAME", SERVICE]);
         let (_, port): (String, String) = question.query(&mut sentinel).unwrap();
@@ -492,7 +492,7 @@ async fn the_sentinels_of_the_view_are_asked_although_they_were_silent_at_first(
     let url = direct_url(&watched);
     assert!(watched.sentinels[0].process.freeze());
     let rival = tokio::spawn(builder().node("a", url).connect());
-    wait_until(2 * PROMPTLY, "the bootstrap has begun", || {
+    wait_until(2 * TEST_TIMEOUT, "the bootstrap has begun", || {
         !exists(&watched.replica, "ringlock!id")
     });
     assert!(watched.sentinels[0].process.thaw());
@@ -526,7 +526,7 @@ async fn stops_the_old_primary(rivals_url: fn(&Watched) -> String) {
 async fn holder_on_the_old_primary(watched: &Watched, builder: RouterBuilder) -> Guard {
     let holder = builder.node("a", watched.url()).connect().await.unwrap();
     let first = holder.acquire("job").keep_alive().await.unwrap();
-    wait_until(PROMPTLY, "the replica has the state", || {
+    wait_until(TEST_TIMEOUT, "the replica has the state", || {
         exists(&watched.replica, "ringlock!id")
     });
     fail_over_on_request(watched);
@@ -554,7 +554,7 @@ async fn stops_a_silent_old_primary(leader_dies: bool) {
     let first = holder_on_the_old_primary(&watched, builder().ttl(ms(6_000))).await;
     watched.primary.freeze();
     let mut rival = tokio::spawn(builder().node("a", watched.url()).connect());
-    wait_until(PROMPTLY, "the bootstrap has begun", || {
+    wait_until(TEST_TIMEOUT, "the bootstrap has begun", || {
         !exists(&watched.replica, "ringlock!id")
     });
     if leader_dies {
@@ -603,7 +603,7 @@ async fn a_bootstrap_that_a_failover_overtakes_ends_on_the_new_primary() {
     let max_ttl = Duration::from_secs(4);
     let builder = builder.configure(|config| config.router.max_ttl = max_ttl);
     let connect = tokio::spawn(builder.connect());
-    wait_until(PROMPTLY, "it has begun", || {
+    wait_until(TEST_TIMEOUT, "it has begun", || {
         exists(&watched.replica, "ringlock!m")
     });
     fail_over_on_request(&watched);

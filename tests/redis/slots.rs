@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 
 use ringlock::{Guard, Init, Permits, Released, Router, RouterBuilder};
 use ringlock_test_support::edition::Edition;
-use ringlock_test_support::{PROMPTLY, RedisCluster, eventually, ms, pause_since};
+use ringlock_test_support::{TEST_TIMEOUT, RedisCluster, eventually, ms, pause_since};
 use tokio::runtime::Handle;
 
 const MAX_TTL: Duration = Duration::from_secs(3);
 
 /// Longer than a failover and a readmission take on a busy machine.
-const READMITTED: Duration = Duration::from_secs(40);
+const READMISSION_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// One node at each primary, named by its tag.
 fn tags(cluster: &RedisCluster) -> [String; 3] {
@@ -46,7 +46,7 @@ async fn granted(router: &Router, key: &str) -> Guard {
     loop {
         match router.try_acquire(key).await {
             Ok(guard) => return guard,
-            Err(error) => assert!(begun.elapsed() < READMITTED, "{error}"),
+            Err(error) => assert!(begun.elapsed() < READMISSION_TIMEOUT, "{error}"),
         }
         tokio::time::sleep(pause_since(begun)).await;
     }
@@ -82,11 +82,11 @@ async fn moves(edition: Edition, happens: impl FnOnce(&mut RedisCluster, &str)) 
     );
 
     // The new server notifies callers that wait.
-    let waiting = tokio::spawn(router.acquire(&key).wait(12 * PROMPTLY).into_future());
+    let waiting = tokio::spawn(router.acquire(&key).wait(12 * TEST_TIMEOUT).into_future());
     tokio::time::sleep(ms(50)).await;
     let fence = next.fence();
     assert_eq!(next.release().await.unwrap(), Released::InTime);
-    let woken = tokio::time::timeout(PROMPTLY, waiting).await;
+    let woken = tokio::time::timeout(TEST_TIMEOUT, waiting).await;
     assert!(woken.expect("woken up").unwrap().unwrap().fence() > fence);
 }
 
@@ -186,7 +186,7 @@ async fn permits_of_a_slot_that_migrates() {
             let key = keys_of(&router, prefix, &tags[0]).next().unwrap();
             router.permits(key)
         });
-        let both = |semaphore: &Permits| semaphore.acquire().weight(2).wait(READMITTED);
+        let both = |semaphore: &Permits| semaphore.acquire().weight(2).wait(READMISSION_TIMEOUT);
         for semaphore in &semaphores {
             let held = both(semaphore).await.unwrap();
             let refused = semaphore.try_acquire().await.unwrap_err();

@@ -11,11 +11,11 @@ use ringlock::node::redis::{RedisNode, RedisOptions};
 use ringlock::proto::node::message::{Reply, Request};
 use ringlock::{Change, Error, Init, NodeConfig, Router, RouterBuilder};
 use ringlock_test_support::fake::{Answers, FakeServer};
-use ringlock_test_support::node::{GRACE, acquire, ask, serving};
-use ringlock_test_support::{Arm, Cluster, PROMPTLY, RedisServer, is_waiting, ms};
+use ringlock_test_support::node::{DEADLINE_MARGIN, acquire, ask, serving};
+use ringlock_test_support::{Arm, Cluster, TEST_TIMEOUT, RedisServer, is_waiting, ms};
 
 /// Longer than a server may owe an answer.
-const STANDSTILL: Duration = Duration::from_millis(3_200);
+const STALL_DELAY: Duration = Duration::from_millis(3_200);
 
 /// Runs `call`, and stands still twice: before the router's tasks have seen its request, and
 /// while `server` answers.
@@ -23,13 +23,13 @@ async fn interrupted<T>(server: &RedisServer, call: impl Future<Output = T>) -> 
     let mut call = std::pin::pin!(call);
     server.freeze();
     assert!(is_waiting(&mut call).await);
-    std::thread::sleep(STANDSTILL);
+    std::thread::sleep(STALL_DELAY);
     let early = tokio::time::timeout(ms(50), &mut call).await;
     server.thaw();
     if let Ok(early) = early {
         return early;
     }
-    std::thread::sleep(STANDSTILL);
+    std::thread::sleep(STALL_DELAY);
     call.await
 }
 
@@ -104,7 +104,7 @@ async fn a_process_that_is_always_late_gives_up_on_a_silent_server() {
         }
     });
     let builder = builder(&server).configure(|config| config.router.connect_timeout = ms(500));
-    let connected = tokio::time::timeout(6 * PROMPTLY, builder.connect()).await;
+    let connected = tokio::time::timeout(6 * TEST_TIMEOUT, builder.connect()).await;
     hog.abort();
     assert!(
         matches!(connected, Ok(Err(Error::Unreachable { .. }))),
@@ -127,7 +127,7 @@ async fn an_attempt_that_ended_in_a_stall_is_made_again_at_once() {
     fake.answer(Answers::Truth);
     // Nothing else runs on this runtime, the node's task included.
     std::thread::sleep(ms(2_800));
-    let answer = ask(&node, acquire("k", 1), GRACE).await;
+    let answer = ask(&node, acquire("k", 1), DEADLINE_MARGIN).await;
     assert_eq!(answer, Ok(Reply::Granted { counter: 1 }));
 }
 
@@ -137,10 +137,10 @@ async fn a_process_that_stood_still_while_it_connected_blames_no_server() {
     let server = RedisServer::start();
     let node = RedisNode::new(&server.url(), RedisOptions::default()).unwrap();
     server.freeze();
-    let mut status = std::pin::pin!(ask(&node, Request::Status, 4 * PROMPTLY));
+    let mut status = std::pin::pin!(ask(&node, Request::Status, 4 * TEST_TIMEOUT));
     assert!(tokio::time::timeout(ms(20), &mut status).await.is_err());
     server.thaw();
-    std::thread::sleep(STANDSTILL);
+    std::thread::sleep(STALL_DELAY);
     status.await.unwrap();
 }
 
@@ -157,10 +157,10 @@ async fn a_process_that_stood_still_keeps_its_connections() {
         rest.lines().next().unwrap().parse().unwrap()
     };
     let before = connections();
-    let mut acquire = std::pin::pin!(router.acquire("k").wait(6 * STANDSTILL).into_future());
+    let mut acquire = std::pin::pin!(router.acquire("k").wait(6 * STALL_DELAY).into_future());
     let is_asked = std::future::poll_fn(|context| Poll::Ready(acquire.as_mut().poll(context)));
     assert!(is_asked.await.is_pending());
-    std::thread::sleep(STANDSTILL);
+    std::thread::sleep(STALL_DELAY);
     acquire.await.unwrap().release().await.unwrap();
     assert_eq!(connections(), before);
 }
@@ -194,7 +194,7 @@ async fn a_server_is_not_silent_before_it_is_asked() {
     let router = router.connect().await.unwrap();
     let acquire = |key: usize| {
         let call = router.acquire(key.to_string()).ttl(ms(30_000));
-        call.wait(4 * PROMPTLY).into_future()
+        call.wait(4 * TEST_TIMEOUT).into_future()
     };
     let _held = try_join_all((1..2_000).map(acquire)).await.unwrap();
     // The last answer is no sign of life any more.
@@ -248,7 +248,7 @@ async fn a_process_that_is_late_says_so() {
     // One turn for the timer to fire, and one for the task.
     tokio::task::yield_now().await;
     tokio::task::yield_now().await;
-    std::thread::sleep(STANDSTILL);
+    std::thread::sleep(STALL_DELAY);
     let error = format!("{:#}", attempt.await.unwrap_err());
     let cause = "this process is short of CPU time";
     assert!(error.contains(cause), "{error}");

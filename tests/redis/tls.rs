@@ -10,9 +10,9 @@ use rcgen::{
 };
 use ringlock::{Cause, Error, Init, NodeError, NodeErrorKind, Released, Router, RouterBuilder};
 use ringlock_test_support::edition::Edition;
-use ringlock_test_support::node::GRACE;
+use ringlock_test_support::node::DEADLINE_MARGIN;
 use ringlock_test_support::process::{ServerProcess, free_port};
-use ringlock_test_support::{KEY, PROMPTLY, RedisServer, eventually, name, pause_since};
+use ringlock_test_support::{KEY, TEST_TIMEOUT, RedisServer, eventually, name, pause_since};
 use tempfile::TempDir;
 
 /// An authority, and a directory for its certificates.
@@ -115,8 +115,8 @@ fn builder(host: &str, ports: &[u16]) -> RouterBuilder {
 
 /// Why a router's only node cannot be used; reported in time.
 async fn refused(builder: RouterBuilder) -> NodeError {
-    const PATIENCE: Duration = Duration::from_millis(2_500);
-    let builder = builder.configure(|config| config.router.connect_timeout = PATIENCE);
+    const CONNECT_TIMEOUT: Duration = Duration::from_millis(2_500);
+    let builder = builder.configure(|config| config.router.connect_timeout = CONNECT_TIMEOUT);
     let started = Instant::now();
     let error = match builder.connect().await {
         Err(Error::Node(at)) => match at.cause {
@@ -130,7 +130,7 @@ async fn refused(builder: RouterBuilder) -> NodeError {
         other => panic!("{other:?}"),
     };
     let took = started.elapsed();
-    assert!(took < PATIENCE + PROMPTLY, "{took:?}: {error}");
+    assert!(took < CONNECT_TIMEOUT + TEST_TIMEOUT, "{took:?}: {error}");
     error
 }
 
@@ -157,16 +157,16 @@ async fn both_sides_show_their_certificates() {
         let other = builder().connect().await.unwrap();
         let guard = router.acquire(KEY).await.unwrap();
         let before = other.stats().attempts;
-        let waiting = other.acquire(KEY).wait(12 * PROMPTLY);
+        let waiting = other.acquire(KEY).wait(12 * TEST_TIMEOUT);
         let waiting = tokio::spawn(waiting.into_future());
-        eventually(PROMPTLY, "it is told when the key is free", || {
+        eventually(TEST_TIMEOUT, "it is told when the key is free", || {
             servers.iter().any(|(server, _)| is_tracking(server))
         })
         .await;
         guard.extend().await.unwrap();
         let fence = guard.fence();
         assert_eq!(guard.release().await.unwrap(), Released::InTime);
-        let woken = tokio::time::timeout(PROMPTLY, waiting).await;
+        let woken = tokio::time::timeout(TEST_TIMEOUT, waiting).await;
         let next = woken.expect("woken up").unwrap().unwrap();
         assert!(next.fence() > fence);
         let attempts = other.stats().attempts - before;
@@ -284,7 +284,7 @@ async fn renewed_certificates_are_picked_up() {
     // connection, and so does its replacement.
     authority.sign("client", &["client"], Term::Over);
     cut();
-    let deadline = Instant::now() + GRACE;
+    let deadline = Instant::now() + DEADLINE_MARGIN;
     loop {
         let error = guard.extend().await.expect_err("it has a bad certificate");
         if format!("{error:#}").contains("tls.certificate") {
@@ -295,7 +295,7 @@ async fn renewed_certificates_are_picked_up() {
     authority.sign("client", &["client"], Term::Running);
     let begun = Instant::now();
     while let Err(error) = guard.extend().await {
-        assert!(begun.elapsed() < GRACE, "{error}");
+        assert!(begun.elapsed() < DEADLINE_MARGIN, "{error}");
         tokio::time::sleep(pause_since(begun)).await;
     }
     assert_eq!(guard.release().await.unwrap(), Released::InTime);
@@ -319,7 +319,7 @@ fn start_sentinel(authority: &Authority, primary: u16) -> (ServerProcess, u16) {
     std::fs::write(&file, settings).unwrap();
     let mut process = ServerProcess::sentinel(Edition::System.program(), &file);
     let listens = || Ok(TcpStream::connect(("127.0.0.1", port)).map(drop)?);
-    process.start(&[], PROMPTLY, listens).expect("a sentinel");
+    process.start(&[], TEST_TIMEOUT, listens).expect("a sentinel");
     (process, port)
 }
 

@@ -13,7 +13,7 @@ use ringlock::{Init, Router};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{Inbox, acquire, adopt, ask, now, quarantine, release, serving};
 use ringlock_test_support::proxy::{Mode, Proxy};
-use ringlock_test_support::{PROMPTLY, RedisServer, eventually, ms};
+use ringlock_test_support::{TEST_TIMEOUT, RedisServer, eventually, ms};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UnixStream};
 
@@ -36,7 +36,7 @@ async fn assert_one_round_trip(total: usize, burst: usize) {
             tokio::task::yield_now().await;
         }
     }
-    eventually(PROMPTLY, "the server has every lock", || {
+    eventually(TEST_TIMEOUT, "the server has every lock", || {
         keys(&server).len() == total
     })
     .await;

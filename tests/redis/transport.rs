@@ -16,9 +16,9 @@ use ringlock::{
     Cause, Error, Guard, Init, NodeConfig, NodeErrorKind, Released, Router, RouterBuilder,
 };
 use ringlock_test_support::edition::Edition;
-use ringlock_test_support::node::{GRACE, Inbox, VIEW, acquire, ask, now, serving};
+use ringlock_test_support::node::{DEADLINE_MARGIN, Inbox, VIEW, acquire, ask, now, serving};
 use ringlock_test_support::{
-    ARMS, Arm, Cluster, PROMPTLY, RedisServer, TestNode, amount, eventually, least_user, ms,
+    ARMS, Arm, Cluster, TEST_TIMEOUT, RedisServer, TestNode, amount, eventually, least_user, ms,
     pause_since, retention_rights, sharing_rights,
 };
 use tokio::task::JoinSet;
@@ -179,7 +179,7 @@ async fn the_rights_to_retain_leases() {
     let router = connect().await.unwrap();
     let started = Instant::now();
     while !server.denied().contains(&"subscribe".to_owned()) {
-        assert!(started.elapsed() < PROMPTLY, "it is asked for");
+        assert!(started.elapsed() < TEST_TIMEOUT, "it is asked for");
         drop(router.acquire("k").await.unwrap());
     }
     for _ in 0..20 {
@@ -194,7 +194,7 @@ async fn the_rights_to_retain_leases() {
     let (router, rival) = (connect().await.unwrap(), connect().await.unwrap());
     let started = Instant::now();
     while router.stats().reused == 0 {
-        assert!(started.elapsed() < PROMPTLY, "it is retained");
+        assert!(started.elapsed() < TEST_TIMEOUT, "it is retained");
         drop(router.acquire("k").await.unwrap());
     }
     drop(rival.try_acquire("k").await.unwrap());
@@ -305,7 +305,7 @@ async fn extends_again(guard: &Guard) {
         match guard.extend().await {
             Ok(()) => return,
             Err(error @ Error::NoQuorum { .. }) => {
-                assert!(begun.elapsed() < GRACE, "{error}");
+                assert!(begun.elapsed() < DEADLINE_MARGIN, "{error}");
                 tokio::time::sleep(pause_since(begun)).await;
             }
             Err(error) => panic!("{error}"),
@@ -441,7 +441,7 @@ async fn status(node: &RedisNode) -> ringlock::proto::node::message::NodeStatus 
     loop {
         match ask(node, Request::Status, LONG).await {
             Ok(Reply::Status(status)) => return *status,
-            answer => assert!(begun.elapsed() < GRACE, "{answer:?}"),
+            answer => assert!(begun.elapsed() < DEADLINE_MARGIN, "{answer:?}"),
         }
         tokio::time::sleep(pause_since(begun)).await;
     }
@@ -571,7 +571,7 @@ async fn a_router_recovers_from_a_frozen_server() {
     let router = cluster.router(1).await;
     let guard = lasting(&router, "held").await;
     cluster.nodes[0].stop();
-    let failed = tokio::time::timeout(GRACE, router.try_acquire("k").into_future()).await;
+    let failed = tokio::time::timeout(DEADLINE_MARGIN, router.try_acquire("k").into_future()).await;
     let error = failed.expect("it ends by its deadline").unwrap_err();
     let Error::NoQuorum { causes, .. } = &error else {
         panic!("{error:?}");
@@ -641,7 +641,7 @@ async fn a_durable_server_keeps_its_leases_through_a_restart() {
         if refused.is_contention() {
             break;
         }
-        assert!(begun.elapsed() < GRACE, "{refused}");
+        assert!(begun.elapsed() < DEADLINE_MARGIN, "{refused}");
         tokio::time::sleep(pause_since(begun)).await;
     }
     assert_eq!(guard.release().await.unwrap(), Released::InTime);
@@ -751,7 +751,7 @@ async fn refused_without_view(router: &Router, key: &str) -> Error {
         };
         match &causes[0].cause {
             Cause::NoView | Cause::Quarantined { .. } => return error,
-            Cause::Failed(_) => assert!(begun.elapsed() < GRACE, "{error}"),
+            Cause::Failed(_) => assert!(begun.elapsed() < DEADLINE_MARGIN, "{error}"),
             other => panic!("{other}"),
         }
         tokio::time::sleep(pause_since(begun)).await;

@@ -15,7 +15,7 @@ use ringlock::proto::membership::topology::{Node, Override, PermitLimit, Topolog
 use ringlock::proto::membership::view::{Nonces, View};
 use ringlock::proto::node::message::{Ballot, FenceCounterId, Reply, Request, ViewId};
 use ringlock::{Change, Config, Error, Fence, Format, Init, NodeConfig, OnMismatch, Plan, Router};
-use ringlock_test_support::node::{GRACE, ask};
+use ringlock_test_support::node::{DEADLINE_MARGIN, ask};
 use ringlock_test_support::{RedisServer, ms, pause_since};
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_128;
@@ -293,7 +293,7 @@ fn rebuild(server: &RedisServer, state: &Value) {
 }
 
 async fn done(node: &RedisNode, request: Request) {
-    assert_eq!(ask(node, request, GRACE).await, Ok(Reply::Done));
+    assert_eq!(ask(node, request, DEADLINE_MARGIN).await, Ok(Reply::Done));
 }
 
 async fn initialised(server: &RedisServer, name: &str) -> RedisNode {
@@ -326,7 +326,7 @@ async fn counted(node: &RedisNode, key: &str, slot: FenceCounterId, counter: u64
         key,
         token: token(),
     };
-    assert_eq!(ask(node, release, GRACE).await, Ok(Reply::Released));
+    assert_eq!(ask(node, release, DEADLINE_MARGIN).await, Ok(Reply::Released));
 }
 
 async fn taken(node: &RedisNode, key: &Key, slot: FenceCounterId, counter: u64) {
@@ -341,7 +341,7 @@ async fn taken(node: &RedisNode, key: &Key, slot: FenceCounterId, counter: u64) 
         count: 1,
     };
     assert_eq!(
-        ask(node, acquire, GRACE).await,
+        ask(node, acquire, DEADLINE_MARGIN).await,
         Ok(Reply::Granted { counter })
     );
 }
@@ -374,7 +374,7 @@ async fn state() {
         view: view.id(),
         ballot: BALLOT,
     };
-    assert_eq!(ask(&voter, prepare, GRACE).await, Ok(Reply::Promised(None)));
+    assert_eq!(ask(&voter, prepare, DEADLINE_MARGIN).await, Ok(Reply::Promised(None)));
     let accept = Request::Accept {
         view: view.id(),
         ballot: BALLOT,
@@ -426,7 +426,7 @@ async fn a_vote_is_remembered() {
             view,
             ballot: lower,
         },
-        GRACE,
+        DEADLINE_MARGIN,
     )
     .await;
     assert_eq!(outbid, Ok(Reply::Preempted(BALLOT)));
@@ -437,7 +437,7 @@ async fn a_vote_is_remembered() {
             view,
             ballot: higher,
         },
-        GRACE,
+        DEADLINE_MARGIN,
     )
     .await;
     let Ok(Reply::Promised(Some(accepted))) = promised else {
@@ -540,7 +540,7 @@ async fn a_view_of_a_later_version_is_reported_by_its_form() {
             assert!(format!("{error:#}").contains("upgrade"), "{error}");
             break;
         }
-        assert!(begun.elapsed() < GRACE, "{error}");
+        assert!(begun.elapsed() < DEADLINE_MARGIN, "{error}");
         tokio::time::sleep(pause_since(begun)).await;
     }
     assert_eq!(router.route("k").unwrap().view, stable().id());

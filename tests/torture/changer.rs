@@ -15,7 +15,7 @@ use crate::process::Reported;
 use crate::settings::{PERMITS, SEMAPHORE};
 
 /// How long nodes may block a change: as long as faults last.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const BLOCKED_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The fewest members, so that one absent member is a minority.
 const MIN_MEMBERS: usize = 5;
@@ -41,7 +41,7 @@ async fn once(
     log: &Log,
     random: &mut StdRng,
 ) -> (String, Result<(), RebalanceError>) {
-    let rebalancer = router.rebalancer().patience(PATIENCE);
+    let rebalancer = router.rebalancer().patience(BLOCKED_TIMEOUT);
     if router.view().next().is_some() {
         if random.random_bool(0.8) {
             let result = rebalancer.resume(|_| {}).await;

@@ -17,7 +17,7 @@ use crate::settings::{KEYS, PERMITS, key, permit};
 use ringlock_test_support::proxy::Target;
 
 /// Between two looks.
-const PAUSE: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// A node that was not seen for this long is not well.
 const FRESH: Time = SECOND;
@@ -143,7 +143,7 @@ impl Observer {
             if self.look().is_err() {
                 self.connection = None;
             }
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 

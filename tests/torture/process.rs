@@ -21,7 +21,7 @@ use ringlock_test_support::process::signal;
 const REPORTED: &str = "TORTURE_PROCESS";
 
 /// A runtime or a process that missed beats for this long has stalled.
-const BEAT: Duration = Duration::from_millis(10);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(10);
 const MISSED: u64 = 25 * MS;
 
 /// What a process does.
@@ -85,7 +85,7 @@ impl Reported {
                 Ok(router) => return Some(router),
                 Err(error) => println!("{}: {error}", self.number),
             }
-            tokio::time::sleep(BEAT).await;
+            tokio::time::sleep(HEARTBEAT_INTERVAL).await;
         }
         None
     }
@@ -156,7 +156,7 @@ impl Process {
         loop {
             match self.child.try_wait() {
                 Ok(Some(status)) => return status.success(),
-                Ok(None) if Instant::now() < deadline => std::thread::sleep(BEAT),
+                Ok(None) if Instant::now() < deadline => std::thread::sleep(HEARTBEAT_INTERVAL),
                 _ => {
                     self.slay();
                     return false;
@@ -203,7 +203,7 @@ pub(crate) fn watch_over(log: Arc<Log>) {
     std::thread::spawn(move || {
         let mut heart = Heart::new(log);
         loop {
-            std::thread::sleep(BEAT);
+            std::thread::sleep(HEARTBEAT_INTERVAL);
             heart.beat();
         }
     });
@@ -234,7 +234,7 @@ pub(crate) async fn beat(log: Arc<Log>, router: Router) {
     let mut heart = Heart::new(Arc::clone(&log));
     let mut epoch = 0;
     loop {
-        tokio::time::sleep(BEAT).await;
+        tokio::time::sleep(HEARTBEAT_INTERVAL).await;
         heart.beat();
         let newest = router.view().id().epoch;
         if newest != epoch {

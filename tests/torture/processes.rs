@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use crate::history::Fault;
 use crate::process::{Process, Reported, Role};
-use crate::worker::LEAVE;
+use crate::worker::EXIT_TIMEOUT;
 
 /// A place, and its process.
 #[derive(Debug)]
@@ -121,7 +121,7 @@ impl Processes {
         those().for_each(|place| place.process.lock().ask_to_stop());
         let failed = those().filter_map(|place| {
             let mut process = place.process.lock();
-            let is_well = process.wait(LEAVE + LEAVE);
+            let is_well = process.wait(EXIT_TIMEOUT + EXIT_TIMEOUT);
             (!is_well).then_some(process.number)
         });
         failed.collect()

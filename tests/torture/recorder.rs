@@ -20,7 +20,7 @@ use crate::settings::{MAX_TTL, RATE, SEMAPHORE, retains};
 use crate::{fenced_store, redis_store};
 
 /// How often a held lease is inspected.
-const GLANCE: Duration = Duration::from_millis(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(15);
 
 /// How a lease is used.
 #[derive(Clone, Debug)]
@@ -287,7 +287,7 @@ impl<'a> Eye<'a> {
                 biased;
                 _ = &mut self.lost, if !self.is_lost => (true, None),
                 output = &mut future => (false, Some(output)),
-                () = tokio::time::sleep(GLANCE) => (false, None),
+                () = tokio::time::sleep(POLL_INTERVAL) => (false, None),
             };
             self.glance(is_reported);
             if let Some(output) = output {

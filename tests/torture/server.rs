@@ -19,10 +19,10 @@ use crate::observer::fact;
 pub(crate) const HOST: &str = "127.0.0.1";
 
 /// A start, or the copying of a few keys, takes no longer on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(15);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long a server may take to notice that it can write again: it looks every second.
-const RECOVERY: Duration = Duration::from_millis(2_500);
+const RECOVERY_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// Killed on drop.
 #[derive(Debug)]
@@ -73,7 +73,7 @@ impl Server {
         }
         for _ in 0..2 {
             let socket = self.socket();
-            match self.process.start(&[], PATIENCE, || is_ready(&socket)) {
+            match self.process.start(&[], STARTUP_TIMEOUT, || is_ready(&socket)) {
                 Ok(()) => return,
                 Err(error @ NotStarted::Late(_)) => panic!("{:?}: {error}", self.root),
                 Err(NotStarted::Ended(_)) => {
@@ -92,7 +92,7 @@ impl Server {
     /// Restarts a server that still refuses to write once its disk has room. Redis 7.0
     /// refuses for ever if the last sync failed and nothing was left to be written.
     pub(crate) fn repair(&mut self) {
-        let deadline = Instant::now() + RECOVERY;
+        let deadline = Instant::now() + RECOVERY_TIMEOUT;
         while self.refuses_to_write() {
             if Instant::now() >= deadline {
                 self.kill();
@@ -175,13 +175,13 @@ impl Server {
         process.add(["--port", &port.to_string()]);
         let replica_of = ["--replicaof", &format!("{HOST} {primary}")];
         let socket = socket(&next);
-        let has_started = match process.start(&replica_of, PATIENCE, || is_ready(&socket)) {
+        let has_started = match process.start(&replica_of, STARTUP_TIMEOUT, || is_ready(&socket)) {
             Ok(()) => true,
             Err(NotStarted::Ended(_)) => false,
             Err(error @ NotStarted::Late(_)) => panic!("{next:?}: {error}"),
         };
         let mut replica = connect(&socket)?;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + STARTUP_TIMEOUT;
         while fact(&mut replica, "replication", "master_link_status")? != "up" {
             if !has_started || Instant::now() >= deadline {
                 return Err(std::io::Error::other("the replica found no primary").into());
@@ -238,12 +238,12 @@ impl Server {
         let socket = self.socket();
         let started = self
             .process
-            .start(&["--appendonly", "no"], PATIENCE, || is_ready(&socket));
+            .start(&["--appendonly", "no"], STARTUP_TIMEOUT, || is_ready(&socket));
         started.expect("a server that loads its snapshot");
         let enable = cmd("CONFIG").arg(&["SET", "appendonly", "yes"]).take();
         self.order(&enable).expect("an append-only file");
         let mut connection = connect(&socket).expect("a connection");
-        wait_until(PATIENCE, "the append-only file is written", || {
+        wait_until(STARTUP_TIMEOUT, "the append-only file is written", || {
             ["aof_rewrite_scheduled", "aof_rewrite_in_progress"]
                 .iter()
                 .all(|name| fact(&mut connection, "persistence", name).expect("INFO") == "0")
@@ -294,7 +294,7 @@ fn is_ready(socket: &Path) -> RedisResult<()> {
 /// A connection past every proxy.
 pub(crate) fn connect(socket: &Path) -> RedisResult<Connection> {
     let connection = server::connect(socket)?;
-    connection.set_read_timeout(Some(PATIENCE))?;
+    connection.set_read_timeout(Some(STARTUP_TIMEOUT))?;
     Ok(connection)
 }
 

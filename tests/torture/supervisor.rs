@@ -24,7 +24,7 @@ use crate::testbed::{self, Testbed};
 use crate::{changer, deployment, fenced_store, redis_store};
 
 /// How long a key may take to be granted after the last fault.
-const SWEEP: Duration = Duration::from_secs(10);
+const SWEEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often an incomplete change is resumed.
 const RESUMES: usize = 3;
@@ -196,7 +196,7 @@ fn processes(
 
 /// Completes a change that was left incomplete.
 async fn finish(router: &Router, log: &Log) -> Result<(), String> {
-    let rebalancer = router.rebalancer().patience(2 * changer::PATIENCE);
+    let rebalancer = router.rebalancer().patience(2 * changer::BLOCKED_TIMEOUT);
     let mut last = Ok(());
     for _ in 0..RESUMES {
         // The router follows by itself: it may be a moment behind.
@@ -219,14 +219,14 @@ async fn sweep(router: &Router, log: &Arc<Log>) {
         let (router, log) = (router.clone(), Arc::clone(log));
         tasks.spawn(async move {
             let key = key(index);
-            let acquire = router.acquire(&key).ttl(MAX_TTL).wait(SWEEP).label("sweep");
+            let acquire = router.acquire(&key).ttl(MAX_TTL).wait(SWEEP_TIMEOUT).label("sweep");
             let error = acquire.await.err().map(|error| error.to_string());
             log.write(Action::Swept { key, error });
         });
     }
     let permits = router.permits(SEMAPHORE);
     let all = permits.acquire().weight(permits.limit().unwrap_or(PERMITS));
-    let all = all.ttl(MAX_TTL).wait(SWEEP).label("sweep").await;
+    let all = all.ttl(MAX_TTL).wait(SWEEP_TIMEOUT).label("sweep").await;
     let error = all.err().map(|error| error.to_string());
     for key in (0..PERMITS).map(permit) {
         let error = error.clone();

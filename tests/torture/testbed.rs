@@ -26,7 +26,7 @@ use ringlock_test_support::shim::{self, Shim};
 
 /// How long it may take after the last fault until all members serve one view:
 /// votes, and a quarantine or two.
-const HEALING: Duration = Duration::from_secs(30);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One server and its surroundings.
 pub(crate) struct ServerSite {
@@ -203,7 +203,7 @@ impl Testbed {
 
     /// Waits until no member is in trouble; returns those that still are.
     pub(crate) fn heal(&self) -> Vec<String> {
-        let deadline = Instant::now() + HEALING;
+        let deadline = Instant::now() + RECOVERY_TIMEOUT;
         loop {
             let troubled = self.troubled();
             if troubled.is_empty() || Instant::now() > deadline {

@@ -17,10 +17,10 @@ use crate::workload::LeaseHandle;
 
 /// How long tasks may take to end: the longest wait, hold and release, one
 /// after the other.
-pub(crate) const LEAVE: Duration = Duration::from_secs(20);
+pub(crate) const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How often a worker checks whether the run is over.
-const GLANCE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(crate) async fn work(reported: Reported, log: Arc<Log>, is_over: Arc<AtomicBool>) {
     let Some(router) = reported.connect(&is_over).await else {
@@ -41,13 +41,13 @@ pub(crate) async fn work(reported: Reported, log: Arc<Log>, is_over: Arc<AtomicB
         tasks.spawn(LeaseHandle::new(Arc::clone(&recorder), random).run());
     }
     while !is_over.load(Ordering::Relaxed) {
-        tokio::time::sleep(GLANCE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     let all = async {
         while let Some(done) = tasks.join_next().await {
             done.expect("a task");
         }
     };
-    tokio::time::timeout(LEAVE, all).await.expect("tasks end");
+    tokio::time::timeout(EXIT_TIMEOUT, all).await.expect("tasks end");
     router.shutdown().await;
 }

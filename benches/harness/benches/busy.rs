@@ -51,7 +51,7 @@ const TASKS: [usize; 3] = [16, 256, 4096];
 const KEYS: u64 = 1 << 40;
 
 /// How long a call may wait for its lock.
-const WAIT: Duration = Duration::from_secs(10);
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The TTL of the renewed leases.
 const TTL: Duration = Duration::from_secs(10);
@@ -299,7 +299,7 @@ async fn serve(replicas: usize, urls: &[String]) {
         .replicas(replicas)
         .ttl(TTL)
         .configure(|config| {
-            config.router.wait = WAIT;
+            config.router.wait = ACQUIRE_TIMEOUT;
             config.router.namespace = format!("busy-{replicas}");
         })
         .connect()

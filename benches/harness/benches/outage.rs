@@ -33,13 +33,13 @@ const NODES: usize = 5;
 const TASKS: usize = 16;
 
 /// How long a call waits.
-const WAIT: Duration = Duration::from_secs(1);
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The reply delay of a slow node.
-const SLOW: Duration = Duration::from_millis(100);
+const SLOW_REPLY_DELAY: Duration = Duration::from_millis(100);
 
 /// How long after the timeout an error may arrive.
-const LATE: Duration = Duration::from_millis(100);
+const LATE_MARGIN: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Trouble {
@@ -67,7 +67,7 @@ async fn work(router: &Router, span: Duration) -> Seen {
             while Instant::now() < end {
                 turn += 1;
                 let start = Instant::now();
-                let acquired = router.acquire(format!("{task}-{turn}")).wait(WAIT).await;
+                let acquired = router.acquire(format!("{task}-{turn}")).wait(ACQUIRE_TIMEOUT).await;
                 let took = start.elapsed();
                 match acquired {
                     Ok(guard) => {
@@ -78,7 +78,7 @@ async fn work(router: &Router, span: Duration) -> Seen {
                     }
                     Err(_) => {
                         seen.refused += 1;
-                        seen.latest = seen.latest.max(took.saturating_sub(WAIT));
+                        seen.latest = seen.latest.max(took.saturating_sub(ACQUIRE_TIMEOUT));
                     }
                 }
             }
@@ -99,7 +99,7 @@ async fn scene(trouble: Trouble, count: usize, span: Duration) -> bool {
     let mut servers = Server::start_all(NODES).expect("servers");
     let slow = if trouble == Trouble::Slow { count } else { 0 };
     let before =
-        |server: &Server| Proxy::delaying_replies(&server.address(), SLOW).expect("a proxy");
+        |server: &Server| Proxy::delaying_replies(&server.address(), SLOW_REPLY_DELAY).expect("a proxy");
     let proxies: Vec<Proxy> = servers.iter().take(slow).map(before).collect();
     let direct = servers.iter().skip(slow).map(Server::socket_url);
     let urls = proxies.iter().map(Proxy::url).chain(direct);
@@ -138,7 +138,7 @@ async fn scene(trouble: Trouble, count: usize, span: Duration) -> bool {
         _ if is_minority => seen.refused == 0,
         _ => seen.had.is_empty(),
     };
-    expected && total > 0 && seen.latest <= LATE
+    expected && total > 0 && seen.latest <= LATE_MARGIN
 }
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
@@ -149,7 +149,7 @@ async fn main() -> ExitCode {
     } else {
         Duration::from_millis(300)
     };
-    println!("{NODES} nodes, {NODES} replicas, {TASKS} tasks, wait {WAIT:?}");
+    println!("{NODES} nodes, {NODES} replicas, {TASKS} tasks, wait {ACQUIRE_TIMEOUT:?}");
     println!(
         "{:<10} {:>8} {:>10} {:>9} {:>9} {:>9} {:>11}",
         "", "calls", "had", "p50 ms", "p95 ms", "refused", "latest ms"

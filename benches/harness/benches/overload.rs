@@ -41,16 +41,16 @@ const NODES: usize = 5;
 const TTL: Duration = Duration::from_secs(6);
 
 /// How long a caller waits for its lock.
-const WAIT: Duration = Duration::from_secs(2);
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Tasks that keep the nodes busy without overloading them.
 const BUSY: usize = 200;
 
 /// How long after the timeout an error may arrive, at the 99th percentile.
-const LATE: Duration = Duration::from_millis(100);
+const LATE_MARGIN: Duration = Duration::from_millis(100);
 
 /// The time within which the nodes must answer as before.
-const RECOVERY: Duration = Duration::from_secs(1);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
 struct Plan {
@@ -108,7 +108,7 @@ impl Tally {
     async fn call(&self, router: &Router, key: u64) {
         self.began.fetch_add(1, Ordering::Relaxed);
         let start = Instant::now();
-        let acquired = router.acquire(format!("crowd-{key}")).wait(WAIT).await;
+        let acquired = router.acquire(format!("crowd-{key}")).wait(ACQUIRE_TIMEOUT).await;
         let took = start.elapsed();
         match acquired {
             Ok(guard) => {
@@ -119,7 +119,7 @@ impl Tally {
             }
             Err(_) => {
                 self.refused.fetch_add(1, Ordering::Relaxed);
-                self.late.lock().push(took.saturating_sub(WAIT));
+                self.late.lock().push(took.saturating_sub(ACQUIRE_TIMEOUT));
             }
         }
     }
@@ -138,7 +138,7 @@ impl Keep {
         let mut guards = Vec::new();
         for lease in 0..leases {
             let acquire = router.acquire(format!("kept-{lease}"));
-            guards.push(acquire.wait(4 * WAIT).keep_alive().await.expect("a lease"));
+            guards.push(acquire.wait(4 * ACQUIRE_TIMEOUT).keep_alive().await.expect("a lease"));
         }
         let (guards, gaps) = (Arc::new(guards), Arc::new(Mutex::new(Vec::new())));
         let watch = tokio::spawn({
@@ -240,10 +240,10 @@ async fn flood(
 async fn recovery(router: &Router, usual: Duration, keys: &Arc<AtomicU64>) -> Duration {
     let relief = Instant::now();
     let mut in_a_row = 0;
-    while in_a_row < 10 && relief.elapsed() < 10 * RECOVERY {
+    while in_a_row < 10 && relief.elapsed() < 10 * RECOVERY_TIMEOUT {
         let key = keys.fetch_add(1, Ordering::Relaxed);
         let start = Instant::now();
-        let acquired = router.acquire(format!("crowd-{key}")).wait(WAIT).await;
+        let acquired = router.acquire(format!("crowd-{key}")).wait(ACQUIRE_TIMEOUT).await;
         let is_default = start.elapsed() <= usual;
         if let Ok(guard) = acquired {
             let _ = guard.release().await;
@@ -303,7 +303,7 @@ async fn main() -> ExitCode {
         "memory: {} MB before, {} MB at the most: {} bytes for each caller that came within a wait",
         before >> 20,
         most >> 20,
-        most.saturating_sub(before) / ((rate * WAIT.as_secs_f64()) as u64).max(1),
+        most.saturating_sub(before) / ((rate * ACQUIRE_TIMEOUT.as_secs_f64()) as u64).max(1),
     );
     let (stats, per) = (router.stats(), plan.span.as_secs_f64());
     println!(
@@ -314,8 +314,8 @@ async fn main() -> ExitCode {
     println!("as before after {recovered:.2?}");
     let is_good = lost == 0
         && served >= plan.least_served * capacity
-        && late[1] <= LATE
-        && recovered <= RECOVERY
+        && late[1] <= LATE_MARGIN
+        && recovered <= RECOVERY_TIMEOUT
         && renewals > 0;
     arguments::verdict(is_good)
 }

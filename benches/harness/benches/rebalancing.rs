@@ -51,19 +51,19 @@ const WORKERS: usize = 2;
 const KEYS: usize = 2_000;
 
 /// The duration of the baseline measurement before each change.
-const CALM: Duration = Duration::from_secs(3);
+const BASELINE_INTERVAL: Duration = Duration::from_secs(3);
 
 /// How long an acquire tries: longer than a lost node stays away.
-const WAIT: Duration = Duration::from_secs(120);
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A node that came back empty must be a member again by then.
-const RETURN: Duration = Duration::from_secs(120);
+const READMISSION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The pause between two tries to take a key that the other process keeps alive.
 const CHALLENGE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How long the control runs. Every challenge in it is an overlap.
-const CONTROL_SPAN: Duration = Duration::from_secs(2);
+const CONTROL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Keys with this prefix have one replica, so a grant shows that their owner serves.
 const PROBE_PREFIX: &str = "probe-";
@@ -96,7 +96,7 @@ impl Plan {
             leases: leases as usize,
             tasks: tasks as usize,
             idle: Duration::from_secs_f64(idle),
-            calm: if is_bench { CALM } else { CALM / 10 },
+            calm: if is_bench { BASELINE_INTERVAL } else { BASELINE_INTERVAL / 10 },
         }
     }
 
@@ -274,7 +274,7 @@ async fn keep(
     let mut failures = 0;
     while !*resting.borrow_and_update() {
         let asked = now();
-        let Ok(guard) = router.acquire(&key).wait(WAIT).keep_alive().await else {
+        let Ok(guard) = router.acquire(&key).wait(ACQUIRE_TIMEOUT).keep_alive().await else {
             failures += 1;
             continue;
         };
@@ -330,7 +330,7 @@ async fn bustle(router: Router, resting: watch::Receiver<bool>) -> Tally {
             (key, millis(&mut random, 40), millis(&mut random, 8))
         };
         let asked = now();
-        match router.acquire(&key).wait(WAIT).await {
+        match router.acquire(&key).wait(ACQUIRE_TIMEOUT).await {
             Ok(guard) => {
                 let from = now();
                 tokio::time::sleep(hold).await;
@@ -436,7 +436,7 @@ fn start_workers(plan: &Plan, urls: &[String], is_control: bool) -> Vec<Worker> 
 fn control_finds_overlaps(plan: &Plan) -> bool {
     let servers = Servers(Server::start_all(MEMBERS).unwrap());
     let workers = start_workers(plan, &servers.urls(), true);
-    std::thread::sleep(CONTROL_SPAN);
+    std::thread::sleep(CONTROL_INTERVAL);
     let mut history = Vec::new();
     for mut worker in workers {
         worker.order("rest");
@@ -539,7 +539,7 @@ async fn lose(plan: &Plan, urls: &[String], servers: &mut Servers, index: usize)
     drop(
         router
             .acquire(key)
-            .wait(RETURN)
+            .wait(READMISSION_TIMEOUT)
             .await
             .expect("the node is readmitted"),
     );

@@ -53,11 +53,11 @@ const HOT: usize = 16;
 
 /// The pause between two calls of a task: it leaves the machine time for
 /// others.
-const PAUSE: Duration = Duration::from_millis(20);
+const CALL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How often connections are killed, and a server loses everything.
-const KILLS: Duration = Duration::from_secs(10);
-const LOSSES: Duration = Duration::from_secs(120);
+const KILL_INTERVAL: Duration = Duration::from_secs(10);
+const DATA_LOSS_INTERVAL: Duration = Duration::from_secs(120);
 
 /// By how much the process may grow after its first third: allocators keep some
 /// memory that they no longer need.
@@ -109,7 +109,7 @@ impl Record {
 
     async fn work(&self, index: usize, router: Router, mut random: StdRng) {
         while !self.is_over.load(Ordering::Relaxed) {
-            tokio::time::sleep(PAUSE.mul_f64(2.0 * random.random::<f64>())).await;
+            tokio::time::sleep(CALL_INTERVAL.mul_f64(2.0 * random.random::<f64>())).await;
             let key = random.random_range(0..HOT);
             let is_hot = random.random_bool(0.3);
             let name = if is_hot {
@@ -153,7 +153,7 @@ fn trouble(servers: &Mutex<Vec<Server>>, record: &Record, span: Duration) -> (u3
         std::thread::sleep(Duration::from_millis(50));
         let spent = start.elapsed();
         let mut servers = servers.lock();
-        if spent >= KILLS * (kills + 1) {
+        if spent >= KILL_INTERVAL * (kills + 1) {
             let server = &servers[kills as usize % NODES];
             let mut kill = redis::cmd("CLIENT");
             kill.arg("KILL").arg("TYPE").arg("normal");
@@ -162,7 +162,7 @@ fn trouble(servers: &Mutex<Vec<Server>>, record: &Record, span: Duration) -> (u3
             kills += 1;
         }
         // A server that is lost near the end would not be back in time.
-        if spent >= LOSSES * (losses + 1) && spent + LOSSES < span {
+        if spent >= DATA_LOSS_INTERVAL * (losses + 1) && spent + DATA_LOSS_INTERVAL < span {
             servers[losses as usize % NODES]
                 .restart()
                 .expect("a restart");
@@ -202,7 +202,7 @@ async fn control_finds_overlaps(servers: &[Server], random: &mut StdRng) -> bool
     let (record, tasks) = spawn_tasks(&routers, random);
     let deadline = Instant::now() + CONTROL_TIMEOUT;
     while record.overlaps.load(Ordering::SeqCst) == 0 && Instant::now() < deadline {
-        tokio::time::sleep(10 * PAUSE).await;
+        tokio::time::sleep(10 * CALL_INTERVAL).await;
     }
     record.is_over.store(true, Ordering::Relaxed);
     tasks.join_all().await;

@@ -43,7 +43,7 @@ const ROUTERS: usize = 3;
 const TASKS: usize = 8;
 
 /// Time between two calls of a task.
-const PAUSE: Duration = Duration::from_millis(50);
+const CALL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug)]
 enum Death {
@@ -77,7 +77,7 @@ async fn work(router: Router, key: String, end: Instant) -> Duration {
             }
         }
         longest = longest.max(asked.elapsed());
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(CALL_INTERVAL).await;
     }
     longest
 }

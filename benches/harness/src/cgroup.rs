@@ -214,7 +214,7 @@ fn write(file: &Path, value: &str) -> Result<(), Fault> {
 
 #[cfg(test)]
 mod tests {
-    use ringlock_test_support::{PROMPTLY, wait_until};
+    use ringlock_test_support::{TEST_TIMEOUT, wait_until};
 
     use super::*;
 
@@ -249,7 +249,7 @@ mod tests {
             Ok(cgroups) => {
                 cgroups.limit(MIN_QUOTA, 50 * MIN_QUOTA).unwrap();
                 let is_throttled = || cgroups.throttling().unwrap()[0].throttled > 0;
-                wait_until(PROMPTLY, "the loop is throttled", is_throttled);
+                wait_until(TEST_TIMEOUT, "the loop is throttled", is_throttled);
                 let group = cgroups.groups[0].clone();
                 drop(cgroups);
                 assert!(!group.exists());

@@ -412,7 +412,7 @@ impl<L: Locker> LoadTask<L> {
 }
 
 /// How late the runtime's timer may be.
-const TIMER_SLACK: Duration = Duration::from_millis(2);
+const TIMER_MARGIN: Duration = Duration::from_millis(2);
 
 /// Holds a lock for exactly `time`: a sleep of one millisecond would take two.
 /// The last part is spent yielding, so that other tasks run.
@@ -421,8 +421,8 @@ pub(crate) async fn hold(time: Duration) {
         return;
     }
     let begin = Instant::now();
-    if time > TIMER_SLACK {
-        tokio::time::sleep(time - TIMER_SLACK).await;
+    if time > TIMER_MARGIN {
+        tokio::time::sleep(time - TIMER_MARGIN).await;
     }
     while begin.elapsed() < time {
         tokio::task::yield_now().await;

@@ -12,7 +12,7 @@ use crate::operation::machine::Refusal;
 use crate::time::Instant;
 
 /// Renewals that fall due within this time are sent together.
-const GRID: Duration = Duration::from_millis(10);
+const BATCH_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The renewal schedule of one lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -99,7 +99,7 @@ impl RenewalSchedule {
 
 /// Returns `now + interval`, rounded down so that renewals due at nearly the same time are batched.
 pub fn on_grid(now: Instant, interval: Duration) -> Instant {
-    let grid = (interval / 64).min(GRID).as_nanos().max(1) as u64;
+    let grid = (interval / 64).min(BATCH_INTERVAL).as_nanos().max(1) as u64;
     Instant::from_nanos((now + interval).as_nanos() / grid * grid)
 }
 
@@ -121,7 +121,7 @@ mod tests {
             assert!((secs(&schedule) - first).abs() <= 0.011, "{schedule:?}");
             schedule.extended(T0, INTERVAL, Duration::from_secs(60), random);
             assert!((secs(&schedule) - later).abs() <= 0.011, "{schedule:?}");
-            assert_eq!(schedule.next().as_nanos() % GRID.as_nanos() as u64, 0);
+            assert_eq!(schedule.next().as_nanos() % BATCH_INTERVAL.as_nanos() as u64, 0);
         }
     }
 

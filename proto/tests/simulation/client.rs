@@ -130,7 +130,7 @@ pub(crate) struct Client {
 const HOT_KEYS: usize = 8;
 
 /// Minimum interval between two helps to a node.
-const HELP_EVERY: Duration = Duration::from_millis(50);
+const HELP_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Client {
     pub(crate) fn new(host: usize) -> Self {
@@ -346,7 +346,7 @@ impl Client {
         };
         let now = core.local(self.host);
         let last = self.helped.get(&node).copied().unwrap_or_default();
-        if now < last + HELP_EVERY {
+        if now < last + HELP_INTERVAL {
             return;
         }
         if let Some(member) = view_nodes.member(node) {

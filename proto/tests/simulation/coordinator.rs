@@ -22,13 +22,13 @@ use crate::history::Time;
 use crate::network::{Answered, Ticket};
 use crate::report::Fault;
 use crate::server::index_of;
-use crate::votes::LONGEST_VOTE;
+use crate::votes::VOTE_TIMEOUT;
 
 /// How long nodes may take to answer.
-const PATIENCE: Duration = Duration::from_millis(60);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(60);
 
 /// Time between two observations while the change is blocked.
-pub(crate) const LOOK_AGAIN: Duration = Duration::from_millis(300);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The purpose of a coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,7 +122,7 @@ impl Coordinator {
             // The status requests follow the messages on the same connections.
             return self.look(core);
         }
-        let at = core.local(self.host) + PATIENCE;
+        let at = core.local(self.host) + REPLY_TIMEOUT;
         core.wake(self.host, at, Alarm::Round(self.round));
     }
 
@@ -219,9 +219,9 @@ impl Coordinator {
                     self.ask(core, Stage::Fetch(view), requests);
                 }
                 None if self.transition.is_some() => self.decide(core),
-                None => self.pause_for(core, LOOK_AGAIN),
+                None => self.pause_for(core, POLL_INTERVAL),
             },
-            (Stage::Fetch(_), Some(_)) => self.pause_for(core, LOOK_AGAIN),
+            (Stage::Fetch(_), Some(_)) => self.pause_for(core, POLL_INTERVAL),
             (_, None) => self.discover(core),
             // The wait is over: no observation is needed to know that.
             (Stage::Wait, Some(_)) => self.decide(core),
@@ -297,17 +297,17 @@ impl Coordinator {
                 self.ask(core, Stage::Send, requests.collect());
             }
             Ok(Move::Propose(view)) => self.propose(core, *view),
-            Ok(Move::Wait { until, .. }) if until > now + LOOK_AGAIN => {
-                self.pause(core, now + LOOK_AGAIN);
+            Ok(Move::Wait { until, .. }) if until > now + POLL_INTERVAL => {
+                self.pause(core, now + POLL_INTERVAL);
             }
             Ok(Move::Wait { until, .. }) => {
                 // It calls the next vote without another look.
-                let vote = LOOK_AGAIN.as_nanos() as Time + LONGEST_VOTE;
+                let vote = POLL_INTERVAL.as_nanos() as Time + VOTE_TIMEOUT;
                 core.voting_until = core.voting_until.max(core.now + vote);
                 self.pause(core, until);
                 self.stage = Stage::Wait;
             }
-            Ok(Move::Blocked(_)) => self.pause_for(core, LOOK_AGAIN),
+            Ok(Move::Blocked(_)) => self.pause_for(core, POLL_INTERVAL),
             Ok(Move::Done) => {
                 match self.goal {
                     Some(Goal::Reach { .. }) => core.tally.finished += 1,

@@ -15,7 +15,7 @@ use crate::core::Core;
 use crate::network::{Answered, Ticket};
 
 /// How long a node may take to answer about itself.
-const PATIENCE: Duration = Duration::from_millis(500);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// One request and its purpose.
 #[derive(Clone, Debug)]
@@ -51,7 +51,7 @@ impl Client {
         self.node_requests.insert(operation, node_request);
         let step = Step::Probe;
         core.send(self.host, node, Ticket { operation, step }, request);
-        let at = core.local(self.host) + PATIENCE;
+        let at = core.local(self.host) + REPLY_TIMEOUT;
         core.wake(self.host, at, Alarm::NodeRequest(operation));
     }
 
@@ -104,7 +104,7 @@ impl Client {
             step: Step::Probe,
         };
         core.send(self.host, release.node, ticket, request);
-        core.wake(self.host, now + PATIENCE, Alarm::NodeRequest(id));
+        core.wake(self.host, now + REPLY_TIMEOUT, Alarm::NodeRequest(id));
     }
 
     /// An answer for which no operation waits.

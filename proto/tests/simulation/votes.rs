@@ -9,13 +9,13 @@ use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::{Answer, Ballot, Request};
 use ringlock_ring::NodeIndex;
 
-use crate::coordinator::{Coordinator, LOOK_AGAIN, Stage};
+use crate::coordinator::{Coordinator, POLL_INTERVAL, Stage};
 use crate::core::{Core, Task};
 use crate::history::{Action, SECOND, Time};
 use crate::server::index_of;
 
 /// Requests of a vote that arrive later than this count as lost.
-pub(crate) const LONGEST_VOTE: Time = 8 * SECOND;
+pub(crate) const VOTE_TIMEOUT: Time = 8 * SECOND;
 
 impl Coordinator {
     pub(crate) fn propose(&mut self, core: &mut Core, view: View) {
@@ -33,7 +33,7 @@ impl Coordinator {
             proposer: core.random.random(),
         };
         if view.next().is_none() {
-            core.voting_until = core.now + LONGEST_VOTE;
+            core.voting_until = core.now + VOTE_TIMEOUT;
         }
         let decision = BallotRun::new(current.id(), current.deciders(), ballot, motion);
         let call = decision.start();
@@ -71,10 +71,10 @@ impl Coordinator {
             Some(BallotOutcome::Decided(motion)) => self.decided(core, &motion),
             Some(BallotOutcome::Preempted(ballot)) => {
                 self.ballot = ballot.round + 1;
-                self.pause_for(core, LOOK_AGAIN / 3);
+                self.pause_for(core, POLL_INTERVAL / 3);
             }
             Some(BallotOutcome::Overtaken(_)) => self.look(core),
-            Some(BallotOutcome::TooFew { .. }) => self.pause_for(core, LOOK_AGAIN),
+            Some(BallotOutcome::TooFew { .. }) => self.pause_for(core, POLL_INTERVAL),
         }
     }
 

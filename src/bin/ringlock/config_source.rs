@@ -21,7 +21,7 @@ use crate::output::{Exit, Failure};
 const FILE: &str = "ringlock.toml";
 
 /// How long to wait for the other nodes after one has reported a view.
-const MOMENT: Duration = Duration::from_millis(200);
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Options that select the configuration.
 #[derive(Args, Clone, Debug)]
@@ -174,7 +174,7 @@ impl ConfigSource {
     }
 }
 
-/// Inspects the nodes. Once one reports a view, nodes that do not reply within [`MOMENT`] are
+/// Inspects the nodes. Once one reports a view, nodes that do not reply within [`STRAGGLER_TIMEOUT`] are
 /// skipped: the command itself waits for them.
 async fn first_reports(seeds: &[Node]) -> Vec<ServerReport<'_>> {
     let mut looks: FuturesUnordered<_> = seeds.iter().map(ServerReport::of).collect();
@@ -191,7 +191,7 @@ async fn first_reports(seeds: &[Node]) -> Vec<ServerReport<'_>> {
         }
     };
     // The reports that arrive before the timeout are enough.
-    let _ = tokio::time::timeout(MOMENT, rest).await;
+    let _ = tokio::time::timeout(STRAGGLER_TIMEOUT, rest).await;
     reports
 }
 

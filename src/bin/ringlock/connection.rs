@@ -10,10 +10,10 @@ use crate::cluster::IN_MEMORY;
 use crate::output::{Exit, Failure, Output, span};
 
 /// The connect timeout: an operator needs to learn of an outage within seconds.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The extra time that a connect may need to report which nodes are unreachable.
-const VERDICT: Duration = Duration::from_secs(2);
+const DIAGNOSIS_MARGIN: Duration = Duration::from_secs(2);
 
 /// Shorter waits are not announced: they would end before the user could read the notice.
 const MIN_ANNOUNCED_WAIT: Duration = Duration::from_secs(1);
@@ -53,7 +53,7 @@ pub(crate) async fn connect_for(
     output: Output,
 ) -> Result<Router, Failure> {
     let limit = wait.unwrap_or(config.router.wait);
-    let limit = limit.saturating_add(config.router.connect_timeout + VERDICT);
+    let limit = limit.saturating_add(config.router.connect_timeout + DIAGNOSIS_MARGIN);
     let (progress, waits) = watch::channel(None);
     let connect = RouterBuilder::from(config)
         .on_progress(announcer(progress, output))
@@ -93,7 +93,7 @@ fn announcer(
                 remaining.send_replace(Some(*left)).is_none() && *left >= MIN_ANNOUNCED_WAIT
             }
             _ => {
-                began.elapsed() >= PATIENCE
+                began.elapsed() >= CONNECT_TIMEOUT
                     && !is_unreachable_reported.swap(true, Ordering::Relaxed)
             }
         };
@@ -113,7 +113,7 @@ fn not_ready(remaining: Option<Duration>) -> Failure {
 }
 
 pub(crate) fn impatiently(config: &mut Config) {
-    config.router.connect_timeout = config.router.connect_timeout.min(PATIENCE);
+    config.router.connect_timeout = config.router.connect_timeout.min(CONNECT_TIMEOUT);
 }
 
 /// Rejects in-memory nodes, which would exist only in this process.

@@ -26,7 +26,7 @@ use crate::followed_keys::{FollowedKey, FollowedKeys};
 use crate::output::Failure;
 
 /// The delay before the second poll. It is short because rates need two readings.
-const SECOND_LOOK: Duration = Duration::from_millis(500);
+const SECOND_POLL_DELAY: Duration = Duration::from_millis(500);
 
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(60);
@@ -129,7 +129,7 @@ pub(crate) async fn observe(
     loop {
         // Each iteration observes the servers of one view.
         let cluster = Cluster::new(&config)?;
-        let mut next = Instant::now() + SECOND_LOOK;
+        let mut next = Instant::now() + SECOND_POLL_DELAY;
         let mut observer = Observer::new(Monitor::begin(&cluster).await?);
         loop {
             publish(observer.look(&mut keys).await);

@@ -40,7 +40,7 @@ pub use self::server::{Credentials, Server};
 pub use crate::node::redis::connection::server_info::EVICTION_CHOICES;
 
 /// The timeout for each request.
-const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The number of TIME samples. The one with the shortest round trip is used, because it gives the
 /// tightest bound on the clock offset.
@@ -51,8 +51,8 @@ const MAX_BATCH_KEYS: usize = 256;
 
 /// The timeout and poll interval for a router to release a recalled idle lease. The router does not
 /// release a lease that a caller is using.
-const RECALL_LIMIT: Duration = Duration::from_millis(200);
-const RECALL_POLL: Duration = Duration::from_millis(5);
+const RECALL_TIMEOUT: Duration = Duration::from_millis(200);
+const RECALL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The mark that scripts echo in their reply. A constant suffices, because calls do not overlap.
 const MARK: u32 = 0;
@@ -309,14 +309,14 @@ impl Inspector<'_> {
         let Some(listeners) = Replies::of(&answer).int() else {
             return Err(unexpected_of(&answer, "PUBLISH"));
         };
-        let until = clock::now() + RECALL_LIMIT;
+        let until = clock::now() + RECALL_TIMEOUT;
         // Without a subscriber, as after a crash of the owner, there is nothing to wait for.
         while listeners > 0 && clock::now() < until {
             match &*self.find(std::slice::from_ref(key)).await? {
                 [Found::Held(entry)] if entry.is_of_lease(found) => {}
                 _ => break,
             }
-            clock::sleep_until(clock::now() + RECALL_POLL).await;
+            clock::sleep_until(clock::now() + RECALL_POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -435,7 +435,7 @@ impl Inspector<'_> {
         let closed = || NodeError::new(NodeErrorKind::Closed, "the connection is closed");
         let mut exchange = self.exchange.take().ok_or_else(closed)?;
         let answer = question(&mut exchange);
-        let answer = Allowance::of(ANSWER_LIMIT).limit(answer).await;
+        let answer = Allowance::of(REPLY_TIMEOUT).limit(answer).await;
         let answer = answer.unwrap_or_else(|| Err(self.server.late()))?;
         self.exchange = Some(exchange);
         Ok(answer)

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use crate::clock;
 use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::tracking::session::TrackingConnection;
-use crate::node::redis::tracking::tracker::ANSWER_LIMIT;
+use crate::node::redis::tracking::tracker::REPLY_TIMEOUT;
 use crate::proto::node::message::NodeError;
 
 pub(crate) use self::tracker::Tracker;
@@ -50,7 +50,7 @@ impl Tracker {
         tokio::pin!(connecting);
         loop {
             let now = clock::now();
-            let wait_until = (now + ANSWER_LIMIT).min(attempt.deadline);
+            let wait_until = (now + REPLY_TIMEOUT).min(attempt.deadline);
             let is_last = wait_until == attempt.deadline;
             match clock::within(Some(wait_until), &mut connecting).await {
                 Some(connected) => return connected,

@@ -231,12 +231,12 @@ async fn a_dropped_change_can_be_taken_back() {
 }
 
 /// Long enough for another router to take a change back.
-const UNHURRIED: Duration = Duration::from_secs(3);
+const ABORTABLE_TTL: Duration = Duration::from_secs(3);
 
 /// Takes a change back in the joint view. Returns the error of the change, the
 /// report of the abort, and how many epochs there were.
 async fn take_back(begins: Begins, by: TakesBack) -> (RebalanceError, Report, usize) {
-    let scene = Scene::of(UNHURRIED);
+    let scene = Scene::of(ABORTABLE_TTL);
     let context = format!("{begins:?} {by:?}");
     let routers = [
         scene.router(&Fate::immortal()).await,
@@ -351,7 +351,7 @@ async fn an_aborting_coordinator_dies_at_every_step() {
 /// Returns whether the change was taken back.
 async fn abort_dies_at(step: u64, is_done: bool) -> bool {
     let context = format!("death at step {step}, done: {is_done}");
-    let scene = Scene::of(UNHURRIED);
+    let scene = Scene::of(ABORTABLE_TTL);
     let router = scene.router(&Fate::immortal()).await;
     let rebalancer = router.rebalancer();
     let plan = rebalancer.plan([replacement()]).await.unwrap();

@@ -13,12 +13,12 @@ use crate::rebalancing::{
 };
 use ringlock_test_support::node::{direct, status};
 use ringlock_test_support::{
-    ARMS, Arm, Cluster, KEY, MARGIN, PROMPTLY, eventually, ms, name, seed,
+    ARMS, Arm, Cluster, KEY, MARGIN, TEST_TIMEOUT, eventually, ms, name, seed,
 };
 
 /// How long a node stays away: quarantine, standby, and an allowance for a busy
 /// machine.
-const RETURN: Duration = Duration::from_secs(12);
+const READMISSION_TIMEOUT: Duration = Duration::from_secs(12);
 
 fn causes(error: &Error) -> Vec<Cause> {
     match error {
@@ -42,7 +42,7 @@ async fn a_quorum_does_not_mind() {
             held.push(guard.keep_alive().await.unwrap());
         }
         cluster.nodes[1].wipe();
-        let deadline = Instant::now() + RETURN;
+        let deadline = Instant::now() + READMISSION_TIMEOUT;
         let mut tries = 0;
         // One view excludes the node, and the next readmits it.
         while routers.iter().any(|router| epoch(router) < first + 2) {
@@ -77,7 +77,7 @@ async fn a_sharded_owner_is_away_for_a_while() {
         cluster.nodes[1].wipe();
         let mut reported = None;
         let guard = loop {
-            assert!(wiped.elapsed() < RETURN, "{arm:?}: it is not readmitted");
+            assert!(wiped.elapsed() < READMISSION_TIMEOUT, "{arm:?}: it is not readmitted");
             // Keys of other nodes are not affected.
             drop(routers[1].try_acquire(&others).await.unwrap());
             match routers[1].try_acquire(&lost).await {
@@ -121,7 +121,7 @@ async fn a_second_loss_during_quarantine() {
         }
         let wiped = Instant::now();
         cluster.nodes[1].wipe();
-        drop(router.acquire(&key).wait(RETURN).await.unwrap());
+        drop(router.acquire(&key).wait(READMISSION_TIMEOUT).await.unwrap());
         assert!(wiped.elapsed() >= MAX_TTL, "{arm:?} {:?}", wiped.elapsed());
         assert!(epoch(&router) <= first + 2);
     }
@@ -136,7 +136,7 @@ async fn everything_is_lost() {
     let other = connect(&cluster, 3, 1).await;
     let held = router.acquire("k").await.unwrap();
     cluster.nodes.iter_mut().for_each(|node| node.wipe());
-    let guard = other.acquire("k").wait(RETURN).await.unwrap();
+    let guard = other.acquire("k").wait(READMISSION_TIMEOUT).await.unwrap();
     assert!(ringlock_test_support::node::now() >= held.valid_until());
     assert!(guard.fence() > held.fence());
 }
@@ -175,7 +175,7 @@ async fn restart_during_the_change(arm: Arm, replicas: usize, lost: usize) {
     let (report, ()) = tokio::join!(applied, restart);
     let report = report.unwrap();
     println!("{report:?}");
-    eventually(RETURN, "everybody is a member", || {
+    eventually(READMISSION_TIMEOUT, "everybody is a member", || {
         let route = routers[1].route("k").unwrap();
         route.view.epoch >= report.to.epoch
     })
@@ -191,7 +191,7 @@ async fn restart_during_the_change(arm: Arm, replicas: usize, lost: usize) {
     // With single owners, the keys of the lost one had to wait.
     for key in 0..20 {
         let acquire = routers[1].acquire(format!("after-{key}"));
-        let guard = acquire.wait(RETURN).await.unwrap();
+        let guard = acquire.wait(READMISSION_TIMEOUT).await.unwrap();
         guard.release().await.unwrap();
     }
 }
@@ -290,23 +290,23 @@ async fn a_majority_that_is_lost_during_a_change_rolls_it_back() {
         };
         tokio::select! {
             done = rebalancer.apply(&plan, |_| {}) => panic!("{done:?}"),
-            () = eventually(PROMPTLY, "a joint view", is_joint) => {}
+            () = eventually(TEST_TIMEOUT, "a joint view", is_joint) => {}
         }
-        let held = router.acquire(KEY).wait(PROMPTLY).await.unwrap();
+        let held = router.acquire(KEY).wait(TEST_TIMEOUT).await.unwrap();
         (0..2).for_each(|node| cluster.nodes[node].wipe());
-        let next = follower.acquire(KEY).wait(RETURN).await.unwrap();
+        let next = follower.acquire(KEY).wait(READMISSION_TIMEOUT).await.unwrap();
         assert!(
             held.loss().is_some() && next.fence() > held.fence(),
             "{arm:?}"
         );
         let is_restarted = || router.view().id() == follower.view().id();
-        eventually(PROMPTLY, "both routers follow", is_restarted).await;
+        eventually(TEST_TIMEOUT, "both routers follow", is_restarted).await;
         let view = router.view();
         assert!(view.next().is_none() && view.len() == 3, "{view:?}");
         for node in &cluster.nodes[3..] {
             let (node, began) = (direct(node), Instant::now());
             while status(&*node).await.served() != Some(view.id()) {
-                assert!(began.elapsed() < PROMPTLY, "{arm:?}: no referral");
+                assert!(began.elapsed() < TEST_TIMEOUT, "{arm:?}: no referral");
                 tokio::time::sleep(ms(10)).await;
             }
         }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use ringlock::{Change, Error, PermitGuard, Router};
 use ringlock_test_support::node::now;
-use ringlock_test_support::{ARMS, Arm, Cluster, PROMPTLY, eventually, ms};
+use ringlock_test_support::{ARMS, Arm, Cluster, TEST_TIMEOUT, eventually, ms};
 use tokio::task::JoinSet;
 
 use crate::rebalancing::{MAX_TTL, apply, patient};
@@ -51,7 +51,7 @@ fn crowd(routers: &[Router], is_over: &Arc<AtomicBool>) -> JoinSet<usize> {
         callers.spawn(async move {
             let mut granted = 0;
             while !is_over.load(Ordering::Relaxed) {
-                let permit = semaphore.acquire().ttl(MAX_TTL).wait(PROMPTLY).await;
+                let permit = semaphore.acquire().ttl(MAX_TTL).wait(TEST_TIMEOUT).await;
                 let permit = permit.expect("a permit");
                 let (lease, end) = ((permit.slot(), caller), permit.valid_until());
                 {
@@ -112,7 +112,7 @@ async fn a_number_that_changes(cluster: Cluster, arm: Arm, replicas: usize) {
     apply(one, [permits(None)]).await;
     let refused = one.permits(KEY).acquire().await.unwrap_err();
     assert!(matches!(refused, Error::NoPermits { .. }), "{refused}");
-    eventually(PROMPTLY, "the other router learns of it", || {
+    eventually(TEST_TIMEOUT, "the other router learns of it", || {
         other.permits(KEY).limit().is_err()
     })
     .await;

@@ -22,7 +22,7 @@ const MAX_TTL: Duration = Duration::from_secs(5);
 
 /// How much longer than its server's restart a key may be out, on a busy machine. It takes a
 /// tenth of that.
-const LATE: Duration = Duration::from_secs(2);
+const OUTAGE_MARGIN: Duration = Duration::from_secs(2);
 
 const WITH_SNAPSHOTS: &[&str] = &["--save", "900 1"];
 const WITH_A_LOG: &[&str] = &["--save", "", "--appendonly", "yes"];
@@ -146,7 +146,7 @@ async fn restarts(
 async fn all_restart(arguments: &[&str], replicas: usize) {
     let (out, lost) = restarts(arguments, (replicas, SERVERS), true).await;
     assert_eq!(lost, 0, "leases are lost");
-    assert!(out.iter().all(|out| *out < LATE), "{out:?}");
+    assert!(out.iter().all(|out| *out < OUTAGE_MARGIN), "{out:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ringlock::{Change, Router};
-use ringlock_test_support::{ARMS, Cluster, PROMPTLY, eventually};
+use ringlock_test_support::{ARMS, Cluster, TEST_TIMEOUT, eventually};
 
 use crate::rebalancing::{epoch, key_of};
 
@@ -18,7 +18,7 @@ async fn keep(router: &Router, key: &str) {
             drop(router.acquire(key).await.unwrap());
         }
     };
-    tokio::time::timeout(PROMPTLY, kept)
+    tokio::time::timeout(TEST_TIMEOUT, kept)
         .await
         .expect("it is retained");
 }
@@ -46,8 +46,8 @@ async fn idle_leases_are_released_when_the_membership_changes() {
         let before = epoch(&router);
         // The passage takes longer than the test.
         let applying = tokio::spawn(async move { rebalancer.apply(&plan, |_| {}).await });
-        eventually(PROMPTLY, "the view changes", || epoch(&router) > before).await;
-        eventually(PROMPTLY, "they are released", || {
+        eventually(TEST_TIMEOUT, "the view changes", || epoch(&router) > before).await;
+        eventually(TEST_TIMEOUT, "they are released", || {
             !keys.iter().any(is_locked)
         })
         .await;

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use ringlock::rebalancer::{RebalanceError, SealBlocker, Sealed};
 use ringlock::{Cause, Error, Router};
 use ringlock_test_support::{
-    ARMS, Arm, Cluster, PROMPTLY, RedisServer, TestNode, eventually, ms, name,
+    ARMS, Arm, Cluster, TEST_TIMEOUT, RedisServer, TestNode, eventually, ms, name,
 };
 
 use crate::rebalancing::{epoch, key_of};
@@ -103,7 +103,7 @@ async fn a_seal_waits_for_a_node_that_settles_or_does_not_answer() {
         let beside_dead = seal(&router, "a", ms(300)).await;
         assert_eq!(blockers(&beside_dead), [(name(2), SealBlocker::Silent)]);
         let impatient = rebalancer.patience(ms(300));
-        let blocked = tokio::time::timeout(PROMPTLY, impatient.seal([name(0)], |_| {})).await;
+        let blocked = tokio::time::timeout(TEST_TIMEOUT, impatient.seal([name(0)], |_| {})).await;
         let Ok(Err(RebalanceError::Blocked { nodes })) = blocked else {
             panic!("{blocked:?}");
         };
@@ -153,11 +153,11 @@ async fn a_seal_watches_a_node_anew_that_has_refused_writes() {
 async fn a_seal_that_is_about_to_expire_is_renewed() {
     let cluster = Cluster::start(Arm::Memory, 3);
     let router = connect(&cluster, 1, LONG_TTL).await;
-    seal(&router, "a", PROMPTLY).await.unwrap();
+    seal(&router, "a", TEST_TIMEOUT).await.unwrap();
     tokio::time::sleep(LONG_TTL - ms(1_000)).await;
     // The node first serves for a while, as between any two seals.
     let (began, serves_for) = (tokio::time::Instant::now(), LONG_TTL / 2);
-    let again = seal(&router, "a", serves_for + PROMPTLY).await.unwrap();
+    let again = seal(&router, "a", serves_for + TEST_TIMEOUT).await.unwrap();
     assert!(began.elapsed() >= serves_for);
     assert!(again.expires_in > LONG_TTL * 9 / 10, "{again:?}");
 }
@@ -166,7 +166,7 @@ async fn a_seal_that_is_about_to_expire_is_renewed() {
 async fn a_router_that_waits_for_a_sealed_node_does_not_poll() {
     let mut cluster = Cluster::start(Arm::Redis, 3);
     let router = connect(&cluster, 1, LONG_TTL).await;
-    seal(&router, "a", PROMPTLY).await.unwrap();
+    seal(&router, "a", TEST_TIMEOUT).await.unwrap();
     router.try_acquire(key_of(&router, "a")).await.unwrap_err();
     let other = &*server(&mut cluster, 1);
     let commands = || info(other, "total_commands_processed").parse::<u64>();
@@ -192,12 +192,12 @@ async fn a_durable_server_that_was_sealed_serves_at_once() {
         builder.connect().await.unwrap()
     };
     let router = connect(&cluster).await;
-    seal(&router, "a", PROMPTLY).await.unwrap();
+    seal(&router, "a", TEST_TIMEOUT).await.unwrap();
     router.shutdown().await;
     server(&mut cluster, 0).restart();
     let router = connect(&cluster).await;
     let key = key_of(&router, "a");
-    drop(router.acquire(key).wait(PROMPTLY).await.unwrap());
+    drop(router.acquire(key).wait(TEST_TIMEOUT).await.unwrap());
 }
 
 /// After a restart from its append-only file, a server draws a new replication id when its
@@ -211,14 +211,14 @@ async fn a_replica_that_returns_after_the_restart_costs_no_lease() {
     let router = connect(&cluster, 1, LONG_TTL).await;
     let held = router.acquire(key_of(&router, "a")).await.unwrap();
     let before = epoch(&router);
-    seal(&router, "a", PROMPTLY).await.unwrap();
+    seal(&router, "a", TEST_TIMEOUT).await.unwrap();
     let primary = server(&mut cluster, 0);
     primary.shut_down();
     primary.spawn();
-    eventually(PROMPTLY, "a is readmitted", || epoch(&router) > before).await;
+    eventually(TEST_TIMEOUT, "a is readmitted", || epoch(&router) > before).await;
     let id = info(primary, "master_replid");
     let _replica = RedisServer::start_with(&["--replicaof", "127.0.0.1", &port.to_string()]);
-    eventually(PROMPTLY, "a new id", || {
+    eventually(TEST_TIMEOUT, "a new id", || {
         info(primary, "master_replid") != id
     })
     .await;
@@ -232,7 +232,7 @@ async fn a_replica_that_returns_after_the_restart_costs_no_lease() {
     let began = Instant::now();
     while let Err(error) = held.extend().await {
         assert!(
-            error.is_transient() && began.elapsed() < PROMPTLY,
+            error.is_transient() && began.elapsed() < TEST_TIMEOUT,
             "{error}"
         );
         tokio::time::sleep(ms(10)).await;

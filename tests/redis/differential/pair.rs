@@ -18,10 +18,10 @@ use super::generator::{Step, ttl};
 use super::state::{Image, incarnation, stored_key};
 
 /// No request may time out: that would be a difference.
-pub(super) const DEADLINE: Duration = Duration::from_secs(60);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The most by which the remaining ttls of the two clocks may differ.
-pub(super) const TOLERANCE: Duration = Duration::from_secs(100);
+pub(super) const TTL_MARGIN: Duration = Duration::from_secs(100);
 
 /// A server behind a node, and the table that it must match.
 pub(super) struct Pair {
@@ -210,7 +210,7 @@ impl Pair {
             // The remaining time is read afterwards, when the next request may
             // already have changed it.
             _ if self.is_batched && (self.sends_commands() || are_readers(&expected)) => true,
-            (Some(expected), Some(left)) => expected.abs_diff(left) < TOLERANCE,
+            (Some(expected), Some(left)) => expected.abs_diff(left) < TTL_MARGIN,
             (expected, left) => expected == left,
         };
         assert!(
@@ -236,7 +236,7 @@ impl Pair {
     /// Sends one request to both, and compares the answers.
     pub(super) async fn check(&mut self, request: Request) {
         let number = self.expect(request.clone());
-        let got = ask(&self.node, request, DEADLINE).await;
+        let got = ask(&self.node, request, REQUEST_TIMEOUT).await;
         self.compare(number, &got);
     }
 
@@ -317,7 +317,7 @@ impl Pair {
         let lives = expected.entries.iter().zip(&found.entries);
         for ((key, expected), (_, found)) in lives {
             let are_near = match (expected, found) {
-                (Some(expected), Some(found)) => expected.abs_diff(*found) < TOLERANCE,
+                (Some(expected), Some(found)) => expected.abs_diff(*found) < TTL_MARGIN,
                 (expected, found) => expected == found,
             };
             assert!(are_near, "ttl of {key:?}: {expected:?}, {found:?}");
@@ -333,8 +333,8 @@ impl Pair {
         self.client = self.server.client();
         self.table.restart(incarnation(&mut self.client));
         let begun = Instant::now();
-        while let Err(error) = ask(&self.node, Request::Status, DEADLINE).await {
-            assert!(begun.elapsed() < DEADLINE, "not reconnected: {error}");
+        while let Err(error) = ask(&self.node, Request::Status, REQUEST_TIMEOUT).await {
+            assert!(begun.elapsed() < REQUEST_TIMEOUT, "not reconnected: {error}");
             tokio::time::sleep(pause_since(begun)).await;
         }
     }

@@ -11,7 +11,7 @@ use ringlock::proto::time::left_of_ttl;
 use ringlock_test_support::node::now;
 
 use super::generator::{MANY_KEYS, numbered};
-use super::pair::TOLERANCE;
+use super::pair::TTL_MARGIN;
 
 pub(super) fn incarnation(client: &mut redis::Connection) -> Incarnation {
     let info: redis::InfoDict = redis::cmd("INFO").query(client).expect("INFO");
@@ -170,7 +170,7 @@ pub(super) fn readers(
     if let Ok(left) = u64::try_from(left) {
         let (_, last) = members.last().expect("a member");
         let gap = Duration::from_millis(last.abs_diff(now + left));
-        assert!(gap < TOLERANCE, "a set expires {gap:?} off its last member");
+        assert!(gap < TTL_MARGIN, "a set expires {gap:?} off its last member");
     }
     members.into_iter().map(move |(member, end)| {
         let member = format!("{READER}{member}");

@@ -5,7 +5,7 @@ use redis::cluster_async;
 use redis::{Client, Cmd, Connection, ErrorKind, ServerErrorKind, cmd, pipe};
 use ringlock::redis::{Fenced, is_late};
 use ringlock_test_support::edition::Edition;
-use ringlock_test_support::{PROMPTLY, RedisServer, wait_until};
+use ringlock_test_support::{TEST_TIMEOUT, RedisServer, wait_until};
 
 use super::{fence, query, run};
 
@@ -34,7 +34,7 @@ impl Pair {
         let servers = [source, target];
         let ask = |server: &RedisServer, line| query::<String>(&mut server.client(), line);
         let ids = servers.each_ref().map(|it| ask(it, "CLUSTER MYID"));
-        wait_until(4 * PROMPTLY, "the cluster is up", || {
+        wait_until(4 * TEST_TIMEOUT, "the cluster is up", || {
             servers.iter().all(|server| {
                 let nodes = ask(server, "CLUSTER NODES");
                 ask(server, "CLUSTER INFO").contains("cluster_state:ok")

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use ringlock::{Cause, Error, Init, Router, RouterBuilder};
 
 use ringlock_test_support::fake::FakeServer;
-use ringlock_test_support::node::GRACE;
+use ringlock_test_support::node::DEADLINE_MARGIN;
 use ringlock_test_support::{RedisServer, ms, pause_since};
 
 fn builder() -> RouterBuilder {
@@ -111,7 +111,7 @@ async fn another_member_grants_nothing_after_a_reconnect() {
         {
             break;
         }
-        assert!(begun.elapsed() < GRACE, "{error}");
+        assert!(begun.elapsed() < DEADLINE_MARGIN, "{error}");
         tokio::time::sleep(pause_since(begun)).await;
     }
     // Neither of the two is quarantined for it.
@@ -135,7 +135,7 @@ async fn another_member_grants_nothing_after_a_reconnect() {
                     matches!(causes[0].cause, Cause::Failed(_) | Cause::NoView),
                     "{causes:?}"
                 );
-                assert!(begun.elapsed() < GRACE, "{causes:?}");
+                assert!(begun.elapsed() < DEADLINE_MARGIN, "{causes:?}");
             }
             other => panic!("{other:?}"),
         }

@@ -6,7 +6,7 @@ use std::time::Instant;
 use ringlock::{Cause, Error, Init, NodeErrorKind, Released, Router};
 
 use ringlock_test_support::fake::FakeServer;
-use ringlock_test_support::node::GRACE;
+use ringlock_test_support::node::DEADLINE_MARGIN;
 use ringlock_test_support::{RedisServer, ms, pause_since};
 
 /// Three nodes, the first of which may lie, and a router with one replica for
@@ -83,7 +83,7 @@ impl Testbed {
         let guard = loop {
             match self.router.try_acquire(&liars).await {
                 Ok(guard) => break guard,
-                Err(error) => assert!(begun.elapsed() < GRACE, "{tag}: {error}"),
+                Err(error) => assert!(begun.elapsed() < DEADLINE_MARGIN, "{tag}: {error}"),
             }
             // An attempt that fails at once would never let other tasks run.
             tokio::time::sleep(pause_since(begun)).await;

@@ -14,7 +14,7 @@ use ringlock::proto::node::message::{IfMissing, Reply, Request};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::fake::FakeServer;
 use ringlock_test_support::node::{
-    GRACE, Inbox, VIEW, acquire, adopt, ask, extend, now, release, serving,
+    DEADLINE_MARGIN, Inbox, VIEW, acquire, adopt, ask, extend, now, release, serving,
 };
 use ringlock_test_support::{RedisServer, ms, seed};
 
@@ -37,9 +37,9 @@ async fn a_grant_is_not_taken_for_the_one_before() {
         let options = RedisOptions::default().encoding(encoding);
         let honest = RedisNode::new(&server.url(), options.clone()).unwrap();
         let held = format!("held by another {encoding:?}");
-        ask(&honest, acquire(&held, 1), GRACE).await.unwrap();
+        ask(&honest, acquire(&held, 1), DEADLINE_MARGIN).await.unwrap();
         let node = RedisNode::new(&liar.url(), options).unwrap();
-        ask(&node, Request::Status, GRACE).await.unwrap();
+        ask(&node, Request::Status, DEADLINE_MARGIN).await.unwrap();
         drop_next(&liar);
         let lost = ask(&node, acquire("first", 2), ms(100)).await.unwrap_err();
         assert!(
@@ -62,7 +62,7 @@ async fn a_grant_is_not_taken_for_the_one_before() {
         // The node works again with the next connection.
         liar.tell_the_truth();
         let again = acquire(&format!("again {encoding:?}"), 3);
-        let deadline = std::time::Instant::now() + GRACE;
+        let deadline = std::time::Instant::now() + DEADLINE_MARGIN;
         while !matches!(
             ask(&node, again.clone(), ms(500)).await,
             Ok(Reply::Granted { .. })
@@ -80,13 +80,13 @@ async fn a_vote_is_not_taken_for_the_one_before() {
     drop(serving(&server.url(), RedisOptions::default()).await);
     let liar = FakeServer::before(&server).await;
     let node = RedisNode::new(&liar.url(), RedisOptions::default()).unwrap();
-    ask(&node, Request::Status, GRACE).await.unwrap();
+    ask(&node, Request::Status, DEADLINE_MARGIN).await.unwrap();
     let ballot = |round| Ballot { round, proposer: 1 };
     let prepare = Request::Prepare {
         view: VIEW,
         ballot: ballot(9),
     };
-    ask(&node, prepare, GRACE).await.unwrap();
+    ask(&node, prepare, DEADLINE_MARGIN).await.unwrap();
     drop_next(&liar);
     ask(&node, Request::Status, ms(100)).await.unwrap_err();
     // Refused, because a higher ballot was promised; behind it, a request that
@@ -157,7 +157,7 @@ async fn twisted(
     let liar = FakeServer::before(server).await;
     let options = RedisOptions::default().encoding(encoding);
     let node = RedisNode::new(&liar.url(), options).unwrap();
-    ask(&node, Request::Status, GRACE).await.unwrap();
+    ask(&node, Request::Status, DEADLINE_MARGIN).await.unwrap();
     let most = if encoding == Encoding::Script { 4 } else { 3 };
     let (how, until) = (rng.random_range(0..most), rng.random_range(0..30));
     liar.lie(twist(how, until));

@@ -38,13 +38,13 @@ pub use users::{least_user, operators_rights, queue_rights, retention_rights, sh
 pub const KEY: &str = "orders/42";
 
 /// Longer than anything may take on a busy machine.
-pub const PROMPTLY: Duration = Duration::from_secs(5);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How late anything may be on a shared machine.
 pub const MARGIN: Duration = Duration::from_secs(1);
 
 /// A ttl or `max_hold` that is soon over, but not before its lease is granted on a busy machine.
-pub const BRIEF_HOLD: Duration = Duration::from_millis(500);
+pub const BRIEF_TTL: Duration = Duration::from_millis(500);
 
 /// A ttl that a test can outwait, and that is renewed in time on a busy machine.
 pub const RENEWED_TTL: Duration = Duration::from_millis(1_500);

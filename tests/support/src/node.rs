@@ -42,7 +42,7 @@ pub fn direct(node: &TestNode) -> Box<dyn Node> {
 
 /// Its status, which it must report.
 pub async fn status(node: &dyn Node) -> NodeStatus {
-    match ask(node, Request::Status, GRACE).await {
+    match ask(node, Request::Status, DEADLINE_MARGIN).await {
         Ok(Reply::Status(status)) => *status,
         other => panic!("{other:?}"),
     }
@@ -56,11 +56,11 @@ pub async fn quarantine_as(node: &dyn Node, nonce: &str) {
         expected_view: status.serving,
         nonce: nonce.into(),
     };
-    assert_eq!(ask(node, quarantine, GRACE).await, Ok(Reply::Done));
+    assert_eq!(ask(node, quarantine, DEADLINE_MARGIN).await, Ok(Reply::Done));
 }
 
 /// How late after its deadline an answer may arrive: the machine may be busy.
-pub const GRACE: Duration = Duration::from_secs(10);
+pub const DEADLINE_MARGIN: Duration = Duration::from_secs(10);
 
 /// The view that a node of [`serving`] serves.
 pub const VIEW: ViewId = ViewId {
@@ -72,7 +72,7 @@ pub const VIEW: ViewId = ViewId {
 pub async fn serving(url: &str, options: RedisOptions) -> RedisNode {
     let node = RedisNode::new(url, options).expect("a node");
     for request in [quarantine(), adopt()] {
-        assert_eq!(ask(&node, request, GRACE).await, Ok(Reply::Done));
+        assert_eq!(ask(&node, request, DEADLINE_MARGIN).await, Ok(Reply::Done));
     }
     node
 }
@@ -171,10 +171,10 @@ impl Inbox {
     }
 
     /// The answers, exactly one to each request; they must be there within
-    /// `limit` and a [`GRACE`].
+    /// `limit` and a [`DEADLINE_MARGIN`].
     pub async fn all(&self, limit: Duration) -> Vec<Answer> {
         if self.missing() > 0 {
-            let in_time = tokio::time::timeout(limit + GRACE, self.complete.notified()).await;
+            let in_time = tokio::time::timeout(limit + DEADLINE_MARGIN, self.complete.notified()).await;
             let missing = self.missing();
             assert!(in_time.is_ok(), "{missing} requests are unanswered");
         }

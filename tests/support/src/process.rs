@@ -12,7 +12,7 @@ use redis::{RedisError, RedisResult};
 use tokio::net::TcpSocket;
 
 /// The pause between two looks at a server that starts.
-const LOOK_AGAIN: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A redis or valkey server, or a sentinel. It is killed on drop.
 #[derive(Debug)]
@@ -132,7 +132,7 @@ impl ServerProcess {
             match is_ready() {
                 Ok(()) => return Ok(()),
                 Err(error) if Instant::now() > deadline => return Err(NotStarted::Late(error)),
-                Err(_) => std::thread::sleep(LOOK_AGAIN),
+                Err(_) => std::thread::sleep(POLL_INTERVAL),
             }
         }
     }

@@ -263,10 +263,10 @@ mod tests {
     use super::*;
 
     /// Longer than an answer takes on a busy machine.
-    const LIMIT: Duration = Duration::from_secs(5);
+    const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
     /// How long a test waits for what must not come.
-    const SILENCE: Duration = Duration::from_millis(50);
+    const SILENCE_TIMEOUT: Duration = Duration::from_millis(50);
 
     const DELAY: Duration = Duration::from_millis(50);
 
@@ -316,14 +316,14 @@ mod tests {
         /// A connection on which `text` was sent.
         fn send(&self, text: &[u8]) -> UnixStream {
             let mut client = self.try_connect().unwrap();
-            client.set_read_timeout(Some(LIMIT)).unwrap();
+            client.set_read_timeout(Some(REPLY_TIMEOUT)).unwrap();
             client.write_all(text).unwrap();
             client
         }
 
         /// Waits until the server has this many bytes.
         fn await_received(&self, bytes: usize) {
-            let deadline = Instant::now() + LIMIT;
+            let deadline = Instant::now() + REPLY_TIMEOUT;
             while self.received.load(Ordering::SeqCst) < bytes {
                 assert!(Instant::now() < deadline, "{bytes} bytes do not arrive");
                 std::thread::yield_now();
@@ -339,10 +339,10 @@ mod tests {
     }
 
     fn expect_silence(client: &mut UnixStream) {
-        client.set_read_timeout(Some(SILENCE)).unwrap();
+        client.set_read_timeout(Some(SILENCE_TIMEOUT)).unwrap();
         let error = client.read(&mut [0]).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::WouldBlock);
-        client.set_read_timeout(Some(LIMIT)).unwrap();
+        client.set_read_timeout(Some(REPLY_TIMEOUT)).unwrap();
     }
 
     fn expect_end(client: &mut UnixStream) {
@@ -421,7 +421,7 @@ mod tests {
         };
         refused(&echo);
         echo.proxy.set(Mode::Pass);
-        let deadline = Instant::now() + LIMIT;
+        let deadline = Instant::now() + REPLY_TIMEOUT;
         while echo.try_connect().is_err() {
             assert!(Instant::now() < deadline, "it does not listen again");
         }
@@ -451,7 +451,7 @@ mod tests {
         let received = [first, second].map(|echo| echo.received.load(Ordering::SeqCst));
         assert_eq!(received, [5, 5]);
         drop(proxy);
-        let deadline = Instant::now() + LIMIT;
+        let deadline = Instant::now() + REPLY_TIMEOUT;
         while socket.exists() {
             assert!(Instant::now() < deadline, "it listens after its end");
             std::thread::yield_now();

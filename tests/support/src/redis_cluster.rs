@@ -15,7 +15,7 @@ const PRIMARIES: usize = 3;
 const SLOTS: usize = 16_384;
 
 /// A cluster forms, and fails over, no later than this on a busy machine.
-const SETTLED: Duration = Duration::from_secs(40);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Servers of one Redis Cluster on the loopback.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ impl RedisCluster {
         let cluster = Self {
             servers: servers.collect(),
         };
-        wait_until(SETTLED, "every server knows the others", || {
+        wait_until(CONVERGENCE_TIMEOUT, "every server knows the others", || {
             let is_alone = |index: &usize| {
                 let known = info(
                     cluster.server(*index),
@@ -68,7 +68,7 @@ impl RedisCluster {
             ask::<()>(cluster.server(index), &["ADDSLOTSRANGE", &first, &last]);
             let primary: String = ask(cluster.server(index), &["MYID"]);
             // A server that counts the others may still know one by a name of its own.
-            wait_until(SETTLED, "a replica knows its primary", || {
+            wait_until(CONVERGENCE_TIMEOUT, "a replica knows its primary", || {
                 let known: String = ask(cluster.server(PRIMARIES + index), &["NODES"]);
                 known.contains(&primary)
             });
@@ -167,11 +167,11 @@ impl RedisCluster {
     pub fn revive(&mut self, index: usize) {
         self.servers[index].0.spawn();
         let linked = || info(self.server(index), "INFO", "master_link_status");
-        wait_until(SETTLED, "it is a replica", || linked() == Some("up".into()));
+        wait_until(CONVERGENCE_TIMEOUT, "it is a replica", || linked() == Some("up".into()));
     }
 
     fn becomes(&self, index: usize, role: &str) {
-        wait_until(SETTLED, role, || {
+        wait_until(CONVERGENCE_TIMEOUT, role, || {
             info(self.server(index), "INFO", "role").as_deref() == Some(role)
         });
     }
@@ -205,7 +205,7 @@ impl RedisCluster {
     }
 
     fn settles(&self, what: &str, is_settled: impl Fn(&RedisServer) -> bool) {
-        wait_until(SETTLED, what, || {
+        wait_until(CONVERGENCE_TIMEOUT, what, || {
             self.servers.iter().all(|(one, _)| is_settled(one))
         });
     }

@@ -14,7 +14,7 @@ use crate::users::{
 };
 
 /// A start takes no longer on a busy machine.
-const START: Duration = Duration::from_secs(10);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A separate server, on a unix socket in its own directory: the system's
 /// redis-server, or the program in the environment variable
@@ -164,7 +164,7 @@ impl RedisServer {
                 answer => answer,
             }
         };
-        let started = self.process.start(&[], START, ping);
+        let started = self.process.start(&[], STARTUP_TIMEOUT, ping);
         started.unwrap_or_else(|error| panic!("{error}"));
     }
 
@@ -175,7 +175,7 @@ impl RedisServer {
             Err(error) if error.code() == Some("LOADING") => Ok(()),
             answer => answer,
         };
-        let started = self.process.start(&[], START, ping);
+        let started = self.process.start(&[], STARTUP_TIMEOUT, ping);
         started.unwrap_or_else(|error| panic!("{error}"));
     }
 

@@ -12,7 +12,7 @@ use crate::load::{Locker, ReleaseOutcome};
 const PAUSES: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(200)];
 
 /// The acquire timeout. Some libraries cannot distinguish a held lock from a dead node.
-const LIMIT: Duration = Duration::from_secs(30);
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Another client holds the lock.
 #[derive(Clone, Copy, Debug)]
@@ -37,7 +37,7 @@ impl<L: Locker> Locker for Patient<L> {
         let begin = Instant::now();
         loop {
             match self.0.acquire(task, key).await {
-                Err(fault) if fault.is::<Busy>() && begin.elapsed() < LIMIT => {
+                Err(fault) if fault.is::<Busy>() && begin.elapsed() < ACQUIRE_TIMEOUT => {
                     let [shortest, longest] = PAUSES;
                     let most = (begin.elapsed() / 10).clamp(shortest, longest);
                     let share = rand::rng().random_range(0.0..1.0);

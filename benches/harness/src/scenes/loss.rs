@@ -20,9 +20,9 @@ const BUCKETS: usize = 40;
 const STRETCH: u32 = 5;
 
 /// The acquire timeout, which keys of the dead node run into.
-const WAIT: Duration = Duration::from_millis(200);
+const ACQUIRE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// More tasks than arrivals during [`WAIT`], so that no arrival lacks a task.
+/// More tasks than arrivals during [`ACQUIRE_TIMEOUT`], so that no arrival lacks a task.
 const TASKS: usize = 1024;
 
 /// Arrivals per second.
@@ -42,7 +42,7 @@ pub(crate) async fn loss(run: &mut Run) -> Result<(), Fault> {
         run.progress.set_message(format!("node loss: {name}"));
         let urls: Vec<String> = servers.iter().map(Server::url).collect();
         let keys = Arc::new(KeySpace::new("lock:", run.stage.keys, 0.0));
-        let routed = Routed::connect_with(&urls, replicas, "loss", &keys, Some(WAIT)).await?;
+        let routed = Routed::connect_with(&urls, replicas, "loss", &keys, Some(ACQUIRE_TIMEOUT)).await?;
         let checked = Checked::new(routed, keys);
         let load = Load {
             span: run.plan.span * STRETCH,

@@ -25,7 +25,7 @@ const PROCESSES: usize = 4;
 const WAITERS: usize = 8;
 
 /// The time between the order and the start of a turn.
-const LEAD: Duration = Duration::from_millis(5);
+const START_DELAY: Duration = Duration::from_millis(5);
 
 pub(crate) async fn processes(run: &mut Run) -> Result<(), Fault> {
     if run.stage.is_in_memory() {
@@ -73,7 +73,7 @@ async fn control(run: &mut Run) -> Result<(), Fault> {
     }
     let mut workers = start(run, Protocol::Ringlock, Wiring::Isolated)?;
     let turn = async || {
-        let begin = now() + nanos(LEAD);
+        let begin = now() + nanos(START_DELAY);
         let end = begin + nanos(run.plan.warm_up + run.plan.span * 2);
         for worker in &mut workers {
             worker.order(begin, end)?;
@@ -103,7 +103,7 @@ fn start(run: &Run, protocol: Protocol, wiring: Wiring) -> Result<Vec<Worker>, F
 
 /// Runs all processes at once, from the same instant on.
 fn turn(run: &mut Run, workers: &mut [Worker]) -> Result<CrowdStats, Fault> {
-    let begin = now() + nanos(LEAD);
+    let begin = now() + nanos(START_DELAY);
     let counted = begin + nanos(run.plan.warm_up);
     let end = counted + nanos(run.plan.span * 2);
     let probe = Arc::clone(&run.stage.probes(1)[0]);
@@ -192,12 +192,12 @@ async fn polls(run: &mut Run, parent: &Routed, workers: &mut [Worker]) -> Result
     let lease = parent.acquire(0, 0).await?;
     let from = now();
     let fence = Routed::fence(&lease).and_then(NonZeroU64::new);
-    let begin = now() + nanos(LEAD);
+    let begin = now() + nanos(START_DELAY);
     for worker in workers.iter_mut() {
         worker.order(begin, begin + nanos(settled))?;
     }
     // Let every waiter make its first attempt.
-    tokio::time::sleep(LEAD + settled).await;
+    tokio::time::sleep(START_DELAY + settled).await;
     let monitor = Monitor::start(&address)?;
     tokio::time::sleep(watched).await;
     let sent = monitor.stop()?;

@@ -34,7 +34,7 @@ const LOCK: &str = "exclusive";
 const HOLD: Duration = Duration::from_secs(2);
 
 /// The time of the first restart. It falls within a hold and leaves external drivers time to start.
-const AT: Duration = Duration::from_secs(3);
+const FIRST_RESTART_DELAY: Duration = Duration::from_secs(3);
 
 /// How long grants are still recorded after ringlock's pause should have ended.
 const RECOVERY_MARGIN: Duration = Duration::from_secs(10);
@@ -43,7 +43,7 @@ const RECOVERY_MARGIN: Duration = Duration::from_secs(10);
 const MIN_PAIR_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The time between the starts of two trials: servers that restart together take longer.
-const STAGGER: Duration = Duration::from_millis(100);
+const STAGGER_DELAY: Duration = Duration::from_millis(100);
 
 pub(crate) async fn restarts(run: &mut Run) -> Result<(), Fault> {
     if run.stage.is_in_memory() {
@@ -149,7 +149,7 @@ impl Trial {
         format!("{name}, {lock}, {} of {nodes} nodes", self.restarted)
     }
 
-    /// Lets the contender lock for `rest` after [`AT`]. At that time `fault` hits `count`
+    /// Lets the contender lock for `rest` after [`FIRST_RESTART_DELAY`]. At that time `fault` hits `count`
     /// servers, one after another.
     async fn turn(
         &mut self,
@@ -161,13 +161,13 @@ impl Trial {
             tasks: TASKS,
             hold: HOLD,
             warm_up: Duration::ZERO,
-            span: AT + rest,
+            span: FIRST_RESTART_DELAY + rest,
             pace: Pace::Closed,
             limit: Some(rest.max(MIN_PAIR_TIMEOUT)),
         };
         let (mut servers, first) = (std::mem::take(&mut self.servers), self.first);
         let inject = async {
-            tokio::time::sleep(AT).await;
+            tokio::time::sleep(FIRST_RESTART_DELAY).await;
             // A restart blocks its thread for some milliseconds.
             let inject = tokio::task::spawn_blocking(move || {
                 let nodes = servers.len();
@@ -218,7 +218,7 @@ impl Trial {
         };
         let is_own = self.own_replicas.is_some();
         // A cluster that never grants again would have no overlaps either.
-        if is_own && !turn.samples.iter().any(|sample| sample.done > AT + pause) {
+        if is_own && !turn.samples.iter().any(|sample| sample.done > FIRST_RESTART_DELAY + pause) {
             let label = self.label();
             return Err(
                 format!("{label}: no lock was granted after the pause of {pause:?}").into(),
@@ -272,7 +272,7 @@ pub(super) async fn play(
     }
 
     let pause = pause(run);
-    let length = (AT + pause + RECOVERY_MARGIN).as_secs();
+    let length = (FIRST_RESTART_DELAY + pause + RECOVERY_MARGIN).as_secs();
     run.progress
         .set_message(format!("{scene}, all at once, for {length} s"));
     for trial in spawn_staggered(trials, |trial| trial.measure(pause)) {
@@ -287,7 +287,7 @@ pub(super) async fn play(
     Ok(())
 }
 
-/// Spawns `work` for each trial, [`STAGGER`] apart.
+/// Spawns `work` for each trial, [`STAGGER_DELAY`] apart.
 fn spawn_staggered<T, F>(
     trials: Vec<Trial>,
     work: impl Fn(Trial) -> F,
@@ -299,7 +299,7 @@ where
     let spawn = |(index, trial)| {
         let work = work(trial);
         tokio::spawn(async move {
-            tokio::time::sleep(STAGGER * index).await;
+            tokio::time::sleep(STAGGER_DELAY * index).await;
             work.await
         })
     };

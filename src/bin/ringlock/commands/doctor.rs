@@ -19,8 +19,8 @@ use crate::init_policy;
 use crate::output::{Exit, Failure, Output};
 
 /// The timeout and the retry interval for a server that is still starting.
-const START: Duration = Duration::from_secs(1);
-const START_POLL: Duration = Duration::from_millis(100);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(1);
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Check the configuration and the servers, and suggest fixes.
 ///
@@ -95,7 +95,7 @@ async fn servers(setup: &Setup, cluster: &Cluster, report: &mut Report) {
 
 /// Inspects the servers, waiting briefly for any that are still starting.
 async fn started(cluster: &Cluster) -> Result<ClusterSnapshot<'_>, Failure> {
-    let deadline = Instant::now() + START;
+    let deadline = Instant::now() + STARTUP_TIMEOUT;
     loop {
         // The topology check reports a prefix that differs.
         let snapshot = cluster.snapshot_with_any_prefix().await?;
@@ -108,7 +108,7 @@ async fn started(cluster: &Cluster) -> Result<ClusterSnapshot<'_>, Failure> {
         if !kinds.any(may_start) || Instant::now() >= deadline {
             return Ok(snapshot);
         }
-        tokio::time::sleep(START_POLL).await;
+        tokio::time::sleep(STARTUP_POLL_INTERVAL).await;
     }
 }
 

@@ -47,7 +47,7 @@ pub(crate) struct Options {
 const MAX_LIMIT: u32 = 100_000;
 
 /// The delay before a slow scan prints a notice.
-const SILENT: Duration = Duration::from_secs(2);
+const SCAN_NOTICE_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Serialize)]
 struct Locks {
@@ -225,7 +225,7 @@ async fn scan(
 /// Runs `search`, and prints a notice on a terminal if it is slow.
 async fn announced<T>(search: impl Future<Output = T>, longest: Duration, output: Output) -> T {
     let mut search = pin!(search);
-    if let Ok(found) = tokio::time::timeout(SILENT, &mut search).await {
+    if let Ok(found) = tokio::time::timeout(SCAN_NOTICE_DELAY, &mut search).await {
         return found;
     }
     if Term::stderr().is_term() {

@@ -18,7 +18,7 @@ use crate::output::{Exit, Failure, Output};
 use crate::progress::{ProgressReporter, RENEWING};
 
 /// The polling interval while nodes are settling.
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Readmit nodes that lost their data, when no long-running router does.
 ///
@@ -192,7 +192,7 @@ async fn wait(
         // Nodes that another router readmitted earlier may still be settling.
         while let Some(left) = reported.settled_in {
             reporter.report(RENEWING, Some(left));
-            tokio::time::sleep(left.min(LOOK_AGAIN)).await;
+            tokio::time::sleep(left.min(POLL_INTERVAL)).await;
             reported = look(options, config).await?;
         }
         Ok(reported)

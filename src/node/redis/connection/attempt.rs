@@ -17,7 +17,7 @@ use crate::proto::time::Instant;
 
 /// How long one alternative is tried before the next is tried in parallel (RFC
 /// 8305, section 5).
-const HEAD_START: Duration = Duration::from_millis(250);
+const STAGGER_DELAY: Duration = Duration::from_millis(250);
 
 /// The minimum duration of an attempt. It continues even if the router's connect has timed out.
 const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -89,7 +89,7 @@ where
     let mut failures = Vec::new();
     loop {
         let next = ways.next();
-        let head_start = next.is_some().then(|| clock::now() + HEAD_START);
+        let head_start = next.is_some().then(|| clock::now() + STAGGER_DELAY);
         tried.extend(next);
         match clock::within(head_start, tried.next()).await {
             Some(Some(Ok(done))) => return Ok(done),
@@ -142,7 +142,7 @@ mod tests {
         let started = std::time::Instant::now();
         let ways = vec![silent(), ends(Err("refused")), ends(Ok(3)), ends(Ok(4))];
         assert_eq!(staggered(ways).await, Ok(3));
-        assert!(started.elapsed() >= HEAD_START);
+        assert!(started.elapsed() >= STAGGER_DELAY);
         let failed = staggered(vec![ends(Err("a")), ends(Err("b"))]).await;
         assert_eq!(failed, Err(vec!["a", "b"]));
         assert_eq!(staggered(Vec::<Way>::new()).await, Err(Vec::new()));
@@ -151,7 +151,7 @@ mod tests {
     #[tokio::test]
     async fn a_slow_connection_is_not_given_up() {
         let slow: Way = Box::pin(async {
-            tokio::time::sleep(2 * HEAD_START).await;
+            tokio::time::sleep(2 * STAGGER_DELAY).await;
             Ok(1)
         });
         let silent: Way = Box::pin(pending());

@@ -29,7 +29,7 @@ use crate::proto::time::{Instant, outwait, server_drift};
 
 /// How old the last reading may be when a lock is requested: the resolution at
 /// which entries expire. Under load, one reading serves dozens of locks.
-pub(crate) const READ_EVERY: Duration = Duration::from_millis(1);
+pub(crate) const READ_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Tracks one server's wall clock, across connections.
 #[derive(Debug, Default)]

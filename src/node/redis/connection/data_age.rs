@@ -18,10 +18,10 @@ use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::node::message::NodeError;
 
 /// The timeout of the query.
-const LIMIT: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The uptime is a difference of whole seconds, so it may be this much too high.
-const ROUNDING: Duration = Duration::from_secs(1);
+const ROUNDING_MARGIN: Duration = Duration::from_secs(1);
 
 /// Commands that delete all data.
 const DELETES: [&str; 2] = ["flushall", "flushdb"];
@@ -50,7 +50,7 @@ pub(crate) async fn remembered(address: &Address, incarnation: &str) -> Option<D
     if address.is_located() {
         return None;
     }
-    let attempt = Attempt::until(clock::now() + LIMIT);
+    let attempt = Attempt::until(clock::now() + QUERY_TIMEOUT);
     let asked = async {
         let mut exchange = Exchange::open(address, &attempt).await.ok()?;
         let identity = exchange.introduce().await.ok()?;
@@ -83,7 +83,7 @@ fn shown(identity: &Identity, counts: &[u8]) -> Option<Duration> {
         return None;
     }
     let since_start = identity.fact("uptime_in_seconds")?.parse().ok()?;
-    Duration::from_secs(since_start).checked_sub(ROUNDING)
+    Duration::from_secs(since_start).checked_sub(ROUNDING_MARGIN)
 }
 
 impl Exchange<'_> {

@@ -19,7 +19,7 @@ use crate::proto::node::message::NodeErrorKind;
 
 /// How long a host's addresses are tried before they are looked up again, so
 /// that a server that comes back at another address is found.
-const LOOK_UP_AGAIN: Duration = Duration::from_secs(3);
+const DNS_RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// The most addresses of a host that are tried.
 const MAX_ADDRESSES: usize = 16;
@@ -126,7 +126,7 @@ async fn open_tls(
 /// Tries the addresses of a host, as long as the attempt lasts.
 async fn open_tcp(host: &str, port: u16, attempt: &Attempt) -> io::Result<TcpStream> {
     loop {
-        let until = clock::now() + LOOK_UP_AGAIN;
+        let until = clock::now() + DNS_RETRY_DELAY;
         let opened = clock::within(Some(until), async {
             attempt.comes_to("the DNS lookup timed out");
             let found = tokio::net::lookup_host((host, port)).await?;
@@ -351,7 +351,7 @@ mod tests {
             vec![silent, gone, live],
             vec![live, silent],
         ] {
-            let opened = tokio::time::timeout(LOOK_UP_AGAIN, open_any(addresses.clone())).await;
+            let opened = tokio::time::timeout(DNS_RETRY_DELAY, open_any(addresses.clone())).await;
             let stream = opened.unwrap_or_else(|_| panic!("{addresses:?}: nothing"));
             assert_eq!(stream.unwrap().peer_addr().unwrap(), live);
         }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::{ANSWER_LIMIT, Inspector};
+use super::{REPLY_TIMEOUT, Inspector};
 use crate::config::{Config, ConfigError, NodeConfig, Password, substitute};
 use crate::node::redis::connection::address::Address;
 use crate::node::redis::connection::attempt::Attempt;
@@ -162,7 +162,7 @@ impl Server {
     }
 
     pub(crate) fn late(&self) -> NodeError {
-        let message = format!("{} did not answer within {ANSWER_LIMIT:?}", self.address);
+        let message = format!("{} did not answer within {REPLY_TIMEOUT:?}", self.address);
         NodeError::new(NodeErrorKind::Timeout, message)
     }
 

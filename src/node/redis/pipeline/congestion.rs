@@ -22,15 +22,15 @@ const BATCH_INTERVAL: Duration = Duration::from_micros(50);
 /// A server that has never replied faster than this is distant.
 const MIN_DISTANT_RTT: Duration = Duration::from_micros(250);
 
-/// The window shrinks when a reply takes longer than this multiple of the fastest, plus [`SLACK`].
+/// The window shrinks when a reply takes longer than this multiple of the fastest, plus [`JITTER_MARGIN`].
 const TIMES: u32 = 4;
 
 /// Allows for scheduling noise, which on a local network exceeds any multiple of the round trip.
-const SLACK: Duration = Duration::from_millis(20);
+const JITTER_MARGIN: Duration = Duration::from_millis(20);
 
 /// The interval of the heartbeat by which a busy connection detects stalls of this process. A
-/// shorter stall goes unnoticed, but is within [`SLACK`].
-pub(crate) const BEAT: Duration = Duration::from_millis(10);
+/// shorter stall goes unnoticed, but is within [`JITTER_MARGIN`].
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Each reply raises `quickest` by one part in this many, because the network path may change.
 const AGING: u32 = 64;
@@ -135,7 +135,7 @@ impl Window {
         if trip.sent_at < self.shrunk_at {
             return;
         }
-        if took > TIMES * self.quickest + SLACK {
+        if took > TIMES * self.quickest + JITTER_MARGIN {
             self.batches = (self.batches / 2).max(1);
             self.shrunk_at = now;
             self.in_time = 0;
@@ -243,12 +243,12 @@ mod tests {
             let (mut trip, mut now) = (Trip::new(sent_at), sent_at + round_trip);
             if batch % 2 == 1 {
                 now = sent_at + standstill;
-                trip.excuse(sent_at + BEAT, now);
+                trip.excuse(sent_at + HEARTBEAT_INTERVAL, now);
             }
             window.answered(trip, now);
             assert!(window.has_room(MAX_NEARBY_BATCHES as usize - 1), "{window:?}");
         }
-        assert!(window.pace() < round_trip + SLACK, "{window:?}");
+        assert!(window.pace() < round_trip + JITTER_MARGIN, "{window:?}");
         assert!(window.expected() > standstill / 2, "{window:?}");
     }
 }

@@ -26,7 +26,7 @@ const MIN_CONNECT_WAIT: Duration = Duration::from_millis(900);
 const MAX_CONNECT_WAIT: Duration = Duration::from_secs(2);
 
 /// The interval of the heartbeat that detects stalls of this process during a connect.
-const BEAT: Duration = Duration::from_millis(100);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The backoff for a server that is probably restarting. It is short, because the server's keys
 /// cannot be locked meanwhile.
@@ -175,7 +175,7 @@ impl ConnectionTask {
         let connecting = attempt.limit(connecting);
         tokio::pin!(connecting);
         loop {
-            let beat = report_at.map(|at| at.min(clock::now() + BEAT));
+            let beat = report_at.map(|at| at.min(clock::now() + HEARTBEAT_INTERVAL));
             let timer = self.pipeline.task_input(&mut VecDeque::new(), beat).timer;
             let connected = tokio::select! {
                 biased;
@@ -201,7 +201,7 @@ impl ConnectionTask {
     /// membership requests by that time.
     fn excuse(&self, due: Instant) -> Duration {
         let now = clock::now();
-        if now <= due + BEAT {
+        if now <= due + HEARTBEAT_INTERVAL {
             return Duration::ZERO;
         }
         let delay = self.pipeline.late(due, now);

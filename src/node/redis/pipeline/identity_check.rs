@@ -10,7 +10,7 @@
 //! **Checks.** INFO on the same connection reads the replication id, eviction count, role and
 //! policy. A promotion draws a new replication id, and the eviction count only grows. So a check
 //! that matches the handshake vouches for every reply in between. A check precedes a batch if the
-//! last one is older than [`CHECK_EVERY`]. If the server does not push, is slow, or can evict, a
+//! last one is older than [`CHECK_INTERVAL`]. If the server does not push, is slow, or can evict, a
 //! check follows every batch, and the replies wait for it.
 
 use std::collections::VecDeque;
@@ -26,7 +26,7 @@ use crate::proto::node::message::{FenceCounterId, NodeError, Request, ViewId};
 use crate::proto::time::Instant;
 
 /// How old the last check may be when a request that relies on it is sent.
-const CHECK_EVERY: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How old the last check may be when a reply is trusted. This bounds how long a change without a
 /// push goes unnoticed.
@@ -92,7 +92,7 @@ impl Checks {
     pub(crate) fn new(is_reported: bool, verified_at: Instant) -> Self {
         Self {
             is_reported,
-            check_at: verified_at + CHECK_EVERY,
+            check_at: verified_at + CHECK_INTERVAL,
         }
     }
 
@@ -106,7 +106,7 @@ impl Checks {
     ) -> Option<Check> {
         let is_due = now >= self.check_at;
         if is_due {
-            self.check_at = now + CHECK_EVERY;
+            self.check_at = now + CHECK_INTERVAL;
         }
         if !self.is_reported || expected > MAX_ROUND_TRIP || evictions.need_check_behind() {
             return Some(Check::Behind {
@@ -195,7 +195,7 @@ impl ReplyTrust {
     /// Returns true if a check should be in flight. Without held replies this is rate limited,
     /// because a server may be flushed continuously.
     pub(crate) fn wants_check(&mut self, now: Instant) -> bool {
-        let wants = !self.held.is_empty() || self.is_doubtful && now >= self.asked_at + CHECK_EVERY;
+        let wants = !self.held.is_empty() || self.is_doubtful && now >= self.asked_at + CHECK_INTERVAL;
         if wants {
             self.asked_at = now;
         }

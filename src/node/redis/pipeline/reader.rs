@@ -64,11 +64,11 @@ const MAX_QUIET_ANSWERS: usize = 8;
 const SHRINK_DELAY: Duration = Duration::from_secs(5);
 
 /// How often an absent server is asked whether it has been readmitted.
-const RECHECK: Duration = Duration::from_millis(500);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long to keep reading before requests time out. After a stall, the runtime polls its sockets
 /// only once its tasks wait.
-const LAST_READ: Duration = Duration::from_millis(1);
+const FINAL_READ_TIMEOUT: Duration = Duration::from_millis(1);
 
 /// The earliest time that a pipeline can store.
 const ALWAYS: Instant = Instant::from_nanos(1);
@@ -183,7 +183,7 @@ impl<'a> ConnectionReader<'a> {
             status,
             trust: ReplyTrust::new(is_reported, verified_at),
             count: Count::default(),
-            recheck_at: clock::now() + RECHECK,
+            recheck_at: clock::now() + RECHECK_INTERVAL,
             shrink_at: None,
             heard_at: clock::now(),
             in_flight: VecDeque::new(),
@@ -264,7 +264,7 @@ impl<'a> ConnectionReader<'a> {
                     // `catch_up`, during which other tasks may have blocked the thread.
                     if let Some(at) = timer_at.take() {
                         let now = clock::now();
-                        let delay = self.pipeline.late(at + LAST_READ, now);
+                        let delay = self.pipeline.late(at + FINAL_READ_TIMEOUT, now);
                         self.heard_at = (self.heard_at + delay).min(now);
                     }
                     if self.expire() {
@@ -287,7 +287,7 @@ impl<'a> ConnectionReader<'a> {
     /// Reads the replies that arrived while this process was stalled, so that their requests do not
     /// time out.
     async fn catch_up(&mut self, receiver: &mut Receiver) -> Result<(), NodeError> {
-        let until = clock::now() + LAST_READ;
+        let until = clock::now() + FINAL_READ_TIMEOUT;
         while clock::now() < until {
             self.inbox.bytes.reserve(READ_SIZE);
             let read = receiver.read(&mut self.inbox.bytes);
@@ -326,7 +326,7 @@ impl<'a> ConnectionReader<'a> {
         // The writer refuses locks on an absent server locally, so no reply to them would ever show
         // that another process has readmitted it.
         if is_absent(&self.status) && now >= self.recheck_at {
-            self.recheck_at = now + RECHECK;
+            self.recheck_at = now + RECHECK_INTERVAL;
             let recheck = CommandGroup::new(GroupKind::Recheck, Vec::new(), now);
             let completion = Completion {
                 follow_ups: vec![recheck],

@@ -21,7 +21,7 @@ use crate::proto::node::message::{NodeError, NodeErrorKind, Request};
 use crate::proto::time::Instant;
 
 /// How long calls include the script's source after a NOSCRIPT.
-const RELOAD_PERIOD: Duration = Duration::from_secs(1);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The period in which calls include the script's source.
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ impl ReloadPeriod {
     /// loaded.
     pub(crate) fn begin(&mut self, now: Instant) -> bool {
         let is_news = !self.is_on(now);
-        self.until = Some(now + RELOAD_PERIOD);
+        self.until = Some(now + RELOAD_INTERVAL);
         is_news
     }
 

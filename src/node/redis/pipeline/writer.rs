@@ -33,10 +33,10 @@ use crate::node::redis::codec::capabilities::{Capabilities, Dialect};
 use crate::node::redis::codec::command_group::{CommandGroup, GroupKind};
 use crate::node::redis::codec::request::{Completions, unsent_in_time};
 use crate::node::redis::codec::scripts::Script;
-use crate::node::redis::connection::clock_monitor::{ClockHold, READ_EVERY};
+use crate::node::redis::connection::clock_monitor::{ClockHold, READ_INTERVAL};
 use crate::node::redis::connection::stream::Socket;
 use crate::node::redis::pipeline::batch::{Batch, InFlight, JoinBackoff, gather};
-use crate::node::redis::pipeline::congestion::{BEAT, Window};
+use crate::node::redis::pipeline::congestion::{HEARTBEAT_INTERVAL, Window};
 use crate::node::redis::pipeline::evictions::Evictions;
 use crate::node::redis::pipeline::flush::Flush;
 use crate::node::redis::pipeline::identity_check::{Check, Checks};
@@ -79,7 +79,7 @@ pub(crate) struct Writer {
     checks: Checks,
     window: Window,
     in_flight: InFlight,
-    /// When the next heartbeat is due. See [`BEAT`].
+    /// When the next heartbeat is due. See [`HEARTBEAT_INTERVAL`].
     pub(crate) beat: Option<Instant>,
     /// The moving average of batch sizes.
     usual_size: f32,
@@ -124,7 +124,7 @@ impl Writer {
             served: status.serving,
             status,
             clock_hold: None,
-            read_clock_at: clock::now() + READ_EVERY,
+            read_clock_at: clock::now() + READ_INTERVAL,
             checks,
             window: Window::default(),
             in_flight: InFlight::default(),
@@ -181,7 +181,7 @@ impl Writer {
             }
             // TIME goes first, so that a step is known before any grant of this batch counts.
             if needs_clock && now >= self.read_clock_at {
-                self.read_clock_at = now + READ_EVERY;
+                self.read_clock_at = now + READ_INTERVAL;
                 self.push(CommandGroup::new(GroupKind::Clock, Vec::new(), now));
             }
             let check = self.check(&batch, now, evictions);
@@ -280,7 +280,7 @@ impl Writer {
         let batches = self.in_flight.batches();
         let begins = self.beat.is_none() && (batches > 1 || !self.window.has_room(batches));
         if begins {
-            self.beat = Some(clock::now() + BEAT);
+            self.beat = Some(clock::now() + HEARTBEAT_INTERVAL);
         }
         begins
     }

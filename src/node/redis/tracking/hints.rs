@@ -20,7 +20,7 @@ use crate::proto::lease::Key;
 use crate::proto::time::Instant;
 
 /// The TTL of a waiter hint.
-pub(crate) const NOTE_LIFE: Duration = Duration::from_secs(1);
+pub(crate) const WAITER_HINT_TTL: Duration = Duration::from_secs(1);
 
 /// The headroom by which each table may grow before old entries are purged.
 const MIN_PURGE_SIZE: usize = 256;
@@ -29,7 +29,7 @@ const MIN_PURGE_SIZE: usize = 256;
 const MAX_REREAD_BATCH: usize = 32;
 
 /// The minimum time after a full batch of rereads, which limits them to 3,200 per second.
-const LOOKS_APART: Duration = Duration::from_millis(10);
+const REREAD_BATCH_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Hints about the keys of one server.
 #[derive(Debug, Default)]
@@ -100,7 +100,7 @@ impl Signs {
     /// Records whether the server has a marker for `key`. `None` means that the read failed.
     pub(super) fn answered(&mut self, key: Key, is_there: Option<bool>, now: Instant) {
         match is_there {
-            Some(true) => self.known.insert(key, Sign::Present(now + NOTE_LIFE / 2)),
+            Some(true) => self.known.insert(key, Sign::Present(now + WAITER_HINT_TTL / 2)),
             Some(false) => self.known.insert(key, Sign::Absent),
             None => self.known.remove(&key),
         };
@@ -125,7 +125,7 @@ impl Hints {
             self.left.retain(|_, until| now < *until);
             self.left_purge = 2 * self.left.len() + MIN_PURGE_SIZE;
         }
-        self.left.insert(key.clone(), now + NOTE_LIFE / 2);
+        self.left.insert(key.clone(), now + WAITER_HINT_TTL / 2);
         true
     }
 
@@ -185,7 +185,7 @@ impl Hints {
             }
         }
         if keys.len() == MAX_REREAD_BATCH {
-            self.rests_until = now + LOOKS_APART;
+            self.rests_until = now + REREAD_BATCH_INTERVAL;
         }
         keys
     }

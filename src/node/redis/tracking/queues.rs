@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::{ErrorReply, misfit};
 use crate::node::redis::resp::parser::{Replies, Value};
-use crate::node::redis::tracking::hints::NOTE_LIFE;
+use crate::node::redis::tracking::hints::WAITER_HINT_TTL;
 use crate::node::wait_queue::{Join, QueueStatus, Waiters};
 use crate::proto::lease::Key;
 use crate::proto::node::message::NodeError;
@@ -210,7 +210,7 @@ impl Queues {
                 let rest = [
                     ticket.map_or_else(String::new, |ticket| ticket.to_string()),
                     QUEUE_TTL.as_millis().to_string(),
-                    NOTE_LIFE.as_millis().to_string(),
+                    WAITER_HINT_TTL.as_millis().to_string(),
                 ];
                 call(key, verb, waiter, &rest.each_ref().map(String::as_bytes));
             }

@@ -12,7 +12,7 @@ use crate::proto::lease::RecallId;
 use crate::proto::time::Instant;
 
 /// The retry delay after a server has refused the subscription.
-const REFUSAL_PAUSE: Duration = Duration::from_secs(60);
+const REFUSAL_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The subscription of a router to its own recalls.
 #[derive(Debug, Default)]
@@ -60,7 +60,7 @@ impl Subscription {
     /// Records that the server refused the subscription. Returns false if it has before.
     pub(crate) fn refused(&mut self, now: Instant) -> bool {
         let was_refused = std::mem::replace(&mut self.was_refused, true);
-        self.stage = Stage::Refused(now + REFUSAL_PAUSE);
+        self.stage = Stage::Refused(now + REFUSAL_RETRY_DELAY);
         !was_refused
     }
 

@@ -15,10 +15,10 @@ use crate::node::redis::connection::stream::Stream;
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::{ErrorReply, misfit, unexpected};
 use crate::node::redis::resp::parser::{MAX_REPLY, Replies, Value, reply_len};
-use crate::node::redis::tracking::hints::NOTE_LIFE;
+use crate::node::redis::tracking::hints::WAITER_HINT_TTL;
 use crate::node::redis::tracking::queues::QueueCommand;
 use crate::node::redis::tracking::recalls::channel;
-use crate::node::redis::tracking::tracker::{ANSWER_LIMIT, Ask, IDLE_LIMIT, Tracker};
+use crate::node::redis::tracking::tracker::{REPLY_TIMEOUT, Ask, IDLE_TIMEOUT, Tracker};
 use crate::proto::lease::{Holder, Key, RecallId};
 use crate::proto::node::message::NodeError;
 use crate::proto::time::Instant;
@@ -54,7 +54,7 @@ impl<'a> TrackingConnection<'a> {
             stream: exchange.stream,
             read: Vec::new(),
             asked: VecDeque::new(),
-            idle_at: clock::now() + IDLE_LIMIT,
+            idle_at: clock::now() + IDLE_TIMEOUT,
             subscribed: None,
         })
     }
@@ -64,7 +64,7 @@ impl<'a> TrackingConnection<'a> {
     pub(super) async fn listen(mut self) -> Result<(), NodeError> {
         loop {
             self.ask().await?;
-            let stalled_at = self.asked.front().map(|&(_, at)| at + ANSWER_LIMIT);
+            let stalled_at = self.asked.front().map(|&(_, at)| at + REPLY_TIMEOUT);
             let next_look = self.tracker.state.lock().hints.next_look();
             let ends_at = stalled_at.unwrap_or(self.idle_at);
             let timer = clock::sleep_until(next_look.map_or(ends_at, |at| at.min(ends_at)));
@@ -93,7 +93,7 @@ impl<'a> TrackingConnection<'a> {
                         None if self.tracker.watchlist.is_empty() => return Ok(()),
                         None => {}
                     }
-                    self.idle_at = clock::now() + IDLE_LIMIT;
+                    self.idle_at = clock::now() + IDLE_TIMEOUT;
                 }
             }
             if self.tracker.state.lock().is_closed {
@@ -131,12 +131,12 @@ impl<'a> TrackingConnection<'a> {
             self.encode(&ask, now, &mut out);
             self.asked.push_back((ask, now));
         }
-        self.idle_at = now + IDLE_LIMIT;
+        self.idle_at = now + IDLE_TIMEOUT;
         let sent = async {
             self.stream.write_all(&out).await?;
             self.stream.flush().await
         };
-        match clock::within(Some(now + ANSWER_LIMIT), sent).await {
+        match clock::within(Some(now + REPLY_TIMEOUT), sent).await {
             Some(sent) => sent.map_err(|error| unreachable(&self.tracker.address, &error)),
             None => Err(self.tracker.late()),
         }
@@ -164,7 +164,7 @@ impl<'a> TrackingConnection<'a> {
             }
             Ask::Note(key) => {
                 let name = name(&self.tracker.note_prefix, key);
-                let ttl = NOTE_LIFE.as_millis().to_string();
+                let ttl = WAITER_HINT_TTL.as_millis().to_string();
                 // U6: `1` suspends the queue, and `q` must not replace it.
                 if self.tracker.state.lock().queues.is_denied(now) {
                     command(out, &[b"SET", &name, b"1", b"PX", ttl.as_bytes()]);

@@ -24,17 +24,17 @@ use crate::telemetry::events;
 
 /// The reply timeout. Also the time after which waiters fall back to polling during a connect,
 /// which itself continues.
-pub(super) const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection without watches, queued waiters or a recall subscription is closed after one to two
 /// times this duration.
-pub(super) const IDLE_LIMIT: Duration = Duration::from_secs(30);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The retry delay after a server has refused client tracking.
-pub(super) const REFUSAL_PAUSE: Duration = Duration::from_secs(60);
+pub(super) const REFUSAL_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The retry delay after a connection failure.
-pub(super) const FAILURE_PAUSE: Duration = Duration::from_millis(250);
+pub(super) const FAILURE_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The maximum number of unsent commands. Beyond it, new watches are refused.
 pub(super) const MAX_UNSENT: usize = 65_536;
@@ -269,9 +269,9 @@ impl Tracker {
     pub(super) fn go_blind(&self, error: &NodeError) {
         let is_failure = error.kind().is_transient() || error.kind() == NodeErrorKind::Closed;
         let pause = if is_failure {
-            FAILURE_PAUSE
+            FAILURE_RETRY_DELAY
         } else {
-            REFUSAL_PAUSE
+            REFUSAL_RETRY_DELAY
         };
         let mut state = self.state.lock();
         state.blind_until = clock::now() + pause;

@@ -18,7 +18,7 @@ const MAX_CLOCK_OFFSET: Duration = Duration::from_millis(100);
 
 /// The number of short sleeps used to measure scheduling latency, and the limit for its mean.
 const NAPS: u32 = 20;
-const NAP: Duration = Duration::from_millis(5);
+const LATENCY_SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
 const MAX_SCHEDULING_DELAY: Duration = Duration::from_millis(25);
 
 /// Checks the zone and host labels that keep replicas apart.
@@ -68,9 +68,9 @@ fn machine(config: &Config, node: &ringlock::NodeConfig) -> Option<String> {
 pub(crate) async fn processor(report: &mut Report) {
     let begun = Instant::now();
     for _ in 0..NAPS {
-        tokio::time::sleep(NAP).await;
+        tokio::time::sleep(LATENCY_SAMPLE_INTERVAL).await;
     }
-    let delay = begun.elapsed().saturating_sub(NAPS * NAP) / NAPS;
+    let delay = begun.elapsed().saturating_sub(NAPS * LATENCY_SAMPLE_INTERVAL) / NAPS;
     let detail = format!("scheduling latency {delay:.0?}");
     if delay <= MAX_SCHEDULING_DELAY {
         return report.ok("processor", None, detail);

@@ -27,7 +27,7 @@ use crate::output::{Exit, Failure, Output};
 const REPORTS: [Duration; 2] = [Duration::from_secs(1), Duration::from_millis(1)];
 
 /// How often to check whether a killed command is gone.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Returns true if this process has a controlling terminal, even if stdin is redirected.
 pub(super) fn has_terminal() -> bool {
@@ -196,7 +196,7 @@ impl Job {
             if killed.and(found).is_err() || held.loss().is_some() {
                 break;
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         let message = "the supervisor of the command was killed, and the command with it";
         Failure::new(Exit::Failed, message)

@@ -44,10 +44,10 @@ const CLOCK: ClockId = ClockId::Boottime;
 const CLOCK: ClockId = ClockId::Monotonic;
 
 /// The polling interval while waiting for processes to exit.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The timeout for killing processes, since one may be stuck in the kernel.
-const KILLING: Duration = Duration::from_secs(5);
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The number of rounds for draining the socket. Each round reads more than `exec` sends in one
 /// TTL.
@@ -328,7 +328,7 @@ impl SupervisedCommand {
     fn kill(&mut self) {
         self.pass_on(Signal::KILL);
         self.kill_rest();
-        self.kill_at = Some(now() + LOOK);
+        self.kill_at = Some(now() + POLL_INTERVAL);
     }
 
     /// Kills the command's descendants. This is safe after the command was reaped, because a
@@ -343,7 +343,7 @@ impl SupervisedCommand {
     }
 
     /// If the command was asked to terminate, waits for its descendants to exit, and kills any that
-    /// outlive the grace period. [`KILLING`] bounds the wait.
+    /// outlive the grace period. [`KILL_TIMEOUT`] bounds the wait.
     async fn end_rest(&mut self, orders: &mut mpsc::Receiver<Frame>) {
         let Some(mut kill_at) = self.kill_at else {
             return;
@@ -354,7 +354,7 @@ impl SupervisedCommand {
                 self.kill_rest();
             }
             self.reap();
-            if !self.has_rest() || now() >= kill_at + KILLING {
+            if !self.has_rest() || now() >= kill_at + KILL_TIMEOUT {
                 return;
             }
             tokio::select! {
@@ -363,7 +363,7 @@ impl SupervisedCommand {
                     is_alone = true;
                     kill_at = kill_at.min(now());
                 },
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
     }

@@ -24,13 +24,13 @@ use super::page::Content;
 const MAX_CONNECTIONS: usize = 64;
 
 /// The timeout for reading request headers, which also limits idle connections.
-const REQUEST_LIMIT: Duration = Duration::from_secs(10);
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The maximum size of the request headers, in bytes.
 const MAX_HEADER_BYTES: usize = 16 << 10;
 
 /// The delay after a failed accept: the process may be out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The content security policy: resources load only from this server, and no other page may embed
 /// this one.
@@ -80,7 +80,7 @@ pub(super) async fn serve(
     let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
         let Ok((stream, _)) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_PAUSE).await;
+            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
         let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
@@ -100,7 +100,7 @@ pub(super) async fn serve(
             let mut connection = http1::Builder::new();
             connection
                 .timer(TokioTimer::new())
-                .header_read_timeout(REQUEST_LIMIT)
+                .header_read_timeout(HEADER_READ_TIMEOUT)
                 .max_header_size(MAX_HEADER_BYTES);
             // The client ended the connection, or sent no request.
             let _ = connection

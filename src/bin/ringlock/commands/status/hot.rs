@@ -16,7 +16,7 @@ use crate::output::{or_dash, span};
 use crate::table::table;
 
 /// The polling interval and the maximum number of polls.
-const PACE: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_POLLS: u32 = 30;
 
 /// The maximum numbers of tracked keys and of reported keys.
@@ -93,7 +93,7 @@ pub(super) async fn look(snapshot: &mut ClusterSnapshot<'_>, time: Duration) -> 
     let _ = snapshot.leave_unfit();
     let began = Instant::now();
     let before = pulses(snapshot, id).await;
-    let looks = (time.as_millis() / PACE.as_millis()) as u32;
+    let looks = (time.as_millis() / POLL_INTERVAL.as_millis()) as u32;
     let looks = looks.clamp(2, MAX_POLLS);
     let mut keys = FollowedKeys::new(MAX_FOLLOWED_KEYS);
     for look in 0..looks {
