@@ -267,7 +267,7 @@ async fn join(
         let snapshot = match first_round.take().filter(|seeds| seeds.is_of(&handles)) {
             Some(seeds) => seeds,
             None => {
-                members = ClusterSnapshot::since(&handles, &known).await;
+                members = ClusterSnapshot::poll_for_successor(&handles, &known).await;
                 &members
             }
         };

@@ -29,7 +29,7 @@ pub(crate) async fn check_members<'a>(
     let view = &view_nodes.view;
     let mut may_reconnect = true;
     loop {
-        let snapshot = ClusterSnapshot::since(view_nodes.handles(), view).await;
+        let snapshot = ClusterSnapshot::poll_for_successor(view_nodes.handles(), view).await;
         if let Some(later) = snapshot.successor(view).await {
             return Ok(Found::Later(Box::new(later)));
         }
@@ -58,7 +58,7 @@ pub(crate) async fn ask_other_nodes(
     let mut others = registry.seeds();
     let configured = others.len();
     others.retain(|other| view.index_of(&other.name).is_none());
-    let snapshot = ClusterSnapshot::since(&others, view).await;
+    let snapshot = ClusterSnapshot::poll_for_successor(&others, view).await;
     let later = match snapshot.successor(view).await {
         Some(served) => served,
         None => snapshot.stored_view().await.ok()??,

@@ -118,7 +118,7 @@ impl<'p> ClusterSnapshot<'p> {
     /// Polls all nodes for a [successor](Self::successor) of `known`. Returns as soon as a majority
     /// has replied and any node serves a newer view, because leases that must be extended in that
     /// view may be about to expire.
-    pub(crate) async fn since(handles: &'p [NodeHandle], known: &View) -> Self {
+    pub(crate) async fn poll_for_successor(handles: &'p [NodeHandle], known: &View) -> Self {
         let epoch = known.id().epoch;
         Self::within(handles, |answer| match served(answer) {
             Some(view) if view.epoch > epoch => Duration::ZERO,

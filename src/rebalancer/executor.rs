@@ -99,7 +99,7 @@ impl<'a> Executor<'a> {
         loop {
             self.rebalancer.leases.lifecycle().check()?;
             let (view, handles) = (Arc::clone(self.transition.view()), self.everybody()?);
-            let snapshot = ClusterSnapshot::since(&handles, &view).await;
+            let snapshot = ClusterSnapshot::poll_for_successor(&handles, &view).await;
             if let Some(newer) = snapshot.successor(&view).await {
                 self.follow(newer, &handles)?;
                 continue;
