@@ -136,7 +136,7 @@ pub(crate) fn referrals(view: &View, former: &[Former]) -> Vec<(NodeHandle, Requ
 
 /// Gives a decided view to its members and to former ones. Nodes that it does not reach get it
 /// from the next client that contacts them.
-pub(crate) fn spread(view: &View, members: &[NodeHandle], former: &[Former]) {
+pub(crate) fn broadcast_view(view: &View, members: &[NodeHandle], former: &[Former]) {
     let members = members.iter().cloned().zip(0..);
     let adoptions = members.map(|(handle, index)| (handle, adopt(view, NodeIndex::new(index))));
     let deadline = clock::now() + STEP_TIMEOUT;

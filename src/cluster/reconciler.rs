@@ -410,7 +410,7 @@ impl Reconciler {
         if let Some((view, handles)) = &next_step.newer {
             // P10: removed nodes get the view too, so that they can redirect outdated clients.
             let former = driver::left_out(&view_nodes.view, view_nodes.handles(), view);
-            driver::spread(view, handles, &former);
+            driver::broadcast_view(view, handles, &former);
         }
         Ok(next_step)
     }

@@ -190,7 +190,7 @@ impl<'a> Executor<'a> {
             .extend(driver::left_out(self.transition.view(), before, &view));
         self.former.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
         let handles = membership.registry().members(&view)?;
-        driver::spread(&view, &handles, &self.former);
+        driver::broadcast_view(&view, &handles, &self.former);
         self.transition.moved(Arc::new(view.clone()));
         membership.move_up(view, handles);
         Ok(())

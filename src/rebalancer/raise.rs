@@ -85,7 +85,7 @@ impl Rebalancer {
         Ok(match proposer::decide(view, handles, raised).await? {
             Vote::Decided(decided) => {
                 let members = self.leases.membership.registry().members(&decided)?;
-                driver::spread(&decided, &members, &[]);
+                driver::broadcast_view(&decided, &members, &[]);
                 self.leases.membership.move_up(*decided, members);
                 Ok(())
             }

@@ -63,7 +63,7 @@ handle!(
 );
 handle!(
     /// A histogram.
-    Spread, Histogram, register_histogram
+    HistogramHandle, Histogram, register_histogram
 );
 
 impl Count {
@@ -90,7 +90,7 @@ impl Level {
     }
 }
 
-impl Spread {
+impl HistogramHandle {
     #[cfg(feature = "redis")]
     pub(crate) fn note(&self, value: u32) {
         self.newest.record(value);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::error::Error;
 use crate::proto::node::message::{Answer, NodeState, NodeStatus, Request, ViewId};
-use crate::telemetry::handles::{ARE_ON, Count, Level, Spread, describe};
+use crate::telemetry::handles::{ARE_ON, Count, Level, HistogramHandle, describe};
 use crate::telemetry::metric_names::{self, Metric};
 
 /// Registers one handle for each value of the last label of `metric`. `node` is the value of the
@@ -29,8 +29,8 @@ fn each<T: fmt::Debug, const N: usize>(
 #[derive(Debug)]
 pub(crate) struct RouterMeter {
     acquires: [Count; 6],
-    wait: Spread,
-    pub(crate) hold: Spread,
+    wait: HistogramHandle,
+    pub(crate) hold: HistogramHandle,
     epoch: Level,
     joint: Level,
 }
@@ -40,8 +40,8 @@ impl Default for RouterMeter {
         describe();
         Self {
             acquires: each(&metric_names::ACQUIRES, None, Count::of),
-            wait: Spread::of(&metric_names::ACQUIRE_WAIT, &[]),
-            hold: Spread::of(&metric_names::HOLD, &[]),
+            wait: HistogramHandle::of(&metric_names::ACQUIRE_WAIT, &[]),
+            hold: HistogramHandle::of(&metric_names::HOLD, &[]),
             epoch: Level::of(&metric_names::EPOCH, &[]),
             joint: Level::of(&metric_names::VIEW_JOINT, &[]),
         }
@@ -107,7 +107,7 @@ struct NodeParts {
     states: [Level; 5],
     requests: [Count; 3],
     errors: [Count; 12],
-    round_trip: Spread,
+    round_trip: HistogramHandle,
 }
 
 impl NodeMeter {
@@ -118,7 +118,7 @@ impl NodeMeter {
                 states: each(&metric_names::NODE_STATE, Some(node), Level::of),
                 requests: each(&metric_names::NODE_REQUESTS, Some(node), Count::of),
                 errors: each(&metric_names::NODE_ERRORS, Some(node), Count::of),
-                round_trip: Spread::of(&metric_names::ROUND_TRIP, &[("node", node)]),
+                round_trip: HistogramHandle::of(&metric_names::ROUND_TRIP, &[("node", node)]),
             })
         };
         Self {
@@ -196,9 +196,9 @@ impl fmt::Debug for NodeMeter {
 pub(crate) struct PipelineMeter {
     pub(crate) connected: Level,
     pub(crate) lost: Count,
-    pub(crate) batch: Spread,
+    pub(crate) batch: HistogramHandle,
     pub(crate) queue: Level,
-    pub(crate) delay: Spread,
+    pub(crate) delay: HistogramHandle,
 }
 
 #[cfg(feature = "redis")]
@@ -209,9 +209,9 @@ impl PipelineMeter {
         Self {
             connected: Level::of(&metric_names::NODE_CONNECTED, &labels),
             lost: Count::of(&metric_names::CONNECTIONS_LOST, &labels),
-            batch: Spread::of(&metric_names::BATCH_SIZE, &labels),
+            batch: HistogramHandle::of(&metric_names::BATCH_SIZE, &labels),
             queue: Level::of(&metric_names::QUEUE, &labels),
-            delay: Spread::of(&metric_names::DELAY, &[]),
+            delay: HistogramHandle::of(&metric_names::DELAY, &[]),
         }
     }
 }

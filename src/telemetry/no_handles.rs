@@ -22,7 +22,7 @@ macro_rules! handle {
 
 handle!(Count);
 handle!(Level);
-handle!(Spread);
+handle!(HistogramHandle);
 
 impl Count {
     pub(crate) fn add_one(&self) {}
@@ -36,7 +36,7 @@ impl Level {
     pub(crate) fn take_one(&self) {}
 }
 
-impl Spread {
+impl HistogramHandle {
     #[cfg(feature = "redis")]
     pub(crate) fn note(&self, _: u32) {}
 

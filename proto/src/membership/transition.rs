@@ -310,10 +310,10 @@ impl Transition {
             Goal::Abort if is_in_progress || is_repeated => {
                 self.stable(self.view.topology()).map(propose)
             }
-            Goal::Abort => Ok(self.spread()),
+            Goal::Abort => Ok(self.check_adoption()),
             Goal::Reach { to, .. } => match self.view.next() {
                 Some(next) if next == to => self.complete(now, to),
-                _ if self.view.topology() == to => Ok(self.spread()),
+                _ if self.view.topology() == to => Ok(self.check_adoption()),
                 _ => self.begin(to),
             },
         }?;
@@ -497,7 +497,7 @@ impl Transition {
 
     /// Returns `Done` if a majority of the members, and every member that replies, serve the view
     /// (P9). Returns `Blocked` otherwise.
-    fn spread(&self) -> Move {
+    fn check_adoption(&self) -> Move {
         let obstacles = self.out();
         let is_behind = |(_, obstacle): &(String, Obstacle)| *obstacle != Obstacle::Silent;
         let serves = self.view.len() - obstacles.len();

@@ -44,7 +44,7 @@ use crate::node::redis::pipeline::queue::{MAX_BATCH, Queue};
 use crate::node::redis::pipeline::{identity_check, script_reload};
 use crate::proto::node::message::{NodeState, NodeStatus, Reply, ViewId};
 use crate::proto::time::Instant;
-use crate::telemetry::handles::Spread;
+use crate::telemetry::handles::HistogramHandle;
 
 /// The safety factor on the expected latency when load is shed. A late grant costs the server
 /// twice, because it must be released.
@@ -153,7 +153,7 @@ impl Writer {
         &mut self,
         queue: &mut Queue,
         answers: &mut Completions,
-        sizes: &Spread,
+        sizes: &HistogramHandle,
         evictions: &Evictions,
     ) {
         while self.turn == WriteTurn::Free && self.may_send(queue.len()) {
