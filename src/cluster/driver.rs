@@ -119,7 +119,7 @@ pub(crate) fn log_decided(before: &View, view: &View) {
 }
 
 /// Returns the members of `before` that are not in `view`.
-pub(crate) fn left_out(before: &View, handles: &[NodeHandle], view: &View) -> Vec<Former> {
+pub(crate) fn removed_members(before: &View, handles: &[NodeHandle], view: &View) -> Vec<Former> {
     let former = |handle: &NodeHandle| {
         let nonce = before.nonce(before.index_of(&handle.name)?);
         Some((handle.clone(), Arc::clone(nonce)))

@@ -409,7 +409,7 @@ impl Reconciler {
         let next_step = self.follow(view)?;
         if let Some((view, handles)) = &next_step.newer {
             // P10: removed nodes get the view too, so that they can redirect outdated clients.
-            let former = driver::left_out(&view_nodes.view, view_nodes.handles(), view);
+            let former = driver::removed_members(&view_nodes.view, view_nodes.handles(), view);
             driver::broadcast_view(view, handles, &former);
         }
         Ok(next_step)

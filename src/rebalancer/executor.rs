@@ -187,7 +187,7 @@ impl<'a> Executor<'a> {
         self.former
             .retain(|(handle, _)| view.index_of(&handle.name).is_none());
         self.former
-            .extend(driver::left_out(self.transition.view(), before, &view));
+            .extend(driver::removed_members(self.transition.view(), before, &view));
         self.former.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
         let handles = membership.registry().members(&view)?;
         driver::broadcast_view(&view, &handles, &self.former);
