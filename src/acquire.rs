@@ -210,7 +210,7 @@ impl Acquire {
     }
 
     /// Creates the settings for a multi-key call. The key is set later.
-    pub(crate) fn of_many(leases: Arc<Leases>) -> Self {
+    pub(crate) fn for_many_keys(leases: Arc<Leases>) -> Self {
         Self::new(leases, "", false)
     }
 

@@ -434,7 +434,7 @@ impl Config {
         bounded("router.max_ttl", *max_ttl)?;
         bounded("router.view_lease", *view_lease)?;
         Ttl::new(*ttl, *max_ttl).map_err(ConfigError::Ttl)?;
-        RetainRules::of(self)?;
+        RetainRules::from_config(self)?;
         if self.router.local_handoffs() > MAX_LOCAL_HANDOFFS {
             return Err(ConfigError::Setting {
                 setting: "router.max_local_handoffs",

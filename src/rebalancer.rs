@@ -208,7 +208,7 @@ impl Rebalancer {
                 "its address leads to another server, or the server lost its data: replace the node".into(),
             );
         }
-        let snapshot = ClusterSnapshot::of_most(view_nodes.handles()).await;
+        let snapshot = ClusterSnapshot::poll_majority(view_nodes.handles()).await;
         let introduced = known.iter().map(|(handle, status)| (*handle, status));
         let twin = snapshot
             .answers()
@@ -381,7 +381,7 @@ impl Rebalancer {
         self.leases.lifecycle().check()?;
         let view_nodes = self.leases.nodes();
         let look = view_nodes.refresh.look(None);
-        let look = Allowance::of(2 * STEP_TIMEOUT).limit(look).await.flatten();
+        let look = Allowance::new(2 * STEP_TIMEOUT).limit(look).await.flatten();
         if let Some(error) = look.and_then(|look| look.error) {
             return Err(error.into());
         }

@@ -61,7 +61,7 @@ impl Explored {
             Act::Recall(who) => self.turn(world, who, Client::recall),
             Act::Downgrade(who) => self.turn(world, who, Client::downgrade),
             Act::HandOver(who) => {
-                world.handed = Transfer::of(&world.clients[who]);
+                world.handed = Transfer::from_client(&world.clients[who]);
                 self.turn(world, who, Client::hand_over);
             }
             Act::TakeUp(who) => self.turn(world, who, Client::adopt),

@@ -17,7 +17,7 @@ pub(crate) struct Transfer {
 }
 
 impl Transfer {
-    pub(crate) fn of(client: &Client) -> Option<Self> {
+    pub(crate) fn from_client(client: &Client) -> Option<Self> {
         let lease = client.lease.as_ref()?;
         Some(Self {
             token: lease.token.clone(),

@@ -286,7 +286,7 @@ mod tests {
 
     impl Run {
         /// Extends `lease` if it is granted, and else asks for it.
-        fn of(mut lease: Tenure<Arc<View>>) -> Self {
+        fn new(mut lease: Tenure<Arc<View>>) -> Self {
             let token = Token::new(1, None);
             let machine = match lease.extend(None, (&key(0), &token), terms().ttl, T0) {
                 Some(params) => Running::Extend(Extend::new(params)),
@@ -323,7 +323,7 @@ mod tests {
     #[test]
     fn a_late_grant_has_the_lease_woken_at_its_lapse_or_ends_it() {
         let third_after = |delay| {
-            let mut run = Run::of(asked(terms()));
+            let mut run = Run::new(asked(terms()));
             run.hears(0, GRANTED);
             run.hears(1, GRANTED);
             run.now = T0 + delay;
@@ -344,10 +344,10 @@ mod tests {
     #[test]
     fn a_grant_that_arrives_during_an_extend_vouches_by_its_count() {
         for (counter, is_extended) in [(1, true), (2, false)] {
-            let mut attempt = Run::of(asked(terms()));
+            let mut attempt = Run::new(asked(terms()));
             attempt.hears(0, GRANTED);
             attempt.hears(1, GRANTED);
-            let mut extend = Run::of(attempt.lease.clone());
+            let mut extend = Run::new(attempt.lease.clone());
             attempt.hears(2, Reply::Granted { counter });
             extend.lease = attempt.lease;
             extend.hears(0, Reply::Lost(None));
@@ -364,7 +364,7 @@ mod tests {
         let busy = Reply::Busy(CurrentHolder::new(Holder::readers(), None));
         for odd in [Reply::Granted { counter: 2 }, busy] {
             for position in 0..3 {
-                let mut run = Run::of(asked(terms()));
+                let mut run = Run::new(asked(terms()));
                 let reply = |node| {
                     if node == position {
                         odd.clone()
@@ -391,7 +391,7 @@ mod tests {
     #[test]
     fn a_lease_that_was_handed_over_is_not_healed() {
         for (end, heals) in [(None, 1), (Some(Loss::HandedOver), 0)] {
-            let mut run = Run::of(held(terms()));
+            let mut run = Run::new(held(terms()));
             run.lease.end(end, T0);
             assert_eq!(run.hears(0, KEPT), []);
             assert_eq!(run.hears(1, KEPT), []);
@@ -402,7 +402,7 @@ mod tests {
     #[test]
     fn a_lease_that_has_become_a_reader_s_is_not_lost_to_readers() {
         for (is_shared, end) in [(true, None), (false, Some(Loss::TakenOver))] {
-            let mut run = Run::of(held(terms()));
+            let mut run = Run::new(held(terms()));
             run.is_shared = is_shared;
             for node in 0..3 {
                 let readers = CurrentHolder::new(Holder::readers(), None);

@@ -9,13 +9,13 @@ pub(crate) fn digits(number: u128) -> [u8; DIGITS] {
     let mut digits = [0; DIGITS];
     for (part, out) in digits.chunks_exact_mut(8).enumerate() {
         let part = (number >> (96 - 32 * part)) as u32;
-        out.copy_from_slice(&of_eight(part).to_be_bytes());
+        out.copy_from_slice(&encode_u32(part).to_be_bytes());
     }
     digits
 }
 
 /// Returns the eight hex digits of `number`, one per byte.
-fn of_eight(number: u32) -> u64 {
+fn encode_u32(number: u32) -> u64 {
     // Each step halves the width of the parts, down to one digit in each byte.
     let halves = u64::from(number);
     let quarters = (halves | halves << 16) & 0x0000_ffff_0000_ffff;

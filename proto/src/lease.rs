@@ -189,7 +189,7 @@ const RECALL_MARK: u8 = b'\t';
 
 impl RecallId {
     /// Creates an ID from random bits.
-    pub fn of_random(random: u64) -> Self {
+    pub fn from_random(random: u64) -> Self {
         Self(NonZeroU32::new(random as u32).unwrap_or(NonZeroU32::MIN))
     }
 
@@ -268,7 +268,7 @@ impl Token {
         RANDOM_LEN + 1 + MAX_LABEL_BYTES + 1 + MAX_NOTE_BYTES + 1 + RECALL_DIGITS;
 
     /// Parses a stored token. Returns `None` if the value is not in ringlock's format.
-    pub fn of_stored(stored: &[u8]) -> Option<Self> {
+    pub fn from_stored(stored: &[u8]) -> Option<Self> {
         let (random, rest) = stored.split_at_checked(RANDOM_LEN)?;
         let random = u128::from_str_radix(std::str::from_utf8(random).ok()?, 16).ok()?;
         let (text, recall) = RecallId::split(rest.strip_prefix(b" ").unwrap_or(rest));
@@ -367,7 +367,7 @@ impl Token {
 
     /// Returns the holder that other clients read from this token.
     pub fn holder(&self) -> Holder {
-        Holder::of_stored(&self.stored())
+        Holder::from_stored(&self.stored())
     }
 }
 
@@ -398,7 +398,7 @@ pub struct Holder {
 
 impl Holder {
     /// Reads the holder from the value found under a key.
-    pub fn of_stored(value: &[u8]) -> Self {
+    pub fn from_stored(value: &[u8]) -> Self {
         let (head, tail) = value.split_at(value.len().min(RANDOM_LEN));
         let is_ours = head.len() == RANDOM_LEN
             && head.iter().all(u8::is_ascii_hexdigit)
@@ -410,7 +410,7 @@ impl Holder {
         };
         let (text, recall) = RecallId::split(text);
         Self {
-            text: HolderText::of_stored(text),
+            text: HolderText::from_stored(text),
             recall,
             foreign: !is_ours,
             endless: false,
@@ -507,7 +507,7 @@ mod tests {
 
     #[test]
     fn a_token_names_the_router_that_it_is_recalled_from() {
-        let id = RecallId::of_random(0xab);
+        let id = RecallId::from_random(0xab);
         assert_eq!(id.to_string(), "000000ab");
         for (label, stored) in [(Some("web:1"), " web:1\t000000ab"), (None, " \t000000ab")] {
             let token = Token::recallable(7, label.map(Into::into), Some(id));
@@ -538,9 +538,9 @@ mod tests {
             b"00000000-0000-0000-0000-0000000000ab",
             b"zz\xff",
         ] {
-            assert!(Holder::of_stored(value).is_foreign(), "{value:?}");
+            assert!(Holder::from_stored(value).is_foreign(), "{value:?}");
         }
-        assert!(!Holder::of_stored(&[b'f'; 32]).is_foreign());
+        assert!(!Holder::from_stored(&[b'f'; 32]).is_foreign());
     }
 
     #[test]

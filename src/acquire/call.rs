@@ -31,7 +31,7 @@ use std::time::Duration;
 use tokio::task::coop;
 
 use crate::acquire::Acquire;
-use crate::acquire::failure::{FailedAttempt, of_adoption};
+use crate::acquire::failure::{FailedAttempt, to_adoption_error};
 use crate::acquire::fifo::{self, Waiter};
 use crate::acquire::retry::{Limits, give_way};
 use crate::clock;
@@ -469,7 +469,7 @@ impl Contest<'_> {
     /// Translates `error` if the call is an adoption: the lease is lost if others hold the key.
     fn adopting(&self, error: Error) -> Error {
         match self.call.rare().previous_token {
-            Some(_) => of_adoption(error),
+            Some(_) => to_adoption_error(error),
             None => error,
         }
     }
@@ -511,7 +511,7 @@ pub(super) fn settle(
             Ok(Granted { lease, fence })
         }
         Err(refused) => {
-            let failed = Box::new(FailedAttempt::of(&lease, refused));
+            let failed = Box::new(FailedAttempt::from_denied(&lease, refused));
             events::refused(&lease.key, &failed.error);
             Err(failed)
         }

@@ -39,7 +39,7 @@ impl FailedAttempt {
 
     /// Creates the failure of an attempt that the nodes denied.
     #[cold]
-    pub(crate) fn of(lease: &Lease, denied: Denied) -> Self {
+    pub(crate) fn from_denied(lease: &Lease, denied: Denied) -> Self {
         let view_nodes = &lease.view_nodes;
         let refusals = &denied.refusals;
         let is_outdated = refusals.iter().any(|(node, refusal)| {
@@ -47,7 +47,7 @@ impl FailedAttempt {
         });
         let placement = lease.read(|tenure| tenure.base().placement);
         let is_silence = is_silence(lease, &placement, &denied);
-        let conflict = Conflict::of(&placement, denied.granted, refusals);
+        let conflict = Conflict::from_refusals(&placement, denied.granted, refusals);
         let is_contended = is_contended(&placement, &denied);
         count(lease, is_contended);
         let error = match is_contended {
@@ -71,7 +71,7 @@ impl FailedAttempt {
             view_nodes: Arc::clone(&lease.view_nodes),
             began: lease.read(Tenure::began),
             error: Error::Closed,
-            conflict: Conflict::of(&lease.read(|tenure| tenure.base().placement), 0, &[]),
+            conflict: Conflict::from_refusals(&lease.read(|tenure| tenure.base().placement), 0, &[]),
             is_outdated: false,
             is_silence: false,
         }
@@ -191,7 +191,7 @@ fn is_unanswered(refusal: &Refusal) -> bool {
 }
 
 /// Translates the `error` of an adoption: the lease is lost if the key has another holder or none.
-pub(crate) fn of_adoption(error: Error) -> Error {
+pub(crate) fn to_adoption_error(error: Error) -> Error {
     let is_lost = |node: &&NodeCause| matches!(node.cause, Cause::Held(_) | Cause::Gone);
     let (key, reason) = match error {
         Error::Contended { key, .. } => (key, Loss::TakenOver),

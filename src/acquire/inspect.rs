@@ -82,7 +82,7 @@ impl Leases {
             (node, node::call(&*handle.node, request, deadline).await)
         };
         let answers = join_all(placement.nodes().iter().map(ask)).await;
-        Ok(Answers::of(placement, answers))
+        Ok(Answers::new(placement, answers))
     }
 
     /// Adds the local waiter count and idle state to `held`.
@@ -102,7 +102,7 @@ impl Leases {
 }
 
 impl Answers {
-    fn of(placement: Placement, answers: Vec<(NodeIndex, Answer)>) -> Self {
+    fn new(placement: Placement, answers: Vec<(NodeIndex, Answer)>) -> Self {
         let mut all = Self {
             placement,
             holders: Vec::new(),
@@ -117,7 +117,7 @@ impl Answers {
                         .voter(node)
                         .map_or(all.free, |voter| all.free.with(voter));
                 }
-                other => all.refusals.push((node, Refusal::of(other))),
+                other => all.refusals.push((node, Refusal::from_answer(other))),
             }
         }
         all

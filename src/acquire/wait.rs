@@ -118,7 +118,7 @@ pub(crate) struct Conflict {
 
 impl Conflict {
     /// Creates the conflict from an attempt's `refusals` and the number of nodes that `granted` it.
-    pub(crate) fn of(
+    pub(crate) fn from_refusals(
         placement: &Placement,
         granted: usize,
         refusals: &[(NodeIndex, Refusal)],
@@ -163,7 +163,7 @@ impl Conflict {
     pub(super) fn busy_everywhere(placement: &Placement) -> Self {
         Self {
             busy: placement.voters(),
-            ..Self::of(placement, 0, &[])
+            ..Self::from_refusals(placement, 0, &[])
         }
     }
 
@@ -558,7 +558,7 @@ mod tests {
         fn open(nodes: u16, granted: usize, refusals: &[(NodeIndex, Refusal)]) -> Self {
             let nodes: Vec<NodeIndex> = (0..nodes).map(NodeIndex::new).collect();
             let placement = Placement::stable(FenceCounterId::SINGLE, &nodes);
-            let conflict = Conflict::of(&placement, granted, refusals);
+            let conflict = Conflict::from_refusals(&placement, granted, refusals);
             let key = Key::new("k").unwrap();
             let mut watched = Self {
                 lists: Vec::new(),
@@ -676,7 +676,7 @@ mod tests {
     #[test]
     fn the_first_entry_to_expire_counts() {
         let placement = Placement::stable(FenceCounterId::SINGLE, &[1, 2, 3].map(NodeIndex::new));
-        let conflict = Conflict::of(&placement, 0, &[busy(3), busy(2), down(1)]);
+        let conflict = Conflict::from_refusals(&placement, 0, &[busy(3), busy(2), down(1)]);
         assert_eq!(conflict.free_in, Some(kept_for(Duration::from_millis(7))));
     }
 

@@ -21,7 +21,7 @@ pub(crate) struct Allowance {
 }
 
 impl Allowance {
-    pub(crate) fn of(span: Duration) -> Self {
+    pub(crate) fn new(span: Duration) -> Self {
         Self::until(clock::now() + span)
     }
 

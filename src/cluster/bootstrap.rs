@@ -193,7 +193,7 @@ async fn observe(bootstrap: &mut Bootstrap, servers: &[NodeHandle]) -> Result<()
         let ages = servers.iter().zip(incarnations);
         let ages = ages.map(async |(server, incarnation)| {
             let age = server.node.remembers(incarnation?);
-            Allowance::of(LOOKUP_TIMEOUT).limit(age).await.flatten()
+            Allowance::new(LOOKUP_TIMEOUT).limit(age).await.flatten()
         });
         let answers = answers.into_iter().zip(join_all(ages).await);
         for (index, (answer, data_age)) in answers.enumerate() {
@@ -208,7 +208,7 @@ async fn observe(bootstrap: &mut Bootstrap, servers: &[NodeHandle]) -> Result<()
             return Err(Outcome::Refused(refusal(&servers[index], error)));
         }
     }
-    let snapshot = ClusterSnapshot::of(servers).await;
+    let snapshot = ClusterSnapshot::poll_all(servers).await;
     let evicting = snapshot.silent().iter().find(|cause| cause.is_evicting());
     let incomplete = evicting
         .cloned()

@@ -88,10 +88,10 @@ pub(crate) async fn compare(
     }
     // Even `OnMismatch::Follow` must not silently give less fault tolerance than configured.
     let served = view.next().unwrap_or(view.topology());
-    let Some(shortfall) = Shortfall::of(served, &options.topology) else {
+    let Some(shortfall) = Shortfall::between(served, &options.topology) else {
         return Ok(());
     };
-    let asked = ClusterSnapshot::of(seeds).await;
+    let asked = ClusterSnapshot::poll_all(seeds).await;
     let shortfall = shortfall.without(|name| asked.status(name).is_none());
     Err(Error::LessSafe {
         serving: view.id(),

@@ -120,7 +120,7 @@ pub(crate) async fn establish(
 
 async fn round(options: &mut ConnectOptions, registry: &NodeRegistry) -> Result<Round, Error> {
     let seeds = registry.seeds();
-    let snapshot = ClusterSnapshot::of_seeds(&seeds).await;
+    let snapshot = ClusterSnapshot::poll_seeds(&seeds).await;
     let is_served = snapshot.newest().is_some();
     let known = if is_served {
         snapshot.newest_view().await?
@@ -208,7 +208,7 @@ async fn restart_as_configured(
     let Some(goal) = configured_goal(options, stored, &seeds) else {
         return Ok(None);
     };
-    let snapshot = ClusterSnapshot::of(&seeds).await;
+    let snapshot = ClusterSnapshot::poll_all(&seeds).await;
     let is_unchanged =
         snapshot.check()?.newest().is_none() && snapshot.later_view(stored).await?.is_none();
     Ok(Some(match snapshot.complete().filter(|_| is_unchanged) {
@@ -364,7 +364,7 @@ pub(crate) async fn restart(
     registry: &NodeRegistry,
     audience: Audience<'_>,
 ) -> Result<Outcome, Error> {
-    let snapshot = ClusterSnapshot::of(handles).await;
+    let snapshot = ClusterSnapshot::poll_all(handles).await;
     let is_lost = vote_outlook(view, |name| snapshot.status(name)) == VoteOutlook::StartsAnew
         && snapshot
             .newest()
@@ -401,7 +401,7 @@ struct Tolerance {
 impl Tolerance {
     fn new(options: &ConnectOptions) -> Self {
         Self {
-            left: Allowance::of(options.tolerance),
+            left: Allowance::new(options.tolerance),
             reported_at: None,
             warn_at: None,
         }

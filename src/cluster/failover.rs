@@ -42,14 +42,14 @@ pub(crate) struct Stopped {
 pub(crate) async fn stop_former_primaries(members: &[NodeHandle], which: Stop) -> Stopped {
     let lookups = members.iter().map(async |member| {
         let lookup = member.node.other_primaries();
-        let found = Allowance::of(LOOKUP_TIMEOUT).limit(lookup).await;
+        let found = Allowance::new(LOOKUP_TIMEOUT).limit(lookup).await;
         found.into_iter().flatten().map(|node| NodeHandle {
             node,
             ..member.clone()
         })
     });
     let former: Vec<NodeHandle> = join_all(lookups).await.into_iter().flatten().collect();
-    let before = ClusterSnapshot::of(&former).await;
+    let before = ClusterSnapshot::poll_all(&former).await;
     let stop = |(server, status): (&NodeHandle, _)| {
         Some((
             server.clone(),
@@ -62,7 +62,7 @@ pub(crate) async fn stop_former_primaries(members: &[NodeHandle], which: Stop) -
     // A server that refuses has changed, and may have adopted a view just now.
     let has_changed = |answer: &Answer| matches!(answer, Ok(Reply::Refused(_)));
     let was_serving = send_all(requests).await.iter().any(has_changed) || before.newest().is_some();
-    let stored = ClusterSnapshot::of(&former).await.stored_view().await;
+    let stored = ClusterSnapshot::poll_all(&former).await.stored_view().await;
     let stopped = before
         .answers()
         .filter(|(_, status)| former_primary::was_stopped(status));

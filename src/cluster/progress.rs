@@ -106,7 +106,7 @@ impl Listener {
         events::first_start_waits(wait, &progress);
         match &self.hear {
             Some(hear) => hear(&progress),
-            None => notice::of_wait(wait, &progress),
+            None => notice::print_wait(wait, &progress),
         }
     }
 

@@ -66,7 +66,7 @@ impl NodeRegistry {
     ) -> Result<Self, ConfigError> {
         let known = |name: &str, node, is_given| KnownNode {
             node,
-            meter: NodeMeter::of(name),
+            meter: NodeMeter::new(name),
             address: None,
             is_given,
             aliased: None,
@@ -111,7 +111,7 @@ impl NodeRegistry {
                     node.node = make(config, &configured)?;
                 }
             }
-            node.meter = NodeMeter::of(served);
+            node.meter = NodeMeter::new(served);
             known.insert(served.clone(), node);
         }
         Ok(())
@@ -227,7 +227,7 @@ impl NodeRegistry {
         let node = config.reach_at(name, address);
         let known = KnownNode {
             node: make(config, &node)?,
-            meter: NodeMeter::of(name),
+            meter: NodeMeter::new(name),
             address: Some(address.into()),
             is_given: false,
             aliased: None,
@@ -259,7 +259,7 @@ impl NodeRegistry {
         let known = KnownNode {
             address: Some(made.address()),
             node: made,
-            meter: NodeMeter::of(&node.name),
+            meter: NodeMeter::new(&node.name),
             is_given: false,
             aliased: None,
         };

@@ -96,18 +96,18 @@ pub(crate) struct ClusterSnapshot<'p> {
 
 impl<'p> ClusterSnapshot<'p> {
     /// Polls all nodes, and waits the full timeout for each.
-    pub(crate) async fn of(handles: &'p [NodeHandle]) -> Self {
+    pub(crate) async fn poll_all(handles: &'p [NodeHandle]) -> Self {
         Self::within(handles, |_| STEP_TIMEOUT).await
     }
 
     /// Polls all nodes, but waits only briefly once a majority has replied.
-    pub(crate) async fn of_most(handles: &'p [NodeHandle]) -> Self {
+    pub(crate) async fn poll_majority(handles: &'p [NodeHandle]) -> Self {
         Self::within(handles, |_| STRAGGLER_TIMEOUT).await
     }
 
     /// Polls all nodes. If any serves a view, a majority of replies suffices, because only a
     /// bootstrap needs every node.
-    pub(crate) async fn of_seeds(handles: &'p [NodeHandle]) -> Self {
+    pub(crate) async fn poll_seeds(handles: &'p [NodeHandle]) -> Self {
         Self::within(handles, |answer| match served(answer) {
             Some(_) => STRAGGLER_TIMEOUT,
             None => STEP_TIMEOUT,

@@ -30,7 +30,7 @@ impl IntoConfig for Config {
 
 impl IntoConfig for &str {
     fn into_config(self) -> Result<Config, ConfigError> {
-        Config::of_addresses(self, "the addresses")
+        Config::from_addresses(self, "the addresses")
     }
 }
 
@@ -69,7 +69,7 @@ impl Config {
     /// Creates a configuration from a list of seed URLs, accepting any topology. `named_by`
     /// describes the source of the list in error messages.
     #[doc(hidden)]
-    pub fn of_addresses(list: &str, named_by: &str) -> Result<Self, ConfigError> {
+    pub fn from_addresses(list: &str, named_by: &str) -> Result<Self, ConfigError> {
         let mut config = Self::default().as_served();
         let mut on_data_loss = None;
         for (index, url) in split(list).into_iter().enumerate() {
@@ -190,7 +190,7 @@ mod tests {
     #[cfg(feature = "redis")]
     #[test]
     fn an_address_may_set_on_data_loss() {
-        let read = |list| Config::of_addresses(list, "x").map_err(|error| error.to_string());
+        let read = |list| Config::from_addresses(list, "x").map_err(|error| error.to_string());
         let config =
             read("redis://a/1?on_data_loss=continue unix:///s?db=2&on_data_loss=continue").unwrap();
         assert_eq!(config.router.on_data_loss, OnDataLoss::Continue);
@@ -217,12 +217,12 @@ mod tests {
     #[test]
     fn a_node_has_the_name_of_its_address() {
         let list = "redis://:pw@a,redis+sentinel://b:1,c:2/main redis+cluster://e,f?tag=n1";
-        let config = Config::of_addresses(list, "x").unwrap();
+        let config = Config::from_addresses(list, "x").unwrap();
         let names: Vec<&str> = config.nodes.iter().map(|node| &*node.name).collect();
         assert_eq!(names, ["a:6379", "b:1,c:2/main", "e:6379,f:6379?tag=n1"]);
 
         let list = "redis://:s3cret@a,http://:s3cret@b";
-        let problem = Config::of_addresses(list, "--nodes").unwrap_err();
+        let problem = Config::from_addresses(list, "--nodes").unwrap_err();
         let problem = problem.to_string();
         assert!(
             problem.starts_with("node 2 of --nodes: its url "),

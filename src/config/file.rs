@@ -40,7 +40,7 @@ impl Config {
             },
             other => other,
         })?;
-        read.origin = Origin::of(path);
+        read.origin = Origin::from_path(path);
         Ok(read)
     }
 }

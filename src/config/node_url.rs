@@ -124,7 +124,7 @@ impl NodeUrl {
         }
         let (own, host) = split_login(authority);
         let at = endpoint(host, PORT).ok_or_else(|| no_host(host))?;
-        let fields = Fields::of(query, &["protocol"], HELP)?;
+        let fields = Fields::parse(query, &["protocol"], HELP)?;
         check_protocol(&fields)?;
         Ok(Self {
             location: ServerLocation::Host { at, is_tls },
@@ -137,7 +137,7 @@ impl NodeUrl {
         let rest = rest.strip_prefix("localhost").unwrap_or(rest);
         let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
         let path = socket_path(path)?;
-        let fields = Fields::of(query, &["user", "pass", "db", "protocol"], HELP)?;
+        let fields = Fields::parse(query, &["user", "pass", "db", "protocol"], HELP)?;
         check_protocol(&fields)?;
         // Decoded like form fields, as the crate `redis` does.
         let text = |name| {
@@ -146,7 +146,7 @@ impl NodeUrl {
         };
         Ok(Self {
             location: ServerLocation::Socket(path),
-            login: Login::of(text("user")?, text("pass")?),
+            login: Login::new(text("user")?, text("pass")?),
             database: database(fields.get("db").unwrap_or_default())?,
         })
     }
@@ -161,7 +161,7 @@ impl NodeUrl {
         }
         let sentinels = locators(hosts, SENTINEL_PORT, "sentinels")?;
         let known = ["sentinel_user", "sentinel_password", "protocol"];
-        let fields = Fields::of(query, &known, SENTINEL_HELP)?;
+        let fields = Fields::parse(query, &known, SENTINEL_HELP)?;
         check_protocol(&fields)?;
         let text = |name| fields.get(name).map(decoded).transpose();
         let (user, password) = (text("sentinel_user")?, text("sentinel_password")?);
@@ -172,7 +172,7 @@ impl NodeUrl {
             location: ServerLocation::Service {
                 name: name.into(),
                 sentinels: sentinels.ok_or_else(malformed)?,
-                login: Login::of(user, password),
+                login: Login::new(user, password),
                 is_tls,
             },
             login: own.map_or(Ok(None), login)?,
@@ -186,7 +186,7 @@ impl NodeUrl {
         let (own, hosts) = split_login(authority);
         let database = database(path)
             .map_err(|_| format!("has a database that is not a number: {CLUSTER_HELP}"))?;
-        let fields = Fields::of(query, &["tag", "protocol"], CLUSTER_HELP)?;
+        let fields = Fields::parse(query, &["tag", "protocol"], CLUSTER_HELP)?;
         check_protocol(&fields)?;
         let tag = fields.get("tag").unwrap_or_default();
         if !is_word(tag) || tag.len() > MAX_TAG {
@@ -642,7 +642,7 @@ mod tests {
             proptest::option::of(any::<String>()),
             proptest::option::of(any::<String>()),
         );
-        parts.prop_map(|(user, password)| Login::of(user, password))
+        parts.prop_map(|(user, password)| Login::new(user, password))
     }
 
     fn places() -> impl Strategy<Value = ServerLocation> {

@@ -16,7 +16,7 @@ pub(crate) struct Origin(
 impl Origin {
     /// Records `path` if it is a regular file, since a pipe cannot be reread. The path is made
     /// absolute, because the working directory may change.
-    pub(crate) fn of(path: &Path) -> Self {
+    pub(crate) fn from_path(path: &Path) -> Self {
         let path = path.is_file().then(|| absolute(path).ok());
         Self(path.flatten())
     }

@@ -41,7 +41,7 @@ impl RetainRules {
     ///
     /// # Errors
     /// Fails if a retention time plus the default TTL exceeds `max_ttl`.
-    pub(crate) fn of(config: &Config) -> Result<Self, ConfigError> {
+    pub(crate) fn from_config(config: &Config) -> Result<Self, ConfigError> {
         let router = &config.router;
         let most = router.max_ttl.saturating_sub(router.ttl);
         let times = config.retain.iter().map(|rule| ("retain.time", rule.time));
@@ -87,7 +87,7 @@ mod tests {
         "#
         .parse()
         .unwrap();
-        let rules = RetainRules::of(&config).unwrap();
+        let rules = RetainRules::from_config(&config).unwrap();
         for (key, seconds) in [("a/b/c", 0), ("a/c", 3), ("a", 2), ("b/", 2)] {
             let time = rules.time(&Key::new(key).unwrap());
             assert_eq!(time, Duration::from_secs(seconds), "{key}");

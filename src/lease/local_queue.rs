@@ -186,7 +186,7 @@ impl<H: Expires> LocalQueue<H> {
             Entry::Vacant(vacant) => {
                 let mut ticket = self.ticket(queue_id, &mut shard.turns);
                 ticket.streak = shard.streaks.resume(queue_id.short(), now);
-                vacant.insert(Queue::of(&ticket));
+                vacant.insert(Queue::new(&ticket));
                 Ok(ticket)
             }
             Entry::Occupied(queue) => {

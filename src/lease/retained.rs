@@ -45,7 +45,7 @@ pub(crate) struct Retention {
 impl Default for Retention {
     fn default() -> Self {
         Self {
-            id: RecallId::of_random(random::unique_id()),
+            id: RecallId::from_random(random::unique_id()),
             history: ReuseHistory::default(),
             open: AtomicUsize::new(0),
             worn_epoch: AtomicU32::new(0),

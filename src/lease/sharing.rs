@@ -21,7 +21,7 @@ const GUARDS: u32 = LENT - 1;
 
 impl Sharing {
     /// Creates the state of a lease that is requested in `mode`.
-    pub(crate) fn of(mode: Mode) -> Self {
+    pub(crate) fn from_mode(mode: Mode) -> Self {
         Self(AtomicU32::new(if mode.is_shared() {
             SHARED | 1
         } else {
@@ -97,13 +97,13 @@ mod tests {
 
     #[test]
     fn the_last_reader_ends_the_lease() {
-        for readers in [Sharing::of(Mode::Shared), Sharing::taken_over(true)] {
+        for readers in [Sharing::from_mode(Mode::Shared), Sharing::taken_over(true)] {
             assert!(readers.join() && readers.has_readers());
             assert!(!readers.leave());
             assert!(readers.leave() && !readers.has_readers());
             assert!(!readers.join() && !readers.open());
         }
-        let writer = Sharing::of(Mode::Exclusive);
+        let writer = Sharing::from_mode(Mode::Exclusive);
         assert!(!writer.join() && !writer.open() && !writer.has_readers());
         assert!(writer.leave());
     }

@@ -146,7 +146,7 @@ impl Lease {
             )),
             view_nodes,
             key: key.clone(),
-            sharing: Sharing::of(token.mode()),
+            sharing: Sharing::from_mode(token.mode()),
             token,
             retained,
         })

@@ -89,7 +89,7 @@ impl RedisNode {
     fn start(name: &str, address: Arc<Address>, options: RedisOptions) -> Self {
         let given = options.clone();
         let options = options.named_at(&address);
-        let pipeline = Arc::new(Pipeline::new(PipelineMeter::of(name), options.literal));
+        let pipeline = Arc::new(Pipeline::new(PipelineMeter::new(name), options.literal));
         (pipeline.evictions).set_ignored(options.on_data_loss == OnDataLoss::Continue);
         let tracker = Tracker::new(Arc::clone(&address), &options);
         let tracking = Arc::clone(&tracker);
@@ -154,7 +154,7 @@ impl RedisNode {
 
 /// Parses the URL of a node that will be connected to.
 fn reached_at(url: &str, options: &RedisOptions) -> Result<Arc<Address>, String> {
-    let address = Arc::new(Address::of_node(url, options)?);
+    let address = Arc::new(Address::from_node(url, options)?);
     let ignored = foreign_fields(url);
     if !ignored.is_empty() {
         events::fields_ignored(&address, &ignored.join(", "));

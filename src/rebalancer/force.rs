@@ -144,7 +144,7 @@ impl Rebalancer {
             answering,
             abandoned,
         } = self.assessment(abandoned, changes).await?;
-        let snapshot = ClusterSnapshot::of(&left).await;
+        let snapshot = ClusterSnapshot::poll_all(&left).await;
         check_heard(&left, &snapshot)?;
         if let Some(view) = snapshot
             .newest()
@@ -175,7 +175,7 @@ impl Rebalancer {
                 return Err(RebalanceError::Blocked { nodes });
             }
             Outcome::Interrupted | Outcome::NeedsOperator(_) => {
-                check_heard(&left, &ClusterSnapshot::of(&left).await)?;
+                check_heard(&left, &ClusterSnapshot::poll_all(&left).await)?;
                 return Err(RebalanceError::Superseded { view: before.id() });
             }
         };
@@ -201,7 +201,7 @@ impl Rebalancer {
         let before = Arc::clone(&view_nodes.view);
         let abandoned: BTreeSet<String> = abandoned.into_iter().collect();
         let topology = remainder(&before, &abandoned, changes)?;
-        let snapshot = ClusterSnapshot::of(view_nodes.handles()).await;
+        let snapshot = ClusterSnapshot::poll_all(view_nodes.handles()).await;
         let answering = snapshot.answers().map(|(handle, _)| handle);
         let answering: Vec<NodeHandle> = answering
             .filter(|handle| abandoned.contains(&*handle.name))
@@ -239,7 +239,7 @@ impl Rebalancer {
 
 /// Tries to quarantine the abandoned nodes that still respond.
 async fn stop_abandoned(answering: &[NodeHandle]) {
-    let snapshot = ClusterSnapshot::of(answering).await;
+    let snapshot = ClusterSnapshot::poll_all(answering).await;
     let stop = |(handle, status): (&NodeHandle, &NodeStatus)| {
         (handle.clone(), quarantine(status, fresh_nonce()))
     };

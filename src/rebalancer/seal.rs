@@ -132,7 +132,7 @@ impl Rebalancer {
         loop {
             let view_nodes = self.with_members(&named).await?;
             let view = &*view_nodes.view;
-            let snapshot = ClusterSnapshot::of(view_nodes.handles()).await;
+            let snapshot = ClusterSnapshot::poll_all(view_nodes.handles()).await;
             let names = with_cohosted(&named, &snapshot);
             let targets = targets(view, &names)?;
             // M8: the restart would hide an eviction after the seal.
@@ -222,7 +222,7 @@ impl Rebalancer {
     ) -> Result<Report, RebalanceError> {
         let nodes: BTreeSet<String> = nodes.into_iter().collect();
         let view_nodes = self.with_members(&nodes).await?;
-        let snapshot = ClusterSnapshot::of(view_nodes.handles()).await;
+        let snapshot = ClusterSnapshot::poll_all(view_nodes.handles()).await;
         let (view, causes) = (&view_nodes.view, snapshot.silent().to_vec());
         if !snapshot.can_vote(view) && !causes.is_empty() {
             return Err(RebalanceError::TooFewVotes {

@@ -252,7 +252,7 @@ async fn establish(
         wait: config.router.wait,
         max_hold: config.router.max_hold,
         max_local_handoffs: config.router.local_handoffs(),
-        retain: RetainRules::of(config)?,
+        retain: RetainRules::from_config(config)?,
         label,
     };
     let leases = Leases::start(Arc::clone(&membership), context, defaults, reserved);

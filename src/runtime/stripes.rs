@@ -16,7 +16,7 @@ struct Stripe<T>(T);
 
 impl<T> Striped<T> {
     /// Creates each stripe by calling `part`.
-    pub(crate) fn of(mut part: impl FnMut() -> T) -> Self {
+    pub(crate) fn from_fn(mut part: impl FnMut() -> T) -> Self {
         Self(std::array::from_fn(|_| Stripe(part())))
     }
 

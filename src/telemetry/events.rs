@@ -160,7 +160,7 @@ pub(crate) fn whole(node: &str) {
 
 /// A node is sealed, and grants nothing for that long at most.
 pub(crate) fn sealed(node: &str, wait: Duration) {
-    notice::of_wait(
+    notice::print_wait(
         wait,
         &Plain(format_args!(
             "node {node} is sealed: it grants nothing until its server has restarted, or for {:?}",
@@ -171,7 +171,7 @@ pub(crate) fn sealed(node: &str, wait: Duration) {
 
 /// A sealed node is back, but this process did not watch its clock across the restart (M9).
 pub(crate) fn unwatched(node: &str, wait: Duration) {
-    notice::of_wait(
+    notice::print_wait(
         wait,
         &Plain(format_args!(
             "node {node} is back from a sealed restart, but this process has not verified that its clock stayed steady: the node grants nothing for {:?}, unless another router has verified it",
@@ -183,7 +183,7 @@ pub(crate) fn unwatched(node: &str, wait: Duration) {
 /// A node that lost its data grants nothing for that long. The event is that of the router
 /// that has quarantined it.
 pub(crate) fn kept_out(node: &str, wait: Duration) {
-    notice::of_wait(
+    notice::print_wait(
         wait,
         &Plain(format_args!(
             "node {node} lost its data: it grants nothing for {:?}, until all earlier locks have expired",
@@ -373,7 +373,7 @@ pub(crate) async fn traced<T>(
     let result = call.instrument(span).await;
     ending.outcome = match &result {
         Ok(_) => Outcome::Granted,
-        Err(error) => Outcome::of(error),
+        Err(error) => Outcome::from_error(error),
     };
     if let Some(fence) = result.as_ref().ok().and_then(fence) {
         ending.span.record("fence", fence.get());

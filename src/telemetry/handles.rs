@@ -24,7 +24,7 @@ macro_rules! handle {
 
         impl $handle {
             /// Registers a handle under `metric` with these labels.
-            pub(crate) fn of(metric: &Metric, labels: &[(&'static str, &str)]) -> Self {
+            pub(crate) fn new(metric: &Metric, labels: &[(&'static str, &str)]) -> Self {
                 Self {
                     newest: newest::register(metric, labels, |recorder, key, metadata| {
                         recorder.$register(key, metadata)

@@ -15,13 +15,13 @@ use crate::telemetry::metric_names::{self, Metric};
 fn each<T: fmt::Debug, const N: usize>(
     metric: &Metric,
     node: Option<&str>,
-    of: impl Fn(&Metric, &[(&'static str, &str)]) -> T,
+    new: impl Fn(&Metric, &[(&'static str, &str)]) -> T,
 ) -> [T; N] {
     let (name, values) = metric.labels.last().copied().unwrap_or_default();
     std::array::from_fn(|at| {
         let mut labels: Vec<(&str, &str)> = node.map(|node| ("node", node)).into_iter().collect();
         labels.extend(values.get(at).map(|value| (name, *value)));
-        of(metric, &labels)
+        new(metric, &labels)
     })
 }
 
@@ -39,11 +39,11 @@ impl Default for RouterMeter {
     fn default() -> Self {
         describe();
         Self {
-            acquires: each(&metric_names::ACQUIRES, None, Count::of),
-            wait: HistogramHandle::of(&metric_names::ACQUIRE_WAIT, &[]),
-            hold: HistogramHandle::of(&metric_names::HOLD, &[]),
-            epoch: Level::of(&metric_names::EPOCH, &[]),
-            joint: Level::of(&metric_names::VIEW_JOINT, &[]),
+            acquires: each(&metric_names::ACQUIRES, None, Count::new),
+            wait: HistogramHandle::new(&metric_names::ACQUIRE_WAIT, &[]),
+            hold: HistogramHandle::new(&metric_names::HOLD, &[]),
+            epoch: Level::new(&metric_names::EPOCH, &[]),
+            joint: Level::new(&metric_names::VIEW_JOINT, &[]),
         }
     }
 }
@@ -86,7 +86,7 @@ impl Outcome {
 
     /// Classifies a failed call. An outage never counts as contention, however long the call
     /// waited.
-    pub(crate) fn of(error: &Error) -> Self {
+    pub(crate) fn from_error(error: &Error) -> Self {
         match error {
             Error::Contended { .. } | Error::Exhausted { .. } => Self::Contended,
             _ if error.is_contention() => Self::TimedOut,
@@ -112,13 +112,13 @@ struct NodeParts {
 
 impl NodeMeter {
     /// Registers the metrics of the named node.
-    pub(crate) fn of(node: &str) -> Self {
+    pub(crate) fn new(node: &str) -> Self {
         let parts = || {
             Arc::new(NodeParts {
-                states: each(&metric_names::NODE_STATE, Some(node), Level::of),
-                requests: each(&metric_names::NODE_REQUESTS, Some(node), Count::of),
-                errors: each(&metric_names::NODE_ERRORS, Some(node), Count::of),
-                round_trip: HistogramHandle::of(&metric_names::ROUND_TRIP, &[("node", node)]),
+                states: each(&metric_names::NODE_STATE, Some(node), Level::new),
+                requests: each(&metric_names::NODE_REQUESTS, Some(node), Count::new),
+                errors: each(&metric_names::NODE_ERRORS, Some(node), Count::new),
+                round_trip: HistogramHandle::new(&metric_names::ROUND_TRIP, &[("node", node)]),
             })
         };
         Self {
@@ -204,14 +204,14 @@ pub(crate) struct PipelineMeter {
 #[cfg(feature = "redis")]
 impl PipelineMeter {
     /// Registers the connection metrics of the named node.
-    pub(crate) fn of(node: &str) -> Self {
+    pub(crate) fn new(node: &str) -> Self {
         let labels = [("node", node)];
         Self {
-            connected: Level::of(&metric_names::NODE_CONNECTED, &labels),
-            lost: Count::of(&metric_names::CONNECTIONS_LOST, &labels),
-            batch: HistogramHandle::of(&metric_names::BATCH_SIZE, &labels),
-            queue: Level::of(&metric_names::QUEUE, &labels),
-            delay: HistogramHandle::of(&metric_names::DELAY, &[]),
+            connected: Level::new(&metric_names::NODE_CONNECTED, &labels),
+            lost: Count::new(&metric_names::CONNECTIONS_LOST, &labels),
+            batch: HistogramHandle::new(&metric_names::BATCH_SIZE, &labels),
+            queue: Level::new(&metric_names::QUEUE, &labels),
+            delay: HistogramHandle::new(&metric_names::DELAY, &[]),
         }
     }
 }

@@ -13,7 +13,7 @@ macro_rules! handle {
         pub(crate) struct $handle;
 
         impl $handle {
-            pub(crate) fn of(_: &Metric, _: &[(&'static str, &str)]) -> Self {
+            pub(crate) fn new(_: &Metric, _: &[(&'static str, &str)]) -> Self {
                 Self
             }
         }

@@ -20,7 +20,7 @@ pub(crate) fn unless_heard(notice: &impl fmt::Display) {
 const MIN_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 /// Prints the notice for a wait of at least a second, if there is no `tracing` subscriber.
-pub(crate) fn of_wait(wait: Duration, notice: &impl fmt::Display) {
+pub(crate) fn print_wait(wait: Duration, notice: &impl fmt::Display) {
     if wait >= MIN_NOTICE_DELAY {
         unless_heard(notice);
     }

@@ -87,17 +87,17 @@ pub(crate) struct Counters {
 impl Default for Counters {
     fn default() -> Self {
         let meter = RouterMeter::default();
-        let attempts = |outcome| Counter::of(&metric_names::ATTEMPTS, &[("outcome", outcome)]);
-        let extends = |outcome| Counter::of(&metric_names::EXTENDS, &[("outcome", outcome)]);
-        let losses = |reason| Counter::of(&metric_names::LOST, &[("reason", reason)]);
-        let retained = |end| Counter::of(&metric_names::RETAINED, &[("end", end)]);
-        let releases = |outcome| Counter::of(&metric_names::RELEASES, &[("outcome", outcome)]);
+        let attempts = |outcome| Counter::new(&metric_names::ATTEMPTS, &[("outcome", outcome)]);
+        let extends = |outcome| Counter::new(&metric_names::EXTENDS, &[("outcome", outcome)]);
+        let losses = |reason| Counter::new(&metric_names::LOST, &[("reason", reason)]);
+        let retained = |end| Counter::new(&metric_names::RETAINED, &[("end", end)]);
+        let releases = |outcome| Counter::new(&metric_names::RELEASES, &[("outcome", outcome)]);
         Self {
             attempts: Counter::default(),
             granted: attempts("granted"),
             contended: attempts("contended"),
             failed: attempts("failed"),
-            write_backs: Counter::of(&metric_names::WRITE_BACKS, &[]),
+            write_backs: Counter::new(&metric_names::WRITE_BACKS, &[]),
             reused: retained("reused"),
             recalled: retained("recalled"),
             idle_released: retained("released"),
@@ -110,10 +110,10 @@ impl Default for Counters {
             max_hold: losses("max_hold"),
             released_in_time: releases("in_time"),
             released_too_late: releases("too_late"),
-            gone: Counter::of(&metric_names::GONE, &[]),
-            release_failures: Counter::of(&metric_names::GIVEN_UP, &[]),
-            held: LiveCount::of(&metric_names::HELD),
-            waiting: LiveCount::of(&metric_names::WAITING),
+            gone: Counter::new(&metric_names::GONE, &[]),
+            release_failures: Counter::new(&metric_names::GIVEN_UP, &[]),
+            held: LiveCount::new(&metric_names::HELD),
+            waiting: LiveCount::new(&metric_names::WAITING),
             hot: HotKeys::default(),
             meter,
         }
@@ -188,7 +188,7 @@ impl CallMetrics {
     #[cold]
     pub(crate) fn failed(&mut self, error: Error) -> Error {
         if let Some((_, outcome)) = &mut self.call {
-            *outcome = Outcome::of(&error);
+            *outcome = Outcome::from_error(&error);
         }
         error
     }
@@ -210,10 +210,10 @@ pub(crate) struct Counter {
 }
 
 impl Counter {
-    fn of(metric: &Metric, labels: &[(&'static str, &str)]) -> Self {
+    fn new(metric: &Metric, labels: &[(&'static str, &str)]) -> Self {
         Self {
             stripes: Striped::default(),
-            metric: Count::of(metric, labels),
+            metric: Count::new(metric, labels),
         }
     }
 
@@ -239,9 +239,9 @@ pub(crate) struct LiveCount {
 }
 
 impl LiveCount {
-    fn of(metric: &Metric) -> Self {
+    fn new(metric: &Metric) -> Self {
         Self {
-            metric: Level::of(metric, &[]),
+            metric: Level::new(metric, &[]),
             ..Self::default()
         }
     }

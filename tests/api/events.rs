@@ -23,7 +23,7 @@ struct Reported {
 }
 
 impl Reported {
-    fn of(metadata: &Metadata<'_>) -> Self {
+    fn from_metadata(metadata: &Metadata<'_>) -> Self {
         Self {
             target: metadata.target().into(),
             level: *metadata.level(),
@@ -61,7 +61,7 @@ struct Listener {
 }
 
 impl Listener {
-    fn of(&self, target: &str, event: &str) -> Vec<Reported> {
+    fn matching(&self, target: &str, event: &str) -> Vec<Reported> {
         let all = self.reported.lock().unwrap();
         let is_it =
             |reported: &&Reported| reported.target == target && reported.event() == Some(event);
@@ -70,7 +70,7 @@ impl Listener {
 
     #[track_caller]
     fn one(&self, target: &str, event: &str) -> Reported {
-        let mut found = self.of(target, event);
+        let mut found = self.matching(target, event);
         assert_eq!(
             found.len(),
             1,
@@ -95,7 +95,7 @@ impl Subscriber for Listener {
     }
 
     fn new_span(&self, attributes: &Attributes<'_>) -> Id {
-        let mut reported = Reported::of(attributes.metadata());
+        let mut reported = Reported::from_metadata(attributes.metadata());
         attributes.record(&mut reported);
         let id = self.next.fetch_add(1, Ordering::Relaxed) + 1;
         self.spans.lock().unwrap().insert(id, (reported, 1));
@@ -112,7 +112,7 @@ impl Subscriber for Listener {
     fn record_follows_from(&self, _: &Id, _: &Id) {}
 
     fn event(&self, event: &Event<'_>) {
-        let mut reported = Reported::of(event.metadata());
+        let mut reported = Reported::from_metadata(event.metadata());
         event.record(&mut reported);
         self.reported.lock().unwrap().push(reported);
     }
@@ -254,10 +254,10 @@ fn a_lease_is_reported_from_its_grant_to_its_end() {
         drop(tokio::time::timeout(ms(200), router.acquire("late").into_future()).await);
     });
     let lease = "ringlock::lease";
-    let granted = &listener.of(lease, "granted")[0];
+    let granted = &listener.matching(lease, "granted")[0];
     assert_eq!(granted.fields["key"], SLY_SHOWN);
     assert_eq!(granted.fields["ttl_ms"], "500");
-    assert_eq!(listener.of(lease, "released").len(), 3);
+    assert_eq!(listener.matching(lease, "released").len(), 3);
     assert_eq!(
         listener.one(lease, "released_too_late").fields["key"],
         "gone"
@@ -267,8 +267,8 @@ fn a_lease_is_reported_from_its_grant_to_its_end() {
     let lost = listener.one(lease, "lost");
     assert_eq!(lost.fields["key"], "lost");
     assert_eq!(lost.fields["reason"], "it expired before it was extended");
-    assert_eq!(listener.of(lease, "extend_failed").len(), 1);
-    assert!(!listener.of("ringlock::acquire", "refused").is_empty());
+    assert_eq!(listener.matching(lease, "extend_failed").len(), 1);
+    assert!(!listener.matching("ringlock::acquire", "refused").is_empty());
 
     let spans = listener.spans();
     assert!(spans.iter().all(|span| span.target == "ringlock::acquire"));
@@ -335,7 +335,7 @@ fn a_server_is_reported_from_its_connection_to_its_loss() {
         let router = router.connect().await.unwrap();
         server.kill();
         let reported = async {
-            while listener.of("ringlock::node", "still_out").is_empty() {
+            while listener.matching("ringlock::node", "still_out").is_empty() {
                 tokio::time::sleep(ms(5)).await;
             }
         };
@@ -402,9 +402,9 @@ fn a_node_that_lost_its_data_is_reported_until_it_is_back() {
         listener.one("ringlock::node", "quarantined").fields["node"],
         "b"
     );
-    assert_eq!(listener.of("ringlock::node", "readmitted").len(), 1);
-    assert_eq!(listener.of("ringlock::node", "excluded").len(), 1);
-    let moves = listener.of("ringlock::view", "moved");
+    assert_eq!(listener.matching("ringlock::node", "readmitted").len(), 1);
+    assert_eq!(listener.matching("ringlock::node", "excluded").len(), 1);
+    let moves = listener.matching("ringlock::view", "moved");
     assert_eq!(moves.len(), 2);
     for moved in moves {
         assert_ne!(moved.fields["to"], moved.fields["from"]);

@@ -34,7 +34,7 @@ impl Installation {
     }
 
     fn run(&self, arguments: &[&str]) -> Run {
-        Run::of(self.command(arguments).output().unwrap())
+        Run::from_output(self.command(arguments).output().unwrap())
     }
 }
 

@@ -57,20 +57,20 @@ fn the_composed_servers_are_a_cluster() {
             .args(["-p", &port])
             .args(&test[2..])
             .output();
-        assert_eq!(Run::of(check.unwrap()).code, 0, "{test:?}");
+        assert_eq!(Run::from_output(check.unwrap()).code, 0, "{test:?}");
         configuration = configuration.replace(published, &format!("localhost:{port}"));
         servers.push(server);
     }
     assert!(!configuration.contains("127.0.0.1"), "{configuration}");
 
-    let mut testbed = Testbed::of(servers, 1);
+    let mut testbed = Testbed::from_servers(servers, 1);
     std::fs::write(testbed.file(), configuration).unwrap();
     // `docker compose up -d` returns before the last server answers.
     testbed.servers[0].kill();
     let doctor = testbed.command(&["doctor"]).spawn().unwrap();
     std::thread::sleep(ms(100));
     testbed.servers[0].spawn();
-    let run = Run::of(doctor.wait_with_output().unwrap());
+    let run = Run::from_output(doctor.wait_with_output().unwrap());
     assert_eq!(run.code, 0, "{run:?}");
     for arguments in [&["init", "--now"][..], &["status"]] {
         let run = testbed.run(arguments);

@@ -100,7 +100,7 @@ fn a_lock_with_a_long_note_is_a_lock() {
     ];
     let jobs = jobs.map(|job| {
         let script = ["--", "sh", "-c", "echo held; cat"];
-        Job::of(&testbed, testbed.command(&[job, &noted, &script].concat()))
+        Job::from_command(&testbed, testbed.command(&[job, &noted, &script].concat()))
     });
     assert!(jobs.iter().all(|job| job.first == "held"));
     let (human, json) = testbed.both(&["locks"], 0);
@@ -270,7 +270,7 @@ fn a_valkey_cluster_has_databases() {
         .arg(&slots)
         .exec(&mut server.client())
         .unwrap();
-    let testbed = Testbed::of(vec![server], 1);
+    let testbed = Testbed::from_servers(vec![server], 1);
     let url = |database| format!("valkey+cluster://127.0.0.1:{port}/{database}?tag=a");
     testbed.configure(&[url(3)], 1, "");
     crate::testbed::until("the cluster serves its slots", || {

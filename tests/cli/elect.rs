@@ -11,7 +11,7 @@ fn candidate(testbed: &Testbed, note: &str) -> Job {
     let script = format!("trap 'exit 5' TERM; echo $RINGLOCK_FENCE; {WAIT}");
     let options = ["elect", "scheduler", "--ttl", TTL, "--note", note];
     let command = ["--", "sh", "-c", &script];
-    Job::of(testbed, testbed.command(&[&options[..], &command].concat()))
+    Job::from_command(testbed, testbed.command(&[&options[..], &command].concat()))
 }
 
 fn term(line: &str) -> u64 {

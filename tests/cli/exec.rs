@@ -153,7 +153,7 @@ fn what_is_ignored_at_the_start_stays_ignored() {
             format!("trap '' {name}; exec {ringlock} exec k --ttl {TTL} -- sh -c '{command}'");
         let mut shell = std::process::Command::new("sh");
         shell.args(["-c", &script]);
-        let job = Job::of(&testbed, shell);
+        let job = Job::from_command(&testbed, shell);
         assert_eq!(job.first, "ready", "{name}");
         job.signal(signal);
         let run = job.end(true);
@@ -169,7 +169,7 @@ fn what_is_ignored_at_the_start_stays_ignored() {
         "--",
     ]);
     nohup.args(["sh", "-c", "echo ready; cat; exit 4"]);
-    let job = Job::of(&testbed, nohup);
+    let job = Job::from_command(&testbed, nohup);
     job.signal(Signal::HUP);
     assert_eq!(job.end(true).code, 4);
 }

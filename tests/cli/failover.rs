@@ -70,7 +70,7 @@ fn doctor_warns_from_half_of_the_nodes_on() {
     let (first, _first_replicas) = replicated(1);
     let (second, _second_replicas) = replicated(1);
     let servers = vec![first, second, RedisServer::start(), RedisServer::start()];
-    let testbed = Testbed::of(servers, 1);
+    let testbed = Testbed::from_servers(servers, 1);
     let with = |nodes: &[usize]| {
         let urls: Vec<String> = nodes.iter().map(|&at| testbed.servers[at].url()).collect();
         testbed.configure(&urls, 1, "");
@@ -89,7 +89,7 @@ fn doctor_warns_from_half_of_the_nodes_on() {
 #[test]
 fn the_settings_that_doctor_accepts_stop_a_primary_that_loses_one_replica() {
     let (primary, replicas) = replicated(2);
-    let testbed = Testbed::of(vec![primary], 1);
+    let testbed = Testbed::from_servers(vec![primary], 1);
     testbed.configure(&testbed.urls(), 1, &SHORT.replace("1s", "3s"));
     let primary = &testbed.servers[0];
     assert_warns(&testbed, "a: min-replicas-to-write is 0, not 2");
@@ -119,7 +119,7 @@ fn doctor_does_not_trust_settings_that_it_cannot_read() {
     primary.set_user("default", &["-config"]);
     primary.set_user("ringlock", &["-config"]);
     assert_warns(
-        &Testbed::of(vec![primary], 1),
+        &Testbed::from_servers(vec![primary], 1),
         "min-replicas-to-write cannot be read",
     );
 }
@@ -127,7 +127,7 @@ fn doctor_does_not_trust_settings_that_it_cannot_read() {
 #[test]
 fn the_lag_must_be_below_the_node_timeout_of_a_redis_cluster() {
     let cluster = RedisCluster::start(Edition::System);
-    let testbed = Testbed::of(Vec::new(), 1);
+    let testbed = Testbed::from_servers(Vec::new(), 1);
     let tag = cluster.tags(0).next().unwrap();
     testbed.configure(&[cluster.url(&tag)], 1, "");
     let primary = cluster.server(0);

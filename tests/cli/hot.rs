@@ -163,7 +163,7 @@ fn a_node_that_is_out_is_left_out() {
 
 #[test]
 fn how_long_to_look_is_bounded() {
-    let testbed = Testbed::of(Vec::new(), 1);
+    let testbed = Testbed::from_servers(Vec::new(), 1);
     for arguments in [
         &["--for", "5s"][..],
         &["--hot", "--for", "1h"],

@@ -9,7 +9,7 @@ impl Testbed {
     fn log_in(&self, url: &str, value: &str) -> Run {
         self.configure(&[url.to_owned()], 1, "");
         let mut command = self.command(&["exec", "k", "--init", "--", "true"]);
-        Run::of(command.env("SECRET", value).output().unwrap())
+        Run::from_output(command.env("SECRET", value).output().unwrap())
     }
 
     /// Runs the program with a configuration of nodes that do not exist.
@@ -24,7 +24,7 @@ impl Testbed {
 fn a_password_may_have_any_character() {
     let (server, port) = RedisServer::start_on_tcp(&[]);
     let socket = server.socket().display().to_string();
-    let testbed = Testbed::of(vec![server], 1);
+    let testbed = Testbed::from_servers(vec![server], 1);
     let host = format!("redis://bob:${{SECRET}}@127.0.0.1:{port}");
     let socket = format!("unix://{socket}?user=bob&pass=${{SECRET}}");
     let login = format!("redis://${{SECRET}}@127.0.0.1:{port}");
@@ -57,7 +57,7 @@ fn a_password_may_have_any_character() {
 
 #[test]
 fn a_place_on_the_ring_is_calculated_without_a_server() {
-    let testbed = Testbed::of(Vec::new(), 1);
+    let testbed = Testbed::from_servers(Vec::new(), 1);
     let run = testbed.offline(&["route", "k", "--offline", "--json"]);
     assert_eq!(run.code, 0, "{run:?}");
     let route = run.json();
@@ -79,7 +79,7 @@ fn a_place_on_the_ring_is_calculated_without_a_server() {
 
 #[test]
 fn a_duration_without_a_clear_unit_is_refused_everywhere() {
-    let testbed = Testbed::of(Vec::new(), 1);
+    let testbed = Testbed::from_servers(Vec::new(), 1);
     for (arguments, advice) in [
         (
             &["exec", "k", "--ttl", "5M", "--", "true"][..],

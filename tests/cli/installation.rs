@@ -36,7 +36,7 @@ fn the_guide_has_every_command() {
         names.map(|name| name.split(' ').next().unwrap().to_owned())
     });
     let mut commands: BTreeSet<String> =
-        commands(&Testbed::of(Vec::new(), 1)).into_iter().collect();
+        commands(&Testbed::from_servers(Vec::new(), 1)).into_iter().collect();
     commands.remove("help");
     // The help has it only where it is installed.
     commands.insert("bench".to_owned());
@@ -45,7 +45,7 @@ fn the_guide_has_every_command() {
 
 #[test]
 fn the_version_names_the_features() {
-    let testbed = Testbed::of(Vec::new(), 1);
+    let testbed = Testbed::from_servers(Vec::new(), 1);
     let version = env!("CARGO_PKG_VERSION");
     let run = testbed.run(&["--version"]);
     let expected = format!("ringlock {version}\nfeatures: cli, redis, metrics, tls\n");
@@ -55,7 +55,7 @@ fn the_version_names_the_features() {
 
 #[test]
 fn every_shell_gets_the_commands() {
-    let testbed = Testbed::of(Vec::new(), 1);
+    let testbed = Testbed::from_servers(Vec::new(), 1);
     for shell in ["bash", "elvish", "fish", "powershell", "zsh"] {
         let script = testbed.run(&["completions", shell]).stdout;
         for command in commands(&testbed) {
@@ -67,7 +67,7 @@ fn every_shell_gets_the_commands() {
 
 #[test]
 fn bash_completes_commands_and_options() {
-    let testbed = Testbed::of(Vec::new(), 1);
+    let testbed = Testbed::from_servers(Vec::new(), 1);
     let script = testbed.folder.path().join("ringlock.bash");
     std::fs::write(&script, testbed.run(&["completions", "bash"]).stdout).unwrap();
     for (line, completed) in [("stat", "status"), ("status --h", "--hot --help")] {
@@ -90,7 +90,7 @@ fn bash_completes_commands_and_options() {
 
 #[test]
 fn every_command_has_a_manual_page() {
-    let testbed = Testbed::of(Vec::new(), 1);
+    let testbed = Testbed::from_servers(Vec::new(), 1);
     let folder = testbed.folder.path().join("man/man1");
     let run = testbed.run(&["man", folder.to_str().unwrap()]);
     assert_eq!((run.code, &*run.stderr), (0, ""), "{run:?}");

@@ -23,7 +23,7 @@ impl Scene {
         let servers = ["one", "one", "one", "two"].map(start);
         let url = |port, password| format!("redis://:{password}@127.0.0.1:{port}");
         let urls = servers.each_ref().map(|(_, port)| url(port, "one"));
-        let testbed = Testbed::of(servers.map(|(server, _)| server).into(), 1);
+        let testbed = Testbed::from_servers(servers.map(|(server, _)| server).into(), 1);
         testbed.configure(&urls[..3], 1, "max_ttl = \"3s\"\nview_lease = \"1s\"");
         let text = std::fs::read_to_string(testbed.file()).unwrap();
         std::fs::write(testbed.file(), text.replace("ttl = \"1s\"", "ttl = \"3s\"")).unwrap();
@@ -37,7 +37,7 @@ impl Scene {
             let script = "echo ready; cat; exit 0";
             let words = [command, "--config", own.to_str().unwrap(), &key, "--"];
             let command = testbed.command(&[&words[..], &["sh", "-c", script]].concat());
-            Job::of(&testbed, command)
+            Job::from_command(&testbed, command)
         };
         let holders: Vec<Job> = (0..HOLDERS).map(hold).collect();
         assert!(holders.iter().all(|job| job.first == "ready"));

@@ -38,7 +38,7 @@ fn the_default_prefix_adopts_the_clusters_by_file_and_by_url() {
         let exec = testbed.run(&[&["exec", "other"], source, &["--", "true"]].concat());
         assert!(exec.stderr.contains("not configured here"), "{exec:?}");
         let top = testbed.command(&[&["top", "--json", "--every", "500ms"], source].concat());
-        let mut top = Job::of(&testbed, top);
+        let mut top = Job::from_command(&testbed, top);
         until("top shows the lock", || {
             let mut line = String::new();
             top.lines.read_line(&mut line).unwrap();

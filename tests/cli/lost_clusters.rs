@@ -10,7 +10,7 @@ use crate::testbed::{Job, Testbed};
 /// Servers without files, whose cluster the program starts again with the usual wait.
 fn cluster(nodes: usize, replicas: usize) -> Testbed {
     let servers = (0..nodes).map(|_| RedisServer::start_with(&["--save", ""]));
-    let testbed = Testbed::of(servers.collect(), replicas);
+    let testbed = Testbed::from_servers(servers.collect(), replicas);
     testbed.configure(
         &testbed.urls(),
         replicas,
@@ -36,7 +36,7 @@ fn an_election_that_remembers_the_cluster_starts_it_above_its_fences() {
     let mut testbed = cluster(3, 1);
     let script = "echo $RINGLOCK_FENCE; cat";
     let elect = testbed.command(&["elect", "boss", "--", "sh", "-c", script]);
-    let elected = Job::of(&testbed, elect);
+    let elected = Job::from_command(&testbed, elect);
     let before = (0..4).map(|key| fence(&testbed, &format!("k{key}"))).max();
     testbed.servers.iter_mut().for_each(RedisServer::restart);
     // A process that remembers nothing comes first.

@@ -51,7 +51,7 @@ impl Testbed {
                 format!("{}:{path}", program.parent().unwrap().display()),
             )
             .output();
-        Run::of(output.unwrap())
+        Run::from_output(output.unwrap())
     }
 
     /// Makes a plan, and returns its file.

@@ -23,7 +23,7 @@ fn assert_b_is_out(testbed: &Testbed, state: &str, effect: &str) -> [String; 2] 
 }
 
 fn first_overview(testbed: &Testbed) -> Value {
-    let top = Job::of(testbed, testbed.command(&["top", "--json"]));
+    let top = Job::from_command(testbed, testbed.command(&["top", "--json"]));
     serde_json::from_str(&top.first).unwrap()
 }
 
@@ -101,7 +101,7 @@ fn a_replaced_server_that_serves_the_earlier_view_is_not_merely_behind() {
 #[test]
 fn another_address_of_the_same_server_is_no_fault() {
     let (server, port) = RedisServer::start_on_tcp(&[]);
-    let testbed = Testbed::of(vec![server], 1);
+    let testbed = Testbed::from_servers(vec![server], 1);
     testbed.init();
     let other_address = format!("redis://127.0.0.1:{port}");
     assert_ne!(testbed.urls()[0], other_address);

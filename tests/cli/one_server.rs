@@ -46,7 +46,7 @@ fn status_and_doctor_show_the_setting() {
 
 #[test]
 fn status_and_doctor_name_an_eviction_and_the_choices() {
-    let testbed = Testbed::of(vec![RedisServer::start_with(&VOLATILE)], 1);
+    let testbed = Testbed::from_servers(vec![RedisServer::start_with(&VOLATILE)], 1);
     testbed.init();
     assert!(testbed.both(&["doctor"], 0).0.contains("volatile-lru"));
     evict_all(&mut testbed.servers[0].client());

@@ -11,7 +11,7 @@ fn most_commands_need_no_more_than_routers() {
     let user = least_user("s3cret");
     let arguments: Vec<&str> = user.iter().map(String::as_str).collect();
     let (server, port) = RedisServer::start_on_tcp(&arguments);
-    let testbed = Testbed::of(vec![server], 1);
+    let testbed = Testbed::from_servers(vec![server], 1);
     let url = format!("redis://ringlock:s3cret@127.0.0.1:{port}");
     testbed.configure(std::slice::from_ref(&url), 1, "max_ttl = \"1s\"");
     testbed.servers[0].denied();
@@ -51,7 +51,7 @@ fn as_the_guide_has_them() {
     let mut arguments = vec!["--appendonly", "yes", "--appendfsync", "always"];
     arguments.extend(user.iter().map(String::as_str));
     let (server, port) = RedisServer::start_on_tcp(&arguments);
-    let testbed = Testbed::of(vec![server], 1);
+    let testbed = Testbed::from_servers(vec![server], 1);
     testbed.configure(
         &[format!("redis://ringlock:s3cret@127.0.0.1:{port}")],
         1,

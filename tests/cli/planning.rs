@@ -12,7 +12,7 @@ use ringlock_test_support::RedisServer;
 fn members_that_are_not_configured_are_logged_in_to() {
     let servers = [0; 2].map(|_| RedisServer::start_on_tcp(&["--requirepass", "s3cret"]));
     let url = |user: &str, node: usize| format!("redis://{user}127.0.0.1:{}", servers[node].1);
-    let testbed = Testbed::of(Vec::new(), 1);
+    let testbed = Testbed::from_servers(Vec::new(), 1);
     testbed.configure(&[url(":s3cret@", 0)], 1, SHORT);
     assert_eq!(testbed.run(&["init", "--now"]).code, 0);
     let file = testbed.plan(&["add", "b", "--url", &url("", 1)]);

@@ -79,7 +79,7 @@ fn the_epoch_is_ahead_until_the_slowest_clock_has_passed_it() {
     let directory = tempfile::tempdir().unwrap();
     let library = shim::compile(directory.path()).unwrap();
     let mut shim = Shim::new(library, directory.path().join("settings"));
-    let testbed = Testbed::of(vec![RedisServer::start_in(shim.environment())], 1);
+    let testbed = Testbed::from_servers(vec![RedisServer::start_in(shim.environment())], 1);
     // The view is rewritten to that of a cluster that was created three hours ago.
     let topology = ringlock::Config::load(testbed.file()).unwrap().layout();
     let now = UNIX_EPOCH.elapsed().unwrap().as_secs() / 3600;

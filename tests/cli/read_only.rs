@@ -46,7 +46,7 @@ fn a_wrong_command_line_or_configuration_is_usage() {
 
 #[test]
 fn the_help_has_the_exit_codes() {
-    let testbed = Testbed::of(Vec::new(), 1);
+    let testbed = Testbed::from_servers(Vec::new(), 1);
     let run = testbed.run(&["--help"]);
     assert_eq!((run.code, &*run.stderr), (0, ""), "{run:?}");
     for code in (0..=7).chain([126, 127, 130]) {
@@ -63,7 +63,7 @@ fn the_help_has_the_exit_codes() {
 
 #[test]
 fn nodes_in_memory_are_not_looked_into() {
-    let testbed = Testbed::of(Vec::new(), 1);
+    let testbed = Testbed::from_servers(Vec::new(), 1);
     testbed.configure(&["memory://".into()], 1, "");
     for arguments in [
         &["status"][..],
@@ -352,7 +352,7 @@ fn doctor_finds_nothing_where_all_is_well() {
 fn doctor_tries_a_write() {
     let start = |arguments: &[&str]| RedisServer::start_with(arguments);
     let servers = vec![start(&[]), start(&["--min-replicas-to-write", "1"])];
-    let testbed = Testbed::of(servers, 1);
+    let testbed = Testbed::from_servers(servers, 1);
     let (human, json) = testbed.both(&["doctor"], 4);
     let failed = found(&json, "fail");
     assert!(failed.contains(&("writes", Some("b"))), "{human}");
@@ -381,7 +381,7 @@ fn doctor_finds_servers_that_must_not_hold_locks() {
         start(&[]),
         start(&[]),
     ];
-    let mut testbed = Testbed::of(servers, 1);
+    let mut testbed = Testbed::from_servers(servers, 1);
     let mut urls = testbed.urls();
     urls[2] = format!("{}?pass=wr0ng", urls[2]);
     urls.push(urls[4].clone());
@@ -470,7 +470,7 @@ fn doctor_does_not_take_durability_on_trust() {
         RedisServer::start_with(&[&append[..], &["everysec"]].concat()),
         RedisServer::start_with(&[&append[..], &["always"]].concat()),
     ];
-    let testbed = Testbed::of(servers, 1);
+    let testbed = Testbed::from_servers(servers, 1);
     let mut text = std::fs::read_to_string(testbed.file()).unwrap();
     text = text.replace("[[node]]", "[[node]]\ndurable = true");
     std::fs::write(testbed.file(), text).unwrap();

@@ -8,7 +8,7 @@ use crate::testbed::{Testbed, until};
 #[test]
 fn a_redis_cluster_becomes_nodes() {
     let mut cluster = RedisCluster::start(Edition::System);
-    let testbed = Testbed::of(Vec::new(), 1);
+    let testbed = Testbed::from_servers(Vec::new(), 1);
     let seeds = format!("redis+cluster://127.0.0.1:{}", cluster.port(0));
     let propose = ["init", "--cluster", &seeds, "--nodes-per-primary", "2"];
     let proposed = testbed.run(&propose);
@@ -120,7 +120,7 @@ fn a_proposal_uses_the_configuration() {
     until("the slots are served", || {
         redis::cmd("GET").arg("k").exec(&mut client).is_ok()
     });
-    let testbed = Testbed::of(Vec::new(), 1);
+    let testbed = Testbed::from_servers(Vec::new(), 1);
     let url = format!("redis+cluster://shop:pw@127.0.0.1:{port}");
     for (settings, code) in [("", 3), ("[router]\nnamespace = \"shop\"\n", 0)] {
         std::fs::write(testbed.file(), settings).unwrap();

@@ -107,7 +107,7 @@ async fn the_reason_is_named_to_callers_and_operators() {
                 TestNode::Redis(server) => server,
                 TestNode::Memory(_) => unreachable!("the arm has servers only"),
             });
-            let testbed = Testbed::of(servers.collect(), 1);
+            let testbed = Testbed::from_servers(servers.collect(), 1);
             for command in ["status", "doctor"] {
                 let run = testbed.run(&[command]);
                 assert_eq!(run.code, 4, "{what}: {run:?}");

@@ -30,7 +30,7 @@ struct Scene {
 impl Scene {
     fn new(servers: usize, replicas: usize, arguments: &[&str], is_durable: bool) -> Self {
         let servers = (0..servers).map(|_| RedisServer::start_with(arguments));
-        let testbed = Testbed::of(servers.collect(), replicas);
+        let testbed = Testbed::from_servers(servers.collect(), replicas);
         testbed.configure(&testbed.urls()[..3], replicas, "");
         let text = std::fs::read_to_string(testbed.file()).unwrap();
         // A single owner must be back before its leases end.

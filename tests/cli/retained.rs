@@ -64,7 +64,7 @@ async fn they_stay_where_the_process_cannot_be_asked() {
     let user = least_user("s3cret");
     let arguments: Vec<&str> = user.iter().map(String::as_str).collect();
     let (server, port) = RedisServer::start_on_tcp(&arguments);
-    let testbed = Testbed::of(vec![server], 1);
+    let testbed = Testbed::from_servers(vec![server], 1);
     let owner = router(&testbed).await;
     retain(&owner, &testbed).await;
     let rights = operators_rights();

@@ -85,7 +85,7 @@ impl Outcome {
 
 /// Initializes a cluster on these nodes, with every time at its default.
 fn initialize(row: Row, nodes: &[Node]) -> Testbed {
-    let testbed = Testbed::of(Vec::new(), row.replicas);
+    let testbed = Testbed::from_servers(Vec::new(), row.replicas);
     let durable = row.protection == Protection::Durable;
     let mut config = format!("[router]\nreplicas = {}\n", row.replicas);
     for (index, node) in nodes.iter().enumerate() {

@@ -8,7 +8,7 @@ use crate::testbed::{OTHER, TOKEN, Testbed};
 
 fn testbed(arguments: &[&str]) -> Testbed {
     let servers = (0..3).map(|_| RedisServer::start_with(arguments));
-    let testbed = Testbed::of(servers.collect(), 1);
+    let testbed = Testbed::from_servers(servers.collect(), 1);
     let times = "max_ttl = \"20s\"\nview_lease = \"1s\"";
     testbed.configure(&testbed.urls(), 1, times);
     let run = testbed.run(&["init", "--now"]);

@@ -93,7 +93,7 @@ impl Drop for Site {
 #[test]
 fn the_page_shows_the_cluster_and_no_secret() {
     let (server, port) = RedisServer::start_on_tcp(&["--requirepass", "s3cret"]);
-    let mut testbed = Testbed::of(vec![server], 1);
+    let mut testbed = Testbed::from_servers(vec![server], 1);
     let url = format!("redis://:s3cret@127.0.0.1:{port}");
     testbed.configure(&[url], 1, "");
     testbed.init();
@@ -131,7 +131,7 @@ fn the_page_shows_the_cluster_and_no_secret() {
 /// The port itself may be taken on this machine.
 #[test]
 fn only_this_machine_reaches_it_by_default() {
-    let help = Testbed::of(Vec::new(), 1).run(&["serve-status", "--help"]);
+    let help = Testbed::from_servers(Vec::new(), 1).run(&["serve-status", "--help"]);
     for default in ["[default: 127.0.0.1:7464]", "[default: 2s]"] {
         assert!(help.stdout.contains(default), "{default}: {help:?}");
     }

@@ -53,7 +53,7 @@ fn a_retired_server_leads_to_its_cluster_after_a_restart() {
     testbed.servers[0].restart();
     let mut holder = testbed.command(&["exec", "--nodes", &testbed.urls()[1], "k", "--ttl", "1s"]);
     holder.args(["--", "sh", "-c", &format!("echo held; {WAIT}")]);
-    let _holder = Job::of(&testbed, holder);
+    let _holder = Job::from_command(&testbed, holder);
     let run = testbed.run(&["exec", "k", "--wait", "2s", "--", "true"]);
     assert!(run.stderr.contains("k is held by"), "{run:?}");
 }
@@ -71,7 +71,7 @@ fn a_file_that_names_a_retired_node_still_works_after_a_bootstrap() {
     );
     let mut holder = testbed.command(&["exec", "--nodes", remaining, "k", "--ttl", "1s"]);
     holder.args(["--", "sh", "-c", &format!("echo held; {WAIT}")]);
-    let _holder = Job::of(&testbed, holder);
+    let _holder = Job::from_command(&testbed, holder);
     let run = testbed.run(&["exec", "k", "-n", "--", "true"]);
     assert!(run.stderr.contains("k is held by"), "{run:?}");
     succeed(&testbed, "ringlock exec other -- true");
@@ -172,7 +172,7 @@ fn a_running_router_keeps_an_old_snapshot_from_becoming_a_smaller_cluster() {
         redis::cmd("EXISTS").arg("ringlock!id").query(&mut client) == Ok(false)
     });
     holder.signal(Signal::CONT);
-    let run = Run::of(outdated.wait_with_output().unwrap());
+    let run = Run::from_output(outdated.wait_with_output().unwrap());
     assert_eq!(run.code, 0, "{run:?}");
     // It took the lock from the two other replicas: its own server is still kept out.
     let status = testbed.run(&["status", "--json", "--nodes", &testbed.urls().join(",")]);

@@ -19,7 +19,7 @@ impl Testbed {
             .envs(variables.iter().copied())
             .stdin(Stdio::null())
             .output();
-        Run::of(output.unwrap())
+        Run::from_output(output.unwrap())
     }
 }
 
@@ -35,7 +35,7 @@ fn the_readmes_configuration_works_as_copied() {
         panic!("{} blocks", blocks.len());
     };
     let servers: Vec<RedisServer> = (0..3).map(|_| RedisServer::start()).collect();
-    let testbed = Testbed::of(servers, 1);
+    let testbed = Testbed::from_servers(servers, 1);
     let mut text = text.to_owned();
     for (index, url) in testbed.urls().iter().enumerate() {
         let address = format!("\"redis://127.0.0.1:700{}\"", index + 1);
@@ -139,7 +139,7 @@ fn urls_are_enough_for_a_first_lock() {
     let urls: Vec<String> = names.iter().map(|name| format!("redis://{name}")).collect();
     let nodes = urls.join(",");
     let nodes = [("RINGLOCK_NODES", &*nodes)];
-    let testbed = Testbed::of(Vec::new(), 1);
+    let testbed = Testbed::from_servers(Vec::new(), 1);
     let run = testbed.run_in(&nodes, &["init", "--now"]);
     assert_eq!(run.code, 0, "{run:?}");
     for command in [

@@ -38,7 +38,7 @@ pub(crate) struct Run {
 
 impl Run {
     #[track_caller]
-    pub(crate) fn of(output: Output) -> Self {
+    pub(crate) fn from_output(output: Output) -> Self {
         Self {
             code: output.status.code().expect("an exit code"),
             stdout: String::from_utf8(output.stdout).unwrap(),
@@ -62,10 +62,10 @@ impl Run {
 impl Testbed {
     pub(crate) fn new(nodes: usize, replicas: usize) -> Self {
         let servers = (0..nodes).map(|_| RedisServer::start()).collect();
-        Self::of(servers, replicas)
+        Self::from_servers(servers, replicas)
     }
 
-    pub(crate) fn of(servers: Vec<RedisServer>, replicas: usize) -> Self {
+    pub(crate) fn from_servers(servers: Vec<RedisServer>, replicas: usize) -> Self {
         let urls: Vec<String> = servers.iter().map(RedisServer::url).collect();
         let testbed = Self {
             servers,
@@ -107,7 +107,7 @@ impl Testbed {
     }
 
     pub(crate) fn run<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Run {
-        Run::of(self.command(arguments).output().unwrap())
+        Run::from_output(self.command(arguments).output().unwrap())
     }
 
     /// Runs it without and with `--json`, and asserts that both end with the
@@ -151,12 +151,12 @@ impl Job {
     /// `script` must write a line once it runs.
     pub(crate) fn start(testbed: &Testbed, options: &[&str], script: &str) -> Self {
         let arguments = [&["exec"], options, &["--", "sh", "-c", script]].concat();
-        Self::of(testbed, testbed.command(&arguments))
+        Self::from_command(testbed, testbed.command(&arguments))
     }
 
     /// `command` must become `ringlock exec`, and its command must write a
     /// line.
-    pub(crate) fn of(testbed: &Testbed, mut command: Command) -> Self {
+    pub(crate) fn from_command(testbed: &Testbed, mut command: Command) -> Self {
         let mut child = command
             .env("RINGLOCK_CONFIG", testbed.file())
             .stdin(Stdio::piped())

@@ -300,7 +300,7 @@ async fn a_user_without_a_password_elsewhere() {
             drop(look);
             eventually(TEST_TIMEOUT, "it has hung up", || users(&server).is_empty()).await;
         }
-        let bob = Credentials::of_url(&format!("redis://bob@127.0.0.1:{port}")).unwrap();
+        let bob = Credentials::from_url(&format!("redis://bob@127.0.0.1:{port}")).unwrap();
         for credentials in [bob, Credentials::new(Some("bob"), None)] {
             let inspected = Server::at(&address, credentials, &options()).unwrap();
             let look = inspected.open().await.unwrap();

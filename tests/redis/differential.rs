@@ -152,7 +152,7 @@ async fn in_batches(edition: Edition, encoding: Encoding) {
 }
 
 /// The same, mostly by readers and by writers that wait for them.
-async fn of_readers(edition: Edition, encoding: Encoding) {
+async fn with_readers(edition: Edition, encoding: Encoding) {
     let mut dice = Dice::new(seed(), true);
     dice.are_readers = true;
     batches(edition, encoding, &mut dice, |pair| {
@@ -374,16 +374,16 @@ mod of_readers {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn on_system() {
-        crate::differential::of_readers(Edition::System, Encoding::Pipeline).await;
+        crate::differential::with_readers(Edition::System, Encoding::Pipeline).await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn on_valkey() {
-        crate::differential::of_readers(Edition::Valkey, Encoding::Command).await;
+        crate::differential::with_readers(Edition::Valkey, Encoding::Command).await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn on_redis_62() {
-        crate::differential::of_readers(Edition::Redis62, Encoding::Script).await;
+        crate::differential::with_readers(Edition::Redis62, Encoding::Script).await;
     }
 }

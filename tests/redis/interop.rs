@@ -21,7 +21,7 @@ const TTL: Duration = Duration::from_secs(20);
 struct Foreign(redis::Connection);
 
 impl Foreign {
-    fn of(server: &RedisServer) -> Self {
+    fn new(server: &RedisServer) -> Self {
         Self(server.client())
     }
 
@@ -124,7 +124,7 @@ async fn a_key_is_held_by_one_client_exactly_if_the_other_fails() {
     let mut rng = StdRng::seed_from_u64(seed());
     let cluster = Cluster::start(Arm::Redis, 1);
     let router = router(&cluster, 1).await;
-    let mut foreign = Foreign::of(servers(&cluster).next().expect("a server"));
+    let mut foreign = Foreign::new(servers(&cluster).next().expect("a server"));
     let mut holders: BTreeMap<String, Holder> = BTreeMap::new();
     let mut collisions = [0, 0];
     for call in 0..CALLS {
@@ -185,7 +185,7 @@ async fn a_lease_that_is_gone_leaves_its_successor_alone() {
         let guard = router.try_acquire("k").await.unwrap();
         let mut taken = Vec::new();
         for server in servers(&cluster) {
-            let mut foreign = Foreign::of(server);
+            let mut foreign = Foreign::new(server);
             let ours = foreign.value("k");
             assert!(ours.is_none_or(|token| foreign.delete("k", &token)));
             assert!(foreign.set("k", "theirs"));
@@ -239,7 +239,7 @@ async fn a_foreign_lock_without_expiry_is_contention_without_end() {
 async fn a_key_that_is_read_is_held_for_others() {
     let cluster = Cluster::start(Arm::Redis, 1);
     let router = router(&cluster, 1).await;
-    let mut foreign = Foreign::of(servers(&cluster).next().expect("a server"));
+    let mut foreign = Foreign::new(servers(&cluster).next().expect("a server"));
     let read = router.acquire("k").shared().await.unwrap();
     assert!(!foreign.set("k", "theirs"), "it is read");
     assert_eq!(read.release().await.unwrap(), Released::InTime);
@@ -251,8 +251,8 @@ async fn a_key_that_is_read_is_held_for_others() {
 struct Redlock(Vec<Foreign>);
 
 impl Redlock {
-    fn of(cluster: &Cluster) -> Self {
-        Self(servers(cluster).map(Foreign::of).collect())
+    fn new(cluster: &Cluster) -> Self {
+        Self(servers(cluster).map(Foreign::new).collect())
     }
 
     fn lock(&mut self, key: &str, token: &str) -> bool {
@@ -280,7 +280,7 @@ impl Redlock {
 async fn a_foreign_redlock_and_a_quorum_exclude_each_other() {
     let cluster = Cluster::start(Arm::Redis, 5);
     let router = router(&cluster, 5).await;
-    let mut redlock = Redlock::of(&cluster);
+    let mut redlock = Redlock::new(&cluster);
     let guard = router.try_acquire("k").await.unwrap();
     assert!(!redlock.lock("k", "theirs"), "ringlock has all five");
     guard.extend().await.unwrap();
@@ -328,7 +328,7 @@ async fn no_two_are_inside_at_once() {
             }
         };
         let router = router(&cluster, replicas).await;
-        let mut redlock = Redlock::of(&cluster);
+        let mut redlock = Redlock::new(&cluster);
         if replicas == 1 {
             let owner = router.route("k").unwrap().owner;
             let index = usize::from(owner.as_bytes()[0] - b'a');

@@ -193,7 +193,7 @@ fn values() {
     let text = |name: &str| recorded[name].as_str().unwrap().to_owned();
     assert_eq!(text("view").parse(), Ok(view.id()));
     assert_eq!(text("ballot").parse(), Ok(BALLOT));
-    let holder = ringlock::Holder::of_stored(text("token").as_bytes());
+    let holder = ringlock::Holder::from_stored(text("token").as_bytes());
     assert_eq!(holder.label(), Some("web-1:42"));
 }
 

@@ -194,7 +194,7 @@ fn entry([index, entry, millis]: &[Vec<u8>; 3]) -> (String, Option<Ask>, Time) {
     // An entry without an expiry lasts forever.
     let millis = number(millis).and_then(|millis| Time::try_from(millis).ok());
     let left = millis.map_or(Time::MAX, |millis| millis * MS);
-    let ask = Holder::of_stored(entry)
+    let ask = Holder::from_stored(entry)
         .label()
         .and_then(|label| asked(label, &name));
     (name, ask, left)

@@ -63,7 +63,7 @@ impl FromStr for HandedOver {
             let (key, token) = content.split_once(':')?;
             let is_whole = format!("{:016x}", check(content)) == digits;
             let key = Key::new(bytes(key).filter(|_| is_whole)?).ok()?;
-            let token = Token::of_stored(&bytes(token)?)?;
+            let token = Token::from_stored(&bytes(token)?)?;
             Some(Self { key, token })
         };
         read().ok_or(Malformed)
@@ -103,7 +103,7 @@ mod tests {
     use crate::lease::{RecallId, with_note};
 
     fn samples() -> Vec<HandedOver> {
-        let id = RecallId::of_random(7);
+        let id = RecallId::from_random(7);
         let tokens = [
             Token::new(7, None),
             Token::new(u128::MAX, Some("web:1".into())),

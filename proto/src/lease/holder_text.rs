@@ -46,7 +46,7 @@ impl HolderText {
     }
 
     /// Parses stored text and escapes it for display.
-    pub(crate) fn of_stored(stored: &[u8]) -> Self {
+    pub(crate) fn from_stored(stored: &[u8]) -> Self {
         let mut parts = stored.splitn(2, |&byte| byte == NOTE_MARK as u8);
         let mut part = |most: usize, most_shown| {
             let part = parts.next().unwrap_or_default();
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn a_note_is_stored_behind_the_label() {
-        let id = RecallId::of_random(0xab);
+        let id = RecallId::from_random(0xab);
         for (label, recall, stored) in [
             (Some("web:1"), None, " web:1\njob 17"),
             (None, None, " \njob 17"),
@@ -141,11 +141,11 @@ mod tests {
         assert_eq!(token.stored_len(), longest);
         // Other clients may store anything.
         let stored = format!("{:032x} {label}\n{note}{note}", 7);
-        let holder = Holder::of_stored(stored.as_bytes());
+        let holder = Holder::from_stored(stored.as_bytes());
         assert_eq!(holder.label(), Some(&label[..MAX_LABEL_BYTES]));
         assert_eq!(holder.note(), Some(&note[..MAX_NOTE_BYTES]));
         let hostile = format!("{:032x} x\n{}", 7, "\u{1b}\n".repeat(300));
-        let shown = Holder::of_stored(hostile.as_bytes()).to_string();
+        let shown = Holder::from_stored(hostile.as_bytes()).to_string();
         assert!(shown.len() < MAX_SHOWN_NOTE + 20 && !shown.contains(char::is_control));
     }
 }

@@ -55,7 +55,7 @@ impl<const N: usize> IntoKey for [u8; N] {
     }
 }
 
-macro_rules! of_bytes {
+macro_rules! impl_for_bytes {
     ($($owned:ty),*) => {
         $(impl IntoKey for $owned {
             fn into_key(self) -> Result<Key, KeyError> {
@@ -66,7 +66,7 @@ macro_rules! of_bytes {
     };
 }
 
-of_bytes!(
+impl_for_bytes!(
     String,
     Vec<u8>,
     Box<str>,
@@ -77,7 +77,7 @@ of_bytes!(
     Cow<'_, [u8]>
 );
 
-macro_rules! of_digits {
+macro_rules! impl_for_integers {
     ($($integer:ty),*) => {
         $(impl IntoKey for $integer {
             fn into_key(self) -> Result<Key, KeyError> {
@@ -87,7 +87,7 @@ macro_rules! of_digits {
     };
 }
 
-of_digits!(
+impl_for_integers!(
     u8, u16, u32, u64, u128, usize, i8, i16, i32, i64, i128, isize
 );
 

@@ -58,7 +58,7 @@ impl Key {
     }
 
     /// Parses the name of a numbered permit. Returns `None` if `name` is not one.
-    pub fn of_permit(name: &[u8]) -> Option<Self> {
+    pub fn from_permit_name(name: &[u8]) -> Option<Self> {
         let mark = name.iter().rposition(|&byte| byte == MARK)?;
         let number: u16 = std::str::from_utf8(&name[mark + 1..]).ok()?.parse().ok()?;
         let key = Self::new(&name[..mark]).ok()?;
@@ -114,12 +114,12 @@ mod tests {
     fn the_name_of_a_permit_reads_back() {
         for key in [&b"k"[..], b"k#7", b"#", b"\x00\xff"] {
             let permit = Key::new(key).unwrap().permit(Permit::Number(1023));
-            assert_eq!(Key::of_permit(permit.as_bytes()), Some(permit));
+            assert_eq!(Key::from_permit_name(permit.as_bytes()), Some(permit));
         }
         for name in [
             "", "k", "k#", "#1", "k#01", "k#+1", "k#*", "k#1024", "k#99999",
         ] {
-            assert_eq!(Key::of_permit(name.as_bytes()), None, "{name}");
+            assert_eq!(Key::from_permit_name(name.as_bytes()), None, "{name}");
         }
     }
 }

@@ -176,7 +176,7 @@ fn with_compatible_labels(mut file: Topology, from: &Topology, to: &Topology) ->
                 node.host = choose(node.host.take(), new.host.clone());
             }
         }
-        let connects = |served| Shortfall::of(served, &candidate).is_none();
+        let connects = |served| Shortfall::between(served, &candidate).is_none();
         if connects(from) && connects(to) && Layout::new(candidate.clone()).is_ok() {
             return candidate;
         }

@@ -182,7 +182,7 @@ impl BallotRun {
                 NodeState::Serving(view) => Some(view),
                 NodeState::Absent | NodeState::Quarantined => None,
             }),
-            other => Refusal::of(other),
+            other => Refusal::from_answer(other),
         };
         self.refusals.push((from, refusal));
     }
@@ -310,7 +310,7 @@ mod tests {
 
     impl Script {
         /// Creates a ballot on proposal 1 with the given number of acceptors.
-        fn of(deciders: u16) -> Self {
+        fn new(deciders: u16) -> Self {
             let deciders: Vec<_> = (0..deciders).map(NodeIndex::new).collect();
             let decision = BallotRun::new(VIEW, deciders.clone(), BALLOT, motion(1));
             assert_eq!(decision.deciders().collect::<Vec<_>>(), deciders);
@@ -322,7 +322,7 @@ mod tests {
 
         /// Creates a ballot on proposal 1 that the first `promises` acceptors have promised.
         fn promised_by(deciders: u16, promises: u16) -> Self {
-            let mut script = Self::of(deciders);
+            let mut script = Self::new(deciders);
             for node in 1..promises {
                 script.waits_on(node, Reply::Promised(None));
             }
@@ -365,7 +365,7 @@ mod tests {
 
     #[test]
     fn most_promise_and_then_most_accept() {
-        let mut script = Script::of(5);
+        let mut script = Script::new(5);
         script.waits_on(4, Reply::Promised(None));
         script.waits_on(1, Reply::Promised(None));
         script.proposes(1, 0, Reply::Promised(None));
@@ -378,7 +378,7 @@ mod tests {
 
     #[test]
     fn a_single_node_decides_alone() {
-        let mut script = Script::of(1);
+        let mut script = Script::new(1);
         script.proposes(1, 0, Reply::Promised(None));
         let ruling = script.rules(0, Ok(Reply::Done));
         assert_eq!(ruling, BallotOutcome::Decided(motion(1)));
@@ -386,7 +386,7 @@ mod tests {
 
     #[test]
     fn half_of_an_even_number_is_no_majority() {
-        let mut script = Script::of(4);
+        let mut script = Script::new(4);
         script.waits_on(0, Reply::Promised(None));
         script.waits_on(1, Reply::Promised(None));
         script.proposes(1, 2, Reply::Promised(None));
@@ -398,7 +398,7 @@ mod tests {
 
     #[test]
     fn each_node_votes_once() {
-        let mut script = Script::of(3);
+        let mut script = Script::new(3);
         script.waits_on(1, Reply::Promised(None));
         script.waits_on(1, Reply::Promised(None));
         script.proposes(1, 2, Reply::Promised(None));
@@ -409,7 +409,7 @@ mod tests {
     #[test]
     fn the_last_accepted_view_is_proposed_instead() {
         for (first, second) in [((2, 20), (3, 30)), ((3, 30), (2, 20))] {
-            let mut script = Script::of(5);
+            let mut script = Script::new(5);
             script.waits_on(0, accepted(first.0, first.1));
             script.waits_on(1, Reply::Promised(None));
             script.proposes(30, 2, accepted(second.0, second.1));
@@ -429,7 +429,7 @@ mod tests {
             }))),
             other => other,
         };
-        let mut script = Script::of(3);
+        let mut script = Script::new(3);
         script.waits_on(0, of_proposer(8, 80));
         script.proposes(80, 1, of_proposer(1, 10));
     }
@@ -447,7 +447,7 @@ mod tests {
 
     #[test]
     fn a_node_that_does_not_promise_may_still_accept() {
-        let mut script = Script::of(3);
+        let mut script = Script::new(3);
         assert_eq!(script.hears(2, silence()), Outgoing::default());
         script.waits_on(1, Reply::Promised(None));
         script.proposes(1, 0, Reply::Promised(None));
@@ -463,7 +463,7 @@ mod tests {
             epoch: 6,
             digest: 66,
         };
-        let mut script = Script::of(5);
+        let mut script = Script::new(5);
         script.waits_on(0, Reply::Preempted(ballot(8)));
         script.waits_on(1, serves(Some(later)));
         script.waits_on(2, Reply::Promised(None));
@@ -479,7 +479,7 @@ mod tests {
 
     #[test]
     fn a_preempted_proposer_learns_the_highest_ballot() {
-        let mut script = Script::of(5);
+        let mut script = Script::new(5);
         script.waits_on(0, Reply::Preempted(ballot(7)));
         script.waits_on(1, Reply::Preempted(ballot(9)));
         let ruling = script.rules(2, Ok(Reply::Preempted(ballot(8))));
@@ -494,7 +494,7 @@ mod tests {
     #[test]
     fn a_later_view_is_news_above_any_ballot() {
         let view = |epoch| ViewId { epoch, digest: 66 };
-        let mut script = Script::of(5);
+        let mut script = Script::new(5);
         script.waits_on(0, serves(Some(view(7))));
         script.waits_on(1, serves(Some(view(6))));
         let ruling = script.rules(2, Ok(Reply::Preempted(ballot(9))));
@@ -516,7 +516,7 @@ mod tests {
             epoch: 5,
             digest: 56,
         };
-        let mut script = Script::of(7);
+        let mut script = Script::new(7);
         script.waits_on(0, Reply::Promised(None));
         // None of these nodes serves a later view.
         script.waits_on(1, serves(Some(earlier)));
@@ -540,7 +540,7 @@ mod tests {
 
     #[test]
     fn only_refusals_of_the_second_phase_are_reported_for_it() {
-        let mut script = Script::of(3);
+        let mut script = Script::new(3);
         assert_eq!(script.hears(2, silence()), Outgoing::default());
         script.waits_on(1, Reply::Promised(None));
         script.proposes(1, 0, Reply::Promised(None));
@@ -566,17 +566,17 @@ mod tests {
             stamped: Some("run-0".into()),
             incarnation: "run-1".into(),
         };
-        let mut script = Script::of(1);
+        let mut script = Script::new(1);
         let ruling = script.rules(0, Ok(Reply::Refused(Box::new(status.clone()))));
         assert!(matches!(ruling, BallotOutcome::TooFew { voted: 0, .. }));
         status.stamped = Some("run-1".into());
-        let ruling = Script::of(1).rules(0, Ok(Reply::Refused(Box::new(status))));
+        let ruling = Script::new(1).rules(0, Ok(Reply::Refused(Box::new(status))));
         assert!(matches!(ruling, BallotOutcome::Overtaken(_)));
     }
 
     #[test]
     fn an_answer_to_another_question_is_no_vote() {
-        let mut script = Script::of(3);
+        let mut script = Script::new(3);
         for node in [0, 1] {
             let call = script.hears(node, Ok(Reply::Done));
             assert_eq!(call.ask, None);
@@ -590,7 +590,7 @@ mod tests {
 
     #[test]
     fn strangers_have_no_vote() {
-        let mut script = Script::of(3);
+        let mut script = Script::new(3);
         script.waits_on(0, Reply::Promised(None));
         script.waits_on(3, accepted(9, 90));
         script.waits_on(4, Reply::Preempted(ballot(9)));
@@ -610,7 +610,7 @@ mod tests {
         script.waits_on(2, Reply::Done);
         script.waits_on(2, Reply::Preempted(ballot(9)));
 
-        let mut script = Script::of(3);
+        let mut script = Script::new(3);
         script.waits_on(0, Reply::Preempted(ballot(9)));
         let _ = script.rules(1, silence());
         for node in [0, 1, 2] {

@@ -27,7 +27,7 @@ pub struct Shortfall {
 impl Shortfall {
     /// Compares the topologies. Returns `None` if `served` is at least as safe as `configured` for
     /// every key.
-    pub fn of(served: &Topology, configured: &Topology) -> Option<Self> {
+    pub fn between(served: &Topology, configured: &Topology) -> Option<Self> {
         let mut found = Self {
             lacks: Vec::new(),
             changes: Vec::new(),
@@ -255,12 +255,12 @@ mod tests {
             ),
             (&with(&names, 3, &[]), &with(&names[..1], 1, &[])),
         ] {
-            assert_eq!(Shortfall::of(served, configured), None);
+            assert_eq!(Shortfall::between(served, configured), None);
         }
         // Labels keep replicas apart, and here each key has one.
         let mut labelled = with(&names, 1, &[]);
         labelled.nodes[0].zone = Some("eu-1".into());
-        assert_eq!(Shortfall::of(&with(&names, 1, &[]), &labelled), None);
+        assert_eq!(Shortfall::between(&with(&names, 1, &[]), &labelled), None);
     }
 
     #[test]
@@ -307,7 +307,7 @@ mod tests {
             ),
         ];
         for (served, configured, lacks, changes) in cases {
-            let found = Shortfall::of(&served, &configured).unwrap();
+            let found = Shortfall::between(&served, &configured).unwrap();
             assert_eq!(found.to_string(), lacks);
             let command = format!("`ringlock plan --out plan.json {changes}`");
             assert!(found.remedy().contains(&command), "{}", found.remedy());
@@ -339,20 +339,20 @@ mod tests {
                 ("-----", "11---", true),
             ] {
                 let [has, wants] = [served, configured].map(|it| labeled(3, is_zone, it));
-                let found = Shortfall::of(&has, &wants);
+                let found = Shortfall::between(&has, &wants);
                 assert_eq!(found.is_some(), is_short, "{served} {configured}");
             }
         }
         // Five replicas keep a majority without a zone that has two of them.
         let five = labeled(5, true, "-----");
-        assert_eq!(Shortfall::of(&five, &labeled(3, true, "11223")), None);
-        assert!(Shortfall::of(&five, &labeled(3, true, "11123")).is_some());
+        assert_eq!(Shortfall::between(&five, &labeled(3, true, "11223")), None);
+        assert!(Shortfall::between(&five, &labeled(3, true, "11123")).is_some());
     }
 
     #[test]
     fn nodes_that_are_away_are_not_to_be_added() {
         let (served, configured) = (with(&["c"], 1, &[]), with(&["a", "b", "c"], 3, &[]));
-        let found = Shortfall::of(&served, &configured).unwrap();
+        let found = Shortfall::between(&served, &configured).unwrap();
         let found = found.without(|name| name != "b");
         let remedy = found.remedy();
         assert!(!remedy.contains('`'), "no command helps: {remedy}");

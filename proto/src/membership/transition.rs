@@ -635,7 +635,7 @@ mod tests {
     }
 
     impl Script {
-        fn of(goal: Goal, view: View) -> Self {
+        fn new(goal: Goal, view: View) -> Self {
             Self::with(Transition::new(goal, Arc::new(view)))
         }
 
@@ -828,7 +828,7 @@ mod tests {
 
     #[test]
     fn a_node_without_state_is_quarantined() {
-        let mut script = Script::of(Goal::Keep, stable(4, &OLD));
+        let mut script = Script::new(Goal::Keep, stable(4, &OLD));
         script.serve(&["a"]);
         script.sees("b", absent());
         // Stamped by another incarnation: its entries may be lost.
@@ -856,7 +856,7 @@ mod tests {
 
     #[test]
     fn a_node_that_is_behind_receives_the_view() {
-        let mut script = Script::of(Goal::Keep, stable(4, &OLD));
+        let mut script = Script::new(Goal::Keep, stable(4, &OLD));
         script.sees("a", quarantined("nonce of a"));
         script.serves("b", 3);
         script.serves("c", 5);
@@ -868,7 +868,7 @@ mod tests {
 
     #[test]
     fn another_clusters_member_learns_nothing() {
-        let mut script = Script::of(Goal::Keep, stable(4, &OLD));
+        let mut script = Script::new(Goal::Keep, stable(4, &OLD));
         script.serve(&["a", "b"]);
         script.sees("c", serving("another nonce", view_id(3)));
         script.is_done();
@@ -876,7 +876,7 @@ mod tests {
 
     #[test]
     fn a_member_is_excluded_and_then_readmitted_under_its_new_nonce() {
-        let mut script = Script::of(Goal::Keep, stable(4, &OLD));
+        let mut script = Script::new(Goal::Keep, stable(4, &OLD));
         script.serve(&["a", "c"]);
         script.sees("b", quarantined("x"));
         script.misses("c");
@@ -897,7 +897,7 @@ mod tests {
 
     #[test]
     fn the_excluded_server_and_a_first_start_on_a_member_are_quarantined() {
-        let mut script = Script::of(Goal::Keep, stable(4, &OLD));
+        let mut script = Script::new(Goal::Keep, stable(4, &OLD));
         script.sees("b", quarantined("x"));
         script.excludes("b", &["a", "c"]);
         let fresh = with_record(&script, "b", "fresh 1");
@@ -915,7 +915,7 @@ mod tests {
     #[test]
     fn a_node_that_refuses_its_request_holds_up_no_other() {
         let all = ["a", "b", "c", "d", "e"];
-        let mut script = Script::of(Goal::Keep, stable(4, &all));
+        let mut script = Script::new(Goal::Keep, stable(4, &all));
         script.serve(&["a", "d", "e"]);
         script.sees("b", quarantined("x"));
         script.serves("c", 3);
@@ -939,7 +939,7 @@ mod tests {
 
     #[test]
     fn an_abort_needs_no_node_that_refuses_its_request() {
-        let mut script = Script::of(Goal::Abort, joint(5, &OLD, &NEW, 5));
+        let mut script = Script::new(Goal::Abort, joint(5, &OLD, &NEW, 5));
         script.serve(&["b", "c"]);
         script.serves("a", 4);
         script.sees("d", absent());
@@ -956,7 +956,7 @@ mod tests {
     #[test]
     fn each_member_is_waited_for_by_itself() {
         let (all, others) = (["a", "b", "c", "d", "e"], ["a", "d", "e"]);
-        let mut script = Script::of(Goal::Keep, stable(4, &all));
+        let mut script = Script::new(Goal::Keep, stable(4, &all));
         let first = script.now;
         script.sees("b", quarantined("x"));
         script.excludes("b", &others);
@@ -980,7 +980,7 @@ mod tests {
     fn a_second_loss_restarts_the_wait() {
         // Another coordinator may have quarantined it, unobserved.
         for (is_seen, nonce) in [(true, "y"), (false, "y"), (true, "x")] {
-            let mut script = Script::of(Goal::Keep, stable(4, &OLD));
+            let mut script = Script::new(Goal::Keep, stable(4, &OLD));
             script.sees("b", quarantined("x"));
             script.excludes("b", &["a", "c"]);
             script.now = script.now + TTL;
@@ -1002,7 +1002,7 @@ mod tests {
 
     #[test]
     fn a_node_that_falls_silent_in_quarantine_is_readmitted_once_it_answers() {
-        let mut script = Script::of(Goal::Keep, stable(4, &OLD));
+        let mut script = Script::new(Goal::Keep, stable(4, &OLD));
         let since = script.now;
         script.sees("b", quarantined("x"));
         script.excludes("b", &["a", "c"]);
@@ -1019,7 +1019,7 @@ mod tests {
 
     #[test]
     fn a_readmission_continues_the_change() {
-        let mut script = Script::of(Goal::Keep, joint(5, &OLD, &NEW, 4));
+        let mut script = Script::new(Goal::Keep, joint(5, &OLD, &NEW, 4));
         script.serve(&["a", "c", "d"]);
         script.sees("b", quarantined("x"));
         script.excludes("b", &["a", "c", "d"]);
@@ -1035,7 +1035,7 @@ mod tests {
 
     #[test]
     fn a_newcomer_is_quarantined_before_the_joint_view() {
-        let mut script = Script::of(reach(&OLD, &NEW), stable(4, &OLD));
+        let mut script = Script::new(reach(&OLD, &NEW), stable(4, &OLD));
         script.serve(&OLD);
         script.sees("d", absent());
         let request = ("d".into(), quarantine_of(None, None, "fresh 1"));
@@ -1048,7 +1048,7 @@ mod tests {
 
     #[test]
     fn the_last_nonce_of_a_newcomer_counts() {
-        let mut script = Script::of(reach(&OLD, &NEW), stable(4, &OLD));
+        let mut script = Script::new(reach(&OLD, &NEW), stable(4, &OLD));
         script.sees("d", quarantined("x"));
         // The node loses its data again.
         script.sees("d", quarantined("nonce of d"));
@@ -1057,14 +1057,14 @@ mod tests {
 
     #[test]
     fn a_change_without_new_nodes_begins_at_once() {
-        let script = Script::of(reach(&OLD, &["b", "c"]), stable(4, &OLD));
+        let script = Script::new(reach(&OLD, &["b", "c"]), stable(4, &OLD));
         assert_same(&script.proposes(), &joint(5, &OLD, &["b", "c"], 5));
     }
 
     #[test]
     fn a_silent_or_foreign_newcomer_blocks_the_change() {
         let to = ["c", "d", "e"];
-        let mut script = Script::of(reach(&OLD, &to), stable(4, &OLD));
+        let mut script = Script::new(reach(&OLD, &to), stable(4, &OLD));
         script.is_blocked_by(&[("d", Obstacle::Silent), ("e", Obstacle::Silent)]);
         script.sees("d", serving("x", view_id(9)));
         script.sees("e", quarantined("nonce of e"));
@@ -1096,7 +1096,7 @@ mod tests {
 
     #[test]
     fn a_members_quarantine_and_a_change_do_not_hold_up_each_other() {
-        let mut script = Script::of(reach(&OLD, &NEW), stable(4, &OLD));
+        let mut script = Script::new(reach(&OLD, &NEW), stable(4, &OLD));
         let since = script.now;
         script.sees("b", quarantined("x"));
         script.excludes("b", &["a", "c"]);
@@ -1130,13 +1130,13 @@ mod tests {
             };
             let nonces = nonces(&["a", "b", "c", "d"]);
             let view = View::joint(5, from, to, 5, &nonces).unwrap();
-            let mut script = Script::of(Goal::Keep, view.clone());
+            let mut script = Script::new(Goal::Keep, view.clone());
             script.serve(&["a", "c", "d"]);
             script.sees("b", quarantined("x"));
             script.excludes("b", &["a", "c", "d"]);
             script.waits(script.now, longer + LEASE, Waiting::Quarantine);
             let _ = script.proposes();
-            let mut script = Script::of(goal, view);
+            let mut script = Script::new(goal, view);
             script.serve(&["a", "b", "d"]);
             script.waits(script.now, longer + LEASE, Waiting::Leases);
             let _ = script.proposes();
@@ -1145,7 +1145,7 @@ mod tests {
 
     #[test]
     fn the_joint_view_ends_when_what_most_have_left_behind_has_run_out() {
-        let mut script = Script::of(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
+        let mut script = Script::new(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
         script.serve(&["a", "d"]);
         script.now = script.now + 10 * TTL;
         script.is_blocked_by(&[("b", Obstacle::Silent), ("c", Obstacle::Silent)]);
@@ -1164,14 +1164,14 @@ mod tests {
     #[test]
     fn newcomers_are_no_part_of_the_old_majority() {
         let to = ["c", "d", "e"];
-        let mut script = Script::of(reach(&OLD, &to), joint(5, &OLD, &to, 5));
+        let mut script = Script::new(reach(&OLD, &to), joint(5, &OLD, &to, 5));
         script.serve(&["c", "d", "e"]);
         script.is_blocked_by(&[("a", Obstacle::Silent), ("b", Obstacle::Silent)]);
     }
 
     #[test]
     fn without_view_lease_where_every_old_owner_is_reached() {
-        let mut script = Script::of(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
+        let mut script = Script::new(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
         script.serve(&["a", "b", "d"]);
         script.now = script.now + Duration::from_secs(4);
         script.serve(&["c"]);
@@ -1179,7 +1179,7 @@ mod tests {
         assert_same(&script.proposes(), &stable(6, &NEW));
 
         // The last node replies too late to shorten the wait.
-        let mut script = Script::of(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
+        let mut script = Script::new(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
         let since = script.now;
         script.serve(&["a", "b", "d"]);
         script.now = since + TTL;
@@ -1197,7 +1197,7 @@ mod tests {
         };
         let (from, to) = (of_three(&old), of_three(&new));
         let view = View::joint(5, from.clone(), to.clone(), 5, &nonces(&old)).unwrap();
-        let mut script = Script::of(Goal::Reach { from, to }, view);
+        let mut script = Script::new(Goal::Reach { from, to }, view);
         script.serve(&["a", "b", "c"]);
         script.now = script.now + Duration::from_secs(4);
         script.serve(&["e"]);
@@ -1227,7 +1227,7 @@ mod tests {
 
     #[test]
     fn another_clusters_member_does_not_know_the_change() {
-        let mut script = Script::of(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
+        let mut script = Script::new(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
         script.serve(&["a", "d"]);
         let foreign = view_id(9);
         script.sees("b", serving("another nonce", foreign));
@@ -1236,7 +1236,7 @@ mod tests {
 
     #[test]
     fn the_joint_view_does_not_end_before_every_newcomer_serves_it() {
-        let mut script = Script::of(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
+        let mut script = Script::new(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
         script.serve(&OLD);
         script.now = script.now + 10 * TTL;
         script.is_blocked_by(&[("d", Obstacle::Silent)]);
@@ -1254,7 +1254,7 @@ mod tests {
     #[test]
     fn another_coordinator_takes_over_and_counts_from_its_own_observation() {
         let view = joint(7, &OLD, &NEW, 5);
-        let mut script = Script::of(reach(&OLD, &NEW), view.clone());
+        let mut script = Script::new(reach(&OLD, &NEW), view.clone());
         script.is_blocked_by(&[
             ("d", Obstacle::Silent),
             ("a", Obstacle::Silent),
@@ -1277,7 +1277,7 @@ mod tests {
 
     #[test]
     fn a_newcomer_that_is_lost_in_the_joint_phase_is_admitted_again() {
-        let mut script = Script::of(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
+        let mut script = Script::new(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
         script.serve(&["a", "b", "c", "d"]);
         script.now = script.now + Duration::from_secs(1);
         script.sees("d", absent());
@@ -1328,7 +1328,7 @@ mod tests {
             // A readmission can hide the rollback.
             (back(4), vec![returned(6, "x")], false),
         ] {
-            let mut script = Script::of(reach(&OLD, &NEW), known);
+            let mut script = Script::new(reach(&OLD, &NEW), known);
             script.sees("d", quarantined(&nonce("d")));
             script.serve(&OLD);
             let by = views.iter().map(View::id);
@@ -1355,7 +1355,7 @@ mod tests {
             joint(10, &OLD, &NEW, 8),
             stable(11, &NEW),
         ];
-        let mut script = Script::of(reach(&OLD, &NEW), stable(4, &OLD));
+        let mut script = Script::new(reach(&OLD, &NEW), stable(4, &OLD));
         for view in views {
             script.moves_to(view);
             assert!(!matches!(script.next(), Move::Superseded));
@@ -1365,7 +1365,7 @@ mod tests {
         script.is_done();
         // A rollback does not affect the other goals.
         for goal in [Goal::Keep, Goal::Abort] {
-            let mut script = Script::of(goal, joint(5, &OLD, &NEW, 5));
+            let mut script = Script::new(goal, joint(5, &OLD, &NEW, 5));
             script.moves_to(stable(6, &OLD));
             script.serve(&OLD);
             script.is_done();
@@ -1374,7 +1374,7 @@ mod tests {
 
     #[test]
     fn a_view_that_is_not_later_changes_nothing() {
-        let mut script = Script::of(Goal::Keep, stable(4, &OLD));
+        let mut script = Script::new(Goal::Keep, stable(4, &OLD));
         script.moves_to(stable(3, &NEW));
         script.moves_to(stable(4, &NEW));
         assert_same(script.coordinator.view(), &stable(4, &OLD));
@@ -1382,7 +1382,7 @@ mod tests {
 
     #[test]
     fn a_change_is_taken_back_without_waiting() {
-        let mut script = Script::of(Goal::Abort, joint(5, &OLD, &NEW, 5));
+        let mut script = Script::new(Goal::Abort, joint(5, &OLD, &NEW, 5));
         assert_same(&script.proposes(), &stable(6, &OLD));
         script.moves_to(stable(6, &OLD));
         script.serve(&["a"]);
@@ -1393,7 +1393,7 @@ mod tests {
 
     #[test]
     fn an_epoch_is_renewed_once() {
-        let mut script = Script::of(Goal::Keep, stable(4, &OLD));
+        let mut script = Script::new(Goal::Keep, stable(4, &OLD));
         script.serve(&OLD);
         script.is_done();
         script.coordinator.renew(4);
@@ -1429,7 +1429,7 @@ mod tests {
 
     #[test]
     fn a_change_is_finished_when_most_serve_and_all_that_answer() {
-        let mut script = Script::of(reach(&OLD, &NEW), stable(6, &NEW));
+        let mut script = Script::new(reach(&OLD, &NEW), stable(6, &NEW));
         script.is_blocked_by(&[
             ("b", Obstacle::Silent),
             ("c", Obstacle::Silent),
@@ -1458,14 +1458,14 @@ mod tests {
             joint(7, &OLD, &other, 7),
             joint(7, &other, &OLD, 7),
         ] {
-            let mut script = Script::of(reach(&OLD, &NEW), stable(4, &OLD));
+            let mut script = Script::new(reach(&OLD, &NEW), stable(4, &OLD));
             script.moves_to(view);
             script.sees("a", absent());
             script.is_superseded();
         }
         // What follows the goal is not this coordinator's concern.
         for view in [stable(7, &NEW), joint(7, &NEW, &other, 7)] {
-            let mut script = Script::of(reach(&OLD, &NEW), stable(4, &OLD));
+            let mut script = Script::new(reach(&OLD, &NEW), stable(4, &OLD));
             script.moves_to(view);
             script.serve(&NEW);
             script.is_done();
@@ -1491,7 +1491,7 @@ mod tests {
     /// A node that was sealed and is back with its data.
     #[test]
     fn a_sealed_node_returns_without_a_wait() {
-        let mut script = Script::of(Goal::Keep, stable(7, &OLD));
+        let mut script = Script::new(Goal::Keep, stable(7, &OLD));
         script.serve(&["b", "c"]);
         let sealed = sealed(&nonce("a"), "s");
         script.sees("a", quarantined(&sealed));

@@ -167,7 +167,7 @@ impl Attempt {
                     self.granted = self.granted.without(voter);
                     self.take_refusal(from, voter, other);
                 } else {
-                    self.refusals.push((from, Refusal::of(other)));
+                    self.refusals.push((from, Refusal::from_answer(other)));
                 }
             }
         }
@@ -181,7 +181,7 @@ impl Attempt {
         if has_made_nothing(&answer) {
             self.untouched = self.untouched.with(voter);
         }
-        self.refusals.push((from, Refusal::of(answer)));
+        self.refusals.push((from, Refusal::from_answer(answer)));
     }
 
     #[inline]

@@ -226,7 +226,7 @@ impl Extend {
         };
         *tally = tally.union(here);
         if has.is_empty() {
-            self.refusals.push((from, Refusal::of(answer)));
+            self.refusals.push((from, Refusal::from_answer(answer)));
         }
         EntryState { has, lacks }
     }
@@ -309,7 +309,7 @@ impl Extend {
         let mut refusals = std::mem::take(&mut self.refusals);
         refusals.extend(with_entry.minus(counted).iter().map(|voter| {
             let error = NodeError::new(NodeErrorKind::NotReady, reason);
-            (placement.node(voter), Refusal::of(Err(error)))
+            (placement.node(voter), Refusal::from_answer(Err(error)))
         }));
         let kept = kept.unwrap_or(0);
         ExtendOutcome::Unchanged { kept, refusals }

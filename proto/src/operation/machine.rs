@@ -140,7 +140,7 @@ impl Refusal {
     }
 
     /// Converts an unsuccessful or unexpected reply to a refusal.
-    pub fn of(answer: Answer) -> Self {
+    pub fn from_answer(answer: Answer) -> Self {
         use crate::node::message::NodeErrorKind::Protocol;
         match answer {
             Ok(Reply::Busy(rival)) => Self::Busy(Some(rival)),
@@ -242,10 +242,10 @@ mod tests {
 
     #[test]
     fn an_answer_to_another_question_is_a_failure_of_the_node() {
-        let refusal = Refusal::of(Ok(Reply::Released));
+        let refusal = Refusal::from_answer(Ok(Reply::Released));
         assert!(
             matches!(&refusal, Refusal::Failed(error) if error.kind() == NodeErrorKind::Protocol)
         );
-        assert_eq!(Refusal::of(Ok(Reply::Lost(None))), Refusal::Gone);
+        assert_eq!(Refusal::from_answer(Ok(Reply::Lost(None))), Refusal::Gone);
     }
 }

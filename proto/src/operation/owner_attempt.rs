@@ -52,7 +52,7 @@ impl OwnerAttempt {
                 return Err(Denied {
                     reason: DenyReason::Votes,
                     granted: 0,
-                    refusals: vec![(owner, Refusal::of(other))],
+                    refusals: vec![(owner, Refusal::from_answer(other))],
                 });
             }
         };

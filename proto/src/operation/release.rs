@@ -71,7 +71,7 @@ impl ReleaseVotes {
             }
             other => {
                 self.failed = self.failed.with(voter);
-                self.refusals.push((from, Refusal::of(other)));
+                self.refusals.push((from, Refusal::from_answer(other)));
             }
         }
     }

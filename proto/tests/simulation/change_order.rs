@@ -88,7 +88,7 @@ fn changed(random: &mut impl RngExt, from: &Topology, changes: usize) -> Topolog
 /// Asserts that a process with `file` connects to `served`, and could restart it safely (D12).
 fn assert_suits(file: &Topology, served: &Topology, seed: u64) {
     assert_eq!(file.check_new().err(), None, "seed {seed}");
-    assert_eq!(Shortfall::of(served, file), None, "seed {seed}");
+    assert_eq!(Shortfall::between(served, file), None, "seed {seed}");
     assert!(file.max_ttl() >= served.max_ttl(), "seed {seed}");
     assert!(file.view_lease() >= served.view_lease(), "seed {seed}");
     for key in ["w", "x1", "x/1", "x/y1", "z1"] {
@@ -131,9 +131,9 @@ fn the_file_of_each_step_connects() {
             let has_node = |it: &Topology| it.nodes.iter().any(|node| node.name == *name);
             assert!(has_node(interim) || !has_node(&to), "seed {seed}");
         }
-        if Shortfall::of(&to, &from).is_some() {
+        if Shortfall::between(&to, &from).is_some() {
             old_refused += 1;
-            both_refused += usize::from(Shortfall::of(&from, &to).is_some());
+            both_refused += usize::from(Shortfall::between(&from, &to).is_some());
         }
     }
     assert!(old_refused > 100 && both_refused > 10, "too few hard plans");

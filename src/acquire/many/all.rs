@@ -60,7 +60,7 @@ impl AcquireAll {
         Self {
             keys: in_order(&leases, keys),
             shared: Vec::new(),
-            each: Acquire::of_many(leases),
+            each: Acquire::for_many_keys(leases),
         }
     }
 

@@ -58,7 +58,7 @@ impl SetContest {
     }
 
     /// Returns the single-key call for `key`.
-    fn of<'a>(&'a self, key: &'a Key) -> Contest<'a> {
+    fn call_for<'a>(&'a self, key: &'a Key) -> Contest<'a> {
         let call = match self.is_shared(key) {
             true => &self.reader,
             false => &self.each,
@@ -122,7 +122,7 @@ impl SetContest {
 
     /// Waits for a key that a round did not lock.
     async fn lock(&self, key: &Key, obstacle: Missing) -> Result<Guard, Error> {
-        let contest = self.of(key);
+        let contest = self.call_for(key);
         let acquire = |mut turn| async move {
             match contest.take_over(&mut turn) {
                 Some(kept) => Ok((kept, turn)),
@@ -166,7 +166,7 @@ impl SetContest {
                 turns.push(None);
                 continue;
             }
-            let contest = self.of(key);
+            let contest = self.call_for(key);
             let turn = match contest.join() {
                 Admission::Settled(entered) => contest.entered(entered)?,
                 Admission::Wait(wait) => return Ok((turns, Some(Missing::Queue(wait)))),
@@ -190,7 +190,7 @@ impl SetContest {
                 Some(Ok(())) => return Ok(()),
                 Some(Err(error)) => error,
                 None => {
-                    let first = self.of(guards[0].key());
+                    let first = self.call_for(guards[0].key());
                     let silence = || first.error_of(&QueueHistory::Unanswered);
                     return Err(give_up(last.unwrap_or_else(silence)));
                 }
@@ -218,7 +218,7 @@ impl SetContest {
     ) -> Result<(Vec<Guard>, Option<Missing>), Error> {
         // Dropped last: the next caller's requests queue up behind the releases.
         let (mut turns, mut queue) = self.turns(keys)?;
-        let contests: Vec<_> = keys.iter().map(|key| self.of(key)).collect();
+        let contests: Vec<_> = keys.iter().map(|key| self.call_for(key)).collect();
         let mut won: Vec<Option<Guard>> = Vec::with_capacity(keys.len());
         let mut pause = None;
         for (contest, turn) in contests.iter().zip(&mut turns) {

@@ -64,7 +64,7 @@ settings! {
 impl<K> AcquireMany<K> {
     pub(crate) fn new(leases: Arc<Leases>, keys: Vec<K>) -> Self {
         Self {
-            each: Acquire::of_many(leases),
+            each: Acquire::for_many_keys(leases),
             keys,
         }
     }

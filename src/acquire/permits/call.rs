@@ -128,7 +128,7 @@ impl PermitContest {
     }
 
     /// Returns the single-key call for `key`, which names a permit or the semaphore's queue.
-    fn of<'a>(&'a self, key: &'a Key) -> Contest<'a> {
+    fn call_for<'a>(&'a self, key: &'a Key) -> Contest<'a> {
         let (call, limits) = (&self.each, self.limits);
         Contest { call, key, limits }
     }
@@ -136,7 +136,7 @@ impl PermitContest {
     /// Waits until no caller of this process is ahead; also returns whether one was.
     async fn turn(&self) -> Result<(Turn, bool), Error> {
         let queue = self.queue();
-        let contest = self.of(&queue);
+        let contest = self.call_for(&queue);
         let (entered, has_waited) = match contest.join() {
             Admission::Settled(entered) => (entered, false),
             Admission::Wait(wait) => (self.each.leases.suspended(wait.turn()).await?, true),
@@ -230,7 +230,7 @@ impl PermitContest {
         key: Key,
         choice: PermitChoice,
     ) -> Result<Vec<Guard>, Refused> {
-        let (contest, now) = (self.of(&key), clock::now());
+        let (contest, now) = (self.call_for(&key), clock::now());
         let is_guest = self.each.leases.lifecycle().is_guest();
         let answer_by = contest.answer_by(is_guest, now);
         let lease = contest.candidate(view_nodes, false, now);

@@ -25,7 +25,7 @@ pub(crate) struct ChangeOptions {
 }
 
 impl ChangeOptions {
-    pub(crate) fn of(self, rebalancer: Rebalancer) -> Rebalancer {
+    pub(crate) fn apply_to(self, rebalancer: Rebalancer) -> Rebalancer {
         match self.patience {
             Some(patience) => rebalancer.patience(patience),
             None => rebalancer,
@@ -70,7 +70,7 @@ pub(crate) async fn run(
         router = connect(config.clone()) => router?,
         exit = interrupts.recv() => return Err(interrupted(exit, None)),
     };
-    let rebalancer = change_options.of(router.rebalancer());
+    let rebalancer = change_options.apply_to(router.rebalancer());
     let mut reporter = ProgressReporter::new(output);
     let mut watch = |progress: &Progress| reporter.change(progress);
     let done = tokio::select! {
@@ -86,7 +86,7 @@ pub(crate) async fn run(
             report.differences = config.differences(view.topology());
             let is_missing = |node: &&Node| config.nodes.iter().all(|own| own.name != node.name);
             let missing = view.topology().nodes.iter().filter(is_missing);
-            report.missing_nodes = missing.map(|node| NodeText::of(node).to_string()).collect();
+            report.missing_nodes = missing.map(|node| NodeText::from_node(node).to_string()).collect();
             output.report(&report, human)?;
         }
         Err(RebalanceError::NothingUnderWay { view }) => {

@@ -81,11 +81,11 @@ impl Node {
 impl Cluster {
     /// Creates a cluster from the servers in `config`, sorted by name. Their view may list more.
     pub(crate) fn new(config: &Config) -> Result<Self, Failure> {
-        Self::of(config, &config.nodes)
+        Self::with_nodes(config, &config.nodes)
     }
 
     /// Creates a cluster from the given nodes.
-    pub(crate) fn of(config: &Config, nodes: &[NodeConfig]) -> Result<Self, Failure> {
+    pub(crate) fn with_nodes(config: &Config, nodes: &[NodeConfig]) -> Result<Self, Failure> {
         let configured = nodes.iter().map(|node| Node::new(config, node));
         let mut configured = configured.collect::<Result<Vec<_>, _>>()?;
         configured.sort_by(|a, b| a.name.as_bytes().cmp(b.name.as_bytes()));
@@ -119,7 +119,7 @@ impl Cluster {
             return Ok(snapshot);
         }
         // A connection is bound to the prefix that it was opened with.
-        let cluster = Box::new(Self::of(&config, &self.nodes)?);
+        let cluster = Box::new(Self::with_nodes(&config, &self.nodes)?);
         let cluster = self.with_served_prefix.get_or_init(|| cluster);
         cluster.inspect_members().await
     }
@@ -151,7 +151,7 @@ impl Cluster {
         for member in unasked {
             let node = self.config.reach_at(&member.name, &member.address);
             let node = Node::new(&self.config, &node)?;
-            let report = ServerReport::of(&node).await;
+            let report = ServerReport::from_node(&node).await;
             let serving = report.seen.as_ref().ok().and_then(Seen::serving);
             let known = snapshot.view.as_ref().map(View::id);
             if serving.is_some() && known.is_none_or(|known| serving == Some(known)) {
@@ -192,7 +192,7 @@ impl Cluster {
 }
 
 async fn inspect_all(nodes: &[Node]) -> Vec<ServerReport<'_>> {
-    join_all(nodes.iter().map(ServerReport::of)).await
+    join_all(nodes.iter().map(ServerReport::from_node)).await
 }
 
 async fn inspect(server: &Server) -> Result<Seen<'_>, NodeError> {
@@ -229,7 +229,7 @@ pub(crate) struct ServerReport<'a> {
 
 impl<'a> ServerReport<'a> {
     /// Inspects the server of `node`.
-    pub(crate) async fn of(node: &'a Node) -> Self {
+    pub(crate) async fn from_node(node: &'a Node) -> Self {
         let seen = inspect(&node.server).await;
         Self {
             name: node.name.clone(),

@@ -139,7 +139,7 @@ impl ConfigSource {
     pub(crate) fn read(&self) -> Result<Config, Failure> {
         match self {
             Self::File { path, .. } => Ok(Config::load(path)?),
-            Self::Nodes { urls, named_by } => Ok(Config::of_addresses(urls, named_by)?),
+            Self::Nodes { urls, named_by } => Ok(Config::from_addresses(urls, named_by)?),
         }
     }
 
@@ -177,7 +177,7 @@ impl ConfigSource {
 /// Inspects the nodes. Once one reports a view, nodes that do not reply within [`STRAGGLER_TIMEOUT`] are
 /// skipped: the command itself waits for them.
 async fn first_reports(seeds: &[Node]) -> Vec<ServerReport<'_>> {
-    let mut looks: FuturesUnordered<_> = seeds.iter().map(ServerReport::of).collect();
+    let mut looks: FuturesUnordered<_> = seeds.iter().map(ServerReport::from_node).collect();
     let mut reports = Vec::new();
     while newest(&reports).is_none() {
         match looks.next().await {

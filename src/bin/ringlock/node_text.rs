@@ -19,7 +19,7 @@ pub(crate) struct NodeText<'a> {
 impl<'a> NodeText<'a> {
     /// Describes a member with every setting that affects its ring position. The address has no
     /// credentials.
-    pub(crate) fn of(node: &'a Node) -> Self {
+    pub(crate) fn from_node(node: &'a Node) -> Self {
         Self {
             name: &node.name,
             url: &node.address,

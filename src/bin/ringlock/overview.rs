@@ -171,7 +171,7 @@ impl<'a> Observer<'a> {
         let out = out.filter(|node| !snapshot.serves_elsewhere(&node.load.node));
         let out = out.map(|node| &*node.load.node).collect();
         let summary = match &self.view {
-            Some(view) => Service::of(view, &out).summary,
+            Some(view) => Service::new(view, &out).summary,
             None => without_view(&knowledge),
         };
         keys.look(snapshot).await;

@@ -23,13 +23,13 @@ const MAX_ECHO_LEN: usize = 64;
 
 /// Creates the error for invalid TOML.
 pub(super) fn on_syntax(text: &str, error: &Error) -> ConfigError {
-    let spot = Spot::of(text, error);
+    let spot = Spot::new(text, error);
     spot.error(spot.syntax(&sections(), error.message()))
 }
 
 /// Creates the error for valid TOML that is not a valid configuration.
 pub(super) fn on_setting(text: &str, error: &Error) -> ConfigError {
-    let spot = Spot::of(text, error);
+    let spot = Spot::new(text, error);
     let (sections, problem) = (sections(), error.message());
     spot.error(match header(spot.line) {
         Some(name) => spot.section(&sections, name, problem),
@@ -48,7 +48,7 @@ struct Spot<'t> {
 }
 
 impl<'t> Spot<'t> {
-    fn of(text: &'t str, error: &Error) -> Self {
+    fn new(text: &'t str, error: &Error) -> Self {
         let at = error.span().map_or(0, |span| span.start);
         let before = text.get(..at).unwrap_or(text).matches('\n').count();
         let line = text.lines().nth(before).unwrap_or_default().trim();

@@ -43,7 +43,7 @@ impl fmt::Display for Endpoint {
 impl Login {
     /// Creates credentials, or returns `None` if both parts are missing or empty. An empty user
     /// means the default user.
-    pub(super) fn of(user: Option<String>, password: Option<String>) -> Option<Self> {
+    pub(super) fn new(user: Option<String>, password: Option<String>) -> Option<Self> {
         let user = user.filter(|user| !user.is_empty());
         let password = password.unwrap_or_default();
         (user.is_some() || !password.is_empty()).then_some(Self { user, password })
@@ -116,7 +116,7 @@ pub(super) fn login(text: &str) -> Result<Option<Login>, String> {
         None => (text, None),
     };
     let password = password.map(decoded).transpose()?;
-    Ok(Login::of(Some(decoded(user)?), password))
+    Ok(Login::new(Some(decoded(user)?), password))
 }
 
 pub(super) fn decoded(text: &str) -> Result<String, String> {

@@ -24,7 +24,7 @@ pub(super) struct Fields<'a>(Vec<(&'a str, &'a str)>);
 
 impl<'a> Fields<'a> {
     /// Parses a query. Rejects any parameter that is neither `known` nor safe to ignore.
-    pub(super) fn of(query: &'a str, known: &[&str], help: &str) -> Result<Self, String> {
+    pub(super) fn parse(query: &'a str, known: &[&str], help: &str) -> Result<Self, String> {
         let mut fields = Vec::new();
         for field in query.split('&').filter(|field| !field.is_empty()) {
             let (name, value) = field.split_once('=').unwrap_or((field, ""));

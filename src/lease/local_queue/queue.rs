@@ -90,7 +90,7 @@ pub(crate) enum Blocker<H> {
 }
 
 impl<H: Expires> Queue<H> {
-    pub(super) fn of(ticket: &Ticket<H>) -> Self {
+    pub(super) fn new(ticket: &Ticket<H>) -> Self {
         Self {
             ticket: ticket.number,
             holder: Weak::new(),

@@ -193,7 +193,7 @@ impl Lease {
             token: self.token.clone(),
             ttl: self.ttl,
             retained: self.retained.clone(),
-            sharing: Sharing::of(self.token.mode()),
+            sharing: Sharing::from_mode(self.token.mode()),
             state: State::new(self.read(Tenure::clone)),
         }
     }

@@ -33,7 +33,7 @@ impl KeyHistory {
         u32::from(self.skipped) << 8 | u32::from(self.caution)
     }
 
-    fn of(packed: u32) -> Self {
+    fn from_packed(packed: u32) -> Self {
         Self {
             skipped: (packed >> 8) as u16,
             caution: packed as u8,
@@ -73,7 +73,7 @@ impl ReuseHistory {
         });
         let queue_id = &places[hash as usize % BUCKETS];
         let before = queue_id.load(Ordering::Relaxed);
-        let mut history = KeyHistory::of(before);
+        let mut history = KeyHistory::from_packed(before);
         change(&mut history);
         if history.packed() != before {
             queue_id.store(history.packed(), Ordering::Relaxed);
@@ -116,6 +116,6 @@ mod tests {
             skipped: 1024,
             caution: 10,
         };
-        assert_eq!(KeyHistory::of(history.packed()), history);
+        assert_eq!(KeyHistory::from_packed(history.packed()), history);
     }
 }

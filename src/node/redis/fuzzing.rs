@@ -214,11 +214,11 @@ pub(crate) fn facts(bytes: &mut Bytes<'_>) {
 /// Values that are stored on a server: numbers, ids, ballots, tokens, errors.
 pub(crate) fn stored(bytes: &mut Bytes<'_>) {
     let value = bytes.rest();
-    let holder = Holder::of_stored(value);
+    let holder = Holder::from_stored(value);
     is_fit_to_show(&holder.to_string());
     is_fit_to_show(holder.label().unwrap_or_default());
-    is_fit_to_show(&ErrorReply::of(value).explain().to_string());
-    is_fit_to_show(&ErrorReply::of(value).explain_state().to_string());
+    is_fit_to_show(&ErrorReply::parse(value).explain().to_string());
+    is_fit_to_show(&ErrorReply::parse(value).explain_state().to_string());
     let Ok(text) = std::str::from_utf8(value) else {
         return;
     };
@@ -301,7 +301,7 @@ pub(crate) fn keys(bytes: &mut Bytes<'_>) {
 
 /// Commands as a server parses them.
 fn commands(bytes: &[u8]) -> Vec<Vec<Vec<u8>>> {
-    let mut values = Replies::of(bytes);
+    let mut values = Replies::new(bytes);
     let mut commands = Vec::new();
     while let Some(value) = values.next() {
         let Value::List(len) = value else {

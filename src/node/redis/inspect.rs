@@ -110,7 +110,7 @@ impl Inspector<'_> {
         // DBSIZE would need an ACL permission that routers do not have.
         let question: [&[u8]; 2] = [b"INFO", b"keyspace"];
         let answer = self.ask(|out| command(out, &question), 1).await?;
-        let keyspace = Replies::of(&answer).bulk().map(String::from_utf8_lossy);
+        let keyspace = Replies::new(&answer).bulk().map(String::from_utf8_lossy);
         let keyspace = keyspace.ok_or_else(|| unexpected_of(&answer, "INFO"))?;
         Ok(Facts {
             identity,
@@ -138,7 +138,7 @@ impl Inspector<'_> {
         };
         let answers = self.ask(write, 2).await?;
         let read = || {
-            let mut values = Replies::of(&answers);
+            let mut values = Replies::new(&answers);
             let serving = text(&mut values)?;
             values.list(3)?;
             let (nonce, stamped) = (text(&mut values)?, text(&mut values)?);
@@ -210,7 +210,7 @@ impl Inspector<'_> {
                 }
             };
             let answers = self.ask(write, 2 * keys.len()).await?;
-            let mut values = Replies::of(&answers);
+            let mut values = Replies::new(&answers);
             for name in &names {
                 let found = found(&mut values);
                 let found = found.ok_or_else(|| unexpected_of(&answers, "GETRANGE and PTTL"))?;
@@ -306,7 +306,7 @@ impl Inspector<'_> {
         let channel = self.server.state(&format!("r:{owner}"));
         let recall: [&[u8]; 3] = [b"PUBLISH", &channel, key.as_bytes()];
         let answer = self.ask(|out| command(out, &recall), 1).await?;
-        let Some(listeners) = Replies::of(&answer).int() else {
+        let Some(listeners) = Replies::new(&answer).int() else {
             return Err(unexpected_of(&answer, "PUBLISH"));
         };
         let until = clock::now() + RECALL_TIMEOUT;
@@ -406,7 +406,7 @@ impl Inspector<'_> {
     pub async fn setting(&mut self, name: &str) -> Result<Option<String>, NodeError> {
         let write = |out: &mut Vec<u8>| command(out, &[b"CONFIG", b"GET", name.as_bytes()]);
         let answer = self.ask(write, 1).await?;
-        let mut values = Replies::of(&answer);
+        let mut values = Replies::new(&answer);
         match values.next() {
             Some(Value::List(0)) => Ok(None),
             Some(Value::List(2)) => {
@@ -435,7 +435,7 @@ impl Inspector<'_> {
         let closed = || NodeError::new(NodeErrorKind::Closed, "the connection is closed");
         let mut exchange = self.exchange.take().ok_or_else(closed)?;
         let answer = question(&mut exchange);
-        let answer = Allowance::of(REPLY_TIMEOUT).limit(answer).await;
+        let answer = Allowance::new(REPLY_TIMEOUT).limit(answer).await;
         let answer = answer.unwrap_or_else(|| Err(self.server.late()))?;
         self.exchange = Some(exchange);
         Ok(answer)
@@ -476,7 +476,7 @@ pub struct Entry {
 impl Entry {
     /// Returns the holder of the entry.
     pub fn holder(&self) -> Holder {
-        Holder::of_stored(&self.value)
+        Holder::from_stored(&self.value)
     }
 
     /// Returns the entry's remaining TTL, or `None` if it has no expiry. ringlock never creates an
@@ -527,7 +527,7 @@ fn micros(span: Duration) -> i64 {
 
 /// Parses `len` counters, followed by the ID of the served view.
 fn counts(answers: &[u8], len: usize) -> Option<(Vec<u64>, Option<Arc<str>>)> {
-    let mut values = Replies::of(answers);
+    let mut values = Replies::new(answers);
     values.list(len)?;
     let counter = |_| text(&mut values)?.map_or(Some(0), |count| count.parse().ok());
     let counts = (0..len).map(counter).collect::<Option<_>>()?;
@@ -542,11 +542,11 @@ pub(crate) fn fuzz(replies: &[u8]) {
         scan::page(replies),
         counts(replies, 2),
     );
-    let mut values = Replies::of(replies);
+    let mut values = Replies::new(replies);
     while let Some(found) = found(&mut values) {
         let _ = format!("{found:?}");
     }
-    let mut values = Replies::of(replies);
+    let mut values = Replies::new(replies);
     let now = readers::time(&mut values).unwrap_or(0);
     while let Some(found) = readers::found(&mut values, now) {
         let _ = format!("{found:?}");
@@ -558,14 +558,14 @@ fn found(values: &mut Replies<'_>) -> Option<Found> {
     let value = values.next()?;
     let left = values.int()?;
     match value {
-        Value::Error(line) if ErrorReply::of(line).is_no_lock() => Some(Found::NoLock),
+        Value::Error(line) if ErrorReply::parse(line).is_no_lock() => Some(Found::NoLock),
         Value::Bulk(_) if left == -2 => Some(Found::Free),
         Value::Bulk(value) if value.len() >= MAX_VALUE_LEN => Some(Found::NoLock),
         Value::Bulk(value) => Some(Found::Held(Entry {
             value: value.to_vec(),
             remaining: u64::try_from(left)
                 .ok()
-                .map(|left| left_of(&Holder::of_stored(value), Duration::from_millis(left))),
+                .map(|left| left_of(&Holder::from_stored(value), Duration::from_millis(left))),
             is_shared: false,
         })),
         _ => None,
@@ -589,7 +589,7 @@ mod tests {
 
     #[test]
     fn answers_that_do_not_fit_are_none() {
-        let mut values = Replies::of(b"$1\r\nx\r\n$1\r\ny\r\n");
+        let mut values = Replies::new(b"$1\r\nx\r\n$1\r\ny\r\n");
         assert!(found(&mut values).is_none());
     }
 }

@@ -76,14 +76,14 @@ impl<'a> Pod<'a> {
 
     /// Runs a command in the container, like `kubectl exec`.
     pub(super) fn exec(&self, words: &[&str]) -> Run {
-        Run::of(self.command(words).output().unwrap())
+        Run::from_output(self.command(words).output().unwrap())
     }
 
     /// Runs the preStop hook with this `SEAL_TIMEOUT`, and returns its exit code.
     pub(super) fn pre_stop(&self, timeout: &str) -> i32 {
         let hook = &self.manifest.container()["lifecycle"]["preStop"];
         let mut command = self.command(&names(&hook["exec"]["command"]));
-        Run::of(command.env("SEAL_TIMEOUT", timeout).output().unwrap()).code
+        Run::from_output(command.env("SEAL_TIMEOUT", timeout).output().unwrap()).code
     }
 
     pub(super) fn hook_log(&self) -> String {

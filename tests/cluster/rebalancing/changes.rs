@@ -131,7 +131,7 @@ async fn every_change_under_load(arm: Arm, replicas: usize) {
     let mut work = workload.stop().await;
     for (guard, from) in held {
         let (key, fence) = (guard.key().to_string(), guard.fence());
-        work.history.push(Tenure::of(&guard, from));
+        work.history.push(Tenure::from_guard(&guard, from));
         guard.release().await.unwrap();
         let next = routers[0].acquire(&key).await.unwrap();
         assert!(next.fence() > fence, "{key}");

@@ -29,10 +29,10 @@ struct Scene {
 
 impl Scene {
     fn new() -> Self {
-        Self::of(MAX_TTL)
+        Self::with_max_ttl(MAX_TTL)
     }
 
-    fn of(max_ttl: Duration) -> Self {
+    fn with_max_ttl(max_ttl: Duration) -> Self {
         Self {
             max_ttl,
             nodes: (0..5).map(|index| MemoryNode::new(name(index))).collect(),
@@ -106,7 +106,7 @@ enum Heir {
 /// heir take over. False: the process ended before that step.
 async fn die_at(dies_at: u64, is_done: bool, heir: Heir) -> bool {
     let context = format!("death at step {dies_at}, done: {is_done}, then {heir:?}");
-    let scene = Scene::of(LONG_TTL);
+    let scene = Scene::with_max_ttl(LONG_TTL);
     let other = scene.router(&Fate::immortal()).await;
     let guard = other.acquire("held").keep_alive().await.unwrap();
     let plan = other.rebalancer().plan([replacement()]).await.unwrap();
@@ -236,7 +236,7 @@ const ABORTABLE_TTL: Duration = Duration::from_secs(3);
 /// Takes a change back in the joint view. Returns the error of the change, the
 /// report of the abort, and how many epochs there were.
 async fn take_back(begins: Begins, by: TakesBack) -> (RebalanceError, Report, usize) {
-    let scene = Scene::of(ABORTABLE_TTL);
+    let scene = Scene::with_max_ttl(ABORTABLE_TTL);
     let context = format!("{begins:?} {by:?}");
     let routers = [
         scene.router(&Fate::immortal()).await,
@@ -351,7 +351,7 @@ async fn an_aborting_coordinator_dies_at_every_step() {
 /// Returns whether the change was taken back.
 async fn abort_dies_at(step: u64, is_done: bool) -> bool {
     let context = format!("death at step {step}, done: {is_done}");
-    let scene = Scene::of(ABORTABLE_TTL);
+    let scene = Scene::with_max_ttl(ABORTABLE_TTL);
     let router = scene.router(&Fate::immortal()).await;
     let rebalancer = router.rebalancer();
     let plan = rebalancer.plan([replacement()]).await.unwrap();

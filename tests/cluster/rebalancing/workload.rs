@@ -26,7 +26,7 @@ pub(crate) struct Tenure {
 
 impl Tenure {
     /// Of a lease that was granted before `from` and is not released yet.
-    pub(crate) fn of(guard: &Guard, from: u64) -> Self {
+    pub(crate) fn from_guard(guard: &Guard, from: u64) -> Self {
         Self {
             key: guard.key().to_string(),
             fence: guard.fence().get(),
@@ -94,7 +94,7 @@ impl Crew {
                         Ok(guard) => {
                             let from = now().as_nanos();
                             tokio::time::sleep(ms(random.random_range(0..longest_hold))).await;
-                            history.push(Tenure::of(&guard, from));
+                            history.push(Tenure::from_guard(&guard, from));
                             // The history shows whether it was in time.
                             let _ = guard.release().await;
                         }

@@ -307,9 +307,9 @@ impl Pair {
     /// Reads the whole state back from the server.
     pub(super) async fn compare_states(&mut self) {
         self.check(Request::Status).await;
-        let mut found = Image::of_server(&mut self.client);
+        let mut found = Image::from_server(&mut self.client);
         self.take_gaps(&found.counters);
-        let expected = Image::of_table(&mut self.table);
+        let expected = Image::from_table(&mut self.table);
         let is_serving = matches!(self.status().standing(), NodeState::Serving(_));
         if self.sends_commands() && !is_serving {
             found.counters.clone_from(&expected.counters);

@@ -44,7 +44,7 @@ pub(super) const READER: &str = "reader ";
 pub(super) const INTENT: &str = "reader 00000000000000000000000000000000 intent";
 
 impl Image {
-    pub(super) fn of_table(table: &mut LockTable) -> Self {
+    pub(super) fn from_table(table: &mut LockTable) -> Self {
         let Reply::Status(status) = table.apply(now(), &Request::Status) else {
             unreachable!("STATUS is answered by a status");
         };
@@ -95,7 +95,7 @@ impl Image {
         }
     }
 
-    pub(super) fn of_server(client: &mut redis::Connection) -> Self {
+    pub(super) fn from_server(client: &mut redis::Connection) -> Self {
         fn get<T: redis::FromRedisValue>(
             client: &mut redis::Connection,
             command: &str,

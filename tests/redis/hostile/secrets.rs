@@ -228,7 +228,7 @@ async fn failures(unix: &str, second: u16) {
             Err(error) => error,
         };
         is_clean("a look", &shown);
-        is_clean("credentials", &format!("{:?}", Credentials::of_url(&url)));
+        is_clean("credentials", &format!("{:?}", Credentials::from_url(&url)));
     }
 }
 

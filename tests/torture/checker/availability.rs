@@ -74,7 +74,7 @@ impl fmt::Display for State {
 impl Share {
     /// Time to grant, of requests without concurrent ones.
     pub(crate) fn figures(&self) -> Figures {
-        Figures::of(self.times.clone())
+        Figures::from_times(self.times.clone())
     }
 }
 

@@ -35,7 +35,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Figures
             latest = latest.max(hopes(timeline, verdicts, place));
         }
     }
-    let late = Figures::of(news.late);
+    let late = Figures::from_times(news.late);
     let early = news.early;
     verdicts.worst(
         Claim::Loss,

@@ -28,7 +28,7 @@ pub(crate) struct Figures {
 }
 
 impl Figures {
-    pub(super) fn of(mut times: Vec<Time>) -> Self {
+    pub(super) fn from_times(mut times: Vec<Time>) -> Self {
         times.sort_unstable();
         let count = times.len();
         // The smallest value that this percentage of durations does not exceed.

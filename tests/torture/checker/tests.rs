@@ -45,7 +45,7 @@ fn ask(worker: u32, number: u64) -> Ask {
     u64::from(worker) << 32 | number
 }
 
-fn of(at: Time, ask: Ask, action: Action) -> Record {
+fn call_record(at: Time, ask: Ask, action: Action) -> Record {
     by(at, (ask >> 32) as u32, action)
 }
 
@@ -56,7 +56,7 @@ fn asked(at: Time, ask: Ask, wait: Time) -> Record {
         ttl: TTL,
         wait: wait * MS,
     };
-    of(at, ask, action)
+    call_record(at, ask, action)
 }
 
 fn set(replicas: usize) -> Vec<String> {
@@ -71,7 +71,7 @@ fn granted(at: Time, ask: Ask, fence: u64, until: Time) -> Record {
         view: VIEW.into(),
         replicas: set(3),
     };
-    of(at, ask, action)
+    call_record(at, ask, action)
 }
 
 fn refused(at: Time, ask: Ask, refusal: Refusal) -> Record {
@@ -82,20 +82,20 @@ fn refused(at: Time, ask: Ask, refusal: Refusal) -> Record {
         replicas: set(3),
         error: "no".into(),
     };
-    of(at, ask, action)
+    call_record(at, ask, action)
 }
 
 fn kept(at: Time, ask: Ask, until: Time) -> Record {
     let until = until * MS;
-    of(at, ask, Action::Kept { ask, until })
+    call_record(at, ask, Action::Kept { ask, until })
 }
 
 fn lost(at: Time, ask: Ask) -> Record {
-    of(at, ask, Action::Lost { ask })
+    call_record(at, ask, Action::Lost { ask })
 }
 
 fn ended(at: Time, ask: Ask) -> Record {
-    of(at, ask, Action::Ended { ask })
+    call_record(at, ask, Action::Ended { ask })
 }
 
 fn stalled(from: Time, to: Time, worker: u32) -> Record {

@@ -61,7 +61,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Waits {
             verdicts.broken(Claim::Punctuality, call.asked, &[place], text);
         }
     }
-    let late = Figures::of(late);
+    let late = Figures::from_times(late);
     verdicts.worst(Claim::Punctuality, format!("back after the wait by {late}"));
     let (released, lapsed) = hand_offs(timeline);
     Waits {
@@ -90,5 +90,5 @@ fn hand_offs(timeline: &Timeline<'_>) -> (Figures, Figures) {
             }
         }
     }
-    (Figures::of(released), Figures::of(lapsed))
+    (Figures::from_times(released), Figures::from_times(lapsed))
 }

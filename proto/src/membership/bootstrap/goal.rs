@@ -119,7 +119,7 @@ impl Goal {
         let is_named = |name: &str| configured.nodes.iter().any(|node| node.name == name);
         let stored = view.next().unwrap_or(view.topology());
         let is_harmless = view.members().all(|member| is_named(&member.name))
-            && Shortfall::of(&configured, stored).is_none()
+            && Shortfall::between(&configured, stored).is_none()
             && keeps_permit_limits(stored, &configured)
             && stored.shares_key_prefix(&configured)
             && stored.on_data_loss() == configured.on_data_loss()

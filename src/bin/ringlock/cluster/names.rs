@@ -56,7 +56,7 @@ impl ClusterSnapshot<'_> {
                 node.address = report.node.server.address();
             }
         }
-        let found = Shortfall::of(view.next().unwrap_or(view.topology()), &configured)?;
+        let found = Shortfall::between(view.next().unwrap_or(view.topology()), &configured)?;
         Some(found.without(|name| self.status(name).is_none()))
     }
 }

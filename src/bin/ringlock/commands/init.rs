@@ -64,7 +64,7 @@ struct Begun {
 }
 
 impl Begun {
-    fn of(view: &View) -> Self {
+    fn from_view(view: &View) -> Self {
         Self {
             view: view.id().to_string(),
             epoch: view.id().epoch,
@@ -97,7 +97,7 @@ pub(crate) async fn run(
 
 /// Initializes the cluster, and reports its view.
 pub(crate) async fn start(config: Config, output: Output) -> Result<ExitCode, Failure> {
-    let begun = Begun::of(&connect(config, output).await?.view());
+    let begun = Begun::from_view(&connect(config, output).await?.view());
     output.report(&begun, |begun| {
         format!(
             "cluster initialized with view {} on {}",
@@ -141,7 +141,7 @@ async fn served(config: &Config) -> Result<Option<Begun>, Failure> {
         .named(config)
         .differences(view.next().unwrap_or(view.topology()));
     if differences.is_empty() {
-        return Ok(Some(Begun::of(view)));
+        return Ok(Some(Begun::from_view(view)));
     }
     let message = format!(
         "the cluster is already initialized: view {} is active, and {}",

@@ -120,7 +120,7 @@ pub(crate) async fn run(
         .iter()
         .filter_map(|wanted| wanted.introduces(&config))
         .collect();
-    let newcomers = Cluster::of(&config, &introduced)?;
+    let newcomers = Cluster::with_nodes(&config, &introduced)?;
     let cluster = Cluster::new(&config)?;
     let mut members = cluster.snapshot().await?;
     members.leave_retired();

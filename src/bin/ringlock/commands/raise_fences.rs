@@ -75,7 +75,7 @@ pub(crate) async fn run(
             return Err(Failure::new(Exit::Failed, message).next(next));
         }
         let router = connect(config).await?;
-        let rebalancer = options.change_options.of(router.rebalancer());
+        let rebalancer = options.change_options.apply_to(router.rebalancer());
         let mut reporter = ProgressReporter::new(output);
         let watch = |progress: &Progress| {
             // That phase prepares the nodes of a membership change; a raise has none.

@@ -183,7 +183,7 @@ async fn wait(
     let readmit = async {
         if reported.settled_in.is_none() {
             let router = connect(config.clone()).await?;
-            let rebalancer = options.change_options.of(router.rebalancer());
+            let rebalancer = options.change_options.apply_to(router.rebalancer());
             let watch = |progress: &Progress| reporter.readmission(progress);
             let done = rebalancer.readmit(options.nodes.clone(), watch).await;
             done.map_err(|error| still_out(error, &router))?;

@@ -144,7 +144,7 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
         }
     }
     let router = connect(config.clone()).await?;
-    let rebalancer = options.change_options.of(router.rebalancer());
+    let rebalancer = options.change_options.apply_to(router.rebalancer());
     let mut reporter = ProgressReporter::new(output);
     let watch = |progress: &Progress| match progress.phase {
         Phase::Queued(_) => reporter.report(&progress.phase.to_string(), progress.remaining),

@@ -65,7 +65,7 @@ pub(crate) async fn run(
     let (sender, pages) = watch::channel(Arc::new(page::Content::default()));
     let exit = tokio::select! {
         failure = observe(config, options.pace, |overview| {
-            sender.send_replace(Arc::new(page::Content::of(&overview)));
+            sender.send_replace(Arc::new(page::Content::from_overview(&overview)));
         }) => match failure? {},
         never = http::serve(listener, pages, options.host.into()) => match never {},
         exit = interrupts.recv() => exit,

@@ -105,7 +105,7 @@ pub(crate) struct Joint {
 }
 
 impl Joint {
-    pub(crate) fn of(view: &View) -> Option<Self> {
+    pub(crate) fn from_view(view: &View) -> Option<Self> {
         let (from, to) = (view.topology(), view.next()?);
         let only_in = |one: &Topology, other: &Topology| {
             let has = |name: &str| other.nodes.iter().any(|node| node.name == name);
@@ -165,7 +165,7 @@ pub(crate) async fn run(
     let out: BTreeSet<&str> = out.map(|node| &*node.node).collect();
     let knowledge = snapshot.knowledge();
     let service = match &snapshot.view {
-        Some(view) => Service::of(view, &out),
+        Some(view) => Service::new(view, &out),
         None => Service {
             summary: (snapshot.served_elsewhere()).unwrap_or_else(|| without_view(&knowledge)),
             outages: Vec::new(),
@@ -177,7 +177,7 @@ pub(crate) async fn run(
         lacks: shortfall.to_string(),
         remedy: shortfall.remedy(),
     });
-    let joint = snapshot.view.as_ref().and_then(Joint::of);
+    let joint = snapshot.view.as_ref().and_then(Joint::from_view);
     let view = snapshot.view.as_ref().map(|view| view.id());
     let mut advice = snapshot.advice(config);
     let steps = [snapshot.unrecorded_moves(), advice.lines()].concat();

@@ -48,7 +48,7 @@ impl ChangeObserver {
             to: view.next()?.clone(),
         };
         Some(Self {
-            joint: Joint::of(view)?,
+            joint: Joint::from_view(view)?,
             transition: Transition::new(goal, Arc::clone(view)),
             begun: std::time::Instant::now(),
             whole: Duration::ZERO,

@@ -97,7 +97,7 @@ const ROWS: [Row; 5] = [
         ],
         answers: ["$-1", "OWN", "OTHER", WRONG_TYPE],
         means: |answer| {
-            let found = Replies::of(answer.as_bytes()).next();
+            let found = Replies::new(answer.as_bytes()).next();
             ReplyAction::Answer(not_released(&own(), found))
         },
     },
@@ -216,7 +216,7 @@ fn the_decoder_understands_each_answer() {
     let released = || Answer(Ok(Reply::Released));
     let missing = || Answer(Ok(Reply::Missing));
     let foreign = || Answer(Ok(Reply::Foreign));
-    let held = || AskRemaining(Holder::of_stored(&other().stored()));
+    let held = || AskRemaining(Holder::from_stored(&other().stored()));
     // Nobody waits for these releases, so what is there instead is not asked.
     let deleted = || [missing(), released(), missing(), missing()];
     let expected = [

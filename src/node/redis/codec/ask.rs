@@ -27,7 +27,7 @@ struct Question<'a> {
 }
 
 impl<'a> Question<'a> {
-    fn of(request: &'a Request, view: Option<ViewId>) -> Option<Self> {
+    fn from_request(request: &'a Request, view: Option<ViewId>) -> Option<Self> {
         let plain = |what: &'static [u8]| Self {
             what,
             token: None,
@@ -133,7 +133,7 @@ impl Dialect {
                 .as_bytes(),
         );
         let questions = requests.iter().map(|pending| &pending.request);
-        let questions = questions.filter_map(|request| Question::of(request, view));
+        let questions = questions.filter_map(|request| Question::from_request(request, view));
         questions.for_each(|question| question.encode(out));
         bulk_number(out, nonce_echo);
     }

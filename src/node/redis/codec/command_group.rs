@@ -86,7 +86,7 @@ pub(crate) enum GroupKind {
 impl GroupKind {
     /// Selects the encoding of `request`. `served` is the view last read on the connection.
     #[inline]
-    pub(crate) fn of(
+    pub(crate) fn from_request(
         request: &Request,
         capabilities: Capabilities,
         served: Option<ViewId>,
@@ -254,7 +254,7 @@ impl CommandGroup {
             GroupKind::Ask(_) => Some(Script::Ask),
             GroupKind::ReleaseScript => Some(Script::Release),
             GroupKind::Recheck => Some(Script::Status),
-            GroupKind::Control => Script::of(&self.requests.first()?.request),
+            GroupKind::Control => Script::from_request(&self.requests.first()?.request),
             _ => None,
         }
     }

@@ -25,8 +25,8 @@ pub(crate) fn control(
     nonce_echo: u32,
     incarnation: &[u8],
 ) -> Result<Answer, NodeError> {
-    if let Some(Value::Error(line)) = Replies::of(replies).next() {
-        return Ok(Err(ErrorReply::of(line).explain_state()));
+    if let Some(Value::Error(line)) = Replies::new(replies).next() {
+        return Ok(Err(ErrorReply::parse(line).explain_state()));
     }
     if *request == Request::Document {
         return document(replies).map(Ok);
@@ -40,7 +40,7 @@ pub(crate) fn control(
         Request::Prepare { .. } => prepared(reply, incarnation),
         Request::Accept { .. } => accepted(reply, incarnation),
         Request::Release { .. } => {
-            released(&mut Replies::of(reply)).unwrap_or_else(|| Err(misfit("RELEASE")))
+            released(&mut Replies::new(reply)).unwrap_or_else(|| Err(misfit("RELEASE")))
         }
         _ => compared_and_set(reply, incarnation),
     };
@@ -62,7 +62,7 @@ pub(crate) fn asked_status(
 /// The reply of STATUS.
 fn status(reply: &[u8], incarnation: &[u8]) -> Result<Box<NodeStatus>, NodeError> {
     let read = || {
-        let mut values = Replies::of(reply);
+        let mut values = Replies::new(reply);
         values.list(3)?;
         let serving = served(values.bulk()?)?;
         let mut text = || {
@@ -84,7 +84,7 @@ fn status(reply: &[u8], incarnation: &[u8]) -> Result<Box<NodeStatus>, NodeError
 
 /// The reply of PAST.
 fn past(reply: &[u8]) -> Option<PriorState> {
-    let mut values = Replies::of(reply);
+    let mut values = Replies::new(reply);
     values.list(2)?;
     let (Value::Int(epoch), Value::Int(millis)) = (values.next()?, values.next()?) else {
         return None;
@@ -100,7 +100,7 @@ fn past(reply: &[u8]) -> Option<PriorState> {
 
 /// The reply of QUARANTINE, ADOPT and RESTAMP.
 fn compared_and_set(reply: &[u8], incarnation: &[u8]) -> Answer {
-    match Replies::of(reply).next() {
+    match Replies::new(reply).next() {
         Some(Value::Int(1)) => Ok(Reply::Done),
         _ => status(reply, incarnation).map(Reply::Refused),
     }
@@ -108,7 +108,7 @@ fn compared_and_set(reply: &[u8], incarnation: &[u8]) -> Answer {
 
 /// The reply of PREPARE.
 fn prepared(reply: &[u8], incarnation: &[u8]) -> Answer {
-    match Replies::of(reply).next() {
+    match Replies::new(reply).next() {
         Some(Value::List(4)) => promised(reply)
             .map(|accepted| Reply::Promised(accepted.map(Box::new)))
             .ok_or_else(|| misfit("PREPARE")),
@@ -119,7 +119,7 @@ fn prepared(reply: &[u8], incarnation: &[u8]) -> Answer {
 
 /// The reply of ACCEPT.
 fn accepted(reply: &[u8], incarnation: &[u8]) -> Answer {
-    match Replies::of(reply).next() {
+    match Replies::new(reply).next() {
         Some(Value::Bulk(ballot)) => outbid(ballot, "ACCEPT"),
         _ => compared_and_set(reply, incarnation),
     }
@@ -133,7 +133,7 @@ fn outbid(ballot: &[u8], what: &str) -> Answer {
 /// Decodes the proposal that a Paxos acceptor has accepted. The outer `None` means a malformed
 /// reply.
 fn promised(reply: &[u8]) -> Option<Option<Accepted>> {
-    let mut values = Replies::of(reply);
+    let mut values = Replies::new(reply);
     values.list(4)?;
     let (ballot, view, document) = (values.bulk()?, values.bulk()?, values.bulk()?);
     if values.bulk()? != b"accepted" {
@@ -151,7 +151,7 @@ fn promised(reply: &[u8]) -> Option<Option<Accepted>> {
 
 /// The reply of DOCUMENT.
 fn document(reply: &[u8]) -> Answer {
-    match Replies::of(reply).next() {
+    match Replies::new(reply).next() {
         Some(Value::Nil) => Ok(Reply::Document(None)),
         Some(Value::Bulk(bytes)) => match std::str::from_utf8(bytes) {
             Ok(text) => Ok(Reply::Document(Some(text.into()))),

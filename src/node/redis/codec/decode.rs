@@ -46,7 +46,7 @@ pub(crate) type Actions = SmallVec<[ReplyAction; 4]>;
 /// Checks that a script's reply is a list of `len` that starts with the mark, and returns the rest.
 /// Returns `None` for any other reply.
 pub(crate) fn marked(replies: &[u8], len: usize, nonce_echo: u32) -> Option<&[u8]> {
-    let mut values = Replies::of(replies);
+    let mut values = Replies::new(replies);
     values.list(len)?;
     let is_ours = is_mark(values.next()?, nonce_echo);
     is_ours.then(|| values.rest())
@@ -94,14 +94,14 @@ pub(crate) fn decode(group: &CommandGroup, replies: &[u8]) -> Result<Actions, No
     {
         return Ok(for_all(requests, &error.explain_state()));
     }
-    let values = Replies::of(replies);
+    let values = Replies::new(replies);
     let asks_readers = matches!(
         group.kind,
         GroupKind::AcquireScript(_) | GroupKind::Extend(_)
     );
     let scripted = |read: ReadKey| {
         let answers = marked(replies, 2, group.nonce_echo)?;
-        batch(requests, Replies::of(answers), asks_readers, read)
+        batch(requests, Replies::new(answers), asks_readers, read)
     };
     let (what, read) = match &group.kind {
         GroupKind::AcquireCommands(view, slots) => {
@@ -212,7 +212,7 @@ fn set(
             Some(Value::Int(1)) => Value::Nil,
             Some(Value::Int(0)) if is_served => return Some(ReplyAction::Again),
             Some(Value::Int(0)) => return Some(Is(Ok(Reply::Stale(serving)))),
-            Some(Value::Error(line)) if ErrorReply::of(line).is_denial() => {
+            Some(Value::Error(line)) if ErrorReply::parse(line).is_denial() => {
                 return Some(ReplyAction::Again);
             }
             Some(error @ Value::Error(_)) => error,
@@ -224,7 +224,7 @@ fn set(
 
 /// Fails all requests because a command on ringlock's own state has failed.
 fn damaged(requests: &[PendingRequest], line: &[u8]) -> Actions {
-    for_all(requests, &ErrorReply::of(line).explain_state())
+    for_all(requests, &ErrorReply::parse(line).explain_state())
 }
 
 fn resolve(
@@ -239,9 +239,9 @@ fn resolve(
         Value::Nil => ReplyAction::Undo(serving),
         Value::Bulk(_) | Value::Error(_) if !is_served => Is(Ok(Reply::Stale(serving))),
         Value::Bulk(holder) if *holder == *token.stored() => ReplyAction::Raise(counter),
-        Value::Bulk(holder) => ReplyAction::AskRemaining(Holder::of_stored(holder)),
-        Value::Error(line) if ErrorReply::of(line).is_no_lock() => ReplyAction::AskReaders,
-        Value::Error(line) => Is(Err(ErrorReply::of(line).explain())),
+        Value::Bulk(holder) => ReplyAction::AskRemaining(Holder::from_stored(holder)),
+        Value::Error(line) if ErrorReply::parse(line).is_no_lock() => ReplyAction::AskReaders,
+        Value::Error(line) => Is(Err(ErrorReply::parse(line).explain())),
         _ => return None,
     })
 }
@@ -252,13 +252,13 @@ fn releases(group: &CommandGroup, replies: &[u8]) -> Option<Actions> {
     if is_mark_alone(replies, group.nonce_echo) {
         return Some(requests.iter().map(|_| Is(Ok(Reply::Released))).collect());
     }
-    let answers = Replies::of(marked(replies, 2, group.nonce_echo)?);
+    let answers = Replies::new(marked(replies, 2, group.nonce_echo)?);
     batch(requests, answers, false, |_, values| released(values))
 }
 
 /// Returns true for the bare mark, by which a script reports that it released all keys.
 fn is_mark_alone(replies: &[u8], nonce_echo: u32) -> bool {
-    let value = Replies::of(replies).next();
+    let value = Replies::new(replies).next();
     value.is_some_and(|value| is_mark(value, nonce_echo))
 }
 
@@ -267,7 +267,7 @@ pub(crate) fn release(replies: &[u8], nonce_echo: u32) -> Option<Answer> {
     if is_mark_alone(replies, nonce_echo) {
         return Some(Ok(Reply::Released));
     }
-    let mut values = Replies::of(marked(replies, 2, nonce_echo)?);
+    let mut values = Replies::new(marked(replies, 2, nonce_echo)?);
     values.list(1)?;
     released(&mut values)
 }
@@ -279,7 +279,7 @@ fn deleted(requests: &[PendingRequest], mut values: Replies<'_>) -> Option<Actio
             Value::Int(1) => Is(Ok(Reply::Released)),
             Value::Int(0) if pending.reply.is_nobody() => Is(Ok(Reply::Missing)),
             Value::Int(0) => ReplyAction::AskFound,
-            Value::Error(line) => match ErrorReply::of(line) {
+            Value::Error(line) => match ErrorReply::parse(line) {
                 error if error.is_denial() => ReplyAction::Again,
                 error if error.is_no_lock() => Is(Ok(Reply::Missing)),
                 error => Is(Err(error.explain())),
@@ -297,7 +297,7 @@ pub(crate) fn not_released(token: &Token, found: Option<Value<'_>>) -> Answer {
         Some(Value::Nil) => Ok(Reply::Missing),
         Some(Value::Bulk(holder)) if *holder == *token.stored() => Ok(Reply::Missing),
         Some(Value::Bulk(_)) => Ok(Reply::Foreign),
-        Some(Value::Error(line)) if ErrorReply::of(line).is_no_lock() => Ok(Reply::Missing),
+        Some(Value::Error(line)) if ErrorReply::parse(line).is_no_lock() => Ok(Reply::Missing),
         other => Err(unexpected(other, "GET")),
     }
 }

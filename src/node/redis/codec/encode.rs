@@ -378,7 +378,7 @@ impl Dialect {
         nonce_echo: u32,
         out: &mut Vec<u8>,
     ) -> Option<usize> {
-        let script = Script::of(request)?;
+        let script = Script::from_request(request)?;
         Some(together(
             script,
             |out| self.control(request, nonce_echo, out),

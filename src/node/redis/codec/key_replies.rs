@@ -57,7 +57,7 @@ pub(super) fn acquired_any(values: &mut Replies<'_>) -> Option<Answer> {
             let left = values.int()?;
             let rival = match values.bulk()? {
                 b"" => CurrentHolder::UNKNOWN,
-                holder => held(Holder::of_stored(holder), left),
+                holder => held(Holder::from_stored(holder), left),
             };
             Reply::Full(Box::new(InUse {
                 free: free.map(|(number, _)| number).collect(),
@@ -122,7 +122,7 @@ fn rival(values: &mut Replies<'_>, parts: usize) -> Option<CurrentHolder> {
     let left = values.int()?;
     let holder = match parts {
         1 => Holder::readers(),
-        2 => Holder::of_stored(values.bulk()?),
+        2 => Holder::from_stored(values.bulk()?),
         _ => return None,
     };
     Some(held(holder, left))
@@ -145,5 +145,5 @@ pub(crate) fn left_of(holder: &Holder, kept: Duration) -> Duration {
 }
 
 fn wrong_type(value: Value<'_>) -> Option<Answer> {
-    (value == Value::Bulk(b"WRONGTYPE")).then(|| Err(ErrorReply::of(b"WRONGTYPE").explain()))
+    (value == Value::Bulk(b"WRONGTYPE")).then(|| Err(ErrorReply::parse(b"WRONGTYPE").explain()))
 }

@@ -80,7 +80,7 @@ impl Script {
     ];
 
     /// Returns the script for `request`, or `None` if it is a plain command.
-    pub(crate) fn of(request: &Request) -> Option<Self> {
+    pub(crate) fn from_request(request: &Request) -> Option<Self> {
         Some(match request {
             Request::Acquire { .. } => Self::Acquire,
             Request::AcquireAny(_) => Self::AcquireAny,
@@ -168,7 +168,7 @@ pub(crate) fn together(
 
 /// Extracts the script's reply from the replies to [`together`]. Returns `None` for other replies.
 pub(crate) fn unpacked(replies: &[u8]) -> Option<&[u8]> {
-    let mut values = Replies::of(replies);
+    let mut values = Replies::new(replies);
     for _ in 1..REPLIES {
         let Value::Status(_) = values.next()? else {
             return None;

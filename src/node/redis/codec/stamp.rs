@@ -173,7 +173,7 @@ mod tests {
         ] {
             let reply = format!("*4\r\n{fields}$-1\r\n");
             let read =
-                |setting| AllowedEvictions::read(&mut Replies::of(reply.as_bytes()), setting);
+                |setting| AllowedEvictions::read(&mut Replies::new(reply.as_bytes()), setting);
             assert_eq!(read(OnDataLoss::Wait), allowed(expected));
             assert_eq!(read(OnDataLoss::Continue), AllowedEvictions::Any);
         }

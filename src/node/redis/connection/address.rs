@@ -81,7 +81,7 @@ pub(crate) struct Locators<T> {
 
 impl Address {
     /// Parses the URL of a node that has these options.
-    pub(crate) fn of_node(url: &str, options: &RedisOptions) -> Result<Self, String> {
+    pub(crate) fn from_node(url: &str, options: &RedisOptions) -> Result<Self, String> {
         let mut address = Self::parse(url, options)?;
         address.later_login.clone_from(&options.later_login);
         let user = options.username.as_ref().filter(|user| !user.is_empty());
@@ -105,7 +105,7 @@ impl Address {
 
     /// Parses a URL of one of the schemes that a node may have.
     pub(crate) fn parse(url: &str, options: &RedisOptions) -> Result<Self, String> {
-        Ok(Self::of_url(NodeUrl::parse(url)?, options))
+        Ok(Self::from_url(NodeUrl::parse(url)?, options))
     }
 
     /// The user and the password to log in with now.
@@ -139,7 +139,7 @@ impl Address {
                 password: node.password,
                 ..RedisOptions::default()
             };
-            Self::of_node(&url, &options)
+            Self::from_node(&url, &options)
         });
         let written = written.map_err(|problem| format!("{later}: its url {problem}"))?;
         Ok(CurrentLogin {
@@ -176,7 +176,7 @@ impl Address {
         }
     }
 
-    fn of_url(url: NodeUrl, options: &RedisOptions) -> Self {
+    fn from_url(url: NodeUrl, options: &RedisOptions) -> Self {
         let shown = url.to_string();
         let names = match &url.location {
             node_url::ServerLocation::Service { sentinels: at, .. }
@@ -197,7 +197,7 @@ impl Address {
                 let sentinel = |at| {
                     let target = node_url::ServerLocation::Host { at, is_tls };
                     let (login, database) = (login.clone(), 0);
-                    Self::of_url(
+                    Self::from_url(
                         NodeUrl {
                             location: target,
                             login,
@@ -342,7 +342,7 @@ mod tests {
     #[test]
     fn one_login_per_node() {
         let file = || Password::file("/run/secrets/redis");
-        let of = |url, options: RedisOptions| Address::of_node(url, &options);
+        let of = |url, options: RedisOptions| Address::from_node(url, &options);
         let with_file = || RedisOptions::default().login(Some("me"), file());
         let address = of("redis://h", with_file()).unwrap();
         assert_eq!(address.username.as_deref(), Some("me"));

@@ -212,12 +212,12 @@ fn span(nanos: i128) -> Duration {
 /// The reply of TIME, as the time since the Unix epoch.
 pub(crate) fn time(reply: &[u8]) -> Result<Duration, NodeError> {
     let read = || {
-        let mut values = Replies::of(reply);
+        let mut values = Replies::new(reply);
         values.list(2)?;
         let seconds = Duration::from_secs(read_text(values.bulk()?)?);
         seconds.checked_add(Duration::from_micros(read_text(values.bulk()?)?))
     };
-    read().ok_or_else(|| unexpected(Replies::of(reply).next(), "TIME"))
+    read().ok_or_else(|| unexpected(Replies::new(reply).next(), "TIME"))
 }
 
 #[cfg(test)]

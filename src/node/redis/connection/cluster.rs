@@ -99,11 +99,11 @@ impl Exchange<'_> {
             .as_ref()
             .map_or("", |server| &server.host)
             .to_owned();
-        let mut values = Replies::of(&answers);
+        let mut values = Replies::new(&answers);
         let place = |_| match values.next() {
             Some(Value::Nil | Value::Bulk(_)) => Ok(None),
             Some(Value::Error(line)) => {
-                let error = ErrorReply::of(line);
+                let error = ErrorReply::parse(line);
                 let moved = (error.code == "MOVED").then(|| moved_to(error.details, &host));
                 moved.flatten().map(Some).ok_or_else(|| error.explain())
             }

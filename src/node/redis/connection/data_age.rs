@@ -57,7 +57,7 @@ pub(crate) async fn remembered(address: &Address, incarnation: &str) -> Option<D
         let count = |out: &mut Vec<u8>| command(out, &[b"INFO", b"commandstats"]);
         let answer = exchange.ask(count, 1).await.ok()?;
         let is_same = identity.incarnation().ok()? == incarnation;
-        match Replies::of(&answer).next() {
+        match Replies::new(&answer).next() {
             Some(Value::Bulk(counts)) if is_same => shown(&identity, counts),
             _ => None,
         }
@@ -101,7 +101,7 @@ impl Exchange<'_> {
         }
         let count = |out: &mut Vec<u8>| command(out, &[b"INFO", b"commandstats"]);
         let answer = self.ask(count, 1).await?;
-        let counts = Replies::of(&answer).bulk();
+        let counts = Replies::new(&answer).bulk();
         Ok(counts.is_some_and(|counts| never_replicated(identity, counts)))
     }
 }

@@ -177,12 +177,12 @@ impl<'a> Exchange<'a> {
         let write =
             |out: &mut Vec<u8>| greetings.iter().for_each(|greeting| command(out, greeting));
         let answers = self.ask(write, greetings.len()).await?;
-        let mut values = Replies::of(&answers);
+        let mut values = Replies::new(&answers);
         for index in 0..greetings.len() {
             match (values.next(), login) {
                 (Some(Value::Status(_)), _) => {}
                 (Some(Value::Error(line)), Some((_, whence))) if index == 0 => {
-                    let refusal = ErrorReply::of(line);
+                    let refusal = ErrorReply::parse(line);
                     return match refusal.explain_unquoted() {
                         Some(other) => Err(other),
                         None => Ok(Some(bad_credentials(whence, &refusal))),

@@ -77,7 +77,7 @@ impl Service {
             }
         };
         let answers = opened.ok()?.ask(write, 2).await.ok()?;
-        let mut values = Replies::of(&answers);
+        let mut values = Replies::new(&answers);
         while let Some(value) = values.next() {
             // A bootstrap asks at every poll.
             if let Value::Error(reply) = value
@@ -92,7 +92,7 @@ impl Service {
 
 /// Reads the `ip` and `port` fields of each server in the replies of a sentinel.
 fn endpoints(replies: &[u8]) -> Vec<Endpoint> {
-    let mut values = Replies::of(replies);
+    let mut values = Replies::new(replies);
     let mut texts = Vec::new();
     while let Some(value) = values.next() {
         if let Value::Bulk(text) = value {

@@ -177,10 +177,10 @@ fn split_replies<const N: usize>(mut bytes: &[u8]) -> [&[u8]; N] {
 /// Decodes which optional commands the user may run (E5); COMMAND INFO would ignore the ACL.
 /// Returns `None` if the server lacks the probe.
 fn decode_probe(reply: &[u8]) -> Result<Option<Capabilities>, NodeError> {
-    let mut values = Replies::of(reply);
+    let mut values = Replies::new(reply);
     match values.next() {
         Some(Value::List(3)) => {}
-        Some(Value::Error(line)) if ErrorReply::of(line).is_unloaded() => return Ok(None),
+        Some(Value::Error(line)) if ErrorReply::parse(line).is_unloaded() => return Ok(None),
         other => return Err(unexpected(other, "an optional command")),
     }
     let mut may = || values.int() == Some(1);
@@ -220,7 +220,7 @@ impl<'a> Exchange<'a> {
             command(out, &[b"SCRIPT", b"LOAD", BUNDLE.probe.as_bytes()]);
         };
         let answers = self.ask(load, Script::ALL.len() + 1).await?;
-        let mut values = Replies::of(&answers);
+        let mut values = Replies::new(&answers);
         let mut scripts = Scripts::default();
         for script in Script::ALL {
             match values.next() {
@@ -263,7 +263,7 @@ impl<'a> Exchange<'a> {
         let sent_at = clock::now();
         let answers = self.ask(write, 4).await?;
         let [loaded, probed, time, status] = split_replies(&answers);
-        match Replies::of(loaded).next() {
+        match Replies::new(loaded).next() {
             Some(Value::Bulk(sha)) if sha == dialect.scripts.sha(Script::Status) => {}
             other => return Err(unexpected(other, "SCRIPT LOAD")),
         }
@@ -320,7 +320,7 @@ impl<'a> Exchange<'a> {
         if has_evicted_since_stamp(status) {
             let question = [&[b"HMGET", member], &stamp::FIELDS[..]].concat();
             let answer = self.ask(|out| command(out, &question), 1).await?;
-            allowed = AllowedEvictions::read(&mut Replies::of(&answer), configured);
+            allowed = AllowedEvictions::read(&mut Replies::new(&answer), configured);
         }
         let known = stamp::known_as(&status.incarnation, status.stamped.as_deref(), allowed);
         status.incarnation = String::from_utf8_lossy(stamp::text(known.as_bytes())).into();

@@ -43,7 +43,7 @@ impl Service {
             let message = format!("{sentinel} {problem}");
             Err(NodeError::new(NodeErrorKind::Unsuitable, message))
         };
-        let mut values = Replies::of(&answer);
+        let mut values = Replies::new(&answer);
         match values.next() {
             Some(Value::List(2)) => {
                 let mut text = || Some(String::from_utf8_lossy(values.bulk()?).into_owned());
@@ -57,7 +57,7 @@ impl Service {
                 "does not know the service {:?}: correct the url",
                 self.name
             )),
-            Some(Value::Error(line)) => match ErrorReply::of(line) {
+            Some(Value::Error(line)) => match ErrorReply::parse(line) {
                 error if matches!(error.code, "NOAUTH" | "NOPERM") => {
                     let remedy = "correct sentinel_user and sentinel_password in the url";
                     let message =

@@ -285,9 +285,9 @@ impl Exchange<'_> {
             .ok()
             .flatten()
             .map(|len| &reported[len..]);
-        let second = rest.and_then(|rest| Replies::of(rest).next());
+        let second = rest.and_then(|rest| Replies::new(rest).next());
         let is_reported = matches!(
-            (Replies::of(&reported).next(), second),
+            (Replies::new(&reported).next(), second),
             (Some(Value::List(_)), Some(Value::Status(_)))
         );
         Ok((is_reported, identity))
@@ -319,7 +319,7 @@ impl Exchange<'_> {
             tag: self.address.tag().map(Into::into),
             ..Identity::default()
         };
-        let mut values = Replies::of(&answers[len..]);
+        let mut values = Replies::new(&answers[len..]);
         for _ in SECTIONS {
             match values.next() {
                 Some(Value::Bulk(text)) => identity.take_in(text),

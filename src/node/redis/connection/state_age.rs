@@ -32,7 +32,7 @@ impl Exchange<'_> {
         };
         let read = |out: &mut Vec<u8>| command(out, &[b"HGET", member, field]);
         let answer = self.ask(read, 1).await?;
-        let then = match Replies::of(&answer).next() {
+        let then = match Replies::new(&answer).next() {
             Some(Value::Nil) => return Ok(None),
             Some(Value::Bulk(millis)) => read_text(millis).map(Duration::from_millis),
             other => return Err(unexpected(other, "HGET")),

@@ -144,7 +144,7 @@ impl Verifier {
             // At this point its validity period has been checked, but its name
             // has not.
             Err(Error::InvalidCertificate(problem))
-                if CertificateFault::of(&problem) == Some(CertificateFault::Authority)
+                if CertificateFault::from_error(&problem) == Some(CertificateFault::Authority)
                     && self.named.iter().any(|own| own == end_entity) =>
             {
                 verify_server_name(&ParsedCertificate::try_from(end_entity)?, name)?;
@@ -226,7 +226,7 @@ enum CertificateFault {
 }
 
 impl CertificateFault {
-    fn of(problem: &CertificateError) -> Option<Self> {
+    fn from_error(problem: &CertificateError) -> Option<Self> {
         let CertificateError::Other(other) = problem else {
             return None;
         };
@@ -271,7 +271,7 @@ pub(crate) fn remedy(error: &io::Error) -> Option<(NodeErrorKind, &'static str)>
             NodeErrorKind::Unreachable,
             "the server's certificate has expired: renew it, or correct this machine's clock",
         )),
-        Error::InvalidCertificate(problem) => unfit(of_certificate(problem)),
+        Error::InvalidCertificate(problem) => unfit(certificate_remedy(problem)),
         Error::InvalidMessage(_) => {
             unfit("the server does not use TLS on that port: write redis://, or its TLS port")
         }
@@ -293,7 +293,7 @@ pub(crate) fn remedy(error: &io::Error) -> Option<(NodeErrorKind, &'static str)>
     }
 }
 
-fn of_certificate(problem: &CertificateError) -> &'static str {
+fn certificate_remedy(problem: &CertificateError) -> &'static str {
     use CertificateError as Problem;
     match problem {
         Problem::UnknownIssuer | Problem::BadSignature => {
@@ -305,7 +305,7 @@ fn of_certificate(problem: &CertificateError) -> &'static str {
         Problem::NotValidYet | Problem::NotValidYetContext { .. } => {
             "the server's certificate is not valid yet: correct the clock of this machine, or of the machine that issued it"
         }
-        other => match CertificateFault::of(other) {
+        other => match CertificateFault::from_error(other) {
             Some(CertificateFault::Authority) => {
                 "the server's certificate is a CA certificate: set tls.ca to that certificate, or give the server one that the CA has signed"
             }

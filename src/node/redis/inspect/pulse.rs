@@ -60,7 +60,7 @@ impl Inspector<'_> {
         let answer = self
             .ask(|out| command(out, &[b"HLEN", &counters]), 1)
             .await?;
-        let len = Replies::of(&answer).int();
+        let len = Replies::new(&answer).int();
         let are_few = len.ok_or_else(|| unexpected_of(&answer, "HLEN"))? <= MAX_COUNTERS;
         let write = |out: &mut Vec<u8>| {
             command(out, &[b"INFO", b"stats"]);
@@ -74,7 +74,7 @@ impl Inspector<'_> {
         };
         let answers = self.ask(write, 4 + usize::from(are_few)).await?;
         let read = || {
-            let mut values = Replies::of(&answers);
+            let mut values = Replies::new(&answers);
             let (stats, cpu) = (text(&mut values)??, text(&mut values)??);
             let keyspace = text(&mut values)??;
             let counters = match are_few {

@@ -38,7 +38,7 @@ impl Inspector<'_> {
                 }
             };
             let answers = self.ask(write, 1 + others.len()).await?;
-            let mut values = Replies::of(&answers);
+            let mut values = Replies::new(&answers);
             let now = time(&mut values).ok_or_else(|| unexpected_of(&answers, "TIME"))?;
             for &index in others {
                 let found = found(&mut values, now);
@@ -66,14 +66,14 @@ pub(super) fn time(values: &mut Replies<'_>) -> Option<u64> {
 pub(super) fn found(values: &mut Replies<'_>, now: u64) -> Option<Found> {
     let len = match values.next()? {
         Value::List(len) => len,
-        Value::Error(line) if ErrorReply::of(line).is_no_lock() => return Some(Found::NoLock),
+        Value::Error(line) if ErrorReply::parse(line).is_no_lock() => return Some(Found::NoLock),
         _ => return None,
     };
     let pairs = (0..len / 2).map(|_| Some((values.bulk()?, score(values.bulk()?)?)));
     let members: Vec<(&[u8], u64)> = pairs.collect::<Option<_>>()?;
     if members
         .iter()
-        .any(|(value, _)| Holder::of_stored(value).is_foreign())
+        .any(|(value, _)| Holder::from_stored(value).is_foreign())
     {
         return Some(Found::NoLock);
     }
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     fn read(replies: &str) -> Option<Found> {
-        found(&mut Replies::of(replies.as_bytes()), 1_000)
+        found(&mut Replies::new(replies.as_bytes()), 1_000)
     }
 
     #[test]

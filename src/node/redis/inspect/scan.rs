@@ -179,7 +179,7 @@ fn escaped(text: &[u8]) -> Vec<u8> {
 
 /// Parses a SCAN reply into the next cursor and the key names.
 pub(super) fn page(answer: &[u8]) -> Option<(&[u8], Vec<&[u8]>)> {
-    let mut values = Replies::of(answer);
+    let mut values = Replies::new(answer);
     values.list(2)?;
     let cursor = values.bulk()?;
     let Value::List(len) = values.next()? else {

@@ -34,7 +34,7 @@ impl Credentials {
     ///
     /// # Errors
     /// Returns a phrase that completes the sentence "its url …".
-    pub fn of_url(url: &str) -> Result<Self, String> {
+    pub fn from_url(url: &str) -> Result<Self, String> {
         let address = Address::parse(url, &RedisOptions::default())?;
         Ok(Self {
             user: address.username,
@@ -68,7 +68,7 @@ impl Server {
     /// Returns a phrase that completes the sentence "its url …". The phrase does not quote the URL,
     /// which may contain a password.
     pub fn new(url: &str, options: &RedisOptions) -> Result<Self, String> {
-        let address = Address::of_node(url, options)?;
+        let address = Address::from_node(url, options)?;
         let options = options.clone().named_at(&address);
         Ok(Self {
             address,
@@ -178,7 +178,7 @@ impl Server {
     /// state or not a valid lock key.
     pub(crate) fn key(&self, name: &[u8]) -> Option<Key> {
         if let Some(permit) = name.strip_prefix(&*self.permit_prefix()) {
-            return Key::of_permit(permit);
+            return Key::from_permit_name(permit);
         }
         let key = name.strip_prefix(&*self.key_prefix)?;
         Key::new(key).ok().filter(|_| !self.is_state(name))
@@ -210,7 +210,7 @@ mod tests {
 
     #[test]
     fn passwords_are_not_shown() {
-        let credentials = Credentials::of_url("redis://me:s3cret@h").unwrap();
+        let credentials = Credentials::from_url("redis://me:s3cret@h").unwrap();
         assert_eq!(credentials, Credentials::new(Some("me"), Some("s3cret")));
         let server = Server::at("redis://h", credentials.clone(), &RedisOptions::default());
         let shown = format!("{credentials:?}{server:?}");

@@ -168,7 +168,7 @@ pub(crate) fn gather(
         if !fits || in_flight.must_wait(request, hash) {
             break;
         }
-        let kind = GroupKind::of(request, capabilities, served);
+        let kind = GroupKind::from_request(request, capabilities, served);
         if let (GroupKind::AcquireCommands(..), Some(hash)) = (&kind, hash) {
             batch.set_keys.insert(hash, room - taken);
         }

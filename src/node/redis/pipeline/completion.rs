@@ -133,7 +133,7 @@ pub(crate) fn settle(
             identity_check::verify(replies, with_policy, &dialect.incarnation, server.evictions)
         }
         GroupKind::Load(script) => {
-            if Replies::of(replies).bulk() != Some(dialect.scripts.sha(script)) {
+            if Replies::new(replies).bulk() != Some(dialect.scripts.sha(script)) {
                 return Err(misfit("SCRIPT LOAD"));
             }
             Ok(())
@@ -374,12 +374,12 @@ fn remaining(
     let GroupKind::Remaining(holders) = group.kind else {
         return Ok(());
     };
-    let mut values = Replies::of(replies);
+    let mut values = Replies::new(replies);
     let mut fits = Ok(());
     for (pending, holder) in group.requests.into_iter().zip(holders) {
         let answer = match values.next() {
             Some(Value::Int(left)) => Ok(Reply::Busy(key_replies::held(holder, left))),
-            Some(Value::Error(line)) => Err(ErrorReply::of(line).explain()),
+            Some(Value::Error(line)) => Err(ErrorReply::parse(line).explain()),
             _ => {
                 fits = Err(misfit("PTTL"));
                 Err(misfit("PTTL"))
@@ -399,7 +399,7 @@ fn not_released(
     replies: &[u8],
     answers: &mut Completions,
 ) -> Result<(), NodeError> {
-    let mut values = Replies::of(replies);
+    let mut values = Replies::new(replies);
     let mut fits = Ok(());
     for pending in group.requests {
         let found = values.next();

@@ -48,7 +48,7 @@ pub(crate) fn verify(
     evictions: &Evictions,
 ) -> Result<(), NodeError> {
     let mut identity = Identity::default();
-    let mut values = Replies::of(replies);
+    let mut values = Replies::new(replies);
     for _ in identity_sections(with_policy) {
         match values.next() {
             Some(Value::Bulk(text)) => identity.take_in_changing(text),
@@ -351,7 +351,7 @@ mod tests {
         let is_checked_behind = || {
             let sent = Checks::new(true, at(0)).due(at(1), Duration::ZERO, &evictions);
             let is_held =
-                ReplyTrust::new(true, at(0)).must_hold(&of_kind(EXTEND), at(1), &evictions);
+                ReplyTrust::new(true, at(0)).must_hold(&sample_group(EXTEND), at(1), &evictions);
             assert_eq!(sent.is_some(), is_held);
             is_held
         };
@@ -362,7 +362,7 @@ mod tests {
         assert!(check("evicted_keys:1\r\n") && !is_checked_behind());
     }
 
-    fn of_kind(kind: u8) -> CommandGroup {
+    fn sample_group(kind: u8) -> CommandGroup {
         let keys = [Key::new("a").unwrap()];
         group(kind, &keys, &mut ReplyTo::nobody)
     }
@@ -377,17 +377,17 @@ mod tests {
     fn replies_wait_for_a_check_in_their_order() {
         let mut trust = ReplyTrust::new(true, at(0));
         let holds = |trust: &ReplyTrust, kind, millis| {
-            trust.must_hold(&of_kind(kind), at(millis), &Evictions::default())
+            trust.must_hold(&sample_group(kind), at(millis), &Evictions::default())
         };
         for kind in [EXTEND, RELEASE, STATUS] {
             assert!(!holds(&trust, kind, 100), "{kind}");
             assert_eq!(holds(&trust, kind, 101), kind != RELEASE, "{kind}");
         }
-        trust.doubt(Some(&of_kind(EXTEND)), 0);
+        trust.doubt(Some(&sample_group(EXTEND)), 0);
         assert!(holds(&trust, EXTEND, 1) && !holds(&trust, RELEASE, 1));
-        trust.hold(of_kind(EXTEND), b"first");
+        trust.hold(sample_group(EXTEND), b"first");
         assert!(holds(&trust, RELEASE, 1), "it does not overtake");
-        trust.hold(of_kind(RELEASE), b"second");
+        trust.hold(sample_group(RELEASE), b"second");
         assert!(trust.wants_check(at(1)) && trust.next_believed().is_none());
         trust.verified(at(1));
         let released: Vec<_> = std::iter::from_fn(|| trust.next_believed())
@@ -401,15 +401,15 @@ mod tests {
     #[test]
     fn a_push_during_a_check_voids_it() {
         let mut trust = ReplyTrust::new(true, at(0));
-        trust.doubt(Some(&of_kind(CHECK)), 9);
+        trust.doubt(Some(&sample_group(CHECK)), 9);
         trust.verified(at(1));
-        assert!(trust.must_hold(&of_kind(EXTEND), at(1), &Evictions::default()));
+        assert!(trust.must_hold(&sample_group(EXTEND), at(1), &Evictions::default()));
         trust.verified(at(2));
-        assert!(!trust.must_hold(&of_kind(EXTEND), at(2), &Evictions::default()));
+        assert!(!trust.must_hold(&sample_group(EXTEND), at(2), &Evictions::default()));
         // A push ahead of all its replies does not void it.
-        trust.doubt(Some(&of_kind(CHECK)), 0);
+        trust.doubt(Some(&sample_group(CHECK)), 0);
         trust.verified(at(3));
-        assert!(!trust.must_hold(&of_kind(EXTEND), at(3), &Evictions::default()));
+        assert!(!trust.must_hold(&sample_group(EXTEND), at(3), &Evictions::default()));
     }
 
     #[test]

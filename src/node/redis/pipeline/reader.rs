@@ -232,7 +232,7 @@ impl<'a> ConnectionReader<'a> {
                 return replaced();
             }
             if let Some(bytes) = input.backlog {
-                backlog = Backlog::of(bytes);
+                backlog = Backlog::new(bytes);
             }
             if input.is_over && !backlog.is_pending {
                 return closed();
@@ -486,7 +486,7 @@ fn move_timer(timer: Pin<&mut Sleep>, at: &mut Option<Instant>, wanted: Option<I
 }
 
 impl Backlog {
-    fn of(bytes: Vec<u8>) -> Self {
+    fn new(bytes: Vec<u8>) -> Self {
         Self {
             bytes,
             written: 0,

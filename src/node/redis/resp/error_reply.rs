@@ -173,7 +173,7 @@ pub(crate) struct ErrorReply<'a> {
 }
 
 impl<'a> ErrorReply<'a> {
-    pub(crate) fn of(line: &'a [u8]) -> Self {
+    pub(crate) fn parse(line: &'a [u8]) -> Self {
         // The text ends where the bytes are no longer valid UTF-8.
         let text = match std::str::from_utf8(line) {
             Ok(text) => text,
@@ -196,9 +196,9 @@ impl<'a> ErrorReply<'a> {
 
     /// The errors among `replies`.
     pub(crate) fn all(replies: &'a [u8]) -> impl Iterator<Item = Self> {
-        let mut values = Replies::of(replies);
+        let mut values = Replies::new(replies);
         std::iter::from_fn(move || values.next()).filter_map(|value| match value {
-            Value::Error(line) => Some(Self::of(line)),
+            Value::Error(line) => Some(Self::parse(line)),
             _ => None,
         })
     }
@@ -323,7 +323,7 @@ pub(crate) fn misfit(what: &str) -> NodeError {
 /// Returns the error for an unexpected reply: the server's own, or else a protocol error.
 pub(crate) fn unexpected(reply: Option<Value<'_>>, what: &str) -> NodeError {
     match reply {
-        Some(Value::Error(line)) => ErrorReply::of(line).explain(),
+        Some(Value::Error(line)) => ErrorReply::parse(line).explain(),
         _ => misfit(what),
     }
 }
@@ -419,7 +419,7 @@ mod tests {
     fn one_refusal_in_the_words_of_each_edition() {
         for (texts, kind, is_fatal, advice) in cases() {
             for text in texts {
-                let reply = ErrorReply::of(text.as_bytes());
+                let reply = ErrorReply::parse(text.as_bytes());
                 let error = reply.explain();
                 assert_eq!((error.kind(), reply.is_fatal()), (kind, is_fatal), "{text}");
                 assert!(error.to_string().contains(advice), "{text}: {error}");
@@ -436,13 +436,13 @@ mod tests {
             "ERR Error running script (call to f_49): @user_script:1: user_script:1: attempt to compare nil with number",
             "ERR hash value is not an integer",
         ] {
-            let reply = ErrorReply::of(text.as_bytes());
+            let reply = ErrorReply::parse(text.as_bytes());
             let state = reply.explain_state();
             assert_eq!(state.kind(), WrongType, "{text}");
             assert!(state.to_string().contains("ringlock's metadata"), "{state}");
         }
         assert!(
-            ErrorReply::of(b"ERR Error running script (call to f_49): @user_script:1: WRONGTYPE x")
+            ErrorReply::parse(b"ERR Error running script (call to f_49): @user_script:1: WRONGTYPE x")
                 .is_no_lock()
         );
     }
@@ -458,14 +458,14 @@ mod tests {
             "e",
             "ERR Error running script (call to f): ",
         ] {
-            let error = ErrorReply::of(text.as_bytes()).explain();
+            let error = ErrorReply::parse(text.as_bytes()).explain();
             assert_eq!(error.kind(), NodeErrorKind::Protocol, "{text:?}: {error}");
         }
     }
 
     #[test]
     fn what_may_quote_a_password_is_not_passed_on() {
-        let unquoted = |text: &str| ErrorReply::of(text.as_bytes()).explain_unquoted();
+        let unquoted = |text: &str| ErrorReply::parse(text.as_bytes()).explain_unquoted();
         for text in [
             "WRONGPASS s3cret",
             "ERR unknown command 'AUTH', with args beginning with: 's3cret'",

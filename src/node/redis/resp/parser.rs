@@ -64,7 +64,7 @@ pub(crate) fn reply_len(bytes: &[u8]) -> Result<Option<usize>, Malformed> {
 }
 
 impl<'a> Replies<'a> {
-    pub(crate) fn of(bytes: &'a [u8]) -> Self {
+    pub(crate) fn new(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
 
@@ -249,7 +249,7 @@ mod tests {
 
     #[test]
     fn a_reply_is_read_piece_by_piece() {
-        let mut values = Replies::of(EXEC);
+        let mut values = Replies::new(EXEC);
         assert_eq!(values.list(4), Some(()));
         assert_eq!(values.next(), Some(Value::Nil));
         assert_eq!(values.bulk(), Some(&b"abc"[..]));
@@ -275,14 +275,14 @@ mod tests {
         assert_eq!(reply_len(bytes), Ok(Some(bytes.len())));
         let bytes = b">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\nk\r\n";
         assert_eq!(reply_len(bytes), Ok(Some(bytes.len())));
-        assert_eq!(Replies::of(bytes).next(), Some(Value::Push(2)));
+        assert_eq!(Replies::new(bytes).next(), Some(Value::Push(2)));
     }
 
     #[test]
     fn verbatim_text_is_text_without_its_format() {
         let bytes = b"=8\r\ntxt:a:1\n\r\n";
         assert_eq!(reply_len(bytes), Ok(Some(bytes.len())));
-        assert_eq!(Replies::of(bytes).bulk(), Some(&b"a:1\n"[..]));
+        assert_eq!(Replies::new(bytes).bulk(), Some(&b"a:1\n"[..]));
         assert_eq!(reply_len(b"=3\r\ntxt\r\n"), Err(Malformed));
     }
 
@@ -301,7 +301,7 @@ mod tests {
 
     #[test]
     fn numbers_have_their_limits() {
-        let read = |text: &str| Replies::of(text.as_bytes()).int();
+        let read = |text: &str| Replies::new(text.as_bytes()).int();
         assert_eq!(read(":-9223372036854775808\r\n"), Some(i64::MIN));
         assert_eq!(read(":9223372036854775807\r\n"), Some(i64::MAX));
         for text in [

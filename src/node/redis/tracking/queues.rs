@@ -238,7 +238,7 @@ impl Queues {
     ) -> Result<(), NodeError> {
         match (request, reply.next()) {
             (request, Some(Value::Error(line))) => {
-                self.on_error(request, &ErrorReply::of(line), now);
+                self.on_error(request, &ErrorReply::parse(line), now);
             }
             (QueueCommand::Join(key, waiter, _), Some(Value::List(0))) => {
                 self.contended.remove(&key);

@@ -195,7 +195,7 @@ impl<'a> TrackingConnection<'a> {
             match reply_len(rest) {
                 Ok(Some(len)) => {
                     let (reply, behind) = rest.split_at(len);
-                    self.heed(Replies::of(reply))?;
+                    self.heed(Replies::new(reply))?;
                     rest = behind;
                 }
                 Ok(None) if rest.len() <= MAX_REPLY => {
@@ -232,12 +232,12 @@ impl<'a> TrackingConnection<'a> {
                 state.hints.held(&key, stored, clock::now());
                 // U4: a stalled head recalls nothing, and an idle lease would hide the stall.
                 if state.queues.is_behind(&key)
-                    && let Some(owner) = Holder::of_stored(stored).recall_id()
+                    && let Some(owner) = Holder::from_stored(stored).recall_id()
                 {
                     state.wanted.push(Ask::Recall(owner, key));
                 }
             }
-            (Ask::Watch(key, _), Some(Value::Error(line))) if ErrorReply::of(line).is_no_lock() => {
+            (Ask::Watch(key, _), Some(Value::Error(line))) if ErrorReply::parse(line).is_no_lock() => {
                 state.lock().wanted.push(Ask::Reserved(key));
             }
             (ask @ (Ask::Reserved(_) | Ask::Readers(_)), reply) => {
@@ -249,7 +249,7 @@ impl<'a> TrackingConnection<'a> {
             (Ask::Subscribe(_), Some(Value::Error(line))) => {
                 self.subscribed = None;
                 if state.lock().recalls.refused(clock::now()) {
-                    let error = ErrorReply::of(line).explain();
+                    let error = ErrorReply::parse(line).explain();
                     events::not_recallable(&self.tracker.address, &error);
                 }
             }

@@ -298,7 +298,7 @@ impl Tracker {
     /// Handles an invalidation of the Redis key `name`: a queue, waiter hint, permit or lock.
     pub(super) fn invalidate(&self, name: &[u8], now: Instant) {
         let key = |prefix: &[u8]| Key::new(name.strip_prefix(prefix)?).ok();
-        let permit = || Key::of_permit(name.strip_prefix(&*self.permit_prefix)?);
+        let permit = || Key::from_permit_name(name.strip_prefix(&*self.permit_prefix)?);
         let hints = |change: &dyn Fn(&mut Hints) -> bool| change(&mut self.state.lock().hints);
         if let Some(key) = key(&self.note_prefix) {
             let mut state = self.state.lock();

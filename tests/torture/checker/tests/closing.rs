@@ -121,7 +121,7 @@ fn grants_that_do_not_resume_are_seen() {
             let (ask, at) = (ask(2, number), 2_200 + 10 * number);
             [
                 asked(at, ask, 0),
-                of(at + 1, ask, Action::Abandoned { ask }),
+                call_record(at + 1, ask, Action::Abandoned { ask }),
             ]
         })
         .collect();

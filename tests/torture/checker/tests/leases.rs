@@ -242,7 +242,7 @@ fn what_is_over_is_not_prolonged() {
     };
     let extended = |at, until| {
         let until = Some(until * MS);
-        [of(at, a, Action::Extended { ask: a, until })]
+        [call_record(at, a, Action::Extended { ask: a, until })]
     };
     assert_eq!(broken(&with(&records(1900), &extended(1500, 2400))), []);
     assert_eq!(
@@ -281,7 +281,7 @@ fn a_call_that_comes_back_late_is_seen() {
     let mut never = records(500, 1600);
     never.remove(1);
     assert_eq!(broken(&never), [Claim::Punctuality]);
-    let abandoned = of(1500, a, Action::Abandoned { ask: a });
+    let abandoned = call_record(1500, a, Action::Abandoned { ask: a });
     assert_eq!(broken(&with(&never, &[abandoned])), []);
     never.pop();
     let slain = trouble(1400, 3000, 7, Fault::Slain { worker });

@@ -188,7 +188,7 @@ fn every_kind_of_end_is_one() {
     let of = |records: &[Record]| broken(&with(records, &seen));
     let refusal = refused(1100, a, Refusal::NoQuorum);
     assert_eq!(of(&[asked(1000, a, 0), refusal]), [Claim::Orphans]);
-    let abandoned = || of_ask(1100);
+    let abandoned = || ask_record(1100);
     assert_eq!(of(&[asked(1000, a, 0), abandoned()]), [Claim::Orphans]);
     assert_eq!(of(&lease()), [Claim::Orphans]);
     let slain = trouble(1050, 1060, 7, Fault::Slain { worker: 1 });
@@ -208,9 +208,9 @@ fn every_kind_of_end_is_one() {
     );
 }
 
-fn of_ask(at: Time) -> Record {
+fn ask_record(at: Time) -> Record {
     let ask = ask(1, 1);
-    of(at, ask, Action::Abandoned { ask })
+    call_record(at, ask, Action::Abandoned { ask })
 }
 
 /// Its entry is there for whichever call of the worker holds the key.

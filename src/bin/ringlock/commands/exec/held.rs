@@ -13,7 +13,7 @@ pub(super) enum Held {
 }
 
 /// Calls the same method on either a lock or a permit.
-macro_rules! of_either {
+macro_rules! delegate {
     ($held:expr, $method:ident) => {
         match $held {
             Held::Lock(guard) => guard.$method(),
@@ -32,7 +32,7 @@ impl Held {
     }
 
     pub(super) fn fence(&self) -> u64 {
-        of_either!(self, fence).get()
+        delegate!(self, fence).get()
     }
 
     /// Returns the lease deadline on the supervisor's clock, which may differ from the library's
@@ -42,11 +42,11 @@ impl Held {
     }
 
     pub(super) fn remaining(&self) -> Duration {
-        of_either!(self, remaining)
+        delegate!(self, remaining)
     }
 
     pub(super) fn loss(&self) -> Option<Loss> {
-        of_either!(self, loss)
+        delegate!(self, loss)
     }
 
     pub(super) fn lost(&self) -> Pin<Box<dyn Future<Output = Loss> + Send>> {

@@ -106,11 +106,11 @@ struct Ignored(u64);
 impl Ignored {
     fn read() -> Self {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        Self::of_status(&status).unwrap_or_else(Self::by_shell)
+        Self::from_proc_status(&status).unwrap_or_else(Self::by_shell)
     }
 
     /// Parses the mask from the contents of Linux's `/proc/PID/status`.
-    fn of_status(status: &str) -> Option<Self> {
+    fn from_proc_status(status: &str) -> Option<Self> {
         let line = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
         u64::from_str_radix(line?.trim(), 16).ok().map(Self)
     }
@@ -161,10 +161,10 @@ mod tests {
 
     #[test]
     fn what_is_ignored_is_read_from_the_status() {
-        let ignored = Ignored::of_status("SigBlk:\t0\nSigIgn:\t0000000000001001\n").unwrap();
+        let ignored = Ignored::from_proc_status("SigBlk:\t0\nSigIgn:\t0000000000001001\n").unwrap();
         assert!(ignored.has(Signal::HUP) && !ignored.has(Signal::INT));
-        assert_eq!(Ignored::of_status("SigIgn: x"), None);
-        assert_eq!(Ignored::of_status(""), None);
+        assert_eq!(Ignored::from_proc_status("SigIgn: x"), None);
+        assert_eq!(Ignored::from_proc_status(""), None);
     }
 
     #[test]

@@ -169,9 +169,9 @@ impl Wanted {
     pub(super) fn introduces(&self, config: &Config) -> Option<NodeConfig> {
         match self {
             Self::Add { name, place, .. } | Self::Move { name, place } => {
-                Some(place.of(name, config))
+                Some(place.to_node_config(name, config))
             }
-            Self::Replace { by, place, .. } => Some(place.of(by, config)),
+            Self::Replace { by, place, .. } => Some(place.to_node_config(by, config)),
             _ => None,
         }
     }
@@ -182,7 +182,7 @@ impl Wanted {
                 name,
                 place,
                 traits,
-            } => Change::Add(traits.of(place.of(name, config), hosts)),
+            } => Change::Add(traits.apply_to(place.to_node_config(name, config), hosts)),
             Self::Remove { name } => Change::Remove { node: name.clone() },
             Self::Replace {
                 name,
@@ -191,7 +191,7 @@ impl Wanted {
                 traits,
             } => Change::Replace {
                 node: name.clone(),
-                by: traits.of(place.of(by, config), hosts),
+                by: traits.apply_to(place.to_node_config(by, config), hosts),
             },
             Self::Reweight { name, weight } => Change::Reweight {
                 node: name.clone(),
@@ -199,7 +199,7 @@ impl Wanted {
             },
             Self::Move { name, place } => Change::Move {
                 node: name.clone(),
-                url: place.of(name, config).url,
+                url: place.to_node_config(name, config).url,
             },
             Self::Relabel(labels) => labels.change(view),
             Self::Replicas {
@@ -223,13 +223,13 @@ impl Wanted {
 }
 
 impl UrlOptions {
-    fn of(&self, name: &str, config: &Config) -> NodeConfig {
+    fn to_node_config(&self, name: &str, config: &Config) -> NodeConfig {
         config.reach_at(name, &self.url)
     }
 }
 
 impl Traits {
-    fn of(&self, mut node: NodeConfig, hosts: &Hosts) -> NodeConfig {
+    fn apply_to(&self, mut node: NodeConfig, hosts: &Hosts) -> NodeConfig {
         node.weight = self.weight.unwrap_or(node.weight);
         node.zone.clone_from(&self.zone);
         node.host = self.host.as_ref().or(hosts.get(&node.name)).cloned();

@@ -38,7 +38,7 @@ impl Default for Content {
 }
 
 impl Content {
-    pub(super) fn of(overview: &Overview) -> Self {
+    pub(super) fn from_overview(overview: &Overview) -> Self {
         let ring = ring(overview);
         Self {
             main: main(overview, &ring),

@@ -165,7 +165,7 @@ pub(crate) fn nodes(
         let is_hot = attempts.zip(due).is_some_and(|(attempts, due)| {
             attempts >= MIN_ATTEMPTS && attempts as f64 > HOT_RATIO * due
         });
-        let rate = Rate::of(&felt[index]);
+        let rate = Rate::from_readings(&felt[index]);
         Node {
             node: name.clone(),
             attempts_per_second: rate
@@ -233,7 +233,7 @@ struct Rate<'a> {
 }
 
 impl<'a> Rate<'a> {
-    fn of((before, after): &'a (TimedPulse, TimedPulse)) -> Option<Self> {
+    fn from_readings((before, after): &'a (TimedPulse, TimedPulse)) -> Option<Self> {
         let ((begun, before), (ended, after)) = (before.as_ref()?, after.as_ref()?);
         let seconds = ended.duration_since(*begun).as_secs_f64();
         (seconds > 0.0).then_some(Self {
