@@ -40,16 +40,16 @@ pub(crate) struct CommandGroup {
 }
 
 /// The fence counter increments of a group, one per run of requests with the same counter.
-pub(crate) type SlotCounts = SmallVec<[(FenceCounterId, u64); 1]>;
+pub(crate) type CounterIncrements = SmallVec<[(FenceCounterId, u64); 1]>;
 
 /// The kind of a group, which determines its encoding and decoding.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum GroupKind {
     /// ACQUIRE as a command for each key, where the view was read on the connection
     /// before (PROTOCOL E1).
-    AcquireCommands(ViewId, SlotCounts),
+    AcquireCommands(ViewId, CounterIncrements),
     /// Like `AcquireCommands`, with one MSETEX that sets all keys or none (E3).
-    AcquireTogether(ViewId, SlotCounts),
+    AcquireTogether(ViewId, CounterIncrements),
     /// ACQUIRE as a script.
     AcquireScript(ViewId),
     /// ACQUIRE_ANY as a script.
@@ -108,7 +108,7 @@ impl GroupKind {
             Request::Acquire { view, floor: 0, .. }
                 if capabilities.set_nx_get && served == Some(*view) =>
             {
-                Self::AcquireCommands(*view, SlotCounts::new())
+                Self::AcquireCommands(*view, CounterIncrements::new())
             }
             Request::Acquire { view, .. } => Self::AcquireScript(*view),
             Request::AcquireAny(any) => Self::AcquireAny(any.view),

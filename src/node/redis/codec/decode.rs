@@ -318,7 +318,7 @@ mod tests {
 
     use super::*;
     use crate::node::redis::codec::capabilities::DeleteIf;
-    use crate::node::redis::codec::command_group::SlotCounts;
+    use crate::node::redis::codec::command_group::CounterIncrements;
     use crate::proto::lease::{Key, Ttl};
     use crate::proto::node::message::NodeErrorKind;
     use crate::proto::time::Instant;
@@ -395,7 +395,7 @@ mod tests {
             part: 1,
             ..FenceCounterId::SINGLE
         };
-        let granted = |slots: [FenceCounterId; 2], taken: SlotCounts, replies: &str| {
+        let granted = |slots: [FenceCounterId; 2], taken: CounterIncrements, replies: &str| {
             let request = |key: Key| {
                 let is_first = key.as_bytes() == b"a";
                 Request::Acquire {

@@ -1,7 +1,7 @@
 //! Encodes requests as RESP commands.
 
 use crate::node::redis::codec::capabilities::{DeleteIf, Dialect};
-use crate::node::redis::codec::command_group::{CommandGroup, GroupKind, SlotCounts};
+use crate::node::redis::codec::command_group::{CommandGroup, GroupKind, CounterIncrements};
 use crate::node::redis::codec::request::PendingRequest;
 use crate::node::redis::codec::scripts::{Script, together};
 use crate::node::redis::codec::stamp;
@@ -142,7 +142,7 @@ impl Dialect {
 
     /// Appends the counter increments and then the read of the view id. Both must follow the SETs,
     /// in this order (E1).
-    fn count(&self, requests: &[PendingRequest], slots: &mut SlotCounts, out: &mut Vec<u8>) {
+    fn count(&self, requests: &[PendingRequest], slots: &mut CounterIncrements, out: &mut Vec<u8>) {
         for pending in requests {
             let Request::Acquire { slot, count, .. } = &pending.request else {
                 continue;

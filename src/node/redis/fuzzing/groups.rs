@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::config::RouterConfig;
 use crate::node::ReplyTo;
 use crate::node::redis::codec::capabilities::{Capabilities, DeleteIf, Dialect};
-use crate::node::redis::codec::command_group::{CommandGroup, GroupKind, SlotCounts};
+use crate::node::redis::codec::command_group::{CommandGroup, GroupKind, CounterIncrements};
 use crate::node::redis::codec::request::PendingRequest;
 use crate::node::redis::codec::scripts::{Script, Scripts};
 use crate::node::redis::options::permit_names;
@@ -135,11 +135,11 @@ pub(crate) fn group(kind: u8, keys: &[Key], sink: &mut impl FnMut() -> ReplyTo) 
     let holders = || keys.iter().map(|_| Holder::default()).collect();
     let (kind, requests) = match kind % 30 {
         0 => (
-            GroupKind::AcquireCommands(VIEW, SlotCounts::new()),
+            GroupKind::AcquireCommands(VIEW, CounterIncrements::new()),
             all(acquire),
         ),
         1 => (
-            GroupKind::AcquireTogether(VIEW, SlotCounts::new()),
+            GroupKind::AcquireTogether(VIEW, CounterIncrements::new()),
             all(acquire),
         ),
         2 => (GroupKind::AcquireScript(VIEW), all(acquire)),

@@ -6,7 +6,7 @@ use smallvec::{SmallVec, smallvec};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::node::redis::codec::capabilities::Capabilities;
-use crate::node::redis::codec::command_group::{CommandGroup, GroupKind, SlotCounts};
+use crate::node::redis::codec::command_group::{CommandGroup, GroupKind, CounterIncrements};
 use crate::node::redis::codec::request::Completions;
 use crate::node::redis::pipeline::congestion::Trip;
 use crate::node::redis::pipeline::queue::{MAX_BATCH, Queue};
@@ -234,7 +234,7 @@ impl Batch {
                 && group.can_be_joined()
                 && join_backoff.allows_a_try()
             {
-                group.kind = GroupKind::AcquireTogether(view, SlotCounts::new());
+                group.kind = GroupKind::AcquireTogether(view, CounterIncrements::new());
                 self.set_keys.are_together = true;
             }
         }
