@@ -104,7 +104,7 @@ fn outcome<'a>(kinds: &[u8], said: impl Iterator<Item = &'a [u8]>) -> Vec<(u32, 
             let Some(front): Option<&mut CommandGroup> = in_flight.front_mut() else {
                 break;
             };
-            let whole = match front.whole(&inbox, &mut scanned) {
+            let whole = match front.complete_reply_len(&inbox, &mut scanned) {
                 Ok(None) => match take_push(&mut inbox, scanned) {
                     Ok(true) => continue,
                     pushed => pushed.map(|_| None),

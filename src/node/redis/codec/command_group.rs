@@ -279,7 +279,7 @@ impl CommandGroup {
 
     /// Returns the length of the group's replies at the start of `bytes`, or `None` if they are
     /// incomplete. `scanned` keeps the progress between calls.
-    pub(crate) fn whole(
+    pub(crate) fn complete_reply_len(
         &mut self,
         bytes: &[u8],
         scanned: &mut usize,

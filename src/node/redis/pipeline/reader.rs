@@ -120,7 +120,7 @@ impl Inbox {
     ) -> Result<Next, Malformed> {
         let is_asked = front.is_some();
         let whole = match front {
-            Some(group) => group.whole(&self.bytes[settled..], &mut self.scanned)?,
+            Some(group) => group.complete_reply_len(&self.bytes[settled..], &mut self.scanned)?,
             None => None,
         };
         let at = settled + self.scanned;
