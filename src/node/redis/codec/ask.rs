@@ -2,7 +2,7 @@
 //! SWAP and INSPECT.
 
 use crate::node::redis::codec::capabilities::Dialect;
-use crate::node::redis::codec::encode::{bulk_slot, stored};
+use crate::node::redis::codec::encode::{bulk_counter_id, stored};
 use crate::node::redis::codec::request::PendingRequest;
 use crate::node::redis::codec::scripts::Script;
 use crate::node::redis::resp::encoder::{bulk, bulk_number};
@@ -102,7 +102,7 @@ impl<'a> Question<'a> {
             None => bulk(out, b""),
         }
         bulk_number(out, self.ttl);
-        bulk_slot(out, self.slot);
+        bulk_counter_id(out, self.slot);
         bulk_number(out, self.floor);
         bulk_number(out, self.count);
         match self.before {

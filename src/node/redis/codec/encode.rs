@@ -156,7 +156,7 @@ impl Dialect {
         for &(slot, count) in slots.iter() {
             out.extend_from_slice(b"*4\r\n$7\r\nHINCRBY\r\n");
             bulk(out, &self.counters);
-            bulk_slot(out, slot);
+            bulk_counter_id(out, slot);
             bulk_number(out, count);
         }
         out.extend_from_slice(b"*2\r\n$3\r\nGET\r\n");
@@ -336,7 +336,7 @@ impl Dialect {
 pub(super) fn lease(out: &mut Vec<u8>, token: &Token, ttl: Ttl, slot: FenceCounterId, floor: u64) {
     stored(out, token);
     bulk_number(out, ttl.kept_millis());
-    bulk_slot(out, slot);
+    bulk_counter_id(out, slot);
     bulk_number(out, floor);
 }
 
@@ -352,7 +352,7 @@ fn mode(out: &mut Vec<u8>, if_missing: IfMissing) {
 }
 
 /// Appends `slot` as it is displayed.
-pub(super) fn bulk_slot(out: &mut Vec<u8>, slot: FenceCounterId) {
+pub(super) fn bulk_counter_id(out: &mut Vec<u8>, slot: FenceCounterId) {
     let mut buffers = [itoa::Buffer::new(); 3];
     let [replicas, arc, part] = &mut buffers;
     let replicas = replicas.format(slot.replicas);

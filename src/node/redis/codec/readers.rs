@@ -1,7 +1,7 @@
 //! Encodes the acquires of readers.
 
 use crate::node::redis::codec::capabilities::Dialect;
-use crate::node::redis::codec::encode::{bulk_slot, stored};
+use crate::node::redis::codec::encode::{bulk_counter_id, stored};
 use crate::node::redis::codec::request::PendingRequest;
 use crate::node::redis::codec::scripts::Script;
 use crate::node::redis::resp::encoder::{bulk, bulk_number};
@@ -31,7 +31,7 @@ impl Dialect {
             };
             bulk_number(out, run.len());
             bulk_number(out, ttl.kept_millis());
-            bulk_slot(out, slot);
+            bulk_counter_id(out, slot);
             bulk_number(out, floor);
             bulk_number(out, run.len() * usize::from(count));
             for token in run.iter().filter_map(|pending| pending.request.acquirer()) {
