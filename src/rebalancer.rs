@@ -380,7 +380,7 @@ impl Rebalancer {
     async fn refreshed(&self) -> Result<Arc<ViewNodes>, RebalanceError> {
         self.leases.lifecycle().check()?;
         let view_nodes = self.leases.nodes();
-        let look = view_nodes.refresh.look(None);
+        let look = view_nodes.refresh.poll(None);
         let look = Allowance::new(2 * STEP_TIMEOUT).limit(look).await.flatten();
         if let Some(error) = look.and_then(|look| look.error) {
             return Err(error.into());

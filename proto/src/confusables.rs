@@ -14,7 +14,7 @@ pub fn trimmed(label: Option<&str>) -> Option<String> {
 
 /// Normalizes `text` for comparison: removes invisible characters, converts whitespace to spaces,
 /// lowercases, and trims.
-pub fn look(text: &str) -> String {
+pub fn normalize(text: &str) -> String {
     let seen = text.chars().filter_map(|char| match char {
         char if char.is_whitespace() => Some(' '),
         char => (!is_unseen(char)).then_some(char),
@@ -43,7 +43,7 @@ mod tests {
     #[test]
     fn what_looks_alike_has_one_look() {
         for text in ["Rack 7", "rack\u{a0}7", " ra\u{ad}ck 7", "rack 7\u{200b}"] {
-            assert_eq!(look(text), "rack 7", "{text:?}");
+            assert_eq!(normalize(text), "rack 7", "{text:?}");
         }
     }
 }

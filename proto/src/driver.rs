@@ -106,7 +106,7 @@ impl Driver {
             // Before the grant, the attempt releases its own entries.
             Event::Answered { from, step, answer } if lease.fence().is_some() => {
                 self.end(lease, None, moment.now);
-                self.look_after(lease, (*from, *step, answer), moment.now);
+                self.clean_up_late_entry(lease, (*from, *step, answer), moment.now);
                 if let Running::Extend(extend) = &mut self.machine {
                     extend.add_vouching(lease.record().vouching_in(moment.at));
                     if moment.is_shared {
@@ -173,7 +173,7 @@ impl Driver {
     }
 
     /// Schedules the release of an entry that would otherwise outlive its lease (B5, B12).
-    fn look_after<V: InView + Clone>(
+    fn clean_up_late_entry<V: InView + Clone>(
         &mut self,
         lease: &Tenure<V>,
         (from, step, answer): (NodeIndex, Step, &Answer),

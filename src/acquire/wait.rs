@@ -389,7 +389,7 @@ pub(crate) struct RetryPacer {
     /// The event that triggered the last attempt.
     next_event: Option<WatchEvent>,
     /// Whether to reread the key before an attempt, because this waiter has lost a race for it.
-    looks_first: bool,
+    reads_first: bool,
 }
 
 impl RetryPacer {
@@ -427,7 +427,7 @@ impl RetryPacer {
             conflict.recall(view_nodes, keys);
             // W9: do not reread. A key that is reserved by a writer's intent still exists, although
             // that writer can acquire it.
-            let looks = if conflict.is_shared { 0 } else { self.looks() };
+            let looks = if conflict.is_shared { 0 } else { self.required_free_reads() };
             let freed = async {
                 tokio::select! {
                     biased;
@@ -473,15 +473,15 @@ impl RetryPacer {
     /// Makes the next attempt follow its notification at once. The head of a queue has no other
     /// waiters to leave a chance to.
     pub(super) fn stop_reading_first(&mut self) {
-        self.looks_first = false;
+        self.reads_first = false;
         self.next_event
             .take_if(|event| *event == WatchEvent::Changed);
     }
 
     /// Returns how many consecutive reads must find the key free before the next attempt.
-    fn looks(&mut self) -> u32 {
-        self.looks_first |= self.next_event == Some(WatchEvent::Changed);
-        if self.looks_first {
+    fn required_free_reads(&mut self) -> u32 {
+        self.reads_first |= self.next_event == Some(WatchEvent::Changed);
+        if self.reads_first {
             rand::random_range(1..=MAX_FREE_READS)
         } else {
             0
@@ -503,9 +503,9 @@ impl RetryPacer {
             true => RECALL_RETRY_INTERVAL,
             false => WATCH_RETRY_INTERVAL,
         };
-        let looks_again = began + with_jitter(longest);
+        let retry_at = began + with_jitter(longest);
         let until = [free_at, deadline].into_iter().flatten();
-        let until = until.fold(looks_again, Instant::min);
+        let until = until.fold(retry_at, Instant::min);
         // G9: back off at random. After a split vote, all contenders are notified at once and would
         // collide again. A client that reads from another server than it writes to always finds the
         // key free, and would spin.
@@ -584,10 +584,10 @@ mod tests {
         fn notify(&mut self, node: usize, event: WatchEvent) -> Poll<WatchEvent> {
             let list = self.lists.iter().find(|(voter, _)| voter.get() == node);
             list.unwrap().1.notify(&self.key, event);
-            self.look()
+            self.poll_once()
         }
 
-        fn look(&mut self) -> Poll<WatchEvent> {
+        fn poll_once(&mut self) -> Poll<WatchEvent> {
             let mut context = Context::from_waker(std::task::Waker::noop());
             Pin::new(&mut self.watching).poll(&mut context)
         }
@@ -597,7 +597,7 @@ mod tests {
     fn a_single_node_is_enough_for_itself() {
         for event in [WatchEvent::Free, WatchEvent::Changed, WatchEvent::Lost] {
             let mut watched = WatchedNodes::open(1, 0, &[busy(0)]);
-            assert!(watched.look().is_pending());
+            assert!(watched.poll_once().is_pending());
             assert_eq!(watched.notify(0, event), Poll::Ready(event));
         }
     }

@@ -133,7 +133,7 @@ impl ViewNodes {
         }
         let limit = clock::now() + REFRESH_TIMEOUT;
         let deadline = deadline.map_or(limit, |deadline| deadline.min(limit));
-        let look = self.refresh.look(Some(deadline)).await.unwrap_or_default();
+        let look = self.refresh.poll(Some(deadline)).await.unwrap_or_default();
         match look.error {
             Some(error) if self.newest().is_none() => Err(error),
             _ => Ok(look.has_helped || self.newest().is_some()),

@@ -164,20 +164,20 @@ impl Reconciler {
         // observation (V4), so recreating it would restart them.
         let mut transition = Transition::new(Goal::Keep, Arc::clone(&view_nodes.view));
         let mut due = idle_until(&view_nodes);
-        let (mut fruitless, mut looked_at, mut has_next_step) = (0, clock::now(), false);
+        let (mut fruitless, mut polled_at, mut has_next_step) = (0, clock::now(), false);
         drop(view_nodes);
         loop {
             let Some(view_nodes) = self.view_nodes() else {
                 return;
             };
-            let node_returns = any_returns(view_nodes.handles(), &transition, looked_at);
+            let node_returns = any_returns(view_nodes.handles(), &transition, polled_at);
             drop(view_nodes);
             let is_wanted = tokio::select! {
                 Some(started) = self.start.join_next() => {
                     if !self.has_news(started) {
                         // Ignore the reconnects that the failed bootstrap caused, which would
                         // otherwise trigger another check immediately.
-                        looked_at = clock::now();
+                        polled_at = clock::now();
                         continue;
                     }
                     true
@@ -201,7 +201,7 @@ impl Reconciler {
             // Number the check before polling. A caller that requests a refresh after this point
             // must wait for the next check, because these replies may predate its request.
             self.refresh.begin();
-            looked_at = clock::now();
+            polled_at = clock::now();
             let checked = self.check(&view_nodes, &mut transition).await;
             // Callers request no refresh for a node that is listed as awaiting readmission. Clear
             // the list on an error, or they would never see that error.
@@ -229,12 +229,12 @@ impl Reconciler {
                 .min(idle_until(&view_nodes));
             self.refresh.finish(next_step.has_helped, error);
             let sealed = (view_nodes.handles().iter()).filter(|it| transition.is_sealed(&it.name));
-            let node_returns = any_returns(sealed, &transition, looked_at);
+            let node_returns = any_returns(sealed, &transition, polled_at);
             drop(view_nodes);
-            clock::sleep_until(looked_at + MIN_POLL_INTERVAL).await;
+            clock::sleep_until(polled_at + MIN_POLL_INTERVAL).await;
             // Cut the backoff short when a step is due or a sealed node reconnects. A sealed node
             // extends no lease until it is readmitted (M7), so a delay could cost leases.
-            let next = due.min(looked_at + MIN_POLL_INTERVAL * (1 << fruitless));
+            let next = due.min(polled_at + MIN_POLL_INTERVAL * (1 << fruitless));
             clock::within(Some(next), node_returns).await;
         }
     }
@@ -316,7 +316,7 @@ impl Reconciler {
     ) -> Result<NextStep, Error> {
         let deadline = clock::now() + READMISSION_TIMEOUT;
         loop {
-            let next_step = self.look(view_nodes, transition).await?;
+            let next_step = self.poll(view_nodes, transition).await?;
             let has_news = next_step.has_helped || next_step.newer.is_some();
             let due = next_step.due.filter(|due| *due < deadline);
             match due.filter(|_| !has_news && !waits_after_loss(&view_nodes.view)) {
@@ -327,7 +327,7 @@ impl Reconciler {
     }
 
     /// Polls the members once, and takes the action for the cluster's state (see the module docs).
-    async fn look(
+    async fn poll(
         &mut self,
         view_nodes: &ViewNodes,
         transition: &mut Transition,

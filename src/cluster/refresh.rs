@@ -61,7 +61,7 @@ impl RefreshSignal {
 
     /// Requests a refresh that starts after this call, and waits for it up to
     /// `deadline`.
-    pub(crate) async fn look(&self, deadline: Option<Instant>) -> Option<RefreshOutcome> {
+    pub(crate) async fn poll(&self, deadline: Option<Instant>) -> Option<RefreshOutcome> {
         let needed = self.begun.load(Ordering::Acquire) + 1;
         let mut over = self.over.subscribe();
         self.wake();

@@ -67,7 +67,7 @@ pub(crate) struct LaterLogin {
 impl LaterLogin {
     /// Reloads the file and returns the node's entry. An unreadable or invalid file gives `None`,
     /// because it may be in the middle of an update.
-    pub(crate) fn look(&self) -> Option<NodeConfig> {
+    pub(crate) fn reload(&self) -> Option<NodeConfig> {
         let config = self.file.is_file().then(|| Config::load(&self.file));
         config?.ok()?.named(&self.node).cloned()
     }

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::confusables::{look, trimmed};
+use crate::confusables::{normalize, trimmed};
 use crate::membership::topology::{Layout, Node, Topology, TopologyError};
 
 /// The name of a label, and a function that reads the label from a node.
@@ -46,7 +46,7 @@ impl Topology {
                     let name = text.into();
                     return Err(TopologyError::Blank { name, written });
                 }
-                let (other, twin) = *looks.entry(look(text)).or_insert((text, node));
+                let (other, twin) = *looks.entry(normalize(text)).or_insert((text, node));
                 if other != text && !(known.contains(text) && known.contains(other)) {
                     return Err(TopologyError::Lookalikes {
                         what,

@@ -84,7 +84,7 @@ impl FollowedKeys {
     }
 
     /// Polls the tracked keys, and replaces free keys with new ones.
-    pub(crate) async fn look(&mut self, snapshot: &mut ClusterSnapshot<'_>) {
+    pub(crate) async fn poll(&mut self, snapshot: &mut ClusterSnapshot<'_>) {
         self.make_room();
         self.sample(snapshot).await;
         let keys: Vec<Key> = self.traces.keys().cloned().collect();

@@ -132,7 +132,7 @@ pub(crate) async fn observe(
         let mut next = Instant::now() + SECOND_POLL_DELAY;
         let mut observer = Observer::new(Monitor::begin(&cluster).await?);
         loop {
-            publish(observer.look(&mut keys).await);
+            publish(observer.poll(&mut keys).await);
             if !observer.monitor.refresh(next).await {
                 break;
             }
@@ -162,9 +162,9 @@ impl<'a> Observer<'a> {
         }
     }
 
-    async fn look(&mut self, keys: &mut FollowedKeys) -> Overview {
+    async fn poll(&mut self, keys: &mut FollowedKeys) -> Overview {
         let snapshot = &mut self.monitor.snapshot;
-        let change = self.change.as_mut().map(|change| change.look(snapshot));
+        let change = self.change.as_mut().map(|change| change.observe(snapshot));
         // Collect these before the unsuitable servers are removed from the snapshot.
         let (mut nodes, knowledge) = (nodes(snapshot), snapshot.knowledge());
         let out = nodes.iter().filter(|node| node.state.is_out());
@@ -174,7 +174,7 @@ impl<'a> Observer<'a> {
             Some(view) => Service::new(view, &out).summary,
             None => without_view(&knowledge),
         };
-        keys.look(snapshot).await;
+        keys.poll(snapshot).await;
         let mut locked = keys.reports();
         locked.retain(|key| key.is_locked);
         let id = self.view.as_ref().map(|view| view.id());

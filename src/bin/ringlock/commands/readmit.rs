@@ -76,7 +76,7 @@ pub(crate) async fn run(
         config.router.init = init_policy::resolve(config.router.init, false)?;
         bootstrap_if_lost(&config, is_file, output).await?;
     }
-    let mut reported = look(options, &config).await?;
+    let mut reported = poll(options, &config).await?;
     if options.wait && !reported.out.is_empty() {
         let before = reported.out.clone();
         reported = wait(options, &config, output, reported).await?;
@@ -116,7 +116,7 @@ async fn bootstrap_if_lost(config: &Config, is_file: bool, output: Output) -> Re
 }
 
 /// Lists the nodes that are not serving or are still settling.
-async fn look(options: &Options, config: &Config) -> Result<Readmitted, Failure> {
+async fn poll(options: &Options, config: &Config) -> Result<Readmitted, Failure> {
     let cluster = Cluster::new(config)?;
     let snapshot = cluster.snapshot().await?;
     snapshot.check_any()?;
@@ -187,13 +187,13 @@ async fn wait(
             let watch = |progress: &Progress| reporter.readmission(progress);
             let done = rebalancer.readmit(options.nodes.clone(), watch).await;
             done.map_err(|error| still_out(error, &router))?;
-            reported = look(options, config).await?;
+            reported = poll(options, config).await?;
         }
         // Nodes that another router readmitted earlier may still be settling.
         while let Some(left) = reported.settled_in {
             reporter.report(RENEWING, Some(left));
             tokio::time::sleep(left.min(POLL_INTERVAL)).await;
-            reported = look(options, config).await?;
+            reported = poll(options, config).await?;
         }
         Ok(reported)
     };

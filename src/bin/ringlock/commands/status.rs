@@ -40,11 +40,11 @@ pub(crate) struct Options {
     hot: bool,
 
     /// How long to observe, from 200ms to 1m.
-    #[arg(long = "for", requires = "hot", default_value = "3s", value_name = "DURATION", value_parser = time_to_look)]
+    #[arg(long = "for", requires = "hot", default_value = "3s", value_name = "DURATION", value_parser = parse_sample_time)]
     time: Duration,
 }
 
-fn time_to_look(text: &str) -> Result<Duration, String> {
+fn parse_sample_time(text: &str) -> Result<Duration, String> {
     let time = parse_duration(text)?;
     match (MIN_SAMPLE_TIME..=MAX_SAMPLE_TIME).contains(&time) {
         true => Ok(time),
@@ -186,7 +186,7 @@ pub(crate) async fn run(
     }
     let permits = permits::in_use(&mut snapshot).await;
     let hot = match options.hot {
-        true => Some(hot::look(&mut snapshot, options.time).await),
+        true => Some(hot::observe(&mut snapshot, options.time).await),
         false => None,
     };
     let status = Status {

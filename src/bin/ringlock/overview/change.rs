@@ -55,7 +55,7 @@ impl ChangeObserver {
         })
     }
 
-    pub(super) fn look(&mut self, snapshot: &ClusterSnapshot<'_>) -> Change {
+    pub(super) fn observe(&mut self, snapshot: &ClusterSnapshot<'_>) -> Change {
         let elapsed = self.begun.elapsed().as_nanos();
         let now = Instant::from_nanos(u64::try_from(elapsed).unwrap_or(u64::MAX));
         for report in &snapshot.server_reports {

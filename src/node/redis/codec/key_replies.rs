@@ -20,7 +20,7 @@ pub(super) fn asked(request: &Request, values: &mut Replies<'_>) -> Option<Answe
 }
 
 /// Decodes how long readers block `request` (E6).
-pub(super) fn looked(request: &Request, values: &mut Replies<'_>) -> Option<Answer> {
+pub(super) fn blocked_by_readers(request: &Request, values: &mut Replies<'_>) -> Option<Answer> {
     match (values.next()?, request) {
         (Value::List(parts), Request::Extend { .. }) => {
             Some(Ok(Reply::Lost(Some(rival(values, parts)?))))

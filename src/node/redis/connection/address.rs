@@ -124,7 +124,7 @@ impl Address {
                 }),
             });
         };
-        let Some(node) = later.look() else {
+        let Some(node) = later.reload() else {
             return Ok(CurrentLogin {
                 username,
                 password,

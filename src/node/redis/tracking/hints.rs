@@ -43,7 +43,7 @@ pub(crate) struct Hints {
     /// The intents of writers that wait for readers.
     pub(super) intents: Signs,
     /// The last read of each key that has a waiter.
-    looks: HashMap<Key, KeyLook>,
+    last_reads: HashMap<Key, LastRead>,
     looks_purge: usize,
     /// The keys to reread, by due time. Each key appears once.
     due: BTreeMap<(Instant, u64), Key>,
@@ -70,7 +70,7 @@ enum Sign {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct KeyLook {
+struct LastRead {
     /// A digest of the stored value.
     value: u64,
     /// The number of consecutive reads that found the value unchanged.
@@ -132,25 +132,25 @@ impl Hints {
     /// Records that a read found `key` held, with the value `stored`.
     pub(crate) fn held(&mut self, key: &Key, stored: &[u8], now: Instant) {
         let value = self.hasher.hash_one(stored);
-        let before = self.looks.get(key).filter(|look| look.value == value);
-        let look = KeyLook {
+        let before = self.last_reads.get(key).filter(|look| look.value == value);
+        let look = LastRead {
             value,
             in_vain: before.map_or(0, |look| look.in_vain.saturating_add(1)),
             at: now,
             is_due: false,
         };
-        self.looks.insert(key.clone(), look);
+        self.last_reads.insert(key.clone(), look);
     }
 
     /// Records that a read found `key` free.
     pub(crate) fn free(&mut self, key: &Key) {
-        self.looks.remove(key);
+        self.last_reads.remove(key);
     }
 
     /// Handles an invalidation of `key`. Returns true if waiters should be notified. After a futile
     /// read the invalidation may be spurious, so this schedules a reread instead.
     pub(crate) fn changed(&mut self, key: &Key, now: Instant) -> bool {
-        let Some(look) = self.looks.get_mut(key).filter(|look| look.in_vain > 0) else {
+        let Some(look) = self.last_reads.get_mut(key).filter(|look| look.in_vain > 0) else {
             return true;
         };
         if !look.is_due {
@@ -166,22 +166,22 @@ impl Hints {
     }
 
     /// Returns the time of the next reread, if one is scheduled.
-    pub(crate) fn next_look(&self) -> Option<Instant> {
+    pub(crate) fn next_reread_at(&self) -> Option<Instant> {
         let (&(at, _), _) = self.due.first_key_value()?;
         Some(at.max(self.rests_until))
     }
 
     /// Removes and returns a batch of keys that are due for a reread and still have a waiter.
-    pub(crate) fn looks(&mut self, now: Instant, is_watched: impl Fn(&Key) -> bool) -> Vec<Key> {
+    pub(crate) fn take_due_rereads(&mut self, now: Instant, is_watched: impl Fn(&Key) -> bool) -> Vec<Key> {
         let mut keys = Vec::new();
-        while keys.len() < MAX_REREAD_BATCH && self.next_look().is_some_and(|at| at <= now) {
+        while keys.len() < MAX_REREAD_BATCH && self.next_reread_at().is_some_and(|at| at <= now) {
             let Some((_, key)) = self.due.pop_first() else {
                 break;
             };
             if is_watched(&key) {
                 keys.push(key);
             } else {
-                self.looks.remove(&key);
+                self.last_reads.remove(&key);
             }
         }
         if keys.len() == MAX_REREAD_BATCH {
@@ -192,10 +192,10 @@ impl Hints {
 
     /// Drops the recorded reads of keys without waiters, once the table has grown enough.
     pub(crate) fn purge(&mut self, is_watched: impl Fn(&Key) -> bool) {
-        if self.looks.len() >= self.looks_purge {
-            self.looks
+        if self.last_reads.len() >= self.looks_purge {
+            self.last_reads
                 .retain(|key, look| look.is_due || is_watched(key));
-            self.looks_purge = 2 * self.looks.len() + MIN_PURGE_SIZE;
+            self.looks_purge = 2 * self.last_reads.len() + MIN_PURGE_SIZE;
         }
     }
 
@@ -203,7 +203,7 @@ impl Hints {
     pub(crate) fn forget(&mut self) {
         self.notes.known.clear();
         self.intents.known.clear();
-        self.looks.clear();
+        self.last_reads.clear();
         self.due.clear();
     }
 }
@@ -264,12 +264,12 @@ mod tests {
         hints.held(&k, b"two", at(2));
         assert!(!hints.changed(&k, at(3)));
         assert!(!hints.changed(&k, at(3)), "it is due once");
-        assert_eq!(hints.looks(at(2), |_| true), []);
-        assert_eq!(hints.looks(at(10), |_| true), std::slice::from_ref(&k));
+        assert_eq!(hints.take_due_rereads(at(2), |_| true), []);
+        assert_eq!(hints.take_due_rereads(at(10), |_| true), std::slice::from_ref(&k));
         // After a quiet period, the next invalidation causes an immediate read.
         hints.held(&k, b"two", at(10));
         assert!(!hints.changed(&k, at(3000)));
-        assert_eq!(hints.looks(at(3000), |_| true), std::slice::from_ref(&k));
+        assert_eq!(hints.take_due_rereads(at(3000), |_| true), std::slice::from_ref(&k));
         hints.free(&k);
         assert!(hints.changed(&k, at(3001)));
     }
@@ -278,30 +278,30 @@ mod tests {
     fn needless_looks_are_bounded_per_key_and_per_connection() {
         let mut hints = Hints::default();
         let keys: Vec<Key> = (0..1000).map(|number| key(&number.to_string())).collect();
-        let mut looks = vec![0; keys.len()];
+        let mut last_reads = vec![0; keys.len()];
         for k in &keys {
             hints.held(k, b"one", at(0));
             hints.held(k, b"one", at(0));
             assert!(!hints.changed(k, at(0)));
         }
         for millis in 0..10_000 {
-            for k in hints.looks(at(millis), |_| true) {
-                looks[k.to_string().parse::<usize>().unwrap()] += 1;
+            for k in hints.take_due_rereads(at(millis), |_| true) {
+                last_reads[k.to_string().parse::<usize>().unwrap()] += 1;
                 hints.held(&k, b"one", at(millis));
                 assert!(!hints.changed(&k, at(millis)));
             }
         }
-        let total: usize = looks.iter().sum();
+        let total: usize = last_reads.iter().sum();
         assert!(total <= 3_200 * 10 + MAX_REREAD_BATCH, "{total} looks");
-        let (least, most) = (looks.iter().min(), looks.iter().max());
+        let (least, most) = (last_reads.iter().min(), last_reads.iter().max());
         // At least every 256 ms if the connection had time for all.
         assert!(least > Some(&20) && most < Some(&90), "{least:?} {most:?}");
         // Keys that no longer have a waiter are forgotten.
         for millis in 10_000..20_000 {
-            assert_eq!(hints.looks(at(millis), |_| false), []);
+            assert_eq!(hints.take_due_rereads(at(millis), |_| false), []);
         }
         hints.looks_purge = 0;
         hints.purge(|_| false);
-        assert!(hints.looks.is_empty() && hints.due.is_empty());
+        assert!(hints.last_reads.is_empty() && hints.due.is_empty());
     }
 }

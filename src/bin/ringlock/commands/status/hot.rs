@@ -81,7 +81,7 @@ struct HottestArc {
 pub(crate) type TimedPulse = Option<(Instant, Pulse)>;
 
 /// Observes the servers for `time`.
-pub(super) async fn look(snapshot: &mut ClusterSnapshot<'_>, time: Duration) -> Hot {
+pub(super) async fn observe(snapshot: &mut ClusterSnapshot<'_>, time: Duration) -> Hot {
     let names: Vec<String> = snapshot
         .server_reports
         .iter()
@@ -97,7 +97,7 @@ pub(super) async fn look(snapshot: &mut ClusterSnapshot<'_>, time: Duration) -> 
     let looks = looks.clamp(2, MAX_POLLS);
     let mut keys = FollowedKeys::new(MAX_FOLLOWED_KEYS);
     for look in 0..looks {
-        keys.look(snapshot).await;
+        keys.poll(snapshot).await;
         let next = began + time * (look + 1) / looks;
         tokio::time::sleep(next.saturating_duration_since(Instant::now())).await;
     }
