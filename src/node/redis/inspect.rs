@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::clock::{self, Allowance};
 use crate::node::redis::codec::decode;
-use crate::node::redis::codec::key_replies::left_of;
+use crate::node::redis::codec::key_replies::lease_remaining;
 use crate::node::redis::codec::scripts::Script;
 use crate::node::redis::connection::clock_monitor;
 use crate::node::redis::connection::exchange::Exchange;
@@ -565,7 +565,7 @@ fn found(values: &mut Replies<'_>) -> Option<Found> {
             value: value.to_vec(),
             remaining: u64::try_from(left)
                 .ok()
-                .map(|left| left_of(&Holder::from_stored(value), Duration::from_millis(left))),
+                .map(|left| lease_remaining(&Holder::from_stored(value), Duration::from_millis(left))),
             is_shared: false,
         })),
         _ => None,

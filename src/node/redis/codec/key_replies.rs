@@ -131,12 +131,12 @@ fn rival(values: &mut Replies<'_>, parts: usize) -> Option<CurrentHolder> {
 /// Combines a holder with `left`, a reply of PTTL: −1 means no expiry, and −2 no key.
 pub(crate) fn held(holder: Holder, left: i64) -> CurrentHolder {
     let kept = Duration::from_millis(u64::try_from(left).unwrap_or(0));
-    let left = (left != -1).then(|| left_of(&holder, kept));
+    let left = (left != -1).then(|| lease_remaining(&holder, kept));
     CurrentHolder::new(holder, left)
 }
 
 /// Converts the remaining time of an entry to that of its lease, which is shorter (N18).
-pub(crate) fn left_of(holder: &Holder, kept: Duration) -> Duration {
+pub(crate) fn lease_remaining(holder: &Holder, kept: Duration) -> Duration {
     match holder.is_foreign() {
         // Other clients add no margin to their ttl.
         true => kept,
