@@ -253,8 +253,8 @@ impl Outbox {
 /// Converts LOST to a transient error if the key is held by readers. An exclusive EXTEND can arrive
 /// after its lease was downgraded (W5). The lease is then one of those readers, and is not lost.
 fn excuse_readers(answer: &mut Answer) {
-    if let Ok(Reply::Lost(Some(rival))) = answer
-        && rival.holder.as_ref().is_some_and(Holder::is_shared)
+    if let Ok(Reply::Lost(Some(holder))) = answer
+        && holder.holder.as_ref().is_some_and(Holder::is_shared)
     {
         let message = "the lease was downgraded to a shared lease during the extend";
         *answer = Err(NodeError::new(NodeErrorKind::NotReady, message));

@@ -92,7 +92,7 @@ impl FailedAttempt {
 fn conflict(denied: &Denied) -> impl Iterator<Item = Option<&CurrentHolder>> {
     let refusals = denied.refusals.iter();
     refusals.filter_map(|(_, refusal)| match refusal {
-        Refusal::Busy(rival) => Some(rival.as_ref()),
+        Refusal::Busy(holder) => Some(holder.as_ref()),
         _ => None,
     })
 }

@@ -66,9 +66,9 @@ const MIN_POLL_DELAY: Duration = Duration::from_millis(1);
 
 /// Returns the time until the server expires this holder's entry. Servers keep ringlock's entries
 /// for longer than the reported TTL (N18), so a retry at that TTL would be too early.
-fn free_in(rival: &CurrentHolder) -> Option<Duration> {
-    let is_foreign = rival.holder.as_ref().is_some_and(Holder::is_foreign);
-    rival.remaining.map(|left| match is_foreign {
+fn free_in(holder: &CurrentHolder) -> Option<Duration> {
+    let is_foreign = holder.holder.as_ref().is_some_and(Holder::is_foreign);
+    holder.remaining.map(|left| match is_foreign {
         true => left,
         false => kept_for(left),
     })
@@ -146,7 +146,7 @@ impl Conflict {
             free_in: refusals
                 .iter()
                 .filter_map(|(_, refusal)| match refusal {
-                    Refusal::Busy(rival) => free_in(rival.as_ref()?),
+                    Refusal::Busy(holder) => free_in(holder.as_ref()?),
                     _ => None,
                 })
                 .min(),
@@ -288,19 +288,19 @@ fn is_busy(refusal: &Refusal) -> bool {
 }
 
 fn is_of_readers(refusal: &Refusal) -> bool {
-    let Refusal::Busy(Some(rival)) = refusal else {
+    let Refusal::Busy(Some(holder)) = refusal else {
         return false;
     };
-    rival.holder.as_ref().is_some_and(Holder::is_shared)
+    holder.holder.as_ref().is_some_and(Holder::is_shared)
 }
 
 /// Returns the routers to recall the key from, each with the voter that reported it.
 fn owners(placement: &Placement, refusals: &[(NodeIndex, Refusal)]) -> Vec<(Voter, RecallId)> {
     let owner = |(node, refusal): &(NodeIndex, Refusal)| {
-        let Refusal::Busy(Some(rival)) = refusal else {
+        let Refusal::Busy(Some(holder)) = refusal else {
             return None;
         };
-        let owner = rival.holder.as_ref().and_then(Holder::recall_id)?;
+        let owner = holder.holder.as_ref().and_then(Holder::recall_id)?;
         Some((placement.voter(*node)?, owner))
     };
     refusals.iter().filter_map(owner).collect()
@@ -535,11 +535,11 @@ mod tests {
     use crate::proto::node::message::{FenceCounterId, NodeError};
 
     fn busy(node: u16) -> (NodeIndex, Refusal) {
-        let rival = CurrentHolder {
+        let holder = CurrentHolder {
             holder: None,
             remaining: Some(Duration::from_millis(u64::from(node) + 5)),
         };
-        (NodeIndex::new(node), Refusal::Busy(Some(rival)))
+        (NodeIndex::new(node), Refusal::Busy(Some(holder)))
     }
 
     fn down(node: u16) -> (NodeIndex, Refusal) {

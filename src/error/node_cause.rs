@@ -85,7 +85,7 @@ pub enum Cause {
 impl From<Refusal> for Cause {
     fn from(refusal: Refusal) -> Self {
         match refusal {
-            Refusal::Busy(rival) => Self::Held(rival.and_then(|rival| rival.holder)),
+            Refusal::Busy(holder) => Self::Held(holder.and_then(|holder| holder.holder)),
             Refusal::Gone => Self::Gone,
             Refusal::Stale(Some(view)) => Self::OtherView(view),
             Refusal::Stale(None) => Self::NoView,

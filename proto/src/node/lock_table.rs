@@ -187,7 +187,7 @@ impl LockTable {
             // leave the key locked after a view change.
             Request::Release { key, token } => self.release(now, key, token),
             Request::Inspect { view, key } => self.guarded(*view, |table| {
-                Reply::Holder(table.entry(now, key).map(|entry| entry.rival(now)))
+                Reply::Holder(table.entry(now, key).map(|entry| entry.current_holder(now)))
             }),
             Request::Status => Reply::Status(self.status()),
             Request::Document => Reply::Document(self.document()),
@@ -251,7 +251,7 @@ impl LockTable {
         match self.entry(now, key) {
             Some(entry) => match entry.admits(now, token, now + ttl.get()) {
                 true => Reply::Granted { counter },
-                false => Reply::Busy(entry.rival(now)),
+                false => Reply::Busy(entry.current_holder(now)),
             },
             None => {
                 self.insert(now, key, token, ttl);
@@ -271,7 +271,7 @@ impl LockTable {
         let heals = if_missing == IfMissing::Recreate;
         let own = match self.entry(now, key) {
             Some(entry) => match entry.extend(token, now + ttl.get(), heals) {
-                Own::Excluded => return Reply::Lost(Some(entry.rival(now))),
+                Own::Excluded => return Reply::Lost(Some(entry.current_holder(now))),
                 own => own,
             },
             None if heals => {
@@ -624,10 +624,10 @@ mod tests {
             Reply::Granted { counter: 1 }
         );
         let busy = acquire(&mut table, 4, 2, TTL);
-        let Reply::Busy(rival) = busy else {
+        let Reply::Busy(holder) = busy else {
             panic!("{busy:?}")
         };
-        assert_eq!(rival.remaining, Some(Duration::from_secs(6)));
+        assert_eq!(holder.remaining, Some(Duration::from_secs(6)));
         // The refused request also advanced the counter, so that a batch needs only one increment.
         assert_eq!(
             acquire(&mut table, TTL, 2, TTL),
@@ -720,11 +720,11 @@ mod tests {
             acquire(&mut table, 1, 1, TTL),
             extend(&mut table, 1, 1, TTL, IfMissing::Recreate),
         ] {
-            let (Reply::Busy(rival) | Reply::Lost(Some(rival))) = reply else {
+            let (Reply::Busy(holder) | Reply::Lost(Some(holder))) = reply else {
                 panic!("{reply:?}")
             };
-            assert_eq!(rival.remaining, None);
-            assert!(rival.holder.unwrap().never_expires());
+            assert_eq!(holder.remaining, None);
+            assert!(holder.holder.unwrap().never_expires());
         }
         table.sweep(at(100 * TTL));
         assert!(table.is_held(&key(), at(100 * TTL)));

@@ -559,9 +559,9 @@ mod tests {
         fn hears_lost(
             &mut self,
             from: u16,
-            rival: Option<CurrentHolder>,
+            holder: Option<CurrentHolder>,
         ) -> Effects<ExtendOutcome> {
-            let effects = self.hears(from, Step::Main, Ok(Reply::Lost(rival)));
+            let effects = self.hears(from, Step::Main, Ok(Reply::Lost(holder)));
             let voter = self.voters(&[from]);
             assert_eq!(
                 (effects.acknowledged, effects.disowned),
@@ -577,11 +577,11 @@ mod tests {
         }
 
         fn lost(&mut self, from: u16) -> Option<ExtendOutcome> {
-            let rival = CurrentHolder {
+            let holder = CurrentHolder {
                 holder: None,
                 remaining: None,
             };
-            self.hears_lost(from, Some(rival)).outcome
+            self.hears_lost(from, Some(holder)).outcome
         }
 
         fn silent(&mut self, from: u16) -> Option<ExtendOutcome> {

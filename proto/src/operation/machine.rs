@@ -143,8 +143,8 @@ impl Refusal {
     pub fn from_answer(answer: Answer) -> Self {
         use crate::node::message::NodeErrorKind::Protocol;
         match answer {
-            Ok(Reply::Busy(rival)) => Self::Busy(Some(rival)),
-            Ok(Reply::Lost(Some(rival))) => Self::Busy(Some(rival)),
+            Ok(Reply::Busy(holder)) => Self::Busy(Some(holder)),
+            Ok(Reply::Lost(Some(holder))) => Self::Busy(Some(holder)),
             Ok(Reply::Lost(None)) => Self::Gone,
             Ok(Reply::Foreign) => Self::Busy(None),
             Ok(Reply::Stale(serving)) => Self::Stale(serving),
@@ -197,16 +197,16 @@ mod tests {
 
     #[test]
     fn only_an_answer_that_passed_the_view_check_vouches() {
-        let rival = CurrentHolder {
+        let holder = CurrentHolder {
             holder: None,
             remaining: None,
         };
         for reply in [
             Reply::Granted { counter: 1 },
-            Reply::Busy(rival.clone()),
+            Reply::Busy(holder.clone()),
             Reply::Kept { counter: 1 },
             Reply::Made { counter: 1 },
-            Reply::Lost(Some(rival)),
+            Reply::Lost(Some(holder)),
             Reply::Lost(None),
         ] {
             assert!(vouches_for(&Ok(reply.clone()), VIEW), "{reply:?}");

@@ -110,7 +110,7 @@ mod tests {
 
     /// Every kind of answer that a node can give to any request.
     fn answers() -> Vec<Answer> {
-        let rival = CurrentHolder::UNKNOWN;
+        let holder = CurrentHolder::UNKNOWN;
         let status = Box::new(NodeStatus {
             serving: None,
             nonce: None,
@@ -121,8 +121,8 @@ mod tests {
         let counts = [0, 1, 2, 3, COUNTER_LIMIT - 1, COUNTER_LIMIT, u64::MAX];
         let mut answers: Vec<_> = counts.map(|counter| Ok(Reply::Granted { counter })).into();
         answers.extend([
-            Ok(Reply::Busy(rival.clone())),
-            Ok(Reply::Lost(Some(rival))),
+            Ok(Reply::Busy(holder.clone())),
+            Ok(Reply::Lost(Some(holder))),
             Ok(Reply::Lost(None)),
             Ok(Reply::Kept { counter: 9 }),
             Ok(Reply::Made { counter: 9 }),

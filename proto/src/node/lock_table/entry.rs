@@ -104,7 +104,7 @@ impl Entry {
     }
 
     /// Returns the holder and remaining TTL to report to a refused request.
-    pub(super) fn rival(&self, now: Instant) -> CurrentHolder {
+    pub(super) fn current_holder(&self, now: Instant) -> CurrentHolder {
         let left = |end: Instant| end.saturating_since(now);
         match self {
             Self::Exclusive(hold) => {
@@ -272,9 +272,9 @@ mod tests {
         assert_eq!(holders(&entry, at(0)), [(1, at(9)), (2, at(5))]);
         assert!(entry.admits(at(0), &reader(1), at(3)), "it is one already");
         assert_eq!(holders(&entry, at(5)), [(1, at(9))]);
-        let rival = entry.rival(at(6));
-        assert_eq!(rival.remaining, Some(Duration::from_secs(3)));
-        assert!(rival.holder.unwrap().is_shared());
+        let holder = entry.current_holder(at(6));
+        assert_eq!(holder.remaining, Some(Duration::from_secs(3)));
+        assert!(holder.holder.unwrap().is_shared());
         assert_eq!(entry.release(&reader(2)), (Reply::Released, false));
         assert_eq!(entry.release(&reader(2)), (Reply::Missing, false));
         assert_eq!(entry.release(&reader(1)), (Reply::Released, true));

@@ -23,9 +23,9 @@ pub(super) fn asked(request: &Request, values: &mut Replies<'_>) -> Option<Answe
 pub(super) fn blocked_by_readers(request: &Request, values: &mut Replies<'_>) -> Option<Answer> {
     match (values.next()?, request) {
         (Value::List(parts), Request::Extend { .. }) => {
-            Some(Ok(Reply::Lost(Some(rival(values, parts)?))))
+            Some(Ok(Reply::Lost(Some(current_holder(values, parts)?))))
         }
-        (Value::List(parts), _) => Some(Ok(Reply::Busy(rival(values, parts)?))),
+        (Value::List(parts), _) => Some(Ok(Reply::Busy(current_holder(values, parts)?))),
         (other, _) => wrong_type(other),
     }
 }
@@ -35,7 +35,7 @@ pub(super) fn acquired(values: &mut Replies<'_>) -> Option<Answer> {
         Value::Int(count) => Some(Ok(Reply::Granted {
             counter: u64::try_from(count).ok()?,
         })),
-        Value::List(parts) => Some(Ok(Reply::Busy(rival(values, parts)?))),
+        Value::List(parts) => Some(Ok(Reply::Busy(current_holder(values, parts)?))),
         other => wrong_type(other),
     }
 }
@@ -94,7 +94,7 @@ pub(super) fn extended(values: &mut Replies<'_>) -> Option<Answer> {
             counter: counter(values)?,
         },
         (b"lost", 1) => Reply::Lost(None),
-        (b"lost", parts) => Reply::Lost(Some(rival(values, parts - 1)?)),
+        (b"lost", parts) => Reply::Lost(Some(current_holder(values, parts - 1)?)),
         _ => return None,
     };
     Some(Ok(reply))
@@ -112,13 +112,13 @@ pub(super) fn released(values: &mut Replies<'_>) -> Option<Answer> {
 fn inspected(values: &mut Replies<'_>) -> Option<Answer> {
     match values.next()? {
         Value::List(0) => Some(Ok(Reply::Holder(None))),
-        Value::List(parts) => Some(Ok(Reply::Holder(Some(rival(values, parts)?)))),
+        Value::List(parts) => Some(Ok(Reply::Holder(Some(current_holder(values, parts)?)))),
         other => wrong_type(other),
     }
 }
 
 /// Decodes the remaining ttl of a held key and, for an exclusive lock, its holder.
-fn rival(values: &mut Replies<'_>, parts: usize) -> Option<CurrentHolder> {
+fn current_holder(values: &mut Replies<'_>, parts: usize) -> Option<CurrentHolder> {
     let left = values.int()?;
     let holder = match parts {
         1 => Holder::readers(),
