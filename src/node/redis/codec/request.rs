@@ -94,7 +94,7 @@ fn slow(kind: NodeErrorKind, message: &str, usual: &str) -> NodeError {
 }
 
 /// The error of a request that timed out in the queue.
-pub(crate) fn unasked() -> NodeError {
+pub(crate) fn queue_timeout() -> NodeError {
     let usual = ": earlier requests to the node are still unanswered";
     slow(NodeErrorKind::Timeout, NO_ANSWER, usual).unsent()
 }

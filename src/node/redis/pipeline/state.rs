@@ -40,7 +40,7 @@ use crate::config::RouterConfig;
 use crate::config::node_url::Endpoint;
 use crate::node::redis::codec::command_group::CommandGroup;
 use crate::node::redis::codec::request::{
-    Completions, PendingRequest, closed, deliver, forked, overloaded, unasked, withdrawn,
+    Completions, PendingRequest, closed, deliver, forked, overloaded, queue_timeout, withdrawn,
 };
 use crate::node::redis::pipeline::completion::Completion;
 use crate::node::redis::pipeline::evictions::Evictions;
@@ -468,7 +468,7 @@ impl Pipeline {
         self.meter.queue.set(state.queue.len() as u32);
         drop(state);
         for pending in expired {
-            pending.reply.send(Err(unasked()));
+            pending.reply.send(Err(queue_timeout()));
         }
     }
 
