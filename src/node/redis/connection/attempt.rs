@@ -49,7 +49,7 @@ impl Attempt {
     }
 
     /// Records that the attempt has reached `step`.
-    pub(crate) fn comes_to(&self, step: &'static str) {
+    pub(crate) fn set_step(&self, step: &'static str) {
         *self.step.lock() = step;
     }
 

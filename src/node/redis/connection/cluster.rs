@@ -28,7 +28,7 @@ impl Slot {
         address: &Address,
         attempt: &Attempt,
     ) -> Result<ConnectTarget, NodeError> {
-        attempt.comes_to("the servers of its cluster do not answer");
+        attempt.set_step("the servers of its cluster do not answer");
         let limit = Attempt::until(attempt.half_way());
         let learned = self.learned.lock().clone();
         let ask = |server| self.ask(server, address, &limit);

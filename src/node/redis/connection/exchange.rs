@@ -54,7 +54,7 @@ impl<'a> Exchange<'a> {
             has_answered: false,
             is_doubtful: false,
         };
-        attempt.comes_to("the server does not answer the login");
+        attempt.set_step("the server does not answer the login");
         exchange.log_in().await?;
         Ok(exchange)
     }

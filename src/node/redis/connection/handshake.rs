@@ -76,7 +76,7 @@ pub(crate) async fn connect(
     attempt: &Attempt,
 ) -> Result<Connection, NodeError> {
     let mut exchange = Exchange::open(address, attempt).await?;
-    attempt.comes_to("the server does not identify itself");
+    attempt.set_step("the server does not identify itself");
     let verified_at = clock::now();
     let (is_reported, identity) = exchange.introduce_and_read_reply().await?;
     identity.check_loaded()?;

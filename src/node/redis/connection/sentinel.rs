@@ -19,7 +19,7 @@ impl Service {
     /// The sentinels have half of the attempt's time: the rest is for the
     /// server.
     pub(crate) async fn primary(&self, attempt: &Attempt) -> Result<ConnectTarget, NodeError> {
-        attempt.comes_to("its sentinels do not answer");
+        attempt.set_step("its sentinels do not answer");
         let limit = Attempt::until(attempt.half_way());
         let asked = self
             .sentinels

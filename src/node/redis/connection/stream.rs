@@ -47,7 +47,7 @@ impl Stream {
             ConnectTarget::Tcp { host, port } => Ok(Self::Tcp(open_tcp(host, *port, attempt).await?)),
             #[cfg(unix)]
             ConnectTarget::Unix(path) => {
-                attempt.comes_to("the server does not accept connections");
+                attempt.set_step("the server does not accept connections");
                 Ok(Self::Unix(UnixStream::connect(path).await?))
             }
             #[cfg(windows)]
@@ -106,7 +106,7 @@ async fn open_tls(
         let connector = tls::connector(&address.tls, &address.names)?;
         let name = tls::server_name(host)?;
         let stream = open_tcp(host, port, attempt).await?;
-        attempt.comes_to(
+        attempt.set_step(
             "the server does not answer the TLS handshake; if it does not use TLS on that port, write redis://",
         );
         let stream = connector.connect(name, stream).await?;
@@ -128,9 +128,9 @@ async fn open_tcp(host: &str, port: u16, attempt: &Attempt) -> io::Result<TcpStr
     loop {
         let until = clock::now() + DNS_RETRY_DELAY;
         let opened = clock::within(Some(until), async {
-            attempt.comes_to("the DNS lookup timed out");
+            attempt.set_step("the DNS lookup timed out");
             let found = tokio::net::lookup_host((host, port)).await?;
-            attempt.comes_to("the server does not accept connections");
+            attempt.set_step("the server does not accept connections");
             open_any(by_turns(found)).await
         });
         if let Some(opened) = opened.await {

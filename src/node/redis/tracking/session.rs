@@ -40,7 +40,7 @@ pub(super) struct TrackingConnection<'a> {
 impl<'a> TrackingConnection<'a> {
     pub(super) async fn open(tracker: &'a Tracker, attempt: &Attempt) -> Result<Self, NodeError> {
         let mut exchange = Exchange::open(&tracker.address, attempt).await?;
-        attempt.comes_to("it does not report whether it tracks keys");
+        attempt.set_step("it does not report whether it tracks keys");
         let write = |out: &mut Vec<u8>| {
             command(out, &[b"HELLO", b"3"]);
             command(out, &[b"CLIENT", b"TRACKING", b"ON", b"OPTOUT"]);
