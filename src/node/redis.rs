@@ -130,7 +130,7 @@ impl RedisNode {
         let attempt = Attempt::until(clock::now() + QUERY_TIMEOUT);
         let answer = async { question(&mut Exchange::open(&self.address, &attempt).await?).await };
         let answer = attempt.limit(answer).await;
-        answer.unwrap_or_else(|| Err(attempt.late(&self.address)))
+        answer.unwrap_or_else(|| Err(attempt.timeout_error(&self.address)))
     }
 
     /// Replaces the connection as soon as the address leads to another server. A former primary

@@ -436,7 +436,7 @@ impl Inspector<'_> {
         let mut exchange = self.exchange.take().ok_or_else(closed)?;
         let answer = question(&mut exchange);
         let answer = Allowance::new(REPLY_TIMEOUT).limit(answer).await;
-        let answer = answer.unwrap_or_else(|| Err(self.server.late()))?;
+        let answer = answer.unwrap_or_else(|| Err(self.server.timeout_error()))?;
         self.exchange = Some(exchange);
         Ok(answer)
     }

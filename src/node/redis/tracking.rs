@@ -55,9 +55,9 @@ impl Tracker {
             match clock::within(Some(wait_until), &mut connecting).await {
                 Some(connected) => return connected,
                 None if is_last || self.state.lock().is_closed => {
-                    return Err(attempt.late(&self.address));
+                    return Err(attempt.timeout_error(&self.address));
                 }
-                None => self.go_blind(&attempt.late(&self.address)),
+                None => self.go_blind(&attempt.timeout_error(&self.address)),
             }
         }
     }

@@ -54,7 +54,7 @@ impl Attempt {
     }
 
     /// Returns a timeout error that names the current step.
-    pub(crate) fn late(&self, address: &Address) -> NodeError {
+    pub(crate) fn timeout_error(&self, address: &Address) -> NodeError {
         let step = *self.step.lock();
         NodeError::new(
             NodeErrorKind::Unreachable,

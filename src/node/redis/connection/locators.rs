@@ -31,7 +31,7 @@ impl<T: fmt::Display> Locators<T> {
             let locator = all[index];
             let answer = attempt.limit(ask(locator));
             async move {
-                let place = answer.await.unwrap_or_else(|| Err(late(locator)))?;
+                let place = answer.await.unwrap_or_else(|| Err(timeout_error(locator)))?;
                 Ok((index, place))
             }
         });
@@ -60,7 +60,7 @@ fn combined(problems: &[NodeError]) -> NodeError {
     NodeError::new(kind, reported.join("; "))
 }
 
-fn late(locator: &impl fmt::Display) -> NodeError {
+fn timeout_error(locator: &impl fmt::Display) -> NodeError {
     let message = format!("{locator} did not answer in time");
     NodeError::new(NodeErrorKind::Timeout, message)
 }

@@ -131,7 +131,7 @@ impl Server {
         let opened = attempt.limit(opening).await;
         Ok(Inspector {
             server: self,
-            exchange: Some(opened.unwrap_or_else(|| Err(attempt.late(&self.address)))?),
+            exchange: Some(opened.unwrap_or_else(|| Err(attempt.timeout_error(&self.address)))?),
         })
     }
 
@@ -161,7 +161,7 @@ impl Server {
         self.address.database
     }
 
-    pub(crate) fn late(&self) -> NodeError {
+    pub(crate) fn timeout_error(&self) -> NodeError {
         let message = format!("{} did not answer within {REPLY_TIMEOUT:?}", self.address);
         NodeError::new(NodeErrorKind::Timeout, message)
     }

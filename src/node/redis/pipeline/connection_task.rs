@@ -187,12 +187,12 @@ impl ConnectionTask {
                 report_at = Some(at + self.excuse(timer));
             }
             if let Some(connected) = connected {
-                return connected.unwrap_or_else(|| Err(attempt.late(&self.address)));
+                return connected.unwrap_or_else(|| Err(attempt.timeout_error(&self.address)));
             }
             self.pipeline.expire(now, Instant::default());
             if report_at.is_some_and(|at| now >= at) {
                 report_at = None;
-                self.pipeline.fail(&attempt.late(&self.address));
+                self.pipeline.fail(&attempt.timeout_error(&self.address));
             }
         }
     }
@@ -204,7 +204,7 @@ impl ConnectionTask {
         if now <= due + HEARTBEAT_INTERVAL {
             return Duration::ZERO;
         }
-        let delay = self.pipeline.late(due, now);
+        let delay = self.pipeline.record_stall(due, now);
         self.pipeline.postpone(delay);
         delay
     }

@@ -264,7 +264,7 @@ impl<'a> ConnectionReader<'a> {
                     // `catch_up`, during which other tasks may have blocked the thread.
                     if let Some(at) = timer_at.take() {
                         let now = clock::now();
-                        let delay = self.pipeline.late(at + FINAL_READ_TIMEOUT, now);
+                        let delay = self.pipeline.record_stall(at + FINAL_READ_TIMEOUT, now);
                         self.heard_at = (self.heard_at + delay).min(now);
                     }
                     if self.expire() {

@@ -433,7 +433,7 @@ impl Pipeline {
     }
 
     /// Records and returns the scheduling latency of a timer that was `due` and ran at `now`.
-    pub(crate) fn late(&self, due: Instant, now: Instant) -> Duration {
+    pub(crate) fn record_stall(&self, due: Instant, now: Instant) -> Duration {
         let delay = now.saturating_since(due);
         stall::note(delay, now);
         self.meter.delay.note_span(delay);
@@ -451,7 +451,7 @@ impl Pipeline {
 
     fn end_beat(&self, writer: &mut Writer, now: Instant) {
         if let Some(due) = writer.end_beat(now) {
-            self.late(due, now);
+            self.record_stall(due, now);
         }
     }
 

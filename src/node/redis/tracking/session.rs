@@ -84,7 +84,7 @@ impl<'a> TrackingConnection<'a> {
                         continue;
                     }
                     if stalled_at.is_some() {
-                        return Err(self.tracker.late());
+                        return Err(self.tracker.timeout_error());
                     }
                     let mut state = self.tracker.state.lock();
                     match self.subscribed {
@@ -138,7 +138,7 @@ impl<'a> TrackingConnection<'a> {
         };
         match clock::within(Some(now + REPLY_TIMEOUT), sent).await {
             Some(sent) => sent.map_err(|error| unreachable(&self.tracker.address, &error)),
-            None => Err(self.tracker.late()),
+            None => Err(self.tracker.timeout_error()),
         }
     }
 

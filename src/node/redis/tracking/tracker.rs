@@ -290,7 +290,7 @@ impl Tracker {
         self.watchlist.notify_all(WatchEvent::Lost);
     }
 
-    pub(super) fn late(&self) -> NodeError {
+    pub(super) fn timeout_error(&self) -> NodeError {
         let message = format!("{} did not answer in time", self.address);
         NodeError::new(NodeErrorKind::Timeout, message)
     }
