@@ -10,7 +10,7 @@ use ringlock_ring::NodeIndex;
 
 use crate::clock;
 use crate::lease::operation::{Operation, OperationFuture};
-use crate::lease::state::{Lease, Phase, Verdict};
+use crate::lease::state::{Lease, Phase, AttemptProgress};
 use crate::node::{ReplyTo, Sink};
 use crate::proto::lease::Token;
 use crate::proto::lease_record::state::Tenure;
@@ -120,7 +120,7 @@ fn ask_owner(lease: &Arc<Lease>, limit: Option<Instant>) -> bool {
         return false;
     }
     let mut state = lease.state.lock();
-    state.phase = Phase::Asked(Verdict::default());
+    state.phase = Phase::Asked(AttemptProgress::default());
     let (ttl, count) = lease.asks_for(&state.tenure);
     drop(state);
     let request = Request::Acquire {

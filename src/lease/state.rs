@@ -51,7 +51,7 @@ pub(super) struct State {
 #[derive(Debug)]
 pub(super) enum Phase {
     /// A single-node attempt is in flight, whose reply goes directly to the lease.
-    Asked(Verdict),
+    Asked(AttemptProgress),
     /// The lease's turn in the local queue, if it has one.
     Held(Option<HeldTurn<Lease>>),
     Released(ReleaseProgress),
@@ -59,7 +59,7 @@ pub(super) enum Phase {
 
 /// The outcome of a single-node attempt, and the task that awaits it.
 #[derive(Debug, Default)]
-pub(super) struct Verdict {
+pub(super) struct AttemptProgress {
     pub(super) outcome: Option<Result<Grant, Denied>>,
     pub(super) waker: Option<Waker>,
 }

@@ -16,7 +16,7 @@ const MAX_FINDINGS: usize = 2;
 /// The outcome of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Verdict {
+pub(crate) enum CheckStatus {
     #[default]
     Ok,
     /// The setup works, but may not be intended.
@@ -25,7 +25,7 @@ pub(crate) enum Verdict {
     Fail,
 }
 
-impl Verdict {
+impl CheckStatus {
     fn word(self) -> &'static str {
         match self {
             Self::Ok => "ok",
@@ -49,7 +49,7 @@ impl Verdict {
 pub(crate) struct Check {
     pub(crate) check: &'static str,
     pub(crate) node: Option<String>,
-    pub(crate) verdict: Verdict,
+    pub(crate) verdict: CheckStatus,
     pub(crate) detail: String,
     pub(crate) remedy: Option<String>,
 }
@@ -57,7 +57,7 @@ pub(crate) struct Check {
 /// The results of all checks.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Report {
-    pub(crate) verdict: Verdict,
+    pub(crate) verdict: CheckStatus,
     pub(crate) checks: Vec<Check>,
 }
 
@@ -68,7 +68,7 @@ impl Report {
         node: Option<&str>,
         detail: impl Into<String>,
     ) {
-        self.note(check, node, Verdict::Ok, detail.into(), None);
+        self.note(check, node, CheckStatus::Ok, detail.into(), None);
     }
 
     pub(crate) fn warn(
@@ -81,7 +81,7 @@ impl Report {
         self.note(
             check,
             node,
-            Verdict::Warn,
+            CheckStatus::Warn,
             detail.into(),
             Some(remedy.into()),
         );
@@ -97,7 +97,7 @@ impl Report {
         self.note(
             check,
             node,
-            Verdict::Fail,
+            CheckStatus::Fail,
             detail.into(),
             Some(remedy.into()),
         );
@@ -118,7 +118,7 @@ impl Report {
     /// Returns the names of the checks that warned or failed.
     pub(crate) fn names(&self) -> Vec<&str> {
         let names = self.by_name().into_iter();
-        let failed = |entries: &[&Check]| entries.iter().any(|it| it.verdict != Verdict::Ok);
+        let failed = |entries: &[&Check]| entries.iter().any(|it| it.verdict != CheckStatus::Ok);
         let names = names.filter(|(_, entries)| failed(entries));
         names.map(|(name, _)| name).collect()
     }
@@ -129,9 +129,9 @@ impl Report {
         let names = self.names();
         let (failed, bad) = (names.len(), names.join(", "));
         match self.verdict {
-            Verdict::Ok => format!("all {all} checks passed"),
-            Verdict::Warn => format!("none of {all} checks failed; warnings: {bad}"),
-            Verdict::Fail => format!("unhealthy: {failed} of {all} checks did not pass: {bad}"),
+            CheckStatus::Ok => format!("all {all} checks passed"),
+            CheckStatus::Warn => format!("none of {all} checks failed; warnings: {bad}"),
+            CheckStatus::Fail => format!("unhealthy: {failed} of {all} checks did not pass: {bad}"),
         }
     }
 
@@ -149,7 +149,7 @@ impl Report {
         &mut self,
         check: &'static str,
         node: Option<&str>,
-        verdict: Verdict,
+        verdict: CheckStatus,
         detail: String,
         remedy: Option<String>,
     ) {
@@ -167,7 +167,7 @@ impl Report {
 impl fmt::Display for Report {
     /// Prints the problems and their fixes first, then one line per check that covers all nodes.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let is_problem = |check: &&Check| check.verdict != Verdict::Ok;
+        let is_problem = |check: &&Check| check.verdict != CheckStatus::Ok;
         let mut problems: Vec<&Check> = self.checks.iter().filter(is_problem).collect();
         problems.sort_by_key(|check| Reverse(check.verdict));
         let is_alike = |one: &&Check, other: &&Check| {
@@ -201,7 +201,7 @@ impl fmt::Display for Report {
 fn found(entries: &[&Check]) -> String {
     let mut entries = entries.to_vec();
     entries.sort_by_key(|check| Reverse(check.verdict));
-    let is_ok = entries.iter().all(|check| check.verdict == Verdict::Ok);
+    let is_ok = entries.iter().all(|check| check.verdict == CheckStatus::Ok);
     let finding = |check: &&Check| match is_ok {
         true => check.detail.clone(),
         false => check.verdict.word().to_owned(),

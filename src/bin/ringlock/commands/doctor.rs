@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use ringlock::{Config, ConfigError, NodeError, NodeErrorKind, OnDataLoss};
 
-use crate::checklist::{Report, Verdict};
+use crate::checklist::{Report, CheckStatus};
 use crate::cluster::{Cluster, ClusterSnapshot};
 use crate::config_source::{ConfigSource, SourceOptions};
 use crate::init_policy;
@@ -70,7 +70,7 @@ pub(crate) async fn run(
         )?;
     }
     Ok(match report.verdict {
-        Verdict::Fail => Exit::Degraded.into(),
+        CheckStatus::Fail => Exit::Degraded.into(),
         _ => ExitCode::SUCCESS,
     })
 }

@@ -15,7 +15,7 @@ use ringlock::proto::membership::change_order::{ChangeOrder, Deployment};
 use ringlock::{Config, OnMismatch, Plan};
 
 use self::changes::{Line, Wanted};
-use crate::checklist::Verdict;
+use crate::checklist::CheckStatus;
 use crate::cluster::{Cluster, key_prefix};
 use crate::config_source::SourceOptions;
 use crate::connection::connect;
@@ -126,7 +126,7 @@ pub(crate) async fn run(
     members.leave_retired();
     let (mut findings, hosts) = preflight::newcomers(&newcomers, &members, &view).await?;
     let other_logins = preflight::logins(&config, &introduced, &view, &mut findings).await?;
-    if let Some(check) = findings.checks.iter().find(|c| c.verdict == Verdict::Fail) {
+    if let Some(check) = findings.checks.iter().find(|c| c.verdict == CheckStatus::Fail) {
         let node = check.node.as_deref().unwrap_or_default();
         let message = format!("node {node} cannot join: {}: {}", check.check, check.detail);
         let failure = Failure::new(Exit::Failed, message);

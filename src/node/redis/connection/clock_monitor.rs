@@ -67,7 +67,7 @@ pub(crate) struct ClockHold {
 
 /// The result of a reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum ClockCheck {
     /// The clocks agree, or are compared for the first time.
     Steady,
     /// The server's clock was stepped forward by at least this much.
@@ -97,7 +97,7 @@ impl ClockMonitor {
         read_at: Instant,
         server: Duration,
         longest_ttl: Duration,
-    ) -> Verdict {
+    ) -> ClockCheck {
         let ahead_of = |own: Instant| nanos(server) - i128::from(own.as_nanos());
         let new = OffsetBounds {
             least: ahead_of(read_at),
@@ -128,14 +128,14 @@ impl ClockMonitor {
             let until = read_at + outwait(longest_ttl);
             self.hold = Some(ClockHold { step, until });
             self.watched_since = Some(read_at);
-            return Verdict::Ahead(step);
+            return ClockCheck::Ahead(step);
         }
         self.expected = Some(expected.min(most));
         let Some(known) = known.map(|known| known.widened(read_at)) else {
-            return Verdict::Steady;
+            return ClockCheck::Steady;
         };
         if new.most < known.least {
-            return Verdict::Back(span(known.least - new.most));
+            return ClockCheck::Back(span(known.least - new.most));
         }
         // A slow reading adds little, and does not loosen the known bounds.
         self.bounds = Some(OffsetBounds {
@@ -143,7 +143,7 @@ impl ClockMonitor {
             most: new.most.min(known.most),
             at: read_at,
         });
-        Verdict::Steady
+        ClockCheck::Steady
     }
 
     pub(crate) fn hold(&self) -> Option<ClockHold> {
@@ -258,7 +258,7 @@ mod tests {
         let mut monitor = ClockMonitor::default();
         monitor.belongs_to(b"run", false);
         let first = monitor.read(at(0), at(1), wall(0), TTL);
-        assert_eq!(first, Verdict::Steady);
+        assert_eq!(first, ClockCheck::Steady);
         monitor
     }
 
@@ -266,7 +266,7 @@ mod tests {
     fn a_step_forward_holds_for_the_longest_ttl() {
         let mut clock = steady();
         let verdict = clock.read(at(1_000), at(1_001), wall(3_000), TTL);
-        let Verdict::Ahead(step) = verdict else {
+        let ClockCheck::Ahead(step) = verdict else {
             panic!("{verdict:?}");
         };
         assert!(ms(1_880) < step && step < ms(2_000), "{step:?}");
@@ -278,7 +278,7 @@ mod tests {
         assert_eq!(hold.refusal(hold.until), None);
         // The stepped clock is the new reference.
         let next = clock.read(at(2_000), at(2_001), wall(4_000), TTL);
-        assert_eq!(next, Verdict::Steady);
+        assert_eq!(next, ClockCheck::Steady);
     }
 
     #[test]
@@ -287,7 +287,7 @@ mod tests {
         for (sent, read) in [(1_000, 6_000), (6_000, 6_001), (7_000, 9_000)] {
             for server in [sent, read] {
                 let verdict = clock.read(at(sent), at(read), wall(server), TTL);
-                assert_eq!(verdict, Verdict::Steady, "{sent} to {read}: {server}");
+                assert_eq!(verdict, ClockCheck::Steady, "{sent} to {read}: {server}");
             }
         }
         assert_eq!(clock.hold(), None);
@@ -298,9 +298,9 @@ mod tests {
         let mut clock = steady();
         // Within these bounds no step can be detected.
         let vague = clock.read(at(1_000), at(6_000), wall(5_900), TTL);
-        assert_eq!(vague, Verdict::Steady);
+        assert_eq!(vague, ClockCheck::Steady);
         let verdict = clock.read(at(6_100), at(6_101), wall(7_000), TTL);
-        assert!(matches!(verdict, Verdict::Ahead(_)), "{verdict:?}");
+        assert!(matches!(verdict, ClockCheck::Ahead(_)), "{verdict:?}");
     }
 
     #[test]
@@ -309,7 +309,7 @@ mod tests {
         for second in 1..100 {
             let server = wall(second * 1_109);
             let verdict = clock.read(at(second * 1_000), at(second * 1_000 + 1), server, TTL);
-            assert_eq!(verdict, Verdict::Steady, "{second}");
+            assert_eq!(verdict, ClockCheck::Steady, "{second}");
         }
     }
 
@@ -323,14 +323,14 @@ mod tests {
             let readings = (1..5 * 3_000 / pause).map(|reading| reading * pause);
             readings
                 .map(|own| (own, clock.read(at(own), at(own), gained(own), TTL)))
-                .find(|(_, verdict)| *verdict != Verdict::Steady)
+                .find(|(_, verdict)| *verdict != ClockCheck::Steady)
         };
         for pause in [1, 40, 900] {
             for ppm in [500, 9_000, 83_333, 100_000] {
                 assert_eq!(gain_of(ppm, pause), None);
             }
             let (noticed, verdict) = gain_of(120_000, pause).unwrap();
-            assert!(matches!(verdict, Verdict::Ahead(_)), "{verdict:?}");
+            assert!(matches!(verdict, ClockCheck::Ahead(_)), "{verdict:?}");
             // Those two milliseconds that a lease of any length allows for.
             assert!(noticed <= pause.max(300), "{noticed} ms");
         }
@@ -342,7 +342,7 @@ mod tests {
             let mut clock = steady();
             let hour = 3_600_000;
             let verdict = clock.read(at(hour), at(hour), wall(hour + step), TTL);
-            let is_ahead = matches!(verdict, Verdict::Ahead(_));
+            let is_ahead = matches!(verdict, ClockCheck::Ahead(_));
             assert_eq!(is_ahead, is_noticed, "{step}: {verdict:?}");
         }
     }
@@ -352,7 +352,7 @@ mod tests {
         let mut clock = ClockMonitor::default();
         clock.read(at(0), at(0), wall(0), TTL);
         let verdict = clock.read(at(silence), at(silence), wall(silence) + step, TTL);
-        matches!(verdict, Verdict::Ahead(_))
+        matches!(verdict, ClockCheck::Ahead(_))
     }
 
     #[test]
@@ -379,11 +379,11 @@ mod tests {
     fn a_step_back_is_reported_and_forgiven() {
         let mut clock = steady();
         let back = clock.read(at(5_000), at(5_001), wall(2_000), TTL);
-        assert!(matches!(back, Verdict::Back(_)), "{back:?}");
+        assert!(matches!(back, ClockCheck::Back(_)), "{back:?}");
         assert_eq!(clock.hold(), None);
         // Setting it right again is a step forward.
         let ahead = clock.read(at(6_000), at(6_001), wall(6_000), TTL);
-        assert!(matches!(ahead, Verdict::Ahead(_)), "{ahead:?}");
+        assert!(matches!(ahead, ClockCheck::Ahead(_)), "{ahead:?}");
     }
 
     #[test]
@@ -396,7 +396,7 @@ mod tests {
             // It is gone before its clock is read.
             clock.belongs_to(b"one more run", false);
             let verdict = clock.read(at(11_000), at(11_001), wall(11_000 + step), TTL);
-            assert_eq!(verdict, Verdict::Steady);
+            assert_eq!(verdict, ClockCheck::Steady);
             let since = if is_watched { at(1) } else { at(11_001) };
             assert_eq!(clock.watched_since(), Some(since), "{step}");
         }
@@ -421,9 +421,9 @@ mod tests {
         let mut clock = steady();
         clock.belongs_to(b"another", false);
         let verdict = clock.read(at(1_000), at(1_001), wall(90_000), TTL);
-        assert_eq!(verdict, Verdict::Steady);
+        assert_eq!(verdict, ClockCheck::Steady);
         clock.belongs_to(b"another", false);
         let verdict = clock.read(at(2_000), at(2_001), wall(99_000), TTL);
-        assert!(matches!(verdict, Verdict::Ahead(_)), "{verdict:?}");
+        assert!(matches!(verdict, ClockCheck::Ahead(_)), "{verdict:?}");
     }
 }

@@ -39,7 +39,7 @@ use crate::node::redis::codec::command_group::{CommandGroup, GroupKind};
 use crate::node::redis::codec::request::{Completions, closed, deliver};
 use crate::node::redis::connection::address::Address;
 use crate::node::redis::connection::clock_monitor;
-use crate::node::redis::connection::clock_monitor::{ClockMonitor, Verdict};
+use crate::node::redis::connection::clock_monitor::{ClockMonitor, ClockCheck};
 use crate::node::redis::connection::error::{broken, no_reply, replaced};
 use crate::node::redis::connection::handshake::Connection;
 use crate::node::redis::connection::stream::{Receiver, Sender};
@@ -459,14 +459,14 @@ impl<'a> ConnectionReader<'a> {
             .clock_monitor
             .read(asked_at, clock::now(), time, longest_ttl)
         {
-            Verdict::Steady => {}
-            Verdict::Ahead(step) => {
+            ClockCheck::Steady => {}
+            ClockCheck::Ahead(step) => {
                 (self.pipeline.was_clock_stepped).store(true, Ordering::Relaxed);
                 let since = self.clock_monitor.watched_since();
                 self.pipeline.set_clock_watched_since(since);
                 events::clock_stepped(node, step, outwait(longest_ttl));
             }
-            Verdict::Back(step) => events::clock_stepped_back(node, step),
+            ClockCheck::Back(step) => events::clock_stepped_back(node, step),
         }
     }
 
