@@ -223,7 +223,7 @@ impl Node for RedisNode {
         &'a self,
         incarnation: &'a str,
     ) -> Pin<Box<dyn Future<Output = Option<Duration>> + Send + 'a>> {
-        Box::pin(data_age::remembered(&self.address, incarnation))
+        Box::pin(data_age::query(&self.address, incarnation))
     }
 
     fn other_primaries(&self) -> BoxFuture<'_, Vec<Arc<dyn Node>>> {

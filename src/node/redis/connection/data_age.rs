@@ -46,7 +46,7 @@ const REPLACES: [&str; 7] = [
 ///
 /// A Sentinel or Redis Cluster address proves nothing, because it may just have led to another
 /// server.
-pub(crate) async fn remembered(address: &Address, incarnation: &str) -> Option<Duration> {
+pub(crate) async fn query(address: &Address, incarnation: &str) -> Option<Duration> {
     if address.is_located() {
         return None;
     }
