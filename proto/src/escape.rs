@@ -6,7 +6,7 @@ use std::fmt::Write;
 ///
 /// Escapes the characters that a terminal or log would interpret: control characters, escape
 /// sequences and bidirectional marks.
-pub fn shown(text: &[u8], most: usize) -> String {
+pub fn for_display(text: &[u8], most: usize) -> String {
     // Each input byte that is shown produces at least one byte of output.
     let cut = &text[..text.len().min(most.saturating_add(1))];
     let mut out = String::new();
@@ -41,16 +41,16 @@ mod tests {
     #[test]
     fn what_a_terminal_would_obey_is_escaped() {
         assert_eq!(
-            shown(b"a\x1b[31m\r\nb\x07", 99),
+            for_display(b"a\x1b[31m\r\nb\x07", 99),
             "a\\u{1b}[31m\\r\\nb\\u{7}"
         );
         assert_eq!(
-            shown("x\u{202e}y\u{9b}".as_bytes(), 99),
+            for_display("x\u{202e}y\u{9b}".as_bytes(), 99),
             "x\\u{202e}y\\u{9b}"
         );
-        assert_eq!(shown(b"\xff!", 99), "\u{fffd}!");
+        assert_eq!(for_display(b"\xff!", 99), "\u{fffd}!");
         for plain in ["web-1:42", "b\u{fc}ro \"7\" o'clock \\o/", ""] {
-            assert_eq!(shown(plain.as_bytes(), 99), plain);
+            assert_eq!(for_display(plain.as_bytes(), 99), plain);
         }
     }
 
@@ -64,9 +64,9 @@ mod tests {
 
     #[test]
     fn what_is_long_is_cut() {
-        assert_eq!(shown(b"abcdef", 6), "abcdef");
-        assert_eq!(shown(b"abcdefg", 6), "abcdef…");
-        assert!(shown(&[0x1b; 1 << 20], 100).len() < 120);
-        assert!(shown("\u{fc}".repeat(100).as_bytes(), 10).len() < 20);
+        assert_eq!(for_display(b"abcdef", 6), "abcdef");
+        assert_eq!(for_display(b"abcdefg", 6), "abcdef…");
+        assert!(for_display(&[0x1b; 1 << 20], 100).len() < 120);
+        assert!(for_display("\u{fc}".repeat(100).as_bytes(), 10).len() < 20);
     }
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::RebalanceError;
 use crate::config::{ConfigError, OnDataLoss, bounded, text_file};
-use crate::proto::escape::shown;
+use crate::proto::escape::for_display;
 use crate::proto::lease::Key;
 use crate::proto::membership::topology::{Node, PermitLimit, Topology, TopologyError};
 use crate::proto::membership::view::{DOCUMENT_FORM, Nonces, View};
@@ -134,7 +134,7 @@ impl Plan {
         let text = text.trim_start_matches('\u{feff}');
         let unreadable = |detail: String| RebalanceError::Unreadable { detail };
         let quoted =
-            |error: serde_json::Error| unreadable(shown(error.to_string().as_bytes(), MAX_DETAIL));
+            |error: serde_json::Error| unreadable(for_display(error.to_string().as_bytes(), MAX_DETAIL));
         if !text.trim_start().starts_with('{') {
             let remedy = "it is not JSON: save a plan with `--out`, or print it with `--json`";
             return Err(unreadable(remedy.into()));

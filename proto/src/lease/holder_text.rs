@@ -4,7 +4,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::escape::shown;
+use crate::escape::for_display;
 
 /// The longest holder label, in bytes.
 pub const MAX_LABEL_BYTES: usize = 64;
@@ -50,7 +50,7 @@ impl HolderText {
         let mut parts = stored.splitn(2, |&byte| byte == NOTE_MARK as u8);
         let mut part = |most: usize, most_shown| {
             let part = parts.next().unwrap_or_default();
-            shown(&part[..part.len().min(most)], most_shown)
+            for_display(&part[..part.len().min(most)], most_shown)
         };
         let label = part(MAX_LABEL_BYTES, MAX_SHOWN_LABEL);
         Self(with_note(

@@ -13,7 +13,7 @@ use ringlock_ring::{NodeIndex, Ring};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use self::document::{ChangeRecord, Document, Form};
-use crate::escape::shown;
+use crate::escape::for_display;
 use crate::lease::{EPOCH_LIMIT, Key};
 use crate::membership::topology::{Layout, Node, RingPosition, Topology, TopologyError};
 use crate::node::message::{FenceCounterId, Nonce, ViewId};
@@ -523,7 +523,7 @@ const MAX_DETAIL: usize = 300;
 fn damaged(view: ViewId, detail: &dyn fmt::Display) -> TopologyError {
     TopologyError::Document {
         view,
-        detail: shown(detail.to_string().as_bytes(), MAX_DETAIL),
+        detail: for_display(detail.to_string().as_bytes(), MAX_DETAIL),
     }
 }
 

@@ -9,7 +9,7 @@ use toml::de::Error;
 use super::sample::{Section, sections};
 use crate::config::shown_url::without_passwords;
 use crate::config::{ConfigError, parse_duration};
-use crate::proto::escape::shown;
+use crate::proto::escape::for_display;
 use crate::proto::confusables::is_unseen;
 
 /// Quote characters from word processors and other languages, which TOML does not accept.
@@ -108,7 +108,7 @@ impl<'t> Spot<'t> {
                 "a section such as [[node]], a setting such as ttl = \"10s\", or a comment after #";
             return format!("expected {line}");
         }
-        let name = shown(self.key.as_bytes(), MAX_ECHO_LEN);
+        let name = for_display(self.key.as_bytes(), MAX_ECHO_LEN);
         let Some(example) = self.example(sections) else {
             return self.unknown(sections);
         };
@@ -135,7 +135,7 @@ impl<'t> Spot<'t> {
         let Some(section) = sections.iter().find(|section| section.name == name) else {
             let (first, _) = name.split_once('.').unwrap_or((name, ""));
             let known = sections.iter().map(|section| (&*section.name, section));
-            let name = shown(name.as_bytes(), MAX_ECHO_LEN);
+            let name = for_display(name.as_bytes(), MAX_ECHO_LEN);
             return match nearest(first, known) {
                 Some(section) => {
                     format!("unknown section `{name}`: write {}", section.header())
@@ -194,7 +194,7 @@ impl<'t> Spot<'t> {
 
     /// Suggests a fix for an unknown setting name.
     fn unknown(&self, sections: &[Section]) -> String {
-        let name = shown(self.key.as_bytes(), MAX_ECHO_LEN);
+        let name = for_display(self.key.as_bytes(), MAX_ECHO_LEN);
         let own = sections.iter().find(|own| own.name == self.section);
         let settings = own.into_iter().flat_map(|own| &own.settings);
         let is_same = |other: &str| plain(other) == plain(self.key);

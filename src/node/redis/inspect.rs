@@ -17,7 +17,7 @@ use crate::node::redis::connection::state_age::StoredTime;
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::{ErrorReply, misfit, unexpected};
 use crate::node::redis::resp::parser::{Replies, Value};
-use crate::proto::escape::shown;
+use crate::proto::escape::for_display;
 use crate::proto::lease::{Holder, Key, RecallId, Token};
 use crate::proto::membership::data_loss::OnDataLoss;
 use crate::proto::node::message::{
@@ -412,7 +412,7 @@ impl Inspector<'_> {
             Some(Value::List(2)) => {
                 let value = values.bulk().and_then(|_| values.bulk());
                 let value = value.ok_or_else(|| misfit("CONFIG GET"))?;
-                Ok(Some(shown(value, MAX_VALUE_LEN)))
+                Ok(Some(for_display(value, MAX_VALUE_LEN)))
             }
             other => Err(unexpected(other, "CONFIG GET")),
         }

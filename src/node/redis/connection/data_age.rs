@@ -58,7 +58,7 @@ pub(crate) async fn query(address: &Address, incarnation: &str) -> Option<Durati
         let answer = exchange.ask(count, 1).await.ok()?;
         let is_same = identity.incarnation().ok()? == incarnation;
         match Replies::new(&answer).next() {
-            Some(Value::Bulk(counts)) if is_same => shown(&identity, counts),
+            Some(Value::Bulk(counts)) if is_same => from_info(&identity, counts),
             _ => None,
         }
     };
@@ -66,7 +66,7 @@ pub(crate) async fn query(address: &Address, incarnation: &str) -> Option<Durati
 }
 
 /// Derives the age of the data from INFO. `counts` is its `commandstats` section.
-fn shown(identity: &Identity, counts: &[u8]) -> Option<Duration> {
+fn from_info(identity: &Identity, counts: &[u8]) -> Option<Duration> {
     let is_zero = |name| identity.fact(name) == Some("0");
     // A Redis that flushes in the background does not count the command if its client has left by
     // the end. The freed values are the only trace.
@@ -142,7 +142,7 @@ mod tests {
     fn shown_by(facts: &str, counts: &str) -> Option<Duration> {
         let mut identity = Identity::default();
         identity.take_in(facts.as_bytes());
-        shown(&identity, counts.as_bytes())
+        from_info(&identity, counts.as_bytes())
     }
 
     #[test]

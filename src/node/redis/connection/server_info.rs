@@ -10,7 +10,7 @@ use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::{misfit, unexpected};
 use crate::node::redis::resp::parser::{Replies, Value, reply_len};
-use crate::proto::escape::shown;
+use crate::proto::escape::for_display;
 use crate::proto::node::evictions::EvictionScope;
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 
@@ -62,7 +62,7 @@ impl Identity {
             let colon = line.iter().position(|&byte| byte == b':')?;
             Some((&line[..colon], line[colon + 1..].trim_ascii()))
         });
-        let facts = lines.map(|(name, value)| (shown(name, MAX_FACT), shown(value, MAX_FACT)));
+        let facts = lines.map(|(name, value)| (for_display(name, MAX_FACT), for_display(value, MAX_FACT)));
         self.facts.extend(facts.take(MAX_FACTS));
     }
 

@@ -4,7 +4,7 @@
 //! [`RULES`] lists the known errors by meaning.
 
 use crate::node::redis::resp::parser::{Replies, Value};
-use crate::proto::escape::shown;
+use crate::proto::escape::for_display;
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 
 /// The maximum length of a quoted server error, in bytes.
@@ -269,7 +269,7 @@ impl<'a> ErrorReply<'a> {
     }
 
     fn with(&self, kind: NodeErrorKind, advice: &str) -> NodeError {
-        let said = shown(
+        let said = for_display(
             format!("{} {}", self.code, self.details).trim().as_bytes(),
             MAX_SHOWN,
         );
