@@ -180,8 +180,8 @@ fn is_fit_to_show(message: &str) {
 pub(crate) fn facts(bytes: &mut Bytes<'_>) {
     let said = bytes.rest();
     let mut identity = Identity::default();
-    identity.take_in(said);
-    identity.take_in(said);
+    identity.parse_section(said);
+    identity.parse_section(said);
     let checks = [
         identity.check(),
         identity.check_version(),

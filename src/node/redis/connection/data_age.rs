@@ -141,7 +141,7 @@ mod tests {
 
     fn shown_by(facts: &str, counts: &str) -> Option<Duration> {
         let mut identity = Identity::default();
-        identity.take_in(facts.as_bytes());
+        identity.parse_section(facts.as_bytes());
         from_info(&identity, counts.as_bytes())
     }
 
@@ -194,7 +194,7 @@ mod tests {
     fn only_a_server_that_never_replicated_keeps_its_stamp() {
         let holds = |facts: &str, counts: &str| {
             let mut identity = Identity::default();
-            identity.take_in(facts.as_bytes());
+            identity.parse_section(facts.as_bytes());
             never_replicated(&identity, counts.as_bytes())
         };
         let with = |fact: &str| format!("{FACTS}{fact}\r\n");

@@ -57,7 +57,7 @@ pub(crate) struct Identity {
 
 impl Identity {
     /// Adds the facts of one section.
-    pub(crate) fn take_in(&mut self, section: &[u8]) {
+    pub(crate) fn parse_section(&mut self, section: &[u8]) {
         let lines = section.split(|&byte| byte == b'\n').filter_map(|line| {
             let colon = line.iter().position(|&byte| byte == b':')?;
             Some((&line[..colon], line[colon + 1..].trim_ascii()))
@@ -232,7 +232,7 @@ impl Identity {
             let mut found = finder.find_iter(section);
             if let Some(at) = found.find(|&at| at == 0 || section[at - 1] == b'\n') {
                 let line = section[at..].split(|&byte| byte == b'\n').next();
-                self.take_in(line.unwrap_or_default());
+                self.parse_section(line.unwrap_or_default());
             }
         }
     }
@@ -322,7 +322,7 @@ impl Exchange<'_> {
         let mut values = Replies::new(&answers[len..]);
         for _ in SECTIONS {
             match values.next() {
-                Some(Value::Bulk(text)) => identity.take_in(text),
+                Some(Value::Bulk(text)) => identity.parse_section(text),
                 other => return Err(unexpected(other, "INFO")),
             }
         }
@@ -361,7 +361,7 @@ mod tests {
             let mut identity = Identity::default();
             for (fact, sound) in sound {
                 let value = if fact == name { value } else { sound };
-                identity.take_in(format!("{fact}:{value}\r\n").as_bytes());
+                identity.parse_section(format!("{fact}:{value}\r\n").as_bytes());
             }
             identity.check_durable()
         };

@@ -305,7 +305,7 @@ impl<'a> ConnectionReader<'a> {
             Ok(0) => Err(self.broken(&io::ErrorKind::UnexpectedEof.into())),
             Ok(_) => {
                 self.heard_at = clock::now();
-                self.take_in(self.heard_at)
+                self.process_replies(self.heard_at)
             }
             Err(error) => Err(self.broken(&error)),
         }
@@ -351,7 +351,7 @@ impl<'a> ConnectionReader<'a> {
 
     /// Settles every group whose replies are complete. The next batch is sent before the callers
     /// are woken, so that the server and the callers work in parallel.
-    fn take_in(&mut self, now: Instant) -> Result<(), NodeError> {
+    fn process_replies(&mut self, now: Instant) -> Result<(), NodeError> {
         self.pipeline.collect_sent(&mut self.in_flight);
         // The allocation is reused.
         let mut answers = std::mem::take(&mut self.answers);

@@ -75,7 +75,7 @@ impl<'a> TrackingConnection<'a> {
                     if read.map_err(|error| broken(address, &error))? == 0 {
                         return Err(broken(address, &io::ErrorKind::UnexpectedEof.into()));
                     }
-                    self.take_in()?;
+                    self.process_replies()?;
                 }
                 () = self.tracker.changed.notified() => {}
                 () = timer => {
@@ -188,7 +188,7 @@ impl<'a> TrackingConnection<'a> {
     }
 
     /// Processes every reply that has arrived in full.
-    fn take_in(&mut self) -> Result<(), NodeError> {
+    fn process_replies(&mut self) -> Result<(), NodeError> {
         let read = std::mem::take(&mut self.read);
         let mut rest = &*read;
         loop {
