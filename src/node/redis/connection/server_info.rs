@@ -225,7 +225,7 @@ impl Identity {
 
 impl Identity {
     /// Adds the facts that may change while the server runs.
-    pub(crate) fn take_in_changing(&mut self, section: &[u8]) {
+    pub(crate) fn parse_volatile_fields(&mut self, section: &[u8]) {
         static FINDERS: LazyLock<[memmem::Finder<'static>; CHANGING.len()]> =
             LazyLock::new(|| CHANGING.map(memmem::Finder::new));
         for finder in &*FINDERS {

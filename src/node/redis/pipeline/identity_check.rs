@@ -51,7 +51,7 @@ pub(crate) fn verify(
     let mut values = Replies::new(replies);
     for _ in identity_sections(with_policy) {
         match values.next() {
-            Some(Value::Bulk(text)) => identity.take_in_changing(text),
+            Some(Value::Bulk(text)) => identity.parse_volatile_fields(text),
             other => return Err(unexpected(other, "INFO")),
         }
     }
