@@ -131,7 +131,7 @@ async fn open_tcp(host: &str, port: u16, attempt: &Attempt) -> io::Result<TcpStr
             attempt.set_step("the DNS lookup timed out");
             let found = tokio::net::lookup_host((host, port)).await?;
             attempt.set_step("the server does not accept connections");
-            open_any(by_turns(found)).await
+            open_any(interleave_families(found)).await
         });
         if let Some(opened) = opened.await {
             let stream = opened?;
@@ -169,7 +169,7 @@ async fn open_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
 }
 
 /// Interleaves IPv4 and IPv6 addresses, starting with the resolver's first (RFC 8305, section 4).
-fn by_turns(addresses: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
+fn interleave_families(addresses: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
     let addresses: Vec<_> = addresses.take(MAX_ADDRESSES).collect();
     let first = addresses.first().is_some_and(SocketAddr::is_ipv6);
     let (own, others): (Vec<_>, Vec<_>) = addresses
@@ -372,7 +372,7 @@ mod tests {
         };
         let found = addresses(&["[::1]:1", "[::2]:1", "[::3]:1", "1.1.1.1:1"]);
         let turns = addresses(&["[::1]:1", "1.1.1.1:1", "[::2]:1", "[::3]:1"]);
-        assert_eq!(by_turns(found.into_iter()), turns);
-        assert_eq!(by_turns(std::iter::empty()), []);
+        assert_eq!(interleave_families(found.into_iter()), turns);
+        assert_eq!(interleave_families(std::iter::empty()), []);
     }
 }
