@@ -39,7 +39,7 @@ pub(crate) fn dialect(config: &RouterConfig) -> Dialect {
 }
 
 /// The fence counter of the key with this index.
-fn slot(index: usize) -> FenceCounterId {
+fn counter_id(index: usize) -> FenceCounterId {
     match index % 2 {
         0 => FenceCounterId::SINGLE,
         _ => FenceCounterId {
@@ -66,7 +66,7 @@ fn swap(index: usize, key: &Key) -> Request {
         from: Token::new(9, None),
         token: token(index),
         ttl: ttl(),
-        slot: slot(index),
+        slot: counter_id(index),
         floor: 9,
         count: 1,
         if_missing: IfMissing::Report,
@@ -84,7 +84,7 @@ fn acquire(index: usize, key: &Key) -> Request {
         key: key.clone(),
         token: token(index),
         ttl: ttl(),
-        slot: slot(index),
+        slot: counter_id(index),
         floor: 0,
         count: 1,
     }
@@ -99,7 +99,7 @@ fn acquire_any(index: usize, key: &Key) -> Request {
         weight: 2,
         token: token(index),
         ttl: ttl(),
-        slot: slot(index),
+        slot: counter_id(index),
         floor: 0,
     }))
 }
@@ -110,7 +110,7 @@ fn extend(index: usize, key: &Key) -> Request {
         key: key.clone(),
         token: token(index),
         ttl: ttl(),
-        slot: slot(index),
+        slot: counter_id(index),
         floor: 9,
         if_missing: match index {
             0 => IfMissing::Recreate,
