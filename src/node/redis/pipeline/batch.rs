@@ -200,7 +200,7 @@ impl Batch {
 
     /// Prevents the batch from creating entries: acquires fail with `refusal`, and extends only
     /// keep existing entries.
-    pub(crate) fn make_none(&mut self, refusal: NodeError, answers: &mut Completions) {
+    pub(crate) fn forbid_new_entries(&mut self, refusal: NodeError, answers: &mut Completions) {
         self.turn_away(CommandGroup::acquires, &Err(refusal), answers);
         let requests = self.groups.iter_mut().flat_map(|group| &mut group.requests);
         for pending in requests {

@@ -177,7 +177,7 @@ impl Writer {
             }
             // B11: after a clock step, a key may be free on the server while its lease is valid.
             if let Some(refusal) = self.clock_hold.and_then(|hold| hold.refusal(now)) {
-                batch.make_none(refusal, answers);
+                batch.forbid_new_entries(refusal, answers);
             }
             // TIME goes first, so that a step is known before any grant of this batch counts.
             if needs_clock && now >= self.read_clock_at {
