@@ -201,7 +201,7 @@ impl Batch {
     /// Prevents the batch from creating entries: acquires fail with `refusal`, and extends only
     /// keep existing entries.
     pub(crate) fn forbid_new_entries(&mut self, refusal: NodeError, answers: &mut Completions) {
-        self.turn_away(CommandGroup::acquires, &Err(refusal), answers);
+        self.reject_unsendable(CommandGroup::acquires, &Err(refusal), answers);
         let requests = self.groups.iter_mut().flat_map(|group| &mut group.requests);
         for pending in requests {
             if let Request::Extend { if_missing, .. } = &mut pending.request {
@@ -211,7 +211,7 @@ impl Batch {
     }
 
     /// Answers the groups that must not be sent, and removes them.
-    pub(crate) fn turn_away(
+    pub(crate) fn reject_unsendable(
         &mut self,
         is_void: impl Fn(&CommandGroup) -> bool,
         answer: &Answer,

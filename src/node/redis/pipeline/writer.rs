@@ -173,7 +173,7 @@ impl Writer {
             // locks that it has forgotten. Only the client can tell, by the incarnation.
             if is_absent(&self.status) {
                 let needs_view = |group: &CommandGroup| group.kind.view().is_some();
-                batch.turn_away(needs_view, &Ok(Reply::Stale(None)), answers);
+                batch.reject_unsendable(needs_view, &Ok(Reply::Stale(None)), answers);
             }
             // B11: after a clock step, a key may be free on the server while its lease is valid.
             if let Some(refusal) = self.clock_hold.and_then(|hold| hold.refusal(now)) {
