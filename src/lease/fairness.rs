@@ -56,7 +56,7 @@ pub(crate) struct Streak {
     /// The number of consecutive grants.
     grants: u16,
     /// The round-trip time of the last grant, in microseconds.
-    trip: u32,
+    rtt: u32,
     /// Consecutive pauses that no other process used.
     pauses: u8,
     demand: Demand,
@@ -91,7 +91,7 @@ impl Streak {
 
     /// Returns how long the last grant took.
     pub(crate) fn rtt(self) -> Duration {
-        Duration::from_micros(self.trip.into())
+        Duration::from_micros(self.rtt.into())
     }
 
     pub(crate) fn is_recalled(self) -> bool {
@@ -110,10 +110,10 @@ impl Streak {
         self.demand == Demand::LongStreak
     }
 
-    /// Counts another grant, which took `trip`.
-    pub(crate) fn count(&mut self, trip: Duration) {
+    /// Counts another grant, which took `rtt`.
+    pub(crate) fn count(&mut self, rtt: Duration) {
         self.grants = self.grants.saturating_add(1);
-        self.trip = u32::try_from(trip.as_micros()).unwrap_or(u32::MAX);
+        self.rtt = u32::try_from(rtt.as_micros()).unwrap_or(u32::MAX);
     }
 
     /// Marks the streak as having reached its limit.
@@ -122,11 +122,11 @@ impl Streak {
     }
 
     /// Creates the exhausted streak that follows a reused lease. A process that recalled the lease
-    /// would never find the key free if this one reacquired it at once. `trip` and `pauses` come
+    /// would never find the key free if this one reacquired it at once. `rtt` and `pauses` come
     /// from the lease's own grant, so a pause that was too short is followed by a longer one.
-    pub(crate) fn retained(trip: Duration, pauses: u8, is_recalled: bool) -> Self {
+    pub(crate) fn retained(rtt: Duration, pauses: u8, is_recalled: bool) -> Self {
         let mut streak = Self::default();
-        streak.count(trip);
+        streak.count(rtt);
         streak.exhaust();
         streak.pauses = pauses;
         if is_recalled {
@@ -183,8 +183,8 @@ impl Streak {
 }
 
 /// Returns the base pause, given the round-trip time of this process's last attempt.
-fn yield_time(trip: Duration) -> Duration {
-    (YIELD_ROUND_TRIPS * trip).clamp(MIN_YIELD_DELAY, MAX_YIELD_DELAY)
+fn yield_time(rtt: Duration) -> Duration {
+    (YIELD_ROUND_TRIPS * rtt).clamp(MIN_YIELD_DELAY, MAX_YIELD_DELAY)
 }
 
 /// Returns whether other processes wait for `key`, by calling `ask` on its nodes. A waiter has left
@@ -251,10 +251,10 @@ impl RecentStreaks {
         if streak.grants == 0 && streak.pauses == 0 {
             return;
         }
-        let trip = streak.rtt();
+        let rtt = streak.rtt();
         let until = match streak.demand {
-            Demand::None => now + yield_time(trip),
-            _ => now + yield_time(trip).max(MIN_CONTENDED_STREAK_TTL),
+            Demand::None => now + yield_time(rtt),
+            _ => now + yield_time(rtt).max(MIN_CONTENDED_STREAK_TTL),
         };
         let set = self.set(hash);
         let index = set.iter().position(|slot| slot.hash == hash);
@@ -293,7 +293,7 @@ mod tests {
         Streak {
             grants,
             // Makes the streak last for the maximum time.
-            trip: u32::MAX,
+            rtt: u32::MAX,
             ..Streak::default()
         }
     }
@@ -323,7 +323,7 @@ mod tests {
     fn a_key_that_was_free_for_a_while_begins_again() {
         let mut streaks = RecentStreaks::default();
         let short = Streak {
-            trip: 0,
+            rtt: 0,
             ..streak(2)
         };
         for (later, grants) in [(Duration::from_nanos(1), 2), (Duration::ZERO, 0)] {
@@ -351,7 +351,7 @@ mod tests {
 
     /// Returns the grants before each of the first pauses, and the pause lengths in round trips.
     fn pauses(interest: Interest) -> (Vec<u32>, Vec<u128>) {
-        let trip = Duration::from_millis(1);
+        let rtt = Duration::from_millis(1);
         let mut streak = Streak::default();
         let (mut grants, mut before, mut pauses) = (0, Vec::new(), Vec::new());
         for _ in 0..5_000 {
@@ -359,9 +359,9 @@ mod tests {
                 && let Some(pause) = streak.pause_for(interest, 16)
             {
                 before.push(std::mem::take(&mut grants));
-                pauses.push(pause.as_nanos() / trip.as_nanos());
+                pauses.push(pause.as_nanos() / rtt.as_nanos());
             }
-            streak.count(trip);
+            streak.count(rtt);
             grants += 1;
         }
         before.truncate(8);

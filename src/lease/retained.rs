@@ -84,7 +84,7 @@ impl Retention {
             lasts_until: valid_until(now, ttl.get()),
             until: now + kept,
             holders: AtomicU32::new(0),
-            trip: AtomicU32::new(0),
+            rtt: AtomicU32::new(0),
             pauses: AtomicU8::new(0),
             stage: AtomicU8::new(OPEN),
         }))
@@ -105,7 +105,7 @@ pub(crate) struct Retained {
     pub(crate) until: Instant,
     holders: AtomicU32,
     /// The round-trip time of the grant, in microseconds.
-    trip: AtomicU32,
+    rtt: AtomicU32,
     /// The number of fallback pauses before the grant that no other process used.
     pauses: AtomicU8,
     /// [`OPEN`] or a later stage. Never decreases.
@@ -159,10 +159,10 @@ impl Retained {
     }
 
     /// Records the grant's round-trip time, and the number of unused pauses before it.
-    pub(crate) fn took(&self, trip: Duration, pauses: u8) {
+    pub(crate) fn took(&self, rtt: Duration, pauses: u8) {
         self.pauses.store(pauses, Ordering::Relaxed);
-        let trip = u32::try_from(trip.as_micros()).unwrap_or(u32::MAX);
-        self.trip.store(trip, Ordering::Relaxed);
+        let rtt = u32::try_from(rtt.as_micros()).unwrap_or(u32::MAX);
+        self.rtt.store(rtt, Ordering::Relaxed);
     }
 
     /// Returns the streak that makes the next caller yield to other processes (I4). This applies
@@ -173,8 +173,8 @@ impl Retained {
         let is_recalled = self.is_recalled();
         let least = if is_recalled { MIN_HOLDERS_PER_RECALL } else { 2 };
         let is_due = self.holders.load(Ordering::Relaxed) >= least;
-        let trip = Duration::from_micros(self.trip.load(Ordering::Relaxed).into());
-        is_due.then(|| Streak::retained(trip, self.pauses.load(Ordering::Relaxed), is_recalled))
+        let rtt = Duration::from_micros(self.rtt.load(Ordering::Relaxed).into());
+        is_due.then(|| Streak::retained(rtt, self.pauses.load(Ordering::Relaxed), is_recalled))
     }
 
     /// Returns true if the next caller may take the lease over at `now`. The lease must have had a

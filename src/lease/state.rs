@@ -195,7 +195,7 @@ impl Lease {
     pub(crate) fn hold(self: &Arc<Self>, ticket: Ticket<Self>) {
         let mut turn = ticket.hold(self);
         let mut state = self.state.lock();
-        turn.count_grant(state.tenure.trip());
+        turn.count_grant(state.tenure.rtt());
         if let (true, Phase::Held(held)) = (state.tenure.is_held(), &mut state.phase) {
             *held = Some(turn);
             return;

@@ -118,7 +118,7 @@ pub struct Tenure<V> {
     /// When the attempt began, or when the current holder reused the lease.
     began: Instant,
     /// How long the attempt took, in microseconds.
-    trip: u32,
+    rtt: u32,
     ended: Option<Loss>,
     terms: Terms,
     renewals: Option<RenewalSchedule>,
@@ -133,7 +133,7 @@ impl<V: InView + Clone> Tenure<V> {
         Self {
             record: LeaseRecord::new(at, placement),
             began,
-            trip: 0,
+            rtt: 0,
             ended: None,
             terms,
             renewals: None,
@@ -157,13 +157,13 @@ impl<V: InView + Clone> Tenure<V> {
     }
 
     /// Returns the duration of the acquire attempt.
-    pub fn trip(&self) -> Duration {
-        Duration::from_micros(self.trip.into())
+    pub fn rtt(&self) -> Duration {
+        Duration::from_micros(self.rtt.into())
     }
 
     /// Returns the time of the grant.
     pub fn granted_at(&self) -> Instant {
-        self.began + self.trip()
+        self.began + self.rtt()
     }
 
     /// Returns the current holder's fence, or `None` until the lease is granted.
@@ -231,7 +231,7 @@ impl<V: InView + Clone> Tenure<V> {
         };
         self.record.granted(grant.fences, until, grant.known);
         let trip = now.saturating_since(self.began).as_micros();
-        self.trip = u32::try_from(trip).unwrap_or(u32::MAX);
+        self.rtt = u32::try_from(trip).unwrap_or(u32::MAX);
         self.renew_from(now, random);
     }
 
@@ -252,7 +252,7 @@ impl<V: InView + Clone> Tenure<V> {
     ) -> Option<Fence> {
         let terms = (ttl, lasts_on || keep_alive.is_some());
         let fence = self.record.pass_on(lasts_until, terms, now)?;
-        (self.began, self.trip, self.ended) = (now, 0, None);
+        (self.began, self.rtt, self.ended) = (now, 0, None);
         (self.terms.ttl, self.terms.keep_alive) = (ttl, keep_alive);
         self.renew_from(now, random);
         Some(fence)

@@ -95,8 +95,8 @@ impl<H: Expires> HeldTurn<H> {
     }
 
     /// Adds the lease's grant and its round-trip time to the streak.
-    pub(crate) fn count_grant(&mut self, trip: Duration) {
-        self.streak.count(trip);
+    pub(crate) fn count_grant(&mut self, rtt: Duration) {
+        self.streak.count(rtt);
     }
 
     /// Records how long the lease was held.

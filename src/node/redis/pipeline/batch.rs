@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::node::redis::codec::capabilities::Capabilities;
 use crate::node::redis::codec::command_group::{CommandGroup, GroupKind, CounterIncrements};
 use crate::node::redis::codec::request::Completions;
-use crate::node::redis::pipeline::congestion::Trip;
+use crate::node::redis::pipeline::congestion::RoundTrip;
 use crate::node::redis::pipeline::queue::{MAX_BATCH, Queue};
 use crate::proto::lease::Key;
 use crate::proto::node::message::{Answer, IfMissing, NodeError, Request, ViewId};
@@ -79,7 +79,7 @@ impl JoinBackoff {
 #[derive(Debug, Default)]
 pub(crate) struct InFlight {
     /// The keys, size and timing of each batch, oldest first.
-    batches: VecDeque<(SetKeys, usize, Trip)>,
+    batches: VecDeque<(SetKeys, usize, RoundTrip)>,
     requests: usize,
     /// The number of batches that use MSETEX.
     together: usize,
@@ -99,7 +99,7 @@ impl InFlight {
     /// Records that a batch of `requests` requests was sent.
     pub(crate) fn begin(&mut self, requests: usize, set_keys: SetKeys, now: Instant) {
         self.together += usize::from(set_keys.are_together);
-        self.batches.push_back((set_keys, requests, Trip::new(now)));
+        self.batches.push_back((set_keys, requests, RoundTrip::new(now)));
         self.requests += requests;
     }
 
@@ -108,19 +108,19 @@ impl InFlight {
         self.batches.shrink_to_fit();
     }
 
-    /// See [`Trip::excuse`].
+    /// See [`RoundTrip::excuse`].
     pub(crate) fn excuse(&mut self, due: Instant, now: Instant) {
-        for (.., trip) in &mut self.batches {
-            trip.excuse(due, now);
+        for (.., round_trip) in &mut self.batches {
+            round_trip.excuse(due, now);
         }
     }
 
     /// Removes the oldest batch, and returns its size and timing.
-    pub(crate) fn end(&mut self) -> Option<(usize, Trip)> {
-        let (set_keys, requests, trip) = self.batches.pop_front()?;
+    pub(crate) fn end(&mut self) -> Option<(usize, RoundTrip)> {
+        let (set_keys, requests, round_trip) = self.batches.pop_front()?;
         self.together -= usize::from(set_keys.are_together);
         self.requests -= requests;
-        Some((requests, trip))
+        Some((requests, round_trip))
     }
 
     /// Returns true if `request` must wait for a batch in flight (B4).

@@ -37,13 +37,13 @@ const AGING: u32 = 64;
 
 /// The timing of a batch in flight.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Trip {
+pub(crate) struct RoundTrip {
     sent_at: Instant,
     /// How long this process has been stalled since.
     own_delay: Duration,
 }
 
-impl Trip {
+impl RoundTrip {
     pub(crate) fn new(sent_at: Instant) -> Self {
         let own_delay = Duration::ZERO;
         Self { sent_at, own_delay }
@@ -121,18 +121,18 @@ impl Window {
     }
 
     /// Adjusts the window for a batch that was answered at `now`.
-    pub(crate) fn answered(&mut self, trip: Trip, now: Instant) {
-        let whole = now.saturating_since(trip.sent_at);
+    pub(crate) fn answered(&mut self, round_trip: RoundTrip, now: Instant) {
+        let whole = now.saturating_since(round_trip.sent_at);
         if self.min_rtt.is_none_or(|min| whole < min) {
             self.set_min_rtt(whole);
         }
         // The server kept working during a stall, so a discounted time would understate the
         // minimum.
         self.quickest = self.quickest.min(whole);
-        let took = whole.saturating_sub(trip.own_delay).max(self.quickest);
+        let took = whole.saturating_sub(round_trip.own_delay).max(self.quickest);
         self.expected = (self.expected * 3 + whole) / 4;
         self.pace = (self.pace * 3 + took) / 4;
-        if trip.sent_at < self.shrunk_at {
+        if round_trip.sent_at < self.shrunk_at {
             return;
         }
         if took > TIMES * self.quickest + JITTER_MARGIN {
@@ -168,7 +168,7 @@ mod tests {
             now = free_at;
             let sent_at = sent.remove(0);
             took = now.saturating_since(sent_at);
-            window.answered(Trip::new(sent_at), now);
+            window.answered(RoundTrip::new(sent_at), now);
         }
         took
     }
@@ -204,12 +204,12 @@ mod tests {
     fn one_quick_reply_proves_that_a_server_is_nearby() {
         let (mut window, start) = (Window::default(), Instant::default());
         let rtt = Duration::from_millis(10);
-        window.answered(Trip::new(start), start + rtt);
+        window.answered(RoundTrip::new(start), start + rtt);
         assert!(window.distant_rtt().is_some());
         assert!(window.has_room(63) && !window.has_room(64));
-        window.answered(Trip::new(start), start + Duration::from_micros(100));
+        window.answered(RoundTrip::new(start), start + Duration::from_micros(100));
         for _ in 0..1_000 {
-            window.answered(Trip::new(start), start + rtt);
+            window.answered(RoundTrip::new(start), start + rtt);
         }
         assert_eq!(window.distant_rtt(), None);
         assert!(window.has_room(15) && !window.has_room(16));
@@ -228,7 +228,7 @@ mod tests {
         let mut window = Window::default();
         for batch in 0..200 {
             let sent_at = Instant::default() + Duration::from_millis(10 * batch);
-            window.answered(Trip::new(sent_at), sent_at + Duration::from_millis(80));
+            window.answered(RoundTrip::new(sent_at), sent_at + Duration::from_millis(80));
         }
         assert!(window.has_room(MAX_NEARBY_BATCHES as usize - 1));
     }
@@ -240,7 +240,7 @@ mod tests {
         let mut window = Window::default();
         for batch in 0..200 {
             let sent_at = Instant::default() + Duration::from_secs(batch);
-            let (mut trip, mut now) = (Trip::new(sent_at), sent_at + round_trip);
+            let (mut trip, mut now) = (RoundTrip::new(sent_at), sent_at + round_trip);
             if batch % 2 == 1 {
                 now = sent_at + standstill;
                 trip.excuse(sent_at + HEARTBEAT_INTERVAL, now);

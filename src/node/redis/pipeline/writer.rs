@@ -296,9 +296,9 @@ impl Writer {
     /// Records that the oldest `batches` were answered at `now`.
     pub(crate) fn end_batches(&mut self, batches: usize, now: Instant) {
         for _ in 0..batches {
-            if let Some((requests, trip)) = self.in_flight.end() {
+            if let Some((requests, round_trip)) = self.in_flight.end() {
                 self.usual_size += (requests as f32 - self.usual_size) * SIZE_SMOOTHING;
-                self.window.answered(trip, now);
+                self.window.answered(round_trip, now);
             }
         }
     }
