@@ -26,7 +26,7 @@ use crate::config::MIN_HOLD;
 use crate::error::{Error, Loss};
 use crate::lease::guard::{Granted, Guard};
 use crate::lease::leases::Leases;
-use crate::lease::scoped::{Fallible, WithError, flatten, settle};
+use crate::lease::scoped::{Fallible, WithError, flatten, flatten_fallible};
 use crate::proto::lease::{HandedOver, IntoKey, Key, MAX_LABEL_BYTES, MAX_NOTE_BYTES, Token, Ttl};
 use crate::proto::lease_record::reserve::Reserve;
 use crate::proto::time::Instant;
@@ -441,7 +441,7 @@ impl Acquire {
     /// # Cancel safety
     /// Like [`with`](Self::with).
     pub async fn run<T>(self, work: impl AsyncFnOnce(&Guard) -> Fallible<T>) -> Result<T, Error> {
-        settle(self.with(work).await)
+        flatten_fallible(self.with(work).await)
     }
 }
 

@@ -44,7 +44,7 @@ pub use self::permits::{AcquirePermit, PermitGuard, Permits};
 use crate::acquire::inspect::HeldKey;
 use crate::config::IntoConfig;
 use crate::error::Error;
-use crate::lease::scoped::{Fallible, WithError, settle};
+use crate::lease::scoped::{Fallible, WithError, flatten_fallible};
 use crate::lease::shutdown::ShutdownReport;
 use crate::proto::lease::IntoKey;
 use crate::router::{Route, RouterBuilder};
@@ -141,7 +141,7 @@ impl Router {
         key: impl IntoKey,
         work: impl FnOnce(&Guard) -> Fallible<T>,
     ) -> Result<T, Error> {
-        settle(self.with(key, work))
+        flatten_fallible(self.with(key, work))
     }
 
     /// Locks each of `keys` independently. Iterate over the returned builder to get one result per

@@ -318,7 +318,7 @@ impl Contest<'_> {
             }
         };
         match outcome {
-            Some(outcome) => settle(lease, outcome),
+            Some(outcome) => record_outcome(lease, outcome),
             None => Err(Box::new(FailedAttempt::deserted(&lease))),
         }
     }
@@ -500,7 +500,7 @@ impl Contest<'_> {
 }
 
 /// Records the outcome of an attempt at `lease` in the metrics, and converts it to a result.
-pub(super) fn settle(
+pub(super) fn record_outcome(
     lease: Arc<Lease>,
     outcome: Result<Grant, Denied>,
 ) -> Result<Granted, Box<FailedAttempt>> {

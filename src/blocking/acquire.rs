@@ -9,7 +9,7 @@ use crate::blocking::guard::{Guard, GuardSet};
 use crate::blocking::runtime::Home;
 use crate::blocking::permits::AcquirePermit;
 use crate::error::Error;
-use crate::lease::scoped::{Fallible, WithError, flatten, settle};
+use crate::lease::scoped::{Fallible, WithError, flatten, flatten_fallible};
 use crate::proto::lease::IntoKey;
 
 /// A builder for a blocking acquire. Set any options, then call [`lock`](Self::lock).
@@ -149,7 +149,7 @@ impl Acquire {
     /// # Errors
     /// Like [`ringlock::Router::run`](crate::Router::run).
     pub fn run<T>(self, work: impl FnOnce(&Guard) -> Fallible<T>) -> Result<T, Error> {
-        settle(self.with(work))
+        flatten_fallible(self.with(work))
     }
 }
 
@@ -192,7 +192,7 @@ impl AcquireAll {
     /// # Errors
     /// Like [`ringlock::Router::run`](crate::Router::run).
     pub fn run<T>(self, work: impl FnOnce(&GuardSet) -> Fallible<T>) -> Result<T, Error> {
-        settle(self.with(work))
+        flatten_fallible(self.with(work))
     }
 }
 

@@ -8,7 +8,7 @@ use crate::blocking::guard::Held;
 use crate::blocking::runtime::Home;
 use crate::error::{Error, Loss};
 use crate::lease::guard::Released;
-use crate::lease::scoped::{Fallible, WithError, flatten, settle};
+use crate::lease::scoped::{Fallible, WithError, flatten, flatten_fallible};
 use crate::proto::lease::{Fence, Key};
 
 /// A semaphore; see [`ringlock::Permits`](crate::Permits).
@@ -84,7 +84,7 @@ impl Permits {
     /// # Errors
     /// Like [`ringlock::Router::run`](crate::Router::run).
     pub fn run<T>(&self, work: impl FnOnce(&PermitGuard) -> Fallible<T>) -> Result<T, Error> {
-        settle(self.with(work))
+        flatten_fallible(self.with(work))
     }
 }
 
@@ -127,7 +127,7 @@ impl AcquirePermit {
     /// # Errors
     /// Like [`ringlock::Router::run`](crate::Router::run).
     pub fn run<T>(self, work: impl FnOnce(&PermitGuard) -> Fallible<T>) -> Result<T, Error> {
-        settle(self.with(work))
+        flatten_fallible(self.with(work))
     }
 }
 

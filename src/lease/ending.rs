@@ -58,7 +58,7 @@ impl Lease {
         let _release = is_awaited.then(|| Outstanding::by(&self.context.scheduler));
         let (ending, loss) = self.update(|tenure| (tenure.end(why, now), tenure.ended()));
         let Some(ending) = ending else { return loss };
-        self.settle(ending, now);
+        self.finish(ending, now);
         loss.filter(|_| loss != why)
     }
 
@@ -75,7 +75,7 @@ impl Lease {
     }
 
     /// Cleans up an ended lease: records metrics, disposes of the entries and passes the turn on.
-    pub(super) fn settle(self: &Arc<Self>, Ending { loss, afterwards }: Ending, now: Instant) {
+    pub(super) fn finish(self: &Arc<Self>, Ending { loss, afterwards }: Ending, now: Instant) {
         debug_assert!(self.read(Tenure::ended).is_some(), "R3: the lease is over");
         let counters = &self.context.counters;
         if !matches!(loss, Loss::Released | Loss::HandedOver) {

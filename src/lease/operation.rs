@@ -129,7 +129,7 @@ impl Operation {
                 Action::Release(node, undo) => lease.release_at(at, node, undo),
                 Action::Wake(due) => LapseTimer::start(lease, due),
                 Action::Confirm(due) => Confirmation::schedule(lease, due),
-                Action::End(ending) => lease.settle(ending, now),
+                Action::End(ending) => lease.finish(ending, now),
             });
         }
         core.is_sending = false;

@@ -159,7 +159,7 @@ impl BallotRun {
             (Stage::Accepting, Ok(Reply::Promised(_))) => return Outgoing::default(),
             (_, refusal) => self.refuse(from, refusal),
         }
-        self.settle()
+        self.decide()
     }
 
     fn refuse(&mut self, from: NodeIndex, answer: Answer) {
@@ -187,7 +187,7 @@ impl BallotRun {
         self.refusals.push((from, refusal));
     }
 
-    fn settle(&mut self) -> Outgoing {
+    fn decide(&mut self) -> Outgoing {
         debug_assert!(
             self.yes
                 .union(&self.no)

@@ -185,7 +185,7 @@ impl Attempt {
     }
 
     #[inline]
-    fn settle(&mut self, now: Instant, confirmed_at: Instant) -> AttemptEffects {
+    fn decide(&mut self, now: Instant, confirmed_at: Instant) -> AttemptEffects {
         let placement = self.params.placement;
         if placement.is_blocked_by(self.denied) {
             return self.doom();
@@ -430,7 +430,7 @@ impl Machine for Attempt {
             (Stage::Open, Event::Start { probes }) => self.start(probes),
             (Stage::Open, Event::Answered { from, step, answer }) => {
                 self.take(from, step, answer);
-                self.settle(now, confirmed_at)
+                self.decide(now, confirmed_at)
             }
             (Stage::Open | Stage::Granted(_), Event::Abandoned) => {
                 self.stage = Stage::Denied;

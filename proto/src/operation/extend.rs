@@ -258,7 +258,7 @@ impl Extend {
         }
     }
 
-    fn settle(&mut self, now: Instant, confirmed_at: Instant, effects: &mut ExtendEffects) {
+    fn decide(&mut self, now: Instant, confirmed_at: Instant, effects: &mut ExtendEffects) {
         let ExtendParams { placement, t0, .. } = self.params;
         if self.is_lost() {
             self.stage = Stage::Lost;
@@ -388,7 +388,7 @@ impl Machine for Extend {
                     effects.vouching = effects.vouching.union(late);
                 }
                 if self.stage == Stage::Open {
-                    self.settle(now, confirmed_at, &mut effects);
+                    self.decide(now, confirmed_at, &mut effects);
                 }
                 effects
             }

@@ -11,7 +11,7 @@ use crate::acquire::{Acquire, Acquiring};
 use crate::clock;
 use crate::error::Error;
 use crate::lease::leases::Leases;
-use crate::lease::scoped::{Fallible, WithError, flatten, settle};
+use crate::lease::scoped::{Fallible, WithError, flatten, flatten_fallible};
 use crate::proto::lease::{IntoKey, Key};
 use crate::telemetry::events;
 use crate::telemetry::stats::CallMetrics;
@@ -164,7 +164,7 @@ impl AcquireAll {
         self,
         work: impl AsyncFnOnce(&GuardSet) -> Fallible<T>,
     ) -> Result<T, Error> {
-        settle(self.with(work).await)
+        flatten_fallible(self.with(work).await)
     }
 
     async fn take(self) -> Result<GuardSet, Error> {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 
 use crate::acquire::Acquire;
-use crate::acquire::call::{Contest, MAX_RESTARTS, MAX_ATTEMPT_ROUNDS, Turn, count_grant, settle};
+use crate::acquire::call::{Contest, MAX_RESTARTS, MAX_ATTEMPT_ROUNDS, Turn, count_grant, record_outcome};
 use crate::acquire::failure::FailedAttempt;
 use crate::acquire::permits::AcquirePermit;
 use crate::acquire::retry::Limits;
@@ -244,7 +244,7 @@ impl PermitContest {
             free,
         };
         match attempt.by(by).await {
-            Some(Outcome::Permits(Err(denied))) => match settle(lease, Err(denied.denied)) {
+            Some(Outcome::Permits(Err(denied))) => match record_outcome(lease, Err(denied.denied)) {
                 Err(failed) => Err(refused(failed, denied.free)),
                 Ok(won) => Ok(vec![self.each.guard(won)]),
             },

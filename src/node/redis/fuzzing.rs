@@ -19,7 +19,7 @@ use crate::node::redis::codec::control;
 use crate::node::redis::codec::request::deliver;
 use crate::node::redis::connection::clock_monitor::ClockMonitor;
 use crate::node::redis::connection::server_info::Identity;
-use crate::node::redis::pipeline::completion::{Completion, Server, settle};
+use crate::node::redis::pipeline::completion::{Completion, Server, complete};
 use crate::node::redis::pipeline::evictions::Evictions;
 use crate::node::redis::resp::error_reply::{ErrorReply, misfit};
 use crate::node::redis::resp::parser::{
@@ -133,7 +133,7 @@ fn outcome<'a>(kinds: &[u8], said: impl Iterator<Item = &'a [u8]>) -> Vec<(u32, 
                 in_flight: &in_flight,
             };
             let replies = &inbox[..len];
-            let settled = settle(group, replies, &server, &mut completion, &mut answers);
+            let settled = complete(group, replies, &server, &mut completion, &mut answers);
             fault = settled.err();
             deliver(&mut answers);
             inbox.drain(..len);

@@ -92,7 +92,7 @@ impl<'a> Server<'a> {
 ///
 /// # Errors
 /// The server must be verified again: the connection is of no further use.
-pub(crate) fn settle(
+pub(crate) fn complete(
     mut group: CommandGroup,
     replies: &[u8],
     server: &Server<'_>,

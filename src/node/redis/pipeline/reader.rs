@@ -43,7 +43,7 @@ use crate::node::redis::connection::clock_monitor::{ClockMonitor, ClockCheck};
 use crate::node::redis::connection::error::{broken, no_reply, replaced};
 use crate::node::redis::connection::handshake::Connection;
 use crate::node::redis::connection::stream::{Receiver, Sender};
-use crate::node::redis::pipeline::completion::{Completion, Server, settle};
+use crate::node::redis::pipeline::completion::{Completion, Server, complete};
 use crate::node::redis::pipeline::identity_check;
 use crate::node::redis::pipeline::identity_check::{Checks, Count, ReplyTrust};
 use crate::node::redis::pipeline::state::Pipeline;
@@ -369,7 +369,7 @@ impl<'a> ConnectionReader<'a> {
                 Ok(Next::Replies(len)) => {
                     let replies = settled..settled + len;
                     settled += len;
-                    let outcome = self.settle_front(replies, now, &mut completion, &mut answers);
+                    let outcome = self.complete_front(replies, now, &mut completion, &mut answers);
                     if outcome.is_err() {
                         break outcome;
                     }
@@ -399,7 +399,7 @@ impl<'a> ConnectionReader<'a> {
 
     /// Settles the oldest group, whose `replies` are at that range of the
     /// inbox, or holds it until the server has confirmed its identity.
-    fn settle_front(
+    fn complete_front(
         &mut self,
         replies: Range<usize>,
         now: Instant,
@@ -421,11 +421,11 @@ impl<'a> ConnectionReader<'a> {
         }
         if group.is_check() {
             let asked_at = group.sent_at;
-            settle(group, replies, &self.server(), completion, answers)?;
+            complete(group, replies, &self.server(), completion, answers)?;
             self.trust.verified(asked_at);
             // The server ran this check after the held groups, so it vouches for them.
             while let Some((group, replies)) = self.trust.next_believed() {
-                settle(group, &replies, &self.server(), completion, answers)?;
+                complete(group, &replies, &self.server(), completion, answers)?;
             }
             return Ok(());
         }
@@ -435,7 +435,7 @@ impl<'a> ConnectionReader<'a> {
             self.trust.hold(group, replies);
             return Ok(());
         }
-        settle(group, replies, &self.server(), completion, answers)
+        complete(group, replies, &self.server(), completion, answers)
     }
 
     /// Returns the context for settling a group. All held and in-flight groups were sent after that
