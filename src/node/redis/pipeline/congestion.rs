@@ -23,7 +23,7 @@ const BATCH_INTERVAL: Duration = Duration::from_micros(50);
 const MIN_DISTANT_RTT: Duration = Duration::from_micros(250);
 
 /// The window shrinks when a reply takes longer than this multiple of the fastest, plus [`JITTER_MARGIN`].
-const TIMES: u32 = 4;
+const SLOW_RTT_FACTOR: u32 = 4;
 
 /// Allows for scheduling noise, which on a local network exceeds any multiple of the round trip.
 const JITTER_MARGIN: Duration = Duration::from_millis(20);
@@ -135,7 +135,7 @@ impl Window {
         if round_trip.sent_at < self.shrunk_at {
             return;
         }
-        if took > TIMES * self.quickest + JITTER_MARGIN {
+        if took > SLOW_RTT_FACTOR * self.quickest + JITTER_MARGIN {
             self.batches = (self.batches / 2).max(1);
             self.shrunk_at = now;
             self.in_time = 0;
