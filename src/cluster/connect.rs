@@ -289,7 +289,7 @@ async fn join(
             continue;
         }
         snapshot.check_form(Some(known.id()))?;
-        snapshot.recognise(&known)?;
+        snapshot.check_identities(&known)?;
         if registry.verify_aliases(&known, snapshot).await? {
             continue;
         }

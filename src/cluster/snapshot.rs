@@ -186,7 +186,7 @@ impl<'p> ClusterSnapshot<'p> {
 
     /// Fails if a server serves `view` as a different member than expected. It could grant a key
     /// that the expected member has already granted (C10).
-    pub(crate) fn recognise(&self, view: &View) -> Result<&Self, Error> {
+    pub(crate) fn check_identities(&self, view: &View) -> Result<&Self, Error> {
         let is_other = |(handle, status): &(&NodeHandle, &NodeStatus)| {
             let listed = view.index_of(&handle.name).map(|node| view.nonce(node));
             status.served() == Some(view.id()) && status.nonce.as_ref() != listed

@@ -75,7 +75,7 @@ impl ConnectionTask {
             let connected = match self.connect().await {
                 Ok(connection) => self
                     .check_evictions(&connection)
-                    .and_then(|()| recognise(connection, known.as_ref())),
+                    .and_then(|()| check_same_member(connection, known.as_ref())),
                 Err(error) => Err(error),
             };
             let error = match connected {
@@ -213,7 +213,7 @@ impl ConnectionTask {
 /// Refuses a server that serves the same view as the previous one, but as another member (C10).
 /// This happens when an address is reassigned. The server would grant keys that the real node has
 /// granted too.
-fn recognise(connection: Connection, known: Option<&NodeStatus>) -> Result<Connection, NodeError> {
+fn check_same_member(connection: Connection, known: Option<&NodeStatus>) -> Result<Connection, NodeError> {
     let status = &connection.status;
     let is_other = known.is_some_and(|known| {
         known.serving.is_some() && known.serving == status.serving && known.nonce != status.nonce
