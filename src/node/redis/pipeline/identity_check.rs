@@ -153,7 +153,7 @@ impl ReplyTrust {
 
     /// Records that the server's data may have changed. `front` is the oldest group in flight, and
     /// `read` bytes of its replies had arrived.
-    pub(crate) fn doubt(&mut self, front: Option<&CommandGroup>, read: usize) {
+    pub(crate) fn mark_unverified(&mut self, front: Option<&CommandGroup>, read: usize) {
         self.is_doubtful = true;
         self.is_pierced |= read > 0 && front.is_some_and(CommandGroup::is_check);
     }
@@ -383,7 +383,7 @@ mod tests {
             assert!(!holds(&trust, kind, 100), "{kind}");
             assert_eq!(holds(&trust, kind, 101), kind != RELEASE, "{kind}");
         }
-        trust.doubt(Some(&sample_group(EXTEND)), 0);
+        trust.mark_unverified(Some(&sample_group(EXTEND)), 0);
         assert!(holds(&trust, EXTEND, 1) && !holds(&trust, RELEASE, 1));
         trust.hold(sample_group(EXTEND), b"first");
         assert!(holds(&trust, RELEASE, 1), "it does not overtake");
@@ -401,13 +401,13 @@ mod tests {
     #[test]
     fn a_push_during_a_check_voids_it() {
         let mut trust = ReplyTrust::new(true, at(0));
-        trust.doubt(Some(&sample_group(CHECK)), 9);
+        trust.mark_unverified(Some(&sample_group(CHECK)), 9);
         trust.verified(at(1));
         assert!(trust.must_hold(&sample_group(EXTEND), at(1), &Evictions::default()));
         trust.verified(at(2));
         assert!(!trust.must_hold(&sample_group(EXTEND), at(2), &Evictions::default()));
         // A push ahead of all its replies does not void it.
-        trust.doubt(Some(&sample_group(CHECK)), 0);
+        trust.mark_unverified(Some(&sample_group(CHECK)), 0);
         trust.verified(at(3));
         assert!(!trust.must_hold(&sample_group(EXTEND), at(3), &Evictions::default()));
     }
@@ -417,7 +417,7 @@ mod tests {
         let mut trust = ReplyTrust::new(true, at(0));
         let mut checks = 0;
         for millis in 0..1_000 {
-            trust.doubt(None, 0);
+            trust.mark_unverified(None, 0);
             checks += u32::from(trust.wants_check(at(millis)));
         }
         assert_eq!(checks, 19);

@@ -192,7 +192,7 @@ impl<'a> ConnectionReader<'a> {
         };
         // B13: a push during the handshake makes the handshake's INFO stale.
         if is_doubtful {
-            reader.trust.doubt(None, 0);
+            reader.trust.mark_unverified(None, 0);
         }
         // A server with state may serve its entries without a wait: after a seal or a re-stamp.
         let keeps_entries = reader.status.nonce.is_some();
@@ -364,7 +364,7 @@ impl<'a> ConnectionReader<'a> {
             match self.inbox.next(settled, self.in_flight.front_mut()) {
                 Ok(Next::More) => break Ok(()),
                 // B13: no key is tracked, so a push means that the data was flushed or replaced.
-                Ok(Next::Push) => self.trust.doubt(self.in_flight.front(), self.inbox.scanned),
+                Ok(Next::Push) => self.trust.mark_unverified(self.in_flight.front(), self.inbox.scanned),
                 Err(Malformed) => break Err(no_reply(self.address)),
                 Ok(Next::Replies(len)) => {
                     let replies = settled..settled + len;
@@ -417,7 +417,7 @@ impl<'a> ConnectionReader<'a> {
         }
         // B13: an error such as READONLY may be the only trace of a brief demotion.
         if group.is_refused && identity_check::is_upset(replies) {
-            self.trust.doubt(None, 0);
+            self.trust.mark_unverified(None, 0);
         }
         if group.is_check() {
             let asked_at = group.sent_at;
