@@ -111,7 +111,7 @@ fn is_contended(placement: &Placement, denied: &Denied) -> bool {
 fn count(lease: &Lease, is_contended: bool) {
     let counters = &lease.context.counters;
     if is_contended {
-        counters.hot.note(&lease.key);
+        counters.hot.record(&lease.key);
         counters.contended.add_one();
     } else {
         counters.failed.add_one();

@@ -228,7 +228,7 @@ impl<H: Expires> LocalQueue<H> {
         let queue_id = self.queue_id(key);
         let mut shard = self.shard(queue_id).lock();
         self.admit(&mut shard, queue_id, now).map_err(|queue| {
-            self.counters.hot.note(key);
+            self.counters.hot.record(key);
             queue.ahead(queue.ticket)
         })
     }
@@ -251,7 +251,7 @@ impl<H: Expires> LocalQueue<H> {
                 Err(queue) => queue.line_up(),
             }
         };
-        self.counters.hot.note(key);
+        self.counters.hot.record(key);
         Admission::Wait(QueueWait {
             queues: Arc::clone(self),
             place: queue_id,

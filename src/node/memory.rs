@@ -74,7 +74,7 @@ impl State {
         reply
     }
 
-    fn note(&mut self, key: &Key, now: Instant) {
+    fn record_waiter_hint(&mut self, key: &Key, now: Instant) {
         if self.notes.len() >= self.purge_at {
             self.notes.retain(|_, until| *until > now);
             self.purge_at = 2 * self.notes.len() + MIN_PURGE_SIZE;
@@ -280,7 +280,7 @@ impl Node for MemoryNode {
     }
 
     fn want(&self, key: &Key) {
-        self.state.lock().note(key, clock::now());
+        self.state.lock().record_waiter_hint(key, clock::now());
     }
 
     fn interest(&self, key: &Key) -> Interest {

@@ -24,7 +24,7 @@ struct Worst([(usize, Duration); RECENT]);
 impl Worst {
     const NONE: Self = Self([(0, Duration::ZERO); RECENT]);
 
-    fn note(&mut self, delay: Duration, now: Instant) {
+    fn record(&mut self, delay: Duration, now: Instant) {
         let now = second(now);
         let place = &mut self.0[now % RECENT];
         *place = (now, delay).max(*place);
@@ -41,8 +41,8 @@ fn second(at: Instant) -> usize {
 }
 
 /// Records that a task ran `delay` late at `now`.
-pub(crate) fn note(delay: Duration, now: Instant) {
-    WORST.lock().note(delay, now);
+pub(crate) fn record(delay: Duration, now: Instant) {
+    WORST.lock().record(delay, now);
 }
 
 /// Returns the maximum delay of the last five seconds.
@@ -64,12 +64,12 @@ mod tests {
         let at = |seconds: u64| Instant::from_nanos(seconds * 1_000_000_000);
         let [short, long] = [10, 90].map(Duration::from_millis);
         let mut worst = Worst::NONE;
-        worst.note(long, at(100));
-        worst.note(short, at(101));
+        worst.record(long, at(100));
+        worst.record(short, at(101));
         assert_eq!(worst.recent(at(104)), long);
         assert_eq!(worst.recent(at(105)), short);
         assert_eq!(worst.recent(at(106)), Duration::ZERO);
-        worst.note(short, at(110));
+        worst.record(short, at(110));
         assert_eq!(worst.recent(at(111)), short);
     }
 }

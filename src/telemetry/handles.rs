@@ -92,7 +92,7 @@ impl Level {
 
 impl HistogramHandle {
     #[cfg(feature = "redis")]
-    pub(crate) fn note(&self, value: u32) {
+    pub(crate) fn record(&self, value: u32) {
         self.newest.record(value);
         self.previous.record(value);
     }

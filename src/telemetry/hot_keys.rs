@@ -55,11 +55,11 @@ struct Tally {
 
 impl HotKeys {
     /// Records that a call found `key` locked.
-    pub(crate) fn note(&self, key: &Key) {
+    pub(crate) fn record(&self, key: &Key) {
         let now = clock::now();
         let mut spans = self.0.lock();
         spans.turn(now);
-        spans.now.note(key);
+        spans.now.record(key);
     }
 
     /// Returns the tracked keys, most contended first.
@@ -103,7 +103,7 @@ impl Spans {
 }
 
 impl Sketch {
-    fn note(&mut self, key: &Key) {
+    fn record(&mut self, key: &Key) {
         if let Some(tally) = self.0.get_mut(key) {
             tally.times += 1;
             return;
@@ -136,12 +136,12 @@ mod tests {
         let mut total = 0;
         for round in 0..100 {
             for other in 0..1000 {
-                sketch.note(&key(format!("{round}/{other}")));
+                sketch.record(&key(format!("{round}/{other}")));
                 total += 1;
             }
             // Slightly more than 1/128 of all events.
             for _ in 0..10 {
-                sketch.note(&key("hot"));
+                sketch.record(&key("hot"));
                 total += 1;
             }
         }
@@ -161,12 +161,12 @@ mod tests {
         let mut spans = Spans::default();
         let at = |span: u32| Instant::from_nanos(1) + ROTATION_INTERVAL * span;
         spans.turn(at(1));
-        spans.now.note(&key("k"));
+        spans.now.record(&key("k"));
         spans.turn(at(1) + ROTATION_INTERVAL / 2);
         assert_eq!(spans.now.0.len(), 1);
         spans.turn(at(2));
         assert_eq!((spans.now.0.len(), spans.before.0.len()), (0, 1));
-        spans.now.note(&key("l"));
+        spans.now.record(&key("l"));
         spans.turn(at(9));
         assert_eq!((spans.now.0.len(), spans.before.0.len()), (0, 0));
     }
@@ -175,7 +175,7 @@ mod tests {
     fn the_hottest_come_first() {
         let hot = HotKeys::default();
         for name in ["a", "b", "b", "c", "b", "c"] {
-            hot.note(&key(name));
+            hot.record(&key(name));
         }
         let list = hot.list();
         let reported: Vec<_> = list

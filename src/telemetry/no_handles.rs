@@ -38,7 +38,7 @@ impl Level {
 
 impl HistogramHandle {
     #[cfg(feature = "redis")]
-    pub(crate) fn note(&self, _: u32) {}
+    pub(crate) fn record(&self, _: u32) {}
 
     pub(crate) fn note_span(&self, _: Duration) {}
 }

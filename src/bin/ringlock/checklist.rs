@@ -68,7 +68,7 @@ impl Report {
         node: Option<&str>,
         detail: impl Into<String>,
     ) {
-        self.note(check, node, CheckStatus::Ok, detail.into(), None);
+        self.record(check, node, CheckStatus::Ok, detail.into(), None);
     }
 
     pub(crate) fn warn(
@@ -78,7 +78,7 @@ impl Report {
         detail: impl Into<String>,
         remedy: impl Into<String>,
     ) {
-        self.note(
+        self.record(
             check,
             node,
             CheckStatus::Warn,
@@ -94,7 +94,7 @@ impl Report {
         detail: impl Into<String>,
         remedy: impl Into<String>,
     ) {
-        self.note(
+        self.record(
             check,
             node,
             CheckStatus::Fail,
@@ -145,7 +145,7 @@ impl Report {
         );
     }
 
-    fn note(
+    fn record(
         &mut self,
         check: &'static str,
         node: Option<&str>,

@@ -93,7 +93,7 @@ impl FollowedKeys {
         let name = |&index: &usize| reports[index].name.clone();
         for (key, trace) in &mut self.traces {
             let lock = main_lock(&found, key);
-            trace.note(lock);
+            trace.record(lock);
             if let Some(lock) = lock {
                 trace.report.key = KeyText::new(key.as_bytes());
                 trace.report.nodes = lock.on.iter().map(name).collect();
@@ -164,7 +164,7 @@ fn main_lock<'a>(found: &'a LocksView, key: &Key) -> Option<&'a LockView> {
 }
 
 impl Trace {
-    fn note(&mut self, lock: Option<&LockView>) {
+    fn record(&mut self, lock: Option<&LockView>) {
         self.looks += 1;
         self.locked <<= 1;
         self.changed <<= 1;

@@ -154,7 +154,7 @@ impl Queue {
         self.expect(pending.deadline);
         let line = self.line(&pending.request);
         if !self.is_literal {
-            self.note(&pending.request);
+            self.index_request(&pending.request);
         }
         match line {
             Line::Urgent => self.urgent.push_back(pending),
@@ -164,7 +164,7 @@ impl Queue {
     }
 
     /// Records what [`Self::withdraw`] needs to know about `request`.
-    fn note(&mut self, request: &Request) {
+    fn index_request(&mut self, request: &Request) {
         if let Some(token) = request.acquirer() {
             let place = QueuePosition {
                 number: self.went.wrapping_add(self.ordinary.len()),

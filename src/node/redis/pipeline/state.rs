@@ -435,7 +435,7 @@ impl Pipeline {
     /// Records and returns the scheduling latency of a timer that was `due` and ran at `now`.
     pub(crate) fn record_stall(&self, due: Instant, now: Instant) -> Duration {
         let delay = now.saturating_since(due);
-        stall::note(delay, now);
+        stall::record(delay, now);
         self.meter.delay.note_span(delay);
         delay
     }

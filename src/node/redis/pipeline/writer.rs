@@ -195,7 +195,7 @@ impl Writer {
                 last.ends_batch = true;
                 let requests = batch.groups.iter().map(|group| group.requests.len());
                 let size = requests.sum();
-                sizes.note(size as u32);
+                sizes.record(size as u32);
                 self.in_flight.begin(size, batch.set_keys, now);
             }
             for group in batch.groups {
