@@ -149,7 +149,7 @@ impl ViewNodes {
     }
 
     /// Records why a vote cannot readmit nodes.
-    pub(crate) fn expect(&self, outlook: Option<Outlook>) {
+    pub(crate) fn set_outlook(&self, outlook: Option<Outlook>) {
         *self.outlook.lock() = outlook;
     }
 

@@ -440,7 +440,7 @@ impl Reconciler {
             }),
         };
         let due = *self.due.lock();
-        view_nodes.expect(why.map(|why| Outlook { why, due }));
+        view_nodes.set_outlook(why.map(|why| Outlook { why, due }));
         vote_outlook
     }
 

@@ -151,7 +151,7 @@ impl Queue {
     /// Queues a request.
     #[inline]
     pub(crate) fn push(&mut self, pending: PendingRequest) {
-        self.expect(pending.deadline);
+        self.track_deadline(pending.deadline);
         let line = self.line(&pending.request);
         if !self.is_literal {
             self.index_request(&pending.request);
@@ -188,7 +188,7 @@ impl Queue {
     /// Queues `requests` ahead of all others, keeping their order.
     pub(crate) fn push_again(&mut self, requests: Vec<PendingRequest>) {
         for pending in requests.into_iter().rev() {
-            self.expect(pending.deadline);
+            self.track_deadline(pending.deadline);
             self.again.push_front(pending);
         }
     }
@@ -320,7 +320,7 @@ impl Queue {
         expired
     }
 
-    fn expect(&mut self, deadline: Instant) {
+    fn track_deadline(&mut self, deadline: Instant) {
         self.expires = if self.is_empty() {
             deadline
         } else {
