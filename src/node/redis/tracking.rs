@@ -67,7 +67,7 @@ impl Tracker {
         loop {
             {
                 let state = self.state.lock();
-                if state.is_closed || !state.wanted.is_empty() || !state.queues.outbox.is_empty() {
+                if state.is_closed || !state.unsent.is_empty() || !state.queues.outbox.is_empty() {
                     return !state.is_closed;
                 }
             }

@@ -14,7 +14,7 @@ use clap::{Args, Parser};
 use ringlock::proto::membership::change_order::{ChangeOrder, Deployment};
 use ringlock::{Config, OnMismatch, Plan};
 
-use self::changes::{Line, Wanted};
+use self::changes::{Line, ChangeCommand};
 use crate::checklist::CheckStatus;
 use crate::cluster::{Cluster, key_prefix};
 use crate::config_source::SourceOptions;
@@ -34,7 +34,7 @@ const AND: &str = "--and";
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     #[command(subcommand)]
-    wanted: Wanted,
+    wanted: ChangeCommand,
 
     #[command(flatten)]
     saving: Saving,
@@ -51,7 +51,7 @@ pub(crate) struct Options {
 
     /// The changes parsed from `and`.
     #[arg(skip)]
-    further: Vec<Wanted>,
+    further: Vec<ChangeCommand>,
 
     /// Whether to print the plan as JSON because stdout is a file or pipe and no format was
     /// requested.
@@ -112,7 +112,7 @@ pub(crate) async fn run(
 ) -> Result<ExitCode, Failure> {
     let Saving { fenced, out } = &options.saving;
     let wanted = [&options.wanted].into_iter().chain(&options.further);
-    let wanted: Vec<&Wanted> = wanted.collect();
+    let wanted: Vec<&ChangeCommand> = wanted.collect();
     let router = connect(config.clone()).await?;
     let view = router.view();
     let config = key_prefix::adopted(&config, view.topology());

@@ -61,7 +61,7 @@ pub(crate) struct Queue {
     /// How many elements of `ordinary` are `None`.
     vacant: usize,
     /// The acquires in `ordinary`, by the random bits of their tokens.
-    wanted: HashMap<u128, QueuePosition, BuildHasherDefault<GivenHash>>,
+    acquires_by_token: HashMap<u128, QueuePosition, BuildHasherDefault<GivenHash>>,
     /// No request has an earlier deadline.
     expires: Instant,
     /// Emptied vectors of batches that have been answered.
@@ -108,7 +108,7 @@ impl Queue {
         match request {
             _ if self.is_literal || request.acquirer().is_some() => Line::Ordinary,
             // C8: in the faster line, this release would overtake its acquire.
-            Request::Release { token, .. } if self.wanted.contains_key(&token.random()) => {
+            Request::Release { token, .. } if self.acquires_by_token.contains_key(&token.random()) => {
                 Line::Ordinary
             }
             Request::Release { .. } => Line::Releases,
@@ -118,11 +118,11 @@ impl Queue {
 
     /// Returns the number of queued acquires.
     pub(crate) fn acquires(&self) -> usize {
-        self.wanted.len()
+        self.acquires_by_token.len()
     }
 
     pub(crate) fn len(&self) -> usize {
-        debug_assert!(self.vacant + self.wanted.len() <= self.ordinary.len());
+        debug_assert!(self.vacant + self.acquires_by_token.len() <= self.ordinary.len());
         let waiting = self.again.len() + self.urgent.len();
         waiting + self.releases.len() + self.ordinary.len() - self.vacant
     }
@@ -137,13 +137,13 @@ impl Queue {
         let Request::Release { key, token } = request else {
             return None;
         };
-        let place = self.wanted.get(&token.random())?;
+        let place = self.acquires_by_token.get(&token.random())?;
         let waits = self
             .ordinary
             .get_mut(place.number.wrapping_sub(self.went))?;
         let is_meant = !place.has_entry && waits.as_ref()?.request.key() == Some(key);
         let withdrawn = waits.take_if(|_| is_meant)?;
-        self.wanted.remove(&token.random());
+        self.acquires_by_token.remove(&token.random());
         self.vacant += 1;
         Some(withdrawn)
     }
@@ -172,13 +172,13 @@ impl Queue {
                 has_entry: matches!(request, Request::Swap(_)),
             };
             // The token is queued twice. Withdrawing this acquire would not stop the other.
-            if self.wanted.insert(token.random(), place).is_some() {
+            if self.acquires_by_token.insert(token.random(), place).is_some() {
                 let has_entry = true;
-                self.wanted
+                self.acquires_by_token
                     .insert(token.random(), QueuePosition { has_entry, ..place });
             }
         } else if let Request::Extend { token, .. } = request
-            && let Some(place) = self.wanted.get_mut(&token.random())
+            && let Some(place) = self.acquires_by_token.get_mut(&token.random())
         {
             // The extend goes first, and may create the entry (N5).
             place.has_entry = true;
@@ -228,7 +228,7 @@ impl Queue {
     #[inline]
     fn pop_ordinary(&mut self) -> Option<PendingRequest> {
         if let Some(random) = self.oldest()?.request.acquirer().map(Token::random) {
-            self.wanted.remove(&random);
+            self.acquires_by_token.remove(&random);
         }
         self.went = self.went.wrapping_add(1);
         self.ordinary.pop_front()?
@@ -310,7 +310,7 @@ impl Queue {
         for place in &mut self.ordinary {
             if let Some(late) = place.take_if(|pending| !is_awaited(pending)) {
                 if let Some(token) = late.request.acquirer() {
-                    self.wanted.remove(&token.random());
+                    self.acquires_by_token.remove(&token.random());
                 }
                 expired.push(late);
                 self.vacant += 1;
@@ -527,7 +527,7 @@ mod tests {
             queue.urgent.capacity(),
             queue.releases.capacity(),
             queue.ordinary.capacity(),
-            queue.wanted.capacity(),
+            queue.acquires_by_token.capacity(),
         ];
         assert_eq!(room, [0; 4]);
     }

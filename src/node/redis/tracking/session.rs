@@ -88,7 +88,7 @@ impl<'a> TrackingConnection<'a> {
                     }
                     let mut state = self.tracker.state.lock();
                     match self.subscribed {
-                        Some(owner) => state.wanted.push(Ask::Subscribe(owner)),
+                        Some(owner) => state.unsent.push(Ask::Subscribe(owner)),
                         None if state.queues.has_waiters() => {}
                         None if self.tracker.watchlist.is_empty() => return Ok(()),
                         None => {}
@@ -115,7 +115,7 @@ impl<'a> TrackingConnection<'a> {
             // Joins go first, so a waiter learns its position before it reads the key.
             let queued = std::mem::take(&mut state.queues.outbox);
             let mut wanted: Vec<_> = queued.into_iter().map(Ask::Queue).collect();
-            wanted.extend(std::mem::take(&mut state.wanted));
+            wanted.extend(std::mem::take(&mut state.unsent));
             wanted.extend(again);
             state.hints.purge(is_watched);
             wanted
@@ -234,11 +234,11 @@ impl<'a> TrackingConnection<'a> {
                 if state.queues.is_behind(&key)
                     && let Some(owner) = Holder::from_stored(stored).recall_id()
                 {
-                    state.wanted.push(Ask::Recall(owner, key));
+                    state.unsent.push(Ask::Recall(owner, key));
                 }
             }
             (Ask::Watch(key, _), Some(Value::Error(line))) if ErrorReply::parse(line).is_no_lock() => {
-                state.lock().wanted.push(Ask::Reserved(key));
+                state.lock().unsent.push(Ask::Reserved(key));
             }
             (ask @ (Ask::Reserved(_) | Ask::Readers(_)), reply) => {
                 return self.heed_readers(ask, reply);
@@ -298,7 +298,7 @@ impl<'a> TrackingConnection<'a> {
                 watchlist.notify(&key, WatchEvent::Free);
             }
             (Ask::Reserved(key), Some(Value::Int(_))) => {
-                state.lock().wanted.push(Ask::Readers(key));
+                state.lock().unsent.push(Ask::Readers(key));
             }
             // W9: only the intent is left, so a waiting writer can acquire the key.
             (Ask::Readers(key), Some(Value::Int(1))) => {

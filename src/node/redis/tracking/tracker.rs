@@ -58,7 +58,7 @@ pub(crate) struct Tracker {
 
 pub(super) struct State {
     /// The unsent commands, limited by [`MAX_UNSENT`].
-    pub(super) wanted: Vec<Ask>,
+    pub(super) unsent: Vec<Ask>,
     pub(super) hints: Hints,
     pub(super) recalls: Subscription,
     pub(super) queues: Queues,
@@ -100,7 +100,7 @@ pub(super) type Again = bool;
 impl State {
     fn new(namespace: &str) -> Self {
         Self {
-            wanted: Vec::new(),
+            unsent: Vec::new(),
             hints: Hints::default(),
             recalls: Subscription::default(),
             queues: Queues::new(namespace),
@@ -130,7 +130,7 @@ impl State {
     /// Returns true if no command is accepted now: the tracker is closed, full or backing off.
     fn is_blind(&self) -> bool {
         self.is_closed
-            || self.wanted.len() >= MAX_UNSENT
+            || self.unsent.len() >= MAX_UNSENT
             || self.blind_until > Instant::default() && clock::now() < self.blind_until
     }
 
@@ -138,7 +138,7 @@ impl State {
         // A hint asks a process to yield a key, which is unnecessary for permits.
         let is_due = key.as_permit().is_none() && self.hints.leave(key, clock::now());
         if is_due {
-            self.wanted.push(Ask::Note(key.clone()));
+            self.unsent.push(Ask::Note(key.clone()));
         }
         is_due
     }
@@ -172,7 +172,7 @@ impl Tracker {
         }
         let (watch, is_first) = self.watchlist.add(key)?;
         if is_first {
-            state.wanted.push(Ask::Watch(key.clone(), false));
+            state.unsent.push(Ask::Watch(key.clone(), false));
         }
         if wants_it && state.leave_note(key) || is_first {
             drop(state);
@@ -208,7 +208,7 @@ impl Tracker {
         }
         let (interest, is_to_be_asked) = kind(&mut state.hints).interest(key, clock::now());
         if is_to_be_asked {
-            state.wanted.push(ask(key.clone()));
+            state.unsent.push(ask(key.clone()));
             drop(state);
             self.changed.notify_one();
         }
@@ -219,7 +219,7 @@ impl Tracker {
     pub(crate) fn recall(&self, owner: RecallId, key: &Key) {
         let mut state = self.state.lock();
         if !state.is_blind() {
-            state.wanted.push(Ask::Recall(owner, key.clone()));
+            state.unsent.push(Ask::Recall(owner, key.clone()));
             drop(state);
             self.changed.notify_one();
         }
@@ -232,7 +232,7 @@ impl Tracker {
             return true;
         }
         if !state.is_blind() && state.recalls.begin(sink, clock::now()) {
-            state.wanted.push(Ask::Subscribe(owner));
+            state.unsent.push(Ask::Subscribe(owner));
             drop(state);
             self.changed.notify_one();
         }
@@ -260,7 +260,7 @@ impl Tracker {
     pub(crate) fn end(&self) {
         let mut state = self.state.lock();
         state.is_closed = true;
-        state.wanted.clear();
+        state.unsent.clear();
         state.on_disconnect();
         drop(state);
         self.watchlist.notify_all(WatchEvent::Lost);
@@ -276,7 +276,7 @@ impl Tracker {
         let mut state = self.state.lock();
         state.blind_until = clock::now() + pause;
         // The queued commands are dropped, and earlier answers no longer hold.
-        state.wanted.clear();
+        state.unsent.clear();
         state.on_disconnect();
         state.is_unreachable = true;
         let is_news = !is_failure && !state.is_refusal_reported;

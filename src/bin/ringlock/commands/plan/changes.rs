@@ -17,7 +17,7 @@ use crate::output::FormatOptions;
 #[command(name = "--and", no_binary_name = true, disable_help_flag = true)]
 pub(super) struct Line {
     #[command(subcommand)]
-    pub(super) wanted: Wanted,
+    pub(super) wanted: ChangeCommand,
     #[command(flatten)]
     pub(super) saving: Saving,
     #[command(flatten)]
@@ -28,7 +28,7 @@ pub(super) struct Line {
 
 /// One change.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Wanted {
+pub(crate) enum ChangeCommand {
     /// Add a node.
     Add {
         /// The node's name.
@@ -164,7 +164,7 @@ pub(crate) struct Labels {
     no_host: bool,
 }
 
-impl Wanted {
+impl ChangeCommand {
     /// The node that this change requires to be reachable.
     pub(super) fn introduces(&self, config: &Config) -> Option<NodeConfig> {
         match self {
