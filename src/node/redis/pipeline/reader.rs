@@ -332,7 +332,7 @@ impl<'a> ConnectionReader<'a> {
                 follow_ups: vec![recheck],
                 ..Completion::default()
             };
-            self.pipeline.settled(completion, now);
+            self.pipeline.apply_completion(completion, now);
         }
         if self.shrink_at.take_if(|at| now >= *at).is_some() {
             self.shrink();
@@ -388,7 +388,7 @@ impl<'a> ConnectionReader<'a> {
                 .insert(0, identity_check::check(true, now));
         }
         completion.clock_hold = self.clock_monitor.hold();
-        self.pipeline.settled(completion, now);
+        self.pipeline.apply_completion(completion, now);
         if answers.len() > MAX_QUIET_ANSWERS {
             self.shrink_at.get_or_insert(now + SHRINK_DELAY);
         }

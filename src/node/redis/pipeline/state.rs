@@ -497,7 +497,7 @@ impl Pipeline {
 
     /// Applies the effects of the replies read at `now`. Sends their follow-ups, then queued
     /// requests.
-    pub(crate) fn settled(&self, completion: Completion, now: Instant) {
+    pub(crate) fn apply_completion(&self, completion: Completion, now: Instant) {
         let mut state = self.state.lock();
         let (mut again, mut answers) = (completion.again, Completions::new());
         if completion.is_unloaded
