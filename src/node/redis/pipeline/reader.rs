@@ -238,7 +238,7 @@ impl<'a> ConnectionReader<'a> {
                 return closed();
             }
             move_timer(timer.as_mut(), &mut timer_at, input.timer);
-            move_timer(beat.as_mut(), &mut beat_at, input.beat);
+            move_timer(beat.as_mut(), &mut beat_at, input.heartbeat);
             move_timer(flush.as_mut(), &mut flush_at, input.flush);
             // The select is biased, so a steady stream of replies would starve the timer.
             let is_late = timer_at.is_some_and(|at| clock::now() >= at);
@@ -274,7 +274,7 @@ impl<'a> ConnectionReader<'a> {
                 }
                 () = beat.as_mut(), if beat_at.is_some() => {
                     beat_at = None;
-                    self.pipeline.beat();
+                    self.pipeline.on_heartbeat();
                 }
                 () = flush.as_mut(), if flush_at.is_some() => {
                     flush_at = None;

@@ -111,8 +111,8 @@ enum ConnectionState {
 pub(crate) struct TaskInput {
     /// When to check deadlines.
     pub(crate) timer: Option<Instant>,
-    /// When to call [`Pipeline::beat`].
-    pub(crate) beat: Option<Instant>,
+    /// When to call [`Pipeline::on_heartbeat`].
+    pub(crate) heartbeat: Option<Instant>,
     /// When to call [`Pipeline::retry_flush`].
     pub(crate) flush: Option<Instant>,
     /// Bytes that no caller could send at once.
@@ -220,7 +220,7 @@ impl Pipeline {
                     self.attention.notify_one();
                 }
             }
-            if writer.begin_beat() {
+            if writer.start_heartbeat() {
                 self.attention.notify_one();
             }
             let Some(socket) = writer.socket_for_output() else {
@@ -424,7 +424,7 @@ impl Pipeline {
         state.timer = times.into_iter().flatten().min();
         TaskInput {
             timer: state.timer,
-            beat: state.writer().and_then(|writer| writer.beat),
+            heartbeat: state.writer().and_then(|writer| writer.heartbeat),
             flush: state.writer().and_then(|writer| writer.flush.retry_at),
             is_replaced: is_replaced && in_flight.is_empty(),
             is_over: state.is_closed && is_idle && backlog.is_none(),
@@ -442,15 +442,15 @@ impl Pipeline {
 
     /// Handles the heartbeat timer. Its lateness measures a stall of this process, which must not
     /// count as server latency.
-    pub(crate) fn beat(&self) {
+    pub(crate) fn on_heartbeat(&self) {
         if let Some(writer) = self.state.lock().writer() {
-            self.end_beat(writer, clock::now());
-            writer.begin_beat();
+            self.stop_heartbeat(writer, clock::now());
+            writer.start_heartbeat();
         }
     }
 
-    fn end_beat(&self, writer: &mut Writer, now: Instant) {
-        if let Some(due) = writer.end_beat(now) {
+    fn stop_heartbeat(&self, writer: &mut Writer, now: Instant) {
+        if let Some(due) = writer.stop_heartbeat(now) {
             self.record_stall(due, now);
         }
     }
@@ -532,7 +532,7 @@ impl Pipeline {
             for group in completion.follow_ups {
                 writer.push(group);
             }
-            self.end_beat(writer, now);
+            self.stop_heartbeat(writer, now);
             // B4: this unblocks requests for the same keys. It happens under the same lock as
             // `push_again`, so that none of them can overtake a resent request.
             if completion.batches > 0 {

@@ -80,7 +80,7 @@ pub(crate) struct Writer {
     window: Window,
     in_flight: InFlight,
     /// When the next heartbeat is due. See [`HEARTBEAT_INTERVAL`].
-    pub(crate) beat: Option<Instant>,
+    pub(crate) heartbeat: Option<Instant>,
     /// The moving average of batch sizes.
     usual_size: f32,
     /// The node's task has been asked to send the queued requests.
@@ -128,7 +128,7 @@ impl Writer {
             checks,
             window: Window::default(),
             in_flight: InFlight::default(),
-            beat: None,
+            heartbeat: None,
             usual_size: 0.0,
             is_gathering: false,
             flush: Flush::default(),
@@ -276,19 +276,19 @@ impl Writer {
 
     /// Starts the heartbeat if the connection is busy, and returns true if it did. A single caller
     /// needs none, and would pay for the wake-ups.
-    pub(crate) fn begin_beat(&mut self) -> bool {
+    pub(crate) fn start_heartbeat(&mut self) -> bool {
         let batches = self.in_flight.batches();
-        let begins = self.beat.is_none() && (batches > 1 || !self.window.has_room(batches));
+        let begins = self.heartbeat.is_none() && (batches > 1 || !self.window.has_room(batches));
         if begins {
-            self.beat = Some(clock::now() + HEARTBEAT_INTERVAL);
+            self.heartbeat = Some(clock::now() + HEARTBEAT_INTERVAL);
         }
         begins
     }
 
     /// Ends the heartbeat if it is due, and returns its due time. This process has been stalled
     /// since then, so that time is discounted from the batches in flight.
-    pub(crate) fn end_beat(&mut self, now: Instant) -> Option<Instant> {
-        let due = self.beat.take_if(|due| *due <= now)?;
+    pub(crate) fn stop_heartbeat(&mut self, now: Instant) -> Option<Instant> {
+        let due = self.heartbeat.take_if(|due| *due <= now)?;
         self.in_flight.excuse(due, now);
         Some(due)
     }
