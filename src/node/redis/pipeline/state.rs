@@ -193,13 +193,13 @@ impl Pipeline {
                     self.attention.notify_one();
                 }
             }
-            _ => self.lead(state),
+            _ => self.send_queued(state),
         }
     }
 
     /// Sends queued requests for as long as the writer allows. The mutex is released during each
     /// write, so that other callers can queue requests.
-    fn lead<'a>(&'a self, mut state: MutexGuard<'a, State>) {
+    fn send_queued<'a>(&'a self, mut state: MutexGuard<'a, State>) {
         let mut answers = Completions::new();
         let mut led = 0;
         loop {
@@ -295,7 +295,7 @@ impl Pipeline {
         if let Some(writer) = state.writer() {
             writer.end_gathering(waiting);
         }
-        self.lead(state);
+        self.send_queued(state);
     }
 
     /// Retries a flush that the rate limit has delayed.
@@ -304,7 +304,7 @@ impl Pipeline {
         if let Some(writer) = state.writer() {
             writer.flush.retry_at = None;
         }
-        self.lead(state);
+        self.send_queued(state);
     }
 
     /// Installs a new connection and sends the queued requests.
@@ -313,7 +313,7 @@ impl Pipeline {
         state.connection = ConnectionState::Up(Box::new(writer));
         (state.connected_at, state.server) = (clock::now(), server);
         self.meter.connected.set(1);
-        self.lead(state);
+        self.send_queued(state);
         self.reconnects.notify_waiters();
     }
 
@@ -492,7 +492,7 @@ impl Pipeline {
         if let Some(writer) = state.writer() {
             writer.end_backlog();
         }
-        self.lead(state);
+        self.send_queued(state);
     }
 
     /// Applies the effects of the replies read at `now`. Sends their follow-ups, then queued
@@ -539,7 +539,7 @@ impl Pipeline {
                 writer.end_batches(completion.batches, now);
             }
         }
-        self.lead(state);
+        self.send_queued(state);
         deliver(&mut answers);
     }
 }
