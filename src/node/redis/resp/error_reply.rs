@@ -22,7 +22,7 @@ const DAMAGE: [&str; 5] = [
 
 /// The pattern that matches an error reply.
 #[derive(Clone, Copy, Debug)]
-enum Sign {
+enum Pattern {
     Codes(&'static [&'static str]),
     /// Part of the text of an error without a code of its own.
     Words(&'static [&'static str]),
@@ -39,13 +39,13 @@ enum ConnectionFate {
 /// The classification of an error reply.
 #[derive(Clone, Copy, Debug)]
 struct Rule {
-    sign: Sign,
+    sign: Pattern,
     kind: NodeErrorKind,
     advice: &'static str,
     fate: ConnectionFate,
 }
 
-const fn rule(sign: Sign, kind: NodeErrorKind, fate: ConnectionFate, advice: &'static str) -> Rule {
+const fn rule(sign: Pattern, kind: NodeErrorKind, fate: ConnectionFate, advice: &'static str) -> Rule {
     Rule {
         sign,
         kind,
@@ -56,7 +56,7 @@ const fn rule(sign: Sign, kind: NodeErrorKind, fate: ConnectionFate, advice: &'s
 
 use ConnectionFate::{Ends, Stays};
 use NodeErrorKind::{Denied, NotReady, Overloaded, Unsuitable, WrongType};
-use Sign::{Codes, Words};
+use Pattern::{Codes, Words};
 
 /// The first rule that matches counts.
 const RULES: [Rule; 17] = [

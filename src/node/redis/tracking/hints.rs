@@ -55,12 +55,12 @@ pub(crate) struct Hints {
 /// A cache of one kind of marker that others wait for a key: waiter hints or writer intents.
 #[derive(Debug, Default)]
 pub(super) struct Signs {
-    known: HashMap<Key, Sign>,
+    known: HashMap<Key, Marker>,
     purge_at: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Sign {
+enum Marker {
     /// A read is in flight.
     Asked,
     /// There was no marker. The server pushes an invalidation when one is written.
@@ -83,25 +83,25 @@ impl Signs {
     /// Returns the cached state of `key`, and whether the caller must query the server.
     pub(super) fn interest(&mut self, key: &Key, now: Instant) -> (Interest, bool) {
         match self.known.get(key) {
-            Some(Sign::Absent) => return (Interest::Nobody, false),
-            Some(Sign::Asked) => return (Interest::Unknown, false),
-            Some(Sign::Present(until)) if now < *until => return (Interest::Somebody, false),
+            Some(Marker::Absent) => return (Interest::Nobody, false),
+            Some(Marker::Asked) => return (Interest::Unknown, false),
+            Some(Marker::Present(until)) if now < *until => return (Interest::Somebody, false),
             _ => {}
         }
         if self.known.len() >= self.purge_at {
             // Purged entries are read again on demand.
-            self.known.retain(|_, sign| *sign == Sign::Asked);
+            self.known.retain(|_, sign| *sign == Marker::Asked);
             self.purge_at = 2 * self.known.len() + MIN_PURGE_SIZE;
         }
-        self.known.insert(key.clone(), Sign::Asked);
+        self.known.insert(key.clone(), Marker::Asked);
         (Interest::Unknown, true)
     }
 
     /// Records whether the server has a marker for `key`. `None` means that the read failed.
     pub(super) fn answered(&mut self, key: Key, is_there: Option<bool>, now: Instant) {
         match is_there {
-            Some(true) => self.known.insert(key, Sign::Present(now + WAITER_HINT_TTL / 2)),
-            Some(false) => self.known.insert(key, Sign::Absent),
+            Some(true) => self.known.insert(key, Marker::Present(now + WAITER_HINT_TTL / 2)),
+            Some(false) => self.known.insert(key, Marker::Absent),
             None => self.known.remove(&key),
         };
     }
@@ -109,7 +109,7 @@ impl Signs {
     /// Invalidates the cached state of `key`.
     pub(super) fn changed(&mut self, key: &Key) {
         // The reply to a read in flight is newer than this invalidation.
-        if self.known.get(key) != Some(&Sign::Asked) {
+        if self.known.get(key) != Some(&Marker::Asked) {
             self.known.remove(key);
         }
     }
