@@ -21,7 +21,7 @@ use crate::node::redis::connection::clock_monitor::ClockMonitor;
 use crate::node::redis::connection::server_info::Identity;
 use crate::node::redis::pipeline::completion::{Completion, Server, complete};
 use crate::node::redis::pipeline::evictions::Evictions;
-use crate::node::redis::resp::error_reply::{ErrorReply, misfit};
+use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply};
 use crate::node::redis::resp::parser::{
     MAX_REPLY, Malformed, Replies, Value, reply_len, take_push,
 };
@@ -115,7 +115,7 @@ fn outcome<'a>(kinds: &[u8], said: impl Iterator<Item = &'a [u8]>) -> Vec<(u32, 
                 Ok(Some(len)) => len,
                 Ok(None) => break,
                 Err(Malformed) => {
-                    fault = Some(misfit("anything"));
+                    fault = Some(malformed_reply("anything"));
                     break;
                 }
             };
@@ -139,7 +139,7 @@ fn outcome<'a>(kinds: &[u8], said: impl Iterator<Item = &'a [u8]>) -> Vec<(u32, 
             inbox.drain(..len);
         }
     }
-    let fault = fault.unwrap_or_else(|| misfit("silence"));
+    let fault = fault.unwrap_or_else(|| malformed_reply("silence"));
     in_flight.into_iter().for_each(|group| group.fail(&fault));
     std::mem::take(&mut *notes.0.lock())
 }

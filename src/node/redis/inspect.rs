@@ -15,7 +15,7 @@ use crate::node::redis::connection::clock_monitor;
 use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::connection::state_age::StoredTime;
 use crate::node::redis::resp::encoder::command;
-use crate::node::redis::resp::error_reply::{ErrorReply, misfit, unexpected};
+use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply, unexpected};
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::escape::for_display;
 use crate::proto::lease::{Holder, Key, RecallId, Token};
@@ -411,7 +411,7 @@ impl Inspector<'_> {
             Some(Value::List(0)) => Ok(None),
             Some(Value::List(2)) => {
                 let value = values.bulk().and_then(|_| values.bulk());
-                let value = value.ok_or_else(|| misfit("CONFIG GET"))?;
+                let value = value.ok_or_else(|| malformed_reply("CONFIG GET"))?;
                 Ok(Some(for_display(value, MAX_VALUE_LEN)))
             }
             other => Err(unexpected(other, "CONFIG GET")),
@@ -507,7 +507,7 @@ impl fmt::Debug for Entry {
 }
 
 fn unexpected_of(answers: &[u8], what: &str) -> NodeError {
-    ErrorReply::first(answers).map_or_else(|| misfit(what), |error| error.explain())
+    ErrorReply::first(answers).map_or_else(|| malformed_reply(what), |error| error.explain())
 }
 
 /// Parses a UTF-8 bulk string. Returns `Some(None)` for nil, and `None` for any other reply.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::node::redis::codec::decode::{marked, served};
 use crate::node::redis::codec::key_replies::released;
 use crate::node::redis::codec::stamp;
-use crate::node::redis::resp::error_reply::{ErrorReply, misfit};
+use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply};
 use crate::node::redis::resp::parser::{Replies, Value, read_text};
 use crate::proto::node::message::{
     Accepted, Answer, NodeError, NodeStatus, PriorState, Reply, Request,
@@ -31,16 +31,16 @@ pub(crate) fn control(
     if *request == Request::Document {
         return document(replies).map(Ok);
     }
-    let reply = marked(replies, 2, nonce_echo).ok_or_else(|| misfit("a request"))?;
+    let reply = marked(replies, 2, nonce_echo).ok_or_else(|| malformed_reply("a request"))?;
     let answer = match request {
         Request::Status => status(reply, incarnation).map(Reply::Status),
         Request::PriorState => past(reply)
             .map(Reply::PriorState)
-            .ok_or_else(|| misfit("PAST")),
+            .ok_or_else(|| malformed_reply("PAST")),
         Request::Prepare { .. } => prepared(reply, incarnation),
         Request::Accept { .. } => accepted(reply, incarnation),
         Request::Release { .. } => {
-            released(&mut Replies::new(reply)).unwrap_or_else(|| Err(misfit("RELEASE")))
+            released(&mut Replies::new(reply)).unwrap_or_else(|| Err(malformed_reply("RELEASE")))
         }
         _ => compared_and_set(reply, incarnation),
     };
@@ -55,7 +55,7 @@ pub(crate) fn asked_status(
 ) -> Result<NodeStatus, NodeError> {
     match control(&Request::Status, replies, nonce_echo, incarnation)?? {
         Reply::Status(status) => Ok(*status),
-        _ => Err(misfit("STATUS")),
+        _ => Err(malformed_reply("STATUS")),
     }
 }
 
@@ -79,7 +79,7 @@ fn status(reply: &[u8], incarnation: &[u8]) -> Result<Box<NodeStatus>, NodeError
             incarnation: String::from_utf8_lossy(stamp::text(incarnation)).into(),
         }))
     };
-    read().ok_or_else(|| misfit("STATUS"))
+    read().ok_or_else(|| malformed_reply("STATUS"))
 }
 
 /// The reply of PAST.
@@ -111,7 +111,7 @@ fn prepared(reply: &[u8], incarnation: &[u8]) -> Answer {
     match Replies::new(reply).next() {
         Some(Value::List(4)) => promised(reply)
             .map(|accepted| Reply::Promised(accepted.map(Box::new)))
-            .ok_or_else(|| misfit("PREPARE")),
+            .ok_or_else(|| malformed_reply("PREPARE")),
         Some(Value::Bulk(ballot)) => outbid(ballot, "PREPARE"),
         _ => status(reply, incarnation).map(Reply::Refused),
     }
@@ -126,7 +126,7 @@ fn accepted(reply: &[u8], incarnation: &[u8]) -> Answer {
 }
 
 fn outbid(ballot: &[u8], what: &str) -> Answer {
-    let ballot = read_text(ballot).ok_or_else(|| misfit(what))?;
+    let ballot = read_text(ballot).ok_or_else(|| malformed_reply(what))?;
     Ok(Reply::Preempted(ballot))
 }
 
@@ -155,9 +155,9 @@ fn document(reply: &[u8]) -> Answer {
         Some(Value::Nil) => Ok(Reply::Document(None)),
         Some(Value::Bulk(bytes)) => match std::str::from_utf8(bytes) {
             Ok(text) => Ok(Reply::Document(Some(text.into()))),
-            Err(_) => Err(misfit("DOCUMENT")),
+            Err(_) => Err(malformed_reply("DOCUMENT")),
         },
-        _ => Err(misfit("DOCUMENT")),
+        _ => Err(malformed_reply("DOCUMENT")),
     }
 }
 

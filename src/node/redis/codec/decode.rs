@@ -9,7 +9,7 @@ use crate::node::redis::codec::key_replies::{
     acquired, acquired_any, asked, extended, blocked_by_readers, released,
 };
 use crate::node::redis::codec::request::PendingRequest;
-use crate::node::redis::resp::error_reply::{ErrorReply, misfit, unexpected};
+use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply, unexpected};
 use crate::node::redis::resp::parser::{Replies, Value, read_text};
 use crate::proto::lease::{Holder, Token};
 use crate::proto::node::message::{
@@ -129,7 +129,7 @@ pub(crate) fn decode(group: &CommandGroup, replies: &[u8]) -> Result<Actions, No
         | GroupKind::Identity { .. }
         | GroupKind::Load(_) => ("a request", None),
     };
-    read.ok_or_else(|| misfit(what))
+    read.ok_or_else(|| malformed_reply(what))
 }
 
 /// Decodes a script's answer: one item per request, or the id of another view that is served.

@@ -9,7 +9,7 @@ use crate::node::redis::connection::address::{Address, ConnectTarget, Service};
 use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::resp::encoder::command;
-use crate::node::redis::resp::error_reply::{ErrorReply, misfit};
+use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply};
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 
@@ -50,7 +50,7 @@ impl Service {
                 let (host, port) = (text(), text().and_then(|port| port.parse().ok()));
                 match (host, port) {
                     (Some(host), Some(port)) => Ok(ConnectTarget::at(Endpoint { host, port }, self.is_tls)),
-                    _ => Err(misfit("SENTINEL")),
+                    _ => Err(malformed_reply("SENTINEL")),
                 }
             }
             Some(Value::Nil) => unfit(&format!(
@@ -69,7 +69,7 @@ impl Service {
                     _ => unfit("is not a sentinel: list sentinel addresses, or write redis://"),
                 },
             },
-            _ => Err(misfit("SENTINEL")),
+            _ => Err(malformed_reply("SENTINEL")),
         }
     }
 }

@@ -8,7 +8,7 @@ use memchr::memmem;
 use crate::node::redis::codec::stamp;
 use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::resp::encoder::command;
-use crate::node::redis::resp::error_reply::{misfit, unexpected};
+use crate::node::redis::resp::error_reply::{malformed_reply, unexpected};
 use crate::node::redis::resp::parser::{Replies, Value, reply_len};
 use crate::proto::escape::for_display;
 use crate::proto::node::evictions::EvictionScope;
@@ -98,7 +98,7 @@ impl Identity {
                 let tag = self.tag.as_deref().unwrap_or_default();
                 Ok(format!("{run}{tag}/{history}"))
             }
-            _ => Err(misfit("INFO")),
+            _ => Err(malformed_reply("INFO")),
         }
     }
 
@@ -153,7 +153,7 @@ impl Identity {
 
     pub(crate) fn check_version(&self) -> Result<(), NodeError> {
         match self.version() {
-            None => Err(misfit("INFO")),
+            None => Err(malformed_reply("INFO")),
             Some(version) if version < OLDEST => unsuitable(format!(
                 "the server's version is {}.{}; ringlock needs Redis {}.{} or newer",
                 version.0, version.1, OLDEST.0, OLDEST.1
@@ -253,7 +253,7 @@ impl Identity {
         incarnation: &[u8],
         ignores_evictions: bool,
     ) -> Result<(), NodeError> {
-        let now = self.history().ok_or_else(|| misfit("INFO"))?;
+        let now = self.history().ok_or_else(|| malformed_reply("INFO"))?;
         let before = String::from_utf8_lossy(incarnation);
         let (run, _) = before.split_once('/').unwrap_or_default();
         let now = format!("{run}/{now}");
@@ -313,7 +313,7 @@ impl Exchange<'_> {
         let mut len = 0;
         for _ in ahead {
             let next = reply_len(&answers[len..]);
-            len += next.ok().flatten().ok_or_else(|| misfit("HELLO"))?;
+            len += next.ok().flatten().ok_or_else(|| malformed_reply("HELLO"))?;
         }
         let mut identity = Identity {
             tag: self.address.tag().map(Into::into),

@@ -34,7 +34,7 @@ use crate::node::redis::pipeline::evictions::Evictions;
 use crate::node::redis::pipeline::identity_check;
 use crate::node::redis::pipeline::identity_check::Count;
 use crate::node::redis::pipeline::script_reload::{is_released, makes_entries, overtaken};
-use crate::node::redis::resp::error_reply::{ErrorReply, misfit};
+use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply};
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::node::message::{
     Answer, CurrentHolder, IfMissing, Incarnation, NodeError, NodeErrorKind, NodeStatus, Reply,
@@ -134,7 +134,7 @@ pub(crate) fn complete(
         }
         GroupKind::Load(script) => {
             if Replies::new(replies).bulk() != Some(dialect.scripts.sha(script)) {
-                return Err(misfit("SCRIPT LOAD"));
+                return Err(malformed_reply("SCRIPT LOAD"));
             }
             Ok(())
         }
@@ -381,8 +381,8 @@ fn remaining(
             Some(Value::Int(left)) => Ok(Reply::Busy(key_replies::held(holder, left))),
             Some(Value::Error(line)) => Err(ErrorReply::parse(line).explain()),
             _ => {
-                fits = Err(misfit("PTTL"));
-                Err(misfit("PTTL"))
+                fits = Err(malformed_reply("PTTL"));
+                Err(malformed_reply("PTTL"))
             }
         };
         answers.push((pending.reply, answer));
@@ -404,11 +404,11 @@ fn not_released(
     for pending in group.requests {
         let found = values.next();
         if !matches!(found, Some(Value::Nil | Value::Bulk(_) | Value::Error(_))) {
-            fits = Err(misfit("GET"));
+            fits = Err(malformed_reply("GET"));
         }
         let answer = match &pending.request {
             Request::Release { token, .. } => decode::not_released(token, found),
-            _ => Err(misfit("GET")),
+            _ => Err(malformed_reply("GET")),
         };
         answers.push((pending.reply, answer));
     }

@@ -20,7 +20,7 @@ use crate::node::redis::codec::command_group::{CommandGroup, GroupKind};
 use crate::node::redis::codec::encode::identity_sections;
 use crate::node::redis::connection::server_info::{Identity, lost_data};
 use crate::node::redis::pipeline::evictions::Evictions;
-use crate::node::redis::resp::error_reply::{ErrorReply, misfit, unexpected};
+use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply, unexpected};
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::node::message::{FenceCounterId, NodeError, Request, ViewId};
 use crate::proto::time::Instant;
@@ -61,7 +61,7 @@ pub(crate) fn verify(
         &["role"]
     };
     if must_say.iter().any(|name| identity.fact(name).is_none()) {
-        return Err(misfit("INFO"));
+        return Err(malformed_reply("INFO"));
     }
     identity.check_role()?;
     identity.check_same(incarnation, evictions.are_ignored())?;

@@ -313,7 +313,7 @@ fn is_code(word: &str) -> bool {
 }
 
 /// Returns the error for a malformed reply to `what`.
-pub(crate) fn misfit(what: &str) -> NodeError {
+pub(crate) fn malformed_reply(what: &str) -> NodeError {
     NodeError::new(
         NodeErrorKind::Protocol,
         format!("the server's reply to {what} violates the protocol"),
@@ -324,7 +324,7 @@ pub(crate) fn misfit(what: &str) -> NodeError {
 pub(crate) fn unexpected(reply: Option<Value<'_>>, what: &str) -> NodeError {
     match reply {
         Some(Value::Error(line)) => ErrorReply::parse(line).explain(),
-        _ => misfit(what),
+        _ => malformed_reply(what),
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::node::redis::resp::encoder::command;
-use crate::node::redis::resp::error_reply::{ErrorReply, misfit};
+use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply};
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::node::redis::tracking::hints::WAITER_HINT_TTL;
 use crate::node::wait_queue::{Join, QueueStatus, Waiters};
@@ -256,7 +256,7 @@ impl Queues {
             | (QueueCommand::SkipTracking, Some(Value::Status(_)))
             | (QueueCommand::Probe(_), Some(Value::Int(0)))
             | (QueueCommand::Remove(..), Some(Value::List(0))) => {}
-            _ => return Err(misfit("a command of the wait queue")),
+            _ => return Err(malformed_reply("a command of the wait queue")),
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use crate::node::redis::connection::error::{broken, no_reply, unreachable};
 use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::connection::stream::Stream;
 use crate::node::redis::resp::encoder::command;
-use crate::node::redis::resp::error_reply::{ErrorReply, misfit, unexpected};
+use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply, unexpected};
 use crate::node::redis::resp::parser::{MAX_REPLY, Replies, Value, reply_len};
 use crate::node::redis::tracking::hints::WAITER_HINT_TTL;
 use crate::node::redis::tracking::queues::QueueCommand;
@@ -213,7 +213,7 @@ impl<'a> TrackingConnection<'a> {
         if let Some(Value::Push(_)) = first {
             return self.heed_push(reply);
         }
-        let (ask, _) = self.asked.pop_front().ok_or_else(|| misfit("nothing"))?;
+        let (ask, _) = self.asked.pop_front().ok_or_else(|| malformed_reply("nothing"))?;
         let (watchlist, state) = (&self.tracker.watchlist, &self.tracker.state);
         match (ask, first) {
             (Ask::Queue(request), _) => return self.on_queue_reply(request, whole),
@@ -344,7 +344,7 @@ impl<'a> TrackingConnection<'a> {
                     self.tracker.state.lock().recalls.confirmed();
                 }
                 Some((Ask::Queue(QueueCommand::Subscribe), _)) => {}
-                _ => return Err(misfit("SUBSCRIBE")),
+                _ => return Err(malformed_reply("SUBSCRIBE")),
             },
             _ => {}
         }
