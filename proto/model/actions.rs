@@ -33,7 +33,7 @@ struct Driven {
 fn drive(
     context: &Context<'_>,
     (driver, at): (&mut Driver, &Arc<View>),
-    (Hashed(tenure), token): (&mut Hashed, &Token),
+    (Hashed(lease_state), token): (&mut Hashed, &Token),
     confirmed_at: Instant,
     event: Event,
 ) -> Driven {
@@ -46,10 +46,10 @@ fn drive(
         random: 0.0,
     };
     let mut driven = Driven {
-        outcome: driver.on(tenure, &moment, event),
+        outcome: driver.on(lease_state, &moment, event),
         ..Driven::default()
     };
-    mutations::believe(scenario, tenure, now);
+    mutations::believe(scenario, lease_state, now);
     while let Some(action) = driver.poll() {
         match action {
             Action::Ask(node, step, request) => {
@@ -93,8 +93,8 @@ impl Client {
             Event::Answered { step, .. } => Some(step),
             Event::Start { .. } | Event::Abandoned => None,
         };
-        let held = self.lease.as_mut().map(|lease| &mut lease.tenure);
-        let lease = op.tenure.as_mut().or(held).zip(self.token.as_ref());
+        let held = self.lease.as_mut().map(|lease| &mut lease.lease_state);
+        let lease = op.lease_state.as_mut().or(held).zip(self.token.as_ref());
         let lease = lease.expect("an operation has a lease");
         let driven = drive(context, (driver, &op.view), lease, confirmed_at, event);
         for (to, kind, request) in driven.requests {
@@ -139,11 +139,11 @@ impl Client {
             return;
         };
         let (serial, event) = (*serial, Event::Answered { from, step, answer });
-        let held = (&mut lease.tenure, &lease.token);
+        let held = (&mut lease.lease_state, &lease.token);
         let driven = drive(context, (driver, view), held, context.now(), event);
         assert!(driven.outcome.is_none(), "an outcome is given once");
         if self.op.is_some() && context.model.scenario.is(Mutant::LateGrantVouches) {
-            mutations::vouch_for_seen(&mut lease.tenure.0, context.now());
+            mutations::vouch_for_seen(&mut lease.lease_state.0, context.now());
         }
         if lease.record().newest().known.seen.len() > known.seen.len() {
             context.model.see(Seen::LateAcknowledged);
@@ -169,7 +169,7 @@ impl Client {
         self.end(context, None);
         let Some(lease) = &mut self.lease else { return };
         let is_due = match lease.idle_since {
-            None => lease.tenure.0.take_due(now, span(1)) == Some(Timed::Release),
+            None => lease.lease_state.0.take_due(now, span(1)) == Some(Timed::Release),
             Some(_) if scenario.sleeps => false,
             Some(_) if scenario.is(Mutant::RetainedTooLong) => now >= lease.record().valid_until(),
             Some(_) => !lease.is_of_use(context.ttl(), now),
@@ -183,7 +183,7 @@ impl Client {
     /// Ends the lease because its time is over, or else because of `why`.
     pub(crate) fn end(&mut self, context: &mut Context<'_>, why: Option<Loss>) {
         let lease = self.lease.as_mut();
-        let ending = lease.and_then(|lease| lease.tenure.0.end(why, context.now()));
+        let ending = lease.and_then(|lease| lease.lease_state.0.end(why, context.now()));
         self.settle(context, ending);
     }
 
@@ -217,7 +217,7 @@ impl Client {
     fn let_go(&mut self, context: &Context<'_>) -> Option<Lease> {
         let lease = self.lease.take()?;
         match self.op.as_mut().filter(|_| context.model.scenario.is_hasty) {
-            Some(op) => op.tenure = Some(lease.tenure.clone()),
+            Some(op) => op.lease_state = Some(lease.lease_state.clone()),
             None => (self.op, self.token) = (None, None),
         }
         Some(lease)

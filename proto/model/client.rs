@@ -6,7 +6,7 @@ use ringlock_proto::confirmation::Confirmations;
 use ringlock_proto::driver::Driver;
 use ringlock_proto::lease::Token;
 use ringlock_proto::lease_record::reserve::Reserve;
-use ringlock_proto::lease_record::state::{Tenure, Terms};
+use ringlock_proto::lease_record::state::{LeaseState, Terms};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::{Answer, NodeError, NodeErrorKind, Reply, Request};
 use ringlock_proto::operation::acquire::{AcquireParams, Attempt};
@@ -50,7 +50,7 @@ pub(crate) struct Op {
     pub(crate) serial: u8,
     pub(crate) work: Work,
     /// That of its lease while the client does not hold it: before the grant, and after the end.
-    pub(crate) tenure: Option<Hashed>,
+    pub(crate) lease_state: Option<Hashed>,
     pub(crate) view: Arc<View>,
     pub(crate) t0: u8,
     pub(crate) waits: Vec<(usize, Kind)>,
@@ -87,7 +87,7 @@ impl Op {
 
     /// Whether it is an extend that goes on after the end of its lease.
     pub(crate) fn is_left_over(&self) -> bool {
-        self.tenure.is_some() && matches!(self.machine(), Some(Running::Extend(_)))
+        self.lease_state.is_some() && matches!(self.machine(), Some(Running::Extend(_)))
     }
 
     /// The placement of an operation whose votes alone do not confirm its view.
@@ -148,13 +148,13 @@ impl Client {
             reserve: (scenario.grace > 0).then(reserve),
         };
         let placement = mutations::placement(scenario, &self.view);
-        let tenure = Tenure::new(Arc::clone(&self.view), placement, context.now(), terms);
+        let lease_state = LeaseState::new(Arc::clone(&self.view), placement, context.now(), terms);
         let attempt = Attempt::new(AcquireParams {
             previous_token,
             fences: scenario.fences,
-            ..tenure.attempt(key(), token)
+            ..lease_state.attempt(key(), token)
         });
-        self.begin(context, Running::Attempt(attempt), Some(Hashed(tenure)));
+        self.begin(context, Running::Attempt(attempt), Some(Hashed(lease_state)));
     }
 
     pub(crate) fn extend(&mut self, context: &mut Context<'_>, ticks: u8) {
@@ -170,8 +170,8 @@ impl Client {
             scenario.is(Mutant::ExtendedRetained) || scenario.is(Mutant::SharedRetained);
         lease.is_last |= scenario.retain > 0 && !is_kept_anyway;
         let ttl = ttl(ticks, mutations::max_ttl(scenario, &self.view));
-        let (tenure, newest) = (&mut lease.tenure.0, Some(Arc::clone(&self.view)));
-        let params = tenure.extend(newest, (&key(), &lease.token), ttl, context.now());
+        let (lease_state, newest) = (&mut lease.lease_state.0, Some(Arc::clone(&self.view)));
+        let params = lease_state.extend(newest, (&key(), &lease.token), ttl, context.now());
         let mut params = params.expect("it is granted");
         params.valid_until = params.valid_until + late;
         if scenario.is(Mutant::LongerTtlGranted) {
@@ -296,10 +296,10 @@ impl Client {
         }
     }
 
-    fn begin(&mut self, context: &mut Context<'_>, running: Running, tenure: Option<Hashed>) {
+    fn begin(&mut self, context: &mut Context<'_>, running: Running, lease_state: Option<Hashed>) {
         let work = Work::Driven(Driver::new(running));
         let mut op = self.next_op(context, work, Arc::clone(&self.view));
-        op.tenure = tenure;
+        op.lease_state = lease_state;
         let probes = |placement| self.confirmations.probes(&op.view, placement, at(op.t0));
         let probes = op.unconfirmed().map(probes).unwrap_or_default();
         self.feed(context, op, Event::Start { probes });
@@ -318,7 +318,7 @@ impl Client {
         let op = Op {
             serial: self.serial,
             work,
-            tenure: None,
+            lease_state: None,
             view,
             t0: context.tick,
             waits: Vec::new(),

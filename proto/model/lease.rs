@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ringlock_proto::driver::Driver;
 use ringlock_proto::lease::{Token, Ttl};
 use ringlock_proto::lease_record::record::LeaseRecord;
-use ringlock_proto::lease_record::state::Tenure;
+use ringlock_proto::lease_record::state::LeaseState;
 use ringlock_proto::membership::view::View;
 use ringlock_proto::time::Instant;
 
@@ -16,7 +16,7 @@ use crate::scenario::span;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Lease {
     pub(crate) token: Token,
-    pub(crate) tenure: Hashed,
+    pub(crate) lease_state: Hashed,
     /// Whether another client could have had a quorum since the last success.
     pub(crate) has_gap: bool,
     /// The operation that finished last, and its view: it still processes late
@@ -35,7 +35,7 @@ pub(crate) struct Lease {
 /// A tenure as part of a state. When it was asked for and granted has no effect in any world,
 /// and would multiply the states.
 #[derive(Clone, Debug)]
-pub(crate) struct Hashed(pub(crate) Tenure<Arc<View>>);
+pub(crate) struct Hashed(pub(crate) LeaseState<Arc<View>>);
 
 impl Hashed {
     fn essence(&self) -> impl Eq + Hash {
@@ -59,7 +59,7 @@ impl Hash for Hashed {
 
 impl Lease {
     pub(crate) fn record(&self) -> &LeaseRecord<Arc<View>> {
-        self.tenure.0.record()
+        self.lease_state.0.record()
     }
 
     /// Whether it can be extended in `view`.

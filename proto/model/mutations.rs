@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ringlock_proto::confirmation::Confirmations;
 use ringlock_proto::lease::{Fence, Ttl};
-use ringlock_proto::lease_record::state::Tenure;
+use ringlock_proto::lease_record::state::LeaseState;
 use ringlock_proto::membership::recovery::START_LEAP;
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
@@ -24,17 +24,17 @@ use crate::scenario::{Mutant, Scenario, at, span, ttl};
 use crate::sealed;
 
 /// Adds what is assumed of the entries to what is known.
-pub(crate) fn believe(scenario: &Scenario, tenure: &mut Tenure<Arc<View>>, now: Instant) {
+pub(crate) fn believe(scenario: &Scenario, lease_state: &mut LeaseState<Arc<View>>, now: Instant) {
     if scenario.is(Mutant::SeenVouches) {
-        vouch_for_seen(tenure, now);
+        vouch_for_seen(lease_state, now);
     }
 }
 
 /// Lets every entry vouch that was seen.
-pub(crate) fn vouch_for_seen(tenure: &mut Tenure<Arc<View>>, now: Instant) {
-    let newest = tenure.record().newest().clone();
+pub(crate) fn vouch_for_seen(lease_state: &mut LeaseState<Arc<View>>, now: Instant) {
+    let newest = lease_state.record().newest().clone();
     let assumed = (Known::vouched(newest.known.seen), VoterSet::NONE);
-    tenure.acknowledge(&newest.at, &newest.placement, assumed, now);
+    lease_state.acknowledge(&newest.at, &newest.placement, assumed, now);
 }
 
 /// Whether a request of `op` is left out, which follows an answer to the step `after`.
@@ -113,14 +113,14 @@ pub(crate) fn pass_on(
     in_force: &View,
     (ttl, now): (Ttl, Instant),
 ) -> Option<Fence> {
-    let tenure = &mut lease.tenure.0;
-    let before = tenure.fence();
+    let lease_state = &mut lease.lease_state.0;
+    let before = lease_state.fence();
     let lasts_until = if scenario.is(Mutant::HandOverLate) {
         valid_until(now, ttl.get())
     } else {
         lease.lasts_until
     };
-    let fence = tenure.pass_on(lasts_until, (ttl, true), None, now, 0.0)?;
+    let fence = lease_state.pass_on(lasts_until, (ttl, true), None, now, 0.0)?;
     match scenario.mutant {
         Some(Mutant::FenceTwice) => before,
         Some(Mutant::RetainedOverView) => Fence::new(in_force.id().epoch, fence.counter()),

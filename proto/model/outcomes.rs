@@ -61,7 +61,7 @@ impl Client {
     ) {
         match result {
             Ok(grant) => {
-                let (Work::Driven(driver), Some(tenure)) = (op.work, op.tenure) else {
+                let (Work::Driven(driver), Some(lease_state)) = (op.work, op.lease_state) else {
                     return;
                 };
                 let Running::Attempt(machine) = driver.machine() else {
@@ -87,7 +87,7 @@ impl Client {
                 let is_extendable = context.model.scenario.extends[context.who] > 0;
                 self.lease = Some(Lease {
                     token: machine.params().token.clone(),
-                    tenure,
+                    lease_state,
                     has_gap: false,
                     tail: is_extendable.then_some((op.serial, driver, op.view)),
                     lasts_until: grant.valid_until,

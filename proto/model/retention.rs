@@ -17,7 +17,7 @@ impl Client {
     /// The holder ends the lease, which stays with the process.
     pub(crate) fn rest_lease(&mut self, context: &mut Context<'_>) {
         if let Some(lease) = &mut self.lease {
-            lease.tenure.0.end(Some(Loss::Released), context.now());
+            lease.lease_state.0.end(Some(Loss::Released), context.now());
             lease.idle_since = Some(context.tick);
         }
     }

@@ -31,7 +31,7 @@ impl Client {
     pub(crate) fn is_holder(&self) -> bool {
         self.lease
             .as_ref()
-            .is_some_and(|lease| lease.tenure.0.is_held())
+            .is_some_and(|lease| lease.lease_state.0.is_held())
     }
 
     /// Ends the lease, whose entries stay for the one who adopts it.

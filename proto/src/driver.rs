@@ -1,5 +1,5 @@
 //! Connects an operation to its lease. The driver passes each event to the operation's state
-//! machine, records the result in the [`Tenure`], and queues the requests and timers that follow.
+//! machine, records the result in the [`LeaseState`], and queues the requests and timers that follow.
 //!
 //! The router, the simulation and the model checker all run this driver. They differ only in how
 //! they execute an [`Action`].
@@ -8,7 +8,7 @@ use ringlock_ring::NodeIndex;
 
 use crate::lease::{Holder, Loss};
 use crate::lease_record::position::InView;
-use crate::lease_record::state::{Ending, Tenure};
+use crate::lease_record::state::{Ending, LeaseState};
 use crate::node::message::{Answer, NodeError, NodeErrorKind, Reply, Request};
 use crate::operation::known::Known;
 use crate::operation::machine::{Effects, Event, Machine, Step};
@@ -49,7 +49,7 @@ pub enum Action {
     Release(NodeIndex, Option<Request>),
     /// Wake the lease at this time, although it is not kept alive.
     Wake(Instant),
-    /// Call [`Tenure::take_confirmation`] at this time, and extend the lease by its result.
+    /// Call [`LeaseState::take_confirmation`] at this time, and extend the lease by its result.
     Confirm(Instant),
     /// The lease is over.
     End(Ending),
@@ -97,7 +97,7 @@ impl Driver {
     #[inline]
     pub fn on<V: InView + Clone>(
         &mut self,
-        lease: &mut Tenure<V>,
+        lease: &mut LeaseState<V>,
         moment: &Moment<'_, V>,
         mut event: Event,
     ) -> Option<Outcome> {
@@ -166,7 +166,7 @@ impl Driver {
         }
     }
 
-    fn end<V: InView + Clone>(&mut self, lease: &mut Tenure<V>, why: Option<Loss>, now: Instant) {
+    fn end<V: InView + Clone>(&mut self, lease: &mut LeaseState<V>, why: Option<Loss>, now: Instant) {
         if let Some(ending) = lease.end(why, now) {
             self.outbox.end = Some(ending);
         }
@@ -175,7 +175,7 @@ impl Driver {
     /// Schedules the release of an entry that would otherwise outlive its lease (B5, B12).
     fn clean_up_late_entry<V: InView + Clone>(
         &mut self,
-        lease: &Tenure<V>,
+        lease: &LeaseState<V>,
         (from, step, answer): (NodeIndex, Step, &Answer),
         now: Instant,
     ) {
@@ -203,7 +203,7 @@ impl Driver {
     #[inline]
     fn record<V: InView + Clone>(
         &mut self,
-        lease: &mut Tenure<V>,
+        lease: &mut LeaseState<V>,
         moment: &Moment<'_, V>,
         effects: &Effects<Outcome>,
     ) -> bool {
@@ -279,14 +279,14 @@ mod tests {
     /// An operation at three nodes.
     struct Run {
         driver: Driver,
-        lease: Tenure<Arc<View>>,
+        lease: LeaseState<Arc<View>>,
         now: Instant,
         is_shared: bool,
     }
 
     impl Run {
         /// Extends `lease` if it is granted, and else asks for it.
-        fn new(mut lease: Tenure<Arc<View>>) -> Self {
+        fn new(mut lease: LeaseState<Arc<View>>) -> Self {
             let token = Token::new(1, None);
             let machine = match lease.extend(None, (&key(0), &token), terms().ttl, T0) {
                 Some(params) => Running::Extend(Extend::new(params)),

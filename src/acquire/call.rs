@@ -45,7 +45,7 @@ use crate::lease::owner_attempt::PendingAttempt;
 use crate::lease::retained::idle::NextHolder;
 use crate::lease::state::Lease;
 use crate::proto::lease::Key;
-use crate::proto::lease_record::state::Tenure;
+use crate::proto::lease_record::state::LeaseState;
 use crate::proto::node::wait_queue::WaiterProfile;
 use crate::proto::operation::acquire::{Denied, Grant};
 use crate::proto::time::Instant;
@@ -158,7 +158,7 @@ impl Contest<'_> {
             Blocker::Holder(lease) => Error::Contended {
                 key: self.key.clone(),
                 holder: Some(lease.token.holder()),
-                remaining: Some(lease.read(Tenure::valid_until).saturating_since(now)),
+                remaining: Some(lease.read(LeaseState::valid_until).saturating_since(now)),
             },
         };
         Err(self.give_up(0, self.adopting(busy)))

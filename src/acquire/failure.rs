@@ -10,7 +10,7 @@ use crate::cluster::nodes::ViewNodes;
 use crate::error::{Cause, Error, Loss, NodeCause};
 use crate::lease::state::Lease;
 use crate::proto::lease::Holder;
-use crate::proto::lease_record::state::Tenure;
+use crate::proto::lease_record::state::LeaseState;
 use crate::proto::node::message::{CurrentHolder, NodeErrorKind};
 use crate::proto::operation::acquire::{Denied, DenyReason};
 use crate::proto::operation::machine::Refusal;
@@ -45,7 +45,7 @@ impl FailedAttempt {
         let is_outdated = refusals.iter().any(|(node, refusal)| {
             matches!(refusal, Refusal::Stale(serving) if view_nodes.is_news(*node, *serving))
         });
-        let placement = lease.read(|tenure| tenure.base().placement);
+        let placement = lease.read(|lease_state| lease_state.base().placement);
         let is_silence = is_silence(lease, &placement, &denied);
         let conflict = Conflict::from_refusals(&placement, denied.granted, refusals);
         let is_contended = is_contended(&placement, &denied);
@@ -56,7 +56,7 @@ impl FailedAttempt {
         };
         Self {
             view_nodes: Arc::clone(view_nodes),
-            began: lease.read(Tenure::began),
+            began: lease.read(LeaseState::began),
             error,
             conflict,
             is_outdated,
@@ -69,9 +69,9 @@ impl FailedAttempt {
         count(lease, false);
         Self {
             view_nodes: Arc::clone(&lease.view_nodes),
-            began: lease.read(Tenure::began),
+            began: lease.read(LeaseState::began),
             error: Error::Closed,
-            conflict: Conflict::from_refusals(&lease.read(|tenure| tenure.base().placement), 0, &[]),
+            conflict: Conflict::from_refusals(&lease.read(|lease_state| lease_state.base().placement), 0, &[]),
             is_outdated: false,
             is_silence: false,
         }

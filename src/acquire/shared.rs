@@ -14,7 +14,7 @@ use crate::lease::local_queue::QueueHistory;
 use crate::lease::readers::{ReadTerms, SharedKey};
 use crate::lease::state::Lease;
 use crate::proto::lease::Key;
-use crate::proto::lease_record::state::Tenure;
+use crate::proto::lease_record::state::LeaseState;
 use crate::telemetry::stats::CallMetrics;
 
 impl Acquire {
@@ -159,7 +159,7 @@ impl Contest<'_> {
         };
         let lease = place.join(terms, now)?;
         call.leases.counters().reused.add_one();
-        let fence = lease.read(Tenure::fence)?;
+        let fence = lease.read(LeaseState::fence)?;
         let won = Granted { lease, fence };
         metrics.granted(|| now.saturating_since(limits.started));
         won.announce();

@@ -46,7 +46,7 @@ impl Due for Confirmation {
         if let Some(retained) = lease.retained.as_ref().filter(|it| !it.is_over()) {
             return (now < retained.until).then(|| retained.until + CONFIRMATION_DELAY);
         }
-        let ttl = lease.update(|tenure| tenure.take_confirmation(now))?;
+        let ttl = lease.update(|lease_state| lease_state.take_confirmation(now))?;
         // The lease records the outcome.
         drop(lease.renew(ttl));
         None

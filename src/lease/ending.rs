@@ -35,7 +35,7 @@ use crate::lease::local_queue::ticket::HeldTurn;
 use crate::lease::scheduler::{Due, Outstanding};
 use crate::lease::state::Lease;
 use crate::lease::fairness::Streak;
-use crate::proto::lease_record::state::{Afterwards, Ending, Tenure};
+use crate::proto::lease_record::state::{Afterwards, Ending, LeaseState};
 use crate::proto::time::Instant;
 use crate::telemetry::events;
 
@@ -56,7 +56,7 @@ impl Lease {
         // neither, and finish before the release is sent.
         let is_awaited = why.is_some() && self.context.lifecycle.is_shut();
         let _release = is_awaited.then(|| Outstanding::by(&self.context.scheduler));
-        let (ending, loss) = self.update(|tenure| (tenure.end(why, now), tenure.ended()));
+        let (ending, loss) = self.update(|lease_state| (lease_state.end(why, now), lease_state.ended()));
         let Some(ending) = ending else { return loss };
         self.finish(ending, now);
         loss.filter(|_| loss != why)
@@ -76,16 +76,16 @@ impl Lease {
 
     /// Cleans up an ended lease: records metrics, disposes of the entries and passes the turn on.
     pub(super) fn finish(self: &Arc<Self>, Ending { loss, afterwards }: Ending, now: Instant) {
-        debug_assert!(self.read(Tenure::ended).is_some(), "R3: the lease is over");
+        debug_assert!(self.read(LeaseState::ended).is_some(), "R3: the lease is over");
         let counters = &self.context.counters;
         if !matches!(loss, Loss::Released | Loss::HandedOver) {
             counters.lost(loss);
             // Unlock the state before emitting the event, because a subscriber may read the lease.
-            let fence = self.read(Tenure::fence);
+            let fence = self.read(LeaseState::fence);
             events::lease_lost(&self.key, fence, loss);
         }
         let mut state = self.state.lock();
-        let (mut turn, granted_at) = (state.take_turn(), state.tenure.granted_at());
+        let (mut turn, granted_at) = (state.take_turn(), state.lease_state.granted_at());
         drop(state);
         let held = now.saturating_since(granted_at);
         counters.meter.hold.note_span(held);
@@ -126,7 +126,7 @@ impl Lease {
         }
         // I1: each caller needs its own fencing token from the lease's block. A token beyond the
         // block could also be issued to another client.
-        let has_fence = self.read(|tenure| tenure.record().has_spare_fence());
+        let has_fence = self.read(|lease_state| lease_state.record().has_spare_fence());
         if !has_fence {
             retained.wear_out();
         }
@@ -161,7 +161,7 @@ impl Lease {
             if let Some(loss) = self.check(clock::now()) {
                 return loss;
             }
-            let until = self.read(Tenure::valid_until);
+            let until = self.read(LeaseState::valid_until);
             clock::within(Some(until), notified).await;
         }
     }
@@ -169,7 +169,7 @@ impl Lease {
 
 impl Expires for Lease {
     fn valid_until(&self) -> Instant {
-        self.read(Tenure::valid_until)
+        self.read(LeaseState::valid_until)
     }
 
     fn is_over(self: &Arc<Self>, now: Instant) -> bool {

@@ -14,7 +14,7 @@ use crate::lease::local_queue::ticket::Ticket;
 use crate::lease::renewal::Renewals;
 use crate::lease::state::Lease;
 use crate::proto::lease::{Fence, HandedOver, Key, Ttl};
-use crate::proto::lease_record::state::Tenure;
+use crate::proto::lease_record::state::LeaseState;
 use crate::proto::node::message::ViewId;
 use crate::proto::operation::extend::ExtendOutcome;
 use crate::proto::operation::machine::Refusal;
@@ -135,7 +135,7 @@ impl Guard {
     /// Returns the time from `started` to the grant.
     pub(crate) fn waited_since(&self, started: Instant) -> Duration {
         self.lease
-            .read(Tenure::granted_at)
+            .read(LeaseState::granted_at)
             .saturating_since(started)
     }
 
@@ -178,13 +178,13 @@ impl Guard {
     pub fn valid_until(&self) -> Instant {
         match self.is_elsewhere() {
             true => Instant::default(),
-            false => self.lease.read(Tenure::valid_until),
+            false => self.lease.read(LeaseState::valid_until),
         }
     }
 
     /// Returns the expiry time without regard to `max_hold`, which may end the lease earlier.
     pub(crate) fn extended_until(&self) -> Instant {
-        self.lease.read(|tenure| tenure.record().valid_until())
+        self.lease.read(|lease_state| lease_state.record().valid_until())
     }
 
     /// Returns the time left on the lease, or zero once it has ended for any reason.
@@ -195,7 +195,7 @@ impl Guard {
         let now = clock::now();
         match self.lease.check(now) {
             Some(_) => Duration::ZERO,
-            None => self.lease.read(Tenure::valid_until).saturating_since(now),
+            None => self.lease.read(LeaseState::valid_until).saturating_since(now),
         }
     }
 
@@ -308,7 +308,7 @@ impl Guard {
         loop {
             let extend = lease.renew(ttl)?;
             let (view_nodes, placement) = extend.place();
-            let valid_until = lease.read(Tenure::valid_until);
+            let valid_until = lease.read(LeaseState::valid_until);
             let limit = valid_until + lease.view_nodes.node_timeout(lease.ttl);
             let Some(Outcome::Extend(extended)) = extend.by(limit).await else {
                 self.lifecycle().check_tasks()?;

@@ -113,7 +113,7 @@ impl Operation {
             random: rand::random(),
         };
         let mut core = self.core.lock();
-        if let Some(outcome) = lease.update(|tenure| core.driver.on(tenure, &moment, event)) {
+        if let Some(outcome) = lease.update(|lease_state| core.driver.on(lease_state, &moment, event)) {
             if let Outcome::Extend(outcome) = &outcome {
                 self.count(outcome);
             }

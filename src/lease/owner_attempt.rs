@@ -13,7 +13,7 @@ use crate::lease::operation::{Operation, OperationFuture};
 use crate::lease::state::{Lease, Phase, AttemptProgress};
 use crate::node::{ReplyTo, Sink};
 use crate::proto::lease::Token;
-use crate::proto::lease_record::state::Tenure;
+use crate::proto::lease_record::state::LeaseState;
 use crate::proto::node::message::{Answer, Request};
 use crate::proto::operation::acquire::{Denied, Grant, has_made_nothing};
 use crate::proto::operation::owner_attempt::OwnerAttempt;
@@ -111,7 +111,7 @@ impl Drop for OwnerFuture {
 /// sending if the key has several nodes, or other nodes must confirm the view (G3).
 fn ask_owner(lease: &Arc<Lease>, limit: Option<Instant>) -> bool {
     let at = &lease.view_nodes;
-    let (placement, t0) = lease.read(|tenure| (tenure.base().placement, tenure.began()));
+    let (placement, t0) = lease.read(|lease_state| (lease_state.base().placement, lease_state.began()));
     let &[owner] = placement.nodes() else {
         return false;
     };
@@ -121,7 +121,7 @@ fn ask_owner(lease: &Arc<Lease>, limit: Option<Instant>) -> bool {
     }
     let mut state = lease.state.lock();
     state.phase = Phase::Asked(AttemptProgress::default());
-    let (ttl, count) = lease.asks_for(&state.tenure);
+    let (ttl, count) = lease.asks_for(&state.lease_state);
     drop(state);
     let request = Request::Acquire {
         view: at.view.id(),
@@ -143,7 +143,7 @@ fn ask_owner(lease: &Arc<Lease>, limit: Option<Instant>) -> bool {
 /// Handles the owner's reply, which may arrive after the caller has given up.
 pub(super) fn answered(lease: &Arc<Lease>, owner: NodeIndex, answer: Answer) {
     let (at, now) = (&lease.view_nodes, clock::now());
-    let (t0, (ttl, fences)) = lease.read(|tenure| (tenure.began(), lease.asks_for(tenure)));
+    let (t0, (ttl, fences)) = lease.read(|lease_state| (lease_state.began(), lease.asks_for(lease_state)));
     at.heard(owner, &answer, t0, Some(now.saturating_since(t0)));
     let confirmed_at = at.confirmations.for_operation(&at.view, t0);
     let is_untouched = has_made_nothing(&answer);
@@ -169,8 +169,8 @@ pub(super) fn answered(lease: &Arc<Lease>, owner: NodeIndex, answer: Answer) {
     verdict.outcome = Some(outcome);
     if let Some(grant) = grant {
         let counters = &lease.context.counters;
-        state.update(counters, |tenure| {
-            tenure.granted(&grant, now, rand::random())
+        state.update(counters, |lease_state| {
+            lease_state.granted(&grant, now, rand::random())
         });
     }
     drop(state);
@@ -180,7 +180,7 @@ pub(super) fn answered(lease: &Arc<Lease>, owner: NodeIndex, answer: Answer) {
 /// Abandons the attempt, and releases the entry that the owner may have created.
 fn abandon(lease: &Arc<Lease>, now: Instant) {
     let mut state = lease.state.lock();
-    state.update(&lease.context.counters, Tenure::abandon);
+    state.update(&lease.context.counters, LeaseState::abandon);
     let Phase::Asked(verdict) = &state.phase else {
         return;
     };

@@ -116,11 +116,11 @@ impl SharedKey {
             let leases = self.leases.lock();
             let offer = &leases[usize::from(terms.kept_until.is_some())];
             let lease = offer.lease.upgrade()?;
-            let (granted_at, valid_until, keep_alive) = lease.read(|tenure| {
+            let (granted_at, valid_until, keep_alive) = lease.read(|lease_state| {
                 (
-                    tenure.granted_at(),
-                    tenure.valid_until(),
-                    tenure.terms().keep_alive,
+                    lease_state.granted_at(),
+                    lease_state.valid_until(),
+                    lease_state.terms().keep_alive,
                 )
             });
             let has_waited = terms.called_at <= granted_at;
@@ -170,7 +170,7 @@ impl SharedKey {
             lease: Arc::downgrade(lease),
             joined: AtomicU32::new(0),
         };
-        let kind = usize::from(lease.read(|tenure| tenure.terms().keep_alive).is_some());
+        let kind = usize::from(lease.read(|lease_state| lease_state.terms().keep_alive).is_some());
         let before = std::mem::replace(&mut self.leases.lock()[kind], offer);
         drop(before);
     }

@@ -37,7 +37,7 @@ impl Lease {
             waker: None,
             outstanding: Some(Outstanding::by(&self.context.scheduler)),
         });
-        let record = state.tenure.record();
+        let record = state.lease_state.record();
         let placement = record.base().placement;
         let elsewhere = record.elsewhere(now, |at, node| Arc::as_ptr(&at.handle(node).node).addr());
         drop(state);
@@ -75,7 +75,7 @@ impl Lease {
     fn on_release<T>(&self, act: impl FnOnce(&mut ReleaseProgress, &Placement) -> T) -> Option<T> {
         let state = &mut *self.state.lock();
         match &mut state.phase {
-            Phase::Released(release) => Some(act(release, &state.tenure.base().placement)),
+            Phase::Released(release) => Some(act(release, &state.lease_state.base().placement)),
             Phase::Asked(_) | Phase::Held(_) => None,
         }
     }

@@ -16,7 +16,7 @@ use crate::lease::retained::Retained;
 use crate::lease::scheduler::Due;
 use crate::lease::state::Lease;
 use crate::proto::lease::Ttl;
-use crate::proto::lease_record::state::{Tenure, Timed};
+use crate::proto::lease_record::state::{LeaseState, Timed};
 use crate::proto::operation::extend::{Extend, ExtendParams};
 use crate::proto::operation::running::Running;
 use crate::proto::time::Instant;
@@ -25,7 +25,7 @@ use crate::runtime::task::{Boxed, SameProcess};
 impl Lease {
     /// Schedules the lease's renewals, if keep-alive was requested.
     pub(crate) fn keep(self: &Arc<Self>) {
-        let Some(keep_alive) = self.read(|tenure| tenure.terms().keep_alive) else {
+        let Some(keep_alive) = self.read(|lease_state| lease_state.terms().keep_alive) else {
             return;
         };
         // A retained lease has a full TTL left until its retention ends. Keep-alive starts then.
@@ -35,7 +35,7 @@ impl Lease {
             return;
         }
         let node_timeout = self.view_nodes.node_timeout(self.ttl);
-        let due = self.read(|tenure| tenure.first_wake(clock::now(), node_timeout));
+        let due = self.read(|lease_state| lease_state.first_wake(clock::now(), node_timeout));
         let item = Arc::clone(self) as Arc<dyn Due>;
         // Once the task has ended, the lease lapses at its end.
         let _ = self.context.scheduler.schedule(item, due);
@@ -49,7 +49,7 @@ impl Lease {
         // with other processes from now on.
         let is_opened = over.is_none() && self.sharing.open();
         let begun = match over {
-            None => self.update(|tenure| extend(tenure, self, ttl, t0)),
+            None => self.update(|lease_state| extend(lease_state, self, ttl, t0)),
             Some(_) => None,
         };
         let Some((at, params)) = begun else {
@@ -85,15 +85,15 @@ impl Lease {
 /// Returns the newest view and the parameters to extend `lease` to `ttl` at `t0`, or `None` if the
 /// lease is not held.
 fn extend(
-    tenure: &mut Tenure<Arc<ViewNodes>>,
+    lease_state: &mut LeaseState<Arc<ViewNodes>>,
     lease: &Lease,
     ttl: Ttl,
     t0: Instant,
 ) -> Option<(Arc<ViewNodes>, ExtendParams)> {
-    let newest = tenure.record().newest().at.newest().map(Arc::clone);
+    let newest = lease_state.record().newest().at.newest().map(Arc::clone);
     let token = lease.present_token();
-    let params = tenure.extend(newest, (&lease.key, &token), ttl, t0)?;
-    Some((Arc::clone(&tenure.record().newest().at), params))
+    let params = lease_state.extend(newest, (&lease.key, &token), ttl, t0)?;
+    Some((Arc::clone(&lease_state.record().newest().at), params))
 }
 
 /// The timer of a lease.
@@ -101,7 +101,7 @@ impl Due for Lease {
     fn run(self: Arc<Self>, now: Instant) -> Option<Instant> {
         self.check(now);
         let node_timeout = self.view_nodes.node_timeout(self.ttl);
-        match self.update(|tenure| tenure.take_due(now, node_timeout)) {
+        match self.update(|lease_state| lease_state.take_due(now, node_timeout)) {
             // The lease records the outcome.
             Some(Timed::Extend) => drop(self.renew(self.ttl)),
             Some(Timed::Release) => {
@@ -112,11 +112,11 @@ impl Due for Lease {
             }
             None => {}
         }
-        self.read(|tenure| tenure.wake_at(now))
+        self.read(|lease_state| lease_state.wake_at(now))
     }
 
     fn view_changed(&self, now: Instant) -> bool {
-        self.update(|tenure| tenure.view_changed(now))
+        self.update(|lease_state| lease_state.view_changed(now))
     }
 }
 
@@ -139,7 +139,7 @@ impl Renewals {
     pub(crate) fn new(lease: &Arc<Lease>) -> Self {
         let origin = &lease.context.lifecycle.origin;
         let next =
-            (!origin.is_elsewhere()).then(|| next_after(lease, lease.read(Tenure::valid_until)));
+            (!origin.is_elsewhere()).then(|| next_after(lease, lease.read(LeaseState::valid_until)));
         Self { next }
     }
 
@@ -165,7 +165,7 @@ async fn renewed_after(lease: Arc<Lease>, end: Instant) -> Option<Renewed> {
         if lease.check(clock::now()).is_some() {
             return None;
         }
-        let until = lease.read(Tenure::valid_until);
+        let until = lease.read(LeaseState::valid_until);
         if until > end {
             return Some((lease, until));
         }

@@ -1,6 +1,6 @@
 //! One lease in this process, shared by its guard, the scheduler and the operations in flight.
 //!
-//! The lease's [`Tenure`] makes the protocol decisions. This module reads and updates that state,
+//! The lease's [`LeaseState`] makes the protocol decisions. This module reads and updates that state,
 //! `renewal.rs` extends the lease, `ending.rs` ends it, and `release.rs` removes its entries.
 
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::lease::retained::{BLOCK, Retained};
 use crate::lease::scheduler::Outstanding;
 use crate::lease::sharing::Sharing;
 use crate::proto::lease::{Key, Mode, Token, Ttl};
-use crate::proto::lease_record::state::{Tenure, Terms};
+use crate::proto::lease_record::state::{LeaseState, Terms};
 use crate::proto::operation::acquire::{AcquireParams, Denied, Grant};
 use crate::proto::operation::release::ReleaseVotes;
 use crate::proto::time::Instant;
@@ -40,7 +40,7 @@ pub(crate) struct Lease {
 
 #[derive(Debug)]
 pub(super) struct State {
-    pub(super) tenure: Tenure<Arc<ViewNodes>>,
+    pub(super) lease_state: LeaseState<Arc<ViewNodes>>,
     pub(super) phase: Phase,
     /// Wakes tasks that await the lease's end or an extend. Allocated on first use.
     pub(super) signal: Option<Arc<Notify>>,
@@ -76,9 +76,9 @@ pub(super) struct ReleaseProgress {
 }
 
 impl State {
-    pub(super) fn new(tenure: Tenure<Arc<ViewNodes>>) -> Mutex<Self> {
+    pub(super) fn new(lease_state: LeaseState<Arc<ViewNodes>>) -> Mutex<Self> {
         Mutex::new(Self {
-            tenure,
+            lease_state,
             phase: Phase::Held(None),
             signal: None,
         })
@@ -90,12 +90,12 @@ impl State {
     pub(super) fn update<T>(
         &mut self,
         counters: &Counters,
-        change: impl FnOnce(&mut Tenure<Arc<ViewNodes>>) -> T,
+        change: impl FnOnce(&mut LeaseState<Arc<ViewNodes>>) -> T,
     ) -> T {
-        let standing = |tenure: &Tenure<_>| (tenure.is_held(), tenure.record().valid_until());
-        let before = standing(&self.tenure);
-        let changed = change(&mut self.tenure);
-        let after = standing(&self.tenure);
+        let standing = |lease_state: &LeaseState<_>| (lease_state.is_held(), lease_state.record().valid_until());
+        let before = standing(&self.lease_state);
+        let changed = change(&mut self.lease_state);
+        let after = standing(&self.lease_state);
         match (before.0, after.0) {
             (false, true) => counters.held.came(),
             (true, false) => counters.held.went(),
@@ -138,7 +138,7 @@ impl Lease {
         Arc::new(Self {
             ttl: terms.ttl,
             context,
-            state: State::new(Tenure::new(
+            state: State::new(LeaseState::new(
                 Arc::clone(&view_nodes),
                 placement,
                 began,
@@ -153,32 +153,32 @@ impl Lease {
     }
 
     /// Calls `read` on the lease's protocol state, under the lock.
-    pub(crate) fn read<T>(&self, read: impl FnOnce(&Tenure<Arc<ViewNodes>>) -> T) -> T {
-        read(&self.state.lock().tenure)
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&LeaseState<Arc<ViewNodes>>) -> T) -> T {
+        read(&self.state.lock().lease_state)
     }
 
     /// Changes the lease's protocol state, under the lock; see [`State::update`].
     #[inline]
-    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut Tenure<Arc<ViewNodes>>) -> T) -> T {
+    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut LeaseState<Arc<ViewNodes>>) -> T) -> T {
         self.state.lock().update(&self.context.counters, change)
     }
 
     /// Returns the parameters of the lease's attempt.
     #[inline]
     pub(crate) fn params(&self) -> AcquireParams {
-        self.read(|tenure| {
-            let mut params = tenure.attempt(self.key.clone(), self.token.clone());
-            (params.ttl, params.fences) = self.asks_for(tenure);
+        self.read(|lease_state| {
+            let mut params = lease_state.attempt(self.key.clone(), self.token.clone());
+            (params.ttl, params.fences) = self.asks_for(lease_state);
             params
         })
     }
 
     /// Returns the entry TTL and the number of fencing tokens to request. A retained lease needs
     /// more of both for its later callers (I1).
-    pub(super) fn asks_for(&self, tenure: &Tenure<Arc<ViewNodes>>) -> (Ttl, u16) {
+    pub(super) fn asks_for(&self, lease_state: &LeaseState<Arc<ViewNodes>>) -> (Ttl, u16) {
         match &self.retained {
             Some(retained) => (retained.ttl, BLOCK),
-            None => (tenure.entry_ttl(), 1),
+            None => (lease_state.entry_ttl(), 1),
         }
     }
 
@@ -195,8 +195,8 @@ impl Lease {
     pub(crate) fn hold(self: &Arc<Self>, ticket: Ticket<Self>) {
         let mut turn = ticket.hold(self);
         let mut state = self.state.lock();
-        turn.count_grant(state.tenure.rtt());
-        if let (true, Phase::Held(held)) = (state.tenure.is_held(), &mut state.phase) {
+        turn.count_grant(state.lease_state.rtt());
+        if let (true, Phase::Held(held)) = (state.lease_state.is_held(), &mut state.phase) {
             *held = Some(turn);
             return;
         }
@@ -212,8 +212,8 @@ impl Lease {
 
     /// Returns the view of the last successful extend, or `None` if that is the view of the grant.
     pub(crate) fn later_view(&self) -> Option<Arc<ViewNodes>> {
-        self.read(|tenure| {
-            let at = &tenure.base().at;
+        self.read(|lease_state| {
+            let at = &lease_state.base().at;
             (!Arc::ptr_eq(at, &self.view_nodes)).then(|| Arc::clone(at))
         })
     }

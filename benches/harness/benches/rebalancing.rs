@@ -243,8 +243,8 @@ async fn work(reported: &str) {
     order("rest").await;
     rest.send_replace(true);
     let mut failures = 0;
-    for (tenures, failed) in tasks.join_all().await {
-        tenures.iter().for_each(|grant| println!("{grant}"));
+    for (held_leases, failed) in tasks.join_all().await {
+        held_leases.iter().for_each(|grant| println!("{grant}"));
         failures += failed;
     }
     println!("> failures {failures}");
@@ -270,7 +270,7 @@ async fn keep(
     mut resting: watch::Receiver<bool>,
     ready: Arc<tokio::sync::Semaphore>,
 ) -> Tally {
-    let mut tenures = Vec::new();
+    let mut held_leases = Vec::new();
     let mut failures = 0;
     while !*resting.borrow_and_update() {
         let asked = now();
@@ -279,7 +279,7 @@ async fn keep(
             continue;
         };
         let from = now();
-        if tenures.is_empty() {
+        if held_leases.is_empty() {
             ready.add_permits(1);
         }
         let loss = tokio::select! {
@@ -287,14 +287,14 @@ async fn keep(
             _ = resting.changed() => guard.loss(),
         };
         let owner = || router.route(&key).unwrap().owner.to_string();
-        tenures.push(Grant {
+        held_leases.push(Grant {
             is_kept: true,
             lost_with: loss.map(|_| owner()),
             ..Grant::new(&guard, asked, from)
         });
         let _ = guard.release().await;
     }
-    (tenures, failures)
+    (held_leases, failures)
 }
 
 fn kept_key(worker: usize, lease: usize) -> String {
@@ -304,21 +304,21 @@ fn kept_key(worker: usize, lease: usize) -> String {
 /// Tries each of `keys` in turn, which another process keeps alive. A refusal is the expected
 /// answer. A grant is an overlap unless that process had lost or released its lease.
 async fn challenge(router: Router, keys: Vec<String>, resting: watch::Receiver<bool>) -> Tally {
-    let mut tenures = Vec::new();
+    let mut held_leases = Vec::new();
     for key in keys.iter().cycle().take_while(|_| !*resting.borrow()) {
         let asked = now();
         if let Ok(guard) = router.try_acquire(key).await {
-            tenures.push(Grant::new(&guard, asked, now()));
+            held_leases.push(Grant::new(&guard, asked, now()));
             let _ = guard.release().await;
         }
         tokio::time::sleep(CHALLENGE_INTERVAL).await;
     }
-    (tenures, 0)
+    (held_leases, 0)
 }
 
 /// Acquires and releases random keys.
 async fn bustle(router: Router, resting: watch::Receiver<bool>) -> Tally {
-    let mut tenures = Vec::new();
+    let mut held_leases = Vec::new();
     let mut failures = 0;
     while !*resting.borrow() {
         let (key, pause, hold) = {
@@ -334,14 +334,14 @@ async fn bustle(router: Router, resting: watch::Receiver<bool>) -> Tally {
             Ok(guard) => {
                 let from = now();
                 tokio::time::sleep(hold).await;
-                tenures.push(Grant::new(&guard, asked, from));
+                held_leases.push(Grant::new(&guard, asked, from));
                 let _ = guard.release().await;
             }
             Err(_) => failures += 1,
         }
         tokio::time::sleep(pause).await;
     }
-    (tenures, failures)
+    (held_leases, failures)
 }
 
 /// The parent's handle to a worker.

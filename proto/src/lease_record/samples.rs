@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::lease::{Fence, FenceBlock, Key, Ttl};
-use crate::lease_record::state::{Tenure, Terms};
+use crate::lease_record::state::{LeaseState, Terms};
 use crate::membership::topology::Topology;
 use crate::membership::view::{Nonces, View};
 use crate::operation::acquire::Grant;
@@ -79,22 +79,22 @@ pub(crate) fn terms() -> Terms {
 }
 
 /// Returns a lease on the first key, requested at [`T0`].
-pub(crate) fn asked(terms: Terms) -> Tenure<Arc<View>> {
+pub(crate) fn asked(terms: Terms) -> LeaseState<Arc<View>> {
     let view = stable(&OLD);
     let placement = view.place(&key(0));
-    Tenure::new(view, placement, T0, terms)
+    LeaseState::new(view, placement, T0, terms)
 }
 
 /// Returns a lease that all nodes granted after 100 ms, with fences for two callers.
-pub(crate) fn held(terms: Terms) -> Tenure<Arc<View>> {
-    let mut tenure = asked(terms);
-    let last = Fence::new(tenure.base().at.id().epoch, 2).unwrap();
+pub(crate) fn held(terms: Terms) -> LeaseState<Arc<View>> {
+    let mut lease_state = asked(terms);
+    let last = Fence::new(lease_state.base().at.id().epoch, 2).unwrap();
     let grant = Grant {
         fences: FenceBlock::new(last, 2).unwrap(),
         valid_until: T0 + SECOND,
-        known: Known::vouched(tenure.base().placement.voters()),
+        known: Known::vouched(lease_state.base().placement.voters()),
         wrote_back: false,
     };
-    tenure.granted(&grant, T0 + SECOND / 10, 0.0);
-    tenure
+    lease_state.granted(&grant, T0 + SECOND / 10, 0.0);
+    lease_state
 }

@@ -19,14 +19,14 @@
 //!
 //! The owner of the state reports each event through these functions:
 //!
-//! - A caller acquires or extends the lease: [`attempt`](Tenure::attempt) and
-//!   [`extend`](Tenure::extend) return the operation's parameters.
+//! - A caller acquires or extends the lease: [`attempt`](LeaseState::attempt) and
+//!   [`extend`](LeaseState::extend) return the operation's parameters.
 //! - A node replies: [`Driver::on`](crate::driver::Driver::on) determines the requests to send.
-//! - The holder finishes, or the lease is checked for expiry: [`end`](Tenure::end) returns the
+//! - The holder finishes, or the lease is checked for expiry: [`end`](LeaseState::end) returns the
 //!   cleanup for the entries.
-//! - The timer fires: [`take_due`](Tenure::take_due) returns the action to start, and
-//!   [`wake_at`](Tenure::wake_at) the next deadline.
-//! - The view changes: [`view_changed`](Tenure::view_changed) returns whether to wake up now.
+//! - The timer fires: [`take_due`](LeaseState::take_due) returns the action to start, and
+//!   [`wake_at`](LeaseState::wake_at) the next deadline.
+//! - The view changes: [`view_changed`](LeaseState::view_changed) returns whether to wake up now.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -113,7 +113,7 @@ pub enum Timed {
 
 /// The state of one lease, from before its acquire attempt until after its release.
 #[derive(Clone, Debug)]
-pub struct Tenure<V> {
+pub struct LeaseState<V> {
     record: LeaseRecord<V>,
     /// When the attempt began, or when the current holder reused the lease.
     began: Instant,
@@ -126,7 +126,7 @@ pub struct Tenure<V> {
     awaits_confirmation: bool,
 }
 
-impl<V: InView + Clone> Tenure<V> {
+impl<V: InView + Clone> LeaseState<V> {
     /// Creates the state of a lease requested at `began`. `placement` is the key's placement in
     /// `at`.
     pub fn new(at: V, placement: Placement, began: Instant, terms: Terms) -> Self {
@@ -453,7 +453,7 @@ mod tests {
     use crate::lease_record::samples::*;
     use crate::membership::view::View;
 
-    fn granted(keep_alive: Option<KeepAlive>) -> Tenure<Arc<View>> {
+    fn granted(keep_alive: Option<KeepAlive>) -> LeaseState<Arc<View>> {
         held(Terms {
             keep_alive,
             ..terms()
@@ -468,107 +468,107 @@ mod tests {
     #[test]
     fn it_ends_once_for_the_first_reason() {
         let in_time = T0 + SECOND / 2;
-        let mut tenure = granted(None);
-        assert_eq!(tenure.end(None, in_time), None);
+        let mut lease_state = granted(None);
+        assert_eq!(lease_state.end(None, in_time), None);
         assert_eq!(
-            tenure.end(Some(Loss::Released), in_time),
+            lease_state.end(Some(Loss::Released), in_time),
             released(Loss::Released)
         );
-        assert_eq!(tenure.end(Some(Loss::Gone), in_time), None);
-        assert_eq!(tenure.ended(), Some(Loss::Released));
+        assert_eq!(lease_state.end(Some(Loss::Gone), in_time), None);
+        assert_eq!(lease_state.ended(), Some(Loss::Released));
         // The lease expires before its holder ends it.
-        let mut tenure = granted(None);
-        let late = tenure.end(Some(Loss::HandedOver), T0 + SECOND);
+        let mut lease_state = granted(None);
+        let late = lease_state.end(Some(Loss::HandedOver), T0 + SECOND);
         assert_eq!(late, released(Loss::Expired));
         let keep_alive = KeepAlive::new(SECOND / 3, T0 + SECOND / 4);
-        let mut tenure = granted(Some(keep_alive));
-        assert_eq!(tenure.valid_until(), keep_alive.until);
-        assert_eq!(tenure.end(None, in_time), released(Loss::MaxHold));
+        let mut lease_state = granted(Some(keep_alive));
+        assert_eq!(lease_state.valid_until(), keep_alive.until);
+        assert_eq!(lease_state.end(None, in_time), released(Loss::MaxHold));
     }
 
     #[test]
     fn an_attempt_that_is_given_up_has_no_time_to_be_over() {
-        let mut tenure = asked(terms());
-        assert_eq!(tenure.end(None, T0 + SECOND), None);
-        tenure.abandon();
-        assert_eq!(tenure.ended(), Some(Loss::Released));
+        let mut lease_state = asked(terms());
+        assert_eq!(lease_state.end(None, T0 + SECOND), None);
+        lease_state.abandon();
+        assert_eq!(lease_state.ended(), Some(Loss::Released));
     }
 
     #[test]
     fn entries_that_are_kept_are_released_once_at_their_time() {
         let reserve = Some(Box::new(Reserve::new(2 * SECOND, Duration::ZERO)));
-        let mut tenure = held(Terms { reserve, ..terms() });
-        let (now, until) = (T0 + SECOND / 2, tenure.granted_at() + 2 * SECOND);
-        let ending = tenure.end(Some(Loss::Released), now).unwrap();
+        let mut lease_state = held(Terms { reserve, ..terms() });
+        let (now, until) = (T0 + SECOND / 2, lease_state.granted_at() + 2 * SECOND);
+        let ending = lease_state.end(Some(Loss::Released), now).unwrap();
         assert_eq!(ending.afterwards, Afterwards::KeptUntil(until));
-        assert_eq!(tenure.take_due(now, SECOND), None);
-        assert_eq!(tenure.wake_at(now), Some(until));
-        assert_eq!(tenure.take_due(until, SECOND), Some(Timed::Release));
-        assert_eq!(tenure.take_due(until, SECOND), None);
-        assert_eq!(tenure.wake_at(until), None);
+        assert_eq!(lease_state.take_due(now, SECOND), None);
+        assert_eq!(lease_state.wake_at(now), Some(until));
+        assert_eq!(lease_state.take_due(until, SECOND), Some(Timed::Release));
+        assert_eq!(lease_state.take_due(until, SECOND), None);
+        assert_eq!(lease_state.wake_at(until), None);
     }
 
     #[test]
     fn the_next_caller_begins_it_anew() {
-        let mut tenure = granted(None);
-        let (first, now) = (tenure.fence(), T0 + SECOND / 2);
-        tenure.end(Some(Loss::Released), now);
+        let mut lease_state = granted(None);
+        let (first, now) = (lease_state.fence(), T0 + SECOND / 2);
+        lease_state.end(Some(Loss::Released), now);
         let terms = (Ttl::new(SECOND / 4, SECOND).unwrap(), false);
-        let fence = tenure.pass_on(T0 + SECOND, terms, None, now, 0.0);
-        assert!(fence > first && fence == tenure.fence());
-        assert_eq!((tenure.ended(), tenure.granted_at()), (None, now));
-        tenure.end(Some(Loss::Released), now);
-        assert_eq!(tenure.pass_on(T0 + SECOND, terms, None, now, 0.0), None);
+        let fence = lease_state.pass_on(T0 + SECOND, terms, None, now, 0.0);
+        assert!(fence > first && fence == lease_state.fence());
+        assert_eq!((lease_state.ended(), lease_state.granted_at()), (None, now));
+        lease_state.end(Some(Loss::Released), now);
+        assert_eq!(lease_state.pass_on(T0 + SECOND, terms, None, now, 0.0), None);
     }
 
     #[test]
     fn the_failure_of_an_extend_that_was_overtaken_begins_no_third() {
-        let mut tenure = granted(Some(KeepAlive::new(SECOND / 3, T0 + 9 * SECOND)));
-        let (old, new) = (tenure.base().clone(), joint_at(10, &OLD, &NEW, &[]));
-        let (key, token, ttl) = (key(0), Token::new(7, None), tenure.terms().ttl);
+        let mut lease_state = granted(Some(KeepAlive::new(SECOND / 3, T0 + 9 * SECOND)));
+        let (old, new) = (lease_state.base().clone(), joint_at(10, &OLD, &NEW, &[]));
+        let (key, token, ttl) = (key(0), Token::new(7, None), lease_state.terms().ttl);
         let failed = ExtendOutcome::Unchanged {
             kept: 0,
             refusals: Vec::new(),
         };
         let mut now = T0 + SECOND / 2;
-        assert_eq!(tenure.take_due(now, SECOND), Some(Timed::Extend));
-        assert!(tenure.view_changed(now));
-        assert_eq!(tenure.take_due(now, SECOND), Some(Timed::Extend));
-        let second = tenure.extend(Some(Arc::clone(&new)), (&key, &token), ttl, now);
+        assert_eq!(lease_state.take_due(now, SECOND), Some(Timed::Extend));
+        assert!(lease_state.view_changed(now));
+        assert_eq!(lease_state.take_due(now, SECOND), Some(Timed::Extend));
+        let second = lease_state.extend(Some(Arc::clone(&new)), (&key, &token), ttl, now);
         for (at, placement, due) in [
             (old.at, old.placement, None),
             (new, second.unwrap().placement, Some(Timed::Extend)),
         ] {
-            tenure.extended(&at, &placement, &failed, now, 0.0);
-            now = tenure.wake_at(now).unwrap();
-            assert_eq!(tenure.take_due(now, SECOND), due);
+            lease_state.extended(&at, &placement, &failed, now, 0.0);
+            now = lease_state.wake_at(now).unwrap();
+            assert_eq!(lease_state.take_due(now, SECOND), due);
         }
     }
 
     #[test]
     fn an_extend_that_comes_too_late_changes_nothing() {
         let keep_alive = KeepAlive::new(SECOND / 3, T0 + 9 * SECOND);
-        let mut tenure = granted(Some(keep_alive));
-        let (at, placement) = (Arc::clone(&tenure.base().at), tenure.base().placement);
+        let mut lease_state = granted(Some(keep_alive));
+        let (at, placement) = (Arc::clone(&lease_state.base().at), lease_state.base().placement);
         let extended = ExtendOutcome::Extended(T0 + 2 * SECOND);
-        let renewal = tenure.next_event(T0 + SECOND);
+        let renewal = lease_state.next_event(T0 + SECOND);
         assert!(renewal < T0 + SECOND);
         assert_eq!(
-            tenure.extended(&at, &placement, &extended, renewal, 0.0),
+            lease_state.extended(&at, &placement, &extended, renewal, 0.0),
             None
         );
-        assert_eq!(tenure.valid_until(), T0 + 2 * SECOND);
+        assert_eq!(lease_state.valid_until(), T0 + 2 * SECOND);
         let lost = ExtendOutcome::Lost {
             refusals: Vec::new(),
         };
-        let why = tenure.extended(&at, &placement, &lost, renewal, 0.0);
+        let why = lease_state.extended(&at, &placement, &lost, renewal, 0.0);
         assert_eq!(why, Some(Loss::Gone));
-        tenure.end(why, renewal);
+        lease_state.end(why, renewal);
         let extended = ExtendOutcome::Extended(T0 + 3 * SECOND);
         assert_eq!(
-            tenure.extended(&at, &placement, &extended, renewal, 0.0),
+            lease_state.extended(&at, &placement, &extended, renewal, 0.0),
             None
         );
-        assert_eq!(tenure.valid_until(), T0 + 2 * SECOND);
+        assert_eq!(lease_state.valid_until(), T0 + 2 * SECOND);
     }
 }

@@ -53,7 +53,7 @@ pub(crate) struct Violation {
 
 /// One lease, as its holder sees it.
 #[derive(Clone, Debug, Default)]
-struct Tenure {
+struct HeldLease {
     key: usize,
     began: Time,
     granted: Option<(Time, u64)>,
@@ -64,7 +64,7 @@ struct Tenure {
     extended: Time,
 }
 
-impl Tenure {
+impl HeldLease {
     fn end(&self) -> Time {
         self.ended.map_or(self.until, |ended| ended.min(self.until))
     }
@@ -72,7 +72,7 @@ impl Tenure {
 
 #[derive(Default)]
 struct Checker {
-    tenures: BTreeMap<u64, Tenure>,
+    held_leases: BTreeMap<u64, HeldLease>,
     held: BTreeSet<(u64, usize, u64)>,
     documents: BTreeMap<u32, ViewId>,
     views: BTreeMap<usize, u32>,
@@ -88,7 +88,7 @@ pub(crate) fn check(history: &History) -> Vec<Violation> {
     for (at, action) in &history.records {
         checker.take(*at, action);
     }
-    checker.compare_tenures();
+    checker.compare_leases();
     checker.look_at_the_end(history.keys);
     checker.violations.sort_by_key(|violation| violation.at);
     checker.violations
@@ -102,12 +102,12 @@ impl Checker {
     fn take(&mut self, at: Time, action: &Action) {
         match *action {
             Action::Began { lease, key } => {
-                let tenure = Tenure {
+                let lease_state = HeldLease {
                     key,
                     began: at,
-                    ..Tenure::default()
+                    ..HeldLease::default()
                 };
-                self.tenures.insert(lease, tenure);
+                self.held_leases.insert(lease, lease_state);
             }
             Action::Granted {
                 lease,
@@ -115,8 +115,8 @@ impl Checker {
                 until,
                 is_exclusive,
             } => {
-                if let Some(tenure) = self.tenures.get_mut(&lease) {
-                    tenure.granted = Some((at, fence));
+                if let Some(lease_state) = self.held_leases.get_mut(&lease) {
+                    lease_state.granted = Some((at, fence));
                 }
                 self.prolong(at, lease, until, at < until, is_exclusive);
             }
@@ -130,15 +130,15 @@ impl Checker {
                 self.prolong(at, lease, until, is_in_time, is_exclusive);
             }
             Action::Exposed { lease } => {
-                let tenure = self.tenures.get(&lease);
-                if tenure.is_some_and(|tenure| at < tenure.end()) {
+                let lease_state = self.held_leases.get(&lease);
+                if lease_state.is_some_and(|lease_state| at < lease_state.end()) {
                     self.exposed(at, lease);
                 }
             }
             Action::Forced { lease } => self.forced(at, lease),
             Action::Ended { lease } => {
-                if let Some(tenure) = self.tenures.get_mut(&lease) {
-                    tenure.ended.get_or_insert(at);
+                if let Some(lease_state) = self.held_leases.get_mut(&lease) {
+                    lease_state.ended.get_or_insert(at);
                 }
             }
             Action::Held { lease, node, nonce } => {
@@ -171,15 +171,15 @@ impl Checker {
 
     /// Whether it was extended in time.
     fn extended(&mut self, at: Time, lease: u64, began: Time) -> bool {
-        self.tenures.get_mut(&lease).is_some_and(|tenure| {
-            tenure.extended = tenure.extended.max(began);
-            at < tenure.end()
+        self.held_leases.get_mut(&lease).is_some_and(|lease_state| {
+            lease_state.extended = lease_state.extended.max(began);
+            at < lease_state.end()
         })
     }
 
     fn forced(&mut self, at: Time, lease: u64) {
-        if let Some(tenure) = self.tenures.get_mut(&lease) {
-            tenure.forced.get_or_insert(at);
+        if let Some(lease_state) = self.held_leases.get_mut(&lease) {
+            lease_state.forced.get_or_insert(at);
         }
     }
 
@@ -191,8 +191,8 @@ impl Checker {
         if !is_exclusive {
             self.exposed(at, lease);
         }
-        if let Some(tenure) = self.tenures.get_mut(&lease) {
-            tenure.until = tenure.until.max(until);
+        if let Some(lease_state) = self.held_leases.get_mut(&lease) {
+            lease_state.until = lease_state.until.max(until);
         }
     }
 
@@ -205,8 +205,8 @@ impl Checker {
     }
 
     fn exposed(&mut self, at: Time, lease: u64) {
-        let tenure = self.tenures.get(&lease);
-        if tenure.is_some_and(|tenure| tenure.forced.is_some()) {
+        let lease_state = self.held_leases.get(&lease);
+        if lease_state.is_some_and(|lease_state| lease_state.forced.is_some()) {
             // This exposure is intended.
             return;
         }
@@ -222,12 +222,12 @@ impl Checker {
         }
     }
 
-    fn compare_tenures(&mut self) {
-        let mut by_key: BTreeMap<usize, Vec<(Time, u64, u64, &Tenure)>> = BTreeMap::new();
-        for (&lease, tenure) in &self.tenures {
-            if let Some((at, fence)) = tenure.granted {
-                let list = by_key.entry(tenure.key).or_default();
-                list.push((at, fence, lease, tenure));
+    fn compare_leases(&mut self) {
+        let mut by_key: BTreeMap<usize, Vec<(Time, u64, u64, &HeldLease)>> = BTreeMap::new();
+        for (&lease, lease_state) in &self.held_leases {
+            if let Some((at, fence)) = lease_state.granted {
+                let list = by_key.entry(lease_state.key).or_default();
+                list.push((at, fence, lease, lease_state));
             }
         }
         let mut violations = Vec::new();
@@ -237,7 +237,7 @@ impl Checker {
                 let detail = format!("leases {a} and {b} of key {key}");
                 violations.push(Violation { claim, at, detail });
             };
-            for (index, &(at, fence, lease, tenure)) in list.iter().enumerate() {
+            for (index, &(at, fence, lease, lease_state)) in list.iter().enumerate() {
                 for &(before, lower, other, rival) in &list[..index] {
                     if rival.forced.is_none() {
                         if at < rival.end() {
@@ -246,7 +246,7 @@ impl Checker {
                     } else if at < rival.extended {
                         broken(Claim::Ousted, at, other, lease);
                     }
-                    if fence == lower || fence < lower && tenure.began > before {
+                    if fence == lower || fence < lower && lease_state.began > before {
                         broken(Claim::Fences, at, other, lease);
                     } else if fence < lower {
                         broken(Claim::GrantOrder, at, other, lease);

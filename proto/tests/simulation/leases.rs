@@ -6,7 +6,7 @@ use std::time::Duration;
 use rand::RngExt;
 use ringlock_proto::backoff::Backoff;
 use ringlock_proto::lease::{Fence, Loss, Token, Ttl};
-use ringlock_proto::lease_record::state::{KeepAlive, Tenure, Terms, Timed};
+use ringlock_proto::lease_record::state::{KeepAlive, LeaseState, Terms, Timed};
 use ringlock_proto::operation::acquire::{Attempt, Denied, DenyReason, Grant};
 use ringlock_proto::operation::extend::{Extend, ExtendOutcome};
 use ringlock_proto::operation::machine::Refusal;
@@ -23,7 +23,7 @@ use crate::server::number;
 pub(crate) struct Lease {
     pub(crate) plan: Plan,
     pub(crate) token: Token,
-    pub(crate) tenure: Tenure<Arc<ViewNodes>>,
+    pub(crate) lease_state: LeaseState<Arc<ViewNodes>>,
 }
 
 /// As in the router: 5 % of the ttl, within bounds.
@@ -52,12 +52,12 @@ impl Client {
             keep_alive: plan.keeps_alive.then_some(keep_alive),
             reserve: None,
         };
-        let tenure = Tenure::new(Arc::clone(&view_nodes), placement, t0, terms);
-        let params = tenure.attempt(key, token.clone());
+        let lease_state = LeaseState::new(Arc::clone(&view_nodes), placement, t0, terms);
+        let params = lease_state.attempt(key, token.clone());
         let lease = Lease {
             plan,
             token,
-            tenure,
+            lease_state,
         };
         self.leases.insert(id, lease);
         let key = plan.key;
@@ -80,16 +80,16 @@ impl Client {
             until,
             is_exclusive,
         });
-        let base = lease.tenure.base();
+        let base = lease.lease_state.base();
         let owner = base.at.server(base.placement.nodes()[0]);
         core.tasks.push(Task::Granted(owner));
         let plan = lease.plan;
         let due = match plan.keeps_alive {
             true => lease
-                .tenure
-                .first_wake(now, node_timeout(lease.tenure.terms().ttl)),
+                .lease_state
+                .first_wake(now, node_timeout(lease.lease_state.terms().ttl)),
             // Its user waits for the loss.
-            false => lease.tenure.valid_until(),
+            false => lease.lease_state.valid_until(),
         };
         core.wake(self.host, due, Alarm::Tend(id));
         if plan.fidgets {
@@ -107,7 +107,7 @@ impl Client {
         let Some(lease) = self.leases.get_mut(&id) else {
             return;
         };
-        lease.tenure.abandon();
+        lease.lease_state.abandon();
         let plan = lease.plan;
         let rivals = denied
             .refusals
@@ -142,19 +142,19 @@ impl Client {
         let Some(lease) = self.leases.get_mut(&id) else {
             return;
         };
-        let tenure = &mut lease.tenure;
-        if now >= tenure.valid_until() {
+        let lease_state = &mut lease.lease_state;
+        if now >= lease_state.valid_until() {
             return;
         }
         let key = &core.keys[lease.plan.key];
         let newest = self.view_nodes.clone();
-        let longest = newest.as_ref().unwrap_or(&tenure.record().newest().at);
+        let longest = newest.as_ref().unwrap_or(&lease_state.record().newest().at);
         let max_ttl = longest.view.max_ttl();
         let ttl = Ttl::new(ttl.min(max_ttl), max_ttl).unwrap();
-        let Some(params) = tenure.extend(newest, (key, &lease.token), ttl, now) else {
+        let Some(params) = lease_state.extend(newest, (key, &lease.token), ttl, now) else {
             return;
         };
-        let position = tenure.record().newest();
+        let position = lease_state.record().newest();
         let view_nodes = Arc::clone(&position.at);
         core.tally.extends += 1;
         for voter in position.known.seen.iter() {
@@ -178,14 +178,14 @@ impl Client {
         extension: &ExtendOutcome,
     ) {
         let lease = &self.leases[&id];
-        let granted = lease.tenure.fence().map(Fence::epoch);
+        let granted = lease.lease_state.fence().map(Fence::epoch);
         match extension {
             ExtendOutcome::Lost { .. } => core.tally.lost += 1,
-            _ if !lease.tenure.is_held() => {}
+            _ if !lease.lease_state.is_held() => {}
             ExtendOutcome::Extended(_) => {
                 core.tally.extended += 1;
                 core.tally.carried += u64::from(granted != Some(view_nodes.view.id().epoch));
-                let until = lease.tenure.valid_until();
+                let until = lease.lease_state.valid_until();
                 let is_exclusive = core.is_exclusive(id, &core.keys[lease.plan.key]);
                 let clock = &core.hosts[self.host].clock;
                 let (began, until) = (clock.when(t0), clock.when(until));
@@ -203,14 +203,14 @@ impl Client {
     /// A random held lease, its key and its token.
     pub(crate) fn any_held(&self) -> Option<(u64, usize, Token)> {
         let mut held = self.leases.iter();
-        let (id, lease) = held.find(|(_, lease)| lease.tenure.is_held())?;
+        let (id, lease) = held.find(|(_, lease)| lease.lease_state.is_held())?;
         Some((*id, lease.plan.key, lease.token.clone()))
     }
 
     fn is_held(&self, id: u64) -> bool {
         self.leases
             .get(&id)
-            .is_some_and(|lease| lease.tenure.is_held())
+            .is_some_and(|lease| lease.lease_state.is_held())
     }
 
     /// The timer of a lease has fired.
@@ -220,9 +220,9 @@ impl Client {
         let Some(lease) = self.leases.get_mut(&id) else {
             return;
         };
-        let ttl = lease.tenure.terms().ttl;
-        let due = lease.tenure.take_due(now, node_timeout(ttl));
-        if let Some(next) = lease.tenure.wake_at(now) {
+        let ttl = lease.lease_state.terms().ttl;
+        let due = lease.lease_state.take_due(now, node_timeout(ttl));
+        if let Some(next) = lease.lease_state.wake_at(now) {
             let next = next.max(now + Duration::from_millis(1));
             core.wake(self.host, next, Alarm::Tend(id));
         }
@@ -235,10 +235,10 @@ impl Client {
         let Some(lease) = self.leases.get(&id) else {
             return;
         };
-        if !lease.tenure.is_held() || !lease.plan.fidgets {
+        if !lease.lease_state.is_held() || !lease.plan.fidgets {
             return;
         }
-        let most = lease.tenure.record().newest().at.view.max_ttl().as_millis() as u64;
+        let most = lease.lease_state.record().newest().at.view.max_ttl().as_millis() as u64;
         let (least, most_pause) = if self.is_eager { (most, 60) } else { (60, 400) };
         let ttl = Duration::from_millis(core.between(least, most));
         self.extend(core, id, ttl);
@@ -271,7 +271,7 @@ impl Client {
     fn end(&mut self, core: &mut Core, id: u64, why: Option<Loss>) {
         let now = core.local(self.host);
         let lease = self.leases.get_mut(&id);
-        if lease.and_then(|lease| lease.tenure.end(why, now)).is_some() {
+        if lease.and_then(|lease| lease.lease_state.end(why, now)).is_some() {
             self.settle(core, id);
         }
     }
@@ -279,7 +279,7 @@ impl Client {
     /// The lease is over: every node that may have an entry gets a RELEASE.
     pub(crate) fn settle(&mut self, core: &mut Core, id: u64) {
         core.note(Action::Ended { lease: id });
-        let record = self.leases[&id].tenure.record();
+        let record = self.leases[&id].lease_state.record();
         let mut nodes = record.elsewhere(core.local(self.host), |at, node| at.server(node));
         let here = record.base().placement.nodes().iter();
         nodes.extend(here.map(|&node| (Arc::clone(&record.base().at), node)));

@@ -69,9 +69,9 @@ impl Client {
             is_shared: false,
             random: core.random.random(),
         };
-        let outcome = operation.driver.on(&mut lease.tenure, &moment, event);
+        let outcome = operation.driver.on(&mut lease.lease_state, &moment, event);
         operation.is_over |= outcome.is_some();
-        let deadline = now + node_timeout(lease.tenure.terms().ttl);
+        let deadline = now + node_timeout(lease.lease_state.terms().ttl);
         let mut has_asked = false;
         while let Some(operation) = self.operations.get_mut(&id)
             && let Some(action) = operation.driver.poll()
@@ -115,7 +115,7 @@ impl Client {
         }
         let about = operation.lease;
         self.operations.remove(&id);
-        let is_over = self.leases[&about].tenure.ended().is_some();
+        let is_over = self.leases[&about].lease_state.ended().is_some();
         if is_over && !self.operations.values().any(|other| other.lease == about) {
             self.leases.remove(&about);
         }

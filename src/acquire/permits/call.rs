@@ -290,7 +290,7 @@ fn leases_of(lease: Arc<Lease>, granted: &PermitGrant, now: Instant) -> Vec<Arc<
     if lease.key.as_permit() != Some(Permit::Any) {
         return vec![lease];
     }
-    let (began, terms) = lease.read(|tenure| (tenure.began(), tenure.terms().clone()));
+    let (began, terms) = lease.read(|lease_state| (lease_state.began(), lease_state.terms().clone()));
     let one = |&number: &u16| {
         let one = Lease::new(
             Arc::clone(&lease.context),
@@ -301,7 +301,7 @@ fn leases_of(lease: Arc<Lease>, granted: &PermitGrant, now: Instant) -> Vec<Arc<
             None,
             began,
         );
-        one.update(|tenure| tenure.granted(&granted.grant, now, rand::random()));
+        one.update(|lease_state| lease_state.granted(&granted.grant, now, rand::random()));
         one
     };
     granted.numbers.iter().map(one).collect()

@@ -20,7 +20,7 @@ use crate::lease::state::{Lease, State};
 use crate::lease::fairness::Streak;
 use crate::node::RecallSink;
 use crate::proto::lease::{Fence, Key, RecallId, Ttl};
-use crate::proto::lease_record::state::{KeepAlive, Tenure};
+use crate::proto::lease_record::state::{KeepAlive, LeaseState};
 use crate::proto::time::Instant;
 
 /// The idle leases of one router, which are in the queues of their keys.
@@ -136,7 +136,7 @@ impl Lease {
     ) {
         let retained = self.retained.as_ref();
         if let Some(retained) = retained.filter(|retained| retained.count_holder(fence)) {
-            retained.took(self.read(Tenure::rtt), streak.pauses());
+            retained.took(self.read(LeaseState::rtt), streak.pauses());
             let end = RetentionEnd {
                 retained: Arc::clone(retained),
                 key: self.key.clone(),
@@ -166,11 +166,11 @@ impl Lease {
         }
         let begin_anew = |own: &mut Self| {
             let lasts_until = own.retained.as_ref()?.lasts_until;
-            let tenure = &mut own.state.get_mut().tenure;
+            let lease_state = &mut own.state.get_mut().lease_state;
             // Readers that join the first one also need their full TTL.
             let terms = (next.ttl, next.is_reader);
             let (keep_alive, random) = (next.keep_alive, rand::random());
-            let fence = tenure.pass_on(lasts_until, terms, keep_alive, now, random)?;
+            let fence = lease_state.pass_on(lasts_until, terms, keep_alive, now, random)?;
             own.ttl = next.ttl;
             own.sharing = Sharing::taken_over(next.is_reader);
             Some(fence)
@@ -194,7 +194,7 @@ impl Lease {
             ttl: self.ttl,
             retained: self.retained.clone(),
             sharing: Sharing::from_mode(self.token.mode()),
-            state: State::new(self.read(Tenure::clone)),
+            state: State::new(self.read(LeaseState::clone)),
         }
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ringlock::{Change, Guard, NodeConfig, Router};
 
-use crate::rebalancing::workload::{Crew, Tenure};
+use crate::rebalancing::workload::{Crew, HeldLease};
 use crate::rebalancing::{apply, newcomer, spares};
 use ringlock_test_support::node::now;
 use ringlock_test_support::{
@@ -131,7 +131,7 @@ async fn every_change_under_load(arm: Arm, replicas: usize) {
     let mut work = workload.stop().await;
     for (guard, from) in held {
         let (key, fence) = (guard.key().to_string(), guard.fence());
-        work.history.push(Tenure::from_guard(&guard, from));
+        work.history.push(HeldLease::from_guard(&guard, from));
         guard.release().await.unwrap();
         let next = routers[0].acquire(&key).await.unwrap();
         assert!(next.fence() > fence, "{key}");

@@ -17,14 +17,14 @@ const KEYS: usize = 24;
 
 /// One lease as its holder saw it; times in nanoseconds.
 #[derive(Clone, Debug)]
-pub(crate) struct Tenure {
+pub(crate) struct HeldLease {
     pub(crate) key: String,
     pub(crate) fence: u64,
     pub(crate) from: u64,
     pub(crate) to: u64,
 }
 
-impl Tenure {
+impl HeldLease {
     /// Of a lease that was granted before `from` and is not released yet.
     pub(crate) fn from_guard(guard: &Guard, from: u64) -> Self {
         Self {
@@ -37,7 +37,7 @@ impl Tenure {
 }
 
 /// Two holders of one key at once, or a fence that does not grow.
-pub(crate) fn fault(history: &mut [Tenure]) -> Option<String> {
+pub(crate) fn fault(history: &mut [HeldLease]) -> Option<String> {
     history.sort_by(|a, b| a.key.cmp(&b.key).then(a.from.cmp(&b.from)));
     history.windows(2).find_map(|pair| {
         let [before, after] = pair else { return None };
@@ -49,28 +49,28 @@ pub(crate) fn fault(history: &mut [Tenure]) -> Option<String> {
 
 #[test]
 fn a_fault_is_seen() {
-    let tenure = |from, to, fence| Tenure {
+    let held_lease = |from, to, fence| HeldLease {
         key: "k".into(),
         fence,
         from,
         to,
     };
-    assert_eq!(fault(&mut [tenure(10, 20, 2), tenure(0, 10, 1)]), None);
-    assert!(fault(&mut [tenure(9, 20, 2), tenure(0, 10, 1)]).is_some());
-    assert!(fault(&mut [tenure(10, 20, 1), tenure(0, 10, 1)]).is_some());
+    assert_eq!(fault(&mut [held_lease(10, 20, 2), held_lease(0, 10, 1)]), None);
+    assert!(fault(&mut [held_lease(9, 20, 2), held_lease(0, 10, 1)]).is_some());
+    assert!(fault(&mut [held_lease(10, 20, 1), held_lease(0, 10, 1)]).is_some());
 }
 
 /// The running tasks.
 #[derive(Debug)]
 pub(crate) struct Crew {
     is_over: Arc<AtomicBool>,
-    tasks: JoinSet<(Vec<Tenure>, Vec<String>)>,
+    tasks: JoinSet<(Vec<HeldLease>, Vec<String>)>,
 }
 
 /// The result of a crew.
 #[derive(Debug)]
 pub(crate) struct Work {
-    pub(crate) history: Vec<Tenure>,
+    pub(crate) history: Vec<HeldLease>,
     pub(crate) errors: Vec<String>,
 }
 
@@ -94,7 +94,7 @@ impl Crew {
                         Ok(guard) => {
                             let from = now().as_nanos();
                             tokio::time::sleep(ms(random.random_range(0..longest_hold))).await;
-                            history.push(Tenure::from_guard(&guard, from));
+                            history.push(HeldLease::from_guard(&guard, from));
                             // The history shows whether it was in time.
                             let _ = guard.release().await;
                         }

@@ -7,7 +7,7 @@ use clap::Args;
 use rustix::process::Signal;
 
 use crate::commands::exec;
-use crate::commands::exec::{Tenure, duration, signal_by_name};
+use crate::commands::exec::{RunMode, duration, signal_by_name};
 use crate::output::Exit;
 
 /// Run a command on one host at a time (leader election).
@@ -83,7 +83,7 @@ impl From<Options> for exec::Options {
             init: options.init,
             no_init: options.no_init,
             command: options.command,
-            tenure: Tenure::Terms,
+            run_mode: RunMode::Terms,
         }
     }
 }

@@ -138,12 +138,12 @@ pub(crate) struct Options {
     pub(crate) command: Vec<OsString>,
 
     #[arg(skip)]
-    pub(crate) tenure: Tenure,
+    pub(crate) run_mode: RunMode,
 }
 
 /// Whether the lock is acquired once or repeatedly.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Tenure {
+pub(crate) enum RunMode {
     /// Hold the lock until the command exits or the lock is lost.
     #[default]
     Once,
@@ -237,7 +237,7 @@ async fn attempt(
     };
     loop {
         let turn = take_turn(options, &router, supervisor, &mut signals).await;
-        let is_next = options.tenure == Tenure::Terms && !signals.are_final();
+        let is_next = options.run_mode == RunMode::Terms && !signals.are_final();
         if let Ok(Turn::Over { granted, lost, .. }) = &turn
             && let Some(lost) = lost.as_ref().filter(|_| is_next)
         {
