@@ -27,7 +27,7 @@ use crate::scenario::{Change, Mutant, Source, at, span, starter_clock};
 use crate::world::{Explored, World};
 
 /// The time from 1970 to 2020, where the calendar's epochs begin.
-const CALENDAR_BEGIN: Duration = Duration::from_secs((50 * 365 + 12) * 86_400);
+const EPOCH_ORIGIN: Duration = Duration::from_secs((50 * 365 + 12) * 86_400);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Starter {
@@ -319,7 +319,7 @@ impl Explored {
         }
         // D13: the calendar has passed every epoch. A slow clock is years behind.
         let hours = world.decided.last().unwrap().id().epoch + 2;
-        let today = CALENDAR_BEGIN + Duration::from_secs(3600) * hours;
+        let today = EPOCH_ORIGIN + Duration::from_secs(3600) * hours;
         let clock = |home: usize| {
             let is_slow = self.scenario.slow_clocks.contains(&home);
             if is_slow { Duration::ZERO } else { today }

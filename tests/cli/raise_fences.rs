@@ -12,7 +12,7 @@ use crate::membership::{JOINT, SHORT};
 use crate::testbed::Testbed;
 
 /// The start of 2020, in hours since 1970.
-const CALENDAR_START: u64 = 438_288;
+const EPOCH_ORIGIN: u64 = 438_288;
 
 #[track_caller]
 fn fence(testbed: &Testbed) -> Fence {
@@ -42,7 +42,7 @@ fn fences_that_went_down_in_a_total_data_loss_are_raised() {
     let until = status["epoch_ahead_until"].as_str().unwrap();
     let time = humantime::parse_rfc3339(until).unwrap();
     let seconds = time.duration_since(UNIX_EPOCH).unwrap().as_secs();
-    let hour_after = CALENDAR_START + u64::from(stored.epoch()) + 1;
+    let hour_after = EPOCH_ORIGIN + u64::from(stored.epoch()) + 1;
     assert_eq!(seconds, hour_after * 3600);
     let (doctor, checks) = testbed.both(&["doctor"], 0);
     assert_eq!(checks["verdict"], "ok", "{doctor}");
@@ -83,7 +83,7 @@ fn the_epoch_is_ahead_until_the_slowest_clock_has_passed_it() {
     // The view is rewritten to that of a cluster that was created three hours ago.
     let topology = ringlock::Config::load(testbed.file()).unwrap().layout();
     let now = UNIX_EPOCH.elapsed().unwrap().as_secs() / 3600;
-    let old_epoch = u32::try_from(now - CALENDAR_START - 3).unwrap();
+    let old_epoch = u32::try_from(now - EPOCH_ORIGIN - 3).unwrap();
     testbed.init();
     let mut client = testbed.servers[0].client();
     let mut read = redis::cmd("HGET");

@@ -1,7 +1,7 @@
 //! Raising a cluster above a fence that a resource has stored.
 //!
 //! After a data loss that leaves no record in any server or process, the first epoch is [derived
-//! from the current time](calendar_epoch). Fences decrease if the lost cluster had a higher epoch.
+//! from the current time](epoch_from_time). Fences decrease if the lost cluster had a higher epoch.
 //! Only the protected resources still know the old fences, so an operator supplies the highest one,
 //! and the cluster decides the same topology and nonces under a higher epoch (P6).
 //!
@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use crate::lease::{COUNTER_LIMIT, EPOCH_LIMIT, Fence};
-use crate::membership::recovery::calendar_epoch;
+use crate::membership::recovery::epoch_from_time;
 
 /// The highest epoch that a raise may reach. The top eighth of the range is reserved for
 /// membership changes and readmissions.
@@ -90,7 +90,7 @@ pub fn target_epoch(
     if current >= target {
         return Ok(None);
     }
-    let lead = target.saturating_sub(calendar_epoch(now));
+    let lead = target.saturating_sub(epoch_from_time(now));
     if lead > EPOCHS_PER_YEAR && limit == RaiseLimit::OneYear {
         let days = lead / 24;
         return Err(RaiseRefusal::FarAhead { fence, days });
@@ -101,8 +101,8 @@ pub fn target_epoch(
 /// Returns when the time-derived epoch will exceed `epoch`, or `None` if it already does at `now`.
 /// From then on, a recreated cluster starts above every fence of `epoch`. Both times are Unix
 /// times.
-pub fn ahead_of_calendar_until(epoch: u32, now: Duration) -> Option<Duration> {
-    let lead = epoch.checked_sub(calendar_epoch(now))?;
+pub fn ahead_of_clock_until(epoch: u32, now: Duration) -> Option<Duration> {
+    let lead = epoch.checked_sub(epoch_from_time(now))?;
     let hour = now.as_secs() / SECONDS_PER_EPOCH + u64::from(lead) + 1;
     Some(Duration::from_secs(hour.saturating_mul(SECONDS_PER_EPOCH)))
 }
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn the_target_is_the_epoch_after_the_fence() {
-        let today = calendar_epoch(NOW);
+        let today = epoch_from_time(NOW);
         let target = |epoch| target_epoch(today, fence(epoch), OneYear, NOW);
         assert_eq!(target(today + 1_024), Ok(Some(today + 1_025)));
         // The counters of a cluster that was created again in the same hour start over.
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn more_than_a_year_ahead_needs_the_override_once() {
-        let today = calendar_epoch(NOW);
+        let today = epoch_from_time(NOW);
         let last = today + EPOCHS_PER_YEAR;
         let raised = target_epoch(today, fence(last - 1), OneYear, NOW);
         assert_eq!(raised, Ok(Some(last)));
@@ -156,7 +156,7 @@ mod tests {
     /// Doubles are printed with 17 significant digits or fewer; spreadsheets keep 15.
     #[test]
     fn a_rounded_fence_is_refused_or_gives_a_sufficient_epoch() {
-        let today = calendar_epoch(NOW);
+        let today = epoch_from_time(NOW);
         let mut refused = 0;
         for epoch in today..today + 1_000 {
             for precision in 6..=16 {
@@ -175,13 +175,13 @@ mod tests {
 
     #[test]
     fn the_epoch_is_ahead_until_a_new_cluster_would_start_above_it() {
-        let today = calendar_epoch(NOW);
-        assert_eq!(ahead_of_calendar_until(today - 1, NOW), None);
+        let today = epoch_from_time(NOW);
+        assert_eq!(ahead_of_clock_until(today - 1, NOW), None);
         for epoch in [today, today + 2, today + 1_024] {
-            let until = ahead_of_calendar_until(epoch, NOW).unwrap();
-            assert_eq!(calendar_epoch(until), epoch + 1);
-            assert_eq!(calendar_epoch(until - Duration::from_secs(1)), epoch);
-            assert_eq!(ahead_of_calendar_until(epoch, until), None);
+            let until = ahead_of_clock_until(epoch, NOW).unwrap();
+            assert_eq!(epoch_from_time(until), epoch + 1);
+            assert_eq!(epoch_from_time(until - Duration::from_secs(1)), epoch);
+            assert_eq!(ahead_of_clock_until(epoch, until), None);
         }
     }
 }

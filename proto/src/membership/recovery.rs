@@ -3,7 +3,7 @@
 //!
 //! Readmitting members through Paxos requires a majority that kept its data. Protected resources
 //! remember earlier fences, so a bootstrapped view needs an epoch above every known one, and at
-//! least the [time-derived epoch](calendar_epoch) (T4).
+//! least the [time-derived epoch](epoch_from_time) (T4).
 
 use std::fmt;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::quorum::majority;
 pub const START_LEAP: u32 = 16;
 
 /// The start of 2020 as Unix time.
-const CALENDAR_BEGIN: Duration = Duration::from_secs((50 * 365 + 12) * 86_400);
+const EPOCH_ORIGIN: Duration = Duration::from_secs((50 * 365 + 12) * 86_400);
 
 /// Returns the minimum epoch for a bootstrap at the Unix time `time`: the number of hours since the
 /// start of 2020.
@@ -27,8 +27,8 @@ const CALENDAR_BEGIN: Duration = Duration::from_secs((50 * 365 + 12) * 86_400);
 /// A cluster that is recreated in a later hour thus starts at a higher epoch than before, even if
 /// no record of the earlier cluster remains. The result is capped at seven eighths of the epoch
 /// range, which is reached in 2072.
-pub fn calendar_epoch(time: Duration) -> u32 {
-    let hours = time.saturating_sub(CALENDAR_BEGIN).as_secs() / 3600;
+pub fn epoch_from_time(time: Duration) -> u32 {
+    let hours = time.saturating_sub(EPOCH_ORIGIN).as_secs() / 3600;
     // The top eighth of the range is reserved for membership changes.
     hours.min(u64::from(EPOCH_LIMIT / 8 * 7)) as u32
 }
@@ -239,10 +239,10 @@ mod tests {
     #[test]
     fn the_calendar_is_above_what_nobody_remembers() {
         let hours = |hours: u64| Duration::from_secs(hours * 3600);
-        let day = CALENDAR_BEGIN + hours(24);
-        assert_eq!(calendar_epoch(Duration::ZERO), 0);
-        assert_eq!(calendar_epoch(day), 24);
-        assert_eq!(calendar_epoch(day + hours(1)), 25);
-        assert!(calendar_epoch(Duration::MAX) < EPOCH_LIMIT - START_LEAP);
+        let day = EPOCH_ORIGIN + hours(24);
+        assert_eq!(epoch_from_time(Duration::ZERO), 0);
+        assert_eq!(epoch_from_time(day), 24);
+        assert_eq!(epoch_from_time(day + hours(1)), 25);
+        assert!(epoch_from_time(Duration::MAX) < EPOCH_LIMIT - START_LEAP);
     }
 }

@@ -17,7 +17,7 @@ use crate::testbed::Testbed;
 const QUARANTINE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The start of 2020, in seconds since 1970.
-const CALENDAR_START: u64 = 1_577_836_800;
+const EPOCH_ORIGIN: u64 = 1_577_836_800;
 
 /// Carries out an outage. Until the cluster has recovered, only network faults are mixed in:
 /// killing the last process or server that remembers the cluster would change what is promised.
@@ -84,7 +84,7 @@ fn without_routers(
         restart_servers(testbed, outage);
         if outage.restart == Restart::Empty {
             let now = SystemTime::UNIX_EPOCH.elapsed().expect("a time after 1970");
-            let calendar_epoch = (now.as_secs() - CALENDAR_START) / 3_600;
+            let calendar_epoch = (now.as_secs() - EPOCH_ORIGIN) / 3_600;
             injector.log.write(Action::Forgotten { calendar_epoch });
         }
         injector.with_network_faults(|| {

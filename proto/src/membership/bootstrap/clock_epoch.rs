@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::membership::recovery::calendar_epoch;
+use crate::membership::recovery::epoch_from_time;
 
 /// Clocks that differ by more than this disagree. The time-derived epoch advances once per hour.
 const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(3600);
@@ -18,7 +18,7 @@ pub(super) fn agreed_epoch(own: Duration, servers: &[Option<Duration>]) -> (u32,
     let disagreeing: Vec<usize> = (0..servers.len()).filter(disagrees).collect();
     let clocks = servers.iter().flatten().copied();
     if 2 * disagreeing.len() < clocks.clone().count() + 1 {
-        return (calendar_epoch(own), Vec::new());
+        return (epoch_from_time(own), Vec::new());
     }
-    (calendar_epoch(clocks.fold(own, Duration::min)), disagreeing)
+    (epoch_from_time(clocks.fold(own, Duration::min)), disagreeing)
 }

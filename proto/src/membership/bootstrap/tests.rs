@@ -5,7 +5,7 @@ mod servers;
 use self::servers::Servers;
 use super::*;
 use crate::membership::data_loss::OnDataLoss;
-use crate::membership::recovery::calendar_epoch;
+use crate::membership::recovery::epoch_from_time;
 use crate::membership::topology::{PermitLimit, Topology};
 use crate::membership::transition::adopt;
 use crate::node::lock_table::LockTable;
@@ -54,7 +54,7 @@ fn accept(view: &View, next: &View) -> Request {
 fn a_first_start_waits_like_a_restart_unless_the_operator_waives_it() {
     assert_eq!(Servers::new(1).complete(first(1, 30)).1, outwait(secs(30)));
     let (view, waited) = Servers::new(3).complete(first(3, 30));
-    assert_eq!(view.id().epoch, calendar_epoch(TODAY));
+    assert_eq!(view.id().epoch, epoch_from_time(TODAY));
     assert_eq!(waited, outwait(secs(40)));
     let (_, waited) = Servers::new(3).complete(Goal::first(topology(3, 30), true, true));
     assert_eq!(waited, Duration::ZERO);
@@ -238,13 +238,13 @@ fn most_clocks_must_agree_with_this_process_at_a_first_start() {
             other => panic!("{other:?}"),
         }
     };
-    let (slow, fast, today) = (TODAY - year, TODAY + year, calendar_epoch(TODAY));
+    let (slow, fast, today) = (TODAY - year, TODAY + year, epoch_from_time(TODAY));
     assert_eq!(epoch(&[TODAY, slow, TODAY], false), Ok(today));
     assert_eq!(epoch(&[TODAY, TODAY, fast], false), Ok(today));
     assert_eq!(epoch(&[slow, TODAY, slow], false), Err(vec![0, 2]));
     assert_eq!(epoch(&[fast], false), Err(vec![0]));
     // The operator asserts that there are no earlier fences to stay above.
-    assert_eq!(epoch(&[slow], true), Ok(calendar_epoch(slow)));
+    assert_eq!(epoch(&[slow], true), Ok(epoch_from_time(slow)));
     assert_eq!(epoch(&[fast], true), Ok(today));
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use ringlock::proto::membership::raise::ahead_of_calendar_until;
+use ringlock::proto::membership::raise::ahead_of_clock_until;
 
 use super::ClusterSnapshot;
 
@@ -17,7 +17,7 @@ impl ClusterSnapshot<'_> {
         let slowest_us = seen.fold(0, |slowest, seen| seen.facts.clock_ahead_us().min(slowest));
         let now = SystemTime::now().duration_since(UNIX_EPOCH).ok()?;
         let now = now.saturating_sub(Duration::from_micros(slowest_us.unsigned_abs()));
-        let until = ahead_of_calendar_until(epoch, now)?;
+        let until = ahead_of_clock_until(epoch, now)?;
         Some(humantime::format_rfc3339_seconds(UNIX_EPOCH + until).to_string())
     }
 }
