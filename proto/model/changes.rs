@@ -57,7 +57,7 @@ pub(crate) const HANDOVER: Scenario = Scenario {
     is_prepared: true,
     is_eager: false,
     claims: Claim::CHANGE,
-    sights: PASSED,
+    coverage: PASSED,
     ..BASE
 };
 
@@ -109,7 +109,7 @@ pub(crate) const CARRY: Scenario = Scenario {
     attempts: [1, 1],
     extends: [2, 0],
     coordinators: &[&[Aim::Reach(longer(A), longer(B))]],
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Contended,
@@ -128,7 +128,7 @@ pub(crate) const CARRY_VANISH: Scenario = Scenario {
     horizon: 0,
     loss: Some(Loss::Vanish),
     claims: &[Claim::Continuity, Claim::OneDocument],
-    sights: &[Seen::Granted, Seen::Extended, Seen::Carried, Seen::Lost],
+    coverage: &[Seen::Granted, Seen::Extended, Seen::Carried, Seen::Lost],
     ..CARRY
 };
 
@@ -147,7 +147,7 @@ pub(crate) const OWNER_WIPED: Scenario = Scenario {
     ballots: &[2],
     prompt: &[1, 2],
     claims: Claim::CHANGE,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Contended,
@@ -215,7 +215,7 @@ pub(crate) const REPLACE_CARRY: Scenario = Scenario {
     name: "extends over a replacement",
     extends: [1, 0],
     horizon: 0,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Extended,
         Seen::Carried,
@@ -232,7 +232,7 @@ pub(crate) const REPLACE_CARRY_WIPED: Scenario = Scenario {
     loss: Some(Loss::Wipe),
     losses: 1,
     losable: &[1],
-    sights: &[Seen::Granted, Seen::Extended, Seen::GrantedJoint],
+    coverage: &[Seen::Granted, Seen::Extended, Seen::GrantedJoint],
     ..REPLACE_CARRY
 };
 
@@ -247,7 +247,7 @@ pub(crate) const OVERLAP: Scenario = Scenario {
     joint: Some(longer(quorum(plan(1, 4)))),
     coordinators: &[],
     slow: 1,
-    sights: &[Seen::GrantedJoint, Seen::WroteBack],
+    coverage: &[Seen::GrantedJoint, Seen::WroteBack],
     ..REPLACE
 };
 
@@ -282,7 +282,7 @@ pub(crate) const ALLIES: Scenario = Scenario {
     coordinators: &[&[Aim::Reach(A, B)], &[Aim::Reach(A, B)]],
     ballots: &[1, 1],
     is_prepared: false,
-    sights: &[Seen::Granted, Seen::GrantedJoint, Seen::GrantedLast],
+    coverage: &[Seen::Granted, Seen::GrantedJoint, Seen::GrantedLast],
     is_eager: true,
     ..HANDOVER
 };
@@ -294,7 +294,7 @@ pub(crate) const ABORT: Scenario = Scenario {
     coordinators: &[&[Aim::Reach(A, B)], &[Aim::Abort]],
     ballots: &[3, 1],
     claims: Claim::ABORT,
-    sights: &[
+    coverage: &[
         Seen::Stopped,
         Seen::Granted,
         Seen::Again,
@@ -315,7 +315,7 @@ pub(crate) const HEIR_WIPED: Scenario = Scenario {
     loss: Some(Loss::Wipe),
     losses: 1,
     losable: &[1],
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::GrantedJoint,
@@ -331,7 +331,7 @@ pub(crate) const FORGOTTEN_PASSAGE: Scenario = Scenario {
     name: "new owner wiped between two passages",
     joint: Some(B),
     coordinators: &[&[Aim::Abort, Aim::Reach(A, B)]],
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::GrantedJoint,
@@ -363,7 +363,7 @@ pub(crate) const OUT_OF_REACH: Scenario = Scenario {
     coordinators: &[&[Aim::Reach(confirmed(ABC), confirmed(plan(1, 3)))]],
     prompt: &[1, 2],
     hidden: &[0],
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Unconfirmed,
@@ -384,7 +384,7 @@ pub(crate) const OUT_OF_REACH_OF_FOUR: Scenario = Scenario {
     name: "owner change out of reach, four members",
     nodes: 4,
     attempts: [1, 1],
-    sights: &[Seen::Granted, Seen::Unconfirmed, Seen::GrantedLast],
+    coverage: &[Seen::Granted, Seen::Unconfirmed, Seen::GrantedLast],
     coordinators: &[&[Aim::Reach(confirmed(plan(0, 4)), confirmed(plan(1, 4)))]],
     prompt: &[1, 2, 3],
     ..OUT_OF_REACH
@@ -397,7 +397,7 @@ pub(crate) const TWO_MEMBERS: Scenario = Scenario {
     coordinators: &[&[Aim::Reach(confirmed(plan(0, 2)), confirmed(plan(1, 2)))]],
     prompt: &[1],
     hidden: &[],
-    sights: &[Seen::Granted, Seen::Again, Seen::GrantedLast],
+    coverage: &[Seen::Granted, Seen::Again, Seen::GrantedLast],
     ..OUT_OF_REACH
 };
 
@@ -422,7 +422,7 @@ pub(crate) const PAXOS: Scenario = Scenario {
     ballots: &[1, 1],
     is_vote_brief: false,
     claims: Claim::VOTES,
-    sights: &[Seen::Preempted, Seen::Forced],
+    coverage: &[Seen::Preempted, Seen::Forced],
     is_eager: true,
     is_spread: false,
     ..HANDOVER
@@ -436,7 +436,7 @@ pub(crate) const PAXOS_WIPE: Scenario = Scenario {
     loss: Some(Loss::Wipe),
     losses: 1,
     losable: &[0],
-    sights: &[Seen::Preempted, Seen::Forced],
+    coverage: &[Seen::Preempted, Seen::Forced],
     ..PAXOS
 };
 
@@ -448,7 +448,7 @@ pub(crate) const PAXOS_RESYNC: Scenario = Scenario {
     loss: Some(Loss::Resync),
     losses: 1,
     losable: &[0],
-    sights: &[Seen::Preempted, Seen::Forced],
+    coverage: &[Seen::Preempted, Seen::Forced],
     ..PAXOS
 };
 
@@ -461,7 +461,7 @@ pub(crate) const ABORT_VOTE: Scenario = Scenario {
     coordinators: &[&[Aim::Reach(A, B)], &[Aim::Abort]],
     ballots: &[2, 2],
     claims: Claim::ABORT_VOTES,
-    sights: &[
+    coverage: &[
         Seen::Preempted,
         Seen::Forced,
         Seen::Overtaken,
@@ -478,7 +478,7 @@ pub(crate) const ABORT_AGAIN: Scenario = Scenario {
     name: "passage of the same nodes taken back",
     spares: 0,
     coordinators: &[&[Aim::Reach(A, longer(A))], &[Aim::Abort]],
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::GrantedJoint,
         Seen::Aborted,
@@ -501,7 +501,7 @@ pub(crate) const ABORT_UNSEEN: Scenario = Scenario {
     ],
     ballots: &[2, 2, 1],
     claims: Claim::ABORT_VOTES,
-    sights: &[Seen::Aborted, Seen::Stopped],
+    coverage: &[Seen::Aborted, Seen::Stopped],
     ..ABORT
 };
 
@@ -524,7 +524,7 @@ pub(crate) const OUTDATE: Scenario = Scenario {
     coordinators: &[&[Aim::Reach(A, B)], &[Aim::Outdate]],
     ballots: &[2, 2],
     is_prepared: false,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::GrantedJoint,
         Seen::Aborted,
@@ -546,7 +546,7 @@ pub(crate) const RENEWED: Scenario = Scenario {
     horizon: 2,
     coordinators: &[&[Aim::Outdate]],
     ballots: &[2],
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Contended,
@@ -576,7 +576,7 @@ pub(crate) const RENEWED_OF_THREE: Scenario = Scenario {
     attempts: [1, 1],
     horizon: 1,
     prompt: &[2],
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Contended,
         Seen::Extended,

@@ -34,7 +34,7 @@ pub(crate) const FAILOVER: Scenario = Scenario {
     ballots: &[2],
     prompt: &[0, 1],
     claims: Claim::DEPLOYMENT,
-    sights: &[Seen::GrantedByReplaced, Seen::Readmitted, Seen::Moved],
+    coverage: &[Seen::GrantedByReplaced, Seen::Readmitted, Seen::Moved],
     ..BASE
 };
 
@@ -56,7 +56,7 @@ pub(crate) const FAILOVER_AND_LOSS: Scenario = Scenario {
     coordinators: &[],
     ballots: &[],
     starters: &[1],
-    sights: &[Seen::GrantedByReplaced, Seen::Moved],
+    coverage: &[Seen::GrantedByReplaced, Seen::Moved],
     ..FAILOVER_CONFIRMED
 };
 
@@ -104,7 +104,7 @@ pub(crate) const FAILBACK: Scenario = Scenario {
     attempts: [2, 1],
     prompt: &[0],
     sources: &[Source::Memory, Source::File(ONE_NODE)],
-    sights: &[Seen::Moved],
+    coverage: &[Seen::Moved],
     ..FAILOVER_OF_ONE
 };
 
@@ -127,7 +127,7 @@ pub(crate) const STALE_FILE: Scenario = Scenario {
     starters: &[1, 1],
     sources: &[Source::Memory, Source::File(ONE_NODE)],
     claims: Claim::DEPLOYMENT,
-    sights: &[Seen::Granted, Seen::Again, Seen::Moved, Seen::TakenOver],
+    coverage: &[Seen::Granted, Seen::Again, Seen::Moved, Seen::TakenOver],
     ..BASE
 };
 
@@ -139,7 +139,7 @@ pub(crate) const STALE_FILE_ALONE: Scenario = Scenario {
     loss: Some(Loss::Restart),
     starters: &[1],
     sources: &[Source::File(ONE_NODE)],
-    sights: &[Seen::Granted, Seen::Again, Seen::Moved],
+    coverage: &[Seen::Granted, Seen::Again, Seen::Moved],
     ..STALE_FILE
 };
 
@@ -156,7 +156,7 @@ pub(crate) const ONE_URL: Scenario = Scenario {
     ballots: &[0],
     starters: &[1],
     sources: &[Source::Urls(ONE_NODE)],
-    sights: &[Seen::Granted, Seen::Again],
+    coverage: &[Seen::Granted, Seen::Again],
     ..STALE_FILE
 };
 
@@ -167,7 +167,7 @@ pub(crate) const ONE_URL_ALONE: Scenario = Scenario {
     loss: Some(Loss::Restart),
     coordinators: &[],
     ballots: &[],
-    sights: &[Seen::Granted, Seen::Again],
+    coverage: &[Seen::Granted, Seen::Again],
     ..ONE_URL
 };
 
@@ -183,7 +183,7 @@ pub(crate) const RETIRED_URL: Scenario = Scenario {
         nodes: (1, 2),
         ..ONE_NODE
     })],
-    sights: &[Seen::Granted, Seen::Again],
+    coverage: &[Seen::Granted, Seen::Again],
     ..ONE_URL_ALONE
 };
 
@@ -205,7 +205,7 @@ pub(crate) const LARGER_FILE: Scenario = Scenario {
             ..ONE_NODE
         }),
     ],
-    sights: &[Seen::TakenOver, Seen::Disturbed],
+    coverage: &[Seen::TakenOver, Seen::Disturbed],
     ..STALE_FILE
 };
 
@@ -230,7 +230,7 @@ pub(crate) const FORCED_START: Scenario = Scenario {
         ..ONE_NODE
     })],
     prompt: &[1, 2],
-    sights: &[Seen::Again, Seen::Unconfirmed, Seen::Moved],
+    coverage: &[Seen::Again, Seen::Unconfirmed, Seen::Moved],
     ..FAILOVER_CONFIRMED
 };
 
@@ -248,7 +248,7 @@ pub(crate) const SLOW_CLOCK: Scenario = Scenario {
         ..ONE_NODE
     })],
     slow_clocks: &[1],
-    sights: &[Seen::Granted, Seen::Again, Seen::Moved],
+    coverage: &[Seen::Granted, Seen::Again, Seen::Moved],
     ..STALE_FILE
 };
 
@@ -256,7 +256,7 @@ pub(crate) const SLOW_CLOCK: Scenario = Scenario {
 pub(crate) const SLOW_CLOCKS: Scenario = Scenario {
     name: "total loss, all clocks behind",
     slow_clocks: &[0, 1],
-    sights: &[Seen::Granted, Seen::Refused],
+    coverage: &[Seen::Granted, Seen::Refused],
     ..SLOW_CLOCK
 };
 
@@ -267,7 +267,7 @@ pub(crate) const DURABLE: Scenario = Scenario {
     prompt: &[0, 1, 2],
     loss: Some(Loss::Durable),
     claims: Claim::CHANGE,
-    sights: &[
+    coverage: &[
         Seen::Restamped,
         Seen::Contended,
         Seen::Readmitted,
@@ -284,7 +284,7 @@ pub(crate) const DURABLE_ALONE: Scenario = Scenario {
     starters: &[1],
     sources: &[Source::File(ONE_NODE)],
     claims: Claim::CHANGE,
-    sights: &[Seen::Restamped, Seen::Contended, Seen::Moved],
+    coverage: &[Seen::Restamped, Seen::Contended, Seen::Moved],
     ..STALE_FILE
 };
 

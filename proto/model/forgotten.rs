@@ -17,7 +17,7 @@ pub(crate) const RESTARTED: Scenario = Scenario {
     sources: &[Source::File(BASE.plan())],
     has_data_ages: true,
     claims: Claim::CHANGE,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Stale,
@@ -31,7 +31,7 @@ pub(crate) const RESTARTED: Scenario = Scenario {
 pub(crate) const FLUSHED: Scenario = Scenario {
     name: "a forgotten cluster, flushed",
     loss: Some(Loss::Flush),
-    sights: &[Seen::Granted, Seen::Again, Seen::Stale, Seen::Moved],
+    coverage: &[Seen::Granted, Seen::Again, Seen::Stale, Seen::Moved],
     ..RESTARTED
 };
 
@@ -66,7 +66,7 @@ pub(crate) const RIVAL_NEWCOMERS: Scenario = Scenario {
         max_ttl: 1,
         ..BASE.plan()
     }); 2],
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Moved,
@@ -92,7 +92,7 @@ pub(crate) const CONFIGURED: Scenario = Scenario {
     })],
     // The operator quarantines the nodes, and does nothing else.
     change: Change::Force { wait: 99 },
-    sights: &[Seen::Granted, Seen::Again, Seen::Stale, Seen::Moved],
+    coverage: &[Seen::Granted, Seen::Again, Seen::Stale, Seen::Moved],
     ..RESTARTED
 };
 

@@ -18,7 +18,7 @@ pub(crate) const GRACE: Scenario = Scenario {
     late: 1,
     slow: 1,
     claims: Claim::GRACE,
-    sights: SEEN,
+    coverage: SEEN,
     ..BASE
 };
 
@@ -32,7 +32,7 @@ pub(crate) const GRACE_OF_THREE: Scenario = Scenario {
     horizon: 2,
     late: 0,
     slow: 0,
-    sights: &[Seen::Granted, Seen::Again, Seen::Contended, Seen::Lapsed],
+    coverage: &[Seen::Granted, Seen::Again, Seen::Contended, Seen::Lapsed],
     ..GRACE
 };
 

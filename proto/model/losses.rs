@@ -22,7 +22,7 @@ pub(crate) const OWNER_LOST: Scenario = Scenario {
     losable: &[0, 1],
     starters: &[1],
     claims: Claim::CHANGE,
-    sights: &[Seen::Granted, Seen::Again, Seen::Stale, Seen::Moved],
+    coverage: &[Seen::Granted, Seen::Again, Seen::Stale, Seen::Moved],
     ..BASE
 };
 
@@ -41,7 +41,7 @@ pub(crate) const OWNER_LEFT: Scenario = Scenario {
     name: "majority lost, without the owner",
     extends: [1, 0],
     losable: &[1, 2],
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Contended,
@@ -58,7 +58,7 @@ pub(crate) const ROLLING: Scenario = Scenario {
     losses: 3,
     losable: &[0, 1, 2],
     starters: &[2],
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Moved,
@@ -75,7 +75,7 @@ pub(crate) const OWNER_LAST: Scenario = Scenario {
     nodes: 2,
     horizon: 3,
     prompt: &[0, 1],
-    sights: &[Seen::Granted, Seen::Again, Seen::Moved],
+    coverage: &[Seen::Granted, Seen::Again, Seen::Moved],
     ..OWNER_LOST
 };
 
@@ -91,7 +91,7 @@ pub(crate) const REPLICAS_LOST: Scenario = Scenario {
 pub(crate) const RIVAL_STARTS: Scenario = Scenario {
     name: "majority lost, two starters",
     starters: &[1, 1],
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Moved,
@@ -107,7 +107,7 @@ pub(crate) const RIVAL_VIEWS: Scenario = Scenario {
     attempts: [0, 0],
     starters: &[2, 1],
     claims: Claim::VOTES,
-    sights: &[Seen::Disturbed, Seen::TakenOver],
+    coverage: &[Seen::Disturbed, Seen::TakenOver],
     ..OWNER_LOST
 };
 
@@ -120,7 +120,7 @@ pub(crate) const START_OR_VOTE: Scenario = Scenario {
     coordinators: &[&[Aim::Keep]],
     ballots: &[1],
     claims: Claim::VOTES,
-    sights: &[Seen::Disturbed, Seen::Readmitted],
+    coverage: &[Seen::Disturbed, Seen::Readmitted],
     ..OWNER_LOST
 };
 
@@ -136,7 +136,7 @@ pub(crate) const NEVER_STUCK: Scenario = Scenario {
     ballots: &[1],
     starters: &[1],
     claims: Claim::VOTES,
-    sights: &[Seen::Disturbed, Seen::Readmitted],
+    coverage: &[Seen::Disturbed, Seen::Readmitted],
     ..OWNER_LOST
 };
 
@@ -166,7 +166,7 @@ pub(crate) const LOST_IN_CHANGE: Scenario = Scenario {
         ..ONLY_NODE_1
     })],
     claims: &[Claim::OneDocument, Claim::OneCluster],
-    sights: &[Seen::Disturbed],
+    coverage: &[Seen::Disturbed],
     ..OWNER_LOST
 };
 
@@ -199,7 +199,7 @@ pub(crate) const LOST_AFTER_CHANGE: Scenario = Scenario {
     prompt: &[0, 1, 3],
     sources: &[Source::Urls(THREE_NODES)],
     claims: &[Claim::OneDocument, Claim::OneCluster],
-    sights: &[Seen::Disturbed],
+    coverage: &[Seen::Disturbed],
     ..OWNER_LOST
 };
 

@@ -13,7 +13,7 @@ pub(crate) const HASTY: Scenario = Scenario {
     attempts: [1, 0],
     extend_ttls: &[2],
     slow: 1,
-    sights: &[Seen::Healed, Seen::ReleasedAgain, Seen::Lapsed],
+    coverage: &[Seen::Healed, Seen::ReleasedAgain, Seen::Lapsed],
     ..EXTENDS
 };
 
@@ -23,7 +23,7 @@ const HASTY_CONTENDED: Scenario = Scenario {
     attempts: [1, 1],
     horizon: 0,
     slow: 0,
-    sights: &[Seen::Again, Seen::Healed, Seen::ReleasedAgain],
+    coverage: &[Seen::Again, Seen::Healed, Seen::ReleasedAgain],
     ..HASTY
 };
 
@@ -32,7 +32,7 @@ pub(crate) const HASTY_RETAINED: Scenario = Scenario {
     name: "retained and ended amid an extend",
     is_hasty: true,
     claims: Claim::ALL,
-    sights: &[Seen::Again, Seen::Reused, Seen::ReleasedAgain],
+    coverage: &[Seen::Again, Seen::Reused, Seen::ReleasedAgain],
     ..RETAINED_EXTENDS
 };
 

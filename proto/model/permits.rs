@@ -42,7 +42,7 @@ pub(crate) struct Crowd {
     pub(crate) is_prompt: bool,
     /// The last tick. A permit lasts for one.
     pub(crate) horizon: u8,
-    pub(crate) sights: &'static [Sight],
+    pub(crate) coverage: &'static [Coverage],
     pub(crate) mutant: Option<PermitMutant>,
 }
 
@@ -62,7 +62,7 @@ pub(crate) enum PermitMutant {
 
 /// What a world must encounter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Sight {
+pub(crate) enum Coverage {
     Granted,
     Refused,
     /// All permits are in use.
@@ -161,12 +161,12 @@ impl Explored {
         }
     }
 
-    fn see(&self, sight: Sight) {
-        self.seen.fetch_or(1 << sight as u64, Ordering::Relaxed);
+    fn see(&self, case: Coverage) {
+        self.seen.fetch_or(1 << case as u64, Ordering::Relaxed);
     }
 
-    fn has_seen(&self, sight: Sight) -> bool {
-        self.seen.load(Ordering::Relaxed) & 1 << sight as u64 != 0
+    fn has_seen(&self, case: Coverage) -> bool {
+        self.seen.load(Ordering::Relaxed) & 1 << case as u64 != 0
     }
 
     fn acquire(&self, world: &mut World, who: usize, first: u16) {
@@ -242,8 +242,8 @@ impl Explored {
             Some(Ok(granted)) => self.granted(world, who, &granted),
             Some(Err(PermitsDenied { free, .. })) => {
                 self.see(match free.is_empty() {
-                    true => Sight::Full,
-                    false => Sight::Refused,
+                    true => Coverage::Full,
+                    false => Coverage::Refused,
                 });
                 world.callers[who].free = Some(free);
             }
@@ -251,10 +251,10 @@ impl Explored {
     }
 
     fn granted(&self, world: &mut World, who: usize, granted: &PermitGrant) {
-        self.see(Sight::Granted);
+        self.see(Coverage::Granted);
         let caller = &mut world.callers[who];
         if caller.free.take().is_some() {
-            self.see(Sight::GrantedNext);
+            self.see(Coverage::GrantedNext);
         }
         let grant = &granted.grant;
         caller.held = Some((granted.numbers.to_vec(), grant.valid_until, caller.is_new));
@@ -488,7 +488,7 @@ impl Model for Explored {
         }
         let is_mixed = next.in_use(|is_new| is_new) > 0 && next.in_use(|is_new| !is_new) > 0;
         if is_mixed {
-            self.see(Sight::OfBothViews);
+            self.see(Coverage::OfBothViews);
         }
         next.forget();
         while self.crowd.is_prompt
@@ -517,22 +517,22 @@ impl Model for Explored {
                 !world.has_orphan(&model.crowd)
             }),
         ];
-        let sights = self.crowd.sights.iter();
-        properties.extend(sights.map(|sight| match sight {
-            Sight::Granted => {
-                Property::sometimes("granted", |model: &Self, _| model.has_seen(Sight::Granted))
+        let coverage = self.crowd.coverage.iter();
+        properties.extend(coverage.map(|case| match case {
+            Coverage::Granted => {
+                Property::sometimes("granted", |model: &Self, _| model.has_seen(Coverage::Granted))
             }
-            Sight::Refused => {
-                Property::sometimes("refused", |model: &Self, _| model.has_seen(Sight::Refused))
+            Coverage::Refused => {
+                Property::sometimes("refused", |model: &Self, _| model.has_seen(Coverage::Refused))
             }
-            Sight::Full => {
-                Property::sometimes("all in use", |model: &Self, _| model.has_seen(Sight::Full))
+            Coverage::Full => {
+                Property::sometimes("all in use", |model: &Self, _| model.has_seen(Coverage::Full))
             }
-            Sight::GrantedNext => Property::sometimes("granted next", |model: &Self, _| {
-                model.has_seen(Sight::GrantedNext)
+            Coverage::GrantedNext => Property::sometimes("granted next", |model: &Self, _| {
+                model.has_seen(Coverage::GrantedNext)
             }),
-            Sight::OfBothViews => Property::sometimes("of both views", |model: &Self, _| {
-                model.has_seen(Sight::OfBothViews)
+            Coverage::OfBothViews => Property::sometimes("of both views", |model: &Self, _| {
+                model.has_seen(Coverage::OfBothViews)
             }),
         }));
         properties
@@ -549,7 +549,7 @@ pub(crate) const PERMITS: Crowd = Crowd {
     next_limit: None,
     is_prompt: false,
     horizon: 1,
-    sights: &[Sight::Granted, Sight::Full],
+    coverage: &[Coverage::Granted, Coverage::Full],
     mutant: None,
 };
 
@@ -558,7 +558,7 @@ pub(crate) const PERMITS_AGAIN: Crowd = Crowd {
     name: "permits of one node, asked for again",
     weights: &[1, 2],
     attempts: 2,
-    sights: &[Sight::Granted, Sight::Refused, Sight::GrantedNext],
+    coverage: &[Coverage::Granted, Coverage::Refused, Coverage::GrantedNext],
     ..PERMITS
 };
 
@@ -569,7 +569,7 @@ pub(crate) const PERMITS_OF_THREE: Crowd = Crowd {
     weights: &[1, 1, 1],
     is_prompt: true,
     horizon: 0,
-    sights: &[Sight::Granted, Sight::Refused, Sight::Full],
+    coverage: &[Coverage::Granted, Coverage::Refused, Coverage::Full],
     ..PERMITS
 };
 
@@ -578,7 +578,7 @@ pub(crate) const PERMITS_AGAIN_OF_THREE: Crowd = Crowd {
     name: "permits of a quorum, asked for again",
     weights: &[1, 1],
     attempts: 2,
-    sights: &[Sight::Granted, Sight::Refused, Sight::GrantedNext],
+    coverage: &[Coverage::Granted, Coverage::Refused, Coverage::GrantedNext],
     ..PERMITS_OF_THREE
 };
 
@@ -588,7 +588,7 @@ pub(crate) const PERMITS_FEWER: Crowd = Crowd {
     weights: &[1, 1],
     attempts: 2,
     next_limit: Some(1),
-    sights: &[Sight::Granted, Sight::Full, Sight::OfBothViews],
+    coverage: &[Coverage::Granted, Coverage::Full, Coverage::OfBothViews],
     ..PERMITS
 };
 
@@ -606,7 +606,7 @@ pub(crate) const PERMITS_FEWER_OF_THREE: Crowd = Crowd {
     name: "fewer permits of a quorum",
     weights: &[1, 1],
     next_limit: Some(1),
-    sights: &[Sight::Granted],
+    coverage: &[Coverage::Granted],
     ..PERMITS_OF_THREE
 };
 

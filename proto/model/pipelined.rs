@@ -23,7 +23,7 @@ pub(crate) const PARTS_OF_THREE: Scenario = Scenario {
     replicas: 3,
     attempts: [1, 1],
     horizon: 1,
-    sights: &[Seen::Granted, Seen::Contended],
+    coverage: &[Seen::Granted, Seen::Contended],
     ..PARTS_ALONE
 };
 
@@ -36,7 +36,7 @@ pub(crate) const PARTS_VIEWS: Scenario = Scenario {
     horizon: 1,
     counts: [2, 0, 0],
     change: Change::Adopt,
-    sights: &[Seen::Granted, Seen::Contended, Seen::Stale, Seen::Moved],
+    coverage: &[Seen::Granted, Seen::Contended, Seen::Stale, Seen::Moved],
     ..PARTS_ALONE
 };
 

@@ -247,7 +247,7 @@ pub(crate) fn are_apart(world: &World) -> bool {
     valid < 2 || shared == valid
 }
 
-macro_rules! sights {
+macro_rules! coverage {
     ($($(#[$doc:meta])* $name:ident: $text:literal,)*) => {
         /// What a scenario must encounter; otherwise its bounds are too small.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -265,7 +265,7 @@ macro_rules! sights {
     };
 }
 
-sights! {
+coverage! {
     Granted: "granted",
     Again: "granted again",
     Contended: "contended",
@@ -326,11 +326,11 @@ impl Explored {
 
     pub(crate) fn all_properties(&self) -> Vec<Property<Self>> {
         let claims = self.scenario.claims.iter().map(|claim| claim.property());
-        let sights = self
+        let coverage = self
             .scenario
-            .sights
+            .coverage
             .iter()
             .map(|observation| observation.property());
-        claims.chain(sights).collect()
+        claims.chain(coverage).collect()
     }
 }

@@ -24,7 +24,7 @@ pub(crate) const RESTARTS: Scenario = Scenario {
     prompt: &[0, 1, 2],
     is_patient: true,
     claims: Claim::RESTARTS,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Extended,
         Seen::Healed,

@@ -10,7 +10,7 @@ pub(crate) const RETAINED: Scenario = Scenario {
     name: "leases retained",
     horizon: 4,
     late: 1,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Contended,
@@ -29,7 +29,7 @@ pub(crate) const RETAINED_ASLEEP: Scenario = Scenario {
     horizon: 4,
     sleeps: true,
     claims: Claim::ALL,
-    sights: &[Seen::Granted, Seen::Again, Seen::Contended, Seen::Reused],
+    coverage: &[Seen::Granted, Seen::Again, Seen::Contended, Seen::Reused],
     ..KEPT
 };
 
@@ -40,7 +40,7 @@ pub(crate) const RETAINED_EXTENDS: Scenario = Scenario {
     extends: [1, 0],
     extend_ttls: &[3],
     horizon: 5,
-    sights: &[Seen::Granted, Seen::Again, Seen::Reused, Seen::Extended],
+    coverage: &[Seen::Granted, Seen::Again, Seen::Reused, Seen::Extended],
     ..KEPT
 };
 
@@ -52,7 +52,7 @@ pub(crate) const RETAINED_DIES: Scenario = Scenario {
     drops: 1,
     late: 1,
     dies: true,
-    sights: &[Seen::Granted, Seen::Again, Seen::Reused, Seen::Died],
+    coverage: &[Seen::Granted, Seen::Again, Seen::Reused, Seen::Died],
     ..KEPT
 };
 
@@ -65,7 +65,7 @@ pub(crate) const RETAINED_OF_THREE: Scenario = Scenario {
     fences: 2,
     horizon: 1,
     counts: [0, 1, 0],
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Contended,
@@ -84,7 +84,7 @@ pub(crate) const RETAINED_READ: Scenario = Scenario {
     horizon: 4,
     late: 1,
     downgrades: true,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Contended,
@@ -102,7 +102,7 @@ pub(crate) const RETAINED_VIEWS: Scenario = Scenario {
     attempts: [1, 2],
     horizon: 2,
     change: Change::Adopt,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Stale,

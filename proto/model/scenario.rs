@@ -223,7 +223,7 @@ pub(crate) struct Scenario {
     /// 0 has extended its lease twice since.
     pub(crate) is_patient: bool,
     pub(crate) claims: &'static [Claim],
-    pub(crate) sights: &'static [Seen],
+    pub(crate) coverage: &'static [Seen],
     pub(crate) mutant: Option<Mutant>,
 }
 

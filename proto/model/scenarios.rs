@@ -65,7 +65,7 @@ pub(crate) const BASE: Scenario = Scenario {
     losable: &[0, 1, 2],
     is_patient: false,
     claims: Claim::ALL,
-    sights: &[Seen::Granted, Seen::Again, Seen::Contended],
+    coverage: &[Seen::Granted, Seen::Again, Seen::Contended],
     mutant: None,
 };
 
@@ -84,7 +84,7 @@ pub(crate) const SINGLE: Scenario = Scenario {
     slow: 1,
     awaits_release: true,
     abandons: true,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Contended,
@@ -102,7 +102,7 @@ pub(crate) const SINGLE: Scenario = Scenario {
 /// Three nodes: two contenders that attempt twice.
 pub(crate) const QUORUM: Scenario = Scenario {
     name: "quorum of three",
-    sights: &[Seen::Granted, Seen::Again, Seen::Contended, Seen::WroteBack],
+    coverage: &[Seen::Granted, Seen::Again, Seen::Contended, Seen::WroteBack],
     ..THREE
 };
 
@@ -130,7 +130,7 @@ pub(crate) const EXTENDS: Scenario = Scenario {
     attempts: [1, 1],
     extends: [1, 0],
     extend_ttls: &[1, 2],
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Contended,
@@ -148,7 +148,7 @@ pub(crate) const LENGTHS: Scenario = Scenario {
     name: "extends of different length",
     extends: [2, 0],
     horizon: 1,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Contended,
@@ -168,7 +168,7 @@ pub(crate) const REPEATS: Scenario = Scenario {
     repeats: 1,
     is_ordered: false,
     claims: Claim::UNORDERED,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Contended,
@@ -195,7 +195,7 @@ pub(crate) const WIPE: Scenario = Scenario {
     horizon: 1,
     loss: Some(Loss::Wipe),
     losses: 1,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Contended,
@@ -212,7 +212,7 @@ pub(crate) const RESTART: Scenario = Scenario {
     attempts: [2, 1],
     loss: Some(Loss::Restart),
     losses: 1,
-    sights: &[Seen::Granted, Seen::Again, Seen::Contended, Seen::Stale],
+    coverage: &[Seen::Granted, Seen::Again, Seen::Contended, Seen::Stale],
     ..THREE
 };
 
@@ -226,7 +226,7 @@ pub(crate) const RESYNC: Scenario = Scenario {
     late: 1,
     loss: Some(Loss::Resync),
     losses: 1,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Contended,
@@ -244,7 +244,7 @@ pub(crate) const RESYNC_THREE: Scenario = Scenario {
     horizon: 1,
     loss: Some(Loss::Resync),
     losses: 1,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Contended,
@@ -263,7 +263,7 @@ pub(crate) const VANISH: Scenario = Scenario {
     loss: Some(Loss::Vanish),
     counts: [2, 0, 2],
     claims: &[Claim::Fence],
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Contended,
@@ -282,7 +282,7 @@ pub(crate) const FORCED: Scenario = Scenario {
     horizon: 0,
     loss: Some(Loss::Forced),
     claims: Claim::FORCED,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Contended,
@@ -308,7 +308,7 @@ pub(crate) const FORCED_SLOW: Scenario = Scenario {
 pub(crate) const FORCED_LATE_GRANT: Scenario = Scenario {
     name: "released by force, a grant during an extend",
     extend_ttls: &[1],
-    sights: &[Seen::Again, Seen::Unchanged, Seen::SavedByLateGrant],
+    coverage: &[Seen::Again, Seen::Unchanged, Seen::SavedByLateGrant],
     ..FORCED_SLOW
 };
 
@@ -320,7 +320,7 @@ pub(crate) const REINITIALISE: Scenario = Scenario {
     slow: 1,
     late: 1,
     change: Change::Reinitialise { wait: 2 },
-    sights: &[Seen::Granted, Seen::Again, Seen::Stale, Seen::Moved],
+    coverage: &[Seen::Granted, Seen::Again, Seen::Stale, Seen::Moved],
     ..BASE
 };
 
@@ -342,7 +342,7 @@ pub(crate) const VIEWS: Scenario = Scenario {
     attempts: [1, 2],
     horizon: 1,
     change: Change::Adopt,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Contended,
@@ -361,7 +361,7 @@ pub(crate) const CUT_OFF: Scenario = Scenario {
     view_lease: 2,
     horizon: 2,
     change: Change::Force { wait: 2 },
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Unconfirmed,

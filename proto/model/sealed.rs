@@ -37,7 +37,7 @@ pub(crate) const SEALED: Scenario = Scenario {
     ballots: &[2],
     prompt: &[0, 1, 2],
     claims: Claim::CHANGE,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Contended,
         Seen::Readmitted,
@@ -63,7 +63,7 @@ pub(crate) const SEALED_RIVALS: Scenario = Scenario {
     coordinators: &[&[Aim::Keep], &[Aim::Keep]],
     ballots: &[1, 1],
     is_eager: false,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Readmitted,
         Seen::Moved,
@@ -78,7 +78,7 @@ pub(crate) const SEALED_OF_THREE: Scenario = Scenario {
     replicas: 3,
     losses: 1,
     ballots: &[1],
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Readmitted,
         Seen::Moved,
@@ -102,7 +102,7 @@ pub(crate) const SEALED_IN_CHANGE: Scenario = Scenario {
     losses: 1,
     ballots: &[1],
     prompt: &[0, 1, 2, 3],
-    sights: &[
+    coverage: &[
         Seen::Readmitted,
         Seen::GrantedJoint,
         Seen::Extended,
@@ -118,7 +118,7 @@ pub(crate) const STEPPED: Scenario = Scenario {
     loss: Some(Loss::Stepped),
     losses: 1,
     ballots: &[1],
-    sights: &[Seen::Granted, Seen::Readmitted, Seen::Moved],
+    coverage: &[Seen::Granted, Seen::Readmitted, Seen::Moved],
     ..SEALED
 };
 

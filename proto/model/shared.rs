@@ -13,7 +13,7 @@ pub(crate) const READ_WRITE: Scenario = Scenario {
     late: 1,
     slow: 1,
     abandons: true,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Contended,
@@ -33,7 +33,7 @@ pub(crate) const READERS: Scenario = Scenario {
     horizon: 3,
     late: 1,
     slow: 1,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Extended,
@@ -49,7 +49,7 @@ pub(crate) const WRITERS: Scenario = Scenario {
     horizon: 3,
     late: 1,
     slow: 1,
-    sights: &[Seen::Granted, Seen::Again, Seen::Contended],
+    coverage: &[Seen::Granted, Seen::Again, Seen::Contended],
     ..SHARED
 };
 
@@ -58,7 +58,7 @@ pub(crate) const READ_WRITE_OF_THREE: Scenario = Scenario {
     name: "a reader and a writer, quorum of three",
     nodes: 3,
     replicas: 3,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Contended,
@@ -73,7 +73,7 @@ pub(crate) const READ_EXTENDS_OF_THREE: Scenario = Scenario {
     name: "a reader that extends, quorum of three",
     attempts: [1, 1],
     extends: [1, 0],
-    sights: &[Seen::Granted, Seen::Contended, Seen::Extended, Seen::Healed],
+    coverage: &[Seen::Granted, Seen::Contended, Seen::Extended, Seen::Healed],
     ..READ_WRITE_OF_THREE
 };
 
@@ -83,7 +83,7 @@ pub(crate) const READERS_OF_THREE: Scenario = Scenario {
     reads: [true; 2],
     attempts: [2, 1],
     horizon: 1,
-    sights: &[Seen::Granted, Seen::Again, Seen::ReadTogether],
+    coverage: &[Seen::Granted, Seen::Again, Seen::ReadTogether],
     ..READ_WRITE_OF_THREE
 };
 
@@ -96,7 +96,7 @@ pub(crate) const DOWNGRADE: Scenario = Scenario {
     late: 1,
     slow: 1,
     downgrades: true,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Contended,
@@ -127,7 +127,7 @@ pub(crate) const READER_DIES: Scenario = Scenario {
     drops: 1,
     late: 1,
     dies: true,
-    sights: &[Seen::Granted, Seen::Again, Seen::Contended, Seen::Died],
+    coverage: &[Seen::Granted, Seen::Again, Seen::Contended, Seen::Died],
     ..SHARED
 };
 
@@ -137,7 +137,7 @@ pub(crate) const READ_VIEWS: Scenario = Scenario {
     attempts: [1, 2],
     horizon: 1,
     change: Change::Adopt,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Contended,

@@ -18,7 +18,7 @@ pub(crate) const EVICTED: Scenario = Scenario {
     losses: 1,
     starters: &[1],
     claims: Claim::DEPLOYMENT,
-    sights: &[Seen::Granted, Seen::Again, Seen::Stale, Seen::Moved],
+    coverage: &[Seen::Granted, Seen::Again, Seen::Stale, Seen::Moved],
     ..BASE
 };
 
@@ -31,7 +31,7 @@ pub(crate) const CONTINUED: Scenario = Scenario {
     loss: Some(Loss::Wipe),
     starters: &[1, 1],
     claims: Claim::CONTINUING,
-    sights: &[Seen::Moved, Seen::TwoHolders],
+    coverage: &[Seen::Moved, Seen::TwoHolders],
     ..EVICTED
 };
 
@@ -54,7 +54,7 @@ pub(crate) const CONTINUED_BY_VOTE: Scenario = Scenario {
     coordinators: &[&[Aim::Keep]],
     ballots: &[2],
     prompt: &[1, 2],
-    sights: &[Seen::Readmitted, Seen::Moved, Seen::TwoHolders],
+    coverage: &[Seen::Readmitted, Seen::Moved, Seen::TwoHolders],
     ..CONTINUED
 };
 
@@ -64,7 +64,7 @@ const CONTINUED_THROUGH_EVICTIONS: Scenario = Scenario {
     attempts: [2, 2],
     loss: Some(Loss::Vanish),
     starters: &[],
-    sights: &[Seen::Again, Seen::TwoHolders],
+    coverage: &[Seen::Again, Seen::TwoHolders],
     ..CONTINUED
 };
 
@@ -74,7 +74,7 @@ const CONTINUING_WITHOUT_LOSS: Scenario = Scenario {
     horizon: 2,
     loss: None,
     claims: Claim::ALL,
-    sights: &[Seen::Again, Seen::Contended],
+    coverage: &[Seen::Again, Seen::Contended],
     ..CONTINUED_THROUGH_EVICTIONS
 };
 
@@ -86,7 +86,7 @@ pub(crate) const CONTINUING_FILE: Scenario = Scenario {
         on_data_loss: OnDataLoss::Continue,
         ..EVICTED.plan()
     })],
-    sights: &[Seen::Granted, Seen::Again, Seen::Moved],
+    coverage: &[Seen::Granted, Seen::Again, Seen::Moved],
     ..EVICTED
 };
 

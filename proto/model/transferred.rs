@@ -12,7 +12,7 @@ pub(crate) const HANDED: Scenario = Scenario {
     horizon: 3,
     late: 1,
     slow: 1,
-    sights: SEEN,
+    coverage: SEEN,
     ..BASE
 };
 
@@ -47,7 +47,7 @@ pub(crate) const HANDED_HEALS: Scenario = Scenario {
     horizon: 2,
     late: 1,
     counts: [0; 3],
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Extended,
@@ -64,7 +64,7 @@ pub(crate) const HANDED_VIEWS: Scenario = Scenario {
     horizon: 2,
     late: 0,
     change: Change::Adopt,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Stale,
         Seen::Moved,
@@ -80,7 +80,7 @@ pub(crate) const HANDED_HANDOVER: Scenario = Scenario {
     hands: true,
     max_ttl: 2,
     ttl: 2,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::GrantedJoint,
         Seen::GrantedLast,

@@ -81,10 +81,10 @@ pub(crate) fn check(records: &[Record], rules: &Rules) -> Report {
     redis_writes::check(&timeline, &mut verdicts);
     let (mut reported_late, mut availability, mut waits) = Default::default();
     if !rules.is_deployment {
-        let sights = observations::check(&timeline, &mut verdicts);
+        let observations = observations::check(&timeline, &mut verdicts);
         reported_late = leases::check(&timeline, &mut verdicts);
-        quorums::check(&timeline, &sights, &mut verdicts);
-        availability = availability::check(&timeline, &sights, &mut verdicts);
+        quorums::check(&timeline, &observations, &mut verdicts);
+        availability = availability::check(&timeline, &observations, &mut verdicts);
         waits = waits::check(&timeline, &mut verdicts);
         resumption::check(&timeline, &mut verdicts);
     }

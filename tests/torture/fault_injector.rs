@@ -123,7 +123,7 @@ impl FaultInjector {
         *self.reserved.lock() = Some(node.into());
         let place = &self.testbed.places[node];
         let result = event(place);
-        place.sight.forget();
+        place.observation.forget();
         *self.reserved.lock() = None;
         self.active.lock().remove(node);
         result
@@ -177,7 +177,7 @@ impl FaultInjector {
                     let _withdrawn = fault.erases().then(|| self.testbed.anchors.withdraw(node));
                     let place = &self.testbed.places[node];
                     self.strike(place, planned);
-                    place.sight.forget();
+                    place.observation.forget();
                     self.active.lock().remove(node);
                 } else {
                     self.skip();

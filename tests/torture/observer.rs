@@ -42,7 +42,7 @@ return seen";
 
 /// The last observation of a node.
 #[derive(Debug, Default)]
-pub(crate) struct Sight(Mutex<Seen>);
+pub(crate) struct LastObservation(Mutex<Seen>);
 
 #[derive(Debug, Default)]
 struct Seen {
@@ -53,7 +53,7 @@ struct Seen {
     since: Time,
 }
 
-impl Sight {
+impl LastObservation {
     /// The view that it serves, if that was seen recently.
     pub(crate) fn serves(&self) -> Option<String> {
         let seen = self.0.lock();
@@ -80,18 +80,18 @@ pub(crate) fn start(
     target: Target,
     log: Arc<Log>,
     is_over: Arc<AtomicBool>,
-) -> (Arc<Sight>, JoinHandle<()>) {
-    let sight = Arc::new(Sight::default());
+) -> (Arc<LastObservation>, JoinHandle<()>) {
+    let observation = Arc::new(LastObservation::default());
     let observer = Observer {
         node,
         key_prefix,
         target,
         log,
-        sight: Arc::clone(&sight),
+        observation: Arc::clone(&observation),
         connection: None,
     };
     let thread = std::thread::spawn(move || observer.run(&is_over));
-    (sight, thread)
+    (observation, thread)
 }
 
 struct Observer {
@@ -99,7 +99,7 @@ struct Observer {
     key_prefix: &'static str,
     target: Target,
     log: Arc<Log>,
-    sight: Arc<Sight>,
+    observation: Arc<LastObservation>,
     connection: Option<Inside>,
 }
 
@@ -170,7 +170,7 @@ impl Observer {
         let entries = seen[1..].as_chunks::<3>().0.iter().map(entry).collect();
         let view = String::from_utf8_lossy(&seen[0]).into_owned();
         {
-            let mut known = self.sight.0.lock();
+            let mut known = self.observation.0.lock();
             (known.at, known.view) = (from, view.clone());
         }
         let action = Action::Looked {

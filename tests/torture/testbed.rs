@@ -16,7 +16,7 @@ use crate::anchors::Anchors;
 use crate::fault_schedule::MIN_READMISSION_DELAY;
 use crate::layout::Layout;
 use crate::log::Log;
-use crate::observer::{self, Sight};
+use crate::observer::{self, LastObservation};
 use crate::process::{Reported, Role, url};
 use crate::sentinel::Sentinel;
 use crate::server::Server;
@@ -32,7 +32,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct ServerSite {
     pub(crate) server: Mutex<Server>,
     pub(crate) proxy: Proxy,
-    pub(crate) sight: Arc<Sight>,
+    pub(crate) observation: Arc<LastObservation>,
     /// The socket of the node's current server.
     pub(crate) target: Target,
     /// If the node has a Sentinel, clients use it instead of the proxy.
@@ -82,7 +82,7 @@ impl Testbed {
                 .then(|| Sentinel::start(&sockets.join(format!("{name}.sentinel")), &mut server));
             let proxy = Proxy::on(url(sockets, &name), target.clone(), Mode::Pass);
             let (log, ended) = (Arc::clone(log), Arc::clone(&is_over));
-            let (sight, observer) = observer::start(
+            let (observation, observer) = observer::start(
                 name.clone(),
                 layout.key_prefix(),
                 target.clone(),
@@ -96,7 +96,7 @@ impl Testbed {
                 ServerSite {
                     server,
                     proxy,
-                    sight,
+                    observation,
                     target,
                     sentinel,
                 },
@@ -184,7 +184,7 @@ impl Testbed {
         let troubled = self.troubled();
         let members = self.members();
         let is_shaken = |(name, place): &(&String, &ServerSite)| {
-            !members.contains(name) && place.sight.was_struck(MIN_READMISSION_DELAY)
+            !members.contains(name) && place.observation.was_struck(MIN_READMISSION_DELAY)
         };
         let shaken = self.places.iter().filter(is_shaken);
         let shaken = shaken.map(|(name, _)| name.clone());
@@ -194,7 +194,7 @@ impl Testbed {
     /// Members that were not recently seen to serve the newest view.
     pub(crate) fn troubled(&self) -> Vec<String> {
         let epoch = |view: &str| view.split(':').next()?.parse::<u32>().ok();
-        let serves = |name: &String| epoch(&self.places[name].sight.serves()?);
+        let serves = |name: &String| epoch(&self.places[name].observation.serves()?);
         let newest = self.places.keys().filter_map(serves).max();
         let mut members = self.members();
         members.retain(|name| newest.is_none() || serves(name) != newest);

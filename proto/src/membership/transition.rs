@@ -115,7 +115,7 @@ pub struct Transition {
     retired: BTreeMap<String, ViewId>,
     /// The members whose seals are canceled.
     unsealed: BTreeSet<String>,
-    sights: BTreeMap<String, NodeObservation>,
+    observations: BTreeMap<String, NodeObservation>,
     /// When a majority of the old members was first seen to have reached the joint phase. Starts
     /// the wait of P3.
     known_at: Option<Instant>,
@@ -138,7 +138,7 @@ impl Transition {
             fenced: BTreeSet::new(),
             retired: BTreeMap::new(),
             unsealed: BTreeSet::new(),
-            sights: BTreeMap::new(),
+            observations: BTreeMap::new(),
             known_at: None,
             cut_off_at: None,
             stopped: None,
@@ -219,7 +219,7 @@ impl Transition {
     /// Records a node's STATUS reply, received at `now`. `None` means that the node did not reply.
     pub fn saw(&mut self, now: Instant, name: &str, status: Option<NodeStatus>) {
         let listed = self.view.index_of(name).map(|node| self.view.nonce(node));
-        let observation = self.sights.entry(name.into()).or_default();
+        let observation = self.observations.entry(name.into()).or_default();
         observation.saw(now, listed, status);
         self.note_change(now);
         self.record_exclusions(now);
@@ -230,14 +230,14 @@ impl Transition {
     /// The node gets no further request until it is observed again (M5). Requests take priority
     /// over proposals, so a server that rejects writes would otherwise block every readmission.
     pub fn refused(&mut self, name: &str) {
-        if let Some(observation) = self.sights.get_mut(name) {
+        if let Some(observation) = self.observations.get_mut(name) {
             observation.has_refused = true;
         }
     }
 
     /// Returns true if `node` was seen to serve `epoch` or a later one as a member.
     fn has_reached(&self, node: NodeIndex, epoch: u32) -> bool {
-        let observation = self.sights.get(&self.view.member(node).name);
+        let observation = self.observations.get(&self.view.member(node).name);
         observation.is_some_and(|observation| observation.reached >= epoch)
     }
 
@@ -385,11 +385,11 @@ impl Transition {
     }
 
     fn status(&self, name: &str) -> Option<&NodeStatus> {
-        self.sights.get(name)?.status.as_ref()
+        self.observations.get(name)?.status.as_ref()
     }
 
     fn has_refused(&self, name: &str) -> bool {
-        let observation = self.sights.get(name);
+        let observation = self.observations.get(name);
         observation.is_some_and(|observation| observation.has_refused)
     }
 
@@ -418,7 +418,7 @@ impl Transition {
         let mut nonces = self.view.nonces();
         let mut obstacles = Vec::new();
         for name in self.newcomers() {
-            let observation = self.sights.get(&name).cloned().unwrap_or_default();
+            let observation = self.observations.get(&name).cloned().unwrap_or_default();
             match (
                 observation.status.map(|status| status.standing()),
                 observation.quarantined,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::checker::entities::{Answer, Call};
-use crate::checker::observations::Sights;
+use crate::checker::observations::Observations;
 use crate::checker::report::{Figures, show};
 use crate::checker::spans::Spans;
 use crate::checker::timeline::Timeline;
@@ -105,7 +105,7 @@ impl Wrong {
         }
     }
 
-    fn state(&self, timeline: &Timeline<'_>, sights: &Sights, call: &Call) -> State {
+    fn state(&self, timeline: &Timeline<'_>, observations: &Observations, call: &Call) -> State {
         let mut state = State::default();
         for &node in &timeline.sets[call.set as usize] {
             let node = node as usize;
@@ -126,7 +126,7 @@ impl Wrong {
                     state.is_changing = true;
                 }
             }
-            if !is_known && sights.unwell[node].touch(call.asked, call.done) {
+            if !is_known && observations.unwell[node].touch(call.asked, call.done) {
                 state.recovering += 1;
             }
         }
@@ -142,7 +142,7 @@ impl Wrong {
 
 pub(super) fn check(
     timeline: &Timeline<'_>,
-    sights: &Sights,
+    observations: &Observations,
     verdicts: &mut Verdicts,
 ) -> BTreeMap<State, Share> {
     let wrong = Wrong::new(timeline);
@@ -163,9 +163,9 @@ pub(super) fn check(
             if timeline.sets[call.set as usize].len() != timeline.rules.replicas {
                 continue;
             }
-            let state = wrong.state(timeline, sights, call);
+            let state = wrong.state(timeline, observations, call);
             count(shares.entry(state).or_default(), call, is_alone);
-            if is_well(timeline, sights, call) {
+            if is_well(timeline, observations, call) {
                 verdicts.examined(Claim::Availability, 1);
                 refused(timeline, verdicts, place as usize, is_alone);
                 if is_alone && call.is_granted() {
@@ -200,8 +200,8 @@ fn count(share: &mut Share, call: &Call, is_alone: bool) {
 /// Whether nothing but other requests could have kept the call from being
 /// granted: all through the call, a quorum of its nodes and as many of all nodes as
 /// confirm a view were well, and so was its worker.
-fn is_well(timeline: &Timeline<'_>, sights: &Sights, call: &Call) -> bool {
-    let is_well = |node: &usize| !sights.unwell[*node].touch(call.asked, call.done);
+fn is_well(timeline: &Timeline<'_>, observations: &Observations, call: &Call) -> bool {
+    let is_well = |node: &usize| !observations.unwell[*node].touch(call.asked, call.done);
     let set = &timeline.sets[call.set as usize];
     let well = set
         .iter()
@@ -221,7 +221,7 @@ fn is_well(timeline: &Timeline<'_>, sights: &Sights, call: &Call) -> bool {
         && well >= timeline.quorum()
         && all_well >= confirming
         && !timeline.was_away(call.by, call.asked, call.done)
-        && !sights.changing.touch(call.asked, call.done)
+        && !observations.changing.touch(call.asked, call.done)
 }
 
 fn refused(timeline: &Timeline<'_>, verdicts: &mut Verdicts, place: usize, is_alone: bool) {

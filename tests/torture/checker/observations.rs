@@ -16,7 +16,7 @@ const LOOK_GAP: Time = MARGIN;
 const CHANGE: Time = SECOND;
 
 /// Sightings of a key's entries closer together than this are one.
-const SIGHT_GAP: Time = 500 * MS;
+const OBSERVATION_GAP: Time = 500 * MS;
 
 /// How long a router may take to reconnect: its pauses grow to two seconds.
 pub(super) const RECONNECT: Time = 3 * SECOND;
@@ -84,7 +84,7 @@ impl Observation {
 }
 
 /// Time spans derived from the looks.
-pub(super) struct Sights {
+pub(super) struct Observations {
     /// For each key, while an entry was seen on any node.
     pub(super) held: Vec<Spans>,
     /// For each node, when it was inspected.
@@ -96,7 +96,7 @@ pub(super) struct Sights {
 }
 
 /// Judges every look by itself and together with its neighbours.
-pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Sights {
+pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Observations {
     let mut rounds = Rounds::new(timeline);
     let mut orphans = Orphans::default();
     let mut gathering = Gathering::new(timeline);
@@ -146,7 +146,7 @@ impl Gathering {
         for &(key, ..) in &look.entries {
             let held = &mut self.held[key as usize];
             match held.last_mut() {
-                Some(last) if look.from <= last.1 + SIGHT_GAP => last.1 = look.at,
+                Some(last) if look.from <= last.1 + OBSERVATION_GAP => last.1 = look.at,
                 _ => held.push((look.from, look.at)),
             }
         }
@@ -171,7 +171,7 @@ impl Gathering {
         served.max_by_key(|&view| (count(view), view == known))?
     }
 
-    fn end(self, timeline: &Timeline<'_>) -> Sights {
+    fn end(self, timeline: &Timeline<'_>) -> Observations {
         let mut unwell: Vec<Vec<(Time, Time)>> = Vec::new();
         for good in &self.good {
             let mut last = 0;
@@ -199,7 +199,7 @@ impl Gathering {
             unwell[node as usize].push((trouble.struck, well));
         }
         let changing = |&at: &Time| (at.saturating_sub(CHANGE), at + RECONNECT);
-        Sights {
+        Observations {
             held: self.held.into_iter().map(Spans::from_iter).collect(),
             looked: self.looked,
             unwell: unwell.into_iter().map(Spans::from_iter).collect(),
@@ -208,7 +208,7 @@ impl Gathering {
     }
 }
 
-impl Sights {
+impl Observations {
     /// The first time from `from` on that `node` was inspected.
     pub(super) fn next_look(&self, node: u32, from: Time) -> Option<Time> {
         let looked = &self.looked[node as usize];

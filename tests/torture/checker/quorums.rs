@@ -2,7 +2,7 @@
 //! key.
 
 use crate::checker::entities::{Answer, Call, Trouble};
-use crate::checker::observations::Sights;
+use crate::checker::observations::Observations;
 use crate::checker::spans::Spans;
 use crate::checker::timeline::Timeline;
 use crate::checker::verdicts::{Claim, Verdicts};
@@ -19,8 +19,8 @@ const MENDS_WITHIN: Time = 2 * SECOND;
 /// certainty.
 const FREE_FOR: Time = 2 * SECOND;
 
-pub(super) fn check(timeline: &Timeline<'_>, sights: &Sights, verdicts: &mut Verdicts) {
-    let silent = timeline.by_node(|trouble| silence(timeline, sights, trouble));
+pub(super) fn check(timeline: &Timeline<'_>, observations: &Observations, verdicts: &mut Verdicts) {
+    let silent = timeline.by_node(|trouble| silence(timeline, observations, trouble));
     let is_change = |record: &&&Record| matches!(record.action, Action::Changed { .. });
     let change = timeline
         .order
@@ -34,7 +34,7 @@ pub(super) fn check(timeline: &Timeline<'_>, sights: &Sights, verdicts: &mut Ver
             unconfirmed(timeline, verdicts, &silent, place);
         }
     }
-    honesty(timeline, sights, verdicts);
+    honesty(timeline, observations, verdicts);
     let worst = "calls that too few nodes could have granted".to_owned();
     verdicts.worst(Claim::Minority, worst);
     let worst = "refusals that tell of a holder, where every node was looked at".to_owned();
@@ -44,7 +44,7 @@ pub(super) fn check(timeline: &Timeline<'_>, sights: &Sights, verdicts: &mut Ver
 /// When the node was certainly silent.
 fn silence(
     timeline: &Timeline<'_>,
-    sights: &Sights,
+    observations: &Observations,
     trouble: &Trouble<'_>,
 ) -> Option<(Time, Time)> {
     if !trouble.fault.silences() {
@@ -59,7 +59,7 @@ fn silence(
     if is_deep {
         // The observer bypasses the proxies, but not this fault.
         let node = timeline.nodes.find(trouble.fault.node()?)?;
-        to = sights.next_look(node, from).map_or(to, |look| look.min(to));
+        to = observations.next_look(node, from).map_or(to, |look| look.min(to));
     }
     (from < to).then_some((from, to))
 }
@@ -113,7 +113,7 @@ fn is_perhaps_kept(timeline: &Timeline<'_>, call: &Call) -> bool {
     call.is_granted() && (timeline.rules.retains)(call.by)
 }
 
-fn honesty(timeline: &Timeline<'_>, sights: &Sights, verdicts: &mut Verdicts) {
+fn honesty(timeline: &Timeline<'_>, observations: &Observations, verdicts: &mut Verdicts) {
     for (key, calls) in timeline.by_key.iter().enumerate() {
         // Until when an earlier call of the key could still have an effect.
         let mut in_play: Time = 0;
@@ -125,12 +125,12 @@ fn honesty(timeline: &Timeline<'_>, sights: &Sights, verdicts: &mut Verdicts) {
             let is_alone = in_play < since && call.done < next;
             in_play = in_play.max(timeline.over(call));
             if call.answer != Answer::Refused(Refusal::Contended)
-                || !is_all_seen(timeline, sights, call, since)
+                || !is_all_seen(timeline, observations, call, since)
             {
                 continue;
             }
             verdicts.examined(Claim::Honesty, 1);
-            if is_alone && !sights.held[key].touch(since, call.done) {
+            if is_alone && !observations.held[key].touch(since, call.done) {
                 let text = format!(
                     "{:?} is told to be held, by nobody",
                     timeline.keys.name(call.key)
@@ -143,9 +143,9 @@ fn honesty(timeline: &Timeline<'_>, sights: &Sights, verdicts: &mut Verdicts) {
 
 /// Whether the looks show every possible holder of the key, and no earlier
 /// request could still arrive.
-fn is_all_seen(timeline: &Timeline<'_>, sights: &Sights, call: &Call, since: Time) -> bool {
+fn is_all_seen(timeline: &Timeline<'_>, observations: &Observations, call: &Call, since: Time) -> bool {
     timeline.sets[call.set as usize].iter().all(|&node| {
-        sights.looked(node, since, call.done)
+        observations.looked(node, since, call.done)
             && !timeline.held[node as usize].touch(since, call.done)
     })
 }

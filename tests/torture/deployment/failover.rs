@@ -79,7 +79,7 @@ fn prepare(place: &ServerSite) -> Result<Promotion<'_>, String> {
     }
     let replica = place.server.lock().start_replica();
     // A server's first replica changes its replication id, which routers take for a data loss.
-    place.sight.forget();
+    place.observation.forget();
     Ok(Promotion::Address(Box::new(
         replica.map_err(|error| error.to_string())?,
     )))

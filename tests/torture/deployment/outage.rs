@@ -103,6 +103,6 @@ fn restart_servers(testbed: &Testbed, outage: &Outage) {
     places().for_each(|place| place.server.lock().kill());
     for place in places() {
         place.server.lock().restart(outage.restart);
-        place.sight.forget();
+        place.observation.forget();
     }
 }

@@ -37,20 +37,20 @@ impl Transition {
     /// A forward step during a sealed restart expires entries early. No valid lease is affected if
     /// the clock has been monitored since before the seal, or for the longest TTL (M9).
     pub fn watched(&mut self, name: &str, since: Option<Instant>) {
-        if let Some(observation) = self.sights.get_mut(name) {
+        if let Some(observation) = self.observations.get_mut(name) {
             observation.watched_since = since;
         }
     }
 
     /// Records that the member `name` answered a request under this view, sent at `at`.
     pub fn served_at(&mut self, name: &str, at: Instant) {
-        let served_at = &mut self.sights.entry(name.into()).or_default().served_at;
+        let served_at = &mut self.observations.entry(name.into()).or_default().served_at;
         *served_at = Some(at).max(*served_at);
     }
 
     /// Records that the [watch](Self::watched) of a node's clock began with a step.
     pub fn saw_clock_step(&mut self, name: &str) {
-        self.sights.entry(name.into()).or_default().was_stepped = true;
+        self.observations.entry(name.into()).or_default().was_stepped = true;
     }
 
     /// Cancels the seals of these members at once, instead of after `max_ttl` (M10).
@@ -74,7 +74,7 @@ impl Transition {
     }
 
     fn quarantine_nonce(&self, name: &str) -> Option<&str> {
-        let (nonce, _) = self.sights.get(name)?.quarantined.as_ref()?;
+        let (nonce, _) = self.observations.get(name)?.quarantined.as_ref()?;
         Some(nonce)
     }
 
@@ -83,7 +83,7 @@ impl Transition {
     pub fn returning(&self) -> impl Iterator<Item = (&str, Instant)> {
         self.view.indices().filter_map(|node| {
             let name = self.view.member(node).name.as_str();
-            let (_, since) = self.sights.get(name)?.quarantined.as_ref()?;
+            let (_, since) = self.observations.get(name)?.quarantined.as_ref()?;
             match self.next_return_step(node)? {
                 Return::Admit(Some(due)) => Some((name, due)),
                 Return::Exclude | Return::Admit(None) => Some((name, self.after_exclusion(*since))),
@@ -111,7 +111,7 @@ impl Transition {
     }
 
     fn next_return_step(&self, node: NodeIndex) -> Option<Return> {
-        let observation = self.sights.get(&self.view.member(node).name)?;
+        let observation = self.observations.get(&self.view.member(node).name)?;
         let (nonce, since) = observation.quarantined.as_ref()?;
         let listed = self.view.nonce(node);
         if nonce == listed {
@@ -154,7 +154,7 @@ impl Transition {
             let listed = self.view.nonce(node);
             if excluded_at(listed).is_some_and(|epoch| self.has_majority_reached(epoch)) {
                 let name = self.view.member(node).name.clone();
-                let excluded = &mut self.sights.entry(name).or_default().excluded;
+                let excluded = &mut self.observations.entry(name).or_default().excluded;
                 if excluded.as_ref().is_none_or(|(known, _)| known != listed) {
                     *excluded = Some((Arc::clone(listed), now));
                 }
