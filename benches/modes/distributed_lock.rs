@@ -10,7 +10,7 @@ use distributed_lock_redis::{RedisLockHandle, RedisLockProvider};
 use fred_9::prelude::{ClientLike, ConnectionConfig, RedisClient, RedisConfig};
 use ringlock_bench::Fault;
 use ringlock_bench::contenders::TTL_MS;
-use ringlock_bench::contenders::retrying::{Busy, Patient};
+use ringlock_bench::contenders::retrying::{Busy, Retrying};
 use ringlock_bench::keys::KeySpace;
 use ringlock_bench::load::{Locker, ReleaseOutcome};
 use ringlock_bench::peers::{Kind, Making, Peer, Site};
@@ -38,7 +38,7 @@ fn make(site: Site) -> Making {
             .await?;
         let provider = Arc::new(provider);
         // The library tries only once, regardless of its timeout.
-        Ok(Patient(DistributedLocks { provider, keys }))
+        Ok(Retrying(DistributedLocks { provider, keys }))
     }))
 }
 

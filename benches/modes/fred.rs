@@ -8,7 +8,7 @@ use fred::prelude::{
 };
 use ringlock_bench::Fault;
 use ringlock_bench::contenders::bare::RELEASE;
-use ringlock_bench::contenders::retrying::{Busy, Patient};
+use ringlock_bench::contenders::retrying::{Busy, Retrying};
 use ringlock_bench::contenders::{TTL_MS, token};
 use ringlock_bench::keys::KeySpace;
 use ringlock_bench::load::{Locker, ReleaseOutcome};
@@ -29,7 +29,7 @@ fn make(site: Site) -> Making {
             .build()?;
         client.init().await?;
         let release: String = client.script_load(RELEASE).await?;
-        Ok(Patient(Fred {
+        Ok(Retrying(Fred {
             client,
             keys,
             release: release.into(),

@@ -28,9 +28,9 @@ impl std::error::Error for Busy {}
 
 /// Tries until the lock is granted, or for `LIMIT`.
 #[derive(Clone, Debug)]
-pub struct Patient<L>(pub L);
+pub struct Retrying<L>(pub L);
 
-impl<L: Locker> Locker for Patient<L> {
+impl<L: Locker> Locker for Retrying<L> {
     type Lease = L::Lease;
 
     async fn acquire(&self, task: usize, key: usize) -> Result<L::Lease, Fault> {
@@ -88,7 +88,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_held_lock_is_tried_again() {
-        let patient = Patient(Occupied(Arc::new(AtomicUsize::new(2))));
+        let patient = Retrying(Occupied(Arc::new(AtomicUsize::new(2))));
         let fault = patient.acquire(0, 0).await.unwrap_err();
         assert_eq!(fault.to_string(), "the node is gone");
         assert_eq!(patient.0.0.load(Relaxed), 0);

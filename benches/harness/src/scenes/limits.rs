@@ -10,7 +10,7 @@ use super::restarts::{TASKS, Trial, configure, play, start};
 use crate::Fault;
 use crate::contenders::fleet::{Fleet, ROUTERS};
 use crate::contenders::foreign::{Foreign, SEMAPHORE};
-use crate::contenders::retrying::Patient;
+use crate::contenders::retrying::Retrying;
 use crate::contenders::routed::{Routed, outcome};
 use crate::contenders::scripted::Scripted;
 use crate::keys::KeySpace;
@@ -79,7 +79,7 @@ pub(crate) async fn limits(run: &mut Run) -> Result<(), Fault> {
             );
         }
         let (servers, urls) = start(nodes)?;
-        let scripted = Patient(Scripted::new(&urls, keys(), writes)?);
+        let scripted = Retrying(Scripted::new(&urls, keys(), writes)?);
         let scripted = Arc::new(several(scripted, READ_WRITE));
         let name = "scripts like Redisson's".into();
         trials.push(Trial::new(READ_WRITE.name, name, scripted, servers).restarting(0, restarted));

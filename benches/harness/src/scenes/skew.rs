@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::throughput::ceiling_entry;
 use crate::Fault;
 use crate::contenders::bare::Bare;
-use crate::contenders::retrying::Patient;
+use crate::contenders::retrying::Retrying;
 use crate::load::{Checked, Contender};
 use crate::peers::Site;
 use crate::report::comparison::Comparison;
@@ -64,7 +64,7 @@ async fn contenders(run: &mut Run, nodes: usize) -> Result<Vec<Named>, Fault> {
     let keys = run.stage.skewed_key_space("skew-bare", EXPONENT);
     let urls = run.stage.urls(nodes);
     let bare = Bare::connect(&urls, owners.clone(), Arc::clone(&keys)).await?;
-    let bare = Checked::new(Patient(bare), keys);
+    let bare = Checked::new(Retrying(bare), keys);
     all.push(("bare redis crate".into(), Arc::new(bare)));
     // A quick run has no time for more.
     for peer in run.peers.iter().filter(|_| run.is_full) {
