@@ -308,7 +308,7 @@ pub(crate) const ABORT: Scenario = Scenario {
 };
 
 /// The new owner is lost before it is the only owner.
-pub(crate) const HEIR_WIPED: Scenario = Scenario {
+pub(crate) const NEW_OWNER_WIPED: Scenario = Scenario {
     name: "new owner wiped in the joint phase",
     attempts: [1, 1],
     ballots: &[4],
@@ -338,7 +338,7 @@ pub(crate) const FORGOTTEN_PASSAGE: Scenario = Scenario {
         Seen::GrantedLast,
         Seen::Aborted,
     ],
-    ..HEIR_WIPED
+    ..NEW_OWNER_WIPED
 };
 
 /// The old owner comes back at once after it was retired.
@@ -627,7 +627,7 @@ each_holds! {
     a_passage_taken_back_by_two_breaks_no_claim: ABORT_TWICE,
     a_plan_outdated_breaks_no_claim: OUTDATE,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
-    a_new_owner_lost_breaks_no_claim: HEIR_WIPED,
+    a_new_owner_lost_breaks_no_claim: NEW_OWNER_WIPED,
     #[ignore = "long: scripts/model.sh"]
     a_new_owner_that_forgot_a_passage_breaks_no_claim: FORGOTTEN_PASSAGE,
     #[ignore = "long: scripts/model.sh"]

@@ -14,7 +14,7 @@ use stateright::{Checker, HasDiscoveries, Model};
 
 use crate::changes::{
     ABORT_AGAIN, ABORT_TWICE, ABORT_UNSEEN, ABORT_VOTE, CARRY, CARRY_VANISH, FORGOTTEN_PASSAGE,
-    GROW, HANDOVER, HEIR_WIPED, OUT_OF_REACH, OUT_OF_REACH_BRIEFLY, OUT_OF_REACH_OF_FOUR, OUTDATE,
+    GROW, HANDOVER, NEW_OWNER_WIPED, OUT_OF_REACH, OUT_OF_REACH_BRIEFLY, OUT_OF_REACH_OF_FOUR, OUTDATE,
     OVERLAP, OWNER_RESYNCED, OWNER_WIPED, OWNER_WIPED_LONGER, PAXOS, PAXOS_RESYNC, PAXOS_WIPE,
     RAISED, RENEWED, REPLACE, REPLACE_CARRY, REPLICA_WIPED, RIVALS, SHRINK, SHRUNK, WIPED_TWICE,
 };
@@ -152,7 +152,7 @@ each_is_caught! { Mutant;
     without_quarantine: NoQuarantine in OWNER_WIPED,
     without_quarantine_after_a_second_loss: NoQuarantine in WIPED_TWICE,
     without_quarantine_of_a_replica: NoQuarantine in REPLICA_WIPED,
-    without_quarantine_of_a_new_owner: NoQuarantine in HEIR_WIPED,
+    without_quarantine_of_a_new_owner: NoQuarantine in NEW_OWNER_WIPED,
     #[ignore = "long: scripts/model.sh; the same safeguard is removed from a smaller world"]
     without_a_nonce_in_adopt: NonceUnchecked in WIPED_TWICE,
     with_compare_and_set: CompareAndSet in RIVALS,

@@ -2,7 +2,7 @@
 //! demand, by `scripts/model.sh`.
 
 use crate::changes::{
-    ABORT, CARRY, HANDOVER, HEIR_WIPED, OWNER_WIPED_LONGER, PAXOS, REPLACE, REPLICA_WIPED, RIVALS,
+    ABORT, CARRY, HANDOVER, NEW_OWNER_WIPED, OWNER_WIPED_LONGER, PAXOS, REPLACE, REPLICA_WIPED, RIVALS,
     WHOLE,
 };
 use crate::scenario::Scenario;
@@ -47,11 +47,11 @@ const ABORT_WIDE: Scenario = Scenario {
     ..ABORT
 };
 
-const HEIR_WIPED_WIDE: Scenario = Scenario {
+const NEW_OWNER_WIPED_WIDE: Scenario = Scenario {
     name: "new owner wiped twice",
     losses: 2,
     horizon: 3,
-    ..HEIR_WIPED
+    ..NEW_OWNER_WIPED
 };
 
 const CARRY_WIDE: Scenario = Scenario {
@@ -83,7 +83,7 @@ each_holds! {
     #[ignore = "minutes: scripts/model.sh"]
     a_passage_taken_back_breaks_no_claim: ABORT_WIDE,
     #[ignore = "minutes: scripts/model.sh"]
-    a_new_owner_lost_breaks_no_claim: HEIR_WIPED_WIDE,
+    a_new_owner_lost_breaks_no_claim: NEW_OWNER_WIPED_WIDE,
     #[ignore = "minutes: scripts/model.sh"]
     extends_over_a_change_break_no_claim: CARRY_WIDE,
     #[ignore = "minutes: scripts/model.sh"]

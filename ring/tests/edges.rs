@@ -286,8 +286,8 @@ fn nginx_keeps_the_first_of_equal_points() {
 fn a_new_name_under_an_anchor_takes_over_its_keys_and_no_others() {
     for format in Format::ALL {
         let old = ring(&["a", "b", "c"]).format(format).build().unwrap();
-        let heir = Member::new("z").with_anchor("b");
-        let new = ring(&["a", "c"]).format(format).member(heir);
+        let successor = Member::new("z").with_anchor("b");
+        let new = ring(&["a", "c"]).format(format).member(successor);
         let new = new.build().unwrap();
         for replicas in [1, 3] {
             let sets = [&old, &new].map(|ring| ring.replica_sets(replicas).unwrap());

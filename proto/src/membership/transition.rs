@@ -480,9 +480,9 @@ impl Transition {
         }
         // B7: the new members become the acceptors. Unless a majority of them can vote, the cluster
         // could not decide another view.
-        let heirs = to.nodes.iter();
-        let heirs = heirs.filter_map(|node| self.view.index_of(&node.name));
-        let unable = self.obstacles(heirs, self.view.since());
+        let new_members = to.nodes.iter();
+        let new_members = new_members.filter_map(|node| self.view.index_of(&node.name));
+        let unable = self.obstacles(new_members, self.view.since());
         if unable.len() > to.nodes.len() - majority(to.nodes.len()) {
             return Ok(Move::Blocked(unable));
         }

@@ -252,8 +252,8 @@ impl Core {
             self.voting_until > self.now || self.servers.iter().any(|server| server.has_accepted);
         let decided = self.decided();
         decided.iter().take(2).all(|view| {
-            let heirs = view.next().filter(|_| is_voting);
-            let mut deciders = std::iter::once(view.topology()).chain(heirs);
+            let new_members = view.next().filter(|_| is_voting);
+            let mut deciders = std::iter::once(view.topology()).chain(new_members);
             deciders.all(|topology| self.keeps_majority(view, topology, node))
         })
     }

@@ -97,15 +97,15 @@ const LONG_TTL: Duration = Duration::from_millis(1_500);
 
 /// What the process does that finds an incomplete change.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Heir {
+enum Successor {
     Resumes,
     Aborts,
 }
 
 /// Applies a replacement in a process that dies at step `dies_at`, and makes an
 /// heir take over. False: the process ended before that step.
-async fn die_at(dies_at: u64, is_done: bool, heir: Heir) -> bool {
-    let context = format!("death at step {dies_at}, done: {is_done}, then {heir:?}");
+async fn die_at(dies_at: u64, is_done: bool, successor: Successor) -> bool {
+    let context = format!("death at step {dies_at}, done: {is_done}, then {successor:?}");
     let scene = Scene::with_max_ttl(LONG_TTL);
     let other = scene.router(&Fate::immortal()).await;
     let guard = other.acquire("held").keep_alive().await.unwrap();
@@ -134,16 +134,16 @@ async fn die_at(dies_at: u64, is_done: bool, heir: Heir) -> bool {
     let abc = ["a", "b", "c"].map(String::from);
     let bcd = ["b", "c", "d"].map(String::from);
     let rebalancer = other.rebalancer();
-    let result = match heir {
-        Heir::Resumes => rebalancer.resume(|_| {}).await,
-        Heir::Aborts => rebalancer.abort(|_| {}).await,
+    let result = match successor {
+        Successor::Resumes => rebalancer.resume(|_| {}).await,
+        Successor::Aborts => rebalancer.abort(|_| {}).await,
     };
-    let nodes = scene_after(&scene, &other, &plan, heir, result, &context).await;
-    match (heir, nodes) {
-        (Heir::Resumes, nodes) => assert_eq!(nodes, bcd, "{context}"),
+    let nodes = scene_after(&scene, &other, &plan, successor, result, &context).await;
+    match (successor, nodes) {
+        (Successor::Resumes, nodes) => assert_eq!(nodes, bcd, "{context}"),
         // The change was complete, or had not begun far enough to be taken
         // back.
-        (Heir::Aborts, nodes) => assert!([&abc[..], &bcd[..]].contains(&&nodes[..]), "{context}"),
+        (Successor::Aborts, nodes) => assert!([&abc[..], &bcd[..]].contains(&&nodes[..]), "{context}"),
     }
     assert_eq!(guard.loss(), None, "{context}");
     true
@@ -154,14 +154,14 @@ async fn scene_after(
     scene: &Scene,
     other: &Router,
     plan: &Plan,
-    heir: Heir,
+    successor: Successor,
     result: Result<Report, RebalanceError>,
     context: &str,
 ) -> Vec<String> {
     match result {
         // The last view was about to be decided: that cannot be taken back.
-        Err(RebalanceError::Superseded { .. }) if heir == Heir::Aborts => {}
-        Ok(report) if heir == Heir::Aborts => {
+        Err(RebalanceError::Superseded { .. }) if successor == Successor::Aborts => {}
+        Ok(report) if successor == Successor::Aborts => {
             let nodes = scene.settled(context).await;
             assert_eq!(nodes, ["a", "b", "c"], "{context}: {report:?}");
         }
@@ -187,12 +187,12 @@ async fn a_coordinator_dies_at_every_step() {
         let cases = (1..=10).flat_map(|step| {
             let at = batch * 10 + step;
             let deaths = [
-                (false, Heir::Resumes),
-                (true, Heir::Resumes),
-                (false, Heir::Aborts),
-                (true, Heir::Aborts),
+                (false, Successor::Resumes),
+                (true, Successor::Resumes),
+                (false, Successor::Aborts),
+                (true, Successor::Aborts),
             ];
-            deaths.map(|(is_done, heir)| die_at(at, is_done, heir))
+            deaths.map(|(is_done, successor)| die_at(at, is_done, successor))
         });
         let died = join_all(cases).await;
         steps += died.iter().filter(|died| **died).count();
