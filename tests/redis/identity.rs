@@ -22,7 +22,7 @@ const LONG: Duration = Duration::from_secs(60);
 
 /// What happens to the server.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Upset {
+enum Disruption {
     /// A full resync from a former replica, and promotion: streamed.
     Resync,
     /// The same through a file on disk.
@@ -39,9 +39,9 @@ enum Upset {
     Evicted(&'static str),
 }
 
-use Upset::{Evicted, PartialResync, Resync, ResyncFromDisk, ResyncSwapped, RoleOnly};
+use Disruption::{Evicted, PartialResync, Resync, ResyncFromDisk, ResyncSwapped, RoleOnly};
 
-impl Upset {
+impl Disruption {
     const ALL: [Self; 8] = [
         Resync,
         ResyncFromDisk,
@@ -100,8 +100,8 @@ struct Pair {
 }
 
 impl Pair {
-    async fn start(edition: Edition, upset: Upset) -> Self {
-        let (ours, theirs) = upset.arguments();
+    async fn start(edition: Edition, disruption: Disruption) -> Self {
+        let (ours, theirs) = disruption.arguments();
         let (primary, port) = RedisServer::start_edition_on_tcp(edition, ours);
         let (replica, replica_port) = RedisServer::start_edition_on_tcp(edition, theirs);
         let pair = Self {
@@ -131,8 +131,8 @@ impl Pair {
     }
 
     /// Performs `upset`.
-    async fn upset(&self, upset: Upset) {
-        match upset {
+    async fn upset(&self, disruption: Disruption) {
+        match disruption {
             Resync | ResyncFromDisk | ResyncSwapped => self.back_and_forth().await,
             PartialResync => {
                 run(&self.replica, &["DEL", &format!("ringlock:{KEY}")]);
@@ -265,16 +265,16 @@ fn prepare() -> Request {
 
 /// A held lock is not granted again, to any caller and however often it is
 /// requested, and the node finds that the server has lost its data.
-async fn nobody_gains(edition: Edition, upset: Upset, reported: Reported, is_busy: bool) {
-    let tag = format!("{edition:?} {upset:?} {reported:?} busy {is_busy}");
-    let pair = Pair::start(edition, upset).await;
+async fn nobody_gains(edition: Edition, disruption: Disruption, reported: Reported, is_busy: bool) {
+    let tag = format!("{edition:?} {disruption:?} {reported:?} busy {is_busy}");
+    let pair = Pair::start(edition, disruption).await;
     let server = &pair.primary;
     if reported == Reported::Denied {
         run(server, &["ACL", "SETUSER", "default", "-client"]);
     }
     drop(serving(&server.url(), RedisOptions::default()).await);
     let holders = nodes(&server.url()).await;
-    if upset == PartialResync {
+    if disruption == PartialResync {
         let answer = ask(&*holders[0], acquire(KEY, 1), LONG).await;
         assert!(is_granted(&answer), "{tag}: {answer:?}");
         pair.part().await;
@@ -285,11 +285,11 @@ async fn nobody_gains(edition: Edition, upset: Upset, reported: Reported, is_bus
     }
     // The hammer's writes would rule out a partial resync.
     let hammer = is_busy.then(|| Hammer::on(&holders, &tag));
-    pair.upset(upset).await;
+    pair.upset(disruption).await;
     match hammer {
         Some(hammer) => hammer.end().await,
-        None if holder(server).is_some() != (upset == RoleOnly) => panic!("{tag}: no upset"),
-        None if upset.is_pushed() || reported == Reported::Denied => {}
+        None if holder(server).is_some() != (disruption == RoleOnly) => panic!("{tag}: no upset"),
+        None if disruption.is_pushed() || reported == Reported::Denied => {}
         None => tokio::time::sleep(MAX_DETECTION_DELAY).await,
     }
     let deadline = now() + DEADLINE_MARGIN;
@@ -321,8 +321,8 @@ async fn nobody_gains(edition: Edition, upset: Upset, reported: Reported, is_bus
 #[tokio::test]
 async fn a_server_that_became_another_grants_nothing_to_idle_connections() {
     let each = Edition::ALL.map(async |edition| {
-        for upset in Upset::ALL {
-            nobody_gains(edition, upset, Reported::Yes, false).await;
+        for disruption in Disruption::ALL {
+            nobody_gains(edition, disruption, Reported::Yes, false).await;
         }
     });
     join_all(each).await;
@@ -332,8 +332,8 @@ async fn a_server_that_became_another_grants_nothing_to_idle_connections() {
 #[tokio::test]
 async fn replaced_data_is_noticed_ahead_of_the_next_grant() {
     let each = Edition::ALL.map(async |edition| {
-        for upset in Upset::ALL.into_iter().filter(|upset| upset.is_pushed()) {
-            nobody_gains(edition, upset, Reported::Yes, true).await;
+        for disruption in Disruption::ALL.into_iter().filter(|disruption| disruption.is_pushed()) {
+            nobody_gains(edition, disruption, Reported::Yes, true).await;
         }
     });
     join_all(each).await;
@@ -348,10 +348,10 @@ async fn a_user_who_learns_nothing_gets_no_more() {
         .as_flattened()
         .iter()
         .map(async |&(edition, is_busy)| {
-            for upset in Upset::ALL {
+            for disruption in Disruption::ALL {
                 // A connection that writes rules out a partial resync.
-                if !(is_busy && upset == PartialResync) {
-                    nobody_gains(edition, upset, Reported::Denied, is_busy).await;
+                if !(is_busy && disruption == PartialResync) {
+                    nobody_gains(edition, disruption, Reported::Denied, is_busy).await;
                 }
             }
         });
@@ -524,8 +524,8 @@ async fn granted_again(node: &RedisNode, key: &str) {
 /// or evicted keys.
 #[tokio::test]
 async fn durable_servers_are_no_exception() {
-    for upset in [Resync, RoleOnly, Evicted("volatile-ttl")] {
-        let pair = Pair::start(Edition::System, upset).await;
+    for disruption in [Resync, RoleOnly, Evicted("volatile-ttl")] {
+        let pair = Pair::start(Edition::System, disruption).await;
         let server = &pair.primary;
         run(server, &["CONFIG", "SET", "appendonly", "yes"]);
         run(server, &["CONFIG", "SET", "appendfsync", "always"]);
@@ -534,16 +534,16 @@ async fn durable_servers_are_no_exception() {
         pair.part().await;
         let node = RedisNode::new(&server.url(), durable()).unwrap();
         assert!(is_granted(&ask(&node, acquire(KEY, 1), LONG).await));
-        pair.upset(upset).await;
+        pair.upset(disruption).await;
         tokio::time::sleep(MAX_DETECTION_DELAY).await;
         let deadline = now() + DEADLINE_MARGIN;
         loop {
             let answer = ask(&node, acquire(KEY, 2), LONG).await;
-            assert!(!is_granted(&answer), "{upset:?}: {answer:?}");
+            assert!(!is_granted(&answer), "{disruption:?}: {answer:?}");
             if answer == Ok(Reply::Stale(None)) {
                 break;
             }
-            assert!(now() < deadline, "{upset:?}: {answer:?}");
+            assert!(now() < deadline, "{disruption:?}: {answer:?}");
             tokio::time::sleep(ms(1)).await;
         }
     }

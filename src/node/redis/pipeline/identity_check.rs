@@ -260,7 +260,7 @@ impl Count {
 
 /// Whether one of the errors in `replies` may mean that the server has changed,
 /// for example that it is, or briefly was, a replica.
-pub(crate) fn is_upset(replies: &[u8]) -> bool {
+pub(crate) fn suggests_failover(replies: &[u8]) -> bool {
     ErrorReply::all(replies)
         .any(|error| !error.is_no_lock() && !error.is_denial() && error.code != "NOSCRIPT")
 }

@@ -416,7 +416,7 @@ impl<'a> ConnectionReader<'a> {
             return Ok(());
         }
         // B13: an error such as READONLY may be the only trace of a brief demotion.
-        if group.is_refused && identity_check::is_upset(replies) {
+        if group.is_refused && identity_check::suggests_failover(replies) {
             self.trust.mark_unverified(None, 0);
         }
         if group.is_check() {
