@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use crate::edition::Edition;
 use crate::process::{ServerProcess, free_cluster_ports, free_port};
 use crate::users::{
-    DEFAULT_PASSWORD, LEAST_PASSWORD, is_least, least_user, queue_rights, retention_rights,
+    DEFAULT_PASSWORD, RESTRICTED_PASSWORD, is_least, least_user, queue_rights, retention_rights,
 };
 
 /// A start takes no longer on a busy machine.
@@ -120,7 +120,7 @@ impl RedisServer {
         if is_least() {
             self.has_least_user = true;
             let rights = [
-                least_user(LEAST_PASSWORD),
+                least_user(RESTRICTED_PASSWORD),
                 retention_rights(),
                 queue_rights(),
             ];
@@ -137,7 +137,7 @@ impl RedisServer {
 
     /// The node URL.
     pub fn url(&self) -> String {
-        self.url_as("ringlock", LEAST_PASSWORD)
+        self.url_as("ringlock", RESTRICTED_PASSWORD)
     }
 
     /// The URL of the user with all rights.

@@ -1,7 +1,7 @@
 //! The users of a server, as the guide's chapter on servers defines them.
 
 /// The password of the user with the least rights.
-pub(crate) const LEAST_PASSWORD: &str = "least";
+pub(crate) const RESTRICTED_PASSWORD: &str = "least";
 
 /// The password of the default user.
 pub(crate) const DEFAULT_PASSWORD: &str = "default";
