@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringlock_proto::membership::paxos::{BallotOutcome, BallotRun, Outgoing, Proposal};
-use ringlock_proto::membership::transition::{Goal, Move, Transition};
+use ringlock_proto::membership::transition::{Goal, Action, Transition};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{
@@ -207,7 +207,7 @@ impl Explored {
             format!("nonce-{who}-{nonces}").into()
         });
         match next.unwrap() {
-            Move::Send(requests) => {
+            Action::Send(requests) => {
                 let view = coordinator.transition.view();
                 let orders = requests.into_iter().filter_map(|(name, request)| {
                     let to = home_of(&name);
@@ -240,7 +240,7 @@ impl Explored {
                     self.hold(world, who);
                 }
             }
-            Move::Propose(view) if coordinator.ballots < scenario.ballots[who] => {
+            Action::Propose(view) if coordinator.ballots < scenario.ballots[who] => {
                 let view = self.without_exclusion(world, *view)?;
                 let motion = Arc::new(mutations::motion(scenario, view));
                 self.library.shelve(&motion);
@@ -250,13 +250,13 @@ impl Explored {
                     self.quit(world, who);
                 }
             }
-            Move::Done if coordinator.reached + 1 < scenario.coordinators[who].len() => {
+            Action::Done if coordinator.reached + 1 < scenario.coordinators[who].len() => {
                 coordinator.reached += 1;
                 let view = Arc::clone(coordinator.transition.view());
                 coordinator.transition = transition(self, world, (who, coordinator.reached), &view);
                 world.coordinators[who] = Shared::new(coordinator);
             }
-            Move::Superseded => {
+            Action::Superseded => {
                 if coordinator.transition.taken_back().is_some() {
                     self.see(Seen::Stopped);
                 }

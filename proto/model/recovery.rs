@@ -6,7 +6,7 @@ use std::time::Duration;
 use ringlock_proto::membership::bootstrap::{self, Bootstrap, History, Report, Step};
 use ringlock_proto::membership::recovery::{VoteOutlook, vote_outlook};
 use ringlock_proto::membership::paxos::{BallotOutcome, BallotRun, Proposal};
-use ringlock_proto::membership::transition::{Goal, Move, Transition};
+use ringlock_proto::membership::transition::{Goal, Action, Transition};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{Ballot, NodeStatus};
@@ -87,21 +87,21 @@ impl<'a> Recovery<'a> {
                 format!("nonce-rescue-{nonces}").into()
             });
             match next.unwrap() {
-                Move::Send(requests) => {
+                Action::Send(requests) => {
                     for (name, request) in requests {
                         let _ = self.nodes[home_of(&name)].apply(at(0), &request);
                     }
                 }
-                Move::Propose(view) => self.vote(*view),
-                Move::Wait { until, .. } => now = until,
-                Move::Done => {
+                Action::Propose(view) => self.vote(*view),
+                Action::Wait { until, .. } => now = until,
+                Action::Done => {
                     let view = Arc::clone(self.transition.view());
                     if view.next().is_none() {
                         return self.is_served(&view);
                     }
                     self.transition = Transition::new(goal(&view, self.way), view);
                 }
-                Move::Blocked(_) | Move::Superseded => return false,
+                Action::Blocked(_) | Action::Superseded => return false,
             }
             now = now + Duration::from_millis(1);
         }

@@ -16,7 +16,7 @@ use crate::node::ReplyTo;
 use crate::proto::membership::placeholder::is_exclusion;
 use crate::proto::membership::seal::is_unbroken;
 use crate::proto::membership::topology::TopologyError;
-use crate::proto::membership::transition::{Move, Transition, adopt, adopt_under};
+use crate::proto::membership::transition::{Action, Transition, adopt, adopt_under};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{NodeError, Nonce, Reply, Request};
 use crate::runtime::random::fresh_nonce;
@@ -27,7 +27,7 @@ use crate::telemetry::events;
 pub(crate) struct Stepped {
     /// The move that is left to the caller. `None` if a node has changed, so that all must be
     /// observed again.
-    pub(crate) next: Option<Move>,
+    pub(crate) next: Option<Action>,
     /// The step made a node adopt the view.
     pub(crate) is_adopted: bool,
     /// The nodes whose requests failed, by their index in `handles`.
@@ -57,12 +57,12 @@ pub(crate) fn observe(
 pub(crate) async fn step(
     transition: &mut Transition,
     handles: &[NodeHandle],
-    announce: impl FnOnce(&Move),
+    announce: impl FnOnce(&Action),
 ) -> Result<Stepped, TopologyError> {
     let mut stepped = Stepped::default();
     let next = transition.next(clock::now(), fresh_nonce)?;
     announce(&next);
-    let Move::Send(requests) = next else {
+    let Action::Send(requests) = next else {
         stepped.next = Some(next);
         return Ok(stepped);
     };
@@ -90,8 +90,8 @@ pub(crate) async fn step(
 }
 
 /// Logs the requests that members of `view` are about to receive.
-pub(crate) fn log(view: &View, next: &Move) {
-    let Move::Send(requests) = next else { return };
+pub(crate) fn log(view: &View, next: &Action) {
+    let Action::Send(requests) = next else { return };
     for (name, request) in requests {
         let is_whole = |nonce| {
             view.index_of(name)

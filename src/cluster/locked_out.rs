@@ -7,7 +7,7 @@ use crate::cluster::nodes::ViewNodes;
 use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
 use crate::error::Error;
-use crate::proto::membership::transition::{Goal, Move, Transition};
+use crate::proto::membership::transition::{Goal, Action, Transition};
 use crate::proto::membership::view::View;
 use crate::runtime::random;
 use crate::telemetry::events;
@@ -22,7 +22,7 @@ pub(crate) async fn take_back(view_nodes: &ViewNodes) -> Result<Option<View>, Er
         return Ok(None);
     };
     let abort = Transition::new(Goal::Abort, Arc::clone(&view_nodes.view));
-    let Move::Propose(stable) = abort.next(clock::now(), random::fresh_nonce)? else {
+    let Action::Propose(stable) = abort.next(clock::now(), random::fresh_nonce)? else {
         return Ok(None);
     };
     match proposer::decide(&view_nodes.view, view_nodes.handles(), &stable).await? {

@@ -82,7 +82,7 @@ use crate::config::Init;
 use crate::error::{Cause, Error, KeptOut};
 use crate::proto::membership::loss_waits::waits_after_loss;
 use crate::proto::membership::recovery::{RestartObstacle, START_LEAP, VoteOutlook, vote_outlook};
-use crate::proto::membership::transition::{Goal, Move, Transition};
+use crate::proto::membership::transition::{Goal, Action, Transition};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::ViewId;
 use crate::proto::operation::machine::Refusal;
@@ -481,14 +481,14 @@ impl Reconciler {
         view_nodes: &ViewNodes,
         transition: &mut Transition,
     ) -> Result<NextStep, Error> {
-        let announce = |next: &Move| driver::log(&view_nodes.view, next);
+        let announce = |next: &Action| driver::log(&view_nodes.view, next);
         let stepped = driver::step(transition, view_nodes.handles(), announce).await?;
         for (node, error) in stepped.failed {
             view_nodes.refuses(node, error);
         }
         // Another router may have made the proposal. Reset the timer, or the next proposal would
         // find it expired and skip its jitter.
-        if !matches!(stepped.next, Some(Move::Propose(_))) {
+        if !matches!(stepped.next, Some(Action::Propose(_))) {
             self.turn.pass();
         }
         let (mut next_step, now) = (NextStep::default(), clock::now());
@@ -496,8 +496,8 @@ impl Reconciler {
         match stepped.next {
             // A request changed a node's state, so poll again before choosing the next step.
             None => next_step.due = Some(now + MIN_POLL_INTERVAL),
-            Some(Move::Wait { until, .. }) => next_step.due = Some(until),
-            Some(Move::Propose(view)) => {
+            Some(Action::Wait { until, .. }) => next_step.due = Some(until),
+            Some(Action::Propose(view)) => {
                 // M2: all routers reach this step at about the same time. Without jitter, their
                 // ballots would keep preempting each other.
                 next_step.due = self.turn.stands_by(now, stand_by(&view_nodes.view, &view));
@@ -505,7 +505,7 @@ impl Reconciler {
                     return self.propose(view_nodes, *view).await;
                 }
             }
-            Some(Move::Send(_) | Move::Blocked(_) | Move::Done | Move::Superseded) => {}
+            Some(Action::Send(_) | Action::Blocked(_) | Action::Done | Action::Superseded) => {}
         }
         Ok(next_step)
     }

@@ -13,7 +13,7 @@ use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
 use crate::cluster::snapshot::{ClusterSnapshot, send_all};
 use crate::error::NodeCause;
-use crate::proto::membership::transition::{Goal, Move, Obstacle, Transition, Waiting};
+use crate::proto::membership::transition::{Goal, Action, Obstacle, Transition, Waiting};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{Reply, ViewId};
 use crate::proto::operation::machine::Refusal;
@@ -109,30 +109,30 @@ impl<'a> Executor<'a> {
                 return Err(self.stopped().await);
             }
             let start = (self.from.id(), self.begun);
-            let announce = |next: &Move| progress(&progress_at(start, &view, next));
+            let announce = |next: &Action| progress(&progress_at(start, &view, next));
             let stepped = driver::step(&mut self.transition, &handles, announce).await?;
             let pause = match stepped.next {
                 None => FAST_POLL_INTERVAL,
-                Some(Move::Send(requests)) => {
+                Some(Action::Send(requests)) => {
                     let behind = |(name, _): (String, _)| (name, Obstacle::Behind);
                     let nodes = requests.into_iter().map(behind).collect();
                     self.persist(RebalanceError::Blocked { nodes })?
                 }
                 // Another node's seal or quarantine is no reason to wait.
-                Some(Move::Wait { .. }) if self.is_unsealing && self.missing().is_empty() => {
+                Some(Action::Wait { .. }) if self.is_unsealing && self.missing().is_empty() => {
                     return Ok(self.report().await);
                 }
-                Some(Move::Wait { until, .. }) => {
+                Some(Action::Wait { until, .. }) => {
                     self.blocked_since = None;
                     until.saturating_since(clock::now()).min(POLL_INTERVAL)
                 }
-                Some(Move::Propose(proposal)) => self.propose(&proposal, &handles).await?,
-                Some(Move::Blocked(nodes)) => self.persist(RebalanceError::Blocked { nodes })?,
-                Some(Move::Done) => match self.missing() {
+                Some(Action::Propose(proposal)) => self.propose(&proposal, &handles).await?,
+                Some(Action::Blocked(nodes)) => self.persist(RebalanceError::Blocked { nodes })?,
+                Some(Action::Done) => match self.missing() {
                     nodes if nodes.is_empty() => return Ok(self.report().await),
                     nodes => self.persist(RebalanceError::Blocked { nodes })?,
                 },
-                Some(Move::Superseded) => return Err(self.stopped().await),
+                Some(Action::Superseded) => return Err(self.stopped().await),
             };
             clock::sleep_until(clock::now() + pause).await;
         }
@@ -262,17 +262,17 @@ impl<'a> Executor<'a> {
 
 /// Returns the progress of a change that started at `begun` in view `from`, and is about to execute
 /// `step` in `view`.
-fn progress_at((from, begun): (ViewId, Instant), view: &View, step: &Move) -> Progress {
+fn progress_at((from, begun): (ViewId, Instant), view: &View, step: &Action) -> Progress {
     let now = clock::now();
     let (phase, remaining) = match step {
-        Move::Wait { until, reason } => {
+        Action::Wait { until, reason } => {
             let phase = match reason {
                 Waiting::Quarantine => Phase::Quarantine,
                 Waiting::Leases => Phase::Joint,
             };
             (phase, Some(until.saturating_since(now)))
         }
-        Move::Blocked(nodes) => (Phase::Blocked(nodes.clone()), None),
+        Action::Blocked(nodes) => (Phase::Blocked(nodes.clone()), None),
         _ if view.next().is_some() => (Phase::Joint, None),
         _ if view.id() == from => (Phase::Beginning, None),
         _ => (Phase::Settling, None),

@@ -73,7 +73,7 @@ pub enum Goal {
 
 /// A coordinator's next step.
 #[derive(Debug)]
-pub enum Move {
+pub enum Action {
     /// Send these requests, then poll the nodes again.
     Send(Vec<(String, Request)>),
     /// Propose this view through Paxos.
@@ -279,15 +279,15 @@ impl Transition {
         &self,
         now: Instant,
         mut fresh: impl FnMut() -> Nonce,
-    ) -> Result<Move, TopologyError> {
+    ) -> Result<Action, TopologyError> {
         if !self.is_on_track() {
-            return Ok(Move::Superseded);
+            return Ok(Action::Superseded);
         }
         // Update the nodes before proposing: an acceptor votes only while it serves exactly the
         // current view (V1).
         let requests = self.requests(&mut fresh);
         if !requests.is_empty() {
-            return Ok(Move::Send(requests));
+            return Ok(Action::Send(requests));
         }
         // M4: readmissions come before the goal, because the change may be unable to finish without
         // the affected node.
@@ -306,7 +306,7 @@ impl Transition {
             Goal::Keep if is_repeated && !is_in_progress => {
                 self.stable(self.view.topology()).map(propose)
             }
-            Goal::Keep => Ok(Move::Done),
+            Goal::Keep => Ok(Action::Done),
             Goal::Abort if is_in_progress || is_repeated => {
                 self.stable(self.view.topology()).map(propose)
             }
@@ -321,12 +321,12 @@ impl Transition {
         let soonest = changes.values().filter_map(|(_, due)| *due).min();
         Ok(match (soonest, step) {
             // A node is excluded, and too few acceptors serve that view for its wait to begin.
-            (None, Move::Done) if !changes.is_empty() => Move::Blocked(self.out()),
-            (Some(until), Move::Done | Move::Blocked(_)) => Move::Wait {
+            (None, Action::Done) if !changes.is_empty() => Action::Blocked(self.out()),
+            (Some(until), Action::Done | Action::Blocked(_)) => Action::Wait {
                 until,
                 reason: Waiting::Quarantine,
             },
-            (Some(soonest), Move::Wait { until, reason }) => Move::Wait {
+            (Some(soonest), Action::Wait { until, reason }) => Action::Wait {
                 until: until.min(soonest),
                 reason,
             },
@@ -414,7 +414,7 @@ impl Transition {
     ///
     /// Joining nodes need not wait in quarantine. Any lease that they have lost expires before the
     /// joint phase ends, and until then every lock also needs a quorum of the old replicas.
-    fn begin(&self, to: &Topology) -> Result<Move, TopologyError> {
+    fn begin(&self, to: &Topology) -> Result<Action, TopologyError> {
         let mut nonces = self.view.nonces();
         let mut obstacles = Vec::new();
         for name in self.newcomers() {
@@ -435,7 +435,7 @@ impl Transition {
             }
         }
         if !obstacles.is_empty() {
-            return Ok(Move::Blocked(obstacles));
+            return Ok(Action::Blocked(obstacles));
         }
         let epoch = self.view.id().epoch + 1;
         let from = self.view.topology().clone();
@@ -444,7 +444,7 @@ impl Transition {
 
     /// Proposes the stable view of `to`, which ends the joint phase, once all earlier leases have
     /// expired or moved and every joining node serves the joint view.
-    fn complete(&self, now: Instant, to: &Topology) -> Result<Move, TopologyError> {
+    fn complete(&self, now: Instant, to: &Topology) -> Result<Action, TopologyError> {
         debug_assert!(
             self.view.next().is_some(),
             "only a joint view has a joint phase"
@@ -462,7 +462,7 @@ impl Transition {
             obstacles.extend(self.obstacles(self.view.deciders(), self.view.since()));
         }
         if !obstacles.is_empty() {
-            return Ok(Move::Blocked(obstacles));
+            return Ok(Action::Blocked(obstacles));
         }
         let ttl = self.view.longest_ttl();
         let lease = self.view.longest_view_lease();
@@ -476,7 +476,7 @@ impl Transition {
         let until = after(self.known_at, ttl + lease).min(after(self.cut_off_at, ttl));
         if now < until {
             let reason = Waiting::Leases;
-            return Ok(Move::Wait { until, reason });
+            return Ok(Action::Wait { until, reason });
         }
         // B7: the new members become the acceptors. Unless a majority of them can vote, the cluster
         // could not decide another view.
@@ -484,7 +484,7 @@ impl Transition {
         let new_members = new_members.filter_map(|node| self.view.index_of(&node.name));
         let unable = self.obstacles(new_members, self.view.since());
         if unable.len() > to.nodes.len() - majority(to.nodes.len()) {
-            return Ok(Move::Blocked(unable));
+            return Ok(Action::Blocked(unable));
         }
         self.stable(to).map(propose)
     }
@@ -497,14 +497,14 @@ impl Transition {
 
     /// Returns `Done` if a majority of the members, and every member that replies, serve the view
     /// (P9). Returns `Blocked` otherwise.
-    fn check_adoption(&self) -> Move {
+    fn check_adoption(&self) -> Action {
         let obstacles = self.out();
         let is_behind = |(_, obstacle): &(String, Obstacle)| *obstacle != Obstacle::Silent;
         let serves = self.view.len() - obstacles.len();
         if obstacles.iter().any(is_behind) || serves < majority(self.view.len()) {
-            Move::Blocked(obstacles)
+            Action::Blocked(obstacles)
         } else {
-            Move::Done
+            Action::Done
         }
     }
 
@@ -535,8 +535,8 @@ impl Transition {
     }
 }
 
-fn propose(view: View) -> Move {
-    Move::Propose(Box::new(view))
+fn propose(view: View) -> Action {
+    Action::Propose(Box::new(view))
 }
 
 #[cfg(test)]
@@ -674,7 +674,7 @@ mod tests {
             self.coordinator.moved(Arc::new(view));
         }
 
-        fn next(&self) -> Move {
+        fn next(&self) -> Action {
             let mut drawn = 0;
             let fresh = || {
                 drawn += 1;
@@ -686,7 +686,7 @@ mod tests {
         #[track_caller]
         fn reports(&self) -> Vec<(String, Request)> {
             match self.next() {
-                Move::Send(requests) => requests,
+                Action::Send(requests) => requests,
                 other => panic!("{other:?}"),
             }
         }
@@ -694,7 +694,7 @@ mod tests {
         #[track_caller]
         fn proposes(&self) -> View {
             match self.next() {
-                Move::Propose(view) => *view,
+                Action::Propose(view) => *view,
                 other => panic!("{other:?}"),
             }
         }
@@ -703,19 +703,19 @@ mod tests {
         fn is_blocked_by(&self, obstacles: &[(&str, Obstacle)]) {
             let obstacles = obstacles.iter().map(|&(name, why)| (name.into(), why));
             match self.next() {
-                Move::Blocked(found) => assert_eq!(found, obstacles.collect::<Vec<_>>()),
+                Action::Blocked(found) => assert_eq!(found, obstacles.collect::<Vec<_>>()),
                 other => panic!("{other:?}"),
             }
         }
 
         #[track_caller]
         fn is_done(&self) {
-            assert!(matches!(self.next(), Move::Done), "{:?}", self.next());
+            assert!(matches!(self.next(), Action::Done), "{:?}", self.next());
         }
 
         #[track_caller]
         fn is_superseded(&self) {
-            assert!(matches!(self.next(), Move::Superseded), "{:?}", self.next());
+            assert!(matches!(self.next(), Action::Superseded), "{:?}", self.next());
         }
 
         /// Asserts that the next proposal only excludes the node, then lets `serving` adopt it.
@@ -745,7 +745,7 @@ mod tests {
             for now in [self.now, end - NANO] {
                 self.now = now;
                 match self.next() {
-                    Move::Wait { until, reason } => assert_eq!((until, reason), (end, expected)),
+                    Action::Wait { until, reason } => assert_eq!((until, reason), (end, expected)),
                     other => panic!("{other:?}"),
                 }
             }
@@ -1358,7 +1358,7 @@ mod tests {
         let mut script = Script::new(reach(&OLD, &NEW), stable(4, &OLD));
         for view in views {
             script.moves_to(view);
-            assert!(!matches!(script.next(), Move::Superseded));
+            assert!(!matches!(script.next(), Action::Superseded));
             assert_eq!(script.coordinator.taken_back(), None);
         }
         script.serve(&NEW);

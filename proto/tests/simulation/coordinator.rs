@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use ringlock_proto::membership::paxos::BallotRun;
-use ringlock_proto::membership::transition::{Goal, Move, Transition};
+use ringlock_proto::membership::transition::{Goal, Action, Transition};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::{
     NodeError, NodeErrorKind, NodeState, NodeStatus, Nonce, Reply, Request, ViewId,
@@ -291,24 +291,24 @@ impl Coordinator {
         let step = transition.next(now, fresh);
         core.say(|| format!("coordinator {}: {step:?}", self.host));
         match step {
-            Ok(Move::Send(requests)) => {
+            Ok(Action::Send(requests)) => {
                 let requests = requests.into_iter();
                 let requests = requests.map(|(name, request)| (index_of(&name), request));
                 self.ask(core, Stage::Send, requests.collect());
             }
-            Ok(Move::Propose(view)) => self.propose(core, *view),
-            Ok(Move::Wait { until, .. }) if until > now + POLL_INTERVAL => {
+            Ok(Action::Propose(view)) => self.propose(core, *view),
+            Ok(Action::Wait { until, .. }) if until > now + POLL_INTERVAL => {
                 self.pause(core, now + POLL_INTERVAL);
             }
-            Ok(Move::Wait { until, .. }) => {
+            Ok(Action::Wait { until, .. }) => {
                 // It calls the next vote without another look.
                 let vote = POLL_INTERVAL.as_nanos() as Time + VOTE_TIMEOUT;
                 core.voting_until = core.voting_until.max(core.now + vote);
                 self.pause(core, until);
                 self.stage = Stage::Wait;
             }
-            Ok(Move::Blocked(_)) => self.pause_for(core, POLL_INTERVAL),
-            Ok(Move::Done) => {
+            Ok(Action::Blocked(_)) => self.pause_for(core, POLL_INTERVAL),
+            Ok(Action::Done) => {
                 match self.goal {
                     Some(Goal::Reach { .. }) => core.tally.finished += 1,
                     Some(Goal::Abort) => core.tally.aborted += 1,
@@ -316,7 +316,7 @@ impl Coordinator {
                 }
                 self.over();
             }
-            Ok(Move::Superseded) => {
+            Ok(Action::Superseded) => {
                 core.tally.superseded += 1;
                 self.over();
             }

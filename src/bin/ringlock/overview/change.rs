@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlock::proto::membership::transition::{Goal, Move, Transition, Waiting};
+use ringlock::proto::membership::transition::{Goal, Action, Transition, Waiting};
 use ringlock::proto::membership::view::View;
 use ringlock::proto::time::Instant;
 use ringlock::rebalancer::Phase;
@@ -65,15 +65,15 @@ impl ChangeObserver {
         // The step's requests are never sent, so their nonces need not be unique.
         let step = self.transition.next(now, || "observer".into());
         let (stage, remaining) = match step {
-            Ok(Move::Wait { until, reason }) => {
+            Ok(Action::Wait { until, reason }) => {
                 let phase = match reason {
                     Waiting::Quarantine => Phase::Quarantine,
                     Waiting::Leases => Phase::Joint,
                 };
                 (in_words(&phase), Some(until.saturating_since(now)))
             }
-            Ok(Move::Blocked(nodes)) => (in_words(&Phase::Blocked(nodes)), None),
-            Ok(Move::Send(_)) => (in_words(&Phase::Settling), None),
+            Ok(Action::Blocked(nodes)) => (in_words(&Phase::Blocked(nodes)), None),
+            Ok(Action::Send(_)) => (in_words(&Phase::Settling), None),
             _ => (NEXT.into(), None),
         };
         self.whole = self.whole.max(remaining.unwrap_or_default());
