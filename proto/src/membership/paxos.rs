@@ -77,7 +77,7 @@ pub struct BallotRun {
     view: ViewId,
     deciders: BTreeSet<NodeIndex>,
     ballot: Ballot,
-    motion: Proposal,
+    proposal: Proposal,
     stage: Stage,
     yes: BTreeSet<NodeIndex>,
     no: BTreeSet<NodeIndex>,
@@ -96,19 +96,19 @@ enum Stage {
 }
 
 impl BallotRun {
-    /// Creates a ballot that proposes `motion` as the successor of `view`. Call
+    /// Creates a ballot that proposes `proposal` as the successor of `view`. Call
     /// [`start`](Self::start) next.
     pub fn new(
         view: ViewId,
         deciders: impl IntoIterator<Item = NodeIndex>,
         ballot: Ballot,
-        motion: Proposal,
+        proposal: Proposal,
     ) -> Self {
         Self {
             view,
             deciders: deciders.into_iter().collect(),
             ballot,
-            motion,
+            proposal,
             stage: Stage::Preparing,
             yes: BTreeSet::new(),
             no: BTreeSet::new(),
@@ -199,7 +199,7 @@ impl BallotRun {
             return match self.stage {
                 Stage::Preparing => self.propose(),
                 Stage::Accepting | Stage::Over => {
-                    self.close(BallotOutcome::Decided(self.motion.clone()))
+                    self.close(BallotOutcome::Decided(self.proposal.clone()))
                 }
             };
         }
@@ -234,14 +234,14 @@ impl BallotRun {
         self.no.clear();
         self.refusals.clear();
         if let Some(Accepted { view, document, .. }) = self.forced.take() {
-            self.motion = Proposal { view, document };
+            self.proposal = Proposal { view, document };
         }
         Outgoing {
             ask: Some(Request::Accept {
                 view: self.view,
                 ballot: self.ballot,
-                next: self.motion.view,
-                document: Arc::clone(&self.motion.document),
+                next: self.proposal.view,
+                document: Arc::clone(&self.proposal.document),
             }),
             ruling: None,
         }
@@ -270,7 +270,7 @@ mod tests {
         proposer: 7,
     };
 
-    fn motion(digest: u128) -> Proposal {
+    fn proposal(digest: u128) -> Proposal {
         Proposal {
             view: ViewId { epoch: 6, digest },
             document: format!("document {digest}").into(),
@@ -283,7 +283,7 @@ mod tests {
 
     /// Returns a promise that reports the proposal `digest` as accepted in `round`.
     fn accepted(round: u32, digest: u128) -> Reply {
-        let Proposal { view, document } = motion(digest);
+        let Proposal { view, document } = proposal(digest);
         Reply::Promised(Some(Box::new(Accepted {
             ballot: ballot(round),
             view,
@@ -312,7 +312,7 @@ mod tests {
         /// Creates a ballot on proposal 1 with the given number of acceptors.
         fn new(deciders: u16) -> Self {
             let deciders: Vec<_> = (0..deciders).map(NodeIndex::new).collect();
-            let decision = BallotRun::new(VIEW, deciders.clone(), BALLOT, motion(1));
+            let decision = BallotRun::new(VIEW, deciders.clone(), BALLOT, proposal(1));
             assert_eq!(decision.deciders().collect::<Vec<_>>(), deciders);
             let (view, ballot) = (VIEW, BALLOT);
             let ask = Some(Request::Prepare { view, ballot });
@@ -343,7 +343,7 @@ mod tests {
         /// Asserts that the reply starts phase 2 with the proposal `digest`.
         #[track_caller]
         fn proposes(&mut self, digest: u128, from: u16, reply: Reply) {
-            let Proposal { view, document } = motion(digest);
+            let Proposal { view, document } = proposal(digest);
             let ask = Some(Request::Accept {
                 view: VIEW,
                 ballot: BALLOT,
@@ -373,7 +373,7 @@ mod tests {
         script.waits_on(2, Reply::Done);
         script.waits_on(3, Reply::Done);
         let ruling = script.rules(0, Ok(Reply::Done));
-        assert_eq!(ruling, BallotOutcome::Decided(motion(1)));
+        assert_eq!(ruling, BallotOutcome::Decided(proposal(1)));
     }
 
     #[test]
@@ -381,7 +381,7 @@ mod tests {
         let mut script = Script::new(1);
         script.proposes(1, 0, Reply::Promised(None));
         let ruling = script.rules(0, Ok(Reply::Done));
-        assert_eq!(ruling, BallotOutcome::Decided(motion(1)));
+        assert_eq!(ruling, BallotOutcome::Decided(proposal(1)));
     }
 
     #[test]
@@ -393,7 +393,7 @@ mod tests {
         script.waits_on(0, Reply::Done);
         script.waits_on(1, Reply::Done);
         let ruling = script.rules(3, Ok(Reply::Done));
-        assert_eq!(ruling, BallotOutcome::Decided(motion(1)));
+        assert_eq!(ruling, BallotOutcome::Decided(proposal(1)));
     }
 
     #[test]
@@ -416,7 +416,7 @@ mod tests {
             script.waits_on(0, Reply::Done);
             script.waits_on(1, Reply::Done);
             let ruling = script.rules(2, Ok(Reply::Done));
-            assert_eq!(ruling, BallotOutcome::Decided(motion(30)));
+            assert_eq!(ruling, BallotOutcome::Decided(proposal(30)));
         }
     }
 
@@ -442,7 +442,7 @@ mod tests {
         script.waits_on(0, Reply::Done);
         script.waits_on(1, Reply::Done);
         let ruling = script.rules(2, Ok(Reply::Done));
-        assert_eq!(ruling, BallotOutcome::Decided(motion(1)));
+        assert_eq!(ruling, BallotOutcome::Decided(proposal(1)));
     }
 
     #[test]
@@ -454,7 +454,7 @@ mod tests {
         assert_eq!(script.hears(1, silence()), Outgoing::default());
         script.waits_on(2, Reply::Done);
         let ruling = script.rules(0, Ok(Reply::Done));
-        assert_eq!(ruling, BallotOutcome::Decided(motion(1)));
+        assert_eq!(ruling, BallotOutcome::Decided(proposal(1)));
     }
 
     #[test]
@@ -474,7 +474,7 @@ mod tests {
         script.waits_on(2, Reply::Done);
         script.waits_on(3, Reply::Done);
         let ruling = script.rules(4, Ok(Reply::Done));
-        assert_eq!(ruling, BallotOutcome::Decided(motion(1)));
+        assert_eq!(ruling, BallotOutcome::Decided(proposal(1)));
     }
 
     #[test]
@@ -599,7 +599,7 @@ mod tests {
         script.waits_on(0, Reply::Done);
         script.waits_on(3, Reply::Done);
         let ruling = script.rules(1, Ok(Reply::Done));
-        assert_eq!(ruling, BallotOutcome::Decided(motion(1)));
+        assert_eq!(ruling, BallotOutcome::Decided(proposal(1)));
     }
 
     #[test]
