@@ -8,7 +8,7 @@ use ringlock_proto::lease_record::state::{Afterwards, Ending, Timed};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::{Answer, Request};
 use ringlock_proto::operation::machine::{Event, Step};
-use ringlock_proto::operation::release::{OwedRelease, ReleaseOutcome, ReleaseVotes};
+use ringlock_proto::operation::release::{ReleaseRetry, ReleaseOutcome, ReleaseVotes};
 use ringlock_proto::operation::running::Outcome;
 use ringlock_proto::time::Instant;
 
@@ -58,7 +58,7 @@ fn drive(
             }
             Action::Release(node, undo) => {
                 let undo = undo.map(|undo| transfer::undone(scenario, undo));
-                let request = OwedRelease::new(at, undo, now).request(key(), token.clone());
+                let request = ReleaseRetry::new(at, undo, now).request(key(), token.clone());
                 driven
                     .requests
                     .push((home(at, node), Kind::ReleaseOutcome, request));

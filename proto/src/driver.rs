@@ -44,7 +44,7 @@ pub struct Moment<'a, V> {
 pub enum Action {
     /// Send the request, and report its reply or error to the driver with this step.
     Ask(NodeIndex, Step, Request),
-    /// Send the node a [release with retries](crate::operation::release::OwedRelease), preceded by
+    /// Send the node a [release with retries](crate::operation::release::ReleaseRetry), preceded by
     /// this request if there is one.
     Release(NodeIndex, Option<Request>),
     /// Wake the lease at this time, although it is not kept alive.

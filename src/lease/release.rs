@@ -14,7 +14,7 @@ use crate::lease::scheduler::{Due, Outstanding};
 use crate::lease::state::{Lease, Phase, ReleaseProgress};
 use crate::node::{ReplyTo, Sink};
 use crate::proto::node::message::{Answer, Request};
-use crate::proto::operation::release::{Owed, OwedRelease, ReleaseOutcome, ReleaseVotes};
+use crate::proto::operation::release::{Owed, ReleaseRetry, ReleaseOutcome, ReleaseVotes};
 use crate::proto::quorum::Placement;
 use crate::proto::time::{Instant, kept_for};
 use crate::runtime::task::keep_waker;
@@ -144,7 +144,7 @@ struct PendingRelease {
     lease: Arc<Lease>,
     at: Arc<ViewNodes>,
     node: NodeIndex,
-    owed: Mutex<OwedRelease>,
+    owed: Mutex<ReleaseRetry>,
 }
 
 impl PendingRelease {
@@ -161,7 +161,7 @@ impl PendingRelease {
             lease: Arc::clone(lease),
             at: Arc::clone(at),
             node,
-            owed: Mutex::new(OwedRelease::new(&at.view, undo, clock::now())),
+            owed: Mutex::new(ReleaseRetry::new(&at.view, undo, clock::now())),
         })
     }
 

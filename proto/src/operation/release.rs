@@ -1,6 +1,6 @@
 //! Releases a lease by sending RELEASE to every node that may have its entry.
 //!
-//! [`ReleaseVotes`] derives the outcome from the replies (R2). Independently, [`OwedRelease`]
+//! [`ReleaseVotes`] derives the outcome from the replies (R2). Independently, [`ReleaseRetry`]
 //! retries each failed request until the node replies or the entry has expired (R1). A retry cannot
 //! affect a later lease, because RELEASE compares the token (N7).
 
@@ -109,7 +109,7 @@ impl ReleaseVotes {
 
 /// A pending RELEASE for one node, retried until the node replies or the entry expires (R1).
 #[derive(Clone, Debug)]
-pub struct OwedRelease {
+pub struct ReleaseRetry {
     /// The request to send before the RELEASE (H5). Boxed because it is rare.
     undo: Option<Box<Request>>,
     failures: u32,
@@ -117,7 +117,7 @@ pub struct OwedRelease {
     until: Instant,
 }
 
-/// The next step of an [`OwedRelease`].
+/// The next step of an [`ReleaseRetry`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Owed {
     /// The node has no entry of the lease.
@@ -130,7 +130,7 @@ pub enum Owed {
     TooLate,
 }
 
-impl OwedRelease {
+impl ReleaseRetry {
     /// Creates a pending release for an entry that was created under `view`, no later than `now`.
     /// `undo` is sent first, and may make the RELEASE unnecessary.
     pub fn new(view: &View, undo: Option<Request>, now: Instant) -> Self {
@@ -218,8 +218,8 @@ mod tests {
     #[test]
     fn what_is_owed_is_repeated_while_the_entry_may_last() {
         let undo = Request::Status;
-        let mut owed = OwedRelease::new(&asked(terms()).base().at, Some(undo.clone()), T0);
-        let request = |owed: &OwedRelease| owed.request(key(0), Token::new(7, None));
+        let mut owed = ReleaseRetry::new(&asked(terms()).base().at, Some(undo.clone()), T0);
+        let request = |owed: &ReleaseRetry| owed.request(key(0), Token::new(7, None));
         assert!(matches!(owed.on(&Err(silence()), T0, 1 << 31), Owed::At(at) if at > T0));
         assert_eq!(request(&owed), undo);
         let given_back = Ok(Reply::Granted { counter: 1 });

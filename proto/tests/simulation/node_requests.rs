@@ -6,7 +6,7 @@ use rand::RngExt;
 use ringlock_proto::lease::{Key, Token};
 use ringlock_proto::node::message::{NodeError, NodeErrorKind, Reply, Request, ViewId};
 use ringlock_proto::operation::machine::Step;
-use ringlock_proto::operation::release::{Owed, OwedRelease};
+use ringlock_proto::operation::release::{Owed, ReleaseRetry};
 use ringlock_proto::time::Instant;
 use ringlock_ring::NodeIndex;
 
@@ -34,7 +34,7 @@ pub(crate) struct PendingRelease {
     node: usize,
     key: Key,
     token: Token,
-    owed: OwedRelease,
+    owed: ReleaseRetry,
     is_out: bool,
 }
 
@@ -68,7 +68,7 @@ impl Client {
             node: at.server(node),
             key: core.keys[lease.plan.key].clone(),
             token: lease.token.clone(),
-            owed: OwedRelease::new(&at.view, undo, core.local(self.host)),
+            owed: ReleaseRetry::new(&at.view, undo, core.local(self.host)),
             is_out: false,
         };
         let id = core.fresh();
