@@ -122,7 +122,7 @@ pub struct Extend {
     foreign: VoterSet,
     failed: VoterSet,
     /// The voters that were asked to create the entry. `unhealed` is the subset that failed to.
-    healed: VoterSet,
+    heal_requested: VoterSet,
     unhealed: VoterSet,
     /// Voters that vouch because of this extend.
     promoted: VoterSet,
@@ -162,7 +162,7 @@ impl Extend {
             absent: VoterSet::NONE,
             foreign: VoterSet::NONE,
             failed: VoterSet::NONE,
-            healed: VoterSet::NONE,
+            heal_requested: VoterSet::NONE,
             unhealed: VoterSet::NONE,
             promoted: VoterSet::NONE,
             has_succeeded: false,
@@ -252,8 +252,8 @@ impl Extend {
         // An entry created for an expired lease would only block the key.
         if now < valid_until {
             let unasked = self.params.placement.voters().minus(self.asked());
-            let due = self.absent.union(unasked).minus(self.healed);
-            self.healed = self.healed.union(due);
+            let due = self.absent.union(unasked).minus(self.heal_requested);
+            self.heal_requested = self.heal_requested.union(due);
             effects.send = (!due.is_empty()).then_some((Step::Heal, due));
         }
     }
@@ -355,7 +355,7 @@ impl Extend {
         let reported = self.kept.union(self.made).union(self.failed);
         let reported = reported.union(self.absent).union(self.foreign);
         let kept = self.asked().minus(reported);
-        kept.union(self.healed.minus(self.made).minus(self.unhealed))
+        kept.union(self.heal_requested.minus(self.made).minus(self.unhealed))
     }
 }
 
@@ -531,7 +531,7 @@ mod tests {
         }
 
         /// Returns the voters that `effects` heals. Panics if there are none.
-        fn healed(&self, effects: &Effects<ExtendOutcome>) -> VoterSet {
+        fn heal_requested(&self, effects: &Effects<ExtendOutcome>) -> VoterSet {
             let (step, to) = effects.send.expect("a request");
             assert_eq!(step, Step::Heal);
             let first = to.iter().next().expect("a voter");
@@ -606,7 +606,7 @@ mod tests {
         // The third answers late: it is healed, with no second outcome.
         let late = script.hears_lost(2, None);
         assert_eq!(
-            (script.healed(&late), late.outcome),
+            (script.heal_requested(&late), late.outcome),
             (script.voters(&[2]), None)
         );
         assert_eq!(script.made(2), None);
@@ -620,7 +620,7 @@ mod tests {
         assert_eq!(script.gone(4), None);
         assert_eq!(script.kept(1), None);
         let effects = script.hears_kept(2);
-        assert_eq!(script.healed(&effects), script.voters(&[3, 4]));
+        assert_eq!(script.heal_requested(&effects), script.voters(&[3, 4]));
         assert_eq!(effects.outcome, extended());
         // Each node is healed only once.
         assert_eq!(script.made(3), None);
@@ -780,7 +780,7 @@ mod tests {
         let mut script = Script::on(params(joint, &[0]));
         let effects = script.hears_kept(0);
         assert_eq!(
-            (script.healed(&effects), effects.outcome),
+            (script.heal_requested(&effects), effects.outcome),
             (script.voters(&[1]), None)
         );
         let made = script.hears(1, Step::Heal, Ok(Reply::Made { counter: 12 }));
@@ -814,7 +814,7 @@ mod tests {
         assert_eq!(script.kept(2), None);
         assert_eq!(script.kept(0), None);
         let effects = script.hears_kept(1);
-        assert_eq!(script.healed(&effects), script.voters(&[3, 4]));
+        assert_eq!(script.heal_requested(&effects), script.voters(&[3, 4]));
         assert_eq!(effects.outcome, None);
         let made = script.hears(3, Step::Heal, Ok(Reply::Made { counter: 12 }));
         assert_eq!(made.outcome, extended());
@@ -870,7 +870,7 @@ mod tests {
         assert_eq!(script.kept(2), None);
         assert_eq!(script.gone(3), None);
         let effects = script.hears(1, Step::Main, Ok(Reply::Stale(None)));
-        assert_eq!(script.healed(&effects), script.voters(&[3]));
+        assert_eq!(script.heal_requested(&effects), script.voters(&[3]));
         let made = script.hears(3, Step::Heal, Ok(Reply::Made { counter: 12 }));
         assert_eq!(made.outcome, extended());
     }
