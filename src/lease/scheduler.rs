@@ -61,7 +61,7 @@ impl Scheduler {
     }
 
     /// Signals a newer view: items that wait for one run at once.
-    pub(crate) fn hurry(&self) {
+    pub(crate) fn on_view_change(&self) {
         self.inbox.lock().has_moved = true;
         self.wake.notify_one();
     }
@@ -118,7 +118,7 @@ impl Scheduler {
             }
             let now = clock::now();
             if has_moved {
-                agenda.hurry(now);
+                agenda.on_view_change(now);
             }
             for Entry { due, item } in arrived {
                 agenda.add(due, item);
@@ -157,7 +157,7 @@ impl Agenda {
     }
 
     /// Reschedules the items that wait for a newer view to `now`.
-    fn hurry(&mut self, now: Instant) {
+    fn on_view_change(&mut self, now: Instant) {
         for (due, items) in std::mem::take(&mut self.0) {
             for item in items {
                 let waits = item.view_changed(now);
