@@ -24,7 +24,7 @@ fn width() -> Option<usize> {
 pub(crate) struct Table {
     heads: Vec<String>,
     /// The headers of the columns to hide on a narrow terminal, least important first.
-    spare: &'static [&'static str],
+    optional_columns: &'static [&'static str],
     /// The headers of the columns that may be truncated.
     long: &'static [&'static str],
     rows: Vec<Vec<String>>,
@@ -40,8 +40,8 @@ pub(crate) fn table<H: Into<String>>(heads: impl IntoIterator<Item = H>) -> Tabl
 
 impl Table {
     /// Sets the columns to hide on a narrow terminal, least important first.
-    pub(crate) fn spare(self, spare: &'static [&'static str]) -> Self {
-        Self { spare, ..self }
+    pub(crate) fn optional_columns(self, optional_columns: &'static [&'static str]) -> Self {
+        Self { optional_columns, ..self }
     }
 
     /// Sets the columns of unbounded length, which are truncated in the middle on a terminal.
@@ -82,7 +82,7 @@ impl Table {
             .max(self.rows.iter().map(Vec::len).max().unwrap_or(0));
         let mut shown: Vec<usize> = (0..heads).collect();
         let mut missing = Vec::new();
-        let mut spare = self.spare.iter();
+        let mut spare = self.optional_columns.iter();
         loop {
             let widths: Vec<usize> = shown.iter().map(|&column| self.width_of(column)).collect();
             let Some((last, others)) = widths.split_last() else {
@@ -245,7 +245,7 @@ mod tests {
     use super::*;
 
     fn nodes() -> Table {
-        let mut nodes = table(["node", "state", "size", "found"]).spare(&["size"]);
+        let mut nodes = table(["node", "state", "size", "found"]).optional_columns(&["size"]);
         nodes.add_row([
             "a",
             "serving",

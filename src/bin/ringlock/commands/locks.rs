@@ -361,7 +361,7 @@ impl Lock {
 pub(crate) fn rows(locks: &[Lock]) -> String {
     let heads = ["key", "holder", "remaining", "on", "replicas", "max fence"];
     let mut table = table(heads)
-        .spare(&["on", "max fence", "replicas"])
+        .optional_columns(&["on", "max fence", "replicas"])
         .long(&["key", "holder"]);
     for lock in locks {
         table.add_row([

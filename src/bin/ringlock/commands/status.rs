@@ -268,7 +268,7 @@ fn rows(nodes: &[Node]) -> Table {
         "dbsize",
         "memory",
     ])
-    .spare(&[
+    .optional_columns(&[
         "maxmemory-policy",
         "role",
         "memory",

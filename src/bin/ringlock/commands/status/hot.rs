@@ -270,7 +270,7 @@ pub(super) fn human(hot: &Hot) -> String {
         "cpu",
         "hottest arc",
     ];
-    let mut rows = table(heads).spare(&["hottest arc", "cpu", "commands", "ring share"]);
+    let mut rows = table(heads).optional_columns(&["hottest arc", "cpu", "commands", "ring share"]);
     for node in &hot.nodes {
         let arc = node.hottest_arc.as_ref();
         rows.add_row([
@@ -295,7 +295,7 @@ pub(super) fn human(hot: &Hot) -> String {
     } else {
         let heads = ["key", "holder changes", "seen held", "holders", "on"];
         let mut rows = table(heads)
-            .spare(&["on", "seen held"])
+            .optional_columns(&["on", "seen held"])
             .long(&["key", "holders"]);
         for key in &hot.keys {
             rows.add_row([
