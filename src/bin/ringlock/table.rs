@@ -26,7 +26,7 @@ pub(crate) struct Table {
     /// The headers of the columns to hide on a narrow terminal, least important first.
     optional_columns: &'static [&'static str],
     /// The headers of the columns that may be truncated.
-    long: &'static [&'static str],
+    truncated_columns: &'static [&'static str],
     rows: Vec<Vec<String>>,
 }
 
@@ -45,8 +45,8 @@ impl Table {
     }
 
     /// Sets the columns of unbounded length, which are truncated in the middle on a terminal.
-    pub(crate) fn long(self, long: &'static [&'static str]) -> Self {
-        Self { long, ..self }
+    pub(crate) fn truncated_columns(self, truncated_columns: &'static [&'static str]) -> Self {
+        Self { truncated_columns, ..self }
     }
 
     pub(crate) fn add_row<C: Into<String>>(&mut self, cells: impl IntoIterator<Item = C>) {
@@ -67,7 +67,7 @@ impl Table {
         let mut table = self.clone();
         for row in &mut table.rows {
             for (head, cell) in self.heads.iter().zip(row) {
-                if self.long.contains(&&**head) {
+                if self.truncated_columns.contains(&&**head) {
                     *cell = shortened(cell, most);
                 }
             }
@@ -116,7 +116,7 @@ impl Table {
     fn room_for_long(&self, shown: &[usize], widths: &[usize], width: usize) -> Option<usize> {
         let columns = shown.iter().zip(widths);
         let (long, others): (Vec<_>, Vec<_>) =
-            columns.partition(|(column, _)| self.long.contains(&&*self.heads[**column]));
+            columns.partition(|(column, _)| self.truncated_columns.contains(&&*self.heads[**column]));
         let others: usize = others.iter().map(|(_, width)| *width + GAP.len()).sum();
         let room = width.checked_sub(others)?.checked_div(long.len())?;
         let most = room.checked_sub(GAP.len())?;

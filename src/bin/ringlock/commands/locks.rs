@@ -362,7 +362,7 @@ pub(crate) fn rows(locks: &[Lock]) -> String {
     let heads = ["key", "holder", "remaining", "on", "replicas", "max fence"];
     let mut table = table(heads)
         .optional_columns(&["on", "max fence", "replicas"])
-        .long(&["key", "holder"]);
+        .truncated_columns(&["key", "holder"]);
     for lock in locks {
         table.add_row([
             lock.key.to_string(),

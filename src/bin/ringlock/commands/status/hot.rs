@@ -296,7 +296,7 @@ pub(super) fn human(hot: &Hot) -> String {
         let heads = ["key", "holder changes", "seen held", "holders", "on"];
         let mut rows = table(heads)
             .optional_columns(&["on", "seen held"])
-            .long(&["key", "holders"]);
+            .truncated_columns(&["key", "holders"]);
         for key in &hot.keys {
             rows.add_row([
                 key.key.to_string(),
