@@ -269,11 +269,11 @@ impl Attempt {
         let by_raise = self.write_back.map(|write_back| write_back.to);
         by_grant
             .chain(by_raise)
-            .find(|&counter| self.params.placement.has_quorum(self.standing_at(counter)))
+            .find(|&counter| self.params.placement.has_quorum(self.voters_at(counter)))
     }
 
     #[inline]
-    fn standing_at(&self, counter: u64) -> VoterSet {
+    fn voters_at(&self, counter: u64) -> VoterSet {
         let granted_at = |&voter: &Voter| self.counters[voter.get()] == counter;
         let raised = match self.write_back {
             Some(write_back) if write_back.to == counter => write_back.raised,
