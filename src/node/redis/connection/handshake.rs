@@ -78,7 +78,7 @@ pub(crate) async fn connect(
     let mut exchange = Exchange::open(address, attempt).await?;
     attempt.set_step("the server does not identify itself");
     let verified_at = clock::now();
-    let (is_reported, identity) = exchange.introduce_and_read_reply().await?;
+    let (is_reported, identity) = exchange.identify_with_pushes().await?;
     identity.check_loaded()?;
     if address.is_located() && identity.check_role().is_err() {
         return Err(NodeError::new(

@@ -279,7 +279,7 @@ impl Exchange<'_> {
     /// Enables invalidation pushes and then asks for the server's identity, so that no change falls
     /// in between. The flag is false if the server or the ACL does not allow pushes. No key is
     /// tracked, so tracking costs the server nothing.
-    pub(crate) async fn introduce_and_read_reply(&mut self) -> Result<(bool, Identity), NodeError> {
+    pub(crate) async fn identify_with_pushes(&mut self) -> Result<(bool, Identity), NodeError> {
         let (reported, identity) = self.ask_identity(&REPORT).await?;
         let rest = reply_len(&reported)
             .ok()
