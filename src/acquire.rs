@@ -107,7 +107,7 @@ struct RareSettings {
     /// When the wait started, if that was before this key's turn.
     started: Option<Instant>,
     /// Each attempt takes a permit of this semaphore.
-    pace: Option<Arc<Semaphore>>,
+    attempt_limiter: Option<Arc<Semaphore>>,
     is_shared: bool,
 }
 
@@ -123,7 +123,7 @@ impl RareSettings {
         at_least: Duration::ZERO,
         grace: Duration::ZERO,
         started: None,
-        pace: None,
+        attempt_limiter: None,
         is_shared: false,
     };
 
@@ -221,7 +221,7 @@ impl Acquire {
         one.key = Ok(key);
         let rare = one.rare_mut();
         rare.started = self.retry.wait.map(|_| started);
-        rare.pace = Some(Arc::clone(pace));
+        rare.attempt_limiter = Some(Arc::clone(pace));
         one
     }
 

@@ -298,7 +298,7 @@ impl Contest<'_> {
         &self,
         waits_for_readers: bool,
     ) -> Result<Granted, Box<FailedAttempt>> {
-        let _permit = match &self.call.rare().pace {
+        let _permit = match &self.call.rare().attempt_limiter {
             Some(pace) => Box::pin(pace.acquire()).await.ok(),
             None => None,
         };

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output};
-use crate::overview::{Pace, observe};
+use crate::overview::{PollOptions, observe};
 
 /// The default port: RING on a phone keypad.
 const PORT: u16 = 7464;
@@ -36,7 +36,7 @@ pub(crate) struct Options {
     host: Vec<String>,
 
     #[command(flatten)]
-    pace: Pace,
+    pace: PollOptions,
 }
 
 #[derive(Serialize)]

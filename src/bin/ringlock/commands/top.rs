@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use self::screen::Screen;
 use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output};
-use crate::overview::{Overview, Pace, observe};
+use crate::overview::{Overview, PollOptions, observe};
 
 /// Show a live view of nodes, request rates, contended keys and membership changes.
 ///
@@ -29,7 +29,7 @@ use crate::overview::{Overview, Pace, observe};
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct Options {
     #[command(flatten)]
-    pace: Pace,
+    pace: PollOptions,
 }
 
 type Overviews = watch::Receiver<Option<Overview>>;

@@ -70,7 +70,7 @@ pub(crate) struct Window {
     /// The moving average of the latency.
     expected: Duration,
     /// The same average without the stalls of this process.
-    pace: Duration,
+    server_latency: Duration,
     /// When the window last shrank. Batches sent earlier do not show the effect.
     shrunk_at: Instant,
 }
@@ -84,7 +84,7 @@ impl Default for Window {
             min_rtt: None,
             limit: MAX_NEARBY_BATCHES,
             expected: Duration::ZERO,
-            pace: Duration::ZERO,
+            server_latency: Duration::ZERO,
             shrunk_at: Instant::default(),
         }
     }
@@ -102,8 +102,8 @@ impl Window {
     }
 
     /// Returns the expected latency without the stalls of this process.
-    pub(crate) fn pace(&self) -> Duration {
-        self.pace
+    pub(crate) fn server_latency(&self) -> Duration {
+        self.server_latency
     }
 
     /// Returns the round-trip time if the server is distant.
@@ -131,7 +131,7 @@ impl Window {
         self.quickest = self.quickest.min(whole);
         let took = whole.saturating_sub(round_trip.own_delay).max(self.quickest);
         self.expected = (self.expected * 3 + whole) / 4;
-        self.pace = (self.pace * 3 + took) / 4;
+        self.server_latency = (self.server_latency * 3 + took) / 4;
         if round_trip.sent_at < self.shrunk_at {
             return;
         }
@@ -193,11 +193,11 @@ mod tests {
         let slow = Duration::from_millis(15);
         let took = last_took(&mut window, start + Duration::from_secs(1), slow, 100);
         assert!(took <= 4 * slow, "{took:?}");
-        assert!(window.pace() >= slow);
+        assert!(window.server_latency() >= slow);
         let later = start + Duration::from_secs(60);
         last_took(&mut window, later, Duration::from_micros(100), 500);
         assert!(window.has_room(MAX_NEARBY_BATCHES as usize - 1));
-        assert!(window.pace() < Duration::from_millis(5));
+        assert!(window.server_latency() < Duration::from_millis(5));
     }
 
     #[test]
@@ -248,7 +248,7 @@ mod tests {
             window.answered(trip, now);
             assert!(window.has_room(MAX_NEARBY_BATCHES as usize - 1), "{window:?}");
         }
-        assert!(window.pace() < round_trip + JITTER_MARGIN, "{window:?}");
+        assert!(window.server_latency() < round_trip + JITTER_MARGIN, "{window:?}");
         assert!(window.expected() > standstill / 2, "{window:?}");
     }
 }

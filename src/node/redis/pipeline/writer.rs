@@ -263,7 +263,7 @@ impl Writer {
     /// Sheds load: fails acquires whose reply would come too late. One batch of them is always
     /// kept, so that the server's latency is still measured.
     fn drop_hopeless(&self, queue: &mut Queue, now: Instant, answers: &mut Completions) {
-        let answered_at = now + ANSWER_TIME_MARGIN * self.window.pace();
+        let answered_at = now + ANSWER_TIME_MARGIN * self.window.server_latency();
         while let Some(hopeless) = queue.pop_hopeless(answered_at) {
             answers.push((hopeless.reply, Err(unsent_in_time())));
         }
