@@ -69,7 +69,7 @@ pub(crate) type Turn = Option<Ticket<Lease>>;
 
 /// One acquire call for one key.
 #[derive(Clone, Copy)]
-pub(crate) struct Contest<'a> {
+pub(crate) struct AcquireCall<'a> {
     pub(crate) call: &'a Acquire,
     pub(crate) key: &'a Key,
     pub(crate) limits: Limits,
@@ -91,26 +91,26 @@ impl Acquire {
     }
 
     async fn write(&self, metrics: &mut CallMetrics) -> Result<Guard, Error> {
-        let contest = self.contest()?;
-        let mut turn = contest.turn().await?;
-        let guard = match contest.take_over(&mut turn) {
+        let acquire_call = self.acquire_call()?;
+        let mut turn = acquire_call.turn().await?;
+        let guard = match acquire_call.take_over(&mut turn) {
             Some(kept) => kept,
-            None => contest.compete(&mut turn).await?,
+            None => acquire_call.compete(&mut turn).await?,
         };
-        contest.begin(guard, turn, metrics)
+        acquire_call.begin(guard, turn, metrics)
     }
 
     /// Checks the router's state, the key and the settings, and creates the call's state.
-    pub(super) fn contest(&self) -> Result<Contest<'_>, Error> {
+    pub(super) fn acquire_call(&self) -> Result<AcquireCall<'_>, Error> {
         self.leases.lifecycle().check()?;
         let key = self.key.as_ref().map_err(|error| (**error).clone())?;
         let limits = self.limits(self.rare().started.unwrap_or_else(clock::now))?;
         let call = self;
-        Ok(Contest { call, key, limits })
+        Ok(AcquireCall { call, key, limits })
     }
 }
 
-impl Contest<'_> {
+impl AcquireCall<'_> {
     /// Waits for the caller's turn in the local queue.
     pub(super) async fn turn(&self) -> Result<Turn, Error> {
         match self.join() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::acquire::Acquire;
-use crate::acquire::call::Contest;
+use crate::acquire::call::AcquireCall;
 use crate::cluster::nodes::ViewNodes;
 use crate::lease::readers::JOINED_FOR;
 use crate::lease::state::Lease;
@@ -39,7 +39,7 @@ impl Acquire {
     }
 }
 
-impl Contest<'_> {
+impl AcquireCall<'_> {
     /// Creates the lease that an attempt requests.
     pub(super) fn candidate(
         &self,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::MutexGuard;
 
 use crate::acquire::Acquire;
-use crate::acquire::call::Contest;
+use crate::acquire::call::AcquireCall;
 use crate::clock;
 use crate::error::Error;
 use crate::lease::guard::{Granted, Guard};
@@ -57,31 +57,31 @@ impl Acquire {
 
     /// Runs a reader's call: joins a lease of this process, or acquires one that others can join.
     pub(super) async fn read(&self, metrics: &mut CallMetrics) -> Result<Guard, Error> {
-        let contest = self.contest()?;
-        self.check_shared(contest.key)?;
-        let place = self.leases.shared_keys.get_or_insert(contest.key);
-        if let Some(guard) = contest.join_readers(&place, metrics) {
+        let acquire_call = self.acquire_call()?;
+        self.check_shared(acquire_call.key)?;
+        let place = self.leases.shared_keys.get_or_insert(acquire_call.key);
+        if let Some(guard) = acquire_call.join_readers(&place, metrics) {
             return Ok(guard);
         }
         // One reader of this process queues with its writers. The others join its lease.
         let (_first, inherited) = match self.retry.is_one_try() {
             true => (None, None),
             false => {
-                let (first, inherited) = contest.become_first(&place).await?;
-                if let Some(guard) = contest.join_readers(&place, metrics) {
+                let (first, inherited) = acquire_call.become_first(&place).await?;
+                if let Some(guard) = acquire_call.join_readers(&place, metrics) {
                     return Ok(guard);
                 }
                 (Some(first), inherited)
             }
         };
-        if !contest.is_wanted() {
+        if !acquire_call.is_wanted() {
             place.open();
         }
-        let mut turn = contest.turn().await?;
-        if let Some(kept) = contest.take_over(&mut turn) {
+        let mut turn = acquire_call.turn().await?;
+        if let Some(kept) = acquire_call.take_over(&mut turn) {
             // W8: the lease stays exclusive on the nodes until others want the key. The next local
             // writer waits for its turn, and can then also reuse the lease without a request.
-            let guard = contest.begin(kept, turn, metrics)?;
+            let guard = acquire_call.begin(kept, turn, metrics)?;
             place.offer(guard.lease());
             if !guard.lease().may_be_idle() {
                 // Retention has ended in the meantime, for example by a recall.
@@ -92,19 +92,19 @@ impl Acquire {
         if let Some((ticket, obstacle)) = turn.as_mut().zip(inherited) {
             ticket.failed(&obstacle);
         }
-        let competed = contest.compete(&mut turn).await;
+        let competed = acquire_call.compete(&mut turn).await;
         let obstacle = competed.as_ref().err();
         *place.obstacle.lock() =
-            obstacle.and_then(|_| self.leases.queues.last_failure(contest.key));
+            obstacle.and_then(|_| self.leases.queues.last_failure(acquire_call.key));
         let guard = competed?;
         place.offer(guard.lease());
         // Pass the turn on, so that the next local writer competes with all readers on the nodes.
         drop(turn);
-        contest.begin(guard, None, metrics)
+        acquire_call.begin(guard, None, metrics)
     }
 }
 
-impl Contest<'_> {
+impl AcquireCall<'_> {
     /// Returns true if a local caller waits for the key or holds it exclusively.
     fn is_wanted(&self) -> bool {
         let are_readers = |holder: &Lease| holder.sharing.is_lent();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::acquire::many::check_count;
-use crate::acquire::many::call::SetContest;
+use crate::acquire::many::call::AcquireAllCall;
 use crate::acquire::many::guard_set::GuardSet;
 use crate::acquire::settings::settings;
 use crate::acquire::{Acquire, Acquiring};
@@ -184,7 +184,7 @@ impl AcquireAll {
             allowed.map_err(|error| call.failed(error))?;
         }
         let limits = self.each.limits(clock::now());
-        let contest = SetContest {
+        let acquire_call = AcquireAllCall {
             limits: limits.map_err(|error| call.failed(error))?,
             reader: self.each.clone().shared(),
             shared: self.shared,
@@ -192,14 +192,14 @@ impl AcquireAll {
         };
         // The wait bounds the loop.
         loop {
-            let won = contest.win(&keys).await;
+            let won = acquire_call.win(&keys).await;
             if let Some(guards) = won.map_err(|error| call.failed(error))? {
-                call.granted(|| clock::now().saturating_since(contest.limits.started));
+                call.granted(|| clock::now().saturating_since(acquire_call.limits.started));
                 guards.iter().for_each(|guard| guard.begin(None));
                 return Ok(GuardSet::new(guards));
             }
-            if contest.each.retry.is_one_try() {
-                return Err(call.failed(contest.too_slow(&keys)));
+            if acquire_call.each.retry.is_one_try() {
+                return Err(call.failed(acquire_call.too_slow(&keys)));
             }
         }
     }

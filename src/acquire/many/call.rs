@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use crate::acquire::Acquire;
-use crate::acquire::call::{Contest, Turn};
+use crate::acquire::call::{AcquireCall, Turn};
 use crate::acquire::failure::FailedAttempt;
 use crate::acquire::many::MAX_IN_FLIGHT;
 use crate::acquire::many::guard_set::extend_each;
@@ -43,7 +43,7 @@ enum Missing {
 }
 
 /// One acquire call for a set of keys.
-pub(crate) struct SetContest {
+pub(crate) struct AcquireAllCall {
     pub(crate) each: Acquire,
     /// The settings for keys that are locked in shared mode.
     pub(crate) reader: Acquire,
@@ -52,19 +52,19 @@ pub(crate) struct SetContest {
     pub(crate) limits: Limits,
 }
 
-impl SetContest {
+impl AcquireAllCall {
     fn is_shared(&self, key: &Key) -> bool {
         !self.shared.is_empty() && self.shared.binary_search(key).is_ok()
     }
 
     /// Returns the single-key call for `key`.
-    fn call_for<'a>(&'a self, key: &'a Key) -> Contest<'a> {
+    fn call_for<'a>(&'a self, key: &'a Key) -> AcquireCall<'a> {
         let call = match self.is_shared(key) {
             true => &self.reader,
             false => &self.each,
         };
         let limits = self.limits;
-        Contest { call, key, limits }
+        AcquireCall { call, key, limits }
     }
 
     /// Returns the error of a single attempt that lost one lease while it waited for the others.
@@ -122,21 +122,21 @@ impl SetContest {
 
     /// Waits for a key that a round did not lock.
     async fn lock(&self, key: &Key, obstacle: Missing) -> Result<Guard, Error> {
-        let contest = self.call_for(key);
+        let acquire_call = self.call_for(key);
         let acquire = |mut turn| async move {
-            match contest.take_over(&mut turn) {
+            match acquire_call.take_over(&mut turn) {
                 Some(kept) => Ok((kept, turn)),
-                None => contest.compete(&mut turn).await.map(|guard| (guard, turn)),
+                None => acquire_call.compete(&mut turn).await.map(|guard| (guard, turn)),
             }
         };
         let (guard, turn) = match obstacle {
             Missing::Refused(mut turn, failed) => {
-                (contest.persist(&mut turn, failed, None).await?, turn)
+                (acquire_call.persist(&mut turn, failed, None).await?, turn)
             }
             Missing::Contended(turn) => acquire(turn).await?,
             Missing::Queue(wait) => {
                 let entered = self.each.leases.suspended(wait.turn()).await?;
-                acquire(contest.entered(entered)?).await?
+                acquire(acquire_call.entered(entered)?).await?
             }
         };
         if let Some(ticket) = turn {
@@ -166,12 +166,12 @@ impl SetContest {
                 turns.push(None);
                 continue;
             }
-            let contest = self.call_for(key);
-            let turn = match contest.join() {
-                Admission::Settled(entered) => contest.entered(entered)?,
+            let acquire_call = self.call_for(key);
+            let turn = match acquire_call.join() {
+                Admission::Settled(entered) => acquire_call.entered(entered)?,
                 Admission::Wait(wait) => return Ok((turns, Some(Missing::Queue(wait)))),
             };
-            if contest.must_queue(&turn) {
+            if acquire_call.must_queue(&turn) {
                 return Ok((turns, Some(Missing::Contended(turn))));
             }
             turns.push(turn);
@@ -218,17 +218,17 @@ impl SetContest {
     ) -> Result<(Vec<Guard>, Option<Missing>), Error> {
         // Dropped last: the next caller's requests queue up behind the releases.
         let (mut turns, mut queue) = self.turns(keys)?;
-        let contests: Vec<_> = keys.iter().map(|key| self.call_for(key)).collect();
+        let calls: Vec<_> = keys.iter().map(|key| self.call_for(key)).collect();
         let mut won: Vec<Option<Guard>> = Vec::with_capacity(keys.len());
         let mut pause = None;
-        for (contest, turn) in contests.iter().zip(&mut turns) {
-            let kept = contest.take_over(turn);
+        for (acquire_call, turn) in calls.iter().zip(&mut turns) {
+            let kept = acquire_call.take_over(turn);
             match &kept {
                 Some(guard) => turn
                     .take()
                     .into_iter()
                     .for_each(|ticket| guard.hold(ticket)),
-                None => pause = pause.max(contest.pause(turn)),
+                None => pause = pause.max(acquire_call.pause(turn)),
             }
             won.push(kept);
         }
@@ -250,10 +250,10 @@ impl SetContest {
             let most = end.min(begun + width - under_way.len());
             let open = (begun..most).filter(|&index| won[index].is_none());
             under_way.extend(open.map(|index| {
-                let contest = contests[index];
+                let acquire_call = calls[index];
                 async move {
-                    let attempted = contest.attempt(false).await;
-                    (index, attempted.map(|won| contest.call.guard(won)))
+                    let attempted = acquire_call.attempt(false).await;
+                    (index, attempted.map(|won| acquire_call.call.guard(won)))
                 }
             }));
             begun = begun.max(most);

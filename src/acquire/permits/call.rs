@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 
 use crate::acquire::Acquire;
-use crate::acquire::call::{Contest, MAX_RESTARTS, MAX_ATTEMPT_ROUNDS, Turn, count_grant, record_outcome};
+use crate::acquire::call::{AcquireCall, MAX_RESTARTS, MAX_ATTEMPT_ROUNDS, Turn, count_grant, record_outcome};
 use crate::acquire::failure::FailedAttempt;
 use crate::acquire::permits::AcquirePermit;
 use crate::acquire::retry::Limits;
@@ -36,7 +36,7 @@ const MAX_PICKS: u32 = 4;
 const MAX_WATCHED_PERMITS: u16 = 64;
 
 /// One acquire call for permits.
-struct PermitContest {
+struct AcquirePermitCall {
     each: Acquire,
     semaphore: Key,
     weight: u16,
@@ -58,17 +58,17 @@ impl AcquirePermit {
         self.each.leases.lifecycle().check()?;
         let semaphore = self.key?;
         let limits = self.each.limits(clock::now())?;
-        let contest = PermitContest {
+        let acquire_call = AcquirePermitCall {
             each: self.each,
             semaphore,
             weight: self.weight,
             limits,
         };
-        Ok((contest.win().await?, limits.started))
+        Ok((acquire_call.win().await?, limits.started))
     }
 }
 
-impl PermitContest {
+impl AcquirePermitCall {
     async fn win(&self) -> Result<Vec<Guard>, Error> {
         let mut turn = match self.is_crowded() {
             true => self.turn().await?.0,
@@ -128,23 +128,23 @@ impl PermitContest {
     }
 
     /// Returns the single-key call for `key`, which names a permit or the semaphore's queue.
-    fn call_for<'a>(&'a self, key: &'a Key) -> Contest<'a> {
+    fn call_for<'a>(&'a self, key: &'a Key) -> AcquireCall<'a> {
         let (call, limits) = (&self.each, self.limits);
-        Contest { call, key, limits }
+        AcquireCall { call, key, limits }
     }
 
     /// Waits until no caller of this process is ahead; also returns whether one was.
     async fn turn(&self) -> Result<(Turn, bool), Error> {
         let queue = self.queue();
-        let contest = self.call_for(&queue);
-        let (entered, has_waited) = match contest.join() {
+        let acquire_call = self.call_for(&queue);
+        let (entered, has_waited) = match acquire_call.join() {
             Admission::Settled(entered) => (entered, false),
             Admission::Wait(wait) => (self.each.leases.suspended(wait.turn()).await?, true),
         };
         self.each.leases.lifecycle().check()?;
         match entered {
             Ok(ticket) => Ok((Some(ticket), has_waited)),
-            Err(Blocker::Contender(met)) => Err(contest.give_up(0, contest.error_of(&met))),
+            Err(Blocker::Contender(met)) => Err(acquire_call.give_up(0, acquire_call.error_of(&met))),
             // Permits are held without a turn.
             Err(Blocker::Holder(_)) => Ok((None, has_waited)),
         }
@@ -230,10 +230,10 @@ impl PermitContest {
         key: Key,
         choice: PermitChoice,
     ) -> Result<Vec<Guard>, Refused> {
-        let (contest, now) = (self.call_for(&key), clock::now());
+        let (acquire_call, now) = (self.call_for(&key), clock::now());
         let is_guest = self.each.leases.lifecycle().is_guest();
-        let answer_by = contest.answer_by(is_guest, now);
-        let lease = contest.candidate(view_nodes, false, now);
+        let answer_by = acquire_call.answer_by(is_guest, now);
+        let lease = acquire_call.candidate(view_nodes, false, now);
         let machine = PermitAttempt::new(lease.params(), choice);
         let machine = Running::Permits(Box::new(machine));
         let attempt = Operation::start(machine, &lease, Arc::clone(&lease.view_nodes), answer_by);

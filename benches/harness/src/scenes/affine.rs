@@ -121,7 +121,7 @@ pub(crate) async fn affine(run: &mut Run) -> Result<(), Fault> {
     let count = if run.is_full { patterns.len() } else { 3 };
     for &pattern in &patterns[..count] {
         if run.stage.nodes.len() >= pattern.replicas {
-            contest(run, pattern).await?;
+            compare(run, pattern).await?;
         }
     }
     local(run).await?;
@@ -148,7 +148,7 @@ async fn routers(
 }
 
 /// Compares retention with no retention and, for a quorum, with other libraries.
-async fn contest(run: &mut Run, pattern: Pattern) -> Result<(), Fault> {
+async fn compare(run: &mut Run, pattern: Pattern) -> Result<(), Fault> {
     let mut entries = Vec::new();
     for (name, retain) in [("ringlock, retained", RETAIN), ("ringlock", Duration::ZERO)] {
         let (all, keys) = routers(run, pattern, ("affine", retain)).await?;

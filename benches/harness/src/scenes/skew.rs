@@ -39,7 +39,7 @@ pub(crate) async fn skew(run: &mut Run) -> Result<(), Fault> {
         // Dropped after the last turn on these nodes, to free the memory of a million keys.
         let contenders = contenders(run, nodes).await?;
         for &tasks in tasks {
-            contest(run, &contenders, nodes, tasks).await?;
+            compare(run, &contenders, nodes, tasks).await?;
         }
         run.note(format!(
             "{SKEW}, {}: {} keys by Zipf's law with exponent {EXPONENT}; the benchmark has {} MiB in use",
@@ -80,7 +80,7 @@ async fn contenders(run: &mut Run, nodes: usize) -> Result<Vec<Named>, Fault> {
     Ok(all)
 }
 
-async fn contest(
+async fn compare(
     run: &mut Run,
     contenders: &[Named],
     nodes: usize,
