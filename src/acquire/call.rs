@@ -213,7 +213,7 @@ impl AcquireCall<'_> {
                 Ok(self.call.guard(won))
             }
             // Boxed, so that the retry state does not enlarge an uncontended call's future.
-            Err(failed) => Box::pin(self.persist(turn, failed, waiter)).await,
+            Err(failed) => Box::pin(self.retry(turn, failed, waiter)).await,
         }
     }
 
@@ -334,7 +334,7 @@ impl AcquireCall<'_> {
 
     /// Retries after a failed first attempt, until the lease is granted or a limit is reached.
     /// Records each error in the local queue, for callers that time out there.
-    pub(super) async fn persist(
+    pub(super) async fn retry(
         &self,
         turn: &mut Turn,
         mut failed: Box<FailedAttempt>,

@@ -116,7 +116,7 @@ impl<'a> Executor<'a> {
                 Some(Action::Send(requests)) => {
                     let behind = |(name, _): (String, _)| (name, Obstacle::Behind);
                     let nodes = requests.into_iter().map(behind).collect();
-                    self.persist(RebalanceError::Blocked { nodes })?
+                    self.retry_delay(RebalanceError::Blocked { nodes })?
                 }
                 // Another node's seal or quarantine is no reason to wait.
                 Some(Action::Wait { .. }) if self.is_unsealing && self.missing().is_empty() => {
@@ -127,10 +127,10 @@ impl<'a> Executor<'a> {
                     until.saturating_since(clock::now()).min(POLL_INTERVAL)
                 }
                 Some(Action::Propose(proposal)) => self.propose(&proposal, &handles).await?,
-                Some(Action::Blocked(nodes)) => self.persist(RebalanceError::Blocked { nodes })?,
+                Some(Action::Blocked(nodes)) => self.retry_delay(RebalanceError::Blocked { nodes })?,
                 Some(Action::Done) => match self.missing() {
                     nodes if nodes.is_empty() => return Ok(self.report().await),
-                    nodes => self.persist(RebalanceError::Blocked { nodes })?,
+                    nodes => self.retry_delay(RebalanceError::Blocked { nodes })?,
                 },
                 Some(Action::Superseded) => return Err(self.stopped().await),
             };
@@ -211,7 +211,7 @@ impl<'a> Executor<'a> {
             }
             Vote::Overtaken => Ok(FAST_POLL_INTERVAL),
             Vote::TooFew { voted, refusals } => {
-                self.persist(too_few_votes(&view, handles, voted, refusals))
+                self.retry_delay(too_few_votes(&view, handles, voted, refusals))
             }
         }
     }
@@ -228,7 +228,7 @@ impl<'a> Executor<'a> {
 
     /// Returns the delay before retrying a blocked step, or `error` once the change has been
     /// blocked for longer than its timeout.
-    fn persist(&mut self, error: RebalanceError) -> Result<Duration, RebalanceError> {
+    fn retry_delay(&mut self, error: RebalanceError) -> Result<Duration, RebalanceError> {
         let now = clock::now();
         let since = *self.blocked_since.get_or_insert(now);
         if now >= since + self.rebalancer.blocked_timeout.unwrap_or(DEFAULT_BLOCKED_TIMEOUT) {

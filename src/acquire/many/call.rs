@@ -131,7 +131,7 @@ impl AcquireAllCall {
         };
         let (guard, turn) = match obstacle {
             Missing::Refused(mut turn, failed) => {
-                (acquire_call.persist(&mut turn, failed, None).await?, turn)
+                (acquire_call.retry(&mut turn, failed, None).await?, turn)
             }
             Missing::Contended(turn) => acquire(turn).await?,
             Missing::Queue(wait) => {
