@@ -125,7 +125,7 @@ impl AcquireCall<'_> {
     /// Joins the key's local queue. A single attempt or an adoption only takes a free turn.
     pub(super) fn join(&self) -> Admission<Lease> {
         let queues = &self.call.leases.queues;
-        match self.is_direct() {
+        match self.bypasses_queue() {
             true => Admission::Settled(queues.try_enter(self.key, clock::now())),
             false => queues.join(self.key, self.limits.deadline, clock::now()),
         }
@@ -133,7 +133,7 @@ impl AcquireCall<'_> {
 
     /// Returns true if the call must not wait behind other local callers. An adoption must not,
     /// because those callers are waiting for the very lease that it adopts.
-    fn is_direct(&self) -> bool {
+    fn bypasses_queue(&self) -> bool {
         self.call.retry.is_one_try() || self.call.rare().previous_token.is_some()
     }
 
@@ -150,7 +150,7 @@ impl AcquireCall<'_> {
         let now = clock::now();
         let busy = match blocker {
             // The caller ahead does not hold the key, so only the nodes know whether it is free.
-            Blocker::Contender(_) if self.is_direct() => return Ok(None),
+            Blocker::Contender(_) if self.bypasses_queue() => return Ok(None),
             Blocker::Contender(met) => self.error_of(&met),
             // B12: `check` ends an expired lease. Otherwise a guard that nobody drops would make a
             // free key appear contended.
@@ -218,7 +218,7 @@ impl AcquireCall<'_> {
     }
 
     fn may_queue(&self) -> bool {
-        self.call.retry.is_event_driven() && !self.is_direct()
+        self.call.retry.is_event_driven() && !self.bypasses_queue()
     }
 
     fn waiter(&self, rtt: Duration) -> Box<Waiter<'_>> {
