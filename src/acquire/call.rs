@@ -114,10 +114,10 @@ impl AcquireCall<'_> {
     /// Waits for the caller's turn in the local queue.
     pub(super) async fn turn(&self) -> Result<Turn, Error> {
         match self.join() {
-            Admission::Settled(entered) => self.entered(entered),
+            Admission::Settled(entered) => self.turn_from_admission(entered),
             // Boxed to keep the future small, because few calls wait.
             Admission::Wait(wait) => {
-                self.entered(Box::pin(self.call.leases.suspended(wait.turn())).await?)
+                self.turn_from_admission(Box::pin(self.call.leases.suspended(wait.turn())).await?)
             }
         }
     }
@@ -138,7 +138,7 @@ impl AcquireCall<'_> {
     }
 
     /// Converts the local queue's result into a turn, or into the call's error.
-    pub(super) fn entered(
+    pub(super) fn turn_from_admission(
         &self,
         entered: Result<Ticket<Lease>, Blocker<Lease>>,
     ) -> Result<Turn, Error> {

@@ -133,7 +133,7 @@ impl AcquireCall<'_> {
         let met = match leases.queues.last_failure(self.key).or(inherited) {
             Some(error) => QueueHistory::Failed(error),
             None => {
-                self.entered(leases.queues.try_enter(self.key, clock::now()))?;
+                self.turn_from_admission(leases.queues.try_enter(self.key, clock::now()))?;
                 QueueHistory::Held
             }
         };

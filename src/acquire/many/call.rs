@@ -136,7 +136,7 @@ impl AcquireAllCall {
             Missing::Contended(turn) => acquire(turn).await?,
             Missing::Queue(wait) => {
                 let entered = self.each.leases.suspended(wait.turn()).await?;
-                acquire(acquire_call.entered(entered)?).await?
+                acquire(acquire_call.turn_from_admission(entered)?).await?
             }
         };
         if let Some(ticket) = turn {
@@ -168,7 +168,7 @@ impl AcquireAllCall {
             }
             let acquire_call = self.call_for(key);
             let turn = match acquire_call.join() {
-                Admission::Settled(entered) => acquire_call.entered(entered)?,
+                Admission::Settled(entered) => acquire_call.turn_from_admission(entered)?,
                 Admission::Wait(wait) => return Ok((turns, Some(Missing::Queue(wait)))),
             };
             if acquire_call.must_queue(&turn) {
