@@ -151,7 +151,7 @@ impl AcquireCall<'_> {
         let busy = match blocker {
             // The caller ahead does not hold the key, so only the nodes know whether it is free.
             Blocker::Contender(_) if self.bypasses_queue() => return Ok(None),
-            Blocker::Contender(met) => self.error_of(&met),
+            Blocker::Contender(met) => self.queue_error(&met),
             // B12: `check` ends an expired lease. Otherwise a guard that nobody drops would make a
             // free key appear contended.
             Blocker::Holder(lease) if lease.check(now).is_some() => return Ok(None),
@@ -261,7 +261,7 @@ impl AcquireCall<'_> {
         let wait = async {
             if must_queue && waiter.follow(&view_nodes).await {
                 if let Some(ticket) = turn {
-                    ticket.failed(&self.error_of(&QueueHistory::Held));
+                    ticket.failed(&self.queue_error(&QueueHistory::Held));
                 }
                 waiter.wait_for_turn(&view_nodes).await;
             } else if let Some(pause) = pause {
@@ -442,15 +442,15 @@ impl AcquireCall<'_> {
                 let met = ticket
                     .met()
                     .or_else(|| inherited().map(QueueHistory::Failed));
-                met.map(|met| self.error_of(&met))
+                met.map(|met| self.queue_error(&met))
             }
             None if self.call.retry.is_one_try() => None,
-            None => Some(self.error_of(&QueueHistory::Held)),
+            None => Some(self.queue_error(&QueueHistory::Held)),
         }
     }
 
     /// Returns the error for a caller that timed out in the local queue.
-    pub(super) fn error_of(&self, met: &QueueHistory) -> Error {
+    pub(super) fn queue_error(&self, met: &QueueHistory) -> Error {
         let key = self.key;
         match met {
             QueueHistory::Held => Error::Contended {

@@ -137,7 +137,7 @@ impl AcquireCall<'_> {
                 QueueHistory::Held
             }
         };
-        Err(self.give_up(0, self.error_of(&met)))
+        Err(self.give_up(0, self.queue_error(&met)))
     }
 
     /// Joins the readers of this process.

@@ -191,7 +191,7 @@ impl AcquireAllCall {
                 Some(Err(error)) => error,
                 None => {
                     let first = self.call_for(guards[0].key());
-                    let silence = || first.error_of(&QueueHistory::Unanswered);
+                    let silence = || first.queue_error(&QueueHistory::Unanswered);
                     return Err(give_up(last.unwrap_or_else(silence)));
                 }
             };

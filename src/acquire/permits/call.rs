@@ -144,7 +144,7 @@ impl AcquirePermitCall {
         self.each.leases.lifecycle().check()?;
         match entered {
             Ok(ticket) => Ok((Some(ticket), has_waited)),
-            Err(Blocker::Contender(met)) => Err(acquire_call.give_up(0, acquire_call.error_of(&met))),
+            Err(Blocker::Contender(met)) => Err(acquire_call.give_up(0, acquire_call.queue_error(&met))),
             // Permits are held without a turn.
             Err(Blocker::Holder(_)) => Ok((None, has_waited)),
         }
