@@ -347,7 +347,7 @@ impl AcquireCall<'_> {
         let (mut attempts, mut restarts) = (1, 0);
         let mut waits_for_readers = self.meets_readers();
         // The error that preceded the latest attempt.
-        let mut before = self.waited_for(turn);
+        let mut before = self.error_while_queued(turn);
         // A single attempt also restarts under a newer view, but not without limit.
         let restart_by = limits
             .deadline
@@ -434,7 +434,7 @@ impl AcquireCall<'_> {
     /// Returns the error that the caller learned of in the local queue, to report if the deadline
     /// cuts its own attempt short. A waiting caller without a turn has reached its deadline behind
     /// a lease that had ended by then.
-    fn waited_for(&self, turn: &Turn) -> Option<Error> {
+    fn error_while_queued(&self, turn: &Turn) -> Option<Error> {
         match turn {
             Some(ticket) => {
                 // A reader may have inherited a failure without queuing.
