@@ -161,7 +161,7 @@ impl AcquireCall<'_> {
                 remaining: Some(lease.read(LeaseState::valid_until).saturating_since(now)),
             },
         };
-        Err(self.give_up(0, self.adopting(busy)))
+        Err(self.give_up(0, self.map_adoption_error(busy)))
     }
 
     /// Takes over the idle lease that the previous turn left (I1). Releases an unsuitable lease, so
@@ -379,7 +379,7 @@ impl AcquireCall<'_> {
                 let error = if may_be_own {
                     error
                 } else {
-                    self.adopting(error)
+                    self.map_adoption_error(error)
                 };
                 let (view_nodes, conflict) = (&failed.view_nodes, &failed.conflict);
                 // W2: a writer that first meets readers retries at once, to set its intent. Until
@@ -397,7 +397,7 @@ impl AcquireCall<'_> {
                 };
                 if !goes_on {
                     events::attempts(attempts);
-                    return Err(self.give_up(attempts, self.adopting(error)));
+                    return Err(self.give_up(attempts, self.map_adoption_error(error)));
                 }
                 before = Some(error);
                 attempts += 1;
@@ -467,7 +467,7 @@ impl AcquireCall<'_> {
     }
 
     /// Translates `error` if the call is an adoption: the lease is lost if others hold the key.
-    fn adopting(&self, error: Error) -> Error {
+    fn map_adoption_error(&self, error: Error) -> Error {
         match self.call.rare().previous_token {
             Some(_) => to_adoption_error(error),
             None => error,
