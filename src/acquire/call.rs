@@ -207,7 +207,7 @@ impl AcquireCall<'_> {
         } else {
             None
         };
-        match self.attempt(self.meets_readers()).await {
+        match self.attempt(self.waits_for_local_readers()).await {
             Ok(won) => {
                 events::attempts(1);
                 Ok(self.call.guard(won))
@@ -274,7 +274,7 @@ impl AcquireCall<'_> {
 
     /// Returns true if the call will wait for readers of this process. A writer can then set its
     /// intent (W2) in the first attempt.
-    fn meets_readers(&self) -> bool {
+    fn waits_for_local_readers(&self) -> bool {
         !self.call.retry.is_one_try() && self.call.leases.shared_keys.are_read(self.key)
     }
 
@@ -345,7 +345,7 @@ impl AcquireCall<'_> {
         let _waiting = call.leases.counters().waiting.enter();
         let mut pacer = call.retry.pacer();
         let (mut attempts, mut restarts) = (1, 0);
-        let mut waits_for_readers = self.meets_readers();
+        let mut waits_for_readers = self.waits_for_local_readers();
         // The error that preceded the latest attempt.
         let mut before = self.error_while_queued(turn);
         // A single attempt also restarts under a newer view, but not without limit.
