@@ -88,7 +88,7 @@ fn is_overload(refusal: &Refusal) -> bool {
 }
 
 /// Returns true if the node serves no view. Only a new view changes that, and wakes every waiter.
-fn is_out(refusal: &Refusal) -> bool {
+fn serves_no_view(refusal: &Refusal) -> bool {
     matches!(refusal, Refusal::Stale(None))
 }
 
@@ -154,7 +154,7 @@ impl Conflict {
             was_split: granted > 0,
             is_patient: refusals
                 .iter()
-                .any(|(_, refusal)| is_overload(refusal) || busy.is_empty() && is_out(refusal)),
+                .any(|(_, refusal)| is_overload(refusal) || busy.is_empty() && serves_no_view(refusal)),
             is_shared: refusals.iter().any(|(_, refusal)| is_of_readers(refusal)),
         }
     }

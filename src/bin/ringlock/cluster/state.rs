@@ -69,7 +69,7 @@ impl State {
     }
 
     /// Whether a member in this state grants no locks.
-    pub(crate) fn is_out(self) -> bool {
+    pub(crate) fn is_unavailable(self) -> bool {
         !self.serves() && !matches!(self, Self::Behind | Self::Retired)
     }
 

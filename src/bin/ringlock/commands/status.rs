@@ -160,7 +160,7 @@ pub(crate) async fn run(
     let cluster = Cluster::new(config)?;
     let mut snapshot = cluster.snapshot().await?;
     let nodes = nodes(&snapshot);
-    let out = nodes.iter().filter(|node| node.state.is_out());
+    let out = nodes.iter().filter(|node| node.state.is_unavailable());
     let out = out.filter(|node| !snapshot.serves_elsewhere(&node.node));
     let out: BTreeSet<&str> = out.map(|node| &*node.node).collect();
     let knowledge = snapshot.knowledge();
