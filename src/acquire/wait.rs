@@ -111,7 +111,7 @@ pub(crate) struct Conflict {
     was_split: bool,
     /// Whether to back off for longer: nodes were overloaded, or nobody holds the key and nodes
     /// serve no view. Fast retries would only add load.
-    is_patient: bool,
+    needs_long_backoff: bool,
     /// Whether readers, or the intent of a writer that waits for them, block the key.
     is_shared: bool,
 }
@@ -152,7 +152,7 @@ impl Conflict {
                 .min(),
             owners: owners(placement, refusals),
             was_split: granted > 0,
-            is_patient: refusals
+            needs_long_backoff: refusals
                 .iter()
                 .any(|(_, refusal)| is_overload(refusal) || busy.is_empty() && serves_no_view(refusal)),
             is_shared: refusals.iter().any(|(_, refusal)| is_of_readers(refusal)),
@@ -451,7 +451,7 @@ impl RetryPacer {
                 base: delay,
                 cap: delay,
             },
-            None if conflict.is_patient => Backoff::OVERLOAD,
+            None if conflict.needs_long_backoff => Backoff::OVERLOAD,
             None => Backoff::CONTENTION,
         };
         let pause = bounds
