@@ -102,7 +102,7 @@ pub(crate) struct Conflict {
     busy: VoterSet,
     /// Blocked voters that would help if they became free. Voters that failed, or
     /// that serve another view, do not count.
-    in_reach: VoterSet,
+    reachable: VoterSet,
     /// An upper bound on the time until the first blocking entry expires.
     free_in: Option<Duration>,
     /// The routers whose lease may be idle, each with the voter that reported it.
@@ -142,7 +142,7 @@ impl Conflict {
             placement: *placement,
             blocked,
             busy,
-            in_reach: blocked.minus(refused.minus(busy)),
+            reachable: blocked.minus(refused.minus(busy)),
             free_in: refusals
                 .iter()
                 .filter_map(|(_, refusal)| match refusal {
@@ -169,7 +169,7 @@ impl Conflict {
 
     /// Returns true if other holders, and not an outage, have blocked the attempt.
     pub(super) fn is_contention(&self) -> bool {
-        let out_of_reach = self.blocked.minus(self.in_reach);
+        let out_of_reach = self.blocked.minus(self.reachable);
         !self.busy.is_empty() && !self.placement.is_blocked_by(out_of_reach)
     }
 
@@ -198,7 +198,7 @@ impl Conflict {
     /// enough, because a node may keep an orphaned entry. Returns `None` if too few nodes can be
     /// watched.
     fn watch_one(&self, view_nodes: &ViewNodes, key: &Key) -> Option<QuorumWatch> {
-        debug_assert!(self.in_reach.minus(self.blocked).is_empty());
+        debug_assert!(self.reachable.minus(self.blocked).is_empty());
         // Overloaded or unreachable nodes get no further requests.
         if !self.is_contention() {
             return None;
@@ -210,7 +210,7 @@ impl Conflict {
             has_changed: false,
         };
         let mut rest = self.blocked;
-        for voter in self.in_reach.iter() {
+        for voter in self.reachable.iter() {
             let node = &view_nodes.handle(self.placement.node(voter)).node;
             if let Some(watch) = node.watch(key) {
                 watching.watches.push((voter, watch));
@@ -570,7 +570,7 @@ mod tests {
                 },
                 key,
             };
-            for voter in conflict.in_reach.iter() {
+            for voter in conflict.reachable.iter() {
                 let list = Arc::new(Watchers::default());
                 let (watch, is_first) = list.add(&watched.key).unwrap();
                 assert!(is_first);
