@@ -240,7 +240,7 @@ impl Conflict {
     }
 
     /// Writes waiter hints (O10), so that holders also learn of a waiter that polls.
-    fn leave_notes(&self, view_nodes: &ViewNodes, keys: &[Key]) {
+    fn write_waiter_hints(&self, view_nodes: &ViewNodes, keys: &[Key]) {
         for voter in self.busy.iter() {
             let node = &view_nodes.handle(self.placement.node(voter)).node;
             keys.iter().for_each(|key| node.want(key));
@@ -442,7 +442,7 @@ impl RetryPacer {
         }
         // Fall back to polling. Without a hint (O10), a process that keeps reacquiring the key
         // would see no reason to yield.
-        conflict.leave_notes(view_nodes, keys);
+        conflict.write_waiter_hints(view_nodes, keys);
         conflict.recall(view_nodes, keys);
         self.unreported += 1;
         let retry_delay = self.retry_delay.map(|delay| delay.max(MIN_RETRY_DELAY));
