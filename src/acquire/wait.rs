@@ -385,7 +385,7 @@ pub(crate) struct RetryPacer {
     /// Consecutive attempts that no notification triggered.
     unreported: u32,
     /// Consecutive attempts that failed although the key looked free.
-    in_vain: u32,
+    futile_attempts: u32,
     /// The event that triggered the last attempt.
     next_event: Option<WatchEvent>,
     /// Whether to reread the key before an attempt, because this waiter has lost a race for it.
@@ -510,8 +510,8 @@ impl RetryPacer {
         // collide again. A client that reads from another server than it writes to always finds the
         // key free, and would spin.
         let is_in_vain = conflict.was_split || self.next_event == Some(WatchEvent::Free);
-        self.in_vain = if is_in_vain { self.in_vain + 1 } else { 0 };
-        let not_before = match self.in_vain {
+        self.futile_attempts = if is_in_vain { self.futile_attempts + 1 } else { 0 };
+        let not_before = match self.futile_attempts {
             0 => began,
             in_vain => began + Backoff::SPLIT.wait(in_vain, rand::random()),
         };

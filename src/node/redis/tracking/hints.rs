@@ -74,7 +74,7 @@ struct LastRead {
     /// A digest of the stored value.
     value: u64,
     /// The number of consecutive reads that found the value unchanged.
-    in_vain: u32,
+    futile_reads: u32,
     at: Instant,
     is_due: bool,
 }
@@ -135,7 +135,7 @@ impl Hints {
         let before = self.last_reads.get(key).filter(|look| look.value == value);
         let look = LastRead {
             value,
-            in_vain: before.map_or(0, |look| look.in_vain.saturating_add(1)),
+            futile_reads: before.map_or(0, |look| look.futile_reads.saturating_add(1)),
             at: now,
             is_due: false,
         };
@@ -150,14 +150,14 @@ impl Hints {
     /// Handles an invalidation of `key`. Returns true if waiters should be notified. After a futile
     /// read the invalidation may be spurious, so this schedules a reread instead.
     pub(crate) fn changed(&mut self, key: &Key, now: Instant) -> bool {
-        let Some(look) = self.last_reads.get_mut(key).filter(|look| look.in_vain > 0) else {
+        let Some(look) = self.last_reads.get_mut(key).filter(|look| look.futile_reads > 0) else {
             return true;
         };
         if !look.is_due {
             look.is_due = true;
             let bound = Backoff::CONTENTION;
-            let apart = bound.wait(look.in_vain, u32::MAX) / 2
-                + bound.wait(look.in_vain, rand::random()) / 2;
+            let apart = bound.wait(look.futile_reads, u32::MAX) / 2
+                + bound.wait(look.futile_reads, rand::random()) / 2;
             self.due
                 .insert(((look.at + apart).max(now), self.numbers), key.clone());
             self.numbers += 1;
