@@ -383,7 +383,7 @@ pub(crate) struct RetryPacer {
     /// Whether the caller limited the number of attempts. Disables watching.
     is_counted: bool,
     /// Consecutive attempts that no notification triggered.
-    unreported: u32,
+    polled_attempts: u32,
     /// Consecutive attempts that failed although the key looked free.
     futile_attempts: u32,
     /// The event that triggered the last attempt.
@@ -444,7 +444,7 @@ impl RetryPacer {
         // would see no reason to yield.
         conflict.write_waiter_hints(view_nodes, keys);
         conflict.recall(view_nodes, keys);
-        self.unreported += 1;
+        self.polled_attempts += 1;
         let retry_delay = self.retry_delay.map(|delay| delay.max(MIN_RETRY_DELAY));
         let bounds = match retry_delay {
             Some(delay) => Backoff {
@@ -455,7 +455,7 @@ impl RetryPacer {
             None => Backoff::CONTENTION,
         };
         let pause = bounds
-            .wait(self.unreported, rand::random())
+            .wait(self.polled_attempts, rand::random())
             .max(MIN_POLL_DELAY);
         let resume = clock::now() + pause;
         let resume = free_at.map_or(resume, |free_at| resume.min(free_at));
@@ -517,7 +517,7 @@ impl RetryPacer {
         };
         self.next_event = clock::within(Some(until), freed).await;
         if self.next_event != Some(WatchEvent::Lost) {
-            self.unreported = 0;
+            self.polled_attempts = 0;
             clock::sleep_until(not_before.min(until)).await;
         }
         self.next_event
