@@ -155,7 +155,7 @@ impl Conflict {
             needs_long_backoff: refusals
                 .iter()
                 .any(|(_, refusal)| is_overload(refusal) || busy.is_empty() && serves_no_view(refusal)),
-            is_shared: refusals.iter().any(|(_, refusal)| is_of_readers(refusal)),
+            is_shared: refusals.iter().any(|(_, refusal)| is_blocked_by_readers(refusal)),
         }
     }
 
@@ -287,7 +287,7 @@ fn is_busy(refusal: &Refusal) -> bool {
     matches!(refusal, Refusal::Busy(_))
 }
 
-fn is_of_readers(refusal: &Refusal) -> bool {
+fn is_blocked_by_readers(refusal: &Refusal) -> bool {
     let Refusal::Busy(Some(holder)) = refusal else {
         return false;
     };
