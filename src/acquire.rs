@@ -463,15 +463,15 @@ impl IntoFuture for Acquire {
 /// Strips control characters from a label and truncates it. Returns `None` if nothing is left.
 pub(crate) fn clean_label(label: &str) -> Option<Arc<str>> {
     let clean = label.chars().filter(|char| !char.is_control()).collect();
-    cut(clean, MAX_LABEL_BYTES)
+    truncate(clean, MAX_LABEL_BYTES)
 }
 
 /// Replaces a note's control characters with spaces and truncates it. Returns `None` if empty.
 fn clean_note(note: &str) -> Option<Arc<str>> {
-    cut(note.replace(char::is_control, " "), MAX_NOTE_BYTES)
+    truncate(note.replace(char::is_control, " "), MAX_NOTE_BYTES)
 }
 
-fn cut(mut text: String, most: usize) -> Option<Arc<str>> {
+fn truncate(mut text: String, most: usize) -> Option<Arc<str>> {
     while text.len() > most {
         text.pop();
     }

@@ -40,7 +40,7 @@ impl HolderText {
     pub(crate) fn new(text: Option<Arc<str>>) -> Self {
         let text = text.filter(|text| !text.is_empty());
         match text {
-            Some(text) if text.len() > MAX_LABEL_BYTES => Self(cut(text)),
+            Some(text) if text.len() > MAX_LABEL_BYTES => Self(truncate(text)),
             text => Self(text),
         }
     }
@@ -84,7 +84,7 @@ impl HolderText {
 }
 
 /// Truncates the label and the note to their maximum lengths.
-fn cut(text: Arc<str>) -> Option<Arc<str>> {
+fn truncate(text: Arc<str>) -> Option<Arc<str>> {
     let (label, note) = text.split_once(NOTE_MARK).unwrap_or((&text, ""));
     if label.len() <= MAX_LABEL_BYTES && note.len() <= MAX_NOTE_BYTES {
         return Some(text);
