@@ -111,7 +111,7 @@ struct RareSettings {
     is_shared: bool,
 }
 
-static PLAIN: RareSettings = RareSettings::DEFAULTS;
+static DEFAULT_RARE_SETTINGS: RareSettings = RareSettings::DEFAULTS;
 
 impl RareSettings {
     const DEFAULTS: Self = Self {
@@ -169,7 +169,7 @@ impl Acquire {
     }
 
     fn rare(&self) -> &RareSettings {
-        self.rare.as_deref().unwrap_or(&PLAIN)
+        self.rare.as_deref().unwrap_or(&DEFAULT_RARE_SETTINGS)
     }
 
     fn rare_mut(&mut self) -> &mut RareSettings {

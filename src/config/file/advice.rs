@@ -197,7 +197,7 @@ impl<'t> Spot<'t> {
         let name = for_display(self.key.as_bytes(), MAX_ECHO_LEN);
         let own = sections.iter().find(|own| own.name == self.section);
         let settings = own.into_iter().flat_map(|own| &own.settings);
-        let is_same = |other: &str| plain(other) == plain(self.key);
+        let is_same = |other: &str| normalize(other) == normalize(self.key);
         if let Some((known, _)) = settings.clone().find(|(known, _)| is_same(known)) {
             return format!("`{name}` must be spelled `{known}`");
         }
@@ -294,14 +294,14 @@ fn bare(value: &str) -> &str {
 }
 
 /// Normalizes a name, so that `max-ttl`, `maxTtl` and `MAX_TTL` compare equal.
-fn plain(name: &str) -> String {
+fn normalize(name: &str) -> String {
     let letters = name.chars().filter(|char| char.is_alphanumeric());
     letters.flat_map(char::to_lowercase).collect()
 }
 
 /// Returns the item whose name is most similar to `name`, if any is similar enough.
 fn nearest<'n, T>(name: &str, all: impl Iterator<Item = (&'n str, T)>) -> Option<T> {
-    let rated = all.map(|(known, it)| (strsim::jaro_winkler(&plain(name), &plain(known)), it));
+    let rated = all.map(|(known, it)| (strsim::jaro_winkler(&normalize(name), &normalize(known)), it));
     let best = rated.max_by(|(one, _), (other, _)| one.total_cmp(other))?;
     (best.0 >= MIN_SIMILARITY).then_some(best.1)
 }
