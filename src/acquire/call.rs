@@ -319,7 +319,7 @@ impl AcquireCall<'_> {
         };
         match outcome {
             Some(outcome) => record_outcome(lease, outcome),
-            None => Err(Box::new(FailedAttempt::deserted(&lease))),
+            None => Err(Box::new(FailedAttempt::runtime_stopped(&lease))),
         }
     }
 

@@ -65,7 +65,7 @@ impl FailedAttempt {
     }
 
     /// Creates the failure of an attempt that gets no reply, because the router's tasks stopped.
-    pub(crate) fn deserted(lease: &Lease) -> Self {
+    pub(crate) fn runtime_stopped(lease: &Lease) -> Self {
         count(lease, false);
         Self {
             view_nodes: Arc::clone(&lease.view_nodes),

@@ -256,7 +256,7 @@ impl AcquirePermitCall {
                 Ok(leases.into_iter().map(guard).collect())
             }
             _ => Err(refused(
-                Box::new(FailedAttempt::deserted(&lease)),
+                Box::new(FailedAttempt::runtime_stopped(&lease)),
                 Vec::new(),
             )),
         }
