@@ -28,7 +28,7 @@ pub(crate) struct FailedAttempt {
     /// Whether nodes reported another view, or none, so that the router's view may be outdated.
     pub(crate) is_outdated: bool,
     /// Whether timeouts may be the cause: the definite failures alone do not explain the denial.
-    is_silence: bool,
+    is_caused_by_timeouts: bool,
 }
 
 impl FailedAttempt {
@@ -46,7 +46,7 @@ impl FailedAttempt {
             matches!(refusal, Refusal::Stale(serving) if view_nodes.is_news(*node, *serving))
         });
         let placement = lease.read(|lease_state| lease_state.base().placement);
-        let is_silence = is_silence(lease, &placement, &denied);
+        let is_caused_by_timeouts = is_caused_by_timeouts(lease, &placement, &denied);
         let conflict = Conflict::from_refusals(&placement, denied.granted, refusals);
         let is_contended = is_contended(&placement, &denied);
         count(lease, is_contended);
@@ -60,7 +60,7 @@ impl FailedAttempt {
             error,
             conflict,
             is_outdated,
-            is_silence,
+            is_caused_by_timeouts,
         }
     }
 
@@ -73,7 +73,7 @@ impl FailedAttempt {
             error: Error::Closed,
             conflict: Conflict::from_refusals(&lease.read(|lease_state| lease_state.base().placement), 0, &[]),
             is_outdated: false,
-            is_silence: false,
+            is_caused_by_timeouts: false,
         }
     }
 
@@ -84,7 +84,7 @@ impl FailedAttempt {
         let is_cut_short = limits
             .answer_by()
             .is_some_and(|answer_by| self.began + needed > answer_by);
-        is_cut_short && self.is_silence && !self.error.is_contention()
+        is_cut_short && self.is_caused_by_timeouts && !self.error.is_contention()
     }
 }
 
@@ -157,7 +157,7 @@ fn reason(lease: &Lease, placement: &Placement, denied: Denied) -> Error {
 
 /// Returns true if the attempt might have succeeded with more time: the definite failures leave a
 /// quorum, or enough nodes to confirm the view.
-fn is_silence(lease: &Lease, placement: &Placement, denied: &Denied) -> bool {
+fn is_caused_by_timeouts(lease: &Lease, placement: &Placement, denied: &Denied) -> bool {
     let refusals = denied.refusals.iter();
     let mut definite = refusals
         .filter(|(_, refusal)| !is_unanswered(refusal))
