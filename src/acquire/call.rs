@@ -419,7 +419,7 @@ impl AcquireCall<'_> {
         let deadline = self.limits.deadline;
         let is_late = deadline.is_some_and(|deadline| clock::now() >= deadline);
         let is_last = retry
-            .most_attempts()
+            .max_attempts()
             .is_some_and(|most| attempts >= most);
         if !is_late && !is_last {
             return Some(deadline);

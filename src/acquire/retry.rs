@@ -62,7 +62,7 @@ impl RetryPolicy {
     }
 
     /// Returns the maximum number of attempts, or `None` if only the wait limits them.
-    pub(crate) fn most_attempts(&self) -> Option<u32> {
+    pub(crate) fn max_attempts(&self) -> Option<u32> {
         if self.is_one_try() {
             Some(1)
         } else {
