@@ -33,7 +33,7 @@ use tokio::task::coop;
 use crate::acquire::Acquire;
 use crate::acquire::failure::{FailedAttempt, to_adoption_error};
 use crate::acquire::fifo::{self, Waiter};
-use crate::acquire::retry::{Limits, give_way};
+use crate::acquire::retry::{Limits, yield_key};
 use crate::clock;
 use crate::error::Error;
 use crate::lease::guard::{Granted, Guard};
@@ -265,7 +265,7 @@ impl AcquireCall<'_> {
                 }
                 waiter.wait_for_turn(&view_nodes).await;
             } else if let Some(pause) = pause {
-                give_way(pause, self.limits.deadline).await;
+                yield_key(pause, self.limits.deadline).await;
             }
         };
         leases.suspended(wait).await?;

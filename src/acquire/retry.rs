@@ -102,7 +102,7 @@ impl RetryPolicy {
 
 /// Sleeps for `pause` so that other processes can take a key, as the fallback for the FIFO queue.
 /// Skips the pause if it would reach `deadline`.
-pub(crate) async fn give_way(pause: Duration, deadline: Option<Instant>) {
+pub(crate) async fn yield_key(pause: Duration, deadline: Option<Instant>) {
     let until = clock::now() + pause;
     if deadline.is_none_or(|deadline| until < deadline) {
         clock::sleep_until(until).await;

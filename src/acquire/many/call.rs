@@ -14,7 +14,7 @@ use crate::acquire::call::{AcquireCall, Turn};
 use crate::acquire::failure::FailedAttempt;
 use crate::acquire::many::MAX_IN_FLIGHT;
 use crate::acquire::many::guard_set::extend_each;
-use crate::acquire::retry::{Limits, give_way};
+use crate::acquire::retry::{Limits, yield_key};
 use crate::clock;
 use crate::error::Error;
 use crate::lease::guard::Guard;
@@ -233,7 +233,7 @@ impl AcquireAllCall {
             won.push(kept);
         }
         if let Some(pause) = pause {
-            give_way(pause, self.limits.deadline).await;
+            yield_key(pause, self.limits.deadline).await;
         }
         // Keys from this index on need no attempt, and their replies are not awaited.
         let mut end = turns.len();
