@@ -101,12 +101,12 @@ impl KeyWatch {
                 self.last = now;
                 return (found, Some(self));
             }
-            self.change_of(&key, found.ok().flatten()).await;
+            self.wait_for_change(&key, found.ok().flatten()).await;
         }
     }
 
     /// Waits until the key may have another holder than the one that was `found`.
-    async fn change_of(&self, key: &Key, found: Option<HeldKey>) {
+    async fn wait_for_change(&self, key: &Key, found: Option<HeldKey>) {
         let now = clock::now();
         let view_nodes = self.leases.nodes();
         // W9: a watch reports a key that readers hold as available at once, so poll instead.
