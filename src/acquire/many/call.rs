@@ -185,7 +185,7 @@ impl AcquireAllCall {
         let give_up = |error| self.limits.give_up(1, error);
         let mut last = None;
         loop {
-            let freshened = clock::within(self.limits.answer_by(), self.freshen(guards));
+            let freshened = clock::within(self.limits.answer_by(), self.extend_expiring(guards));
             let error = match freshened.await {
                 Some(Ok(())) => return Ok(()),
                 Some(Err(error)) => error,
@@ -297,7 +297,7 @@ impl AcquireAllCall {
         loop {
             let soon = clock::now() + MIN_RENEWAL_INTERVAL;
             clock::sleep_until(soon.max(end - self.fresh())).await;
-            match self.freshen(guards).await {
+            match self.extend_expiring(guards).await {
                 Ok(()) => {}
                 Err(Error::Lost { .. }) => return,
                 Err(_) => clock::sleep_until(clock::now() + self.node_timeout()).await,
@@ -311,7 +311,7 @@ impl AcquireAllCall {
     }
 
     /// Extends those of `guards` that have too little time left.
-    async fn freshen(&self, guards: &[Guard]) -> Result<(), Error> {
+    async fn extend_expiring(&self, guards: &[Guard]) -> Result<(), Error> {
         let fresh_until = clock::now() + self.fresh();
         let is_stale = |guard: &&Guard| guard.extended_until() < fresh_until;
         let stale: Vec<&Guard> = guards.iter().filter(is_stale).collect();
