@@ -296,7 +296,7 @@ impl AcquireAllCall {
         };
         loop {
             let soon = clock::now() + MIN_RENEWAL_INTERVAL;
-            clock::sleep_until(soon.max(end - self.fresh())).await;
+            clock::sleep_until(soon.max(end - self.min_remaining())).await;
             match self.extend_expiring(guards).await {
                 Ok(()) => {}
                 Err(Error::Lost { .. }) => return,
@@ -312,7 +312,7 @@ impl AcquireAllCall {
 
     /// Extends those of `guards` that have too little time left.
     async fn extend_expiring(&self, guards: &[Guard]) -> Result<(), Error> {
-        let fresh_until = clock::now() + self.fresh();
+        let fresh_until = clock::now() + self.min_remaining();
         let is_stale = |guard: &&Guard| guard.extended_until() < fresh_until;
         let stale: Vec<&Guard> = guards.iter().filter(is_stale).collect();
         extend_each(stale).await
@@ -324,7 +324,7 @@ impl AcquireAllCall {
     }
 
     /// Returns the minimum time that a lease must have left when the call returns it.
-    fn fresh(&self) -> Duration {
+    fn min_remaining(&self) -> Duration {
         self.limits.ttl.get() * 2 / 3
     }
 }
