@@ -31,7 +31,7 @@ pub fn sealed(own: &str, fresh: &str) -> Nonce {
 }
 
 /// Returns the next nonce for a node that has served nothing under `own` and [has all its
-/// entries](is_whole).
+/// entries](has_all_entries).
 pub fn unsealed(own: &str, fresh: &str) -> Nonce {
     match own.rsplit_once(THEN) {
         Some((before, _)) => format!("{before}{THEN}{fresh}").into(),
@@ -57,7 +57,7 @@ pub fn has_lineage(nonce: &str) -> bool {
 
 /// Returns true if a non-serving node with `nonce` has every entry that it created as a member
 /// under `listed`.
-pub fn is_whole(nonce: &str, listed: &str) -> bool {
+pub fn has_all_entries(nonce: &str, listed: &str) -> bool {
     nonce.rsplit(THEN).nth(1) == Some(latest(listed))
 }
 
@@ -86,14 +86,14 @@ mod tests {
     #[test]
     fn a_sealed_copy_is_whole_until_its_node_is_back() {
         let sealed = sealed("a", "s");
-        assert!(is_sealed(&sealed) && is_whole(&sealed, "a"));
+        assert!(is_sealed(&sealed) && has_all_entries(&sealed, "a"));
         let back = unsealed(&sealed, "b");
-        assert!(!is_sealed(&back) && is_whole(&back, "a"));
+        assert!(!is_sealed(&back) && has_all_entries(&back, "a"));
         assert!(is_unbroken("a", &back) && is_unbroken(&back, "a"));
         // The view lists `back` now: neither copy counts any more.
         let again = unsealed(&sealed, "c");
         for copy in [&*sealed, &*back, &*again, "a", "x"] {
-            assert!(!is_whole(copy, &back), "{copy}");
+            assert!(!has_all_entries(copy, &back), "{copy}");
         }
         assert!(!is_unbroken(&again, &back));
     }
@@ -106,7 +106,7 @@ mod tests {
             let fresh = format!("{restart:032x}");
             let sealed = sealed(&nonce, &fresh);
             assert!(sealed.len() < 256, "servers' answers are longer");
-            assert!(is_whole(&sealed, &nonce));
+            assert!(has_all_entries(&sealed, &nonce));
             nonce = unsealed(&sealed, &fresh);
             line.push(Nonce::clone(&nonce));
         }

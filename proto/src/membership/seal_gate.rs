@@ -14,7 +14,7 @@ use std::time::Duration;
 use ringlock_ring::NodeIndex;
 
 use crate::membership::requests::seal;
-use crate::membership::seal::{has_lineage, is_sealed, is_whole};
+use crate::membership::seal::{has_lineage, is_sealed, has_all_entries};
 use crate::membership::settling::time_to_settle;
 use crate::membership::view::View;
 use crate::node::message::{Ballot, NodeState, NodeStatus, Reply, Request};
@@ -165,7 +165,7 @@ pub fn leaves_time_to_stop(view: &View, age: Duration) -> bool {
 /// Returns true if the server was sealed as the member with the nonce `listed`, and has not
 /// restarted since.
 fn has_seal(status: &NodeStatus, listed: &str) -> bool {
-    let is_seal_of_member = |nonce: &str| is_sealed(nonce) && is_whole(nonce, listed);
+    let is_seal_of_member = |nonce: &str| is_sealed(nonce) && has_all_entries(nonce, listed);
     status.standing() == NodeState::Quarantined
         && status.nonce.as_deref().is_some_and(is_seal_of_member)
 }

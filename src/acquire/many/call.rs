@@ -112,8 +112,8 @@ impl AcquireAllCall {
         }
         match self.freshen_all(&guards).await {
             Ok(()) => {
-                let is_whole = guards.iter().all(|guard| guard.loss().is_none());
-                Ok(is_whole.then_some(guards))
+                let are_all_valid = guards.iter().all(|guard| guard.loss().is_none());
+                Ok(are_all_valid.then_some(guards))
             }
             Err(Error::Lost { .. }) => Ok(None),
             Err(error) => Err(error),

@@ -16,7 +16,7 @@ use crate::membership::loss_waits::{exclusion_wait, expiry_wait};
 use crate::membership::placeholder::{excluded_at, min_record_epoch, placeholder, replaces};
 use crate::membership::quarantine_record::{QuarantineRecord, Requirements, is_for_new_cluster};
 use crate::membership::requests::{quarantine, quarantine_with_view};
-use crate::membership::seal::{is_sealed, is_whole, unsealed};
+use crate::membership::seal::{is_sealed, has_all_entries, unsealed};
 use crate::membership::transition::Transition;
 use crate::node::message::Request;
 use crate::node::message::{NodeState, NodeStatus, Nonce};
@@ -70,7 +70,7 @@ impl Transition {
     pub fn keeps_entries(&self, name: &str) -> bool {
         let listed = self.view.index_of(name).map(|node| self.view.nonce(node));
         let nonces = self.quarantine_nonce(name).zip(listed);
-        nonces.is_some_and(|(nonce, listed)| is_whole(nonce, listed))
+        nonces.is_some_and(|(nonce, listed)| has_all_entries(nonce, listed))
     }
 
     fn quarantine_nonce(&self, name: &str) -> Option<&str> {
@@ -127,7 +127,7 @@ impl Transition {
         }
         // M2: without a seal, the previous server may still be granting locks. A wait would prove
         // nothing until that server is excluded.
-        if !is_whole(nonce, listed) {
+        if !has_all_entries(nonce, listed) {
             return Some(Return::Exclude);
         }
         // M8, M9: a sealed server that is back has lost no entry, unless its clock was stepped.
@@ -198,7 +198,7 @@ impl Transition {
             return quarantine(status, fresh);
         };
         match &status.nonce {
-            Some(own) if status.serving.is_none() && is_whole(own, self.view.nonce(node)) => {
+            Some(own) if status.serving.is_none() && has_all_entries(own, self.view.nonce(node)) => {
                 quarantine(status, unsealed(own, &fresh))
             }
             _ => {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ringlock::proto::membership::identity::identify;
 use ringlock::proto::membership::loss_waits::{exclusion_wait, expiry_wait};
 use ringlock::proto::membership::quarantine_record::QuarantineRecord;
-use ringlock::proto::membership::seal::is_whole;
+use ringlock::proto::membership::seal::has_all_entries;
 use ringlock::proto::membership::settling::time_to_settle;
 use ringlock::proto::time::outwait;
 
@@ -44,11 +44,11 @@ impl ClusterSnapshot<'_> {
             return self.bootstrap_ends_in();
         };
         let listed = view.nonce(view.index_of(&report.name)?);
-        let is_back = !seen.is_sealed() && is_whole(seen.status.nonce.as_deref()?, listed);
+        let is_back = !seen.is_sealed() && has_all_entries(seen.status.nonce.as_deref()?, listed);
         if is_back && age < SEALED_RETURN_DELAY {
             return None;
         }
-        let wait = if seen.is_sealed() && is_whole(seen.status.nonce.as_deref()?, listed) {
+        let wait = if seen.is_sealed() && has_all_entries(seen.status.nonce.as_deref()?, listed) {
             outwait(view.longest_ttl())
         } else if is_back {
             outwait(expiry_wait(view))
