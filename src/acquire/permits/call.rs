@@ -70,7 +70,7 @@ impl AcquirePermit {
 
 impl AcquirePermitCall {
     async fn win(&self) -> Result<Vec<Guard>, Error> {
-        let mut turn = match self.is_crowded() {
+        let mut turn = match self.has_local_waiters() {
             true => self.turn().await?.0,
             false => None,
         };
@@ -122,7 +122,7 @@ impl AcquirePermitCall {
     }
 
     /// Returns true if the call must queue behind local callers that are already waiting.
-    fn is_crowded(&self) -> bool {
+    fn has_local_waiters(&self) -> bool {
         let queues = &self.each.leases.queues;
         !self.each.retry.is_one_try() && queues.last_failure(&self.queue()).is_some()
     }
