@@ -84,7 +84,7 @@ impl AcquirePermitCall {
                 Err(obstacle) => obstacle,
             };
             free = std::mem::take(&mut obstacle.free);
-            if restarts < MAX_RESTARTS && self.follows(&obstacle.failed).await? {
+            if restarts < MAX_RESTARTS && self.catch_up_view(&obstacle.failed).await? {
                 restarts += 1;
                 continue;
             }
@@ -151,7 +151,7 @@ impl AcquirePermitCall {
     }
 
     /// Catches up with a newer view if that is why the attempt failed. Returns true on success.
-    async fn follows(&self, failed: &FailedAttempt) -> Result<bool, Error> {
+    async fn catch_up_view(&self, failed: &FailedAttempt) -> Result<bool, Error> {
         let by = self.limits.deadline;
         let is_in_time = by.is_none_or(|by| clock::now() < by);
         Ok(failed.is_outdated && is_in_time && failed.view_nodes.catch_up(by).await?)
