@@ -94,7 +94,7 @@ impl AcquirePermitCall {
                 continue;
             }
             picks = 0;
-            let error = self.explained(&obstacle);
+            let error = self.semaphore_error(&obstacle);
             let give_up = |error| self.limits.give_up(attempts, error);
             if self.each.retry.is_one_try() || !error.is_transient() {
                 return Err(give_up(error));
@@ -263,7 +263,7 @@ impl AcquirePermitCall {
     }
 
     /// Returns the attempt's error, with contention reported as an exhausted semaphore.
-    fn explained(&self, obstacle: &Refused) -> Error {
+    fn semaphore_error(&self, obstacle: &Refused) -> Error {
         // If the deadline cut the attempt short, the previous error is more informative.
         if obstacle.failed.is_less_specific(&self.limits)
             && let Some(before) = self.each.leases.queues.last_failure(&self.queue())
