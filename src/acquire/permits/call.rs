@@ -251,7 +251,7 @@ impl AcquirePermitCall {
             Some(Outcome::Permits(Ok(granted))) => {
                 let fence = granted.grant.fences.current();
                 count_grant(&lease, &granted.grant);
-                let leases = leases_of(lease, &granted, clock::now());
+                let leases = split_into_leases(lease, &granted, clock::now());
                 let guard = |lease| self.each.guard(Granted { lease, fence });
                 Ok(leases.into_iter().map(guard).collect())
             }
@@ -286,7 +286,7 @@ impl AcquirePermitCall {
 
 /// Returns one lease per granted permit. If a single node chose the permits (Q2), creates a
 /// separate lease for each from `lease`.
-fn leases_of(lease: Arc<Lease>, granted: &PermitGrant, now: Instant) -> Vec<Arc<Lease>> {
+fn split_into_leases(lease: Arc<Lease>, granted: &PermitGrant, now: Instant) -> Vec<Arc<Lease>> {
     if lease.key.as_permit() != Some(Permit::Any) {
         return vec![lease];
     }
