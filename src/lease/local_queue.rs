@@ -319,7 +319,7 @@ impl<H: Expires> LocalQueue<H> {
     }
 
     /// Returns the key's history for a caller that has been queued since turn `since`.
-    fn met(&self, queue_id: QueueId, since: u64) -> QueueHistory {
+    fn history_since(&self, queue_id: QueueId, since: u64) -> QueueHistory {
         let shard = self.shard(queue_id).lock();
         let queue = shard.queues.get(&queue_id);
         queue.map_or(QueueHistory::Held, |queue| queue.met(since))

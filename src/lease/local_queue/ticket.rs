@@ -42,7 +42,7 @@ pub(super) const NONE: u64 = u64::MAX;
 impl<H: Expires> Ticket<H> {
     /// Returns the key's latest history since the owner queued, or `None` if it did not wait.
     pub(crate) fn met(&self) -> Option<QueueHistory> {
-        (self.since != NONE).then(|| self.queues.met(self.place, self.since))
+        (self.since != NONE).then(|| self.queues.history_since(self.place, self.since))
     }
 
     /// Takes the idle lease that the previous turn left. The caller must reuse or release that
