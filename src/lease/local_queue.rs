@@ -248,7 +248,7 @@ impl<H: Expires> LocalQueue<H> {
                 Err(queue) if self.is_closed.load(Ordering::Acquire) => {
                     return Admission::Settled(Err(queue.ahead(queue.ticket)));
                 }
-                Err(queue) => queue.line_up(),
+                Err(queue) => queue.push_waiter(),
             }
         };
         self.counters.hot.record(key);

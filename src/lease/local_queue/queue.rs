@@ -198,7 +198,7 @@ impl<H: Expires> Queue<H> {
     }
 
     /// Appends a waiter. Returns its ticket receiver, its expiry watch and the current turn number.
-    pub(super) fn line_up(&mut self) -> (oneshot::Receiver<Ticket<H>>, Watch, u64) {
+    pub(super) fn push_waiter(&mut self) -> (oneshot::Receiver<Ticket<H>>, Watch, u64) {
         debug_assert!(self.idle.is_none(), "nobody waits for an idle lease");
         let turn = self.ticket;
         let line = self.contention().line.get_or_insert_with(|| Waiters {
