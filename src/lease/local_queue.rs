@@ -302,7 +302,7 @@ impl<H: Expires> LocalQueue<H> {
                 shard
                     .queues
                     .values_mut()
-                    .filter_map(Queue::take_line)
+                    .filter_map(Queue::take_waiters)
                     .collect()
             };
             drop(lines);

@@ -169,7 +169,7 @@ impl<H: Expires> Queue<H> {
     }
 
     /// Removes and returns all waiters.
-    pub(super) fn take_line(&mut self) -> Option<Waiters<H>> {
+    pub(super) fn take_waiters(&mut self) -> Option<Waiters<H>> {
         self.contention.as_mut()?.line.take()
     }
 
