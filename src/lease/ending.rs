@@ -96,7 +96,7 @@ impl Lease {
             Afterwards::Released => {
                 // I1: a lost lease must not be reused, because another client may hold the key. A
                 // lease without a turn has no queue to be stored in.
-                let stays = loss == Loss::Released && self.may_stay(now);
+                let stays = loss == Loss::Released && self.may_become_idle(now);
                 match turn.take_if(|_| stays) {
                     Some(turn) => turn.leave(Arc::clone(self), now),
                     None => self.release(now),
@@ -115,7 +115,7 @@ impl Lease {
     }
 
     /// Returns true if the lease may become idle, for the next local caller to take over.
-    fn may_stay(&self, now: Instant) -> bool {
+    fn may_become_idle(&self, now: Instant) -> bool {
         let Some(retained) = &self.retained else {
             return false;
         };
