@@ -99,7 +99,7 @@ impl Membership {
 impl Drop for Membership {
     fn drop(&mut self) {
         let task = self.reconciler.get_mut().take();
-        if self.origin.is_elsewhere() {
+        if self.origin.is_forked_child() {
             // In a forked child, leak everything: the task and the sockets belong to the parent.
             let nodes = self.current.load_full();
             std::mem::forget((Arc::clone(&self.registry), nodes, task));

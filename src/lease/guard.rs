@@ -165,7 +165,7 @@ impl Guard {
     /// change, it differs from [`Router::view`](crate::Router::view) until the next extend.
     pub fn view(&self) -> ViewId {
         let granted = &self.lease.view_nodes;
-        let later = match self.is_elsewhere() {
+        let later = match self.is_forked_child() {
             true => None,
             false => self.lease.later_view(),
         };
@@ -176,7 +176,7 @@ impl Guard {
     /// from before the first request. With keep-alive, `max_hold` caps the result. For timers, use
     /// [`deadline`](Self::deadline).
     pub fn valid_until(&self) -> Instant {
-        match self.is_elsewhere() {
+        match self.is_forked_child() {
             true => Instant::default(),
             false => self.lease.read(LeaseState::valid_until),
         }
@@ -189,7 +189,7 @@ impl Guard {
 
     /// Returns the time left on the lease, or zero once it has ended for any reason.
     pub fn remaining(&self) -> Duration {
-        if self.is_elsewhere() {
+        if self.is_forked_child() {
             return Duration::ZERO;
         }
         let now = clock::now();
@@ -217,15 +217,15 @@ impl Guard {
 
     /// Returns why the lease has ended, or `None` while it is valid.
     pub fn loss(&self) -> Option<Loss> {
-        match self.is_elsewhere() {
+        match self.is_forked_child() {
             true => Some(Loss::Forked),
             false => self.lease.check(clock::now()),
         }
     }
 
     /// Returns true in a forked child of the process that owns the lease.
-    fn is_elsewhere(&self) -> bool {
-        self.lifecycle().origin.is_elsewhere()
+    fn is_forked_child(&self) -> bool {
+        self.lifecycle().origin.is_forked_child()
     }
 
     fn lifecycle(&self) -> &Lifecycle {
@@ -480,7 +480,7 @@ impl Guard {
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        if self.is_elsewhere() {
+        if self.is_forked_child() {
             // The lease and its router belong to the parent process; this is a
             // copy.
             std::mem::forget((Arc::clone(&self.lease), Arc::clone(&self.leases)));

@@ -165,7 +165,7 @@ impl Due for Sweep {
 
 impl Drop for Leases {
     fn drop(&mut self) {
-        if self.lifecycle().origin.is_elsewhere() {
+        if self.lifecycle().origin.is_forked_child() {
             // A forked child must not clean up its copies of the parent's state.
             std::mem::forget((Arc::clone(&self.queues), Arc::clone(&self.context)));
             return;

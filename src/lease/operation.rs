@@ -218,7 +218,7 @@ impl Future for OperationFuture {
     type Output = Option<Outcome>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        if self.operation.lifecycle().origin.is_elsewhere() {
+        if self.operation.lifecycle().origin.is_forked_child() {
             return Poll::Ready(None);
         }
         let mut core = self.operation.core.lock();
@@ -237,7 +237,7 @@ impl Future for OperationFuture {
 impl Drop for OperationFuture {
     fn drop(&mut self) {
         let operation = &self.operation;
-        if operation.lifecycle().origin.is_elsewhere() {
+        if operation.lifecycle().origin.is_forked_child() {
             std::mem::forget(Arc::clone(operation));
         } else if !self.is_over {
             operation.feed(clock::now(), Event::Abandoned);

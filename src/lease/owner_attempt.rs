@@ -79,7 +79,7 @@ impl Future for OwnerFuture {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let Self { lease, is_over } = self.get_mut();
-        if lease.context.lifecycle.origin.is_elsewhere() {
+        if lease.context.lifecycle.origin.is_forked_child() {
             return Poll::Ready(None);
         }
         let mut state = lease.state.lock();
@@ -99,7 +99,7 @@ impl Future for OwnerFuture {
 impl Drop for OwnerFuture {
     fn drop(&mut self) {
         let lease = &self.lease;
-        if lease.context.lifecycle.origin.is_elsewhere() {
+        if lease.context.lifecycle.origin.is_forked_child() {
             std::mem::forget(Arc::clone(lease));
         } else if !self.is_over {
             abandon(lease, clock::now());

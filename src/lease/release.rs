@@ -57,7 +57,7 @@ impl Lease {
 
     /// Polls the release's outcome. Yields `None` if no release was sent, because the entries stay.
     pub(crate) fn poll_released(&self, context: &Context<'_>) -> Poll<Option<ReleaseOutcome>> {
-        if self.context.lifecycle.origin.is_elsewhere() {
+        if self.context.lifecycle.origin.is_forked_child() {
             return Poll::Ready(Some(ReleaseOutcome::UNANSWERED));
         }
         let polled = self.on_release(|release, placement| {

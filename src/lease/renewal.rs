@@ -139,7 +139,7 @@ impl Renewals {
     pub(crate) fn new(lease: &Arc<Lease>) -> Self {
         let origin = &lease.context.lifecycle.origin;
         let next =
-            (!origin.is_elsewhere()).then(|| next_after(lease, lease.read(LeaseState::valid_until)));
+            (!origin.is_forked_child()).then(|| next_after(lease, lease.read(LeaseState::valid_until)));
         Self { next }
     }
 

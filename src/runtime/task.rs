@@ -46,7 +46,7 @@ impl Future for Task {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        if self.origin.is_elsewhere() {
+        if self.origin.is_forked_child() {
             return Poll::Pending;
         }
         match &mut self.work {
@@ -59,7 +59,7 @@ impl Future for Task {
 impl Drop for Task {
     fn drop(&mut self) {
         let (work, over) = (self.work.take(), self.over.take());
-        if self.origin.is_elsewhere() {
+        if self.origin.is_forked_child() {
             std::mem::forget((work, over));
             return;
         }
@@ -95,7 +95,7 @@ impl<F: Future + Unpin> Future for SameProcess<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
-        if self.origin.is_elsewhere() {
+        if self.origin.is_forked_child() {
             return Poll::Ready((self.elsewhere)());
         }
         match &mut self.work {
@@ -107,7 +107,7 @@ impl<F: Future + Unpin> Future for SameProcess<F> {
 
 impl<F: Future> Drop for SameProcess<F> {
     fn drop(&mut self) {
-        if self.origin.is_elsewhere() {
+        if self.origin.is_forked_child() {
             std::mem::forget(self.work.take());
         }
     }

@@ -167,7 +167,7 @@ impl Pipeline {
     /// Queues a request and sends it if possible, or fails it at once.
     pub(crate) fn submit(&self, pending: PendingRequest) {
         // A forked child shares the socket with its parent, and may have inherited a locked mutex.
-        if self.origin.is_elsewhere() {
+        if self.origin.is_forked_child() {
             return pending.reply.send(Err(forked().unsent()));
         }
         let mut state = self.state.lock();
@@ -375,7 +375,7 @@ impl Pipeline {
 
     /// Refuses new requests from now on; what is queued is still sent.
     pub(crate) fn close(&self) {
-        if self.origin.is_elsewhere() {
+        if self.origin.is_forked_child() {
             return;
         }
         self.state.lock().is_closed = true;

@@ -163,7 +163,7 @@ impl Tracker {
     /// Implements [`Node::watch`](crate::node::Node::watch) if `wants_it` is true, and otherwise
     /// [`Node::observe`](crate::node::Node::observe).
     pub(crate) fn watch(&self, key: &Key, wants_it: bool) -> Option<Watch> {
-        if self.origin.is_elsewhere() {
+        if self.origin.is_forked_child() {
             return None;
         }
         let mut state = self.state.lock();
@@ -242,14 +242,14 @@ impl Tracker {
     /// Changes the queues, and has the resulting commands sent.
     fn update_queues(&self, update: impl FnOnce(&mut Queues)) {
         // A forked child shares neither the connection nor the places of its parent.
-        if !self.origin.is_elsewhere() {
+        if !self.origin.is_forked_child() {
             update(&mut self.state.lock().queues);
             self.changed.notify_one();
         }
     }
 
     pub(crate) fn close(&self) {
-        if self.origin.is_elsewhere() {
+        if self.origin.is_forked_child() {
             return;
         }
         self.state.lock().is_closed = true;
