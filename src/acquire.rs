@@ -427,7 +427,7 @@ impl Acquire {
         let output = work(&guard).await;
         let key = guard.key().clone();
         // If the nodes do not reply, the local clock decides and the scheduler retries the release.
-        let ended = guard.give_back().await;
+        let ended = guard.release_with_loss().await;
         let loss = ended.map_or(Some(Loss::Forked), |(_, loss)| loss);
         WithError::unless_lost(output, loss.map(|reason| (key, reason)))
     }

@@ -140,7 +140,7 @@ impl Acquire {
         self.call = self.call.kept_alive();
         let guard = self.lock().map_err(WithError::NotRun)?;
         let output = work(&guard);
-        WithError::unless_lost(output, guard.give_back())
+        WithError::unless_lost(output, guard.release_and_check())
     }
 
     /// Like [`with`](Self::with), for work that can fail; see
@@ -183,7 +183,7 @@ impl AcquireAll {
         self.call = self.call.kept_alive();
         let guards = self.lock().map_err(WithError::NotRun)?;
         let output = work(&guards);
-        WithError::unless_lost(output, guards.give_back())
+        WithError::unless_lost(output, guards.release_and_check())
     }
 
     /// Like [`with`](Self::with), for work that can fail; see

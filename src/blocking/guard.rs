@@ -115,9 +115,9 @@ impl Guard {
     }
 
     /// Releases the lease. Returns its key and the reason if the lease was already lost.
-    pub(super) fn give_back(self) -> Option<(Key, Loss)> {
+    pub(super) fn release_and_check(self) -> Option<(Key, Loss)> {
         let key = self.key().clone();
-        let ended = self.0.end(crate::Guard::give_back).and_then(|ended| ended);
+        let ended = self.0.end(crate::Guard::release_with_loss).and_then(|ended| ended);
         let loss = ended.map_or(Some(Loss::Forked), |(_, loss)| loss);
         loss.map(|loss| (key, loss))
     }
@@ -154,7 +154,7 @@ impl GuardSet {
     }
 
     /// Releases all leases. If any was already lost, returns the key and the reason for one.
-    pub(super) fn give_back(self) -> Option<(Key, Loss)> {
+    pub(super) fn release_and_check(self) -> Option<(Key, Loss)> {
         let key = self.keys().next().cloned();
         match self.0.end(crate::GuardSet::give_back) {
             Ok((_, lost)) => lost,

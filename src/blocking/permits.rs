@@ -118,7 +118,7 @@ impl AcquirePermit {
         self.call = self.call.kept_alive();
         let permit = self.lock().map_err(WithError::NotRun)?;
         let output = work(&permit);
-        WithError::unless_lost(output, permit.give_back())
+        WithError::unless_lost(output, permit.release_and_check())
     }
 
     /// Like [`with`](Self::with), for work that can fail; see
@@ -156,7 +156,7 @@ impl PermitGuard {
     }
 
     /// Releases the permit. Returns its key and the reason if the permit was already lost.
-    fn give_back(self) -> Option<(Key, Loss)> {
+    fn release_and_check(self) -> Option<(Key, Loss)> {
         let key = self.key().clone();
         let ended = self.0.end(crate::PermitGuard::give_back);
         ended.unwrap_or(Some((key, Loss::Forked)))

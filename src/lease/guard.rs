@@ -424,7 +424,7 @@ impl Guard {
     }
 
     /// Like `release`, but also returns the reason if the lease had already ended.
-    pub(crate) async fn give_back(self) -> Result<(Released, Option<Loss>), Error> {
+    pub(crate) async fn release_with_loss(self) -> Result<(Released, Option<Loss>), Error> {
         self.lifecycle().check_origin()?;
         Ok(self.end().await)
     }

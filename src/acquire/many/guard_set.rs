@@ -146,7 +146,7 @@ impl GuardSet {
         let (mut released, mut lost) = (Released::InTime, None);
         let give_back = |guard: Guard| async move {
             let key = guard.key().clone();
-            (key, guard.give_back().await)
+            (key, guard.release_with_loss().await)
         };
         complete(self.guards.into_iter().map(give_back), |(key, one)| {
             let (one, loss) = one.unwrap_or((Released::Unknown, Some(Loss::Forked)));
