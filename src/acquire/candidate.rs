@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::acquire::Acquire;
 use crate::acquire::call::AcquireCall;
 use crate::cluster::nodes::ViewNodes;
-use crate::lease::readers::JOINED_FOR;
+use crate::lease::readers::JOIN_WINDOW_DIVISOR;
 use crate::lease::state::Lease;
 use crate::proto::lease::{Mode, RecallId, Token, Ttl, with_note};
 use crate::proto::lease_record::reserve::Reserve;
@@ -101,7 +101,7 @@ impl AcquireCall<'_> {
     /// Returns the extra TTL of a shared lease, during which other readers can join it.
     pub(super) fn time_to_join(&self) -> Duration {
         match self.call.is_shared() {
-            true => self.limits.ttl.get() / JOINED_FOR,
+            true => self.limits.ttl.get() / JOIN_WINDOW_DIVISOR,
             false => Duration::ZERO,
         }
     }

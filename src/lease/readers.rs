@@ -20,7 +20,7 @@ const MIN_PURGE_SIZE: usize = 64;
 
 /// A shared lease lasts longer than requested by its TTL divided by this number. Readers that join
 /// within the extra time still get their full TTL.
-pub(crate) const JOINED_FOR: u32 = 4;
+pub(crate) const JOIN_WINDOW_DIVISOR: u32 = 4;
 
 /// The keys that one router's callers read. The table holds at most twice as many keys as had
 /// readers at the last purge, plus [`MIN_PURGE_SIZE`].
@@ -127,7 +127,7 @@ impl SharedKey {
             // A lease capped at `max_ttl` has no extra time for joining, so readers that waited for
             // the grant accept a shorter TTL.
             let least = match has_waited {
-                true => terms.ttl.get() - terms.ttl.get() / JOINED_FOR,
+                true => terms.ttl.get() - terms.ttl.get() / JOIN_WINDOW_DIVISOR,
                 false => terms.ttl.get(),
             };
             let lasts = match (terms.kept_until, keep_alive) {
