@@ -94,7 +94,7 @@ impl Acquire {
         }
         let competed = acquire_call.compete(&mut turn).await;
         let obstacle = competed.as_ref().err();
-        *place.obstacle.lock() =
+        *place.last_error.lock() =
             obstacle.and_then(|_| self.leases.queues.last_failure(acquire_call.key));
         let guard = competed?;
         place.offer(guard.lease());
@@ -118,14 +118,14 @@ impl AcquireCall<'_> {
         place: &'p SharedKey,
     ) -> Result<(MutexGuard<'p, ()>, Option<Arc<Error>>), Error> {
         if let Ok(first) = place.turn.try_lock() {
-            *place.obstacle.lock() = None;
+            *place.last_error.lock() = None;
             return Ok((first, None));
         }
         let leases = &self.call.leases;
         let _waiting = leases.counters().waiting.enter();
         let first = clock::within(self.limits.deadline, place.turn.lock());
         let first = leases.suspended(first).await?;
-        let inherited = place.obstacle.lock().clone();
+        let inherited = place.last_error.lock().clone();
         if let Some(first) = first {
             return Ok((first, inherited));
         }

@@ -52,7 +52,7 @@ pub(crate) struct SharedKey {
     /// One caller at a time asks the nodes. The others wait, and join its lease.
     pub(crate) turn: tokio::sync::Mutex<()>,
     /// The error of the last reader that held `turn`, if it gave up. The next reader inherits it.
-    pub(crate) obstacle: Mutex<Option<Arc<Error>>>,
+    pub(crate) last_error: Mutex<Option<Arc<Error>>>,
     /// The latest lease without keep-alive (index 0) and with keep-alive (index 1).
     leases: Mutex<[Offer; 2]>,
 }
