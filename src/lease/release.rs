@@ -122,7 +122,7 @@ pub(super) fn answered(lease: &Arc<Lease>, from: NodeIndex, answer: Answer) {
         let at = later.as_ref().unwrap_or(&lease.view_nodes);
         at.handle(from).meter.answered(&answer, took);
         if answer.is_err() {
-            PendingRelease::new(lease, (at, from), None, OwedTo::Release).go_on(&answer);
+            PendingRelease::new(lease, (at, from), None, OwedTo::Release).on_reply(&answer);
         }
     }
     lease.count_released(from, answer);
@@ -178,7 +178,7 @@ impl PendingRelease {
     }
 
     /// Finishes, retries or gives up, depending on `answer`.
-    fn go_on(self: &Arc<Self>, answer: &Answer) {
+    fn on_reply(self: &Arc<Self>, answer: &Answer) {
         let context = &self.lease.context;
         let has_room = || context.pending_releases.load(Ordering::Relaxed) <= MAX_DEFERRED;
         let owed = self.owed.lock().on(answer, clock::now(), rand::random());
@@ -226,7 +226,7 @@ impl Due for PendingRelease {
 impl Sink for PendingRelease {
     fn accept(self: Arc<Self>, _: u32, answer: Answer) {
         self.at.handle(self.node).meter.answered(&answer, None);
-        self.go_on(&answer);
+        self.on_reply(&answer);
         if let (OwedTo::Release, Ok(_)) = (&self.owed_to, &answer) {
             self.lease.count_released(self.node, answer);
         }

@@ -162,12 +162,12 @@ fn human(reported: &ChangeReport) -> String {
 }
 
 fn interrupted(exit: Exit, router: Option<&Router>) -> Failure {
-    let how = router.map_or("see the state of the cluster with `ringlock status`", go_on);
+    let how = router.map_or("see the state of the cluster with `ringlock status`", recovery_advice);
     Failure::new(exit, "interrupted; completed steps remain in effect").next(how)
 }
 
 /// Returns advice on how to continue from the cluster's current state.
-fn go_on(router: &Router) -> &'static str {
+fn recovery_advice(router: &Router) -> &'static str {
     match router.view().next() {
         Some(_) => "`ringlock resume` finishes the change, `ringlock abort` rolls it back",
         None => {
