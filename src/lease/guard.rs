@@ -119,7 +119,7 @@ impl Guard {
         if !is_queued || self.is_shared() {
             self.leases.add_unqueued(&self.lease);
         }
-        self.lease.keep();
+        self.lease.start_keep_alive();
     }
 
     pub(crate) fn lease(&self) -> &Arc<Lease> {

@@ -24,7 +24,7 @@ use crate::runtime::task::{Boxed, SameProcess};
 
 impl Lease {
     /// Schedules the lease's renewals, if keep-alive was requested.
-    pub(crate) fn keep(self: &Arc<Self>) {
+    pub(crate) fn start_keep_alive(self: &Arc<Self>) {
         let Some(keep_alive) = self.read(|lease_state| lease_state.terms().keep_alive) else {
             return;
         };
@@ -77,7 +77,7 @@ impl Lease {
         self.pass(turn, clock::now());
         // Start keep-alive here, because the retention timer only finds leases that are in a queue.
         if self.retained.is_some() {
-            self.keep();
+            self.start_keep_alive();
         }
     }
 }

@@ -243,7 +243,7 @@ async fn establish(
         Some(label) => clean_label(label),
         None => clean_label(&host_and_pid()),
     };
-    closing.keep();
+    closing.disarm();
     let scheduler = Arc::clone(&context.scheduler);
     let counters = Arc::clone(&context.counters);
     let membership = Membership::new(nodes, registry, counters, move || scheduler.on_view_change());
@@ -264,7 +264,7 @@ async fn establish(
 struct Closing(Option<Arc<NodeRegistry>>);
 
 impl Closing {
-    fn keep(mut self) {
+    fn disarm(mut self) {
         self.0 = None;
     }
 }

@@ -103,7 +103,7 @@ impl Due for RetentionEnd {
         };
         // Start keep-alive, which was unnecessary during retention.
         if let Some(holder) = self.queues.upgrade()?.end_idle_if(&self.key, is_own) {
-            holder.keep();
+            holder.start_keep_alive();
         }
         None
     }
