@@ -24,7 +24,7 @@ const MIN_RETENTION: Duration = Duration::from_millis(1);
 
 /// The number of fencing tokens that a retained lease reserves, one per caller. At a million such
 /// leases per second, a counter lasts over half a day, and the epoch is renewed earlier (B16).
-pub(crate) const BLOCK: u16 = 256;
+pub(crate) const FENCE_BLOCK_SIZE: u16 = 256;
 
 /// The counter value above which no more blocks are reserved, so that blocks use at most half of an
 /// epoch's fencing tokens.

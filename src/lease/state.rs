@@ -13,7 +13,7 @@ use crate::clock;
 use crate::cluster::nodes::ViewNodes;
 use crate::lease::context::LeaseContext;
 use crate::lease::local_queue::ticket::{HeldTurn, Ticket};
-use crate::lease::retained::{BLOCK, Retained};
+use crate::lease::retained::{FENCE_BLOCK_SIZE, Retained};
 use crate::lease::scheduler::Outstanding;
 use crate::lease::sharing::Sharing;
 use crate::proto::lease::{Key, Mode, Token, Ttl};
@@ -177,7 +177,7 @@ impl Lease {
     /// more of both for its later callers (I1).
     pub(super) fn asks_for(&self, lease_state: &LeaseState<Arc<ViewNodes>>) -> (Ttl, u16) {
         match &self.retained {
-            Some(retained) => (retained.ttl, BLOCK),
+            Some(retained) => (retained.ttl, FENCE_BLOCK_SIZE),
             None => (lease_state.entry_ttl(), 1),
         }
     }
