@@ -197,7 +197,7 @@ impl Reconciler {
             transition.moved(Arc::clone(&view_nodes.view));
             // B16: a counter that reaches 2^44 no longer fits in a fencing token, and acquires
             // would fail. A new epoch resets the counters.
-            transition.renew(self.refresh.worn_epoch());
+            transition.renew(self.refresh.exhausted_epoch());
             // Number the check before polling. A caller that requests a refresh after this point
             // must wait for the next check, because these replies may predate its request.
             self.refresh.begin();
@@ -249,7 +249,7 @@ impl Reconciler {
         // G6: grants need a recently confirmed view, and replies to lock requests confirm it too.
         // Require every member, or a data loss on a node without traffic would go unnoticed.
         let since = clock::now() - view_nodes.view.view_lease() / 2;
-        let is_healthy = self.refresh.worn_epoch() != view_nodes.view.id().epoch
+        let is_healthy = self.refresh.exhausted_epoch() != view_nodes.view.id().epoch
             && view_nodes.confirmations.has_all(since)
             && view_nodes.returning.lock().is_empty();
         if is_healthy {

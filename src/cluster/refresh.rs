@@ -15,7 +15,7 @@ pub(crate) struct RefreshSignal {
     wanted: Notify,
     begun: AtomicU64,
     /// The highest epoch whose fence counters are known to be nearly exhausted.
-    worn: AtomicU32,
+    exhausted: AtomicU32,
     over: watch::Sender<RefreshOutcome>,
 }
 
@@ -34,7 +34,7 @@ impl Default for RefreshSignal {
         Self {
             wanted: Notify::new(),
             begun: AtomicU64::new(0),
-            worn: AtomicU32::new(0),
+            exhausted: AtomicU32::new(0),
             over: watch::Sender::default(),
         }
     }
@@ -49,14 +49,14 @@ impl RefreshSignal {
     /// Records that the fence counters of `epoch` are nearly exhausted, and wakes the reconciler to
     /// start the next epoch (B16).
     pub(crate) fn renew(&self, epoch: u32) {
-        if self.worn.fetch_max(epoch, Ordering::Relaxed) < epoch {
+        if self.exhausted.fetch_max(epoch, Ordering::Relaxed) < epoch {
             self.wake();
         }
     }
 
     /// Returns the highest epoch whose fence counters are nearly exhausted, or 0 if none.
-    pub(crate) fn worn_epoch(&self) -> u32 {
-        self.worn.load(Ordering::Relaxed)
+    pub(crate) fn exhausted_epoch(&self) -> u32 {
+        self.exhausted.load(Ordering::Relaxed)
     }
 
     /// Requests a refresh that starts after this call, and waits for it up to

@@ -39,7 +39,7 @@ pub(crate) struct Retention {
     /// The number of leases that are idle or may become idle.
     open: AtomicUsize,
     /// The last epoch in which a fence counter exceeded [`MAX_BLOCK_COUNTER`].
-    worn_epoch: AtomicU32,
+    exhausted_epoch: AtomicU32,
 }
 
 impl Default for Retention {
@@ -48,7 +48,7 @@ impl Default for Retention {
             id: RecallId::from_random(random::unique_id()),
             history: ReuseHistory::default(),
             open: AtomicUsize::new(0),
-            worn_epoch: AtomicU32::new(0),
+            exhausted_epoch: AtomicU32::new(0),
         }
     }
 }
@@ -64,8 +64,8 @@ impl Retention {
         now: Instant,
     ) -> Option<Arc<Retained>> {
         let retain = retain.min(view.max_ttl().saturating_sub(ttl.get()));
-        let is_worn = self.worn_epoch.load(Ordering::Relaxed) == view.id().epoch;
-        if retain < MIN_RETENTION || is_worn || !self.history.is_next_retained(queue_id.short()) {
+        let is_exhausted = self.exhausted_epoch.load(Ordering::Relaxed) == view.id().epoch;
+        if retain < MIN_RETENTION || is_exhausted || !self.history.is_next_retained(queue_id.short()) {
             return None;
         }
         if self.open.fetch_add(1, Ordering::Relaxed) >= MAX_RETAINED {
@@ -152,8 +152,8 @@ impl Retained {
     pub(crate) fn count_holder(&self, fence: Fence) -> bool {
         let is_first = self.holders.fetch_add(1, Ordering::Relaxed) == 0;
         if is_first && fence.counter() > MAX_BLOCK_COUNTER {
-            let worn_epoch = &self.retention.worn_epoch;
-            worn_epoch.store(fence.epoch(), Ordering::Relaxed);
+            let exhausted_epoch = &self.retention.exhausted_epoch;
+            exhausted_epoch.store(fence.epoch(), Ordering::Relaxed);
         }
         is_first
     }
