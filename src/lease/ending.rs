@@ -128,7 +128,7 @@ impl Lease {
         // block could also be issued to another client.
         let has_fence = self.read(|lease_state| lease_state.record().has_spare_fence());
         if !has_fence {
-            retained.wear_out();
+            retained.expire_retention();
         }
         has_fence
     }

@@ -184,7 +184,7 @@ impl Retained {
     }
 
     /// Ends retention because its time or its fencing tokens have run out.
-    pub(crate) fn wear_out(&self) {
+    pub(crate) fn expire_retention(&self) {
         if self.end() {
             self.retention.history.ended(self.place.short(), true);
         }

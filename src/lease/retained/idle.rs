@@ -96,7 +96,7 @@ impl Due for RetentionEnd {
         if !retained.is_over() && now < retained.until {
             return Some(retained.until);
         }
-        retained.wear_out();
+        retained.expire_retention();
         let is_own = |lease: &Lease| {
             let other = lease.retained.as_ref();
             other.is_some_and(|other| Arc::ptr_eq(other, retained))
