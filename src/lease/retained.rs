@@ -159,7 +159,7 @@ impl Retained {
     }
 
     /// Records the grant's round-trip time, and the number of unused pauses before it.
-    pub(crate) fn took(&self, rtt: Duration, pauses: u8) {
+    pub(crate) fn record_grant(&self, rtt: Duration, pauses: u8) {
         self.pauses.store(pauses, Ordering::Relaxed);
         let rtt = u32::try_from(rtt.as_micros()).unwrap_or(u32::MAX);
         self.rtt.store(rtt, Ordering::Relaxed);

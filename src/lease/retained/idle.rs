@@ -136,7 +136,7 @@ impl Lease {
     ) {
         let retained = self.retained.as_ref();
         if let Some(retained) = retained.filter(|retained| retained.count_holder(fence)) {
-            retained.took(self.read(LeaseState::rtt), streak.pauses());
+            retained.record_grant(self.read(LeaseState::rtt), streak.pauses());
             let end = RetentionEnd {
                 retained: Arc::clone(retained),
                 key: self.key.clone(),
