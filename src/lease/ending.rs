@@ -139,7 +139,7 @@ impl Lease {
     pub(super) fn pass(&self, turn: Option<HeldTurn<Self>>, now: Instant) {
         let Some(mut turn) = turn else { return };
         let retained = self.retained.as_ref();
-        if let Some(yields_as) = retained.and_then(|retained| retained.yields_as()) {
+        if let Some(yields_as) = retained.and_then(|retained| retained.streak_after_reuse()) {
             turn.give_way(yields_as);
         }
         turn.pass(now);
@@ -184,7 +184,7 @@ impl Expires for Lease {
     fn recall(&self) -> Option<Streak> {
         let retained = self.retained.as_ref()?;
         retained.recall();
-        retained.yields_as()
+        retained.streak_after_reuse()
     }
 
     fn end_idle(self: &Arc<Self>) {

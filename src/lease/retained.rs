@@ -169,7 +169,7 @@ impl Retained {
     /// even without a recall, because a waiter may have seen a token that named no router. Returns
     /// `None` if the lease had one caller, or so few before a recall that the next leases are not
     /// retained.
-    pub(crate) fn yields_as(&self) -> Option<Streak> {
+    pub(crate) fn streak_after_reuse(&self) -> Option<Streak> {
         let is_recalled = self.is_recalled();
         let least = if is_recalled { MIN_HOLDERS_PER_RECALL } else { 2 };
         let is_due = self.holders.load(Ordering::Relaxed) >= least;
