@@ -129,10 +129,10 @@ impl Retained {
     /// Ends retention, so that the lease is released when its holder finishes. Returns false if
     /// retention had already ended.
     pub(crate) fn end(&self) -> bool {
-        self.move_on(OVER)
+        self.advance_stage(OVER)
     }
 
-    fn move_on(&self, stage: u8) -> bool {
+    fn advance_stage(&self, stage: u8) -> bool {
         let is_news = self.stage.fetch_max(stage, Ordering::AcqRel) == OPEN;
         if is_news {
             self.retention.open.fetch_sub(1, Ordering::Relaxed);
@@ -192,7 +192,7 @@ impl Retained {
 
     /// Ends retention because another process waits for the key.
     pub(crate) fn recall(&self) {
-        if self.move_on(RECALLED) {
+        if self.advance_stage(RECALLED) {
             let was_worth_it = self.holders.load(Ordering::Relaxed) >= MIN_HOLDERS_PER_RECALL;
             let history = &self.retention.history;
             history.ended(self.place.short(), was_worth_it);
