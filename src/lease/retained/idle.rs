@@ -55,14 +55,14 @@ impl IdleLeases {
         now: Instant,
     ) -> Option<Arc<Retained>> {
         let queues = self.queues.upgrade()?;
-        let is_heard = self.is_heard(key, view_nodes);
+        let is_heard = self.receives_recalls(key, view_nodes);
         let retention = is_heard.then_some(&self.retention)?;
         retention.plan(queues.queue_id(key), times, &view_nodes.view, now)
     }
 
     /// Returns true if this router is subscribed to recalls on a quorum of the key's nodes. Any set
     /// of nodes that blocks a waiter then includes one that delivers the recall.
-    fn is_heard(&self, key: &Key, view_nodes: &ViewNodes) -> bool {
+    fn receives_recalls(&self, key: &Key, view_nodes: &ViewNodes) -> bool {
         let sink: Weak<dyn RecallSink> = Weak::clone(&self.sink) as _;
         let placement = view_nodes.view.place(key);
         let voters = placement.voters().iter();
