@@ -25,18 +25,18 @@ struct KeyHistory {
     /// The number of attempts that still skip retention.
     skipped: u16,
     /// How many times that number has been doubled.
-    caution: u8,
+    backoff_exponent: u8,
 }
 
 impl KeyHistory {
     fn packed(self) -> u32 {
-        u32::from(self.skipped) << 8 | u32::from(self.caution)
+        u32::from(self.skipped) << 8 | u32::from(self.backoff_exponent)
     }
 
     fn from_packed(packed: u32) -> Self {
         Self {
             skipped: (packed >> 8) as u16,
-            caution: packed as u8,
+            backoff_exponent: packed as u8,
         }
     }
 }
@@ -58,10 +58,10 @@ impl ReuseHistory {
     pub(super) fn ended(&self, hash: u64, was_worth_it: bool) {
         self.change(hash, |history| {
             if was_worth_it {
-                history.caution = history.caution.saturating_sub(1);
+                history.backoff_exponent = history.backoff_exponent.saturating_sub(1);
             } else {
-                history.skipped = 1 << (MIN_BACKOFF_EXPONENT + history.caution);
-                history.caution = (history.caution + 1).min(MAX_BACKOFF_EXPONENT - MIN_BACKOFF_EXPONENT);
+                history.skipped = 1 << (MIN_BACKOFF_EXPONENT + history.backoff_exponent);
+                history.backoff_exponent = (history.backoff_exponent + 1).min(MAX_BACKOFF_EXPONENT - MIN_BACKOFF_EXPONENT);
             }
         });
     }
@@ -114,7 +114,7 @@ mod tests {
     fn a_history_fits_in_one_word() {
         let history = KeyHistory {
             skipped: 1024,
-            caution: 10,
+            backoff_exponent: 10,
         };
         assert_eq!(KeyHistory::from_packed(history.packed()), history);
     }
