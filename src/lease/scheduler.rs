@@ -42,7 +42,7 @@ struct Inbox {
     /// New items, which the task takes in one batch: one per lease timer and per release retry.
     arrived: Vec<Entry>,
     /// There is a newer view: leases that failed under the old one need not wait.
-    has_moved: bool,
+    has_new_view: bool,
     is_closed: bool,
 }
 
@@ -62,7 +62,7 @@ impl Scheduler {
 
     /// Signals a newer view: items that wait for one run at once.
     pub(crate) fn on_view_change(&self) {
-        self.inbox.lock().has_moved = true;
+        self.inbox.lock().has_new_view = true;
         self.wake.notify_one();
     }
 
@@ -110,14 +110,14 @@ impl Scheduler {
         loop {
             let Inbox {
                 arrived,
-                has_moved,
+                has_new_view,
                 is_closed,
             } = self.inbox.lock().take();
             if is_closed {
                 return;
             }
             let now = clock::now();
-            if has_moved {
+            if has_new_view {
                 agenda.on_view_change(now);
             }
             for Entry { due, item } in arrived {
