@@ -55,7 +55,7 @@ impl Lease {
         // Count the release before the lease stops counting as held. Otherwise a shutdown could see
         // neither, and finish before the release is sent.
         let is_awaited = why.is_some() && self.context.lifecycle.is_shut();
-        let _release = is_awaited.then(|| Outstanding::by(&self.context.scheduler));
+        let _release = is_awaited.then(|| Outstanding::new(&self.context.scheduler));
         let (ending, loss) = self.update(|lease_state| (lease_state.end(why, now), lease_state.ended()));
         let Some(ending) = ending else { return loss };
         self.finish(ending, now);

@@ -89,7 +89,7 @@ impl Operation {
                 outcome: None,
                 waker: None,
             }),
-            _outstanding: is_extend.then(|| Outstanding::by(&lease.context.scheduler)),
+            _outstanding: is_extend.then(|| Outstanding::new(&lease.context.scheduler)),
         });
         // The operation starts at `t0`.
         operation.feed(t0, Event::Start { probes });

@@ -35,7 +35,7 @@ impl Lease {
             sent_at: now,
             votes: ReleaseVotes::default(),
             waker: None,
-            outstanding: Some(Outstanding::by(&self.context.scheduler)),
+            outstanding: Some(Outstanding::new(&self.context.scheduler)),
         });
         let record = state.lease_state.record();
         let placement = record.base().placement;
@@ -108,7 +108,7 @@ impl Lease {
         node: NodeIndex,
         undo: Option<Request>,
     ) {
-        let shutdown = OwedTo::Shutdown(Outstanding::by(&self.context.scheduler));
+        let shutdown = OwedTo::Shutdown(Outstanding::new(&self.context.scheduler));
         PendingRelease::new(self, (at, node), undo, shutdown).send();
     }
 }

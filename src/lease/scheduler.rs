@@ -197,7 +197,7 @@ pub(crate) struct Outstanding(Arc<Scheduler>);
 
 impl Outstanding {
     /// Starts an operation that a shutdown waits for.
-    pub(crate) fn by(scheduler: &Arc<Scheduler>) -> Self {
+    pub(crate) fn new(scheduler: &Arc<Scheduler>) -> Self {
         scheduler.outstanding.fetch_add(1, Ordering::AcqRel);
         Self(Arc::clone(scheduler))
     }

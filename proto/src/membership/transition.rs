@@ -203,7 +203,7 @@ impl Transition {
         // P7: after a rollback, the cluster has its original topology again. Unless the coordinator
         // remembers the rollback, it would restart the change and undo the abort.
         if let Goal::Reach { from, to } = &self.goal {
-            let stopped = || TransitionStop::by(from, to, &self.view, &view);
+            let stopped = || TransitionStop::detect(from, to, &self.view, &view);
             self.stopped = self.stopped.or_else(stopped);
         }
         // P3: a readmission continues the same joint phase, so the time already waited counts.
