@@ -106,7 +106,7 @@ impl Scheduler {
 
     /// Runs each item when it is due, until the scheduler is closed.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut agenda = Agenda::default();
+        let mut agenda = TimerQueue::default();
         loop {
             let Inbox {
                 arrived,
@@ -138,9 +138,9 @@ impl Scheduler {
 /// Items grouped by due time. Renewal times are rounded, so that many items share one. With a
 /// million leases, popping from a heap would cost more than the extend itself.
 #[derive(Default)]
-struct Agenda(BTreeMap<Instant, Vec<Arc<dyn Due>>>);
+struct TimerQueue(BTreeMap<Instant, Vec<Arc<dyn Due>>>);
 
-impl Agenda {
+impl TimerQueue {
     fn add(&mut self, due: Instant, item: Arc<dyn Due>) {
         self.0.entry(due).or_default().push(item);
     }
@@ -167,7 +167,7 @@ impl Agenda {
     }
 }
 
-impl Drop for Agenda {
+impl Drop for TimerQueue {
     /// Runs when the task is dropped, or its router is gone.
     fn drop(&mut self) {
         self.0.values().flatten().for_each(|item| item.give_up());
