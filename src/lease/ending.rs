@@ -121,7 +121,7 @@ impl Lease {
         };
         // W8: other processes may be reading a shared key, so a local writer that reused the lease
         // would break mutual exclusion. I3 limits the time, and a closed router has no next caller.
-        if !retained.lasts(now) || self.sharing.is_on() || self.context.lifecycle.is_shut() {
+        if !retained.lasts(now) || self.sharing.is_shared() || self.context.lifecycle.is_shut() {
             return false;
         }
         // I1: each caller needs its own fencing token from the lease's block. A token beyond the

@@ -109,7 +109,7 @@ impl Operation {
             at,
             now,
             confirmed_at: at.confirmations.for_operation(&at.view, self.t0),
-            is_shared: lease.sharing.is_on(),
+            is_shared: lease.sharing.is_shared(),
             random: rand::random(),
         };
         let mut core = self.core.lock();

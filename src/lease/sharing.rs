@@ -60,7 +60,7 @@ impl Sharing {
 
     /// Returns true if other processes may hold shared leases of the key.
     #[inline]
-    pub(super) fn is_on(&self) -> bool {
+    pub(super) fn is_shared(&self) -> bool {
         self.0.load(Ordering::Acquire) & SHARED != 0
     }
 
@@ -111,12 +111,12 @@ mod tests {
     #[test]
     fn readers_have_the_key_for_themselves_until_it_is_opened() {
         let readers = Sharing::taken_over(true);
-        assert!(readers.join() && readers.is_lent() && !readers.is_on());
+        assert!(readers.join() && readers.is_lent() && !readers.is_shared());
         assert!(readers.open() && !readers.open());
-        assert!(readers.is_on() && !readers.is_lent() && readers.has_readers());
+        assert!(readers.is_shared() && !readers.is_lent() && readers.has_readers());
         assert!(!readers.leave() && readers.leave());
         let writer = Sharing::taken_over(false);
         writer.begin();
-        assert!(writer.is_on() && writer.join());
+        assert!(writer.is_shared() && writer.join());
     }
 }
