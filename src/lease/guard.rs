@@ -356,7 +356,7 @@ impl Guard {
     pub async fn downgrade(&self) -> Result<(), Error> {
         self.lifecycle().check_tasks()?;
         self.leases.add_unqueued(&self.lease);
-        self.lease.sharing.begin();
+        self.lease.sharing.downgrade();
         let extended = self.extend().await;
         self.lease.leave_queue();
         extended

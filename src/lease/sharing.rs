@@ -35,7 +35,7 @@ impl Sharing {
     }
 
     /// Downgrades an exclusive lease to a shared one (W5).
-    pub(super) fn begin(&self) {
+    pub(super) fn downgrade(&self) {
         let first = SHARED | 1;
         let begun = self
             .0
@@ -116,7 +116,7 @@ mod tests {
         assert!(readers.is_shared() && !readers.is_lent() && readers.has_readers());
         assert!(!readers.leave() && readers.leave());
         let writer = Sharing::taken_over(false);
-        writer.begin();
+        writer.downgrade();
         assert!(writer.is_shared() && writer.join());
     }
 }

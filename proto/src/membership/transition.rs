@@ -314,7 +314,7 @@ impl Transition {
             Goal::Reach { to, .. } => match self.view.next() {
                 Some(next) if next == to => self.complete(now, to),
                 _ if self.view.topology() == to => Ok(self.check_adoption()),
-                _ => self.begin(to),
+                _ => self.begin_joint_phase(to),
             },
         }?;
         // A pending readmission is unfinished work, and may unblock the goal. Wake up for it.
@@ -414,7 +414,7 @@ impl Transition {
     ///
     /// Joining nodes need not wait in quarantine. Any lease that they have lost expires before the
     /// joint phase ends, and until then every lock also needs a quorum of the old replicas.
-    fn begin(&self, to: &Topology) -> Result<Action, TopologyError> {
+    fn begin_joint_phase(&self, to: &Topology) -> Result<Action, TopologyError> {
         let mut nonces = self.view.nonces();
         let mut obstacles = Vec::new();
         for name in self.newcomers() {
