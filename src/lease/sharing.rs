@@ -14,10 +14,10 @@ pub(crate) struct Sharing(AtomicU32);
 const SHARED: u32 = 1 << 31;
 
 /// Set while local readers hold a lease that is stored as exclusive on the nodes (W8).
-const LENT: u32 = 1 << 30;
+const LOCAL_READERS: u32 = 1 << 30;
 
 /// The other bits count the guards of readers.
-const GUARDS: u32 = LENT - 1;
+const GUARDS: u32 = LOCAL_READERS - 1;
 
 impl Sharing {
     /// Creates the state of a lease that is requested in `mode`.
@@ -31,7 +31,7 @@ impl Sharing {
 
     /// Creates the state of an idle lease that a local reader or writer takes over.
     pub(crate) fn taken_over(is_reader: bool) -> Self {
-        Self(AtomicU32::new(if is_reader { LENT | 1 } else { 0 }))
+        Self(AtomicU32::new(if is_reader { LOCAL_READERS | 1 } else { 0 }))
     }
 
     /// Downgrades an exclusive lease to a shared one (W5).
@@ -49,8 +49,8 @@ impl Sharing {
     /// already shared or has no readers.
     pub(super) fn open(&self) -> bool {
         let opened = |now: u32| {
-            let is_lent = now & LENT != 0 && now & GUARDS > 0;
-            is_lent.then_some(now ^ (LENT | SHARED))
+            let is_lent = now & LOCAL_READERS != 0 && now & GUARDS > 0;
+            is_lent.then_some(now ^ (LOCAL_READERS | SHARED))
         };
         let opened = self
             .0
@@ -67,7 +67,7 @@ impl Sharing {
     /// Returns true if local readers hold a lease that is exclusive on the nodes.
     pub(crate) fn is_lent(&self) -> bool {
         let now = self.0.load(Ordering::Acquire);
-        now & LENT != 0 && now & GUARDS > 0
+        now & LOCAL_READERS != 0 && now & GUARDS > 0
     }
 
     /// Returns true if the holders are readers.
