@@ -107,7 +107,7 @@ impl Acquire {
 impl AcquireCall<'_> {
     /// Returns true if a local caller waits for the key or holds it exclusively.
     fn is_wanted(&self) -> bool {
-        let are_readers = |holder: &Lease| holder.sharing.is_lent();
+        let are_readers = |holder: &Lease| holder.sharing.is_locally_shared();
         self.call.leases.queues.is_wanted(self.key, are_readers)
     }
 

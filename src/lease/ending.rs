@@ -199,7 +199,7 @@ impl Expires for Lease {
 
     fn open(self: &Arc<Self>) {
         // Join as a temporary holder, so that the last reader's release cannot overtake the extend.
-        if !self.sharing.is_lent() || !self.sharing.join() {
+        if !self.sharing.is_locally_shared() || !self.sharing.join() {
             return;
         }
         // W8: the extend makes the entries shared. The lease records the outcome.

@@ -180,7 +180,7 @@ impl Offer {
     /// Returns true if another reader may join: no writer of another process is known to wait. If
     /// the nodes cannot tell, only a limited number of readers may join.
     fn is_open(&self, lease: &Lease, most: u32) -> bool {
-        if lease.sharing.is_lent() {
+        if lease.sharing.is_locally_shared() {
             // The lease is still exclusive, so a waiting process would have recalled it.
             return lease.may_be_idle();
         }

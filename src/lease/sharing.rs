@@ -65,7 +65,7 @@ impl Sharing {
     }
 
     /// Returns true if local readers hold a lease that is exclusive on the nodes.
-    pub(crate) fn is_lent(&self) -> bool {
+    pub(crate) fn is_locally_shared(&self) -> bool {
         let now = self.0.load(Ordering::Acquire);
         now & LOCAL_READERS != 0 && now & GUARDS > 0
     }
@@ -111,9 +111,9 @@ mod tests {
     #[test]
     fn readers_have_the_key_for_themselves_until_it_is_opened() {
         let readers = Sharing::taken_over(true);
-        assert!(readers.join() && readers.is_lent() && !readers.is_shared());
+        assert!(readers.join() && readers.is_locally_shared() && !readers.is_shared());
         assert!(readers.open() && !readers.open());
-        assert!(readers.is_shared() && !readers.is_lent() && readers.has_readers());
+        assert!(readers.is_shared() && !readers.is_locally_shared() && readers.has_readers());
         assert!(!readers.leave() && readers.leave());
         let writer = Sharing::taken_over(false);
         writer.downgrade();
