@@ -121,7 +121,7 @@ fn ask_owner(lease: &Arc<Lease>, limit: Option<Instant>) -> bool {
     }
     let mut state = lease.state.lock();
     state.phase = Phase::Asked(AttemptProgress::default());
-    let (ttl, count) = lease.asks_for(&state.lease_state);
+    let (ttl, count) = lease.requested_ttl_and_fences(&state.lease_state);
     drop(state);
     let request = Request::Acquire {
         view: at.view.id(),
@@ -143,7 +143,7 @@ fn ask_owner(lease: &Arc<Lease>, limit: Option<Instant>) -> bool {
 /// Handles the owner's reply, which may arrive after the caller has given up.
 pub(super) fn answered(lease: &Arc<Lease>, owner: NodeIndex, answer: Answer) {
     let (at, now) = (&lease.view_nodes, clock::now());
-    let (t0, (ttl, fences)) = lease.read(|lease_state| (lease_state.began(), lease.asks_for(lease_state)));
+    let (t0, (ttl, fences)) = lease.read(|lease_state| (lease_state.began(), lease.requested_ttl_and_fences(lease_state)));
     at.heard(owner, &answer, t0, Some(now.saturating_since(t0)));
     let confirmed_at = at.confirmations.for_operation(&at.view, t0);
     let is_untouched = has_made_nothing(&answer);

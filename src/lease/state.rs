@@ -168,14 +168,14 @@ impl Lease {
     pub(crate) fn params(&self) -> AcquireParams {
         self.read(|lease_state| {
             let mut params = lease_state.attempt(self.key.clone(), self.token.clone());
-            (params.ttl, params.fences) = self.asks_for(lease_state);
+            (params.ttl, params.fences) = self.requested_ttl_and_fences(lease_state);
             params
         })
     }
 
     /// Returns the entry TTL and the number of fencing tokens to request. A retained lease needs
     /// more of both for its later callers (I1).
-    pub(super) fn asks_for(&self, lease_state: &LeaseState<Arc<ViewNodes>>) -> (Ttl, u16) {
+    pub(super) fn requested_ttl_and_fences(&self, lease_state: &LeaseState<Arc<ViewNodes>>) -> (Ttl, u16) {
         match &self.retained {
             Some(retained) => (retained.ttl, FENCE_BLOCK_SIZE),
             None => (lease_state.entry_ttl(), 1),
