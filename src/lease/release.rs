@@ -44,7 +44,7 @@ impl Lease {
         let deadline = last.deadline(self.ttl, now, None);
         let reply_timeout = last.reply_timeout(self.ttl, now, Some(now + self.ttl.get()));
         for &node in placement.nodes() {
-            let (key, token) = (self.key.clone(), self.present_token());
+            let (key, token) = (self.key.clone(), self.current_token());
             let sink = Arc::clone(self) as Arc<dyn Sink>;
             let reply = ReplyTo::new(sink, node.get() as u32).with(reply_timeout);
             last.handle(node)
@@ -169,7 +169,7 @@ impl PendingRelease {
     fn send(self: &Arc<Self>) {
         let (lease, at, now) = (&self.lease, &self.at, clock::now());
         let owed = self.owed.lock();
-        let request = owed.request(lease.key.clone(), lease.present_token());
+        let request = owed.request(lease.key.clone(), lease.current_token());
         let reply_timeout = at.reply_timeout(lease.ttl, now, Some(owed.until()));
         drop(owed);
         let reply = ReplyTo::new(Arc::clone(self) as Arc<dyn Sink>, 0).with(reply_timeout);

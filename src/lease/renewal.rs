@@ -91,7 +91,7 @@ fn extend(
     t0: Instant,
 ) -> Option<(Arc<ViewNodes>, ExtendParams)> {
     let newest = lease_state.record().newest().at.newest().map(Arc::clone);
-    let token = lease.present_token();
+    let token = lease.current_token();
     let params = lease_state.extend(newest, (&lease.key, &token), ttl, t0)?;
     Some((Arc::clone(&lease_state.record().newest().at), params))
 }
