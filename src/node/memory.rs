@@ -51,7 +51,7 @@ struct State {
     state_since: Instant,
     /// The expiry time of each key's waiter hint. Purging bounds the table to about twice the
     /// number of keys announced within [`WAITER_HINT_TTL`].
-    notes: HashMap<Key, Instant>,
+    waiter_hints: HashMap<Key, Instant>,
     purge_at: usize,
     /// The recall subscription of each live router that retains leases.
     recalls: Vec<(RecallId, Weak<dyn RecallSink>)>,
@@ -75,11 +75,11 @@ impl State {
     }
 
     fn record_waiter_hint(&mut self, key: &Key, now: Instant) {
-        if self.notes.len() >= self.purge_at {
-            self.notes.retain(|_, until| *until > now);
-            self.purge_at = 2 * self.notes.len() + MIN_PURGE_SIZE;
+        if self.waiter_hints.len() >= self.purge_at {
+            self.waiter_hints.retain(|_, until| *until > now);
+            self.purge_at = 2 * self.waiter_hints.len() + MIN_PURGE_SIZE;
         }
-        self.notes.insert(key.clone(), now + WAITER_HINT_TTL);
+        self.waiter_hints.insert(key.clone(), now + WAITER_HINT_TTL);
     }
 }
 
@@ -100,7 +100,7 @@ impl MemoryNode {
             delay: Duration::ZERO,
             requests: 0,
             state_since: clock::now(),
-            notes: HashMap::new(),
+            waiter_hints: HashMap::new(),
             purge_at: MIN_PURGE_SIZE,
             recalls: Vec::new(),
         };
@@ -285,11 +285,11 @@ impl Node for MemoryNode {
 
     fn interest(&self, key: &Key) -> Interest {
         let mut state = self.state.lock();
-        match state.notes.get(key) {
+        match state.waiter_hints.get(key) {
             _ if state.condition != Condition::Up => Interest::Unknown,
             Some(&until) if clock::now() < until => Interest::Somebody,
             Some(_) => {
-                state.notes.remove(key);
+                state.waiter_hints.remove(key);
                 Interest::Nobody
             }
             None => Interest::Nobody,

@@ -39,7 +39,7 @@ pub(crate) struct Hints {
     left: HashMap<Key, Instant>,
     left_purge: usize,
     /// The waiter hints of other processes.
-    pub(super) notes: Signs,
+    pub(super) waiter_hints: Signs,
     /// The intents of writers that wait for readers.
     pub(super) intents: Signs,
     /// The last read of each key that has a waiter.
@@ -201,7 +201,7 @@ impl Hints {
 
     /// Clears everything that was read, because the server no longer tracks those keys.
     pub(crate) fn forget(&mut self) {
-        self.notes.known.clear();
+        self.waiter_hints.known.clear();
         self.intents.known.clear();
         self.last_reads.clear();
         self.due.clear();

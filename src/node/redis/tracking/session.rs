@@ -260,7 +260,7 @@ impl<'a> TrackingConnection<'a> {
                 }
                 state
                     .hints
-                    .notes
+                    .waiter_hints
                     .answered(key, is_there(reply), clock::now());
             }
             (Ask::Intent(key), Some(reply @ (Value::Nil | Value::Int(_) | Value::Error(_)))) => {

@@ -192,7 +192,7 @@ impl Tracker {
 
     /// See [`Node::interest`](crate::node::Node::interest).
     pub(crate) fn interest(&self, key: &Key) -> Interest {
-        self.sign(key, |hints| &mut hints.notes, Ask::Interest)
+        self.sign(key, |hints| &mut hints.waiter_hints, Ask::Interest)
     }
 
     /// See [`Node::intent`](crate::node::Node::intent).
@@ -302,7 +302,7 @@ impl Tracker {
         let hints = |change: &dyn Fn(&mut Hints) -> bool| change(&mut self.state.lock().hints);
         if let Some(key) = key(&self.note_prefix) {
             let mut state = self.state.lock();
-            state.hints.notes.changed(&key);
+            state.hints.waiter_hints.changed(&key);
             state.queues.mark_contended(&key);
         } else if let Some(key) = permit().or_else(|| key(&self.key_prefix))
             && hints(&|hints| {
