@@ -80,7 +80,7 @@ impl RedisNode {
     /// Returns a sentence fragment that says what is wrong with the URL. It omits the URL, which
     /// may contain a password.
     pub fn new(url: &str, options: RedisOptions) -> Result<Self, String> {
-        let address = reached_at(url, &options)?;
+        let address = parse_address(url, &options)?;
         let name = address.to_string();
         Ok(Self::start(&name, address, options))
     }
@@ -118,7 +118,7 @@ impl RedisNode {
         url: &str,
     ) -> Result<Self, String> {
         let options = RedisOptions::from_config(config, node);
-        let address = reached_at(url, &options)?;
+        let address = parse_address(url, &options)?;
         Ok(Self::start(&node.name, address, options))
     }
 
@@ -153,7 +153,7 @@ impl RedisNode {
 }
 
 /// Parses the URL of a node that will be connected to.
-fn reached_at(url: &str, options: &RedisOptions) -> Result<Arc<Address>, String> {
+fn parse_address(url: &str, options: &RedisOptions) -> Result<Arc<Address>, String> {
     let address = Arc::new(Address::from_node(url, options)?);
     let ignored = foreign_fields(url);
     if !ignored.is_empty() {
