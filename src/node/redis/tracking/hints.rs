@@ -39,9 +39,9 @@ pub(crate) struct Hints {
     left: HashMap<Key, Instant>,
     left_purge: usize,
     /// The waiter hints of other processes.
-    pub(super) waiter_hints: Signs,
+    pub(super) waiter_hints: MarkerCache,
     /// The intents of writers that wait for readers.
-    pub(super) intents: Signs,
+    pub(super) intents: MarkerCache,
     /// The last read of each key that has a waiter.
     last_reads: HashMap<Key, LastRead>,
     looks_purge: usize,
@@ -54,7 +54,7 @@ pub(crate) struct Hints {
 
 /// A cache of one kind of marker that others wait for a key: waiter hints or writer intents.
 #[derive(Debug, Default)]
-pub(super) struct Signs {
+pub(super) struct MarkerCache {
     known: HashMap<Key, Marker>,
     purge_at: usize,
 }
@@ -79,7 +79,7 @@ struct LastRead {
     is_due: bool,
 }
 
-impl Signs {
+impl MarkerCache {
     /// Returns the cached state of `key`, and whether the caller must query the server.
     pub(super) fn interest(&mut self, key: &Key, now: Instant) -> (Interest, bool) {
         match self.known.get(key) {
@@ -222,7 +222,7 @@ mod tests {
 
     #[test]
     fn a_note_is_read_once_and_reported_from_then_on() {
-        let mut notes = Signs::default();
+        let mut notes = MarkerCache::default();
         let k = key("k");
         assert_eq!(notes.interest(&k, at(0)), (Interest::Unknown, true));
         assert_eq!(notes.interest(&k, at(0)), (Interest::Unknown, false));

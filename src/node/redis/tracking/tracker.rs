@@ -10,7 +10,7 @@ use tokio::sync::{Notify, watch};
 use crate::clock;
 use crate::node::redis::connection::address::Address;
 use crate::node::redis::options::{RedisOptions, permit_names};
-use crate::node::redis::tracking::hints::{Hints, Signs};
+use crate::node::redis::tracking::hints::{Hints, MarkerCache};
 use crate::node::redis::tracking::queues::{QueueCommand, Queues};
 use crate::node::redis::tracking::recalls::Subscription;
 use crate::node::wait_queue::{Join, QueueStatus, WaitQueues};
@@ -201,7 +201,7 @@ impl Tracker {
     }
 
     /// Returns the cached waiter hint or intent of `key`, and queues a read on a cache miss.
-    fn sign(&self, key: &Key, kind: fn(&mut Hints) -> &mut Signs, ask: fn(Key) -> Ask) -> Interest {
+    fn sign(&self, key: &Key, kind: fn(&mut Hints) -> &mut MarkerCache, ask: fn(Key) -> Ask) -> Interest {
         let mut state = self.state.lock();
         if state.is_blind() {
             return Interest::Unknown;
