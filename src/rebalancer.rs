@@ -332,7 +332,7 @@ impl Rebalancer {
             let view = view_nodes.view.id();
             return Err(RebalanceError::NothingUnderWay { view });
         }
-        let _note = abort_note::Note::leave(&self.leases).await;
+        let _note = abort_note::Note::write(&self.leases).await;
         Executor::new(
             self,
             &view_nodes,
@@ -363,7 +363,7 @@ impl Rebalancer {
         progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
         let view_nodes = self.refreshed().await?;
-        let _note = abort_note::Note::leave(&self.leases).await;
+        let _note = abort_note::Note::write(&self.leases).await;
         Executor::new(
             self,
             &view_nodes,

@@ -28,7 +28,7 @@ pub(crate) struct Note(Option<Guard>);
 
 impl Note {
     /// Writes the note, ignoring failures.
-    pub(crate) async fn leave(leases: &Arc<Leases>) -> Self {
+    pub(crate) async fn write(leases: &Arc<Leases>) -> Self {
         let ttl = NOTE_TTL.min(leases.membership.max_ttl());
         let lock = Acquire::new(Arc::clone(leases), KEY, true)
             .ttl(ttl)

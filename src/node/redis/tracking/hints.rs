@@ -117,7 +117,7 @@ impl MarkerCache {
 
 impl Hints {
     /// Returns true if the waiter hint for `key` is due, and records it as written.
-    pub(crate) fn leave(&mut self, key: &Key, now: Instant) -> bool {
+    pub(crate) fn should_write_hint(&mut self, key: &Key, now: Instant) -> bool {
         if self.left.get(key).is_some_and(|&until| now < until) {
             return false;
         }
@@ -242,12 +242,12 @@ mod tests {
     #[test]
     fn a_note_is_written_again_before_it_expires() {
         let mut hints = Hints::default();
-        assert!(hints.leave(&key("k"), at(0)));
-        assert!(!hints.leave(&key("k"), at(499)));
-        assert!(hints.leave(&key("k"), at(500)));
-        assert!(hints.leave(&key("other"), at(500)));
+        assert!(hints.should_write_hint(&key("k"), at(0)));
+        assert!(!hints.should_write_hint(&key("k"), at(499)));
+        assert!(hints.should_write_hint(&key("k"), at(500)));
+        assert!(hints.should_write_hint(&key("other"), at(500)));
         for number in 0..10_000 {
-            hints.leave(&key(&number.to_string()), at(1000 * number));
+            hints.should_write_hint(&key(&number.to_string()), at(1000 * number));
         }
         assert!(hints.left.len() <= 2 * MIN_PURGE_SIZE, "{}", hints.left.len());
     }

@@ -136,7 +136,7 @@ impl State {
 
     fn leave_note(&mut self, key: &Key) -> bool {
         // A hint asks a process to yield a key, which is unnecessary for permits.
-        let is_due = key.as_permit().is_none() && self.hints.leave(key, clock::now());
+        let is_due = key.as_permit().is_none() && self.hints.should_write_hint(key, clock::now());
         if is_due {
             self.unsent.push(Ask::Note(key.clone()));
         }
