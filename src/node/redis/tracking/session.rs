@@ -18,7 +18,7 @@ use crate::node::redis::resp::parser::{MAX_REPLY, Replies, Value, reply_len};
 use crate::node::redis::tracking::hints::WAITER_HINT_TTL;
 use crate::node::redis::tracking::queues::QueueCommand;
 use crate::node::redis::tracking::recalls::channel;
-use crate::node::redis::tracking::tracker::{REPLY_TIMEOUT, Ask, IDLE_TIMEOUT, Tracker};
+use crate::node::redis::tracking::tracker::{REPLY_TIMEOUT, TrackingCommand, IDLE_TIMEOUT, Tracker};
 use crate::proto::lease::{Holder, Key, RecallId};
 use crate::proto::node::message::NodeError;
 use crate::proto::time::Instant;
@@ -31,7 +31,7 @@ pub(super) struct TrackingConnection<'a> {
     /// Received bytes that have not been processed yet.
     read: Vec<u8>,
     /// The commands in flight, and when each was sent.
-    asked: VecDeque<(Ask, Instant)>,
+    asked: VecDeque<(TrackingCommand, Instant)>,
     idle_at: Instant,
     /// The router ID whose recalls this connection is subscribed to.
     subscribed: Option<RecallId>,
@@ -88,7 +88,7 @@ impl<'a> TrackingConnection<'a> {
                     }
                     let mut state = self.tracker.state.lock();
                     match self.subscribed {
-                        Some(owner) => state.unsent.push(Ask::Subscribe(owner)),
+                        Some(owner) => state.unsent.push(TrackingCommand::Subscribe(owner)),
                         None if state.queues.has_waiters() => {}
                         None if self.tracker.watchlist.is_empty() => return Ok(()),
                         None => {}
@@ -111,10 +111,10 @@ impl<'a> TrackingConnection<'a> {
         let wanted = {
             let mut state = self.tracker.state.lock();
             let looks = state.hints.take_due_rereads(now, is_watched);
-            let again = looks.into_iter().map(|key| Ask::Watch(key, true));
+            let again = looks.into_iter().map(|key| TrackingCommand::Watch(key, true));
             // Joins go first, so a waiter learns its position before it reads the key.
             let queued = std::mem::take(&mut state.queues.outbox);
-            let mut wanted: Vec<_> = queued.into_iter().map(Ask::Queue).collect();
+            let mut wanted: Vec<_> = queued.into_iter().map(TrackingCommand::Queue).collect();
             wanted.extend(std::mem::take(&mut state.unsent));
             wanted.extend(again);
             state.hints.purge(is_watched);
@@ -125,7 +125,7 @@ impl<'a> TrackingConnection<'a> {
         }
         let mut out = Vec::new();
         for ask in wanted {
-            if matches!(&ask, Ask::Watch(key, _) if !is_watched(key)) {
+            if matches!(&ask, TrackingCommand::Watch(key, _) if !is_watched(key)) {
                 continue;
             }
             self.encode(&ask, now, &mut out);
@@ -142,27 +142,27 @@ impl<'a> TrackingConnection<'a> {
         }
     }
 
-    fn encode(&self, ask: &Ask, now: Instant, out: &mut Vec<u8>) {
+    fn encode(&self, ask: &TrackingCommand, now: Instant, out: &mut Vec<u8>) {
         let name = |prefix: &[u8], key: &Key| [prefix, key.as_bytes()].concat();
         match ask {
-            Ask::Watch(key, _) => {
+            TrackingCommand::Watch(key, _) => {
                 let prefix = match key.as_permit() {
                     None => &self.tracker.key_prefix,
                     Some(_) => &self.tracker.permit_prefix,
                 };
                 command(out, &[b"GET", &name(prefix, key)]);
             }
-            Ask::Readers(key) => {
+            TrackingCommand::Readers(key) => {
                 command(out, &[b"ZCARD", &name(&self.tracker.key_prefix, key)]);
             }
-            Ask::Interest(key) => {
+            TrackingCommand::Interest(key) => {
                 command(out, &[b"GET", &name(&self.tracker.note_prefix, key)]);
             }
-            Ask::Intent(key) | Ask::Reserved(key) => {
+            TrackingCommand::Intent(key) | TrackingCommand::Reserved(key) => {
                 let name = name(&self.tracker.key_prefix, key);
                 command(out, &[b"ZRANK", &name, INTENT]);
             }
-            Ask::Note(key) => {
+            TrackingCommand::Note(key) => {
                 let name = name(&self.tracker.note_prefix, key);
                 let ttl = WAITER_HINT_TTL.as_millis().to_string();
                 // U6: `1` suspends the queue, and `q` must not replace it.
@@ -172,15 +172,15 @@ impl<'a> TrackingConnection<'a> {
                     command(out, &[b"SET", &name, b"q", b"PX", ttl.as_bytes(), b"NX"]);
                 }
             }
-            Ask::Queue(request) => {
+            TrackingCommand::Queue(request) => {
                 let state = self.tracker.state.lock();
                 state.queues.encode(request, &self.tracker.note_prefix, out);
             }
-            Ask::Recall(owner, key) => {
+            TrackingCommand::Recall(owner, key) => {
                 let channel = channel(&self.tracker.recall_prefix, *owner);
                 command(out, &[b"PUBLISH", &channel, key.as_bytes()]);
             }
-            Ask::Subscribe(owner) => {
+            TrackingCommand::Subscribe(owner) => {
                 let channel = channel(&self.tracker.recall_prefix, *owner);
                 command(out, &[b"SUBSCRIBE", &channel]);
             }
@@ -216,8 +216,8 @@ impl<'a> TrackingConnection<'a> {
         let (ask, _) = self.asked.pop_front().ok_or_else(|| malformed_reply("nothing"))?;
         let (watchlist, state) = (&self.tracker.watchlist, &self.tracker.state);
         match (ask, first) {
-            (Ask::Queue(request), _) => return self.on_queue_reply(request, whole),
-            (Ask::Watch(key, is_again), Some(Value::Nil)) => {
+            (TrackingCommand::Queue(request), _) => return self.on_queue_reply(request, whole),
+            (TrackingCommand::Watch(key, is_again), Some(Value::Nil)) => {
                 state.lock().hints.free(&key);
                 let event = if is_again {
                     WatchEvent::Changed
@@ -227,33 +227,33 @@ impl<'a> TrackingConnection<'a> {
                 watchlist.notify(&key, event);
             }
             // The key is now tracked, so the server pushes an invalidation when it changes.
-            (Ask::Watch(key, _), Some(Value::Bulk(stored))) => {
+            (TrackingCommand::Watch(key, _), Some(Value::Bulk(stored))) => {
                 let mut state = state.lock();
                 state.hints.held(&key, stored, clock::now());
                 // U4: a stalled head recalls nothing, and an idle lease would hide the stall.
                 if state.queues.is_behind(&key)
                     && let Some(owner) = Holder::from_stored(stored).recall_id()
                 {
-                    state.unsent.push(Ask::Recall(owner, key));
+                    state.unsent.push(TrackingCommand::Recall(owner, key));
                 }
             }
-            (Ask::Watch(key, _), Some(Value::Error(line))) if ErrorReply::parse(line).is_no_lock() => {
-                state.lock().unsent.push(Ask::Reserved(key));
+            (TrackingCommand::Watch(key, _), Some(Value::Error(line))) if ErrorReply::parse(line).is_no_lock() => {
+                state.lock().unsent.push(TrackingCommand::Reserved(key));
             }
-            (ask @ (Ask::Reserved(_) | Ask::Readers(_)), reply) => {
+            (ask @ (TrackingCommand::Reserved(_) | TrackingCommand::Readers(_)), reply) => {
                 return self.heed_readers(ask, reply);
             }
             // Errors are ignored: a user without permission for hints simply works without them.
-            (Ask::Note(_), Some(Value::Status(_) | Value::Nil | Value::Error(_))) => {}
-            (Ask::Recall(..), Some(Value::Int(_) | Value::Error(_))) => {}
-            (Ask::Subscribe(_), Some(Value::Error(line))) => {
+            (TrackingCommand::Note(_), Some(Value::Status(_) | Value::Nil | Value::Error(_))) => {}
+            (TrackingCommand::Recall(..), Some(Value::Int(_) | Value::Error(_))) => {}
+            (TrackingCommand::Subscribe(_), Some(Value::Error(line))) => {
                 self.subscribed = None;
                 if state.lock().recalls.refused(clock::now()) {
                     let error = ErrorReply::parse(line).explain();
                     events::not_recallable(&self.tracker.address, &error);
                 }
             }
-            (Ask::Interest(key), Some(reply @ (Value::Nil | Value::Bulk(_) | Value::Error(_)))) => {
+            (TrackingCommand::Interest(key), Some(reply @ (Value::Nil | Value::Bulk(_) | Value::Error(_)))) => {
                 let mut state = state.lock();
                 if is_there(reply) == Some(true) {
                     state.queues.mark_contended(&key);
@@ -263,15 +263,15 @@ impl<'a> TrackingConnection<'a> {
                     .waiter_hints
                     .answered(key, is_there(reply), clock::now());
             }
-            (Ask::Intent(key), Some(reply @ (Value::Nil | Value::Int(_) | Value::Error(_)))) => {
+            (TrackingCommand::Intent(key), Some(reply @ (Value::Nil | Value::Int(_) | Value::Error(_)))) => {
                 let mut state = state.lock();
                 let is_there = is_there(reply);
                 state.hints.intents.answered(key, is_there, clock::now());
             }
-            (Ask::Intent(_), other) => return Err(unexpected(other, "ZRANK")),
-            (Ask::Note(_), other) => return Err(unexpected(other, "SET")),
-            (Ask::Recall(..), other) => return Err(unexpected(other, "PUBLISH")),
-            (Ask::Subscribe(_), other) => return Err(unexpected(other, "SUBSCRIBE")),
+            (TrackingCommand::Intent(_), other) => return Err(unexpected(other, "ZRANK")),
+            (TrackingCommand::Note(_), other) => return Err(unexpected(other, "SET")),
+            (TrackingCommand::Recall(..), other) => return Err(unexpected(other, "PUBLISH")),
+            (TrackingCommand::Subscribe(_), other) => return Err(unexpected(other, "SUBSCRIBE")),
             (_, other) => return Err(unexpected(other, "GET")),
         }
         Ok(())
@@ -289,34 +289,34 @@ impl<'a> TrackingConnection<'a> {
     }
 
     /// Handles what the server reports about a key that readers hold.
-    fn heed_readers(&self, ask: Ask, reply: Option<Value<'_>>) -> Result<(), NodeError> {
+    fn heed_readers(&self, ask: TrackingCommand, reply: Option<Value<'_>>) -> Result<(), NodeError> {
         let (watchlist, state) = (&self.tracker.watchlist, &self.tracker.state);
         match (ask, reply) {
             // W9: there is no intent, so a reader can join and a writer must set its intent.
-            (Ask::Reserved(key), Some(Value::Nil)) => {
+            (TrackingCommand::Reserved(key), Some(Value::Nil)) => {
                 state.lock().hints.free(&key);
                 watchlist.notify(&key, WatchEvent::Free);
             }
-            (Ask::Reserved(key), Some(Value::Int(_))) => {
-                state.lock().unsent.push(Ask::Readers(key));
+            (TrackingCommand::Reserved(key), Some(Value::Int(_))) => {
+                state.lock().unsent.push(TrackingCommand::Readers(key));
             }
             // W9: only the intent is left, so a waiting writer can acquire the key.
-            (Ask::Readers(key), Some(Value::Int(1))) => {
+            (TrackingCommand::Readers(key), Some(Value::Int(1))) => {
                 watchlist.notify(&key, WatchEvent::Free);
             }
             // The count shows whether a reader has left since the last read.
-            (Ask::Readers(key), Some(Value::Int(readers @ 2..))) => {
+            (TrackingCommand::Readers(key), Some(Value::Int(readers @ 2..))) => {
                 let mut state = state.lock();
                 state.hints.held(&key, &readers.to_ne_bytes(), clock::now());
             }
-            (Ask::Readers(key), Some(Value::Int(_))) => {
+            (TrackingCommand::Readers(key), Some(Value::Int(_))) => {
                 watchlist.notify(&key, WatchEvent::Changed);
             }
             // A writer may hold the key by now, or the value is not a lock.
-            (Ask::Reserved(key) | Ask::Readers(key), Some(Value::Error(_))) => {
+            (TrackingCommand::Reserved(key) | TrackingCommand::Readers(key), Some(Value::Error(_))) => {
                 watchlist.notify(&key, WatchEvent::Lost);
             }
-            (Ask::Reserved(_), other) => return Err(unexpected(other, "ZRANK")),
+            (TrackingCommand::Reserved(_), other) => return Err(unexpected(other, "ZRANK")),
             (_, other) => return Err(unexpected(other, "ZCARD")),
         }
         Ok(())
@@ -339,11 +339,11 @@ impl<'a> TrackingConnection<'a> {
             }
             // In RESP3, the reply to SUBSCRIBE is a push message.
             Some(b"subscribe") => match self.asked.pop_front() {
-                Some((Ask::Subscribe(owner), _)) => {
+                Some((TrackingCommand::Subscribe(owner), _)) => {
                     self.subscribed = Some(owner);
                     self.tracker.state.lock().recalls.confirmed();
                 }
-                Some((Ask::Queue(QueueCommand::Subscribe), _)) => {}
+                Some((TrackingCommand::Queue(QueueCommand::Subscribe), _)) => {}
                 _ => return Err(malformed_reply("SUBSCRIBE")),
             },
             _ => {}

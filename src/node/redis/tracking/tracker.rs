@@ -58,7 +58,7 @@ pub(crate) struct Tracker {
 
 pub(super) struct State {
     /// The unsent commands, limited by [`MAX_UNSENT`].
-    pub(super) unsent: Vec<Ask>,
+    pub(super) unsent: Vec<TrackingCommand>,
     pub(super) hints: Hints,
     pub(super) recalls: Subscription,
     pub(super) queues: Queues,
@@ -73,7 +73,7 @@ pub(super) struct State {
 
 /// A command that is sent to the server.
 #[derive(Clone, Debug)]
-pub(super) enum Ask {
+pub(super) enum TrackingCommand {
     /// Reads a key so that the server tracks it. The flag marks a reread after an invalidation that
     /// may be spurious.
     Watch(Key, Again),
@@ -138,7 +138,7 @@ impl State {
         // A hint asks a process to yield a key, which is unnecessary for permits.
         let is_due = key.as_permit().is_none() && self.hints.should_write_hint(key, clock::now());
         if is_due {
-            self.unsent.push(Ask::Note(key.clone()));
+            self.unsent.push(TrackingCommand::Note(key.clone()));
         }
         is_due
     }
@@ -172,7 +172,7 @@ impl Tracker {
         }
         let (watch, is_first) = self.watchlist.add(key)?;
         if is_first {
-            state.unsent.push(Ask::Watch(key.clone(), false));
+            state.unsent.push(TrackingCommand::Watch(key.clone(), false));
         }
         if wants_it && state.leave_note(key) || is_first {
             drop(state);
@@ -192,16 +192,16 @@ impl Tracker {
 
     /// See [`Node::interest`](crate::node::Node::interest).
     pub(crate) fn interest(&self, key: &Key) -> Interest {
-        self.sign(key, |hints| &mut hints.waiter_hints, Ask::Interest)
+        self.sign(key, |hints| &mut hints.waiter_hints, TrackingCommand::Interest)
     }
 
     /// See [`Node::intent`](crate::node::Node::intent).
     pub(crate) fn intent(&self, key: &Key) -> Interest {
-        self.sign(key, |hints| &mut hints.intents, Ask::Intent)
+        self.sign(key, |hints| &mut hints.intents, TrackingCommand::Intent)
     }
 
     /// Returns the cached waiter hint or intent of `key`, and queues a read on a cache miss.
-    fn sign(&self, key: &Key, kind: fn(&mut Hints) -> &mut MarkerCache, ask: fn(Key) -> Ask) -> Interest {
+    fn sign(&self, key: &Key, kind: fn(&mut Hints) -> &mut MarkerCache, ask: fn(Key) -> TrackingCommand) -> Interest {
         let mut state = self.state.lock();
         if state.is_blind() {
             return Interest::Unknown;
@@ -219,7 +219,7 @@ impl Tracker {
     pub(crate) fn recall(&self, owner: RecallId, key: &Key) {
         let mut state = self.state.lock();
         if !state.is_blind() {
-            state.unsent.push(Ask::Recall(owner, key.clone()));
+            state.unsent.push(TrackingCommand::Recall(owner, key.clone()));
             drop(state);
             self.changed.notify_one();
         }
@@ -232,7 +232,7 @@ impl Tracker {
             return true;
         }
         if !state.is_blind() && state.recalls.begin(sink, clock::now()) {
-            state.unsent.push(Ask::Subscribe(owner));
+            state.unsent.push(TrackingCommand::Subscribe(owner));
             drop(state);
             self.changed.notify_one();
         }
