@@ -37,7 +37,7 @@ impl Tracker {
             };
             match ended {
                 Ok(()) => self.state.lock().on_disconnect(),
-                Err(error) => self.go_blind(&error),
+                Err(error) => self.mark_unavailable(&error),
             }
         }
     }
@@ -57,7 +57,7 @@ impl Tracker {
                 None if is_last || self.state.lock().is_closed => {
                     return Err(attempt.timeout_error(&self.address));
                 }
-                None => self.go_blind(&attempt.timeout_error(&self.address)),
+                None => self.mark_unavailable(&attempt.timeout_error(&self.address)),
             }
         }
     }

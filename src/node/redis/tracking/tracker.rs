@@ -65,7 +65,7 @@ pub(super) struct State {
     /// Whether the last connection, or the last attempt to connect, has failed.
     is_unreachable: bool,
     /// Nothing can be watched before this time.
-    pub(super) blind_until: Instant,
+    pub(super) unavailable_until: Instant,
     /// Whether the server's refusal of client tracking has been reported.
     pub(super) is_refusal_reported: bool,
     pub(super) is_closed: bool,
@@ -105,14 +105,14 @@ impl State {
             recalls: Subscription::default(),
             queues: Queues::new(namespace),
             is_unreachable: false,
-            blind_until: Instant::default(),
+            unavailable_until: Instant::default(),
             is_refusal_reported: false,
             is_closed: false,
         }
     }
 
     fn can_queue(&self) -> bool {
-        !self.is_blind() && !self.queues.is_denied(clock::now())
+        !self.is_unavailable() && !self.queues.is_denied(clock::now())
     }
 
     pub(super) fn on_connect(&mut self) {
@@ -128,10 +128,10 @@ impl State {
     }
 
     /// Returns true if no command is accepted now: the tracker is closed, full or backing off.
-    fn is_blind(&self) -> bool {
+    fn is_unavailable(&self) -> bool {
         self.is_closed
             || self.unsent.len() >= MAX_UNSENT
-            || self.blind_until > Instant::default() && clock::now() < self.blind_until
+            || self.unavailable_until > Instant::default() && clock::now() < self.unavailable_until
     }
 
     fn leave_note(&mut self, key: &Key) -> bool {
@@ -167,7 +167,7 @@ impl Tracker {
             return None;
         }
         let mut state = self.state.lock();
-        if state.is_blind() {
+        if state.is_unavailable() {
             return None;
         }
         let (watch, is_first) = self.watchlist.add(key)?;
@@ -184,7 +184,7 @@ impl Tracker {
     /// See [`Node::want`](crate::node::Node::want).
     pub(crate) fn want(&self, key: &Key) {
         let mut state = self.state.lock();
-        if !state.is_blind() && state.leave_note(key) {
+        if !state.is_unavailable() && state.leave_note(key) {
             drop(state);
             self.changed.notify_one();
         }
@@ -203,7 +203,7 @@ impl Tracker {
     /// Returns the cached waiter hint or intent of `key`, and queues a read on a cache miss.
     fn sign(&self, key: &Key, kind: fn(&mut Hints) -> &mut MarkerCache, ask: fn(Key) -> TrackingCommand) -> Interest {
         let mut state = self.state.lock();
-        if state.is_blind() {
+        if state.is_unavailable() {
             return Interest::Unknown;
         }
         let (interest, is_to_be_asked) = kind(&mut state.hints).interest(key, clock::now());
@@ -218,7 +218,7 @@ impl Tracker {
     /// See [`Node::recall`](crate::node::Node::recall).
     pub(crate) fn recall(&self, owner: RecallId, key: &Key) {
         let mut state = self.state.lock();
-        if !state.is_blind() {
+        if !state.is_unavailable() {
             state.unsent.push(TrackingCommand::Recall(owner, key.clone()));
             drop(state);
             self.changed.notify_one();
@@ -231,7 +231,7 @@ impl Tracker {
         if state.recalls.is_live() {
             return true;
         }
-        if !state.is_blind() && state.recalls.begin(sink, clock::now()) {
+        if !state.is_unavailable() && state.recalls.begin(sink, clock::now()) {
             state.unsent.push(TrackingCommand::Subscribe(owner));
             drop(state);
             self.changed.notify_one();
@@ -266,7 +266,7 @@ impl Tracker {
         self.watchlist.notify_all(WatchEvent::Lost);
     }
 
-    pub(super) fn go_blind(&self, error: &NodeError) {
+    pub(super) fn mark_unavailable(&self, error: &NodeError) {
         let is_failure = error.kind().is_transient() || error.kind() == NodeErrorKind::Closed;
         let pause = if is_failure {
             FAILURE_RETRY_DELAY
@@ -274,7 +274,7 @@ impl Tracker {
             REFUSAL_RETRY_DELAY
         };
         let mut state = self.state.lock();
-        state.blind_until = clock::now() + pause;
+        state.unavailable_until = clock::now() + pause;
         // The queued commands are dropped, and earlier answers no longer hold.
         state.unsent.clear();
         state.on_disconnect();
