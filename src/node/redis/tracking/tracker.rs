@@ -134,7 +134,7 @@ impl State {
             || self.unavailable_until > Instant::default() && clock::now() < self.unavailable_until
     }
 
-    fn leave_note(&mut self, key: &Key) -> bool {
+    fn write_waiter_hint(&mut self, key: &Key) -> bool {
         // A hint asks a process to yield a key, which is unnecessary for permits.
         let is_due = key.as_permit().is_none() && self.hints.should_write_hint(key, clock::now());
         if is_due {
@@ -174,7 +174,7 @@ impl Tracker {
         if is_first {
             state.unsent.push(TrackingCommand::Watch(key.clone(), false));
         }
-        if wants_it && state.leave_note(key) || is_first {
+        if wants_it && state.write_waiter_hint(key) || is_first {
             drop(state);
             self.changed.notify_one();
         }
@@ -184,7 +184,7 @@ impl Tracker {
     /// See [`Node::want`](crate::node::Node::want).
     pub(crate) fn want(&self, key: &Key) {
         let mut state = self.state.lock();
-        if !state.is_unavailable() && state.leave_note(key) {
+        if !state.is_unavailable() && state.write_waiter_hint(key) {
             drop(state);
             self.changed.notify_one();
         }
