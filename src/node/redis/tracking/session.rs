@@ -156,14 +156,14 @@ impl<'a> TrackingConnection<'a> {
                 command(out, &[b"ZCARD", &name(&self.tracker.key_prefix, key)]);
             }
             TrackingCommand::Interest(key) => {
-                command(out, &[b"GET", &name(&self.tracker.note_prefix, key)]);
+                command(out, &[b"GET", &name(&self.tracker.waiter_hint_prefix, key)]);
             }
             TrackingCommand::Intent(key) | TrackingCommand::Reserved(key) => {
                 let name = name(&self.tracker.key_prefix, key);
                 command(out, &[b"ZRANK", &name, INTENT]);
             }
             TrackingCommand::Note(key) => {
-                let name = name(&self.tracker.note_prefix, key);
+                let name = name(&self.tracker.waiter_hint_prefix, key);
                 let ttl = WAITER_HINT_TTL.as_millis().to_string();
                 // U6: `1` suspends the queue, and `q` must not replace it.
                 if self.tracker.state.lock().queues.is_denied(now) {
@@ -174,7 +174,7 @@ impl<'a> TrackingConnection<'a> {
             }
             TrackingCommand::Queue(request) => {
                 let state = self.tracker.state.lock();
-                state.queues.encode(request, &self.tracker.note_prefix, out);
+                state.queues.encode(request, &self.tracker.waiter_hint_prefix, out);
             }
             TrackingCommand::Recall(owner, key) => {
                 let channel = channel(&self.tracker.recall_prefix, *owner);

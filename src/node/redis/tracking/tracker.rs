@@ -47,7 +47,7 @@ pub(crate) struct Tracker {
     pub(super) permit_prefix: Vec<u8>,
     pub(super) connect_timeout: Duration,
     /// The key prefix of waiter hints.
-    pub(super) note_prefix: Vec<u8>,
+    pub(super) waiter_hint_prefix: Vec<u8>,
     /// The prefix of recall channels.
     pub(super) recall_prefix: Vec<u8>,
     pub(super) watchlist: Arc<Watchers>,
@@ -150,7 +150,7 @@ impl Tracker {
             address,
             key_prefix: options.key_prefix.clone().into(),
             permit_prefix: permit_names(&options.namespace),
-            note_prefix: format!("{}!w:", options.namespace).into(),
+            waiter_hint_prefix: format!("{}!w:", options.namespace).into(),
             recall_prefix: format!("{}!r:", options.namespace).into(),
             connect_timeout: options.connect_timeout,
             watchlist: Arc::default(),
@@ -300,7 +300,7 @@ impl Tracker {
         let key = |prefix: &[u8]| Key::new(name.strip_prefix(prefix)?).ok();
         let permit = || Key::from_permit_name(name.strip_prefix(&*self.permit_prefix)?);
         let hints = |change: &dyn Fn(&mut Hints) -> bool| change(&mut self.state.lock().hints);
-        if let Some(key) = key(&self.note_prefix) {
+        if let Some(key) = key(&self.waiter_hint_prefix) {
             let mut state = self.state.lock();
             state.hints.waiter_hints.changed(&key);
             state.queues.mark_contended(&key);
