@@ -89,7 +89,7 @@ impl PermitAttempt {
     }
 
     /// Records the permit numbers in a reply, and converts it to the equivalent reply for a lock.
-    fn heed(&mut self, from: NodeIndex, answer: Answer) -> Answer {
+    fn handle_reply(&mut self, from: NodeIndex, answer: Answer) -> Answer {
         match answer {
             Ok(Reply::Permits { numbers, counter }) if self.fits(&numbers) => {
                 self.numbers = numbers;
@@ -141,7 +141,7 @@ impl Machine for PermitAttempt {
             Event::Answered { from, step, answer } => Event::Answered {
                 from,
                 step,
-                answer: self.heed(from, answer),
+                answer: self.handle_reply(from, answer),
             },
             other => other,
         };

@@ -195,7 +195,7 @@ impl<'a> TrackingConnection<'a> {
             match reply_len(rest) {
                 Ok(Some(len)) => {
                     let (reply, behind) = rest.split_at(len);
-                    self.heed(Replies::new(reply))?;
+                    self.handle_reply(Replies::new(reply))?;
                     rest = behind;
                 }
                 Ok(None) if rest.len() <= MAX_REPLY => {
@@ -207,11 +207,11 @@ impl<'a> TrackingConnection<'a> {
         }
     }
 
-    fn heed(&mut self, mut reply: Replies<'_>) -> Result<(), NodeError> {
+    fn handle_reply(&mut self, mut reply: Replies<'_>) -> Result<(), NodeError> {
         let whole = reply;
         let first = reply.next();
         if let Some(Value::Push(_)) = first {
-            return self.heed_push(reply);
+            return self.handle_push(reply);
         }
         let (ask, _) = self.asked.pop_front().ok_or_else(|| malformed_reply("nothing"))?;
         let (watchlist, state) = (&self.tracker.watchlist, &self.tracker.state);
@@ -241,7 +241,7 @@ impl<'a> TrackingConnection<'a> {
                 state.lock().unsent.push(TrackingCommand::Reserved(key));
             }
             (ask @ (TrackingCommand::Reserved(_) | TrackingCommand::Readers(_)), reply) => {
-                return self.heed_readers(ask, reply);
+                return self.handle_readers_reply(ask, reply);
             }
             // Errors are ignored: a user without permission for hints simply works without them.
             (TrackingCommand::Note(_), Some(Value::Status(_) | Value::Nil | Value::Error(_))) => {}
@@ -289,7 +289,7 @@ impl<'a> TrackingConnection<'a> {
     }
 
     /// Handles what the server reports about a key that readers hold.
-    fn heed_readers(&self, ask: TrackingCommand, reply: Option<Value<'_>>) -> Result<(), NodeError> {
+    fn handle_readers_reply(&self, ask: TrackingCommand, reply: Option<Value<'_>>) -> Result<(), NodeError> {
         let (watchlist, state) = (&self.tracker.watchlist, &self.tracker.state);
         match (ask, reply) {
             // W9: there is no intent, so a reader can join and a writer must set its intent.
@@ -322,7 +322,7 @@ impl<'a> TrackingConnection<'a> {
         Ok(())
     }
 
-    fn heed_push(&mut self, mut push: Replies<'_>) -> Result<(), NodeError> {
+    fn handle_push(&mut self, mut push: Replies<'_>) -> Result<(), NodeError> {
         match push.bulk() {
             Some(b"invalidate") => self.invalidate(push),
             Some(b"message") => {
