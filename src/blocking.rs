@@ -39,7 +39,7 @@ use std::time::Duration;
 
 pub use self::acquire::{Acquire, AcquireAll, AcquireMany, Outcomes};
 pub use self::guard::{Guard, GuardSet};
-use self::runtime::Home;
+use self::runtime::BackgroundRuntime;
 pub use self::permits::{AcquirePermit, PermitGuard, Permits};
 use crate::acquire::inspect::HeldKey;
 use crate::config::IntoConfig;
@@ -56,7 +56,7 @@ use crate::telemetry::stats::Stats;
 /// up to two seconds until pending releases complete, so that an exiting program leaves no key
 /// locked.
 #[derive(Clone)]
-pub struct Router(Arc<Home>);
+pub struct Router(Arc<BackgroundRuntime>);
 
 impl Router {
     /// Connects to a cluster, given a [`Config`](crate::Config) or server URLs.
@@ -74,7 +74,7 @@ impl Router {
     /// Like [`ringlock::Router::in_memory`](crate::Router::in_memory); and
     /// [`Error::Thread`].
     pub fn in_memory(nodes: usize) -> Result<Self, Error> {
-        Home::start(crate::Router::in_memory(nodes)).map(Self::at)
+        BackgroundRuntime::start(crate::Router::in_memory(nodes)).map(Self::at)
     }
 
     /// Connects to a cluster with the settings of `builder`.
@@ -82,10 +82,10 @@ impl Router {
     /// # Errors
     /// Like [`connect`](Self::connect).
     pub fn build(builder: RouterBuilder) -> Result<Self, Error> {
-        Home::start(builder.connect()).map(Self::at)
+        BackgroundRuntime::start(builder.connect()).map(Self::at)
     }
 
-    fn at(home: Home) -> Self {
+    fn at(home: BackgroundRuntime) -> Self {
         Self(Arc::new(home))
     }
 

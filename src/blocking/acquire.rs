@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::acquire::settings::settings;
 use crate::blocking::guard::{Guard, GuardSet};
-use crate::blocking::runtime::Home;
+use crate::blocking::runtime::BackgroundRuntime;
 use crate::blocking::permits::AcquirePermit;
 use crate::error::Error;
 use crate::lease::scoped::{Fallible, WithError, flatten, flatten_fallible};
@@ -17,7 +17,7 @@ use crate::proto::lease::IntoKey;
 #[derive(Debug)]
 pub struct Acquire {
     call: crate::Acquire,
-    home: Arc<Home>,
+    home: Arc<BackgroundRuntime>,
 }
 
 /// A builder for a blocking, all-or-nothing acquire of several keys. Set any options, then call
@@ -26,7 +26,7 @@ pub struct Acquire {
 #[derive(Debug)]
 pub struct AcquireAll {
     call: crate::AcquireAll,
-    home: Arc<Home>,
+    home: Arc<BackgroundRuntime>,
 }
 
 /// A builder for a blocking acquire of several independent keys. Set any options, then iterate over
@@ -35,14 +35,14 @@ pub struct AcquireAll {
 #[derive(Debug)]
 pub struct AcquireMany<K> {
     call: crate::AcquireMany<K>,
-    home: Arc<Home>,
+    home: Arc<BackgroundRuntime>,
 }
 
 /// Defines the constructor of each builder.
 macro_rules! calls {
     ($([$($generic:ident)?] $owner:ident;)*) => {$(
         impl$(<$generic>)? $owner$(<$generic>)? {
-            pub(super) fn new(home: &Arc<Home>, call: crate::$owner$(<$generic>)?) -> Self {
+            pub(super) fn new(home: &Arc<BackgroundRuntime>, call: crate::$owner$(<$generic>)?) -> Self {
                 let home = Arc::clone(home);
                 Self { call, home }
             }
@@ -216,7 +216,7 @@ impl<K: IntoKey + Clone + Send + 'static> IntoIterator for AcquireMany<K> {
 pub struct Outcomes<K> {
     /// `None` once the router is closed.
     outcomes: Option<crate::Outcomes<K>>,
-    home: Arc<Home>,
+    home: Arc<BackgroundRuntime>,
 }
 
 impl<K: Send + 'static> Iterator for Outcomes<K> {

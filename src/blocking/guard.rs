@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::blocking::runtime::Home;
+use crate::blocking::runtime::BackgroundRuntime;
 use crate::error::{Error, Loss};
 use crate::lease::guard::Released;
 use crate::proto::lease::{Fence, Key};
@@ -29,11 +29,11 @@ pub struct GuardSet(Held<crate::GuardSet>);
 pub(super) struct Held<G> {
     /// Must be dropped first: dropping the last `home` waits for the release that this starts.
     pub(super) guard: Arc<G>,
-    pub(super) home: Arc<Home>,
+    pub(super) home: Arc<BackgroundRuntime>,
 }
 
 impl<G> Held<G> {
-    pub(super) fn new(home: &Arc<Home>, guard: G) -> Self {
+    pub(super) fn new(home: &Arc<BackgroundRuntime>, guard: G) -> Self {
         Self {
             guard: Arc::new(guard),
             home: Arc::clone(home),
@@ -61,7 +61,7 @@ impl<G> Held<G> {
 }
 
 impl Guard {
-    pub(super) fn new(home: &Arc<Home>, guard: crate::Guard) -> Self {
+    pub(super) fn new(home: &Arc<BackgroundRuntime>, guard: crate::Guard) -> Self {
         Self(Held::new(home, guard))
     }
 
@@ -124,7 +124,7 @@ impl Guard {
 }
 
 impl GuardSet {
-    pub(super) fn new(home: &Arc<Home>, guards: crate::GuardSet) -> Self {
+    pub(super) fn new(home: &Arc<BackgroundRuntime>, guards: crate::GuardSet) -> Self {
         Self(Held::new(home, guards))
     }
 

@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use crate::blocking::guard::Held;
-use crate::blocking::runtime::Home;
+use crate::blocking::runtime::BackgroundRuntime;
 use crate::error::{Error, Loss};
 use crate::lease::guard::Released;
 use crate::lease::scoped::{Fallible, WithError, flatten, flatten_fallible};
@@ -15,7 +15,7 @@ use crate::proto::lease::{Fence, Key};
 #[derive(Clone, Debug)]
 pub struct Permits {
     permits: crate::Permits,
-    home: Arc<Home>,
+    home: Arc<BackgroundRuntime>,
 }
 
 /// A builder for a blocking acquire of a permit. Set any options, then call [`lock`](Self::lock).
@@ -23,7 +23,7 @@ pub struct Permits {
 #[derive(Debug)]
 pub struct AcquirePermit {
     pub(super) call: crate::AcquirePermit,
-    pub(super) home: Arc<Home>,
+    pub(super) home: Arc<BackgroundRuntime>,
 }
 
 /// A held permit. It derefs to the async [`ringlock::PermitGuard`](crate::PermitGuard),
@@ -34,7 +34,7 @@ pub struct AcquirePermit {
 pub struct PermitGuard(Held<crate::PermitGuard>);
 
 impl Permits {
-    pub(super) fn new(home: &Arc<Home>, permits: crate::Permits) -> Self {
+    pub(super) fn new(home: &Arc<BackgroundRuntime>, permits: crate::Permits) -> Self {
         let home = Arc::clone(home);
         Self { permits, home }
     }

@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::router::Router;
 
 /// An async router and the background thread that runs its tasks. The thread stops on drop.
-pub(super) struct Home {
+pub(super) struct BackgroundRuntime {
     pub(super) router: Router,
     thread: Thread,
 }
@@ -22,7 +22,7 @@ struct Thread {
     end: Option<oneshot::Sender<()>>,
 }
 
-impl Home {
+impl BackgroundRuntime {
     /// Starts the thread, and connects the router there.
     pub(super) fn start(
         connecting: impl Future<Output = Result<Router, Error>> + Send + 'static,
@@ -83,7 +83,7 @@ impl Thread {
     }
 }
 
-impl Drop for Home {
+impl Drop for BackgroundRuntime {
     fn drop(&mut self) {
         if self.router.check_origin().is_err() {
             // The thread exists only in the parent. Waking it could deadlock, because its queue may
@@ -96,7 +96,7 @@ impl Drop for Home {
     }
 }
 
-impl fmt::Debug for Home {
+impl fmt::Debug for BackgroundRuntime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.router.fmt(f)
     }
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn a_call_on_the_routers_own_thread_does_not_wait_for_itself() {
-        let home = || Arc::new(Home::start(Router::in_memory(1)).unwrap());
+        let home = || Arc::new(BackgroundRuntime::start(Router::in_memory(1)).unwrap());
         let (outer, inner) = (home(), home());
         let own = Arc::clone(&outer);
         let nested = outer.run(async move { (own.run(async {}), inner.run(async {})) });
