@@ -74,7 +74,7 @@ impl Router {
     /// Like [`ringlock::Router::in_memory`](crate::Router::in_memory); and
     /// [`Error::Thread`].
     pub fn in_memory(nodes: usize) -> Result<Self, Error> {
-        BackgroundRuntime::start(crate::Router::in_memory(nodes)).map(Self::at)
+        BackgroundRuntime::start(crate::Router::in_memory(nodes)).map(Self::from_runtime)
     }
 
     /// Connects to a cluster with the settings of `builder`.
@@ -82,10 +82,10 @@ impl Router {
     /// # Errors
     /// Like [`connect`](Self::connect).
     pub fn build(builder: RouterBuilder) -> Result<Self, Error> {
-        BackgroundRuntime::start(builder.connect()).map(Self::at)
+        BackgroundRuntime::start(builder.connect()).map(Self::from_runtime)
     }
 
-    fn at(home: BackgroundRuntime) -> Self {
+    fn from_runtime(home: BackgroundRuntime) -> Self {
         Self(Arc::new(home))
     }
 
