@@ -15,7 +15,7 @@ use crate::proto::lease::{Fence, Key};
 ///
 /// Dropping the guard releases the lease in the background.
 #[must_use = "dropping a guard releases its lease"]
-pub struct Guard(Held<crate::Guard>);
+pub struct Guard(SharedGuard<crate::Guard>);
 
 /// Leases on several keys, held together. Derefs to the async
 /// [`ringlock::GuardSet`](crate::GuardSet) for the non-blocking methods, such as `fence` and
@@ -23,16 +23,16 @@ pub struct Guard(Held<crate::Guard>);
 ///
 /// Dropping the set releases all leases in the background.
 #[must_use = "dropping a guard set releases its leases"]
-pub struct GuardSet(Held<crate::GuardSet>);
+pub struct GuardSet(SharedGuard<crate::GuardSet>);
 
 /// An async guard, shared with any call that is running on the background thread.
-pub(super) struct Held<G> {
+pub(super) struct SharedGuard<G> {
     /// Must be dropped first: dropping the last `home` waits for the release that this starts.
     pub(super) guard: Arc<G>,
     pub(super) home: Arc<BackgroundRuntime>,
 }
 
-impl<G> Held<G> {
+impl<G> SharedGuard<G> {
     pub(super) fn new(home: &Arc<BackgroundRuntime>, guard: G) -> Self {
         Self {
             guard: Arc::new(guard),
@@ -62,7 +62,7 @@ impl<G> Held<G> {
 
 impl Guard {
     pub(super) fn new(home: &Arc<BackgroundRuntime>, guard: crate::Guard) -> Self {
-        Self(Held::new(home, guard))
+        Self(SharedGuard::new(home, guard))
     }
 
     /// Blocks until the lease ends, and returns the reason; see
@@ -125,7 +125,7 @@ impl Guard {
 
 impl GuardSet {
     pub(super) fn new(home: &Arc<BackgroundRuntime>, guards: crate::GuardSet) -> Self {
-        Self(Held::new(home, guards))
+        Self(SharedGuard::new(home, guards))
     }
 
     /// Blocks until one of the leases ends, and returns its key and the reason; see
