@@ -229,7 +229,7 @@ async fn establish(
     registry: Arc<NodeRegistry>,
 ) -> Result<Router, Error> {
     // Close the nodes if this future fails or is dropped before a router owns them.
-    let closing = Closing(Some(Arc::clone(&registry)));
+    let closing = CloseOnDrop(Some(Arc::clone(&registry)));
     let (view, handles) = connect::establish(&mut options, &registry).await?;
     let reserved = config
         .router
@@ -261,15 +261,15 @@ async fn establish(
 }
 
 /// Closes the nodes if no router takes ownership.
-struct Closing(Option<Arc<NodeRegistry>>);
+struct CloseOnDrop(Option<Arc<NodeRegistry>>);
 
-impl Closing {
+impl CloseOnDrop {
     fn disarm(mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for Closing {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         if let Some(registry) = &self.0 {
             registry.close();
