@@ -334,7 +334,7 @@ impl Error {
             | Self::Unconfirmed { .. }
             | Self::TooSlow { .. }
             | Self::Unreachable { .. } => true,
-            Self::InitRefused(cause) => cause.may_pass(),
+            Self::InitRefused(cause) => cause.is_transient(),
             Self::TimedOut { last, .. } => last.is_transient(),
             _ => false,
         }
