@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::error::phrases::{Named, whole_millis};
+use crate::error::phrases::{HolderName, whole_millis};
 use crate::proto::lease::Holder;
 use crate::proto::node::message::{NodeError, NodeErrorKind, ViewId};
 use crate::proto::operation::machine::Refusal;
@@ -97,7 +97,7 @@ impl From<Refusal> for Cause {
 impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Held(holder) => write!(f, "held by {}", Named(holder.as_ref())),
+            Self::Held(holder) => write!(f, "held by {}", HolderName(holder.as_ref())),
             Self::Gone => f.write_str(
                 "no longer has its entry: it was released by force, deleted, flushed or evicted, or the server's clock was stepped",
             ),

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use crate::proto::lease::Holder;
 
-pub(super) struct Named<'a>(pub(super) Option<&'a Holder>);
+pub(super) struct HolderName<'a>(pub(super) Option<&'a Holder>);
 
-impl fmt::Display for Named<'_> {
+impl fmt::Display for HolderName<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Some(holder) => holder.fmt(f),

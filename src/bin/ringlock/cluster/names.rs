@@ -32,7 +32,7 @@ pub(super) fn take_over(view: &View, server_reports: &mut [ServerReport<'_>]) {
 
 impl ClusterSnapshot<'_> {
     /// Returns the configuration with the cluster's node names and the adopted key prefix.
-    pub(crate) fn named(&self, config: &Config) -> Config {
+    pub(crate) fn with_cluster_names(&self, config: &Config) -> Config {
         let mut config = match &self.view {
             Some(view) => key_prefix::adopted(config, view.topology()),
             None => config.clone(),
@@ -49,7 +49,7 @@ impl ClusterSnapshot<'_> {
     /// Returns the ways in which the cluster is less safe than configured.
     pub(crate) fn shortfall(&self, config: &Config) -> Option<Shortfall> {
         let view = self.view.as_ref()?;
-        let mut configured = self.named(config).layout();
+        let mut configured = self.with_cluster_names(config).layout();
         for node in &mut configured.nodes {
             let mut reports = self.server_reports.iter();
             if let Some(report) = reports.find(|report| report.name == node.name) {

@@ -138,7 +138,7 @@ async fn served(config: &Config) -> Result<Option<Begun>, Failure> {
         return Ok(None);
     };
     let differences = snapshot
-        .named(config)
+        .with_cluster_names(config)
         .differences(view.next().unwrap_or(view.topology()));
     if differences.is_empty() {
         return Ok(Some(Begun::from_view(view)));

@@ -282,7 +282,7 @@ pub(super) fn together(config: &Config, snapshot: &ClusterSnapshot<'_>, report: 
         |until| epoch_ahead_text(&until),
     );
     report.ok("fences", None, fences);
-    let config = snapshot.named(config);
+    let config = snapshot.with_cluster_names(config);
     let topologies = [Some(view.topology()), view.next()];
     let differences = topologies.into_iter().flatten();
     let mut differences: Vec<_> = differences.map(|one| config.differences(one)).collect();
