@@ -13,7 +13,7 @@ use crate::config::source_text::append_source;
 pub(crate) use crate::error::node_cause::Causes;
 pub use crate::error::node_cause::{Cause, KeptOut, NodeCause};
 pub(crate) use crate::error::phrases::whole_millis;
-use crate::error::phrases::{Effort, FirstEnd, For, HolderName, Needed, Reached};
+use crate::error::phrases::{Effort, FirstEnd, RemainingTime, HolderName, Needed, Reached};
 #[doc(inline)]
 pub use crate::proto::lease::Loss;
 use crate::proto::lease::{HandedOverError, Holder, Key, KeyError, TtlError};
@@ -41,7 +41,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 pub enum Error {
     /// Another client holds the key. A call that waits returns this inside
     /// [`TimedOut`](Self::TimedOut).
-    #[error("{key} is held by {}{}", HolderName(holder.as_ref()), For(*remaining, holder.as_ref()))]
+    #[error("{key} is held by {}{}", HolderName(holder.as_ref()), RemainingTime(*remaining, holder.as_ref()))]
     Contended {
         /// The key to lock.
         key: Key,

@@ -16,9 +16,9 @@ impl fmt::Display for HolderName<'_> {
     }
 }
 
-pub(super) struct For<'a>(pub(super) Option<Duration>, pub(super) Option<&'a Holder>);
+pub(super) struct RemainingTime<'a>(pub(super) Option<Duration>, pub(super) Option<&'a Holder>);
 
-impl fmt::Display for For<'_> {
+impl fmt::Display for RemainingTime<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.1.is_some_and(Holder::never_expires) {
             return f.write_str(
