@@ -13,7 +13,7 @@ use crate::config::source_text::append_source;
 pub(crate) use crate::error::node_cause::Causes;
 pub use crate::error::node_cause::{Cause, KeptOut, NodeCause};
 pub(crate) use crate::error::phrases::whole_millis;
-use crate::error::phrases::{Effort, FirstEnd, RemainingTime, HolderName, Needed, Reached};
+use crate::error::phrases::{Effort, FirstExpiry, RemainingTime, HolderName, Needed, Reached};
 #[doc(inline)]
 pub use crate::proto::lease::Loss;
 use crate::proto::lease::{HandedOverError, Holder, Key, KeyError, TtlError};
@@ -71,7 +71,7 @@ pub enum Error {
     #[error(
         "{key}: too few of its {permits} permits are free; {} has one{}",
         HolderName(holder.as_ref()),
-        FirstEnd(*remaining)
+        FirstExpiry(*remaining)
     )]
     Exhausted {
         /// The semaphore.

@@ -31,9 +31,9 @@ impl fmt::Display for RemainingTime<'_> {
     }
 }
 
-pub(super) struct FirstEnd(pub(super) Option<Duration>);
+pub(super) struct FirstExpiry(pub(super) Option<Duration>);
 
-impl fmt::Display for FirstEnd {
+impl fmt::Display for FirstExpiry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.map_or(Ok(()), |span| {
             write!(f, ", and the first expires within {:?}", whole_millis(span))
