@@ -13,7 +13,7 @@ use crate::config::source_text::append_source;
 pub(crate) use crate::error::node_cause::Causes;
 pub use crate::error::node_cause::{Cause, KeptOut, NodeCause};
 pub(crate) use crate::error::phrases::whole_millis;
-use crate::error::phrases::{Effort, FirstExpiry, RemainingTime, HolderName, Needed, Reached};
+use crate::error::phrases::{AttemptSummary, FirstExpiry, RemainingTime, HolderName, Needed, Reached};
 #[doc(inline)]
 pub use crate::proto::lease::Loss;
 use crate::proto::lease::{HandedOverError, Holder, Key, KeyError, TtlError};
@@ -347,7 +347,7 @@ fn gave_up(
     last: &Error,
     f: &mut fmt::Formatter<'_>,
 ) -> fmt::Result {
-    write!(f, "gave up after {}", Effort(*attempts, *waited))?;
+    write!(f, "gave up after {}", AttemptSummary(*attempts, *waited))?;
     append_source(f, last)
 }
 

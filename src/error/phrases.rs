@@ -68,9 +68,9 @@ impl fmt::Display for Reached {
 }
 
 /// The number of attempts and the time that a call spent before it gave up.
-pub(super) struct Effort(pub(super) u32, pub(super) Duration);
+pub(super) struct AttemptSummary(pub(super) u32, pub(super) Duration);
 
-impl fmt::Display for Effort {
+impl fmt::Display for AttemptSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let waited = whole_millis(self.1);
         match self.0 {
