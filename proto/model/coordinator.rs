@@ -170,8 +170,8 @@ impl Explored {
         let mut coordinator = (*world.coordinators[who]).clone();
         let mut everybody: Vec<usize> = Vec::new();
         // A newer view may have more nodes.
-        while everybody.len() < coordinator.transition.everybody().len() {
-            let names = coordinator.transition.everybody();
+        while everybody.len() < coordinator.transition.nodes_to_poll().len() {
+            let names = coordinator.transition.nodes_to_poll();
             everybody = names.iter().map(|n| home_of(n)).collect();
             for &node in &everybody {
                 if let Some(status) = self.status(world, node)

@@ -77,7 +77,7 @@ impl<'a> Recovery<'a> {
         self.start_again();
         let mut now = mutations::coordinator_clock(0);
         for _ in 0..MAX_RECOVERY_STEPS {
-            for name in self.transition.everybody() {
+            for name in self.transition.nodes_to_poll() {
                 let status = faults::status(&self.nodes[home_of(&name)]);
                 self.transition.saw(now, &name, Some(status));
             }

@@ -98,7 +98,7 @@ impl<'a> Executor<'a> {
     ) -> Result<Report, RebalanceError> {
         loop {
             self.rebalancer.leases.lifecycle().check()?;
-            let (view, handles) = (Arc::clone(self.transition.view()), self.everybody()?);
+            let (view, handles) = (Arc::clone(self.transition.view()), self.all_handles()?);
             let snapshot = ClusterSnapshot::poll_for_successor(&handles, &view).await;
             if let Some(newer) = snapshot.successor(&view).await {
                 self.follow(newer, &handles)?;
@@ -165,7 +165,7 @@ impl<'a> Executor<'a> {
     }
 
     /// Returns handles for the current members and for the nodes that are joining.
-    fn everybody(&self) -> Result<Vec<NodeHandle>, RebalanceError> {
+    fn all_handles(&self) -> Result<Vec<NodeHandle>, RebalanceError> {
         let registry = self.rebalancer.leases.membership.registry();
         let view = Arc::clone(self.transition.view());
         let goal = match &self.goal {

@@ -189,7 +189,7 @@ impl Transition {
     }
 
     /// Returns the names of all nodes to poll: the members and the joining nodes.
-    pub fn everybody(&self) -> BTreeSet<String> {
+    pub fn nodes_to_poll(&self) -> BTreeSet<String> {
         let newcomers = self.newcomers().into_iter();
         let members = self.view.members().map(|node| node.name.clone());
         members.chain(newcomers).collect()
@@ -363,7 +363,7 @@ impl Transition {
     /// needs a new nonce (M1).
     fn requests(&self, fresh: &mut impl FnMut() -> Nonce) -> Vec<(String, Request)> {
         let mut requests = Vec::new();
-        for name in self.everybody() {
+        for name in self.nodes_to_poll() {
             let Some(status) = self.status(&name).filter(|_| !self.has_refused(&name)) else {
                 continue;
             };
@@ -818,7 +818,7 @@ mod tests {
     #[test]
     fn the_nodes_are_the_members_and_those_of_the_goal() {
         let everybody = |goal, view| {
-            let everybody = Transition::new(goal, Arc::new(view)).everybody();
+            let everybody = Transition::new(goal, Arc::new(view)).nodes_to_poll();
             everybody.into_iter().collect::<String>()
         };
         assert_eq!(everybody(Goal::Keep, stable(4, &OLD)), "abc");

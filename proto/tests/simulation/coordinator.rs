@@ -272,7 +272,7 @@ impl Coordinator {
 
     pub(crate) fn look(&mut self, core: &mut Core) {
         self.seen.clear();
-        let names = self.transition.iter().flat_map(Transition::everybody);
+        let names = self.transition.iter().flat_map(Transition::nodes_to_poll);
         let requests = names.map(|name| (index_of(&name), Request::Status));
         let requests = requests.collect();
         self.ask(core, Stage::Observe, requests);
