@@ -145,7 +145,7 @@ impl Rebalancer {
             abandoned,
         } = self.assessment(abandoned, changes).await?;
         let snapshot = ClusterSnapshot::poll_all(&left).await;
-        check_heard(&left, &snapshot)?;
+        check_all_replied(&left, &snapshot)?;
         if let Some(view) = snapshot
             .newest()
             .filter(|view| view.epoch > before.id().epoch)
@@ -175,7 +175,7 @@ impl Rebalancer {
                 return Err(RebalanceError::Blocked { nodes });
             }
             Outcome::Interrupted | Outcome::NeedsOperator(_) => {
-                check_heard(&left, &ClusterSnapshot::poll_all(&left).await)?;
+                check_all_replied(&left, &ClusterSnapshot::poll_all(&left).await)?;
                 return Err(RebalanceError::Superseded { view: before.id() });
             }
         };
@@ -226,7 +226,7 @@ impl Rebalancer {
             .collect();
         // Every process quarantines the servers in the same order.
         left.sort_by(|a, b| a.name.cmp(&b.name));
-        check_heard(&left, &snapshot)?;
+        check_all_replied(&left, &snapshot)?;
         Ok(Assessment {
             goal: Goal::force(&before, topology),
             before,
@@ -300,7 +300,7 @@ fn sets_default_replicas(change: &Change) -> bool {
 }
 
 /// Fails unless every remaining node in `left` has responded.
-fn check_heard(left: &[NodeHandle], snapshot: &ClusterSnapshot<'_>) -> Result<(), RebalanceError> {
+fn check_all_replied(left: &[NodeHandle], snapshot: &ClusterSnapshot<'_>) -> Result<(), RebalanceError> {
     let nodes: Vec<_> = left
         .iter()
         .filter(|handle| snapshot.status(&handle.name).is_none())
