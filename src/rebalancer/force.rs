@@ -200,7 +200,7 @@ impl Rebalancer {
         let view_nodes = self.leases.nodes();
         let before = Arc::clone(&view_nodes.view);
         let abandoned: BTreeSet<String> = abandoned.into_iter().collect();
-        let topology = remainder(&before, &abandoned, changes)?;
+        let topology = remaining_topology(&before, &abandoned, changes)?;
         let snapshot = ClusterSnapshot::poll_all(view_nodes.handles()).await;
         let answering = snapshot.answers().map(|(handle, _)| handle);
         let answering: Vec<NodeHandle> = answering
@@ -252,7 +252,7 @@ async fn stop_abandoned(answering: &[NodeHandle]) {
 /// During a membership change, the result is based on the new topology. If that result is invalid,
 /// the old topology is used instead, provided that none of the old topology's nodes or all of the
 /// new topology's nodes are abandoned.
-fn remainder(
+fn remaining_topology(
     before: &View,
     abandoned: &BTreeSet<String>,
     changes: impl IntoIterator<Item = Change>,
