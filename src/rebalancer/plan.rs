@@ -20,7 +20,7 @@ use crate::proto::time::outwait;
 
 /// The newest supported format version of a plan. A plan has the same format version as the view
 /// documents that it produces.
-const PLAN_FORM: u32 = DOCUMENT_FORM;
+const PLAN_FORMAT_VERSION: u32 = DOCUMENT_FORM;
 
 /// The maximum length of a displayed parse error, in bytes. The error may quote the plan.
 const MAX_DETAIL: usize = 300;
@@ -143,9 +143,9 @@ impl Plan {
         let Form {
             ringlock_plan: form,
         } = serde_json::from_str(text).map_err(quoted)?;
-        if !(1..=PLAN_FORM).contains(&form) {
+        if !(1..=PLAN_FORMAT_VERSION).contains(&form) {
             return Err(unreadable(format!(
-                "it has format version {form}, but this version of ringlock reads format version {PLAN_FORM}: make a new plan with this version"
+                "it has format version {form}, but this version of ringlock reads format version {PLAN_FORMAT_VERSION}: make a new plan with this version"
             )));
         }
         let plan: Self = serde_json::from_str(text).map_err(quoted)?;
