@@ -27,7 +27,7 @@ const MAX_DETAIL: usize = 300;
 
 /// The version field, which plans of every format version have.
 #[derive(Deserialize)]
-struct Form {
+struct FormatVersion {
     ringlock_plan: u32,
 }
 
@@ -140,7 +140,7 @@ impl Plan {
             return Err(unreadable(remedy.into()));
         }
         // Check the version first, so that a newer format is not reported as an unknown field.
-        let Form {
+        let FormatVersion {
             ringlock_plan: form,
         } = serde_json::from_str(text).map_err(quoted)?;
         if !(1..=PLAN_FORMAT_VERSION).contains(&form) {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use ringlock_ring::{NodeIndex, Ring};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use self::document::{ChangeRecord, Document, Form};
+use self::document::{ChangeRecord, Document, VersionHeader};
 use crate::escape::for_display;
 use crate::lease::{EPOCH_LIMIT, Key};
 use crate::membership::topology::{Layout, Node, RingPosition, Topology, TopologyError};
@@ -161,7 +161,7 @@ impl View {
         }
         // Check the format version first, so that a newer version's fields are not reported as
         // corruption.
-        let Form { ringlock: form } =
+        let VersionHeader { ringlock: form } =
             serde_json::from_str(text).map_err(|error| damaged(id, &error))?;
         if !(1..=DOCUMENT_FORM).contains(&form) {
             return Err(TopologyError::Form {

@@ -20,7 +20,7 @@ pub(super) struct Document<'a> {
 
 /// The part that the documents of all versions share.
 #[derive(Deserialize)]
-pub(super) struct Form {
+pub(super) struct VersionHeader {
     pub(super) ringlock: u32,
 }
 
