@@ -97,7 +97,7 @@ impl Plan {
         Ok(Self {
             ringlock_plan: from.form().max(to.form()),
             parent: view.id(),
-            moves: consequences(&from, &to)?,
+            moves: validated_moves(&from, &to)?,
             from,
             to,
             fenced: BTreeSet::new(),
@@ -149,7 +149,7 @@ impl Plan {
             )));
         }
         let plan: Self = serde_json::from_str(text).map_err(quoted)?;
-        let consequences = consequences(&plan.from, &plan.to);
+        let consequences = validated_moves(&plan.from, &plan.to);
         if consequences.map_err(|error| unreadable(error.to_string()))? != plan.moves {
             return Err(unreadable(
                 "it was modified: its key movements do not match its topologies; make a new plan"
@@ -218,7 +218,7 @@ fn only_in<'t>(one: &'t Topology, other: &'t Topology) -> impl Iterator<Item = &
 }
 
 /// Validates the new topology, and returns the keys that move.
-fn consequences(from: &Topology, to: &Topology) -> Result<Vec<Moves>, ConfigError> {
+fn validated_moves(from: &Topology, to: &Topology) -> Result<Vec<Moves>, ConfigError> {
     bounded("router.max_ttl", to.max_ttl())?;
     bounded("router.view_lease", to.view_lease())?;
     // The rest is checked when the view takes effect.
