@@ -47,7 +47,7 @@ impl Rebalancer {
             .run(&mut progress)
             .await?;
         let view = self.leases.membership.read(|nodes| Arc::clone(&nodes.view));
-        if are_back(&view_nodes.view, &view) {
+        if has_readmissions(&view_nodes.view, &view) {
             self.renewed(&view, &mut report, progress).await?;
         }
         Ok(report)
@@ -82,7 +82,7 @@ impl Rebalancer {
 
 /// Returns true if members were readmitted since `before`, and quorum leases must be restored on
 /// them. If every nonce has changed, the cluster was bootstrapped and no earlier lease survives.
-fn are_back(before: &View, view: &View) -> bool {
+fn has_readmissions(before: &View, view: &View) -> bool {
     let (old, new) = (before.nonces(), view.nonces());
     let stayed = new
         .iter()
