@@ -48,13 +48,13 @@ impl Rebalancer {
             .await?;
         let view = self.leases.membership.read(|nodes| Arc::clone(&nodes.view));
         if has_readmissions(&view_nodes.view, &view) {
-            self.renewed(&view, &mut report, progress).await?;
+            self.wait_for_renewals(&view, &mut report, progress).await?;
         }
         Ok(report)
     }
 
     /// Waits `max_ttl`, so that keep-alive restores held leases on the readmitted nodes (M6).
-    async fn renewed(
+    async fn wait_for_renewals(
         &self,
         view: &View,
         report: &mut Report,
