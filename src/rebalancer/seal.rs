@@ -70,7 +70,7 @@ impl Rebalancer {
         progress: impl FnMut(&Progress),
     ) -> Result<(), RebalanceError> {
         let nodes = nodes.into_iter().collect();
-        self.take_turn(nodes, None, progress).await.map(drop)
+        self.wait_and_seal(nodes, None, progress).await.map(drop)
     }
 
     /// Seals nodes for a planned restart. Returns once their server can restart or fail over
@@ -117,10 +117,10 @@ impl Rebalancer {
         if named.is_empty() {
             return Err(RebalanceError::NoNodes);
         }
-        self.take_turn(named, timeout, progress).await
+        self.wait_and_seal(named, timeout, progress).await
     }
 
-    async fn take_turn(
+    async fn wait_and_seal(
         &self,
         named: BTreeSet<String>,
         timeout: Option<Duration>,

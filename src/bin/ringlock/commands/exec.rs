@@ -236,7 +236,7 @@ async fn attempt(
         signal = signals.end() => return Ok(ExitCode::from(killed_by(signal.as_raw()))),
     };
     loop {
-        let turn = take_turn(options, &router, supervisor, &mut signals).await;
+        let turn = run_round(options, &router, supervisor, &mut signals).await;
         let is_next = options.run_mode == RunMode::Terms && !signals.are_final();
         if let Ok(Turn::Over { granted, lost, .. }) = &turn
             && let Some(lost) = lost.as_ref().filter(|_| is_next)
@@ -270,7 +270,7 @@ enum Turn {
     },
 }
 
-async fn take_turn(
+async fn run_round(
     options: &Options,
     router: &Router,
     supervisor: Supervisor,
