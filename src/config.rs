@@ -231,14 +231,14 @@ impl RouterConfig {
     }
 
     /// Returns the prefix of ringlock's internal Redis keys.
-    fn own_state(&self) -> String {
+    fn state_prefix(&self) -> String {
         format!("{}!", self.namespace)
     }
 
     /// Returns the prefix of the lock keys that would collide with ringlock's internal keys, or
     /// `None` if `key_prefix` makes a collision impossible.
     pub(crate) fn reserved_keys(&self) -> Option<String> {
-        let own = self.own_state();
+        let own = self.state_prefix();
         own.strip_prefix(&self.key_prefix).map(Into::into)
     }
 }
@@ -473,7 +473,7 @@ impl Config {
                 remedy: "must be a word without spaces: it is the prefix of ringlock's metadata keys",
             });
         }
-        if self.router.key_prefix.starts_with(&self.router.own_state()) {
+        if self.router.key_prefix.starts_with(&self.router.state_prefix()) {
             return Err(ConfigError::Setting {
                 setting: "router.key_prefix",
                 value: format!("{:?}", self.router.key_prefix),
