@@ -431,8 +431,8 @@ impl Config {
             namespace,
             ..
         } = &self.router;
-        bounded("router.max_ttl", *max_ttl)?;
-        bounded("router.view_lease", *view_lease)?;
+        check_duration_range("router.max_ttl", *max_ttl)?;
+        check_duration_range("router.view_lease", *view_lease)?;
         Ttl::new(*ttl, *max_ttl).map_err(ConfigError::Ttl)?;
         RetainRules::from_config(self)?;
         if self.router.local_handoffs() > MAX_LOCAL_HANDOFFS {
@@ -496,7 +496,7 @@ impl Config {
 }
 
 /// Checks that a `max_ttl` or `view_lease` is between 100 ms and 24 hours.
-pub(crate) fn bounded(setting: &'static str, value: Duration) -> Result<(), ConfigError> {
+pub(crate) fn check_duration_range(setting: &'static str, value: Duration) -> Result<(), ConfigError> {
     if (Duration::from_millis(100)..=MAX_DURATION).contains(&value) {
         return Ok(());
     }

@@ -9,7 +9,7 @@ use ringlock_ring::{ReplicaSets, RingDiff, fraction};
 use serde::{Deserialize, Serialize};
 
 use super::RebalanceError;
-use crate::config::{ConfigError, OnDataLoss, bounded, text_file};
+use crate::config::{ConfigError, OnDataLoss, check_duration_range, text_file};
 use crate::proto::escape::for_display;
 use crate::proto::lease::Key;
 use crate::proto::membership::topology::{Node, PermitLimit, Topology, TopologyError};
@@ -219,8 +219,8 @@ fn only_in<'t>(one: &'t Topology, other: &'t Topology) -> impl Iterator<Item = &
 
 /// Validates the new topology, and returns the keys that move.
 fn validated_moves(from: &Topology, to: &Topology) -> Result<Vec<Moves>, ConfigError> {
-    bounded("router.max_ttl", to.max_ttl())?;
-    bounded("router.view_lease", to.view_lease())?;
+    check_duration_range("router.max_ttl", to.max_ttl())?;
+    check_duration_range("router.view_lease", to.view_lease())?;
     // The rest is checked when the view takes effect.
     View::stable(1, to.clone(), &nonces(to))?;
     Ok(moves(from, to)?)
