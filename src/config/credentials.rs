@@ -45,9 +45,9 @@ impl Config {
     /// Returns a handle for reloading the credentials of `name`, if the configuration came from a
     /// file that did not list that node.
     #[cfg(feature = "redis")]
-    pub(crate) fn later_login(&self, name: &str) -> Option<LaterLogin> {
+    pub(crate) fn later_login(&self, name: &str) -> Option<CredentialsFile> {
         let file = self.origin.path().filter(|_| self.named(name).is_none())?;
-        Some(LaterLogin {
+        Some(CredentialsFile {
             file: file.into(),
             node: name.into(),
         })
@@ -58,13 +58,13 @@ impl Config {
 /// loaded, so that running processes need no restart.
 #[cfg(feature = "redis")]
 #[derive(Clone, Debug)]
-pub(crate) struct LaterLogin {
+pub(crate) struct CredentialsFile {
     file: PathBuf,
     node: String,
 }
 
 #[cfg(feature = "redis")]
-impl LaterLogin {
+impl CredentialsFile {
     /// Reloads the file and returns the node's entry. An unreadable or invalid file gives `None`,
     /// because it may be in the middle of an update.
     pub(crate) fn reload(&self) -> Option<NodeConfig> {
@@ -74,7 +74,7 @@ impl LaterLogin {
 }
 
 #[cfg(feature = "redis")]
-impl fmt::Display for LaterLogin {
+impl fmt::Display for CredentialsFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "node {} in {}", self.node, self.file.display())
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::config::credentials::LaterLogin;
+use crate::config::credentials::CredentialsFile;
 use crate::config::{Config, NodeConfig, OnDataLoss, Password, TlsConfig};
 
 /// How acquires and releases are encoded, from what every server supports to
@@ -51,7 +51,7 @@ pub struct RedisOptions {
     /// 90 % of it, and at least two seconds.
     pub connect_timeout: Duration,
     /// Where to reload credentials from. They take precedence over `username` and `password`.
-    pub(crate) later_login: Option<LaterLogin>,
+    pub(crate) later_login: Option<CredentialsFile>,
     /// The configured setting, which applies until a view is known.
     pub(crate) on_data_loss: OnDataLoss,
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use parking_lot::Mutex;
 
-use crate::config::credentials::LaterLogin;
+use crate::config::credentials::CredentialsFile;
 use crate::config::node_url::{self, Endpoint, Login, NodeUrl};
 use crate::config::{Password, TlsConfig, substitute};
 use crate::node::redis::options::RedisOptions;
@@ -17,7 +17,7 @@ pub(crate) struct Address {
     pub(crate) username: Option<String>,
     pub(crate) password: Option<Password>,
     /// Where to reload the credentials from.
-    later_login: Option<LaterLogin>,
+    later_login: Option<CredentialsFile>,
     pub(crate) database: u64,
     pub(crate) tls: TlsConfig,
     /// The hosts of a Sentinel or Redis Cluster URL. Those servers report IP addresses, while
