@@ -45,7 +45,7 @@ impl Config {
     /// Returns a handle for reloading the credentials of `name`, if the configuration came from a
     /// file that did not list that node.
     #[cfg(feature = "redis")]
-    pub(crate) fn later_login(&self, name: &str) -> Option<CredentialsFile> {
+    pub(crate) fn credentials_file(&self, name: &str) -> Option<CredentialsFile> {
         let file = self.origin.path().filter(|_| self.named(name).is_none())?;
         Some(CredentialsFile {
             file: file.into(),

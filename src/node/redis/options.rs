@@ -93,7 +93,7 @@ impl RedisOptions {
             username: node.username.clone(),
             password: node.password.clone(),
             connect_timeout: config.router.connect_timeout,
-            later_login: config.later_login(&node.name),
+            later_login: config.credentials_file(&node.name),
             on_data_loss: config.router.on_data_loss,
         }
     }
