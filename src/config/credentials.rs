@@ -32,8 +32,8 @@ impl Config {
         node.durable = own.is_some_and(|own| own.durable);
         #[cfg(feature = "redis")]
         let _ = match own {
-            Some(own) => log_in(&mut node, own),
-            None => self.nodes.iter().any(|by| log_in(&mut node, by)),
+            Some(own) => copy_credentials(&mut node, own),
+            None => self.nodes.iter().any(|by| copy_credentials(&mut node, by)),
         };
         node
     }
@@ -83,7 +83,7 @@ impl fmt::Display for CredentialsFile {
 /// Copies the credentials of `by` to `node`. Returns true if `by` had any, or if the URL of `node`
 /// already contains credentials.
 #[cfg(feature = "redis")]
-fn log_in(node: &mut NodeConfig, by: &NodeConfig) -> bool {
+fn copy_credentials(node: &mut NodeConfig, by: &NodeConfig) -> bool {
     use crate::config::node_url::NodeUrl;
     use crate::config::substitute;
 
