@@ -37,7 +37,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         });
     }
     match read {
-        Ok(_) if is_in_pieces(text) => Err(format!(
+        Ok(_) if has_adjacent_numbers(text) => Err(format!(
             "{text:?} has two numbers in a row: write each number with its unit, \"1m 30s\""
         )),
         Ok(duration) => Ok(duration),
@@ -49,7 +49,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 
 /// Returns true if two numbers follow each other without a unit. A space is allowed as a thousands
 /// separator.
-fn is_in_pieces(text: &str) -> bool {
+fn has_adjacent_numbers(text: &str) -> bool {
     let digits = |word: &str| word.bytes().take_while(u8::is_ascii_digit).count();
     let words: Vec<&str> = text.split_whitespace().collect();
     words.windows(2).any(|pair| {
