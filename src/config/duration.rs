@@ -63,13 +63,13 @@ pub(super) fn serialize<S: Serializer>(span: &Duration, out: S) -> Result<S::Ok,
 }
 
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Duration, D::Error> {
-    input.deserialize_any(Text)
+    input.deserialize_any(DurationVisitor)
 }
 
 /// A visitor for duration strings. It also takes bare numbers, in order to suggest a unit.
-struct Text;
+struct DurationVisitor;
 
-impl Visitor<'_> for Text {
+impl Visitor<'_> for DurationVisitor {
     type Value = Duration;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
