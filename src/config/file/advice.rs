@@ -13,7 +13,7 @@ use crate::proto::escape::for_display;
 use crate::proto::confusables::is_unseen;
 
 /// Quote characters from word processors and other languages, which TOML does not accept.
-const CURLED: [char; 10] = ['“', '”', '„', '‟', '‘', '’', '‚', '«', '»', '`'];
+const TYPOGRAPHIC_QUOTES: [char; 10] = ['“', '”', '„', '‟', '‘', '’', '‚', '«', '»', '`'];
 
 /// The minimum similarity, from 0 to 1, at which a name counts as a typo of another.
 const MIN_SIMILARITY: f64 = 0.85;
@@ -117,7 +117,7 @@ impl<'t> Spot<'t> {
         }
         let advice = self.advice(example);
         let is_quoted = self.value.starts_with(['"', '\'']);
-        if self.value.starts_with(CURLED) {
+        if self.value.starts_with(TYPOGRAPHIC_QUOTES) {
             format!("`{name}` has typographic quotes: write {advice}")
         } else if is_quoted && self.value.contains('\\') {
             format!(
@@ -285,7 +285,7 @@ fn header(line: &str) -> Option<&str> {
 
 /// Strips quotes, a trailing comment and trailing separators from a value.
 fn bare(value: &str) -> &str {
-    let is_quote = |char: char| CURLED.contains(&char) || char == '"' || char == '\'';
+    let is_quote = |char: char| TYPOGRAPHIC_QUOTES.contains(&char) || char == '"' || char == '\'';
     let text = match value.strip_prefix(is_quote) {
         Some(text) => text.split(is_quote).next(),
         None => value.split('#').next(),
