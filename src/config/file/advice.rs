@@ -23,13 +23,13 @@ const MAX_ECHO_LEN: usize = 64;
 
 /// Creates the error for invalid TOML.
 pub(super) fn on_syntax(text: &str, error: &Error) -> ConfigError {
-    let spot = Spot::new(text, error);
+    let spot = ErrorLine::new(text, error);
     spot.error(spot.syntax(&sections(), error.message()))
 }
 
 /// Creates the error for valid TOML that is not a valid configuration.
 pub(super) fn on_setting(text: &str, error: &Error) -> ConfigError {
-    let spot = Spot::new(text, error);
+    let spot = ErrorLine::new(text, error);
     let (sections, problem) = (sections(), error.message());
     spot.error(match header(spot.line) {
         Some(name) => spot.section(&sections, name, problem),
@@ -38,7 +38,7 @@ pub(super) fn on_setting(text: &str, error: &Error) -> ConfigError {
 }
 
 /// The line that caused an error, split into section, key and value.
-struct Spot<'t> {
+struct ErrorLine<'t> {
     number: usize,
     line: &'t str,
     /// The section that the line is in; empty before the first one.
@@ -47,7 +47,7 @@ struct Spot<'t> {
     value: &'t str,
 }
 
-impl<'t> Spot<'t> {
+impl<'t> ErrorLine<'t> {
     fn new(text: &'t str, error: &Error) -> Self {
         let at = error.span().map_or(0, |span| span.start);
         let before = text.get(..at).unwrap_or(text).matches('\n').count();
