@@ -101,7 +101,7 @@ fn copy_credentials(node: &mut NodeConfig, by: &NodeConfig) -> bool {
         node.url.clone_from(&by.url);
         return true;
     };
-    let is_taken = NodeUrl::parse(&url).is_ok_and(|url| place.log_in_as(&url));
+    let is_taken = NodeUrl::parse(&url).is_ok_and(|url| place.copy_credentials_from(&url));
     if is_taken {
         node.url = place.with_logins();
     }

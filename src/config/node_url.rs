@@ -207,7 +207,7 @@ impl NodeUrl {
 
     /// Fills in missing server and Sentinel credentials from `other`. Returns true if any were
     /// copied.
-    pub(crate) fn log_in_as(&mut self, other: &Self) -> bool {
+    pub(crate) fn copy_credentials_from(&mut self, other: &Self) -> bool {
         let mut is_changed = false;
         let mut take = |own: &mut Option<Login>, other: &Option<Login>| {
             if own.is_none() && other.is_some() {
@@ -711,7 +711,7 @@ mod tests {
             prop_assert!(address.login.is_none());
             prop_assert_eq!(address.to_string(), url.to_string());
             let mut again = address;
-            let had_login = again.log_in_as(&url);
+            let had_login = again.copy_credentials_from(&url);
             prop_assert!(again == url);
             prop_assert_eq!(had_login, whole != url.to_string());
         }
