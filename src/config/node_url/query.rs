@@ -2,7 +2,7 @@
 
 /// Returns true if a query parameter is meant for other clients, such as a timeout, and can be
 /// ignored. Parameters that may carry credentials or select the data must not be ignored.
-fn is_foreign(name: &str) -> bool {
+fn is_ignorable(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let chooses = ["protocol", "tag", "db", "database"].contains(&&*name);
     let mut logins = ["user", "pass", "auth", "login", "secret", "token"].iter();
@@ -15,7 +15,7 @@ pub(crate) fn foreign_fields(url: &str) -> Vec<&str> {
     let names = query.split('&').filter_map(|field| field.split_once('='));
     let names = names.map(|(name, _)| name);
     names
-        .filter(|name| is_word(name) && is_foreign(name))
+        .filter(|name| is_word(name) && is_ignorable(name))
         .collect()
 }
 
@@ -34,7 +34,7 @@ impl<'a> Fields<'a> {
             {
                 return Err("has a cluster-wide setting: write on_data_loss under [router] or in the builder; only a URL that is given in place of a configuration may end in ?on_data_loss=continue".into());
             }
-            if is_foreign(name) {
+            if is_ignorable(name) {
                 continue;
             }
             if !known.contains(&name) {
