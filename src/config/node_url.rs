@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 pub(crate) use self::authority::{Endpoint, Login};
 use self::authority::{decoded, endpoint, login, split_login};
-pub(crate) use self::query::foreign_fields;
+pub(crate) use self::query::ignored_fields;
 use self::query::{Fields, check_protocol, is_word};
 
 /// The default port of a server.
@@ -530,14 +530,14 @@ mod tests {
     fn fields_for_other_clients_are_left_out() {
         let url = "redis://h:1/2?timeout=5s&protocol=3&ssl_cert_reqs=none&x";
         assert_eq!(parse(url).to_string(), "redis://h:1/2");
-        assert_eq!(foreign_fields(url), ["timeout", "ssl_cert_reqs"]);
+        assert_eq!(ignored_fields(url), ["timeout", "ssl_cert_reqs"]);
         let url = "unix:///s?db=5&timeout=5s&timeout=6s";
         assert_eq!(parse(url).to_string(), "unix:///s?db=5");
         // Ignoring these parameters would select the wrong data or user.
         for field in ["tag=a", "db=5", "database=5", "Auth=x", "username=me"] {
             let url = format!("redis://h?{field}");
             assert!(NodeUrl::parse(&url).is_err(), "{field}");
-            assert!(foreign_fields(&url).is_empty(), "{field}");
+            assert!(ignored_fields(&url).is_empty(), "{field}");
         }
     }
 

@@ -30,7 +30,7 @@ use self::tracking::Tracker;
 use super::{Interest, Node, RecallSink, ReplyTo, Watch};
 use crate::clock;
 use crate::clock::paused::RealTime;
-use crate::config::node_url::foreign_fields;
+use crate::config::node_url::ignored_fields;
 use crate::config::{Config, NodeConfig, OnDataLoss};
 use crate::node::wait_queue::WaitQueues;
 use crate::proto::lease::{Key, RecallId};
@@ -155,7 +155,7 @@ impl RedisNode {
 /// Parses the URL of a node that will be connected to.
 fn parse_address(url: &str, options: &RedisOptions) -> Result<Arc<Address>, String> {
     let address = Arc::new(Address::from_node(url, options)?);
-    let ignored = foreign_fields(url);
+    let ignored = ignored_fields(url);
     if !ignored.is_empty() {
         events::fields_ignored(&address, &ignored.join(", "));
     }

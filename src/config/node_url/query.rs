@@ -10,7 +10,7 @@ fn is_ignorable(name: &str) -> bool {
 }
 
 /// Returns the names of the query parameters that ringlock ignores in a valid URL.
-pub(crate) fn foreign_fields(url: &str) -> Vec<&str> {
+pub(crate) fn ignored_fields(url: &str) -> Vec<&str> {
     let (_, query) = url.split_once('?').unwrap_or_default();
     let names = query.split('&').filter_map(|field| field.split_once('='));
     let names = names.map(|(name, _)| name);
