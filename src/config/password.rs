@@ -109,7 +109,7 @@ impl Password {
 
     /// Describes the source of the credentials, for the error after a failed login.
     #[cfg(feature = "redis")]
-    pub(crate) fn whence(&self) -> String {
+    pub(crate) fn describe_source(&self) -> String {
         match &self.0 {
             Source::Written(_) => "user and password in the node's url".into(),
             Source::File(path) => format!("username, and the password in {}", path.display()),

@@ -32,7 +32,7 @@ pub(crate) struct CurrentLogin {
     pub(crate) username: Option<String>,
     pub(crate) password: Option<Password>,
     /// The source of the credentials, for error messages.
-    pub(crate) whence: String,
+    pub(crate) source: String,
 }
 
 /// Where to connect to.
@@ -115,11 +115,11 @@ impl Address {
     pub(crate) fn login(&self) -> Result<CurrentLogin, String> {
         let (username, password) = (self.username.clone(), self.password.clone());
         let Some(later) = &self.later_login else {
-            let whence = password.as_ref().map(Password::whence);
+            let whence = password.as_ref().map(Password::describe_source);
             return Ok(CurrentLogin {
                 username,
                 password,
-                whence: whence.unwrap_or_else(|| {
+                source: whence.unwrap_or_else(|| {
                     "the user, which has no password in the configuration".into()
                 }),
             });
@@ -128,7 +128,7 @@ impl Address {
             return Ok(CurrentLogin {
                 username,
                 password,
-                whence: format!(
+                source: format!(
                     "whether this user may log in, or configure another user for {later}: the file is reloaded for the next attempt"
                 ),
             });
@@ -145,7 +145,7 @@ impl Address {
         Ok(CurrentLogin {
             username: written.username,
             password: written.password,
-            whence: format!("user and password of {later}"),
+            source: format!("user and password of {later}"),
         })
     }
 

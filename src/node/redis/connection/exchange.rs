@@ -151,7 +151,7 @@ impl<'a> Exchange<'a> {
         };
         let mut refusal = None;
         for login in &logins.map_err(denied)? {
-            refusal = self.greet(Some((login, &current.whence))).await?;
+            refusal = self.greet(Some((login, &current.source))).await?;
             if refusal.is_none() {
                 break;
             }
