@@ -24,11 +24,11 @@ pub(crate) fn read(source: impl Read, longest: u64) -> io::Result<String> {
 /// Detects the encoding of `bytes` and decodes them.
 pub(crate) fn decode(mut bytes: Vec<u8>) -> Result<String, String> {
     let text = match bytes[..] {
-        [0xff, 0xfe, ..] => wide(&bytes[2..], u16::from_le_bytes),
-        [0xfe, 0xff, ..] => wide(&bytes[2..], u16::from_be_bytes),
+        [0xff, 0xfe, ..] => decode_utf16(&bytes[2..], u16::from_le_bytes),
+        [0xfe, 0xff, ..] => decode_utf16(&bytes[2..], u16::from_be_bytes),
         // UTF-16 without a BOM: the first character is ASCII, and UTF-8 text has no NUL bytes.
-        [1..=255, 0, ..] => wide(&bytes, u16::from_le_bytes),
-        [0, 1..=255, ..] => wide(&bytes, u16::from_be_bytes),
+        [1..=255, 0, ..] => decode_utf16(&bytes, u16::from_le_bytes),
+        [0, 1..=255, ..] => decode_utf16(&bytes, u16::from_be_bytes),
         _ => {
             if bytes.starts_with(b"\xef\xbb\xbf") {
                 bytes.drain(..3);
@@ -47,7 +47,7 @@ pub(crate) fn decode(mut bytes: Vec<u8>) -> Result<String, String> {
     })
 }
 
-fn wide(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
+fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
     let (pairs, rest) = bytes.as_chunks();
     let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
     match (String::from_utf16(&units), rest) {
