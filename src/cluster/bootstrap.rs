@@ -118,7 +118,7 @@ pub(crate) async fn run(
                 {
                     return Ok(Outcome::Interrupted);
                 }
-                return hand_out(*view, servers, &bootstrap).await;
+                return distribute(*view, servers, &bootstrap).await;
             }
             Step::Stop(reason) => return stopped(reason, servers),
         };
@@ -299,7 +299,7 @@ async fn adopts(view: &View, name: &str, servers: &[NodeHandle]) -> bool {
 }
 
 /// Sends the new view to its members.
-async fn hand_out(
+async fn distribute(
     view: View,
     servers: &[NodeHandle],
     bootstrap: &Bootstrap,

@@ -356,7 +356,7 @@ impl Reconciler {
         // P5: this router's leases cannot move to a joining node that denies its user, and would be
         // lost if the change completed.
         if let Some(view) = locked_out::take_back(view_nodes).await? {
-            return self.hand_out(view_nodes, view);
+            return self.distribute(view_nodes, view);
         }
         match self.consider(view_nodes, &snapshot) {
             // T1: the bootstrap needs its own nonce on every member. Quarantining a member here
@@ -405,7 +405,7 @@ impl Reconciler {
 
     /// Sends a view that this router's vote has decided to the nodes (V3), and returns the step
     /// that switches to it.
-    fn hand_out(&self, view_nodes: &ViewNodes, view: View) -> Result<NextStep, Error> {
+    fn distribute(&self, view_nodes: &ViewNodes, view: View) -> Result<NextStep, Error> {
         let next_step = self.follow(view)?;
         if let Some((view, handles)) = &next_step.newer {
             // P10: removed nodes get the view too, so that they can redirect outdated clients.
@@ -552,7 +552,7 @@ impl Reconciler {
                 // V2: the decided view may be another proposer's. Sending this router's proposal
                 // instead would create two views with the same epoch (S3).
                 driver::log_decided(before, &view);
-                self.hand_out(view_nodes, *view)
+                self.distribute(view_nodes, *view)
             }
             Vote::Overtaken => Ok(NextStep {
                 due: Some(clock::now() + MIN_POLL_INTERVAL),
