@@ -17,7 +17,7 @@ use crate::telemetry::events;
 ///
 /// The router's leases could not move to that node and would be lost. Any process may roll back a
 /// change at any time.
-pub(crate) async fn take_back(view_nodes: &ViewNodes) -> Result<Option<View>, Error> {
+pub(crate) async fn roll_back(view_nodes: &ViewNodes) -> Result<Option<View>, Error> {
     let Some(cause) = view_nodes.locked_out_by.get() else {
         return Ok(None);
     };

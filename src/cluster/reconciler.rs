@@ -355,7 +355,7 @@ impl Reconciler {
         observations::record(view_nodes, transition, &snapshot);
         // P5: this router's leases cannot move to a joining node that denies its user, and would be
         // lost if the change completed.
-        if let Some(view) = locked_out::take_back(view_nodes).await? {
+        if let Some(view) = locked_out::roll_back(view_nodes).await? {
             return self.distribute(view_nodes, view);
         }
         match self.consider(view_nodes, &snapshot) {
