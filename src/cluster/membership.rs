@@ -77,7 +77,7 @@ impl Membership {
     }
 
     /// Switches to `view`, whose members are `handles`, if it is newer.
-    pub(crate) fn move_up(&self, view: View, handles: Vec<NodeHandle>) {
+    pub(crate) fn advance_to(&self, view: View, handles: Vec<NodeHandle>) {
         let switching = self.switching.lock();
         let nodes = self.current.load_full();
         if nodes.view.id().epoch >= view.id().epoch {

@@ -217,7 +217,7 @@ impl Reconciler {
             };
             // Switch views before waking the callers, or they would retry under the stale view.
             if let Some((view, handles)) = next_step.newer {
-                self.move_up(view, handles);
+                self.advance_to(view, handles);
             }
             let Some(view_nodes) = self.view_nodes() else {
                 return;
@@ -265,7 +265,7 @@ impl Reconciler {
         match started {
             Ok(Ok(Outcome::Started(view))) => {
                 if let Ok(handles) = self.registry.members(&view) {
-                    self.move_up(*view, handles);
+                    self.advance_to(*view, handles);
                 }
             }
             Ok(Ok(Outcome::Refused(cause))) => {
@@ -292,9 +292,9 @@ impl Reconciler {
         true
     }
 
-    fn move_up(&self, view: View, handles: Vec<NodeHandle>) {
+    fn advance_to(&self, view: View, handles: Vec<NodeHandle>) {
         if let Some(membership) = self.membership.upgrade() {
-            membership.move_up(view, handles);
+            membership.advance_to(view, handles);
         }
     }
 

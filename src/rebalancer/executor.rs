@@ -192,7 +192,7 @@ impl<'a> Executor<'a> {
         let handles = membership.registry().members(&view)?;
         driver::broadcast_view(&view, &handles, &self.former);
         self.transition.moved(Arc::new(view.clone()));
-        membership.move_up(view, handles);
+        membership.advance_to(view, handles);
         Ok(())
     }
 

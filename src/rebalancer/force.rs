@@ -180,7 +180,7 @@ impl Rebalancer {
             }
         };
         let (to, members) = (view.id(), registry.members(&view)?);
-        membership.move_up(view, members);
+        membership.advance_to(view, members);
         Ok(Report {
             from: before.id(),
             to,

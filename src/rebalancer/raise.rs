@@ -86,7 +86,7 @@ impl Rebalancer {
             Vote::Decided(decided) => {
                 let members = self.leases.membership.registry().members(&decided)?;
                 driver::broadcast_view(&decided, &members, &[]);
-                self.leases.membership.move_up(*decided, members);
+                self.leases.membership.advance_to(*decided, members);
                 Ok(())
             }
             Vote::Overtaken => Err(RebalanceError::Superseded { view: view.id() }),
