@@ -33,7 +33,7 @@ impl Acquire {
         let rare = self.rare();
         let has_own_text = rare.label.is_some() || rare.note.is_some();
         match recall.is_some() || has_own_text {
-            false => Token::labelled(random, Arc::clone(self.leases.token_label.own())),
+            false => Token::labelled(random, Arc::clone(self.leases.token_label.local())),
             true => Token::recallable(random, self.holder_text().into_owned(), recall),
         }
     }

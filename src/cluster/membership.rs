@@ -72,7 +72,7 @@ impl Membership {
     }
 
     /// Takes ownership of the reconciler task, in order to abort it on drop.
-    pub(crate) fn own(&self, reconciler: JoinHandle<()>) {
+    pub(crate) fn set_reconciler(&self, reconciler: JoinHandle<()>) {
         *self.reconciler.lock() = Some(reconciler);
     }
 

@@ -125,7 +125,7 @@ pub(crate) fn start(membership: &Arc<Membership>, options: ConnectOptions) {
     let reconciler = Reconciler::new(membership, options);
     let refresh = Arc::clone(&reconciler.refresh);
     // However the task ends, close the signal so that no caller waits for a check forever.
-    membership.own(task::spawn(reconciler.run(), move || refresh.close()));
+    membership.set_reconciler(task::spawn(reconciler.run(), move || refresh.close()));
 }
 
 /// The result of a check.

@@ -21,13 +21,13 @@ impl ActiveCalls {
     /// Counts a call until the result is dropped. The call must check the lifecycle next.
     #[inline]
     pub(crate) fn enter(&self) -> ActiveCall<'_> {
-        self.entered.own().fetch_add(1, SeqCst);
+        self.entered.local().fetch_add(1, SeqCst);
         ActiveCall(self)
     }
 
     /// Stops counting a counted call until the result is dropped.
     pub(super) fn suspend(&self) -> Suspended<'_> {
-        self.left.own().fetch_add(1, SeqCst);
+        self.left.local().fetch_add(1, SeqCst);
         Suspended(self)
     }
 
@@ -45,7 +45,7 @@ pub(crate) struct ActiveCall<'a>(&'a ActiveCalls);
 impl Drop for ActiveCall<'_> {
     #[inline]
     fn drop(&mut self) {
-        self.0.left.own().fetch_add(1, SeqCst);
+        self.0.left.local().fetch_add(1, SeqCst);
     }
 }
 
@@ -54,6 +54,6 @@ pub(super) struct Suspended<'a>(&'a ActiveCalls);
 
 impl Drop for Suspended<'_> {
     fn drop(&mut self) {
-        self.0.entered.own().fetch_add(1, SeqCst);
+        self.0.entered.local().fetch_add(1, SeqCst);
     }
 }

@@ -67,7 +67,7 @@ struct Supply {
 impl TokenBits {
     /// Returns 128 unused random bits for a token that is created at `now`.
     pub(crate) fn next(&self, now: Instant) -> u128 {
-        self.0.own().lock().next(now, draw)
+        self.0.local().lock().next(now, draw)
     }
 }
 

@@ -21,7 +21,7 @@ impl<T> Striped<T> {
     }
 
     /// Returns the current thread's stripe. Threads are assigned round-robin.
-    pub(crate) fn own(&self) -> &T {
+    pub(crate) fn local(&self) -> &T {
         static THREADS: AtomicUsize = AtomicUsize::new(0);
         thread_local! {
             static STRIPE: usize = THREADS.fetch_add(1, Ordering::Relaxed) % STRIPES;

@@ -218,7 +218,7 @@ impl Counter {
     }
 
     pub(crate) fn add_one(&self) {
-        self.stripes.own().fetch_add(1, Ordering::Relaxed);
+        self.stripes.local().fetch_add(1, Ordering::Relaxed);
         self.metric.add_one();
     }
 

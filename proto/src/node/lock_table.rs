@@ -37,7 +37,7 @@ use std::sync::Arc;
 use self::member::Member;
 use crate::lease::{Key, Permit, Token, Ttl};
 use crate::membership::seal::seal_ballot;
-use crate::node::lock_table::entry::{Entry, Hold, Own};
+use crate::node::lock_table::entry::{Entry, Hold, ExtendResult};
 use crate::node::message::{
     Accepted, Ballot, FenceCounterId, IfMissing, Incarnation, NodeState, NodeStatus, Nonce,
     PriorState, Reply, Request, ViewId,
@@ -271,18 +271,18 @@ impl LockTable {
         let heals = if_missing == IfMissing::Recreate;
         let own = match self.entry(now, key) {
             Some(entry) => match entry.extend(token, now + ttl.get(), heals) {
-                Own::Excluded => return Reply::Lost(Some(entry.current_holder(now))),
+                ExtendResult::Excluded => return Reply::Lost(Some(entry.current_holder(now))),
                 own => own,
             },
             None if heals => {
                 self.insert(now, key, token, ttl);
-                Own::Made
+                ExtendResult::Made
             }
-            None => Own::Absent,
+            None => ExtendResult::Absent,
         };
         // N4, N5: only a token that has the entry raises the counter. A write-back relies on this
         // to prove that no other client was granted the key here (G5).
-        if own == Own::Absent {
+        if own == ExtendResult::Absent {
             return Reply::Lost(None);
         }
         let count = self.counters.get(&slot).copied().unwrap_or(0);
@@ -290,7 +290,7 @@ impl LockTable {
         if counter > count {
             self.counters.insert(slot, counter);
         }
-        if own == Own::Made {
+        if own == ExtendResult::Made {
             Reply::Made { counter }
         } else {
             Reply::Kept { counter }

@@ -34,7 +34,7 @@ pub(super) struct Readers {
 
 /// The result of extending an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Own {
+pub(super) enum ExtendResult {
     /// The token already held the key.
     Kept,
     /// The token was missing from the readers and has been added.
@@ -147,29 +147,29 @@ impl Entry {
 
     /// Extends the token's hold to `end`, or adds a missing reader if `heals` is set. An exclusive
     /// holder's token in shared mode downgrades the holder to a reader (W5).
-    pub(super) fn extend(&mut self, token: &Token, end: Instant, heals: bool) -> Own {
+    pub(super) fn extend(&mut self, token: &Token, end: Instant, heals: bool) -> ExtendResult {
         let is_shared = token.mode().is_shared();
         match self {
             Self::Exclusive(hold) => {
                 if !hold.raise(token, end) {
-                    return Own::Excluded;
+                    return ExtendResult::Excluded;
                 }
                 if is_shared {
                     *self = Self::new(token, hold.expires.unwrap_or(end));
                 }
-                Own::Kept
+                ExtendResult::Kept
             }
-            Self::Shared(_) if !is_shared => Own::Excluded,
+            Self::Shared(_) if !is_shared => ExtendResult::Excluded,
             Self::Shared(readers) => {
                 if readers.raise(token, end) {
-                    return Own::Kept;
+                    return ExtendResult::Kept;
                 }
                 // W3: an intent does not block healing, because this reader already holds a lease.
                 if heals {
                     readers.join(token, end);
-                    return Own::Made;
+                    return ExtendResult::Made;
                 }
-                Own::Absent
+                ExtendResult::Absent
             }
         }
     }
@@ -286,14 +286,14 @@ mod tests {
         for other in [writer.clone(), waiting(7, 1)] {
             let mut entry = Entry::new(&reader(1), at(9));
             assert!(!entry.admits(at(0), &other, at(9)));
-            assert_eq!(entry.extend(&other, at(9), true), Own::Excluded);
+            assert_eq!(entry.extend(&other, at(9), true), ExtendResult::Excluded);
             assert_eq!(entry.release(&other), (Reply::Missing, false));
             assert_eq!(holders(&entry, at(0)), [(1, at(9))]);
         }
         let mut entry = Entry::new(&writer, at(9));
         assert!(!entry.admits(at(0), &reader(1), at(9)));
         assert!(!entry.is_open(at(8)) && entry.is_open(at(9)));
-        assert_eq!(entry.extend(&reader(1), at(9), true), Own::Excluded);
+        assert_eq!(entry.extend(&reader(1), at(9), true), ExtendResult::Excluded);
         assert_eq!(entry.release(&reader(1)), (Reply::Foreign, false));
         assert_eq!(holders(&entry, at(0)), [(7, at(9))]);
     }
@@ -306,8 +306,8 @@ mod tests {
         assert!(!entry.is_open(at(3)) && entry.is_open(at(4)) && entry.is_open(at(9)));
         assert!(!entry.admits(at(1), &reader(2), at(9)));
         // Existing readers can still extend and heal their entries.
-        assert_eq!(entry.extend(&reader(1), at(10), false), Own::Kept);
-        assert_eq!(entry.extend(&reader(3), at(10), true), Own::Made);
+        assert_eq!(entry.extend(&reader(1), at(10), false), ExtendResult::Kept);
+        assert_eq!(entry.extend(&reader(3), at(10), true), ExtendResult::Made);
         // Another writer renews the intent once half of it has passed.
         assert!(!entry.admits(at(2), &waiting(8, 4), at(9)));
         assert!(!entry.is_reserved(at(4)));
@@ -339,10 +339,10 @@ mod tests {
         let writer = Token::new(7, None);
         let mut entry = Entry::new(&writer, at(9));
         let same = writer.in_mode(Mode::Shared);
-        assert_eq!(entry.extend(&same, at(5), false), Own::Kept);
+        assert_eq!(entry.extend(&same, at(5), false), ExtendResult::Kept);
         assert_eq!(holders(&entry, at(0)), [(7, at(9))]);
         assert!(entry.admits(at(0), &reader(1), at(9)));
-        assert_eq!(entry.extend(&writer, at(9), true), Own::Excluded);
+        assert_eq!(entry.extend(&writer, at(9), true), ExtendResult::Excluded);
         assert_eq!(entry.release(&same), (Reply::Released, false));
         // The release also works on a node that missed the downgrade.
         let mut entry = Entry::new(&writer, at(9));
