@@ -184,7 +184,7 @@ impl ViewNodes {
 
     /// Updates the view confirmations and metrics from a reply of `from`, and wakes the reconciler
     /// if needed. `t0` is the start of the operation, and `took` the round-trip time, if known.
-    pub(crate) fn heard(
+    pub(crate) fn on_reply(
         &self,
         from: NodeIndex,
         answer: &Answer,

@@ -171,7 +171,7 @@ impl Sink for Operation {
         // The send time of later requests is not kept.
         let was_first = ticket & LATER == 0;
         let took = was_first.then(|| now.saturating_since(self.t0));
-        self.at.heard(from, &answer, self.t0, took);
+        self.at.on_reply(from, &answer, self.t0, took);
         self.feed(now, Event::Answered { from, step, answer });
     }
 }

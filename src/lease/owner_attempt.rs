@@ -144,7 +144,7 @@ fn ask_owner(lease: &Arc<Lease>, limit: Option<Instant>) -> bool {
 pub(super) fn answered(lease: &Arc<Lease>, owner: NodeIndex, answer: Answer) {
     let (at, now) = (&lease.view_nodes, clock::now());
     let (t0, (ttl, fences)) = lease.read(|lease_state| (lease_state.began(), lease.requested_ttl_and_fences(lease_state)));
-    at.heard(owner, &answer, t0, Some(now.saturating_since(t0)));
+    at.on_reply(owner, &answer, t0, Some(now.saturating_since(t0)));
     let confirmed_at = at.confirmations.for_operation(&at.view, t0);
     let is_untouched = has_made_nothing(&answer);
     let attempt = OwnerAttempt {
