@@ -166,7 +166,7 @@ impl ViewNodes {
 
     /// Records which nodes await readmission, and until when. Clears their recorded rejections,
     /// because they get no recovery requests until then.
-    pub(crate) fn expect_back(&self, returning: Vec<Returning>) {
+    pub(crate) fn set_returning(&self, returning: Vec<Returning>) {
         let is_back = |node| returning.iter().any(|back| back.node == node);
         self.refusing.lock().retain(|(node, _)| !is_back(*node));
         *self.returning.lock() = returning;

@@ -47,7 +47,7 @@ pub(crate) fn record(
                 is_sealed: transition.keeps_entries(name),
             })
         });
-    view_nodes.expect_back(returning.collect());
+    view_nodes.set_returning(returning.collect());
 }
 
 /// Logs the readmission wait of each member that is not in `announced`, and updates that list.

@@ -205,7 +205,7 @@ impl Reconciler {
             let checked = self.check(&view_nodes, &mut transition).await;
             // Callers request no refresh for a node that is listed as awaiting readmission. Clear
             // the list on an error, or they would never see that error.
-            let checked = checked.inspect_err(|_| view_nodes.expect_back(Vec::new()));
+            let checked = checked.inspect_err(|_| view_nodes.set_returning(Vec::new()));
             let error = checked.as_ref().err().cloned();
             let next_step = checked.unwrap_or_default();
             let is_fruitful = next_step.has_helped || next_step.newer.is_some();
