@@ -155,7 +155,7 @@ impl ViewNodes {
 
     /// Records that `node` rejected a request needed for recovery. Ignores requests that were not
     /// sent or got no reply.
-    pub(crate) fn refuses(&self, node: NodeIndex, error: NodeError) {
+    pub(crate) fn record_refusal(&self, node: NodeIndex, error: NodeError) {
         if !error.kind().is_refusal() || error.is_unsent() {
             return;
         }

@@ -282,7 +282,7 @@ impl Reconciler {
                     && let (Some(node), Cause::Failed(error)) =
                         (view_nodes.view.index_of(&cause.node), &cause.cause)
                 {
-                    view_nodes.refuses(node, error.clone());
+                    view_nodes.record_refusal(node, error.clone());
                 }
                 self.start_at = clock::now() + BOOTSTRAP_RETRY_DELAY;
                 return false;
@@ -484,7 +484,7 @@ impl Reconciler {
         let announce = |next: &Action| driver::log(&view_nodes.view, next);
         let stepped = driver::step(transition, view_nodes.handles(), announce).await?;
         for (node, error) in stepped.failed {
-            view_nodes.refuses(node, error);
+            view_nodes.record_refusal(node, error);
         }
         // Another router may have made the proposal. Reset the timer, or the next proposal would
         // find it expired and skip its jitter.
@@ -561,7 +561,7 @@ impl Reconciler {
             Vote::TooFew { voted, refusals } => {
                 for (node, refusal) in refusals {
                     if let Refusal::Failed(error) = refusal {
-                        view_nodes.refuses(node, error);
+                        view_nodes.record_refusal(node, error);
                     }
                 }
                 if view.nonces() != before.nonces() {
