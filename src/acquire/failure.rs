@@ -43,7 +43,7 @@ impl FailedAttempt {
         let view_nodes = &lease.view_nodes;
         let refusals = &denied.refusals;
         let is_outdated = refusals.iter().any(|(node, refusal)| {
-            matches!(refusal, Refusal::Stale(serving) if view_nodes.is_news(*node, *serving))
+            matches!(refusal, Refusal::Stale(serving) if view_nodes.needs_refresh(*node, *serving))
         });
         let placement = lease.read(|lease_state| lease_state.base().placement);
         let is_caused_by_timeouts = is_caused_by_timeouts(lease, &placement, &denied);

@@ -197,7 +197,7 @@ impl ViewNodes {
         }
         match answer {
             Ok(Reply::Stale(serving))
-                if !self.is_past(*serving) && self.is_news(from, *serving) =>
+                if !self.is_past(*serving) && self.needs_refresh(from, *serving) =>
             {
                 self.refresh.wake();
             }
@@ -236,7 +236,7 @@ impl ViewNodes {
 
     /// Returns true if a STALE reply from `node` warrants a refresh: the node serves a newer view,
     /// or is not yet known to await readmission.
-    pub(crate) fn is_news(&self, node: NodeIndex, serving: Option<ViewId>) -> bool {
+    pub(crate) fn needs_refresh(&self, node: NodeIndex, serving: Option<ViewId>) -> bool {
         serving.is_some_and(|view| view.epoch > self.view.id().epoch)
             || self.returning.lock().iter().all(|other| other.node != node)
     }
