@@ -149,7 +149,7 @@ impl<'a> Waiter<'a> {
     /// one before the deadline (U5), so that a broken queue cannot keep the call from a free key.
     pub(super) async fn wait_for_turn(&mut self, view_nodes: &ViewNodes) {
         // A newer view may move the key, and a shutdown ends the call.
-        let mut interrupted = std::pin::pin!(view_nodes.left.notified());
+        let mut interrupted = std::pin::pin!(view_nodes.view_changed.notified());
         interrupted.as_mut().enable();
         if view_nodes.newest().is_some() || self.life.check().is_err() {
             return;

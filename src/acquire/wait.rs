@@ -413,7 +413,7 @@ impl RetryPacer {
     ) -> bool {
         // A newer view may move the key to other nodes. Register before checking, or a view change
         // or shutdown between the two steps would be missed.
-        let mut left = std::pin::pin!(view_nodes.left.notified());
+        let mut left = std::pin::pin!(view_nodes.view_changed.notified());
         left.as_mut().enable();
         if view_nodes.newest().is_some() || life.check().is_err() {
             return true;

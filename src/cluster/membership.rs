@@ -90,7 +90,7 @@ impl Membership {
         self.current
             .store(nodes.followed_by(Arc::new(view), handles));
         // Notify after the store, so that the woken waiters see the new view.
-        nodes.left.notify_waiters();
+        nodes.view_changed.notify_waiters();
         drop(switching);
         (self.on_change)();
     }

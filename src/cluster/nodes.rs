@@ -59,7 +59,7 @@ pub(crate) struct ViewNodes {
     /// The nodes of the next view, once there is one.
     next: OnceLock<Arc<Self>>,
     /// Wakes the waiters of all keys under this view when there is a next view.
-    pub(crate) left: Notify,
+    pub(crate) view_changed: Notify,
     pub(crate) refresh: Arc<RefreshSignal>,
     /// The configured node timeout, or `None` to derive it from the TTL.
     node_timeout: Option<Duration>,
@@ -87,7 +87,7 @@ impl ViewNodes {
             refusing: Mutex::default(),
             locked_out_by: OnceLock::new(),
             next: OnceLock::new(),
-            left: Notify::new(),
+            view_changed: Notify::new(),
             refresh,
             node_timeout: None,
         }

@@ -146,7 +146,7 @@ impl Leases {
     /// Wakes every waiting call: the router is closed.
     fn wake_all(&self) {
         self.queues.close();
-        self.nodes().left.notify_waiters();
+        self.nodes().view_changed.notify_waiters();
     }
 }
 

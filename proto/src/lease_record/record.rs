@@ -46,11 +46,11 @@ struct Later<V> {
     trial: Option<Position<V>>,
     /// Former positions, each with the time until which its nodes may have entries. A view change
     /// adds at most one, and removes those that have expired.
-    left: Vec<Left<V>>,
+    left: Vec<FormerPosition<V>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Left<V> {
+struct FormerPosition<V> {
     at: V,
     placement: Placement,
     until: Instant,
@@ -318,7 +318,7 @@ impl<V: InView + Clone> Later<V> {
         let mut known = self.left.iter_mut();
         match known.find(|left| left.at.view().id() == view.id()) {
             Some(left) => left.until = left.until.max(until),
-            None => self.left.push(Left {
+            None => self.left.push(FormerPosition {
                 at: position.at.clone(),
                 placement: position.placement,
                 until,
