@@ -401,7 +401,7 @@ struct Tolerance {
 impl Tolerance {
     fn new(options: &ConnectOptions) -> Self {
         Self {
-            left: Allowance::new(options.tolerance),
+            left: Allowance::new(options.connect_timeout),
             reported_at: None,
             warn_at: None,
         }

@@ -17,7 +17,7 @@ pub(crate) struct ConnectOptions {
     /// `None` if the configured nodes are only seed addresses, and any topology is accepted.
     pub(crate) on_mismatch: Option<OnMismatch>,
     /// How long to wait for nodes that do not answer.
-    pub(crate) tolerance: Duration,
+    pub(crate) connect_timeout: Duration,
     /// Receives progress reports while connecting.
     pub(crate) listener: Listener,
     /// Whether the key prefix is the cluster's instead of the configured one.

@@ -213,7 +213,7 @@ impl RouterBuilder {
             topology: config.topology(address),
             init: config.router.init,
             on_mismatch: (!config.only_seeds).then_some(config.router.on_mismatch),
-            tolerance: config.router.connect_timeout,
+            connect_timeout: config.router.connect_timeout,
             listener,
             has_adopted_prefix: false,
             accepts_stored_view: config.accepts_stored_view,
