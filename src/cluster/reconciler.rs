@@ -70,7 +70,7 @@ use crate::cluster::membership::Membership;
 use crate::cluster::nodes::{NodeHandle, Outlook, ViewNodes};
 use crate::cluster::observations;
 use crate::cluster::options::ConnectOptions;
-use crate::cluster::timing::{MIN_POLL_INTERVAL, MAX_BACKOFF_EXPONENT, Turn, any_returns, idle_until, stand_by};
+use crate::cluster::timing::{MIN_POLL_INTERVAL, MAX_BACKOFF_EXPONENT, ProposalTimer, any_returns, idle_until, stand_by};
 use crate::cluster::progress::{ConnectProgress, Listener};
 use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
@@ -105,7 +105,7 @@ struct Reconciler {
     options: ConnectOptions,
     membership: Weak<Membership>,
     /// The random delay before a proposal, which lets another router propose first.
-    turn: Turn,
+    proposal_timer: ProposalTimer,
     /// The running bootstrap, if any, after a majority of the members lost their data.
     start: JoinSet<Result<Outcome, Error>>,
     /// The earliest time for the next bootstrap, set when one fails.
@@ -146,7 +146,7 @@ impl Reconciler {
             registry: Arc::clone(membership.registry()),
             options,
             membership: Arc::downgrade(membership),
-            turn: Turn::default(),
+            proposal_timer: ProposalTimer::default(),
             start: JoinSet::new(),
             start_at: Instant::default(),
             doubtful: None,
@@ -489,7 +489,7 @@ impl Reconciler {
         // Another router may have made the proposal. Reset the timer, or the next proposal would
         // find it expired and skip its jitter.
         if !matches!(stepped.next, Some(Action::Propose(_))) {
-            self.turn.pass();
+            self.proposal_timer.pass();
         }
         let (mut next_step, now) = (NextStep::default(), clock::now());
         next_step.has_helped = stepped.is_adopted;
@@ -500,7 +500,7 @@ impl Reconciler {
             Some(Action::Propose(view)) => {
                 // M2: all routers reach this step at about the same time. Without jitter, their
                 // ballots would keep preempting each other.
-                next_step.due = self.turn.stands_by(now, stand_by(&view_nodes.view, &view));
+                next_step.due = self.proposal_timer.stands_by(now, stand_by(&view_nodes.view, &view));
                 if next_step.due.is_none() {
                     return self.propose(view_nodes, *view).await;
                 }
@@ -520,7 +520,7 @@ impl Reconciler {
             other.id().epoch <= known.epoch,
             "V5: a higher view is followed"
         );
-        if let Some(due) = self.turn.stands_by(clock::now(), stand_by(&other, &other)) {
+        if let Some(due) = self.proposal_timer.stands_by(clock::now(), stand_by(&other, &other)) {
             return Ok(NextStep {
                 due: Some(due),
                 ..NextStep::default()

@@ -33,9 +33,9 @@ const MAX_URGENT_PROPOSAL_DELAY: Duration = Duration::from_millis(50);
 
 /// A timer that delays a proposal by a random time.
 #[derive(Debug, Default)]
-pub(crate) struct Turn(Option<Instant>);
+pub(crate) struct ProposalTimer(Option<Instant>);
 
-impl Turn {
+impl ProposalTimer {
     /// Resets the timer, because there is nothing to propose.
     pub(crate) fn pass(&mut self) {
         self.0 = None;

@@ -58,7 +58,7 @@ impl HotKeys {
     pub(crate) fn record(&self, key: &Key) {
         let now = clock::now();
         let mut spans = self.0.lock();
-        spans.turn(now);
+        spans.rotate(now);
         spans.now.record(key);
     }
 
@@ -66,7 +66,7 @@ impl HotKeys {
     pub(crate) fn list(&self) -> Vec<HotKey> {
         let now = clock::now();
         let mut spans = self.0.lock();
-        spans.turn(now);
+        spans.rotate(now);
         let mut sum = spans.before.0.clone();
         for (key, tally) in &spans.now.0 {
             let all = sum.entry(key.clone()).or_default();
@@ -88,7 +88,7 @@ impl HotKeys {
 
 impl Spans {
     /// Starts a new window if the current one has ended.
-    fn turn(&mut self, now: Instant) {
+    fn rotate(&mut self, now: Instant) {
         if now < self.ends {
             return;
         }
@@ -160,14 +160,14 @@ mod tests {
     fn old_keys_are_forgotten() {
         let mut spans = Spans::default();
         let at = |span: u32| Instant::from_nanos(1) + ROTATION_INTERVAL * span;
-        spans.turn(at(1));
+        spans.rotate(at(1));
         spans.now.record(&key("k"));
-        spans.turn(at(1) + ROTATION_INTERVAL / 2);
+        spans.rotate(at(1) + ROTATION_INTERVAL / 2);
         assert_eq!(spans.now.0.len(), 1);
-        spans.turn(at(2));
+        spans.rotate(at(2));
         assert_eq!((spans.now.0.len(), spans.before.0.len()), (0, 1));
         spans.now.record(&key("l"));
-        spans.turn(at(9));
+        spans.rotate(at(9));
         assert_eq!((spans.now.0.len(), spans.before.0.len()), (0, 0));
     }
 

@@ -238,7 +238,7 @@ async fn attempt(
     loop {
         let turn = run_round(options, &router, supervisor, &mut signals).await;
         let is_next = options.run_mode == RunMode::Terms && !signals.are_final();
-        if let Ok(Turn::Over { granted, lost, .. }) = &turn
+        if let Ok(RoundOutcome::Over { granted, lost, .. }) = &turn
             && let Some(lost) = lost.as_ref().filter(|_| is_next)
         {
             let (fence, key) = (granted.0, printable(options.key().as_bytes()));
@@ -251,14 +251,14 @@ async fn attempt(
         // Release any entries left by the attempts before the process exits.
         router.shutdown().await;
         return match turn? {
-            Turn::Signalled(signal) => Ok(ExitCode::from(killed_by(signal.as_raw()))),
-            Turn::Over { granted, end, lost } => report(options, granted, end, lost, output),
+            RoundOutcome::Signalled(signal) => Ok(ExitCode::from(killed_by(signal.as_raw()))),
+            RoundOutcome::Over { granted, end, lost } => report(options, granted, end, lost, output),
         };
     }
 }
 
 /// The outcome of one round of waiting for the lock and running the command.
-enum Turn {
+enum RoundOutcome {
     /// A signal ended the wait.
     Signalled(Signal),
     /// The command has run.
@@ -275,10 +275,10 @@ async fn run_round(
     router: &Router,
     supervisor: Supervisor,
     signals: &mut Signals,
-) -> Result<Turn, Failure> {
+) -> Result<RoundOutcome, Failure> {
     let guard = tokio::select! {
         locked = lock(options, router) => locked?,
-        signal = signals.end() => return Ok(Turn::Signalled(signal)),
+        signal = signals.end() => return Ok(RoundOutcome::Signalled(signal)),
     };
     let granted = (guard.fence(), guard.slot());
     let outcome = match supervisor.start(&guard) {
@@ -286,7 +286,7 @@ async fn run_round(
         Err(failure) => Err(failure),
     };
     let (end, lost) = release(guard, outcome).await?;
-    Ok(Turn::Over { granted, end, lost })
+    Ok(RoundOutcome::Over { granted, end, lost })
 }
 
 fn report(
