@@ -489,7 +489,7 @@ impl Reconciler {
         // Another router may have made the proposal. Reset the timer, or the next proposal would
         // find it expired and skip its jitter.
         if !matches!(stepped.next, Some(Action::Propose(_))) {
-            self.proposal_timer.pass();
+            self.proposal_timer.reset();
         }
         let (mut next_step, now) = (NextStep::default(), clock::now());
         next_step.has_helped = stepped.is_adopted;

@@ -37,7 +37,7 @@ pub(crate) struct ProposalTimer(Option<Instant>);
 
 impl ProposalTimer {
     /// Resets the timer, because there is nothing to propose.
-    pub(crate) fn pass(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.0 = None;
     }
 
