@@ -500,7 +500,7 @@ impl Reconciler {
             Some(Action::Propose(view)) => {
                 // M2: all routers reach this step at about the same time. Without jitter, their
                 // ballots would keep preempting each other.
-                next_step.due = self.proposal_timer.stands_by(now, stand_by(&view_nodes.view, &view));
+                next_step.due = self.proposal_timer.pending_until(now, stand_by(&view_nodes.view, &view));
                 if next_step.due.is_none() {
                     return self.propose(view_nodes, *view).await;
                 }
@@ -520,7 +520,7 @@ impl Reconciler {
             other.id().epoch <= known.epoch,
             "V5: a higher view is followed"
         );
-        if let Some(due) = self.proposal_timer.stands_by(clock::now(), stand_by(&other, &other)) {
+        if let Some(due) = self.proposal_timer.pending_until(clock::now(), stand_by(&other, &other)) {
             return Ok(NextStep {
                 due: Some(due),
                 ..NextStep::default()

@@ -43,7 +43,7 @@ impl ProposalTimer {
 
     /// Starts the timer with a random delay up to the given maximum, unless it is already running.
     /// Returns its deadline, or `None` once it has expired and the router should propose.
-    pub(crate) fn stands_by(&mut self, now: Instant, stand_by: Duration) -> Option<Instant> {
+    pub(crate) fn pending_until(&mut self, now: Instant, stand_by: Duration) -> Option<Instant> {
         let at = || now + stand_by.mul_f64(rand::random());
         let due = *self.0.get_or_insert_with(at);
         self.0 = Some(due).filter(|due| now < *due);
