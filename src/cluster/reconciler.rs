@@ -70,7 +70,7 @@ use crate::cluster::membership::Membership;
 use crate::cluster::nodes::{NodeHandle, Outlook, ViewNodes};
 use crate::cluster::observations;
 use crate::cluster::options::ConnectOptions;
-use crate::cluster::timing::{MIN_POLL_INTERVAL, MAX_BACKOFF_EXPONENT, ProposalTimer, any_returns, idle_until, stand_by};
+use crate::cluster::timing::{MIN_POLL_INTERVAL, MAX_BACKOFF_EXPONENT, ProposalTimer, any_returns, idle_until, proposal_jitter};
 use crate::cluster::progress::{ConnectProgress, Listener};
 use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
@@ -500,7 +500,7 @@ impl Reconciler {
             Some(Action::Propose(view)) => {
                 // M2: all routers reach this step at about the same time. Without jitter, their
                 // ballots would keep preempting each other.
-                next_step.due = self.proposal_timer.pending_until(now, stand_by(&view_nodes.view, &view));
+                next_step.due = self.proposal_timer.pending_until(now, proposal_jitter(&view_nodes.view, &view));
                 if next_step.due.is_none() {
                     return self.propose(view_nodes, *view).await;
                 }
@@ -520,7 +520,7 @@ impl Reconciler {
             other.id().epoch <= known.epoch,
             "V5: a higher view is followed"
         );
-        if let Some(due) = self.proposal_timer.pending_until(clock::now(), stand_by(&other, &other)) {
+        if let Some(due) = self.proposal_timer.pending_until(clock::now(), proposal_jitter(&other, &other)) {
             return Ok(NextStep {
                 due: Some(due),
                 ..NextStep::default()

@@ -52,7 +52,7 @@ impl ProposalTimer {
 }
 
 /// Returns the maximum random delay before proposing `next` as the successor of `view`.
-pub(crate) fn stand_by(view: &View, next: &View) -> Duration {
+pub(crate) fn proposal_jitter(view: &View, next: &View) -> Duration {
     let is_sealed = |index: usize| {
         let node = NodeIndex::new(index as u16);
         let after = next.index_of(&view.member(node).name);
