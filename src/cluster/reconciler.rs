@@ -70,7 +70,7 @@ use crate::cluster::membership::Membership;
 use crate::cluster::nodes::{NodeHandle, Outlook, ViewNodes};
 use crate::cluster::observations;
 use crate::cluster::options::ConnectOptions;
-use crate::cluster::timing::{MIN_POLL_INTERVAL, MAX_BACKOFF_EXPONENT, ProposalTimer, any_returns, idle_until, proposal_jitter};
+use crate::cluster::timing::{MIN_POLL_INTERVAL, MAX_BACKOFF_EXPONENT, ProposalTimer, any_reconnects, idle_until, proposal_jitter};
 use crate::cluster::progress::{ConnectProgress, Listener};
 use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
@@ -170,7 +170,7 @@ impl Reconciler {
             let Some(view_nodes) = self.view_nodes() else {
                 return;
             };
-            let node_returns = any_returns(view_nodes.handles(), &transition, polled_at);
+            let node_returns = any_reconnects(view_nodes.handles(), &transition, polled_at);
             drop(view_nodes);
             let is_wanted = tokio::select! {
                 Some(started) = self.start.join_next() => {
@@ -229,7 +229,7 @@ impl Reconciler {
                 .min(idle_until(&view_nodes));
             self.refresh.finish(next_step.has_helped, error);
             let sealed = (view_nodes.handles().iter()).filter(|it| transition.is_sealed(&it.name));
-            let node_returns = any_returns(sealed, &transition, polled_at);
+            let node_returns = any_reconnects(sealed, &transition, polled_at);
             drop(view_nodes);
             clock::sleep_until(polled_at + MIN_POLL_INTERVAL).await;
             // Cut the backoff short when a step is due or a sealed node reconnects. A sealed node

@@ -75,7 +75,7 @@ pub(crate) fn idle_until(view_nodes: &ViewNodes) -> Instant {
 
 /// Returns a future that completes when one of `handles` may have restarted or failed over after
 /// `since`. Their servers get no request for this.
-pub(crate) fn any_returns<'a>(
+pub(crate) fn any_reconnects<'a>(
     handles: impl IntoIterator<Item = &'a NodeHandle>,
     transition: &Transition,
     since: Instant,
