@@ -61,7 +61,7 @@ type ProgressCallback = dyn Fn(&ConnectProgress) + Send + Sync;
 /// Forwards the progress of a connect or bootstrap to the callback, the log or standard error.
 #[derive(Clone, Default)]
 pub(crate) struct Listener {
-    hear: Option<Arc<ProgressCallback>>,
+    callback: Option<Arc<ProgressCallback>>,
     /// Whether the start of the wait has been reported, so that retries do not report it again.
     is_told: Arc<AtomicBool>,
 }
@@ -69,7 +69,7 @@ pub(crate) struct Listener {
 impl Listener {
     pub(crate) fn new(hear: impl Fn(&ConnectProgress) + Send + Sync + 'static) -> Self {
         Self {
-            hear: Some(Arc::new(hear)),
+            callback: Some(Arc::new(hear)),
             is_told: Arc::default(),
         }
     }
@@ -77,13 +77,13 @@ impl Listener {
     /// Creates a listener that neither logs nor prints anything.
     pub(crate) fn silent() -> Self {
         Self {
-            hear: None,
+            callback: None,
             is_told: Arc::new(AtomicBool::new(true)),
         }
     }
 
     pub(crate) fn report(&self, progress: &ConnectProgress) {
-        if let Some(hear) = &self.hear {
+        if let Some(hear) = &self.callback {
             hear(progress);
         }
     }
@@ -104,7 +104,7 @@ impl Listener {
             false => ConnectProgress::Waiting { remaining: wait },
         };
         events::first_start_waits(wait, &progress);
-        match &self.hear {
+        match &self.callback {
             Some(hear) => hear(&progress),
             None => notice::print_wait(wait, &progress),
         }
@@ -114,7 +114,7 @@ impl Listener {
     pub(crate) fn awaits(&self, causes: &[NodeCause]) {
         let causes = Causes(causes);
         events::nodes_awaited(&causes);
-        if self.hear.is_none() {
+        if self.callback.is_none() {
             notice::unless_heard(&Plain(format_args!("waiting for nodes: {causes}")));
         }
     }
@@ -123,7 +123,7 @@ impl Listener {
 impl fmt::Debug for Listener {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Listener")
-            .field(&self.hear.is_some())
+            .field(&self.callback.is_some())
             .finish()
     }
 }
