@@ -63,14 +63,14 @@ type ProgressCallback = dyn Fn(&ConnectProgress) + Send + Sync;
 pub(crate) struct Listener {
     callback: Option<Arc<ProgressCallback>>,
     /// Whether the start of the wait has been reported, so that retries do not report it again.
-    is_told: Arc<AtomicBool>,
+    is_reported: Arc<AtomicBool>,
 }
 
 impl Listener {
     pub(crate) fn new(hear: impl Fn(&ConnectProgress) + Send + Sync + 'static) -> Self {
         Self {
             callback: Some(Arc::new(hear)),
-            is_told: Arc::default(),
+            is_reported: Arc::default(),
         }
     }
 
@@ -78,7 +78,7 @@ impl Listener {
     pub(crate) fn silent() -> Self {
         Self {
             callback: None,
-            is_told: Arc::new(AtomicBool::new(true)),
+            is_reported: Arc::new(AtomicBool::new(true)),
         }
     }
 
@@ -96,7 +96,7 @@ impl Listener {
     /// Reports the start of a wait, once. `is_first` is true for a new cluster, and false for one
     /// in which a majority lost its data.
     pub(crate) fn begins(&self, wait: Duration, is_first: bool) {
-        if wait.is_zero() || self.is_told.swap(true, Ordering::Relaxed) {
+        if wait.is_zero() || self.is_reported.swap(true, Ordering::Relaxed) {
             return;
         }
         let progress = match is_first {
