@@ -166,7 +166,7 @@ fn announce_wait(bootstrap: &Bootstrap, listener: &Listener, now: Instant) -> Op
         .filter(|due| now < *due)?
         .saturating_since(now);
     listener.begins(remaining, bootstrap.is_first());
-    listener.waits(remaining);
+    listener.report_remaining(remaining);
     Some(remaining)
 }
 

@@ -89,7 +89,7 @@ impl Listener {
     }
 
     /// Reports the remaining wait.
-    pub(crate) fn waits(&self, remaining: Duration) {
+    pub(crate) fn report_remaining(&self, remaining: Duration) {
         self.report(&ConnectProgress::Waiting { remaining });
     }
 

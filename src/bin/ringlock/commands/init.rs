@@ -153,10 +153,10 @@ async fn served(config: &Config) -> Result<Option<Begun>, Failure> {
 }
 
 fn report(reporter: &mut ProgressReporter, progress: &ConnectProgress) {
-    const WAITS: &str = "waiting until all earlier locks have expired";
+    const WAIT_MESSAGE: &str = "waiting until all earlier locks have expired";
     match progress {
-        ConnectProgress::FirstStart { .. } => reporter.introduce(&progress.to_string(), WAITS),
-        ConnectProgress::Waiting { remaining } => reporter.report(WAITS, Some(*remaining)),
+        ConnectProgress::FirstStart { .. } => reporter.introduce(&progress.to_string(), WAIT_MESSAGE),
+        ConnectProgress::Waiting { remaining } => reporter.report(WAIT_MESSAGE, Some(*remaining)),
         other => reporter.report(&other.to_string(), None),
     }
 }
