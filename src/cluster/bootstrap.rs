@@ -165,7 +165,7 @@ fn announce_wait(bootstrap: &Bootstrap, listener: &Listener, now: Instant) -> Op
         .due()
         .filter(|due| now < *due)?
         .saturating_since(now);
-    listener.begins(remaining, bootstrap.is_first());
+    listener.report_wait_start(remaining, bootstrap.is_first());
     listener.report_remaining(remaining);
     Some(remaining)
 }

@@ -95,7 +95,7 @@ impl Listener {
 
     /// Reports the start of a wait, once. `is_first` is true for a new cluster, and false for one
     /// in which a majority lost its data.
-    pub(crate) fn begins(&self, wait: Duration, is_first: bool) {
+    pub(crate) fn report_wait_start(&self, wait: Duration, is_first: bool) {
         if wait.is_zero() || self.is_reported.swap(true, Ordering::Relaxed) {
             return;
         }
