@@ -412,7 +412,7 @@ impl Tolerance {
         let warn_at = *self.warn_at.get_or_insert(now + WARNING_DELAY);
         if now >= warn_at && !self.left.is_spent() {
             self.warn_at = Some(Instant::MAX);
-            listener.awaits(causes);
+            listener.report_unreachable(causes);
         } else if self
             .reported_at
             .is_some_and(|at| now < at + REPORT_INTERVAL)

@@ -111,7 +111,7 @@ impl Listener {
     }
 
     /// Logs that connecting is held up by unreachable nodes.
-    pub(crate) fn awaits(&self, causes: &[NodeCause]) {
+    pub(crate) fn report_unreachable(&self, causes: &[NodeCause]) {
         let causes = Causes(causes);
         events::nodes_awaited(&causes);
         if self.callback.is_none() {
