@@ -61,7 +61,7 @@ pub(crate) async fn decide(
             proposer: random::unique_id(),
         };
         let decision = BallotRun::new(view.id(), view.deciders(), ballot, motion.clone());
-        match poll(decision, handles).await {
+        match run_ballot(decision, handles).await {
             BallotOutcome::Decided(motion) => {
                 let decided = View::read(motion.view, &motion.document)?;
                 return Ok(Vote::Decided(Box::new(decided)));
@@ -81,7 +81,7 @@ pub(crate) async fn decide(
 }
 
 /// Runs the prepare and accept phases of one ballot.
-async fn poll(mut decision: BallotRun, handles: &[NodeHandle]) -> BallotOutcome {
+async fn run_ballot(mut decision: BallotRun, handles: &[NodeHandle]) -> BallotOutcome {
     let mut call = decision.start();
     while let Some(request) = call.ask.take() {
         let deadline = clock::now() + STEP_TIMEOUT;
