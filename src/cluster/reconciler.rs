@@ -174,7 +174,7 @@ impl Reconciler {
             drop(view_nodes);
             let is_wanted = tokio::select! {
                 Some(started) = self.start.join_next() => {
-                    if !self.has_news(started) {
+                    if !self.on_bootstrap_end(started) {
                         // Ignore the reconnects that the failed bootstrap caused, which would
                         // otherwise trigger another check immediately.
                         polled_at = clock::now();
@@ -261,7 +261,7 @@ impl Reconciler {
 
     /// Handles the result of a bootstrap. Returns true if the cluster should be checked again
     /// immediately, or false if the bootstrap failed.
-    fn has_news(&mut self, started: Result<Result<Outcome, Error>, JoinError>) -> bool {
+    fn on_bootstrap_end(&mut self, started: Result<Result<Outcome, Error>, JoinError>) -> bool {
         match started {
             Ok(Ok(Outcome::Started(view))) => {
                 if let Ok(handles) = self.registry.members(&view) {
@@ -269,7 +269,7 @@ impl Reconciler {
                 }
             }
             Ok(Ok(Outcome::Refused(cause))) => {
-                return self.has_news(Ok(Err(Error::InitRefused(cause))));
+                return self.on_bootstrap_end(Ok(Err(Error::InitRefused(cause))));
             }
             Ok(Ok(Outcome::NeedsOperator(obstacle))) => {
                 // T6: a bootstrap could create a second cluster that grants the same keys. Remember
@@ -387,7 +387,7 @@ impl Reconciler {
         let mut next_step = NextStep::default();
         if !waits_after_loss(view) {
             let started = clock::within(Some(clock::now() + STEP_TIMEOUT), self.start.join_next());
-            next_step.has_helped = started.await.flatten().is_some_and(|it| self.has_news(it));
+            next_step.has_helped = started.await.flatten().is_some_and(|it| self.on_bootstrap_end(it));
             next_step.due = next_step.has_helped.then(clock::now);
         }
         next_step
