@@ -362,7 +362,7 @@ impl Reconciler {
             // T1: the bootstrap needs its own nonce on every member. Quarantining a member here
             // could replace that nonce and make the bootstrap repeat its work.
             VoteOutlook::StartsAnew if self.options.init != Init::Never => {
-                Ok(self.await_brief_start(&view_nodes.view).await)
+                Ok(self.await_quick_bootstrap(&view_nodes.view).await)
             }
             // T5: no node serves this view, so it may come from an old snapshot. A quarantine would
             // record the view on the server (T2), and other processes would then trust it.
@@ -383,7 +383,7 @@ impl Reconciler {
 
     /// Waits briefly for a bootstrap that has no quarantine wait (A1), so that even a
     /// single-attempt acquire finds the new view. Otherwise returns immediately.
-    async fn await_brief_start(&mut self, view: &View) -> NextStep {
+    async fn await_quick_bootstrap(&mut self, view: &View) -> NextStep {
         let mut next_step = NextStep::default();
         if !waits_after_loss(view) {
             let started = clock::within(Some(clock::now() + STEP_TIMEOUT), self.start.join_next());
