@@ -358,7 +358,7 @@ impl Reconciler {
         if let Some(view) = locked_out::roll_back(view_nodes).await? {
             return self.distribute(view_nodes, view);
         }
-        match self.consider(view_nodes, &snapshot) {
+        match self.assess_recovery(view_nodes, &snapshot) {
             // T1: the bootstrap needs its own nonce on every member. Quarantining a member here
             // could replace that nonce and make the bootstrap repeat its work.
             VoteOutlook::StartsAnew if self.options.init != Init::Never => {
@@ -417,7 +417,7 @@ impl Reconciler {
 
     /// Returns whether the cluster can recover by a vote. If it cannot vote, records the reason for
     /// callers' errors, and starts a bootstrap if one is needed and allowed.
-    fn consider(&mut self, view_nodes: &ViewNodes, snapshot: &ClusterSnapshot<'_>) -> VoteOutlook {
+    fn assess_recovery(&mut self, view_nodes: &ViewNodes, snapshot: &ClusterSnapshot<'_>) -> VoteOutlook {
         let vote_outlook = vote_outlook(&view_nodes.view, |name| snapshot.status(name));
         let why = match &vote_outlook {
             VoteOutlook::Votes if snapshot.can_vote(&view_nodes.view) => None,
