@@ -434,7 +434,7 @@ impl Reconciler {
             VoteOutlook::StartsAnew => Some(match &self.doubtful {
                 Some((view, why)) if *view == view_nodes.view.id() => KeptOut::needs_force(why),
                 _ => {
-                    self.start_again(view_nodes);
+                    self.spawn_bootstrap(view_nodes);
                     KeptOut::StartsAnew { remaining: None }
                 }
             }),
@@ -448,7 +448,7 @@ impl Reconciler {
     ///
     /// Called when a majority lost its data and all members respond (B8). The new epoch is above
     /// this router's, so that fencing tokens keep increasing (T4).
-    fn start_again(&mut self, view_nodes: &ViewNodes) {
+    fn spawn_bootstrap(&mut self, view_nodes: &ViewNodes) {
         debug_assert!(self.start.len() <= 1, "one bootstrap at a time");
         if !self.start.is_empty() || clock::now() < self.start_at {
             return;
