@@ -376,7 +376,7 @@ impl Reconciler {
                     return self.follow(later);
                 }
                 observations::announce_waits(transition, &mut self.announced);
-                self.attend(view_nodes, transition).await
+                self.step_transition(view_nodes, transition).await
             }
         }
     }
@@ -476,7 +476,7 @@ impl Reconciler {
 
     /// Executes the transition's next step: quarantines a node, sends the view to a lagging node,
     /// waits, or proposes the next view.
-    async fn attend(
+    async fn step_transition(
         &mut self,
         view_nodes: &ViewNodes,
         transition: &mut Transition,
