@@ -112,7 +112,7 @@ struct Reconciler {
     start_at: Instant,
     /// A view that must not be bootstrapped because its cluster may still run elsewhere (T6), and
     /// the reason.
-    doubtful: Option<(ViewId, RestartObstacle)>,
+    bootstrap_obstacle: Option<(ViewId, RestartObstacle)>,
     /// When the bootstrap's wait is expected to end. Written by the bootstrap task, and used only
     /// in error reports.
     due: Arc<Mutex<Option<Instant>>>,
@@ -149,7 +149,7 @@ impl Reconciler {
             proposal_timer: ProposalTimer::default(),
             start: JoinSet::new(),
             start_at: Instant::default(),
-            doubtful: None,
+            bootstrap_obstacle: None,
             due: Arc::default(),
             announced: Vec::new(),
         }
@@ -274,7 +274,7 @@ impl Reconciler {
             Ok(Ok(Outcome::NeedsOperator(obstacle))) => {
                 // T6: a bootstrap could create a second cluster that grants the same keys. Remember
                 // the obstacle, so that later checks of this view do not try again.
-                self.doubtful = self.view_nodes().map(|nodes| (nodes.view.id(), obstacle));
+                self.bootstrap_obstacle = self.view_nodes().map(|nodes| (nodes.view.id(), obstacle));
             }
             Ok(Err(error)) => {
                 events::first_start_failed(&error);
@@ -431,7 +431,7 @@ impl Reconciler {
             VoteOutlook::StartsAnew if self.options.init == Init::Never => {
                 Some(KeptOut::needs_init())
             }
-            VoteOutlook::StartsAnew => Some(match &self.doubtful {
+            VoteOutlook::StartsAnew => Some(match &self.bootstrap_obstacle {
                 Some((view, why)) if *view == view_nodes.view.id() => KeptOut::needs_force(why),
                 _ => {
                     self.spawn_bootstrap(view_nodes);
