@@ -136,7 +136,7 @@ impl ViewNodes {
         let look = self.refresh.poll(Some(deadline)).await.unwrap_or_default();
         match look.error {
             Some(error) if self.newest().is_none() => Err(error),
-            _ => Ok(look.has_helped || self.newest().is_some()),
+            _ => Ok(look.made_progress || self.newest().is_some()),
         }
     }
 

@@ -132,7 +132,7 @@ pub(crate) fn start(membership: &Arc<Membership>, options: ConnectOptions) {
 #[derive(Default)]
 struct NextStep {
     /// Whether a node adopted the view or a bootstrap ended, so that a retry may now succeed.
-    has_helped: bool,
+    made_progress: bool,
     /// A newer view to switch to, and its members.
     newer: Option<(View, Vec<NodeHandle>)>,
     /// When to check again, if that is sooner than usual.
@@ -208,7 +208,7 @@ impl Reconciler {
             let checked = checked.inspect_err(|_| view_nodes.set_returning(Vec::new()));
             let error = checked.as_ref().err().cloned();
             let next_step = checked.unwrap_or_default();
-            let is_fruitful = next_step.has_helped || next_step.newer.is_some();
+            let is_fruitful = next_step.made_progress || next_step.newer.is_some();
             // Back off while requested checks achieve nothing. Otherwise, during an outage, failing
             // calls would make every router poll every node at the maximum rate.
             fruitless = match is_wanted && !is_fruitful {
@@ -227,7 +227,7 @@ impl Reconciler {
                 .due
                 .unwrap_or(Instant::MAX)
                 .min(idle_until(&view_nodes));
-            self.refresh.finish(next_step.has_helped, error);
+            self.refresh.finish(next_step.made_progress, error);
             let sealed = (view_nodes.handles().iter()).filter(|it| transition.is_sealed(&it.name));
             let node_returns = any_reconnects(sealed, &transition, polled_at);
             drop(view_nodes);
@@ -317,7 +317,7 @@ impl Reconciler {
         let deadline = clock::now() + READMISSION_TIMEOUT;
         loop {
             let next_step = self.poll(view_nodes, transition).await?;
-            let has_news = next_step.has_helped || next_step.newer.is_some();
+            let has_news = next_step.made_progress || next_step.newer.is_some();
             let due = next_step.due.filter(|due| *due < deadline);
             match due.filter(|_| !has_news && !waits_after_loss(&view_nodes.view)) {
                 Some(due) => clock::sleep_until(due).await,
@@ -387,8 +387,8 @@ impl Reconciler {
         let mut next_step = NextStep::default();
         if !waits_after_loss(view) {
             let started = clock::within(Some(clock::now() + STEP_TIMEOUT), self.start.join_next());
-            next_step.has_helped = started.await.flatten().is_some_and(|it| self.on_bootstrap_end(it));
-            next_step.due = next_step.has_helped.then(clock::now);
+            next_step.made_progress = started.await.flatten().is_some_and(|it| self.on_bootstrap_end(it));
+            next_step.due = next_step.made_progress.then(clock::now);
         }
         next_step
     }
@@ -492,7 +492,7 @@ impl Reconciler {
             self.proposal_timer.reset();
         }
         let (mut next_step, now) = (NextStep::default(), clock::now());
-        next_step.has_helped = stepped.is_adopted;
+        next_step.made_progress = stepped.is_adopted;
         match stepped.next {
             // A request changed a node's state, so poll again before choosing the next step.
             None => next_step.due = Some(now + MIN_POLL_INTERVAL),

@@ -24,7 +24,7 @@ pub(crate) struct RefreshSignal {
 pub(crate) struct RefreshOutcome {
     number: u64,
     /// Whether a lagging node adopted the view, and may now grant a request that it rejected.
-    pub(crate) has_helped: bool,
+    pub(crate) made_progress: bool,
     /// The error that keeps the router from following the cluster, if any.
     pub(crate) error: Option<Error>,
 }
@@ -85,16 +85,16 @@ impl RefreshSignal {
     pub(crate) fn close(&self) {
         self.over.send_replace(RefreshOutcome {
             number: u64::MAX,
-            has_helped: false,
+            made_progress: false,
             error: Some(Error::Closed),
         });
     }
 
     /// Publishes the result of the current refresh, and wakes its waiters.
-    pub(crate) fn finish(&self, has_helped: bool, error: Option<Error>) {
+    pub(crate) fn finish(&self, made_progress: bool, error: Option<Error>) {
         self.over.send_replace(RefreshOutcome {
             number: self.begun.load(Ordering::Acquire),
-            has_helped,
+            made_progress,
             error,
         });
     }
