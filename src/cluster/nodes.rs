@@ -204,7 +204,7 @@ impl ViewNodes {
             Ok(Reply::Granted { counter } | Reply::Permits { counter, .. })
                 if *counter > RENEWED_AT =>
             {
-                self.refresh.renew(own.epoch);
+                self.refresh.mark_fences_exhausted(own.epoch);
             }
             Err(error) if error.kind() == NodeErrorKind::Denied && self.joins(from) => {
                 let cause = NodeCause {

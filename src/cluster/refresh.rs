@@ -48,7 +48,7 @@ impl RefreshSignal {
 
     /// Records that the fence counters of `epoch` are nearly exhausted, and wakes the reconciler to
     /// start the next epoch (B16).
-    pub(crate) fn renew(&self, epoch: u32) {
+    pub(crate) fn mark_fences_exhausted(&self, epoch: u32) {
         if self.exhausted.fetch_max(epoch, Ordering::Relaxed) < epoch {
             self.wake();
         }
