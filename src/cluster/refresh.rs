@@ -16,7 +16,7 @@ pub(crate) struct RefreshSignal {
     begun: AtomicU64,
     /// The highest epoch whose fence counters are known to be nearly exhausted.
     exhausted: AtomicU32,
-    over: watch::Sender<RefreshOutcome>,
+    outcome: watch::Sender<RefreshOutcome>,
 }
 
 /// The result of a refresh.
@@ -35,7 +35,7 @@ impl Default for RefreshSignal {
             wanted: Notify::new(),
             begun: AtomicU64::new(0),
             exhausted: AtomicU32::new(0),
-            over: watch::Sender::default(),
+            outcome: watch::Sender::default(),
         }
     }
 }
@@ -63,7 +63,7 @@ impl RefreshSignal {
     /// `deadline`.
     pub(crate) async fn poll(&self, deadline: Option<Instant>) -> Option<RefreshOutcome> {
         let needed = self.begun.load(Ordering::Acquire) + 1;
-        let mut over = self.over.subscribe();
+        let mut over = self.outcome.subscribe();
         self.wake();
         let done = over.wait_for(|look| look.number >= needed);
         let look = clock::within(deadline, done).await?.ok()?;
@@ -83,7 +83,7 @@ impl RefreshSignal {
 
     /// Closes the signal. Current and future waiters get [`Error::Closed`].
     pub(crate) fn close(&self) {
-        self.over.send_replace(RefreshOutcome {
+        self.outcome.send_replace(RefreshOutcome {
             number: u64::MAX,
             made_progress: false,
             error: Some(Error::Closed),
@@ -92,7 +92,7 @@ impl RefreshSignal {
 
     /// Publishes the result of the current refresh, and wakes its waiters.
     pub(crate) fn finish(&self, made_progress: bool, error: Option<Error>) {
-        self.over.send_replace(RefreshOutcome {
+        self.outcome.send_replace(RefreshOutcome {
             number: self.begun.load(Ordering::Acquire),
             made_progress,
             error,
