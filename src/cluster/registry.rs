@@ -80,7 +80,7 @@ impl NodeRegistry {
             .collect();
         for node in &config.nodes {
             if !nodes.contains_key(&node.name) {
-                let made = make(config, node)?;
+                let made = create_node(config, node)?;
                 let known = known(&node.name, made, false);
                 nodes.insert(node.name.clone(), known);
             }
@@ -108,7 +108,7 @@ impl NodeRegistry {
                 if !node.is_given {
                     let configured = configured.clone();
                     node.node.close();
-                    node.node = make(config, &configured)?;
+                    node.node = create_node(config, &configured)?;
                 }
             }
             node.meter = NodeMeter::new(served);
@@ -131,7 +131,7 @@ impl NodeRegistry {
         for node in &config.nodes {
             if let Some(known) = known.get_mut(&node.name).filter(|known| !known.is_given) {
                 known.node.close();
-                (known.node, known.address, known.aliased) = (make(config, node)?, None, None);
+                (known.node, known.address, known.aliased) = (create_node(config, node)?, None, None);
             }
         }
         Ok(())
@@ -158,7 +158,7 @@ impl NodeRegistry {
             let member = view.member(*node);
             aliased.verify((view, *node), *status, is_translated, || {
                 let config = &self.0.lock().config;
-                make(config, &config.reach_at(&member.name, &member.address))
+                create_node(config, &config.reach_at(&member.name, &member.address))
             })
         });
         Ok(try_join_all(checks).await?.contains(&true))
@@ -226,7 +226,7 @@ impl NodeRegistry {
         }
         let node = config.reach_at(name, address);
         let known = KnownNode {
-            node: make(config, &node)?,
+            node: create_node(config, &node)?,
             meter: NodeMeter::new(name),
             address: Some(address.into()),
             is_given: false,
@@ -255,7 +255,7 @@ impl NodeRegistry {
             node.url = reached.url;
             (node.username, node.password) = (reached.username, reached.password);
         }
-        let made = make(config, &node)?;
+        let made = create_node(config, &node)?;
         let known = KnownNode {
             address: Some(made.address()),
             node: made,
@@ -316,7 +316,7 @@ impl fmt::Debug for NodeRegistry {
 }
 
 /// Creates a Redis or in-memory node, depending on the URL.
-fn make(config: &Config, node: &NodeConfig) -> Result<Arc<dyn Node>, ConfigError> {
+fn create_node(config: &Config, node: &NodeConfig) -> Result<Arc<dyn Node>, ConfigError> {
     let problem = |problem: String| ConfigError::Url {
         node: node.name.clone(),
         problem,
