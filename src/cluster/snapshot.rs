@@ -207,7 +207,7 @@ impl<'p> ClusterSnapshot<'p> {
     }
 
     /// Returns true if the snapshot polled exactly `nodes`.
-    pub(crate) fn is_of(&self, nodes: &[NodeHandle]) -> bool {
+    pub(crate) fn covers_exactly(&self, nodes: &[NodeHandle]) -> bool {
         let was_asked = |node: &NodeHandle| {
             let mut asked = self.handles.iter();
             asked.any(|asked| Arc::ptr_eq(&asked.node, &node.node))

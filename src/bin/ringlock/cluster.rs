@@ -239,7 +239,7 @@ impl<'a> ServerReport<'a> {
     }
 
     /// Returns true if the server was inspected as `member`, or at its address.
-    fn is_of(&self, member: &Member) -> bool {
+    fn matches_member(&self, member: &Member) -> bool {
         self.name == member.name || self.node.server.address() == member.address
     }
 
@@ -403,7 +403,7 @@ impl ClusterSnapshot<'_> {
 
     /// Returns the members of the newest stored view that have no report.
     pub(crate) fn unlisted_members(&self) -> Vec<Member> {
-        let is_inspected = |member: &&Member| self.server_reports.iter().any(|it| it.is_of(member));
+        let is_inspected = |member: &&Member| self.server_reports.iter().any(|it| it.matches_member(member));
         let view = self.stored_view();
         let members = view.iter().flat_map(View::members);
         members.filter(|it| !is_inspected(it)).cloned().collect()

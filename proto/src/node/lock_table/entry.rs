@@ -60,7 +60,7 @@ impl Entry {
     }
 
     /// Returns true if `token` holds the key exclusively.
-    pub(super) fn is_of(&self, token: &Token) -> bool {
+    pub(super) fn is_held_by(&self, token: &Token) -> bool {
         matches!(self, Self::Exclusive(hold) if hold.token.is_of_holder(token))
     }
 

@@ -16,7 +16,7 @@ impl LockTable {
         for number in any.circle() {
             match self.entry(now, &key(number)) {
                 None => free.push(number),
-                Some(entry) if entry.is_of(&any.token) => own.push(number),
+                Some(entry) if entry.is_held_by(&any.token) => own.push(number),
                 Some(entry) => {
                     let holder = |(token, end): (&Token, _)| (token.holder(), end);
                     others.extend(entry.holders(now).map(holder));
@@ -58,7 +58,7 @@ impl LockTable {
         let is_permit = |key: &Key| key.as_permit().is_some() && key.route() == semaphore.route();
         let mut reply = Reply::Missing;
         self.entries.retain(|key, entry| {
-            let is_ours = entry.is_of(token) && is_permit(key);
+            let is_ours = entry.is_held_by(token) && is_permit(key);
             if is_ours && entry.expire(now) {
                 reply = Reply::Released;
             }

@@ -114,7 +114,7 @@ impl ClusterSnapshot<'_> {
     fn lost_among<'n>(&self, members: impl IntoIterator<Item = &'n Node>) -> Vec<String> {
         let lost = members.into_iter().filter(|member| {
             let mut reports = self.server_reports.iter();
-            let has_answered = reports.any(|it| it.is_of(member) && it.answers());
+            let has_answered = reports.any(|it| it.matches_member(member) && it.answers());
             (!has_answered || self.is_misaddressed(&member.name))
                 && !self.answering_unlisted.contains(&member.name)
         });

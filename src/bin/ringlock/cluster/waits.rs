@@ -62,7 +62,7 @@ impl ClusterSnapshot<'_> {
     fn bootstrap_ends_in(&self) -> Option<Duration> {
         let stored = self.stored_view();
         let is_member = |report: &&ServerReport<'_>| {
-            (stored.as_ref()).is_none_or(|view| view.members().any(|it| report.is_of(it)))
+            (stored.as_ref()).is_none_or(|view| view.members().any(|it| report.matches_member(it)))
         };
         let (mut wait, mut waited) = (Duration::ZERO, Duration::MAX);
         for report in self.server_reports.iter().filter(is_member) {
