@@ -282,7 +282,7 @@ async fn join(
         let must_restart =
             vote_outlook(&known, |name| snapshot.status(name)) == VoteOutlook::StartsAnew;
         if (seeds.newest().is_none() || must_restart)
-            && let Some(served) = snapshot.started_apart(&known).await
+            && let Some(served) = snapshot.recreated_view(&known).await
         {
             // The view of a stopped or retired server is of a cluster that has been recreated since.
             known = served;
@@ -370,7 +370,7 @@ pub(crate) async fn restart(
             .newest()
             .is_none_or(|newest| newest.epoch <= view.id().epoch)
         && snapshot.later_view(view).await?.is_none()
-        && snapshot.started_apart(view).await.is_none();
+        && snapshot.recreated_view(view).await.is_none();
     let Some(statuses) = snapshot.check()?.complete().filter(|_| is_lost) else {
         return Ok(Outcome::Interrupted);
     };

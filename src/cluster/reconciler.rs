@@ -344,7 +344,7 @@ impl Reconciler {
         snapshot.check_form(Some(known))?;
         // V5: following this view would make fencing tokens decrease, and ignoring it would leave
         // this router unable to lock.
-        if let Some(other) = snapshot.started_apart(&view_nodes.view).await {
+        if let Some(other) = snapshot.recreated_view(&view_nodes.view).await {
             return self.raise(other, known).await;
         }
         // D12: every member of this router's view may have been retired since. Look for a newer

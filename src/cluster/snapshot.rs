@@ -377,7 +377,7 @@ impl<'p> ClusterSnapshot<'p> {
     /// Returns the view of a cluster that was recreated on a majority of the nodes by a process
     /// unaware of `known`. Its epoch, and so its fencing tokens, are not above those of `known`
     /// (V5).
-    pub(crate) async fn started_apart(&self, known: &View) -> Option<View> {
+    pub(crate) async fn recreated_view(&self, known: &View) -> Option<View> {
         for id in self.served() {
             if id == known.id() {
                 return None;
