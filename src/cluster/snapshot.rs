@@ -293,7 +293,7 @@ impl<'p> ClusterSnapshot<'p> {
             let Some(view) = self.fetch(id).await else {
                 continue;
             };
-            if view.cluster() == known.cluster() || self.is_mostly_of(&view, known) {
+            if view.cluster() == known.cluster() || self.majority_belongs_to(&view, known) {
                 return Some(view);
             }
             events::foreign(id);
@@ -385,7 +385,7 @@ impl<'p> ClusterSnapshot<'p> {
             if id.epoch <= known.id().epoch
                 && let Some(view) = self.fetch(id).await
                 && view.cluster() != known.cluster()
-                && self.is_mostly_of(&view, known)
+                && self.majority_belongs_to(&view, known)
             {
                 return Some(view);
             }
@@ -412,7 +412,7 @@ impl<'p> ClusterSnapshot<'p> {
 
     /// Returns true if a majority of the nodes serve `view` or are about to. Nodes that are still
     /// joining in `known` do not count, because a bootstrap leaves them out.
-    fn is_mostly_of(&self, view: &View, known: &View) -> bool {
+    fn majority_belongs_to(&self, view: &View, known: &View) -> bool {
         let belongs = |(handle, status): &(&NodeHandle, &NodeStatus)| {
             let node = view.index_of(&handle.name);
             node.is_some_and(|node| is_listed(view, node, status))
