@@ -288,7 +288,7 @@ async fn join(
             known = served;
             continue;
         }
-        snapshot.check_form(Some(known.id()))?;
+        snapshot.check_format_version(Some(known.id()))?;
         snapshot.check_identities(&known)?;
         if registry.verify_aliases(&known, snapshot).await? {
             continue;

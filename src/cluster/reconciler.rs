@@ -341,7 +341,7 @@ impl Reconciler {
         };
         // O3: a newer view exists in a format that this version cannot read. Fail instead of
         // repairing the cluster according to an outdated view.
-        snapshot.check_form(Some(known))?;
+        snapshot.check_format_version(Some(known))?;
         // V5: following this view would make fencing tokens decrease, and ignoring it would leave
         // this router unable to lock.
         if let Some(other) = snapshot.recreated_view(&view_nodes.view).await {

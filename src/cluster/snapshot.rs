@@ -458,13 +458,13 @@ impl<'p> ClusterSnapshot<'p> {
             });
             return Err(Error::TwoClusters { first, second });
         }
-        self.check_form(newest.map(View::id))?;
+        self.check_format_version(newest.map(View::id))?;
         Ok(newest.cloned())
     }
 
     /// Refuses to continue with `known`, or without a view, if a newer view was
     /// found that this version of ringlock cannot read.
-    pub(crate) fn check_form(&self, known: Option<ViewId>) -> Result<(), Error> {
+    pub(crate) fn check_format_version(&self, known: Option<ViewId>) -> Result<(), Error> {
         match &*self.unreadable.lock() {
             Some((view, error)) if known.is_none_or(|known| view.epoch > known.epoch) => {
                 Err(error.clone().into())
