@@ -111,7 +111,7 @@ impl Inspector<'_> {
         let question: [&[u8]; 2] = [b"INFO", b"keyspace"];
         let answer = self.ask(|out| command(out, &question), 1).await?;
         let keyspace = Replies::new(&answer).bulk().map(String::from_utf8_lossy);
-        let keyspace = keyspace.ok_or_else(|| unexpected_of(&answer, "INFO"))?;
+        let keyspace = keyspace.ok_or_else(|| unexpected_reply(&answer, "INFO"))?;
         Ok(Facts {
             identity,
             round_trip,
@@ -152,7 +152,7 @@ impl Inspector<'_> {
             Some((status, document))
         };
         let (mut status, document) =
-            read().ok_or_else(|| unexpected_of(&answers, "GET and HMGET"))?;
+            read().ok_or_else(|| unexpected_reply(&answers, "GET and HMGET"))?;
         self.with(async |exchange| {
             exchange
                 .known_as(&member, &mut status, OnDataLoss::Wait)
@@ -213,7 +213,7 @@ impl Inspector<'_> {
             let mut values = Replies::new(&answers);
             for name in &names {
                 let found = found(&mut values);
-                let found = found.ok_or_else(|| unexpected_of(&answers, "GETRANGE and PTTL"))?;
+                let found = found.ok_or_else(|| unexpected_reply(&answers, "GETRANGE and PTTL"))?;
                 all.push(match self.server.is_state(name) {
                     true => Found::State,
                     false => found,
@@ -251,7 +251,7 @@ impl Inspector<'_> {
             };
             let answers = self.ask(write, 2).await?;
             let read = counts(&answers, slots.len());
-            let (counts, serving) = read.ok_or_else(|| unexpected_of(&answers, "HMGET and GET"))?;
+            let (counts, serving) = read.ok_or_else(|| unexpected_reply(&answers, "HMGET and GET"))?;
             if serving.as_deref() != Some(&*view.to_string()) {
                 return Ok(None);
             }
@@ -297,7 +297,7 @@ impl Inspector<'_> {
         }
         let answer = self.ask(|out| command(out, &write), 1).await?;
         let released = decode::release(&answer, MARK);
-        released.unwrap_or_else(|| Err(unexpected_of(&answer, "RELEASE")))
+        released.unwrap_or_else(|| Err(unexpected_reply(&answer, "RELEASE")))
     }
 
     /// Asks the router `owner` to release `key`: immediately if the lease is idle, or else when its
@@ -307,7 +307,7 @@ impl Inspector<'_> {
         let recall: [&[u8]; 3] = [b"PUBLISH", &channel, key.as_bytes()];
         let answer = self.ask(|out| command(out, &recall), 1).await?;
         let Some(listeners) = Replies::new(&answer).int() else {
-            return Err(unexpected_of(&answer, "PUBLISH"));
+            return Err(unexpected_reply(&answer, "PUBLISH"));
         };
         let until = clock::now() + RECALL_TIMEOUT;
         // Without a subscriber, as after a crash of the owner, there is nothing to wait for.
@@ -506,7 +506,7 @@ impl fmt::Debug for Entry {
     }
 }
 
-fn unexpected_of(answers: &[u8], what: &str) -> NodeError {
+fn unexpected_reply(answers: &[u8], what: &str) -> NodeError {
     ErrorReply::first(answers).map_or_else(|| malformed_reply(what), |error| error.explain())
 }
 
@@ -551,7 +551,7 @@ pub(crate) fn fuzz(replies: &[u8]) {
     while let Some(found) = readers::found(&mut values, now) {
         let _ = format!("{found:?}");
     }
-    let _ = unexpected_of(replies, "a query");
+    let _ = unexpected_reply(replies, "a query");
 }
 
 fn found(values: &mut Replies<'_>) -> Option<Found> {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use super::scan::{LOCKS, page, pattern};
-use super::{Inspector, text, unexpected_of};
+use super::{Inspector, text, unexpected_reply};
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::lease::Key;
@@ -61,7 +61,7 @@ impl Inspector<'_> {
             .ask(|out| command(out, &[b"HLEN", &counters]), 1)
             .await?;
         let len = Replies::new(&answer).int();
-        let are_few = len.ok_or_else(|| unexpected_of(&answer, "HLEN"))? <= MAX_COUNTERS;
+        let are_few = len.ok_or_else(|| unexpected_reply(&answer, "HLEN"))? <= MAX_COUNTERS;
         let write = |out: &mut Vec<u8>| {
             command(out, &[b"INFO", b"stats"]);
             command(out, &[b"INFO", b"cpu"]);
@@ -93,7 +93,7 @@ impl Inspector<'_> {
                 watched: fact(&stats, "tracking_total_keys"),
             })
         };
-        read().ok_or_else(|| unexpected_of(&answers, "INFO, HGETALL and GET"))
+        read().ok_or_else(|| unexpected_reply(&answers, "INFO, HGETALL and GET"))
     }
 
     /// Returns roughly `most` locked keys, starting at `from`, and the cursor for the next sample.
@@ -113,7 +113,7 @@ impl Inspector<'_> {
         let (mut keys, mut cursor) = (Vec::new(), from.0);
         for _ in 0..SAMPLE_ROUNDS {
             let answer = self.page(&cursor, &pattern, LOCKS).await?;
-            let (next, names) = page(&answer).ok_or_else(|| unexpected_of(&answer, "SCAN"))?;
+            let (next, names) = page(&answer).ok_or_else(|| unexpected_reply(&answer, "SCAN"))?;
             keys.extend(names.into_iter().filter_map(|name| self.server.key(name)));
             cursor = next.to_vec();
             if keys.len() >= most || cursor == b"0" {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::node::redis::codec::ask::INTENT;
-use crate::node::redis::inspect::{Entry, Found, Inspector, MAX_BATCH_KEYS, unexpected_of};
+use crate::node::redis::inspect::{Entry, Found, Inspector, MAX_BATCH_KEYS, unexpected_reply};
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::ErrorReply;
 use crate::node::redis::resp::parser::{Replies, Value};
@@ -39,10 +39,10 @@ impl Inspector<'_> {
             };
             let answers = self.ask(write, 1 + others.len()).await?;
             let mut values = Replies::new(&answers);
-            let now = time(&mut values).ok_or_else(|| unexpected_of(&answers, "TIME"))?;
+            let now = time(&mut values).ok_or_else(|| unexpected_reply(&answers, "TIME"))?;
             for &index in others {
                 let found = found(&mut values, now);
-                all[index] = found.ok_or_else(|| unexpected_of(&answers, "ZRANGE"))?;
+                all[index] = found.ok_or_else(|| unexpected_reply(&answers, "ZRANGE"))?;
             }
         }
         Ok(())

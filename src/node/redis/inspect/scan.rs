@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::node::redis::inspect::{Inspector, unexpected_of};
+use crate::node::redis::inspect::{Inspector, unexpected_reply};
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::lease::Key;
@@ -103,7 +103,7 @@ impl Inspector<'_> {
                 break;
             }
             let answer = self.page(&search.cursor, &search.pattern, wanted).await?;
-            let (next, names) = page(&answer).ok_or_else(|| unexpected_of(&answer, "SCAN"))?;
+            let (next, names) = page(&answer).ok_or_else(|| unexpected_reply(&answer, "SCAN"))?;
             keys.extend(names.into_iter().filter_map(|name| self.server.key(name)));
             if next == b"0" {
                 search.types = others;
