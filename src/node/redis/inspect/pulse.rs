@@ -148,12 +148,12 @@ fn counted(values: &mut Replies<'_>) -> Option<BTreeMap<FenceCounterId, u64>> {
     let mut counters = BTreeMap::new();
     for _ in 0..len / 2 {
         let (slot, count) = (text(values)??, text(values)??);
-        counters.insert(slot_of(&slot)?, count.parse().ok()?);
+        counters.insert(parse_counter_id(&slot)?, count.parse().ok()?);
     }
     Some(counters)
 }
 
-fn slot_of(text: &str) -> Option<FenceCounterId> {
+fn parse_counter_id(text: &str) -> Option<FenceCounterId> {
     let mut parts = text.split('/');
     let slot = FenceCounterId {
         replicas: parts.next()?.parse().ok()?,
@@ -174,9 +174,9 @@ mod tests {
             arc: 70_000,
             part: 4,
         };
-        assert_eq!(slot_of(&slot.to_string()), Some(slot));
+        assert_eq!(parse_counter_id(&slot.to_string()), Some(slot));
         for text in ["", "1/0", "1/0/0/0", "x/0/0", "300/0/0"] {
-            assert_eq!(slot_of(text), None, "{text}");
+            assert_eq!(parse_counter_id(text), None, "{text}");
         }
     }
 
