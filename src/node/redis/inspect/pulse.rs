@@ -78,7 +78,7 @@ impl Inspector<'_> {
             let (stats, cpu) = (text(&mut values)??, text(&mut values)??);
             let keyspace = text(&mut values)??;
             let counters = match are_few {
-                true => Some(counted(&mut values)?),
+                true => Some(parse_counters(&mut values)?),
                 false => None,
             };
             let is_served = text(&mut values)?.as_deref() == Some(&*view.to_string());
@@ -141,7 +141,7 @@ fn expiring(keyspace: &str, database: u64) -> Option<u64> {
 }
 
 /// Parses the HGETALL reply for the fence counters.
-fn counted(values: &mut Replies<'_>) -> Option<BTreeMap<FenceCounterId, u64>> {
+fn parse_counters(values: &mut Replies<'_>) -> Option<BTreeMap<FenceCounterId, u64>> {
     let Value::List(len) = values.next()? else {
         return None;
     };
