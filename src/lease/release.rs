@@ -115,7 +115,7 @@ impl Lease {
 
 /// Handles a node's reply to the release of `lease`, and schedules a retry after an error.
 pub(super) fn answered(lease: &Arc<Lease>, from: NodeIndex, answer: Answer) {
-    if handles::ARE_ON || answer.is_err() {
+    if handles::METRICS_ENABLED || answer.is_err() {
         let sent_at = lease.on_release(|release, _| release.sent_at);
         let took = sent_at.map(|sent_at| clock::now().saturating_since(sent_at));
         let later = lease.later_view();

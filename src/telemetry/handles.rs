@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::telemetry::metric_names::Metric;
 
 /// Whether metrics are compiled in. If not, measurements that only metrics need are skipped.
-pub(crate) const ARE_ON: bool = true;
+pub(crate) const METRICS_ENABLED: bool = true;
 
 macro_rules! handle {
     ($(#[$doc:meta])* $handle:ident, $inner:ident, $register:ident) => {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::error::Error;
 use crate::proto::node::message::{Answer, NodeState, NodeStatus, Request, ViewId};
-use crate::telemetry::handles::{ARE_ON, Count, Level, HistogramHandle, describe};
+use crate::telemetry::handles::{METRICS_ENABLED, Count, Level, HistogramHandle, describe};
 use crate::telemetry::metric_names::{self, Metric};
 
 /// Registers one handle for each value of the last label of `metric`. `node` is the value of the
@@ -122,12 +122,12 @@ impl NodeMeter {
             })
         };
         Self {
-            parts: ARE_ON.then(parts),
+            parts: METRICS_ENABLED.then(parts),
         }
     }
 
     fn parts(&self) -> Option<&NodeParts> {
-        if ARE_ON { self.parts.as_deref() } else { None }
+        if METRICS_ENABLED { self.parts.as_deref() } else { None }
     }
 
     /// Counts a lock request that is submitted to the node.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::telemetry::metric_names::Metric;
 
 /// Whether metrics are compiled in.
-pub(crate) const ARE_ON: bool = false;
+pub(crate) const METRICS_ENABLED: bool = false;
 
 macro_rules! handle {
     ($handle:ident) => {

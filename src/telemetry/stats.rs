@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::error::{Error, Loss};
 use crate::runtime::stall;
 use crate::runtime::stripes::Striped;
-use crate::telemetry::handles::{ARE_ON, Count, Level};
+use crate::telemetry::handles::{METRICS_ENABLED, Count, Level};
 use crate::telemetry::hot_keys::HotKeys;
 use crate::telemetry::metric_names;
 use crate::telemetry::metric_names::Metric;
@@ -172,7 +172,7 @@ pub(crate) struct CallMetrics {
 impl CallMetrics {
     pub(crate) fn begin(counters: &Arc<Counters>) -> Self {
         Self {
-            call: ARE_ON.then(|| (Arc::clone(counters), Outcome::Abandoned)),
+            call: METRICS_ENABLED.then(|| (Arc::clone(counters), Outcome::Abandoned)),
         }
     }
 
