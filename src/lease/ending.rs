@@ -88,7 +88,7 @@ impl Lease {
         let (mut turn, granted_at) = (state.take_turn(), state.lease_state.granted_at());
         drop(state);
         let held = now.saturating_since(granted_at);
-        counters.meter.hold.note_span(held);
+        counters.meter.hold.record_duration(held);
         if let Some(turn) = &mut turn {
             turn.record_hold(held);
         }

@@ -97,7 +97,7 @@ impl HistogramHandle {
         self.previous.record(value);
     }
 
-    pub(crate) fn note_span(&self, span: Duration) {
+    pub(crate) fn record_duration(&self, span: Duration) {
         self.newest.record(span);
         self.previous.record(span);
     }

@@ -62,7 +62,7 @@ impl RouterMeter {
 
     /// Records how long a successful call waited.
     pub(crate) fn waited(&self, span: Duration) {
-        self.wait.note_span(span);
+        self.wait.record_duration(span);
     }
 }
 
@@ -148,7 +148,7 @@ impl NodeMeter {
         match answer {
             Ok(_) => {
                 if let Some(took) = took {
-                    parts.round_trip.note_span(took);
+                    parts.round_trip.record_duration(took);
                 }
             }
             Err(error) => parts.errors[error.kind().metric_index()].add_one(),

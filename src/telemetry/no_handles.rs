@@ -40,7 +40,7 @@ impl HistogramHandle {
     #[cfg(feature = "redis")]
     pub(crate) fn record(&self, _: u32) {}
 
-    pub(crate) fn note_span(&self, _: Duration) {}
+    pub(crate) fn record_duration(&self, _: Duration) {}
 }
 
 pub(crate) fn describe() {}

@@ -436,7 +436,7 @@ impl Pipeline {
     pub(crate) fn record_stall(&self, due: Instant, now: Instant) -> Duration {
         let delay = now.saturating_since(due);
         stall::record(delay, now);
-        self.meter.delay.note_span(delay);
+        self.meter.delay.record_duration(delay);
         delay
     }
 
