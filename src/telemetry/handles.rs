@@ -84,7 +84,7 @@ impl Level {
         self.previous.increment(1);
     }
 
-    pub(crate) fn take_one(&self) {
+    pub(crate) fn decrement(&self) {
         self.newest.decrement(1);
         self.previous.decrement(1);
     }

@@ -33,7 +33,7 @@ impl Level {
 
     pub(crate) fn add_one(&self) {}
 
-    pub(crate) fn take_one(&self) {}
+    pub(crate) fn decrement(&self) {}
 }
 
 impl HistogramHandle {

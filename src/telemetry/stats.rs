@@ -253,7 +253,7 @@ impl LiveCount {
 
     pub(crate) fn went(&self) {
         self.went.add_one();
-        self.metric.take_one();
+        self.metric.decrement();
     }
 
     /// Increments the gauge until the returned guard is dropped.
