@@ -78,7 +78,7 @@ pub(crate) fn advance(scenario: &Scenario, world: &mut World, message: &Message)
     }
     let counts_now = progress.found.is_some() || scenario.is(Mutant::CountBeforeSet);
     if progress.counter.is_none() && counts_now {
-        next.counter = Some(table.update(|table| table.count(*slot, 0, *count)));
+        next.counter = Some(table.update(|table| table.advance_counter(*slot, 0, *count)));
         return Advance::Part(next);
     }
     let (Some(found), Some(counter)) = (progress.found, progress.counter) else {

@@ -55,7 +55,7 @@ macro_rules! handle {
 
 handle!(
     /// A counter.
-    Count, Counter, register_counter
+    CounterHandle, Counter, register_counter
 );
 handle!(
     /// A gauge.
@@ -66,7 +66,7 @@ handle!(
     HistogramHandle, Histogram, register_histogram
 );
 
-impl Count {
+impl CounterHandle {
     pub(crate) fn add_one(&self) {
         self.newest.increment(1);
         self.previous.increment(1);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::error::Error;
 use crate::proto::node::message::{Answer, NodeState, NodeStatus, Request, ViewId};
-use crate::telemetry::handles::{METRICS_ENABLED, Count, Level, HistogramHandle, describe};
+use crate::telemetry::handles::{METRICS_ENABLED, CounterHandle, Level, HistogramHandle, describe};
 use crate::telemetry::metric_names::{self, Metric};
 
 /// Registers one handle for each value of the last label of `metric`. `node` is the value of the
@@ -28,7 +28,7 @@ fn each<T: fmt::Debug, const N: usize>(
 /// The router metrics that have no counterpart in `Stats`.
 #[derive(Debug)]
 pub(crate) struct RouterMeter {
-    acquires: [Count; 6],
+    acquires: [CounterHandle; 6],
     wait: HistogramHandle,
     pub(crate) hold: HistogramHandle,
     epoch: Level,
@@ -39,7 +39,7 @@ impl Default for RouterMeter {
     fn default() -> Self {
         describe();
         Self {
-            acquires: each(&metric_names::ACQUIRES, None, Count::new),
+            acquires: each(&metric_names::ACQUIRES, None, CounterHandle::new),
             wait: HistogramHandle::new(&metric_names::ACQUIRE_WAIT, &[]),
             hold: HistogramHandle::new(&metric_names::HOLD, &[]),
             epoch: Level::new(&metric_names::EPOCH, &[]),
@@ -105,8 +105,8 @@ pub(crate) struct NodeMeter {
 #[derive(Debug)]
 struct NodeParts {
     states: [Level; 5],
-    requests: [Count; 3],
-    errors: [Count; 12],
+    requests: [CounterHandle; 3],
+    errors: [CounterHandle; 12],
     round_trip: HistogramHandle,
 }
 
@@ -116,8 +116,8 @@ impl NodeMeter {
         let parts = || {
             Arc::new(NodeParts {
                 states: each(&metric_names::NODE_STATE, Some(node), Level::new),
-                requests: each(&metric_names::NODE_REQUESTS, Some(node), Count::new),
-                errors: each(&metric_names::NODE_ERRORS, Some(node), Count::new),
+                requests: each(&metric_names::NODE_REQUESTS, Some(node), CounterHandle::new),
+                errors: each(&metric_names::NODE_ERRORS, Some(node), CounterHandle::new),
                 round_trip: HistogramHandle::new(&metric_names::ROUND_TRIP, &[("node", node)]),
             })
         };
@@ -195,7 +195,7 @@ impl fmt::Debug for NodeMeter {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PipelineMeter {
     pub(crate) connected: Level,
-    pub(crate) lost: Count,
+    pub(crate) lost: CounterHandle,
     pub(crate) batch: HistogramHandle,
     pub(crate) queue: Level,
     pub(crate) delay: HistogramHandle,
@@ -208,7 +208,7 @@ impl PipelineMeter {
         let labels = [("node", node)];
         Self {
             connected: Level::new(&metric_names::NODE_CONNECTED, &labels),
-            lost: Count::new(&metric_names::CONNECTIONS_LOST, &labels),
+            lost: CounterHandle::new(&metric_names::CONNECTIONS_LOST, &labels),
             batch: HistogramHandle::new(&metric_names::BATCH_SIZE, &labels),
             queue: Level::new(&metric_names::QUEUE, &labels),
             delay: HistogramHandle::new(&metric_names::DELAY, &[]),

@@ -20,11 +20,11 @@ macro_rules! handle {
     };
 }
 
-handle!(Count);
+handle!(CounterHandle);
 handle!(Level);
 handle!(HistogramHandle);
 
-impl Count {
+impl CounterHandle {
     pub(crate) fn add_one(&self) {}
 }
 

@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::error::{Error, Loss};
 use crate::runtime::stall;
 use crate::runtime::stripes::Striped;
-use crate::telemetry::handles::{METRICS_ENABLED, Count, Level};
+use crate::telemetry::handles::{METRICS_ENABLED, CounterHandle, Level};
 use crate::telemetry::hot_keys::HotKeys;
 use crate::telemetry::metric_names;
 use crate::telemetry::metric_names::Metric;
@@ -206,14 +206,14 @@ impl Drop for CallMetrics {
 #[derive(Debug, Default)]
 pub(crate) struct Counter {
     stripes: Striped<AtomicU64>,
-    metric: Count,
+    metric: CounterHandle,
 }
 
 impl Counter {
     fn new(metric: &Metric, labels: &[(&'static str, &str)]) -> Self {
         Self {
             stripes: Striped::default(),
-            metric: Count::new(metric, labels),
+            metric: CounterHandle::new(metric, labels),
         }
     }
 

@@ -111,7 +111,7 @@ impl LockTable {
 
     /// Increments the counter `slot` by `count`, raises it to at least `floor`, and returns the new
     /// value. This is the second step of an ACQUIRE that is sent as separate commands.
-    pub fn count(&mut self, slot: FenceCounterId, floor: u64, count: u16) -> u64 {
+    pub fn advance_counter(&mut self, slot: FenceCounterId, floor: u64, count: u16) -> u64 {
         let last = self.counters.get(&slot).copied().unwrap_or(0);
         let counter = (last + u64::from(count)).max(floor);
         self.counters.insert(slot, counter);
@@ -247,7 +247,7 @@ impl LockTable {
         ttl: Ttl,
         (slot, floor, count): (FenceCounterId, u64, u16),
     ) -> Reply {
-        let counter = self.count(slot, floor, count);
+        let counter = self.advance_counter(slot, floor, count);
         match self.entry(now, key) {
             Some(entry) => match entry.admits(now, token, now + ttl.get()) {
                 true => Reply::Granted { counter },

@@ -10,7 +10,7 @@ impl LockTable {
     /// Executes ACQUIRE_ANY (N14). As in [`Self::acquire`], the counter advances even on a refusal.
     /// Permits that the token already holds are chosen first, so a duplicate request takes no more.
     pub(super) fn acquire_any(&mut self, now: Instant, any: &AcquireAny) -> Reply {
-        let counter = self.count(any.slot, any.floor, 1);
+        let counter = self.advance_counter(any.slot, any.floor, 1);
         let key = |number| any.key.permit(Permit::Number(number));
         let (mut own, mut free, mut others) = (Vec::new(), Vec::new(), Vec::new());
         for number in any.circle() {

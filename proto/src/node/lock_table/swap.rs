@@ -13,7 +13,7 @@ impl LockTable {
             (None, IfMissing::Report) => Reply::Lost(None),
             _ => {
                 self.insert(now, &swap.key, &swap.token, swap.ttl);
-                let counter = self.count(swap.slot, swap.floor, swap.count);
+                let counter = self.advance_counter(swap.slot, swap.floor, swap.count);
                 Reply::Granted { counter }
             }
         }
