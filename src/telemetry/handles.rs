@@ -59,7 +59,7 @@ handle!(
 );
 handle!(
     /// A gauge.
-    Level, Gauge, register_gauge
+    GaugeHandle, Gauge, register_gauge
 );
 handle!(
     /// A histogram.
@@ -73,7 +73,7 @@ impl CounterHandle {
     }
 }
 
-impl Level {
+impl GaugeHandle {
     pub(crate) fn set(&self, value: u32) {
         self.newest.set(value);
         self.previous.set(value);

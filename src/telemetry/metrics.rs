@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::error::Error;
 use crate::proto::node::message::{Answer, NodeState, NodeStatus, Request, ViewId};
-use crate::telemetry::handles::{METRICS_ENABLED, CounterHandle, Level, HistogramHandle, describe};
+use crate::telemetry::handles::{METRICS_ENABLED, CounterHandle, GaugeHandle, HistogramHandle, describe};
 use crate::telemetry::metric_names::{self, Metric};
 
 /// Registers one handle for each value of the last label of `metric`. `node` is the value of the
@@ -31,8 +31,8 @@ pub(crate) struct RouterMeter {
     acquires: [CounterHandle; 6],
     wait: HistogramHandle,
     pub(crate) hold: HistogramHandle,
-    epoch: Level,
-    joint: Level,
+    epoch: GaugeHandle,
+    joint: GaugeHandle,
 }
 
 impl Default for RouterMeter {
@@ -42,8 +42,8 @@ impl Default for RouterMeter {
             acquires: each(&metric_names::ACQUIRES, None, CounterHandle::new),
             wait: HistogramHandle::new(&metric_names::ACQUIRE_WAIT, &[]),
             hold: HistogramHandle::new(&metric_names::HOLD, &[]),
-            epoch: Level::new(&metric_names::EPOCH, &[]),
-            joint: Level::new(&metric_names::VIEW_JOINT, &[]),
+            epoch: GaugeHandle::new(&metric_names::EPOCH, &[]),
+            joint: GaugeHandle::new(&metric_names::VIEW_JOINT, &[]),
         }
     }
 }
@@ -104,7 +104,7 @@ pub(crate) struct NodeMeter {
 
 #[derive(Debug)]
 struct NodeParts {
-    states: [Level; 5],
+    states: [GaugeHandle; 5],
     requests: [CounterHandle; 3],
     errors: [CounterHandle; 12],
     round_trip: HistogramHandle,
@@ -115,7 +115,7 @@ impl NodeMeter {
     pub(crate) fn new(node: &str) -> Self {
         let parts = || {
             Arc::new(NodeParts {
-                states: each(&metric_names::NODE_STATE, Some(node), Level::new),
+                states: each(&metric_names::NODE_STATE, Some(node), GaugeHandle::new),
                 requests: each(&metric_names::NODE_REQUESTS, Some(node), CounterHandle::new),
                 errors: each(&metric_names::NODE_ERRORS, Some(node), CounterHandle::new),
                 round_trip: HistogramHandle::new(&metric_names::ROUND_TRIP, &[("node", node)]),
@@ -194,10 +194,10 @@ impl fmt::Debug for NodeMeter {
 #[cfg(feature = "redis")]
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PipelineMeter {
-    pub(crate) connected: Level,
+    pub(crate) connected: GaugeHandle,
     pub(crate) lost: CounterHandle,
     pub(crate) batch: HistogramHandle,
-    pub(crate) queue: Level,
+    pub(crate) queue: GaugeHandle,
     pub(crate) delay: HistogramHandle,
 }
 
@@ -207,10 +207,10 @@ impl PipelineMeter {
     pub(crate) fn new(node: &str) -> Self {
         let labels = [("node", node)];
         Self {
-            connected: Level::new(&metric_names::NODE_CONNECTED, &labels),
+            connected: GaugeHandle::new(&metric_names::NODE_CONNECTED, &labels),
             lost: CounterHandle::new(&metric_names::CONNECTIONS_LOST, &labels),
             batch: HistogramHandle::new(&metric_names::BATCH_SIZE, &labels),
-            queue: Level::new(&metric_names::QUEUE, &labels),
+            queue: GaugeHandle::new(&metric_names::QUEUE, &labels),
             delay: HistogramHandle::new(&metric_names::DELAY, &[]),
         }
     }

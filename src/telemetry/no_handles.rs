@@ -21,14 +21,14 @@ macro_rules! handle {
 }
 
 handle!(CounterHandle);
-handle!(Level);
+handle!(GaugeHandle);
 handle!(HistogramHandle);
 
 impl CounterHandle {
     pub(crate) fn add_one(&self) {}
 }
 
-impl Level {
+impl GaugeHandle {
     pub(crate) fn set(&self, _: u32) {}
 
     pub(crate) fn add_one(&self) {}

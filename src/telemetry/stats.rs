@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::error::{Error, Loss};
 use crate::runtime::stall;
 use crate::runtime::stripes::Striped;
-use crate::telemetry::handles::{METRICS_ENABLED, CounterHandle, Level};
+use crate::telemetry::handles::{METRICS_ENABLED, CounterHandle, GaugeHandle};
 use crate::telemetry::hot_keys::HotKeys;
 use crate::telemetry::metric_names;
 use crate::telemetry::metric_names::Metric;
@@ -235,13 +235,13 @@ impl Counter {
 pub(crate) struct LiveCount {
     came: Counter,
     went: Counter,
-    metric: Level,
+    metric: GaugeHandle,
 }
 
 impl LiveCount {
     fn new(metric: &Metric) -> Self {
         Self {
-            metric: Level::new(metric, &[]),
+            metric: GaugeHandle::new(metric, &[]),
             ..Self::default()
         }
     }
