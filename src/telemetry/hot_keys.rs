@@ -35,10 +35,10 @@ pub struct HotKey {
 
 /// The contention counts of the current and the previous window.
 #[derive(Debug, Default)]
-pub(crate) struct HotKeys(Mutex<Spans>);
+pub(crate) struct HotKeys(Mutex<Windows>);
 
 #[derive(Debug, Default)]
-struct Spans {
+struct Windows {
     now: Sketch,
     before: Sketch,
     ends: Instant,
@@ -86,7 +86,7 @@ impl HotKeys {
     }
 }
 
-impl Spans {
+impl Windows {
     /// Starts a new window if the current one has ended.
     fn rotate(&mut self, now: Instant) {
         if now < self.ends {
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn old_keys_are_forgotten() {
-        let mut spans = Spans::default();
+        let mut spans = Windows::default();
         let at = |span: u32| Instant::from_nanos(1) + ROTATION_INTERVAL * span;
         spans.rotate(at(1));
         spans.now.record(&key("k"));
