@@ -389,7 +389,7 @@ struct Ending {
 
 impl Drop for Ending {
     fn drop(&mut self) {
-        self.span.record("outcome", self.outcome.word());
+        self.span.record("outcome", self.outcome.label());
     }
 }
 

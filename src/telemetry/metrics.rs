@@ -79,7 +79,7 @@ pub(crate) enum Outcome {
 
 impl Outcome {
     /// Returns the outcome's label value.
-    pub(crate) fn word(self) -> &'static str {
+    pub(crate) fn label(self) -> &'static str {
         let (_, words) = metric_names::ACQUIRES.labels[0];
         words[self as usize]
     }

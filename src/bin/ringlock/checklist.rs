@@ -26,7 +26,7 @@ pub(crate) enum CheckStatus {
 }
 
 impl CheckStatus {
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Self::Ok => "ok",
             Self::Warn => "warn",
@@ -35,7 +35,7 @@ impl CheckStatus {
     }
 
     fn coloured(self) -> String {
-        let word = style(self.word());
+        let word = style(self.as_str());
         let word = match self {
             Self::Ok => word.green(),
             Self::Warn => word.yellow(),
@@ -204,7 +204,7 @@ fn found(entries: &[&Check]) -> String {
     let is_ok = entries.iter().all(|check| check.verdict == CheckStatus::Ok);
     let finding = |check: &&Check| match is_ok {
         true => check.detail.clone(),
-        false => check.verdict.word().to_owned(),
+        false => check.verdict.as_str().to_owned(),
     };
     let nodes = |wanted: &str| {
         let entries = entries.iter().filter(|check| finding(check) == wanted);

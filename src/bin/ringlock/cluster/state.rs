@@ -46,7 +46,7 @@ pub(crate) enum State {
 }
 
 impl State {
-    pub(crate) fn word(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Serving => "serving",
             Self::Settling => "settling",
@@ -75,7 +75,7 @@ impl State {
 
     /// Returns the state's name, in color if the terminal supports it.
     pub(crate) fn coloured(self) -> String {
-        let word = style(self.word());
+        let word = style(self.as_str());
         let word = match self {
             Self::Serving => word.green(),
             Self::Settling | Self::Behind | Self::Retired => word.yellow(),

@@ -216,7 +216,7 @@ fn human(reported: &Readmitted) -> String {
         lines.push(format!(
             "node {} is {}: {reason}",
             out.node,
-            out.state.word()
+            out.state.as_str()
         ));
     }
     if reported.out.is_empty() {

@@ -87,7 +87,7 @@ enum Outcome {
 }
 
 impl Outcome {
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Self::Released => "released",
             Self::Free => "free",
@@ -306,7 +306,7 @@ fn human(released: &Released) -> String {
         reason,
     } in &released.nodes
     {
-        rows.add_row([node, outcome.word(), &or_dash(reason.as_ref())]);
+        rows.add_row([node, outcome.as_str(), &or_dash(reason.as_ref())]);
     }
     match released.held.is_empty() {
         true => format!("{} was not held\n{rows}", released.key),

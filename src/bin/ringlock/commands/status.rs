@@ -320,7 +320,7 @@ fn human(status: &Status, meaning: String, steps: &[String]) -> String {
     }
     for node in &status.nodes {
         if let Some(reason) = &node.reason {
-            text += &format!("\nnode {} is {}: {reason}", node.node, node.state.word());
+            text += &format!("\nnode {} is {}: {reason}", node.node, node.state.as_str());
         }
     }
     if let Some(Shortage { lacks, remedy }) = &status.shortfall {

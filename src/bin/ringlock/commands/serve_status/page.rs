@@ -182,7 +182,7 @@ fn nodes_table(overview: &Overview) -> Markup {
                         }
                         (node.load.node)
                     }
-                    td.state { span class=(class(node.state)) { (node.state.word()) } }
+                    td.state { span class=(class(node.state)) { (node.state.as_str()) } }
                     td.number { (count(node.load.attempts_per_second)) }
                     td.number {
                         @if node.load.is_hot { span.bad { "hot" } " " }

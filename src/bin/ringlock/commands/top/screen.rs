@@ -41,7 +41,7 @@ impl Order {
         }
     }
 
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Self::Name => "name",
             Self::State => "state",
@@ -75,7 +75,7 @@ const MAX_NAME_WIDTH: usize = 32;
 /// only the first ones.
 const NODES: [Column<Node>; 10] = [
     column("NODE", 10, |node| node.load.node.clone()),
-    column("STATE", 11, |node| node.state.word().into()),
+    column("STATE", 11, |node| node.state.as_str().into()),
     number("ATTEMPTS/S", 10, |node| {
         count(node.load.attempts_per_second)
     }),
@@ -202,7 +202,7 @@ impl Screen {
     fn foot(&self) -> Line<'_> {
         let mut foot = Line::from(format!(
             "q quit  p pause  s sort: {}  ↑↓ scroll",
-            self.order.word()
+            self.order.as_str()
         ));
         if self.is_paused {
             foot.push_span("  PAUSED".bold().yellow());
