@@ -37,7 +37,7 @@ impl NodeHandle {
     /// Sends a lock request, and counts it in the node's metrics.
     #[inline]
     pub(crate) fn ask(&self, request: Request, deadline: Instant, reply: ReplyTo) {
-        self.meter.asked(&request);
+        self.meter.on_request(&request);
         self.node.submit(request, deadline, reply);
     }
 }

@@ -131,7 +131,7 @@ impl NodeMeter {
     }
 
     /// Counts a lock request that is submitted to the node.
-    pub(crate) fn asked(&self, request: &Request) {
+    pub(crate) fn on_request(&self, request: &Request) {
         let Some(parts) = self.parts() else { return };
         let at = match request {
             Request::Acquire { .. } | Request::AcquireAny(_) | Request::Swap(_) => 0,
