@@ -217,7 +217,7 @@ impl ViewNodes {
             }
             _ => {}
         }
-        self.handle(from).meter.answered(answer, took);
+        self.handle(from).meter.on_reply(answer, took);
     }
 
     /// Returns true if `node` is joining: it is only in the new topology of a joint view.

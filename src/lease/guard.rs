@@ -446,7 +446,7 @@ impl Guard {
         let loss = self.leave(now);
         let limit = now + 2 * lease.view_nodes.node_timeout(lease.ttl);
         let outcome = poll_fn(|context| lease.poll_released(context));
-        let outcome = match self.lifecycle().answered(outcome, limit).await {
+        let outcome = match self.lifecycle().await_tasks(outcome, limit).await {
             // No release was sent: the entries are kept, or other readers still hold them.
             Some(None) => None,
             Some(outcome) => outcome,

@@ -206,10 +206,10 @@ impl OperationFuture {
     }
 
     /// Waits for the outcome. Returns `None` if the router's tasks have stopped; see
-    /// [`Lifecycle::answered`].
+    /// [`Lifecycle::await_tasks`].
     pub(crate) async fn by(self, limit: Instant) -> Option<Outcome> {
         let operation = Arc::clone(&self.operation);
-        operation.lifecycle().answered(self, limit).await.flatten()
+        operation.lifecycle().await_tasks(self, limit).await.flatten()
     }
 }
 

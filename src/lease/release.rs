@@ -120,7 +120,7 @@ pub(super) fn answered(lease: &Arc<Lease>, from: NodeIndex, answer: Answer) {
         let took = sent_at.map(|sent_at| clock::now().saturating_since(sent_at));
         let later = lease.later_view();
         let at = later.as_ref().unwrap_or(&lease.view_nodes);
-        at.handle(from).meter.answered(&answer, took);
+        at.handle(from).meter.on_reply(&answer, took);
         if answer.is_err() {
             PendingRelease::new(lease, (at, from), None, OwedTo::Release).on_reply(&answer);
         }
@@ -225,7 +225,7 @@ impl Due for PendingRelease {
 
 impl Sink for PendingRelease {
     fn accept(self: Arc<Self>, _: u32, answer: Answer) {
-        self.at.handle(self.node).meter.answered(&answer, None);
+        self.at.handle(self.node).meter.on_reply(&answer, None);
         self.on_reply(&answer);
         if let (OwedTo::Release, Ok(_)) = (&self.owed_to, &answer) {
             self.lease.count_released(self.node, answer);

@@ -143,7 +143,7 @@ impl NodeMeter {
     }
 
     /// Records the round-trip time of a reply, if known, or counts an error.
-    pub(crate) fn answered(&self, answer: &Answer, took: Option<Duration>) {
+    pub(crate) fn on_reply(&self, answer: &Answer, took: Option<Duration>) {
         let Some(parts) = self.parts() else { return };
         match answer {
             Ok(_) => {
