@@ -32,7 +32,7 @@ pub(crate) fn record(
         if status.as_ref().and_then(|status| status.served()) == Some(view.id()) {
             (view_nodes.confirmations).saw(NodeIndex::new(node), snapshot.asked_at);
         }
-        handle.meter.seen(status.as_ref(), view.id());
+        handle.meter.on_status(status.as_ref(), view.id());
     }
     // Omit readmissions without a quarantine wait, so that calls wait for them instead of failing.
     let is_delayed =

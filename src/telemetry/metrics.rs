@@ -156,7 +156,7 @@ impl NodeMeter {
     }
 
     /// Sets the node's state gauge from a status poll. `None` means that the node did not reply.
-    pub(crate) fn seen(&self, status: Option<&NodeStatus>, view: ViewId) {
+    pub(crate) fn on_status(&self, status: Option<&NodeStatus>, view: ViewId) {
         self.is_in(match status.map(NodeStatus::standing) {
             Some(NodeState::Serving(served)) if served == view => Some(0),
             Some(NodeState::Serving(_)) => Some(1),

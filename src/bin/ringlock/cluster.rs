@@ -152,7 +152,7 @@ impl Cluster {
             let node = self.config.reach_at(&member.name, &member.address);
             let node = Node::new(&self.config, &node)?;
             let report = ServerReport::from_node(&node).await;
-            let serving = report.seen.as_ref().ok().and_then(Seen::serving);
+            let serving = report.seen.as_ref().ok().and_then(Inspection::serving);
             let known = snapshot.view.as_ref().map(View::id);
             if serving.is_some() && known.is_none_or(|known| serving == Some(known)) {
                 snapshot.serving_elsewhere.push(member.clone());
@@ -195,7 +195,7 @@ async fn inspect_all(nodes: &[Node]) -> Vec<ServerReport<'_>> {
     join_all(nodes.iter().map(ServerReport::from_node)).await
 }
 
-async fn inspect(server: &Server) -> Result<Seen<'_>, NodeError> {
+async fn inspect(server: &Server) -> Result<Inspection<'_>, NodeError> {
     let mut look = server.open().await?;
     let facts = look.facts().await?;
     let (status, document) = look.status(&facts).await?;
@@ -206,7 +206,7 @@ async fn inspect(server: &Server) -> Result<Seen<'_>, NodeError> {
     };
     let refusal = look.refusal().await?;
     let lock_denial = look.lock_denial().await?;
-    Ok(Seen {
+    Ok(Inspection {
         look,
         facts,
         status,
@@ -224,7 +224,7 @@ pub(crate) struct ServerReport<'a> {
     /// The name by which the cluster knows the node, or else the configured one.
     pub(crate) name: String,
     pub(crate) node: &'a Node,
-    pub(crate) seen: Result<Seen<'a>, NodeError>,
+    pub(crate) seen: Result<Inspection<'a>, NodeError>,
 }
 
 impl<'a> ServerReport<'a> {
@@ -279,7 +279,7 @@ pub(crate) fn located(address: &str, place: Option<&str>) -> String {
 
 /// A server's reported state, and the connection that it was read from.
 #[derive(Debug)]
-pub(crate) struct Seen<'a> {
+pub(crate) struct Inspection<'a> {
     pub(crate) look: Inspector<'a>,
     pub(crate) facts: Facts,
     pub(crate) status: NodeStatus,
@@ -294,7 +294,7 @@ pub(crate) struct Seen<'a> {
     pub(crate) lock_denial: Option<NodeError>,
 }
 
-impl Seen<'_> {
+impl Inspection<'_> {
     /// Whether the node was sealed for a restart, and has served nothing since.
     pub(crate) fn is_sealed(&self) -> bool {
         let nonce = self.status.nonce.as_deref().unwrap_or_default();

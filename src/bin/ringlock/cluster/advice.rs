@@ -9,7 +9,7 @@ use ringlock::proto::quorum::majority;
 use ringlock::{Config, Init};
 use serde::Serialize;
 
-use super::{ClusterSnapshot, Seen, State, ViewState};
+use super::{ClusterSnapshot, Inspection, State, ViewState};
 use crate::init_policy;
 
 const READMIT: &str = "ringlock readmit --wait";
@@ -129,7 +129,7 @@ impl ClusterSnapshot<'_> {
                 continue;
             };
             let name = shell_word(&report.name);
-            let is_expired = |seen: &Seen<'_>| seen.quarantined_for > Some(view.longest_ttl());
+            let is_expired = |seen: &Inspection<'_>| seen.quarantined_for > Some(view.longest_ttl());
             match state {
                 _ if self.address_in_view(report).is_some() => {}
                 State::Sealed if is_expired(seen) => {

@@ -8,11 +8,11 @@ use futures_util::future::{LocalBoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use ringlock::{NodeError, ViewId};
 
-use super::{Cluster, ClusterSnapshot, Seen, ServerReport, inspect};
+use super::{Cluster, ClusterSnapshot, Inspection, ServerReport, inspect};
 use crate::output::Failure;
 
 /// An attempt to reach the server of the report with this index.
-type Attempt<'a> = LocalBoxFuture<'a, (usize, Result<Seen<'a>, NodeError>)>;
+type Attempt<'a> = LocalBoxFuture<'a, (usize, Result<Inspection<'a>, NodeError>)>;
 
 /// A snapshot that is kept up to date while its view is current.
 ///
@@ -77,7 +77,7 @@ impl<'a> Monitor<'a> {
     }
 }
 
-impl Seen<'_> {
+impl Inspection<'_> {
     /// Polls the server again.
     async fn refresh(&mut self) -> Result<(), NodeError> {
         self.facts = self.look.facts().await?;
@@ -92,5 +92,5 @@ fn served(reports: &[ServerReport<'_>]) -> Option<ViewId> {
     let seen = reports
         .iter()
         .filter_map(|report| report.seen.as_ref().ok());
-    seen.filter_map(Seen::serving).max()
+    seen.filter_map(Inspection::serving).max()
 }

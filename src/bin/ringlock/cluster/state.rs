@@ -12,7 +12,7 @@ use ringlock::proto::node::message::NodeState;
 use ringlock::{NodeError, NodeErrorKind};
 use serde::Serialize;
 
-use super::{ClusterSnapshot, Seen, ServerReport};
+use super::{ClusterSnapshot, Inspection, ServerReport};
 use crate::output::{printable, span};
 
 /// The state of a node.
@@ -146,7 +146,7 @@ impl ClusterSnapshot<'_> {
 
     /// Returns why the user may not lock keys on this server, although it may on another. A user
     /// who is denied everywhere may be one that only monitors the cluster.
-    fn uneven_denial<'s>(&self, seen: &'s Seen<'_>) -> Option<&'s NodeError> {
+    fn uneven_denial<'s>(&self, seen: &'s Inspection<'_>) -> Option<&'s NodeError> {
         let mut all = (self.server_reports.iter()).filter_map(|it| it.seen.as_ref().ok());
         (seen.lock_denial.as_ref()).filter(|_| all.any(|other| other.lock_denial.is_none()))
     }
@@ -188,7 +188,7 @@ impl ClusterSnapshot<'_> {
 /// Returns the state of the node `name`, whose remaining wait is `left`.
 fn state(
     name: &str,
-    seen: &Seen<'_>,
+    seen: &Inspection<'_>,
     newest: Option<&View>,
     left: Option<Duration>,
 ) -> (State, Option<String>) {

@@ -9,7 +9,7 @@ use ringlock::proto::membership::seal::has_all_entries;
 use ringlock::proto::membership::settling::time_to_settle;
 use ringlock::proto::time::outwait;
 
-use super::{ClusterSnapshot, Seen, ServerReport};
+use super::{ClusterSnapshot, Inspection, ServerReport};
 
 /// The mean delay before a router proposes a readmission.
 const MEAN_PROPOSAL_DELAY: Duration = Duration::from_millis(500);
@@ -21,7 +21,7 @@ const SEALED_RETURN_DELAY: Duration = Duration::from_secs(1);
 impl ClusterSnapshot<'_> {
     /// Returns the time until a member has settled (M6). New nodes have settled when their change
     /// ends.
-    pub(crate) fn settles_in(&self, seen: &Seen<'_>) -> Option<Duration> {
+    pub(crate) fn settles_in(&self, seen: &Inspection<'_>) -> Option<Duration> {
         let view = self.view.as_ref()?;
         let node = identify(view, &seen.status)?;
         view.deciders().find(|&old| old == node)?;

@@ -9,7 +9,7 @@ use ringlock::{Config, Init, Router};
 use serde::Serialize;
 
 use crate::change_run::{ChangeOptions, stuck};
-use crate::cluster::{Cluster, Seen, State, ViewState};
+use crate::cluster::{Cluster, Inspection, State, ViewState};
 use crate::commands::init;
 use crate::connection::{INIT_ADVICE, connect, refuse_memory};
 use crate::init_policy;
@@ -107,7 +107,7 @@ async fn bootstrap_if_lost(config: &Config, is_file: bool, output: Output) -> Re
         return Err(Failure::new(Exit::Failed, message).next(INIT_ADVICE));
     }
     let mut seen = (snapshot.server_reports.iter()).filter_map(|it| it.seen.as_ref().ok());
-    if !is_file && !seen.any(Seen::has_document) {
+    if !is_file && !seen.any(Inspection::has_document) {
         // D12: the URLs may name only some of the nodes.
         let message = "no view is known, so no node can be readmitted";
         return Err(Failure::new(Exit::Failed, message).next(INIT_ADVICE));

@@ -12,7 +12,7 @@ use ringlock::{Config, Key, NodeError};
 use serde::Serialize;
 
 use super::locks::{self, Lock};
-use crate::cluster::{Cluster, ClusterSnapshot, Seen};
+use crate::cluster::{Cluster, ClusterSnapshot, Inspection};
 use crate::key_text::KeyText;
 use crate::locks_view::{LockView, Skipped};
 use crate::output::{Exit, Failure, Output, or_dash, printable};
@@ -171,7 +171,7 @@ pub(crate) async fn run(
 /// Corrects the outcomes that the reply alone does not determine.
 fn correct(nodes: &mut [Node], snapshot: &ClusterSnapshot<'_>, no_locks: &[(Key, usize)]) {
     for (node, report) in nodes.iter_mut().zip(&snapshot.server_reports) {
-        let is_sealed = report.seen.as_ref().is_ok_and(Seen::is_sealed);
+        let is_sealed = report.seen.as_ref().is_ok_and(Inspection::is_sealed);
         if is_sealed && node.outcome == Outcome::Released {
             node.outcome = Outcome::Failed;
             node.reason = Some(SEALED.into());

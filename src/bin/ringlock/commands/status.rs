@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use self::outage::{Outage, Service};
 use crate::cluster::{
-    Advice, CONTINUES, Cluster, ClusterSnapshot, Seen, State, ViewState, epoch_ahead_text, located,
+    Advice, CONTINUES, Cluster, ClusterSnapshot, Inspection, State, ViewState, epoch_ahead_text, located,
 };
 use crate::config_source::ConfigSource;
 use crate::output::{Exit, Failure, Output, millis, or_dash};
@@ -240,7 +240,7 @@ fn nodes(snapshot: &ClusterSnapshot<'_>) -> Vec<Node> {
     nodes.collect()
 }
 
-fn facts(seen: &Seen<'_>) -> Facts {
+fn facts(seen: &Inspection<'_>) -> Facts {
     let facts = &seen.facts;
     Facts {
         serving: seen.serving().map(|view| view.to_string()),

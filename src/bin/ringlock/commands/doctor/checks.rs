@@ -6,7 +6,7 @@ use ringlock::node::redis::inspect::{Inspector, Server};
 use ringlock::{Config, NodeErrorKind};
 
 use crate::checklist::Report;
-use crate::cluster::{ClusterSnapshot, Seen, ServerReport, epoch_ahead_text, located};
+use crate::cluster::{ClusterSnapshot, Inspection, ServerReport, epoch_ahead_text, located};
 
 /// The setting that stops a whole Redis Cluster when any slot is unavailable.
 const FULL_COVERAGE: &str = "cluster-require-full-coverage";
@@ -169,7 +169,7 @@ fn is_reached(server_report: &ServerReport<'_>, report: &mut Report) -> bool {
 }
 
 /// Checks that the server is suitable for holding locks.
-fn identity(name: &str, seen: &Seen<'_>, report: &mut Report) {
+fn identity(name: &str, seen: &Inspection<'_>, report: &mut Report) {
     let facts = &seen.facts;
     for (check, outcome) in facts.checks() {
         let found = match check {
@@ -193,7 +193,7 @@ fn identity(name: &str, seen: &Seen<'_>, report: &mut Report) {
     }
 }
 
-fn clock(name: &str, seen: &Seen<'_>, report: &mut Report) {
+fn clock(name: &str, seen: &Inspection<'_>, report: &mut Report) {
     let ahead = seen.facts.clock_ahead_us();
     let margin = seen.facts.round_trip() / 2;
     let detail = format!("{:.1} ms ahead of this machine", ahead as f64 / 1e3);
@@ -206,7 +206,7 @@ fn clock(name: &str, seen: &Seen<'_>, report: &mut Report) {
 }
 
 /// Checks that the server's persistence settings justify `durable = true`.
-async fn durable(name: &str, seen: &mut Seen<'_>, report: &mut Report) {
+async fn durable(name: &str, seen: &mut Inspection<'_>, report: &mut Report) {
     let remedy = "set appendonly yes, appendfsync always and maxmemory-policy noeviction, or remove the durable setting";
     if let Err(reason) = seen.facts.check_durable() {
         report.fail("durable", Some(name), reason, remedy);
@@ -230,7 +230,7 @@ async fn durable(name: &str, seen: &mut Seen<'_>, report: &mut Report) {
 }
 
 /// Checks whether the primary serves its slots when others are lost.
-async fn coverage(name: &str, seen: &mut Seen<'_>, report: &mut Report) {
+async fn coverage(name: &str, seen: &mut Inspection<'_>, report: &mut Report) {
     match partial_coverage(&mut seen.look).await {
         Ok(()) => report.ok(
             "coverage",
@@ -322,7 +322,7 @@ fn slots(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
 }
 
 /// Returns the server family and major version.
-pub(crate) fn family(seen: &Seen<'_>) -> String {
+pub(crate) fn family(seen: &Inspection<'_>) -> String {
     let major = seen.facts.version().split('.').next().unwrap_or_default();
     format!("{} {major}", seen.facts.family())
 }

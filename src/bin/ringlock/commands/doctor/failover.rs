@@ -8,7 +8,7 @@
 use ringlock::proto::membership::identity::names_sentinels;
 
 use crate::checklist::Report;
-use crate::cluster::{ClusterSnapshot, Seen};
+use crate::cluster::{ClusterSnapshot, Inspection};
 
 const CHECK: &str = "failover";
 
@@ -70,14 +70,14 @@ pub(super) async fn check(snapshot: &mut ClusterSnapshot<'_>, report: &mut Repor
     }
 }
 
-fn replicas(seen: &Seen<'_>) -> u64 {
+fn replicas(seen: &Inspection<'_>) -> u64 {
     let connected = seen.facts.info("connected_slaves");
     connected.and_then(|count| count.parse().ok()).unwrap_or(0)
 }
 
 /// Checks that the primary stops writing when it loses any replica. With a lower
 /// `min-replicas-to-write`, one replica can stay with it while another is promoted.
-async fn check_settings(seen: &mut Seen<'_>, is_clustered: bool) -> Result<(), String> {
+async fn check_settings(seen: &mut Inspection<'_>, is_clustered: bool) -> Result<(), String> {
     let needed = replicas(seen).max(1);
     let min_replicas = numeric_setting(seen, MIN_REPLICAS).await?;
     if min_replicas < needed {
@@ -99,7 +99,7 @@ async fn check_settings(seen: &mut Seen<'_>, is_clustered: bool) -> Result<(), S
     Ok(())
 }
 
-async fn numeric_setting(seen: &mut Seen<'_>, name: &str) -> Result<u64, String> {
+async fn numeric_setting(seen: &mut Inspection<'_>, name: &str) -> Result<u64, String> {
     let value = seen.look.setting(name).await.ok().flatten();
     let number = value.and_then(|value| value.parse().ok());
     number.ok_or_else(|| format!("{name} cannot be read"))
