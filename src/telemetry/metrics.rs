@@ -157,7 +157,7 @@ impl NodeMeter {
 
     /// Sets the node's state gauge from a status poll. `None` means that the node did not reply.
     pub(crate) fn on_status(&self, status: Option<&NodeStatus>, view: ViewId) {
-        self.is_in(match status.map(NodeStatus::standing) {
+        self.set_state(match status.map(NodeStatus::standing) {
             Some(NodeState::Serving(served)) if served == view => Some(0),
             Some(NodeState::Serving(_)) => Some(1),
             Some(NodeState::Quarantined) => Some(2),
@@ -168,15 +168,15 @@ impl NodeMeter {
 
     /// Marks the node as serving, because it recently replied under the router's view.
     pub(crate) fn serves(&self) {
-        self.is_in(Some(0));
+        self.set_state(Some(0));
     }
 
     /// Clears the state gauge of a node that is no longer a member.
     pub(crate) fn left(&self) {
-        self.is_in(None);
+        self.set_state(None);
     }
 
-    fn is_in(&self, state: Option<usize>) {
+    fn set_state(&self, state: Option<usize>) {
         let Some(parts) = self.parts() else { return };
         for (at, level) in parts.states.iter().enumerate() {
             level.set(u32::from(state == Some(at)));

@@ -291,7 +291,7 @@ impl View {
         (0..self.layout.topology.nodes.len()).map(|index| NodeIndex::new(index as u16))
     }
 
-    /// Returns true if `is_in` holds for a majority of the nodes of each topology.
+    /// Returns true if `set_state` holds for a majority of the nodes of each topology.
     pub fn has_majority(&self, is_in: impl Fn(NodeIndex) -> bool) -> bool {
         let has_most = |group: &mut dyn Iterator<Item = NodeIndex>, n: usize| {
             group.filter(|&node| is_in(node)).count() >= majority(n)
