@@ -115,7 +115,7 @@ impl Listener {
         let causes = Causes(causes);
         events::nodes_awaited(&causes);
         if self.callback.is_none() {
-            notice::unless_heard(&Plain(format_args!("waiting for nodes: {causes}")));
+            notice::print_without_subscriber(&Plain(format_args!("waiting for nodes: {causes}")));
         }
     }
 }

@@ -200,7 +200,7 @@ pub(crate) fn excluded(view: ViewId) {
 /// The configured address of a node leads to a server that is not that node.
 pub(crate) fn outdated_address(node: &str, configured: &str, listed: &str) {
     warn!(target: NODE, event = "outdated_address", node = %Plain(node), configured = %Plain(configured), listed = %Plain(listed), "the server at the configured address is not this node: using the address in the view");
-    notice::unless_heard(&Plain(format_args!(
+    notice::print_without_subscriber(&Plain(format_args!(
         "the server at {configured} is not node {node}: using {listed}, the address that the cluster has for the node"
     )));
 }
@@ -255,14 +255,14 @@ const LOST: &str = "most nodes lost their data: the cluster will be reinitialize
 /// Most nodes lost their data, and all answer.
 pub(crate) fn majority_lost(view: ViewId) {
     error!(target: VIEW, event = "majority_lost", %view, "{LOST}");
-    notice::unless_heard(&LOST);
+    notice::print_without_subscriber(&LOST);
 }
 
 /// A change brought a node that refuses this router's user.
 pub(crate) fn locked_out(view: ViewId, cause: &NodeCause) {
     error!(target: VIEW, event = "locked_out", %view, node = %Plain(&cause.node), error = %Plain(&cause.cause), "this router cannot log in to a new node, and has rolled back the change");
     let node = &cause.node;
-    notice::unless_heard(&Plain(format_args!(
+    notice::print_without_subscriber(&Plain(format_args!(
         "adding node {node} was rolled back, because this process cannot log in to it: {cause}"
     )));
 }
@@ -270,7 +270,7 @@ pub(crate) fn locked_out(view: ViewId, cause: &NodeCause) {
 /// The configuration differs from the served topology.
 pub(crate) fn mismatch(view: ViewId, differences: &str) {
     warn!(target: VIEW, event = "mismatch", %view, differences = %Plain(differences), "the cluster's topology differs from the configuration: using the cluster's");
-    notice::unless_heard(&Plain(format_args!(
+    notice::print_without_subscriber(&Plain(format_args!(
         "the cluster's topology differs from the configuration and overrides it: {differences}"
     )));
 }
@@ -279,7 +279,7 @@ pub(crate) fn mismatch(view: ViewId, differences: &str) {
 pub(crate) fn partial_node_list(view: ViewId, unlisted: &str) {
     const RISK: &str = "if the listed servers restart empty, this process creates a second cluster on them and a key can have two holders: list all nodes, or set init = \"never\" (RINGLOCK_INIT=never for the CLI)";
     warn!(target: VIEW, event = "partial_node_list", %view, unlisted = %Plain(unlisted), "some nodes of the cluster are not listed; {RISK}");
-    notice::unless_heard(&Plain(format_args!(
+    notice::print_without_subscriber(&Plain(format_args!(
         "warning: the node list omits {unlisted}; {RISK}"
     )));
 }
@@ -288,7 +288,7 @@ pub(crate) fn partial_node_list(view: ViewId, unlisted: &str) {
 pub(crate) fn short_max_ttl(view: ViewId, served: Duration, own: Duration) {
     const RISK: &str = "if the servers restart empty, this process does not wait long enough and a key can have two holders: use the cluster's configuration file, or set init = \"never\" (RINGLOCK_INIT=never for the CLI)";
     warn!(target: VIEW, event = "short_max_ttl", %view, ?served, ?own, "the cluster has a longer max_ttl than this process; {RISK}");
-    notice::unless_heard(&format_args!(
+    notice::print_without_subscriber(&format_args!(
         "warning: the cluster's max_ttl is {served:?} and this process's is {own:?}; {RISK}"
     ));
 }
@@ -298,14 +298,14 @@ pub(crate) fn short_max_ttl(view: ViewId, served: Duration, own: Duration) {
 pub(crate) fn would_continue(view: ViewId) {
     const TEXT: &str = "the cluster has on_data_loss = \"wait\", and that applies; but if its servers lose their data, this process recreates it with \"continue\" at once, and a key can have two holders: remove the setting here, or run `ringlock plan on-data-loss continue`";
     warn!(target: VIEW, event = "would_continue", %view, "{TEXT}");
-    notice::unless_heard(&format_args!("warning: {TEXT}"));
+    notice::print_without_subscriber(&format_args!("warning: {TEXT}"));
 }
 
 /// A process that may create a cluster would create it with another key prefix.
 pub(crate) fn adopted_key_prefix(view: ViewId, served: &str) {
     const RISK: &str = "if the servers restart empty, this process recreates the cluster with the default prefix and a key can have two holders: configure key_prefix, or set init = \"never\" (RINGLOCK_INIT=never for the CLI)";
     warn!(target: VIEW, event = "adopted_key_prefix", %view, served = %Plain(served), "this process uses the cluster's key_prefix without having it configured; {RISK}");
-    notice::unless_heard(&Plain(format_args!(
+    notice::print_without_subscriber(&Plain(format_args!(
         "warning: the cluster's key_prefix \"{served}\" is not configured here; {RISK}"
     )));
 }
@@ -315,7 +315,7 @@ pub(crate) fn adopted_key_prefix(view: ViewId, served: &str) {
 pub(crate) fn sentinel_refused(service: &str, reply: &str) {
     const RISK: &str = "an old primary that still runs is not stopped, so a key can have two holders: allow SENTINEL MASTER and SENTINEL REPLICAS";
     warn!(target: VIEW, event = "sentinel_refused", service = %Plain(service), reply = %Plain(reply), "a sentinel does not list the servers of its service; {RISK}");
-    notice::unless_heard(&Plain(format_args!(
+    notice::print_without_subscriber(&Plain(format_args!(
         "warning: a sentinel does not list the servers of {service} ({reply}); {RISK}"
     )));
 }
@@ -323,7 +323,7 @@ pub(crate) fn sentinel_refused(service: &str, reply: &str) {
 /// The cluster has another key prefix than the one that this router was given.
 pub(crate) fn other_key_prefix(view: ViewId, served: &str, own: &str) {
     error!(target: VIEW, event = "other_key_prefix", %view, served = %Plain(served), own = %Plain(own), "routers of this cluster use another key_prefix: they and this router do not exclude each other");
-    notice::unless_heard(&Plain(format_args!(
+    notice::print_without_subscriber(&Plain(format_args!(
         "warning: the cluster's key_prefix is \"{served}\" and this process uses \"{own}\": processes with different prefixes do not exclude each other"
     )));
 }

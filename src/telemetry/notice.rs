@@ -9,7 +9,7 @@ use tracing::subscriber::NoSubscriber;
 
 /// Writes `notice` to standard error if there is no `tracing` subscriber. A subscriber receives the
 /// corresponding event instead, and may deliberately filter it out.
-pub(crate) fn unless_heard(notice: &impl fmt::Display) {
+pub(crate) fn print_without_subscriber(notice: &impl fmt::Display) {
     if dispatcher::get_default(|subscriber| subscriber.is::<NoSubscriber>()) {
         // There is nowhere left to report this failure.
         let _ = writeln!(io::stderr(), "ringlock: {}", notice);
@@ -22,6 +22,6 @@ const MIN_NOTICE_DELAY: Duration = Duration::from_secs(1);
 /// Prints the notice for a wait of at least a second, if there is no `tracing` subscriber.
 pub(crate) fn print_wait(wait: Duration, notice: &impl fmt::Display) {
     if wait >= MIN_NOTICE_DELAY {
-        unless_heard(notice);
+        print_without_subscriber(notice);
     }
 }
