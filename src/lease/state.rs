@@ -97,7 +97,7 @@ impl State {
         let changed = change(&mut self.lease_state);
         let after = standing(&self.lease_state);
         match (before.0, after.0) {
-            (false, true) => counters.held.came(),
+            (false, true) => counters.held.increment(),
             (true, false) => counters.held.went(),
             _ => {}
         }

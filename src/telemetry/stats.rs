@@ -233,7 +233,7 @@ impl Counter {
 /// A gauge, computed as the difference between a count of increments and a count of decrements.
 #[derive(Debug, Default)]
 pub(crate) struct LiveCount {
-    came: Counter,
+    increments: Counter,
     went: Counter,
     metric: GaugeHandle,
 }
@@ -246,8 +246,8 @@ impl LiveCount {
         }
     }
 
-    pub(crate) fn came(&self) {
-        self.came.add_one();
+    pub(crate) fn increment(&self) {
+        self.increments.add_one();
         self.metric.add_one();
     }
 
@@ -258,14 +258,14 @@ impl LiveCount {
 
     /// Increments the gauge until the returned guard is dropped.
     pub(crate) fn enter(&self) -> LiveGuard<'_> {
-        self.came();
+        self.increment();
         LiveGuard(self)
     }
 
     pub(crate) fn level(&self) -> u64 {
         // Read the decrements first, so that none is seen without its earlier increment.
         let went = self.went.sum();
-        self.came.sum().saturating_sub(went)
+        self.increments.sum().saturating_sub(went)
     }
 }
 

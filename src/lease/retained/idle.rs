@@ -179,7 +179,7 @@ impl Lease {
             // The lease has no fencing token left, or too little time (I2).
             return Err(self);
         };
-        self.context.counters.held.came();
+        self.context.counters.held.increment();
         self.context.counters.reused.add_one();
         Ok((self, fence))
     }
