@@ -98,7 +98,7 @@ impl State {
         let after = standing(&self.lease_state);
         match (before.0, after.0) {
             (false, true) => counters.held.increment(),
-            (true, false) => counters.held.went(),
+            (true, false) => counters.held.decrement(),
             _ => {}
         }
         if let (Some(signal), true) = (&self.signal, before != after) {

@@ -234,7 +234,7 @@ impl Counter {
 #[derive(Debug, Default)]
 pub(crate) struct LiveCount {
     increments: Counter,
-    went: Counter,
+    decrements: Counter,
     metric: GaugeHandle,
 }
 
@@ -251,8 +251,8 @@ impl LiveCount {
         self.metric.add_one();
     }
 
-    pub(crate) fn went(&self) {
-        self.went.add_one();
+    pub(crate) fn decrement(&self) {
+        self.decrements.add_one();
         self.metric.decrement();
     }
 
@@ -264,8 +264,8 @@ impl LiveCount {
 
     pub(crate) fn level(&self) -> u64 {
         // Read the decrements first, so that none is seen without its earlier increment.
-        let went = self.went.sum();
-        self.increments.sum().saturating_sub(went)
+        let decrements = self.decrements.sum();
+        self.increments.sum().saturating_sub(decrements)
     }
 }
 
@@ -275,6 +275,6 @@ pub(crate) struct LiveGuard<'a>(&'a LiveCount);
 
 impl Drop for LiveGuard<'_> {
     fn drop(&mut self) {
-        self.0.went();
+        self.0.decrement();
     }
 }

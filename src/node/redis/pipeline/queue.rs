@@ -13,7 +13,7 @@
 //! - A release never overtakes the acquire of its token (C8), which would leave an entry that
 //!   nobody releases. If that acquire is still queued, either both are dropped
 //!   ([`Queue::withdraw`]) or the release joins `ordinary` behind it.
-//! - The index of an acquire in `ordinary` is its `QueuePosition::number` minus `went`. A removal from the
+//! - The index of an acquire in `ordinary` is its `QueuePosition::number` minus `popped`. A removal from the
 //!   middle therefore leaves a `None`, and `vacant` counts those.
 //! - `expires` is no later than any queued deadline.
 //!
@@ -57,7 +57,7 @@ pub(crate) struct Queue {
     /// withdrawn or has timed out.
     ordinary: VecDeque<Option<PendingRequest>>,
     /// How many elements have been popped from `ordinary`.
-    went: usize,
+    popped: usize,
     /// How many elements of `ordinary` are `None`.
     vacant: usize,
     /// The acquires in `ordinary`, by the random bits of their tokens.
@@ -140,7 +140,7 @@ impl Queue {
         let place = self.acquires_by_token.get(&token.random())?;
         let waits = self
             .ordinary
-            .get_mut(place.number.wrapping_sub(self.went))?;
+            .get_mut(place.number.wrapping_sub(self.popped))?;
         let is_meant = !place.has_entry && waits.as_ref()?.request.key() == Some(key);
         let withdrawn = waits.take_if(|_| is_meant)?;
         self.acquires_by_token.remove(&token.random());
@@ -167,7 +167,7 @@ impl Queue {
     fn index_request(&mut self, request: &Request) {
         if let Some(token) = request.acquirer() {
             let place = QueuePosition {
-                number: self.went.wrapping_add(self.ordinary.len()),
+                number: self.popped.wrapping_add(self.ordinary.len()),
                 // A swap takes over an existing entry.
                 has_entry: matches!(request, Request::Swap(_)),
             };
@@ -207,7 +207,7 @@ impl Queue {
     fn oldest(&mut self) -> Option<&PendingRequest> {
         while self.ordinary.front().is_some_and(Option::is_none) {
             self.ordinary.pop_front();
-            self.went = self.went.wrapping_add(1);
+            self.popped = self.popped.wrapping_add(1);
             self.vacant -= 1;
         }
         self.ordinary.front()?.as_ref()
@@ -230,7 +230,7 @@ impl Queue {
         if let Some(random) = self.oldest()?.request.acquirer().map(Token::random) {
             self.acquires_by_token.remove(&random);
         }
-        self.went = self.went.wrapping_add(1);
+        self.popped = self.popped.wrapping_add(1);
         self.ordinary.pop_front()?
     }
 
