@@ -30,13 +30,13 @@ fn real() -> Instant {
     static CORRECTIONS: corrections::Corrections = corrections::Corrections::new();
 
     let now = nanos(clock_gettime(ClockId::Boottime));
-    Instant::from_nanos(CORRECTIONS.less_withheld(now, corrected_by))
+    Instant::from_nanos(CORRECTIONS.less_withheld(now, total_slew))
 }
 
 /// Returns the total clock slew since boot in nanoseconds: `CLOCK_MONOTONIC` minus
 /// `CLOCK_MONOTONIC_RAW`.
 #[cfg(any(target_os = "linux", target_os = "android"))]
-fn corrected_by() -> i64 {
+fn total_slew() -> i64 {
     /// The maximum time for three uninterrupted clock reads, in nanoseconds.
     const MAX_READ_NANOS: u64 = 2_000;
     const TRIES: usize = 8;
