@@ -12,7 +12,7 @@ use rustix::time::{ClockId, Timespec, clock_gettime};
 
 use crate::proto::time::Instant;
 
-pub(crate) use timeout::Allowance;
+pub(crate) use timeout::StallAwareTimeout;
 
 /// The longest time that a timer sleeps before the clock is read again: the
 /// runtime's timers stop while the machine is suspended.

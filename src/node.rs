@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_core::future::BoxFuture;
 use parking_lot::Mutex;
 
-use crate::clock::{self, Allowance};
+use crate::clock::{self, StallAwareTimeout};
 use crate::proto::lease::{Key, RecallId};
 use crate::proto::membership::data_loss::OnDataLoss;
 pub use crate::proto::node::message::{Answer, Reply, Request};
@@ -359,7 +359,7 @@ pub(crate) async fn call(node: &dyn Node, request: Request, deadline: Instant) -
         ReplyTo::new(Arc::clone(&slot) as Arc<dyn Sink>, 0),
     );
     let answer = std::future::poll_fn(|context| slot.poll(context));
-    let answer = Allowance::until(deadline.max(clock::now()) + STALLED_RUNTIME_MARGIN)
+    let answer = StallAwareTimeout::until(deadline.max(clock::now()) + STALLED_RUNTIME_MARGIN)
         .limit(answer)
         .await;
     answer.unwrap_or_else(|| {

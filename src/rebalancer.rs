@@ -40,7 +40,7 @@ pub use crate::proto::membership::transition::Obstacle;
 pub use crate::proto::membership::view::View;
 pub use crate::proto::node::message::ViewId;
 
-use crate::clock::{self, Allowance};
+use crate::clock::{self, StallAwareTimeout};
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::cluster::snapshot::{ClusterSnapshot, STEP_TIMEOUT};
 use crate::lease::leases::Leases;
@@ -381,7 +381,7 @@ impl Rebalancer {
         self.leases.lifecycle().check()?;
         let view_nodes = self.leases.nodes();
         let look = view_nodes.refresh.poll(None);
-        let look = Allowance::new(2 * STEP_TIMEOUT).limit(look).await.flatten();
+        let look = StallAwareTimeout::new(2 * STEP_TIMEOUT).limit(look).await.flatten();
         if let Some(error) = look.and_then(|look| look.error) {
             return Err(error.into());
         }

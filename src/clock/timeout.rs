@@ -16,11 +16,11 @@ const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A timeout whose deadline is postponed when this process stalls.
 #[derive(Debug)]
-pub(crate) struct Allowance {
+pub(crate) struct StallAwareTimeout {
     end: Instant,
 }
 
-impl Allowance {
+impl StallAwareTimeout {
     pub(crate) fn new(span: Duration) -> Self {
         Self::until(clock::now() + span)
     }

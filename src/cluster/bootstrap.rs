@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use crate::clock::{self, Allowance};
+use crate::clock::{self, StallAwareTimeout};
 use crate::cluster::failover::{Stop, stop_former_primaries};
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::progress::Listener;
@@ -193,7 +193,7 @@ async fn observe(bootstrap: &mut Bootstrap, servers: &[NodeHandle]) -> Result<()
         let ages = servers.iter().zip(incarnations);
         let ages = ages.map(async |(server, incarnation)| {
             let age = server.node.remembers(incarnation?);
-            Allowance::new(LOOKUP_TIMEOUT).limit(age).await.flatten()
+            StallAwareTimeout::new(LOOKUP_TIMEOUT).limit(age).await.flatten()
         });
         let answers = answers.into_iter().zip(join_all(ages).await);
         for (index, (answer, data_age)) in answers.enumerate() {

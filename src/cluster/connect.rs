@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::clock::{self, Allowance};
+use crate::clock::{self, StallAwareTimeout};
 use crate::cluster::bootstrap::{self, Audience, Outcome, RETRY_DELAY};
 use crate::cluster::config_check;
 use crate::cluster::driver;
@@ -392,7 +392,7 @@ fn is_permanent(cause: &NodeCause) -> bool {
 
 /// How much longer a connect waits for nodes, and when it last reported them.
 struct Tolerance {
-    left: Allowance,
+    left: StallAwareTimeout,
     reported_at: Option<Instant>,
     /// When to log a warning.
     warn_at: Option<Instant>,
@@ -401,7 +401,7 @@ struct Tolerance {
 impl Tolerance {
     fn new(options: &ConnectOptions) -> Self {
         Self {
-            left: Allowance::new(options.connect_timeout),
+            left: StallAwareTimeout::new(options.connect_timeout),
             reported_at: None,
             warn_at: None,
         }

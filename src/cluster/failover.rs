@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use crate::clock::Allowance;
+use crate::clock::StallAwareTimeout;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::snapshot::{ClusterSnapshot, send_all};
 use crate::proto::membership::former_primary;
@@ -42,7 +42,7 @@ pub(crate) struct Stopped {
 pub(crate) async fn stop_former_primaries(members: &[NodeHandle], which: Stop) -> Stopped {
     let lookups = members.iter().map(async |member| {
         let lookup = member.node.other_primaries();
-        let found = Allowance::new(LOOKUP_TIMEOUT).limit(lookup).await;
+        let found = StallAwareTimeout::new(LOOKUP_TIMEOUT).limit(lookup).await;
         found.into_iter().flatten().map(|node| NodeHandle {
             node,
             ..member.clone()

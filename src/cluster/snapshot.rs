@@ -8,7 +8,7 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use ringlock_ring::NodeIndex;
 
-use crate::clock::{self, Allowance};
+use crate::clock::{self, StallAwareTimeout};
 use crate::cluster::nodes::NodeHandle;
 use crate::error::{Cause, Error, NodeCause};
 use crate::node;
@@ -62,14 +62,14 @@ async fn gather(
             (index, node::call(&*handle.node, request, deadline).await)
         })
         .collect();
-    let mut allowance = Allowance::until(deadline);
+    let mut timeout = StallAwareTimeout::until(deadline);
     let (mut answered, mut left) = (0, STEP_TIMEOUT);
-    while let Some(Some((index, answer))) = allowance.limit(calls.next()).await {
+    while let Some(Some((index, answer))) = timeout.limit(calls.next()).await {
         answered += usize::from(answer.is_ok());
         left = left.min(grace(&answer));
         answers[index] = answer;
         if answered >= enough {
-            allowance.cut_to(left);
+            timeout.cut_to(left);
         }
     }
     answers

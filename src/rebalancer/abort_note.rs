@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::acquire::Acquire;
-use crate::clock::{self, Allowance};
+use crate::clock::{self, StallAwareTimeout};
 use crate::error::Error;
 use crate::lease::guard::Guard;
 use crate::lease::leases::Leases;
@@ -33,7 +33,7 @@ impl Note {
         let lock = Acquire::new(Arc::clone(leases), KEY, true)
             .ttl(ttl)
             .into_future();
-        let guard = Allowance::new(NOTE_TIMEOUT).limit(lock).await;
+        let guard = StallAwareTimeout::new(NOTE_TIMEOUT).limit(lock).await;
         Self(guard.and_then(Result::ok))
     }
 }
@@ -58,7 +58,7 @@ pub(crate) async fn author(leases: &Arc<Leases>) -> Option<String> {
     let lock = Acquire::new(Arc::clone(leases), KEY, true)
         .ttl(ttl)
         .into_future();
-    match Allowance::new(NOTE_TIMEOUT).limit(lock).await? {
+    match StallAwareTimeout::new(NOTE_TIMEOUT).limit(lock).await? {
         Err(Error::Contended {
             holder: Some(holder),
             ..

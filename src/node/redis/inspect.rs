@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock::{self, Allowance};
+use crate::clock::{self, StallAwareTimeout};
 use crate::node::redis::codec::decode;
 use crate::node::redis::codec::key_replies::lease_remaining;
 use crate::node::redis::codec::scripts::Script;
@@ -435,7 +435,7 @@ impl Inspector<'_> {
         let closed = || NodeError::new(NodeErrorKind::Closed, "the connection is closed");
         let mut exchange = self.exchange.take().ok_or_else(closed)?;
         let answer = question(&mut exchange);
-        let answer = Allowance::new(REPLY_TIMEOUT).limit(answer).await;
+        let answer = StallAwareTimeout::new(REPLY_TIMEOUT).limit(answer).await;
         let answer = answer.unwrap_or_else(|| Err(self.server.timeout_error()))?;
         self.exchange = Some(exchange);
         Ok(answer)

@@ -10,7 +10,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
-use crate::clock::{self, Allowance};
+use crate::clock::{self, StallAwareTimeout};
 use crate::node::redis::connection::address::Address;
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 use crate::proto::time::Instant;
@@ -45,7 +45,7 @@ impl Attempt {
 
     /// Runs `future` for as long as the attempt lasts.
     pub(crate) async fn limit<F: Future>(&self, future: F) -> Option<F::Output> {
-        Allowance::until(self.deadline).limit(future).await
+        StallAwareTimeout::until(self.deadline).limit(future).await
     }
 
     /// Records that the attempt has reached `step`.
