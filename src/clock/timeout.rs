@@ -30,7 +30,7 @@ impl StallAwareTimeout {
         Self { end }
     }
 
-    pub(crate) fn is_spent(&self) -> bool {
+    pub(crate) fn is_expired(&self) -> bool {
         clock::now() >= self.end
     }
 
@@ -46,7 +46,7 @@ impl StallAwareTimeout {
             let beat = clock::now() + STALL_CHECK_INTERVAL;
             let output = clock::within(Some(beat.min(self.end)), &mut future).await;
             self.end = self.end + clock::now().saturating_since(beat + STALL_CHECK_INTERVAL);
-            if output.is_some() || self.is_spent() {
+            if output.is_some() || self.is_expired() {
                 return output;
             }
         }

@@ -110,7 +110,7 @@ pub(crate) async fn establish(
                 Some(Error::Unreachable { answered, causes })
             }
         };
-        if let Some(error) = error.filter(|_| tolerance.left.is_spent()) {
+        if let Some(error) = error.filter(|_| tolerance.left.is_expired()) {
             return Err(error);
         }
         let pause = clock::sleep_until(clock::now() + RETRY_DELAY);
@@ -410,7 +410,7 @@ impl Tolerance {
     fn report(&mut self, causes: &[NodeCause], listener: &Listener) {
         let now = clock::now();
         let warn_at = *self.warn_at.get_or_insert(now + WARNING_DELAY);
-        if now >= warn_at && !self.left.is_spent() {
+        if now >= warn_at && !self.left.is_expired() {
             self.warn_at = Some(Instant::MAX);
             listener.report_unreachable(causes);
         } else if self
