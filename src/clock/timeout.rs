@@ -35,7 +35,7 @@ impl StallAwareTimeout {
     }
 
     /// Shortens the remaining time to at most `span`.
-    pub(crate) fn cut_to(&mut self, span: Duration) {
+    pub(crate) fn shorten_to(&mut self, span: Duration) {
         self.end = self.end.min(clock::now() + span);
     }
 

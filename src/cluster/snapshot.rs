@@ -69,7 +69,7 @@ async fn gather(
         left = left.min(grace(&answer));
         answers[index] = answer;
         if answered >= enough {
-            timeout.cut_to(left);
+            timeout.shorten_to(left);
         }
     }
     answers
