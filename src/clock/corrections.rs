@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 const READ_INTERVAL: u64 = 1_000_000;
 
 /// The divisor for the maximum slew rate: 1/200, or half the allowed drift of 1%.
-const FOLLOWED: u64 = 200;
+const SLEW_DIVISOR: u64 = 200;
 
 /// The slew that has not been applied to the lease clock yet. Times are in nanoseconds.
 #[derive(Debug)]
@@ -59,7 +59,7 @@ impl Corrections {
         };
         let sum = sum();
         let followed = last.map_or(sum, |last| {
-            let most = (now.saturating_sub(last.at) / FOLLOWED).cast_signed();
+            let most = (now.saturating_sub(last.at) / SLEW_DIVISOR).cast_signed();
             sum.clamp(last.followed - most, last.followed + most)
         });
         *last = Some(Reading { at: now, followed });
