@@ -30,7 +30,7 @@ fn real() -> Instant {
     static CORRECTIONS: corrections::Corrections = corrections::Corrections::new();
 
     let now = nanos(clock_gettime(ClockId::Boottime));
-    Instant::from_nanos(CORRECTIONS.less_withheld(now, total_slew))
+    Instant::from_nanos(CORRECTIONS.adjust(now, total_slew))
 }
 
 /// Returns the total clock slew since boot in nanoseconds: `CLOCK_MONOTONIC` minus

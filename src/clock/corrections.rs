@@ -44,7 +44,7 @@ impl Corrections {
     /// Converts the `CLOCK_BOOTTIME` reading `now` to the lease clock. `sum` returns the total slew
     /// since boot.
     #[inline]
-    pub(super) fn less_withheld(&self, now: u64, sum: impl FnOnce() -> i64) -> u64 {
+    pub(super) fn adjust(&self, now: u64, sum: impl FnOnce() -> i64) -> u64 {
         if now >= self.read_again_at.load(Ordering::Relaxed) {
             self.read(now, sum);
         }
@@ -88,7 +88,7 @@ mod tests {
         let gained = |passed: u64| sum + passed.cast_signed() / 1_000_000 * ppm;
         for passed in (0..=length).step_by(5 * MS as usize) {
             let system = (since + passed).wrapping_add_signed(gained(passed));
-            check(passed, system, own.less_withheld(system, || gained(passed)));
+            check(passed, system, own.adjust(system, || gained(passed)));
         }
         gained(length)
     }
