@@ -53,7 +53,7 @@ use crate::lease::local_queue::wait::QueueWait;
 use crate::lease::fairness::{RecentStreaks, Streak};
 use crate::proto::lease::Key;
 use crate::proto::time::Instant;
-use crate::runtime::identity_hasher::GivenHash;
+use crate::runtime::identity_hasher::IdentityHasher;
 use crate::runtime::shrink::shrink_if_sparse;
 use crate::telemetry::stats::Counters;
 
@@ -96,7 +96,7 @@ pub(crate) struct LocalQueue<H: Expires> {
 /// The queues of some of the keys.
 #[derive(Debug)]
 struct Shard<H: Expires> {
-    queues: HashMap<QueueId, Queue<H>, BuildHasherDefault<GivenHash>>,
+    queues: HashMap<QueueId, Queue<H>, BuildHasherDefault<IdentityHasher>>,
     /// The number of the last turn.
     turns: u64,
     /// The streaks of keys that no longer have a queue.

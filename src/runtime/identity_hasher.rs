@@ -5,9 +5,9 @@ use std::hash::Hasher;
 /// A hasher that returns the number written to it, which must be a precomputed hash or random bits.
 /// It has no seed, so untrusted keys must be hashed with a seeded function first.
 #[derive(Default)]
-pub(crate) struct GivenHash(u64);
+pub(crate) struct IdentityHasher(u64);
 
-impl Hasher for GivenHash {
+impl Hasher for IdentityHasher {
     fn finish(&self) -> u64 {
         self.0
     }

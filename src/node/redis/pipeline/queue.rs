@@ -31,7 +31,7 @@ use crate::node::redis::pipeline::congestion;
 use crate::proto::lease::Token;
 use crate::proto::node::message::Request;
 use crate::proto::time::Instant;
-use crate::runtime::identity_hasher::GivenHash;
+use crate::runtime::identity_hasher::IdentityHasher;
 
 /// The maximum number of requests in a batch. They take a server about 0.1 ms, and a larger batch
 /// gains nothing.
@@ -61,7 +61,7 @@ pub(crate) struct Queue {
     /// How many elements of `ordinary` are `None`.
     vacant: usize,
     /// The acquires in `ordinary`, by the random bits of their tokens.
-    acquires_by_token: HashMap<u128, QueuePosition, BuildHasherDefault<GivenHash>>,
+    acquires_by_token: HashMap<u128, QueuePosition, BuildHasherDefault<IdentityHasher>>,
     /// No request has an earlier deadline.
     expires: Instant,
     /// Emptied vectors of batches that have been answered.
