@@ -9,7 +9,7 @@ use crate::clock;
 use crate::proto::time::Instant;
 
 /// The length of the sliding window in seconds, including the current second.
-const RECENT: usize = 5;
+const WINDOW_SECS: usize = 5;
 
 /// The smallest delay that can explain a timeout: the lower bound of the default node timeout.
 const MIN_NOTABLE_DELAY: Duration = Duration::from_millis(50);
@@ -19,19 +19,19 @@ static WORST: Mutex<Worst> = Mutex::new(Worst::NONE);
 /// The maximum delay for each second of the window. With a single maximum, a later and smaller
 /// delay would be lost when that maximum expired.
 #[derive(Debug)]
-struct Worst([(usize, Duration); RECENT]);
+struct Worst([(usize, Duration); WINDOW_SECS]);
 
 impl Worst {
-    const NONE: Self = Self([(0, Duration::ZERO); RECENT]);
+    const NONE: Self = Self([(0, Duration::ZERO); WINDOW_SECS]);
 
     fn record(&mut self, delay: Duration, now: Instant) {
         let now = second(now);
-        let place = &mut self.0[now % RECENT];
+        let place = &mut self.0[now % WINDOW_SECS];
         *place = (now, delay).max(*place);
     }
 
     fn recent(&self, now: Instant) -> Duration {
-        let recent = self.0.iter().filter(|(at, _)| second(now) < at + RECENT);
+        let recent = self.0.iter().filter(|(at, _)| second(now) < at + WINDOW_SECS);
         recent.map(|&(_, delay)| delay).max().unwrap_or_default()
     }
 }
