@@ -14,14 +14,14 @@ const WINDOW_SECS: usize = 5;
 /// The smallest delay that can explain a timeout: the lower bound of the default node timeout.
 const MIN_NOTABLE_DELAY: Duration = Duration::from_millis(50);
 
-static WORST: Mutex<Worst> = Mutex::new(Worst::NONE);
+static WORST: Mutex<MaxDelays> = Mutex::new(MaxDelays::NONE);
 
 /// The maximum delay for each second of the window. With a single maximum, a later and smaller
 /// delay would be lost when that maximum expired.
 #[derive(Debug)]
-struct Worst([(usize, Duration); WINDOW_SECS]);
+struct MaxDelays([(usize, Duration); WINDOW_SECS]);
 
-impl Worst {
+impl MaxDelays {
     const NONE: Self = Self([(0, Duration::ZERO); WINDOW_SECS]);
 
     fn record(&mut self, delay: Duration, now: Instant) {
@@ -63,7 +63,7 @@ mod tests {
     fn the_longest_delay_of_late_counts() {
         let at = |seconds: u64| Instant::from_nanos(seconds * 1_000_000_000);
         let [short, long] = [10, 90].map(Duration::from_millis);
-        let mut worst = Worst::NONE;
+        let mut worst = MaxDelays::NONE;
         worst.record(long, at(100));
         worst.record(short, at(101));
         assert_eq!(worst.recent(at(104)), long);
