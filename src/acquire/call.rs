@@ -305,7 +305,7 @@ impl AcquireCall<'_> {
         let now = clock::now();
         let lease = self.candidate(self.call.leases.nodes(), waits_for_readers, now);
         let instead_of = self.call.rare().previous_token.as_ref();
-        let is_guest = self.call.leases.lifecycle().is_guest();
+        let is_guest = self.call.leases.lifecycle().is_on_other_runtime();
         let attempt = PendingAttempt::start(&lease, instead_of, self.answer_by(is_guest, now));
         let outcome = match is_guest {
             false => attempt.await,

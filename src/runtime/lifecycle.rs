@@ -86,14 +86,14 @@ impl Lifecycle {
 
     /// Returns true if the caller is on a different runtime than the router's tasks. Their runtime
     /// may have stopped, so such a caller needs its own timeout.
-    pub(crate) fn is_guest(&self) -> bool {
+    pub(crate) fn is_on_other_runtime(&self) -> bool {
         Handle::try_current().is_ok_and(|runtime| Some(runtime.id()) != self.runtime)
     }
 
     /// Awaits `work`, which depends on the router's tasks. On a different runtime, gives up at
     /// `limit` and returns `None`.
     pub(crate) async fn await_tasks<F: Future>(&self, work: F, limit: Instant) -> Option<F::Output> {
-        if self.is_guest() {
+        if self.is_on_other_runtime() {
             // Boxed to keep the future small, because most callers need no timer.
             Box::pin(clock::within(Some(limit), work)).await
         } else {

@@ -231,7 +231,7 @@ impl AcquirePermitCall {
         choice: PermitChoice,
     ) -> Result<Vec<Guard>, Refused> {
         let (acquire_call, now) = (self.call_for(&key), clock::now());
-        let is_guest = self.each.leases.lifecycle().is_guest();
+        let is_guest = self.each.leases.lifecycle().is_on_other_runtime();
         let answer_by = acquire_call.answer_by(is_guest, now);
         let lease = acquire_call.candidate(view_nodes, false, now);
         let machine = PermitAttempt::new(lease.params(), choice);
