@@ -49,7 +49,7 @@ impl Membership {
             counters,
             on_change: Box::new(on_change),
             reconciler: Mutex::default(),
-            origin: ProcessOrigin::here(),
+            origin: ProcessOrigin::current(),
         })
     }
 

@@ -24,7 +24,7 @@ enum Mark {
 
 impl ProcessOrigin {
     /// Returns the identity of the current process.
-    pub(crate) fn here() -> Self {
+    pub(crate) fn current() -> Self {
         Self(match Guard::try_new() {
             Ok(handler) => Mark::Handler(handler),
             Err(_) => Mark::Number(std::process::id()),
@@ -42,6 +42,6 @@ impl ProcessOrigin {
 
 impl Default for ProcessOrigin {
     fn default() -> Self {
-        Self::here()
+        Self::current()
     }
 }

@@ -33,7 +33,7 @@ impl Default for Lifecycle {
     /// Creates an open lifecycle that is bound to the current process and runtime.
     fn default() -> Self {
         Self {
-            origin: ProcessOrigin::here(),
+            origin: ProcessOrigin::current(),
             runtime: Handle::try_current().ok().map(|runtime| runtime.id()),
             state: AtomicU8::new(OPEN),
         }

@@ -20,7 +20,7 @@ pub(crate) fn spawn(
     over: impl FnOnce() + Send + 'static,
 ) -> JoinHandle<()> {
     tokio::spawn(Task {
-        origin: ProcessOrigin::here(),
+        origin: ProcessOrigin::current(),
         work: Some(Box::pin(work)),
         over: Some(Box::new(over)),
     })

@@ -156,7 +156,7 @@ impl Tracker {
             watchlist: Arc::default(),
             state: Mutex::new(State::new(&options.namespace)),
             changed: Notify::new(),
-            origin: ProcessOrigin::here(),
+            origin: ProcessOrigin::current(),
         })
     }
 
