@@ -43,7 +43,7 @@ fn draw<const N: usize>() -> [u128; N] {
 }
 
 /// The number of tokens per system call. The kernel returns up to 256 bytes without interruption.
-const SUPPLY: usize = 16;
+const TOKENS_PER_BATCH: usize = 16;
 
 /// The maximum age of buffered random bits.
 ///
@@ -55,11 +55,11 @@ const BUFFER_TTL: Duration = Duration::from_millis(1);
 /// A buffer of random bits for one router's tokens. A forked child never uses its copy, because the
 /// router rejects all calls there.
 #[derive(Debug, Default)]
-pub(crate) struct TokenBits(Striped<Mutex<Supply>>);
+pub(crate) struct TokenBits(Striped<Mutex<TokenBuffer>>);
 
 #[derive(Debug, Default)]
-struct Supply {
-    numbers: [u128; SUPPLY],
+struct TokenBuffer {
+    numbers: [u128; TOKENS_PER_BATCH],
     left: usize,
     drawn_at: Instant,
 }
@@ -71,10 +71,10 @@ impl TokenBits {
     }
 }
 
-impl Supply {
-    fn next(&mut self, now: Instant, draw: impl FnOnce() -> [u128; SUPPLY]) -> u128 {
+impl TokenBuffer {
+    fn next(&mut self, now: Instant, draw: impl FnOnce() -> [u128; TOKENS_PER_BATCH]) -> u128 {
         if self.left == 0 || now > self.drawn_at + BUFFER_TTL {
-            (self.numbers, self.left, self.drawn_at) = (draw(), SUPPLY, now);
+            (self.numbers, self.left, self.drawn_at) = (draw(), TOKENS_PER_BATCH, now);
         }
         self.left -= 1;
         std::mem::take(&mut self.numbers[self.left])
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn tokens_take_fresh_bits_and_each_of_them_once() {
-        let (mut supply, mut draws) = (Supply::default(), 0);
+        let (mut supply, mut draws) = (TokenBuffer::default(), 0);
         let mut next = |micros| {
             let now = Instant::default() + Duration::from_micros(micros);
             let number = supply.next(now, || {
@@ -120,8 +120,8 @@ mod tests {
             });
             (number / 100, number % 100)
         };
-        let first: HashSet<_> = (0..SUPPLY as u64).map(|at| next(at).1).collect();
-        assert_eq!(first.len(), SUPPLY);
+        let first: HashSet<_> = (0..TOKENS_PER_BATCH as u64).map(|at| next(at).1).collect();
+        assert_eq!(first.len(), TOKENS_PER_BATCH);
         // The next token refills the buffer, which is then valid for a millisecond.
         for (micros, draw) in [(20, 2), (1020, 2), (1021, 3), (5000, 4)] {
             assert_eq!(next(micros).0, draw, "at {micros}");
