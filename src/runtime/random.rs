@@ -38,7 +38,7 @@ fn draw<const N: usize>() -> [u128; N] {
     let mut numbers = [[0; 16]; N];
     match SysRng.try_fill_bytes(numbers.as_flattened_mut()) {
         Ok(()) => numbers.map(u128::from_ne_bytes),
-        Err(_) => std::array::from_fn(|_| distinguished(rand::random())),
+        Err(_) => std::array::from_fn(|_| mix_with_pid_and_time(rand::random())),
     }
 }
 
@@ -88,7 +88,7 @@ pub(crate) fn unique_id() -> u64 {
 
 /// Mixes a user-space random value with the PID and the time, which differ between copies of a
 /// process. This is the fallback if the system call fails, for example in a sandbox.
-fn distinguished(drawn: u128) -> u128 {
+fn mix_with_pid_and_time(drawn: u128) -> u128 {
     let mut text = drawn.to_ne_bytes().to_vec();
     text.extend(std::process::id().to_ne_bytes());
     text.extend(clock::now().as_nanos().to_ne_bytes());
@@ -143,9 +143,9 @@ mod tests {
 
     #[test]
     fn without_the_kernel_two_draws_of_one_generator_differ_by_the_time() {
-        let first = distinguished(7);
+        let first = mix_with_pid_and_time(7);
         let second = loop {
-            let next = distinguished(7);
+            let next = mix_with_pid_and_time(7);
             if next != first {
                 break next;
             }
