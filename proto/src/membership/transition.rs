@@ -118,9 +118,9 @@ pub struct Transition {
     observations: BTreeMap<String, NodeObservation>,
     /// When a majority of the old members was first seen to have reached the joint phase. Starts
     /// the wait of P3.
-    known_at: Option<Instant>,
+    majority_reached_at: Option<Instant>,
     /// When so many old members had reached the joint phase, or were fenced off, that the rest have
-    /// no quorum for any key. Starts the wait of P4. Never set before `known_at`.
+    /// no quorum for any key. Starts the wait of P4. Never set before `majority_reached_at`.
     cut_off_at: Option<Instant>,
     /// The reason why this coordinator must not continue its change (P7). Never cleared.
     stopped: Option<TransitionStop>,
@@ -139,7 +139,7 @@ impl Transition {
             retired: BTreeMap::new(),
             unsealed: BTreeSet::new(),
             observations: BTreeMap::new(),
-            known_at: None,
+            majority_reached_at: None,
             cut_off_at: None,
             stopped: None,
             repeats: None,
@@ -211,7 +211,7 @@ impl Transition {
         // waits must restart.
         let is_same_passage = view.next() == self.view.next() && view.since() == self.view.since();
         if !is_same_passage {
-            (self.known_at, self.cut_off_at) = (None, None);
+            (self.majority_reached_at, self.cut_off_at) = (None, None);
         }
         self.view = view;
     }
@@ -255,14 +255,14 @@ impl Transition {
     /// Starts the waits of P3 and P4 when their conditions first hold.
     fn note_change(&mut self, now: Instant) {
         let since = self.view.since();
-        if self.known_at.is_none() && self.has_majority_reached(since) {
-            self.known_at = Some(now);
+        if self.majority_reached_at.is_none() && self.has_majority_reached(since) {
+            self.majority_reached_at = Some(now);
         }
         // Fenced nodes count toward P4, but not toward the majority above: the operator's assertion
         // can shorten the wait, but cannot start it.
         let is_fenced = |node: NodeIndex| self.fenced.contains(&self.view.member(node).name);
         if self.cut_off_at.is_none()
-            && self.known_at.is_some()
+            && self.majority_reached_at.is_some()
             && self
                 .view
                 .is_cut_off(|node| self.has_reached(node, since) || is_fenced(node))
@@ -450,7 +450,7 @@ impl Transition {
             "only a joint view has a joint phase"
         );
         debug_assert!(
-            self.cut_off_at.is_none() || self.known_at.is_some(),
+            self.cut_off_at.is_none() || self.majority_reached_at.is_some(),
             "P4 needs the majority of P3"
         );
         // B7: holders cannot copy their leases to a joining node that does not serve the joint
@@ -458,7 +458,7 @@ impl Transition {
         let old = self.view.deciders().len();
         let newcomers = (old..self.view.len()).map(|node| NodeIndex::new(node as u16));
         let mut obstacles = self.obstacles(newcomers, self.view.since());
-        if self.known_at.is_none() {
+        if self.majority_reached_at.is_none() {
             obstacles.extend(self.obstacles(self.view.deciders(), self.view.since()));
         }
         if !obstacles.is_empty() {
@@ -473,7 +473,7 @@ impl Transition {
         //
         // P4: once the remaining old replicas have no quorum for any key, nothing more is granted
         // under the old view, so `max_ttl` is enough.
-        let until = after(self.known_at, ttl + lease).min(after(self.cut_off_at, ttl));
+        let until = after(self.majority_reached_at, ttl + lease).min(after(self.cut_off_at, ttl));
         if now < until {
             let reason = Waiting::Leases;
             return Ok(Action::Wait { until, reason });
