@@ -126,7 +126,7 @@ pub struct Transition {
     stopped: Option<TransitionStop>,
     /// An epoch that must be followed by a view with the same topology, either to invalidate the
     /// plans made for the epoch (P6) or because its fence counters are running out (B16).
-    repeats: Option<u32>,
+    epoch_to_advance: Option<u32>,
 }
 
 impl Transition {
@@ -142,7 +142,7 @@ impl Transition {
             majority_reached_at: None,
             cut_off_at: None,
             stopped: None,
-            repeats: None,
+            epoch_to_advance: None,
         }
     }
 
@@ -165,7 +165,7 @@ impl Transition {
     /// all plans that were made for the current view (P6).
     #[must_use]
     pub fn with_plans_outdated(mut self) -> Self {
-        self.repeats = Some(self.view.id().epoch);
+        self.epoch_to_advance = Some(self.view.id().epoch);
         self
     }
 
@@ -174,7 +174,7 @@ impl Transition {
     /// The next view has the same topology and nonces, and resets the counters. Nothing is proposed
     /// while a change is in progress, because the change leads to a new epoch anyway.
     pub fn renew(&mut self, epoch: u32) {
-        self.repeats = Some(epoch);
+        self.epoch_to_advance = Some(epoch);
     }
 
     /// Returns the view that rolled back this coordinator's change, if any. The coordinator does
@@ -301,7 +301,7 @@ impl Transition {
             return self.with_nonces(ready).map(propose);
         }
         let is_in_progress = self.view.next().is_some();
-        let is_repeated = self.repeats == Some(self.view.id().epoch);
+        let is_repeated = self.epoch_to_advance == Some(self.view.id().epoch);
         let step = match &self.goal {
             Goal::Keep if is_repeated && !is_in_progress => {
                 self.stable(self.view.topology()).map(propose)
