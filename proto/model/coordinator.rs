@@ -158,7 +158,7 @@ impl Explored {
     fn hear(&self, world: &World, (who, coordinator): (usize, &mut Coordinator), view: Arc<View>) {
         let was_joint = coordinator.transition.view().next().is_some();
         coordinator.transition.moved(Arc::clone(&view));
-        let is_stopped = coordinator.transition.taken_back().is_some();
+        let is_stopped = coordinator.transition.rolled_back_by().is_some();
         if is_stopped && mutations::ignores_abort(&self.scenario, was_joint) {
             coordinator.transition = transition(self, world, (who, coordinator.reached), &view);
         }
@@ -257,7 +257,7 @@ impl Explored {
                 world.coordinators[who] = Shared::new(coordinator);
             }
             Action::Superseded => {
-                if coordinator.transition.taken_back().is_some() {
+                if coordinator.transition.rolled_back_by().is_some() {
                     self.see(Seen::Stopped);
                 }
                 return None;

@@ -153,7 +153,7 @@ impl<'a> Executor<'a> {
 
     /// Returns the error for a change that was rolled back or superseded.
     async fn stopped(&self) -> RebalanceError {
-        match self.transition.taken_back() {
+        match self.transition.rolled_back_by() {
             Some(view) => RebalanceError::Aborted {
                 view,
                 by: abort_note::author(&self.rebalancer.leases).await,

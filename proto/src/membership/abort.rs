@@ -37,7 +37,7 @@ impl TransitionStop {
     }
 
     /// Returns the view that proves the rollback, if there is one.
-    pub(crate) fn taken_back(self) -> Option<ViewId> {
+    pub(crate) fn rolled_back_by(self) -> Option<ViewId> {
         match self {
             Self::TakenBack(view) => Some(view),
             Self::Unseen => None,

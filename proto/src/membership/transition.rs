@@ -179,8 +179,8 @@ impl Transition {
 
     /// Returns the view that rolled back this coordinator's change, if any. The coordinator does
     /// not restart the change.
-    pub fn taken_back(&self) -> Option<ViewId> {
-        self.stopped.and_then(TransitionStop::taken_back)
+    pub fn rolled_back_by(&self) -> Option<ViewId> {
+        self.stopped.and_then(TransitionStop::rolled_back_by)
     }
 
     /// Returns the newest view that this coordinator knows to be decided.
@@ -1336,7 +1336,7 @@ mod tests {
             views.into_iter().for_each(|view| script.moves_to(view));
             script.now = script.now + 10 * TTL;
             script.is_superseded();
-            let found = script.coordinator.taken_back();
+            let found = script.coordinator.rolled_back_by();
             assert_eq!(found.is_some(), is_known, "{by:?}");
             assert!(found.is_none_or(|found| by.contains(&found)), "{by:?}");
         }
@@ -1359,7 +1359,7 @@ mod tests {
         for view in views {
             script.moves_to(view);
             assert!(!matches!(script.next(), Action::Superseded));
-            assert_eq!(script.coordinator.taken_back(), None);
+            assert_eq!(script.coordinator.rolled_back_by(), None);
         }
         script.serve(&NEW);
         script.is_done();
