@@ -157,7 +157,7 @@ impl Explored {
     /// taken back.
     fn hear(&self, world: &World, (who, coordinator): (usize, &mut Coordinator), view: Arc<View>) {
         let was_joint = coordinator.transition.view().next().is_some();
-        coordinator.transition.moved(Arc::clone(&view));
+        coordinator.transition.on_view_decided(Arc::clone(&view));
         let is_stopped = coordinator.transition.rolled_back_by().is_some();
         if is_stopped && mutations::ignores_abort(&self.scenario, was_joint) {
             coordinator.transition = transition(self, world, (who, coordinator.reached), &view);

@@ -201,7 +201,7 @@ impl<'a> Recovery<'a> {
 
     /// The decided view may be another coordinator's proposal, for another goal.
     fn move_to(&mut self, view: Arc<View>) {
-        self.transition.moved(Arc::clone(&view));
+        self.transition.on_view_decided(Arc::clone(&view));
         if matches!(self.way, Way::On) {
             self.transition = Transition::new(goal(&view, self.way), view);
         }

@@ -194,7 +194,7 @@ impl Reconciler {
                 due = idle_until(&view_nodes);
                 continue;
             }
-            transition.moved(Arc::clone(&view_nodes.view));
+            transition.on_view_decided(Arc::clone(&view_nodes.view));
             // B16: a counter that reaches 2^44 no longer fits in a fencing token, and acquires
             // would fail. A new epoch resets the counters.
             transition.renew(self.refresh.exhausted_epoch());

@@ -191,7 +191,7 @@ impl<'a> Executor<'a> {
         self.former.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
         let handles = membership.registry().members(&view)?;
         driver::broadcast_view(&view, &handles, &self.former);
-        self.transition.moved(Arc::new(view.clone()));
+        self.transition.on_view_decided(Arc::new(view.clone()));
         membership.advance_to(view, handles);
         Ok(())
     }

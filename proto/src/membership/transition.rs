@@ -196,7 +196,7 @@ impl Transition {
     }
 
     /// Records that `view` was decided. Ignores a view that is not newer than the current one.
-    pub fn moved(&mut self, view: Arc<View>) {
+    pub fn on_view_decided(&mut self, view: Arc<View>) {
         if view.id().epoch <= self.view.id().epoch {
             return;
         }
@@ -671,7 +671,7 @@ mod tests {
         }
 
         fn moves_to(&mut self, view: View) {
-            self.coordinator.moved(Arc::new(view));
+            self.coordinator.on_view_decided(Arc::new(view));
         }
 
         fn next(&self) -> Action {

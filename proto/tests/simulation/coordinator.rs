@@ -244,7 +244,7 @@ impl Coordinator {
 
     fn learn(&mut self, core: &mut Core, view: Arc<View>) {
         match &mut self.transition {
-            Some(transition) => transition.moved(view),
+            Some(transition) => transition.on_view_decided(view),
             None => {
                 let Some(goal) = self.goal_at(core, &view) else {
                     return self.over();

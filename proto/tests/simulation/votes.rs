@@ -91,7 +91,7 @@ impl Coordinator {
         core.tally.joint += u64::from(view.next().is_some());
         let is_readmission = old.topology() == view.topology() && old.next() == view.next();
         core.tally.readmitted += u64::from(is_readmission);
-        transition.moved(Arc::clone(&view));
+        transition.on_view_decided(Arc::clone(&view));
         if self.dies(core) {
             return;
         }
