@@ -114,7 +114,7 @@ impl Client {
     /// Records that every member has answered under the client's view at tick 0.
     pub(crate) fn confirm_view(&mut self) {
         for node in self.view.deciders() {
-            self.confirmations.saw(node, at(0));
+            self.confirmations.record(node, at(0));
         }
     }
 
@@ -217,7 +217,7 @@ impl Client {
                     let confirmations = op.confirmations.as_ref();
                     confirmations
                         .unwrap_or(&self.confirmations)
-                        .saw(node, at(op.t0));
+                        .record(node, at(op.t0));
                 }
                 if context.model.scenario.is(Mutant::DoubleVote)
                     && matches!(reply, Reply::Granted { .. })

@@ -134,7 +134,7 @@ fn transition(
         let long_ago = mutations::coordinator_clock(0) - LONG_AGO;
         for spare in model.scenario.nodes..world.nodes.len() {
             let status = faults::status(&world.nodes[spare]);
-            transition.saw(long_ago, name(spare), Some(status));
+            transition.on_status(long_ago, name(spare), Some(status));
         }
     }
     transition
@@ -188,7 +188,7 @@ impl Explored {
             if let Some(status) = &mut status {
                 self.assume_served(coordinator.transition.view(), node, status);
             }
-            coordinator.transition.saw(now, name(node), status);
+            coordinator.transition.on_status(now, name(node), status);
             sealed::watch(&self.scenario, &mut coordinator.transition, name(node), now);
         }
         coordinator.has_looked = !self.scenario.is_eager;

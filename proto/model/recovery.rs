@@ -79,7 +79,7 @@ impl<'a> Recovery<'a> {
         for _ in 0..MAX_RECOVERY_STEPS {
             for name in self.transition.nodes_to_poll() {
                 let status = faults::status(&self.nodes[home_of(&name)]);
-                self.transition.saw(now, &name, Some(status));
+                self.transition.on_status(now, &name, Some(status));
             }
             let nonces = &mut self.nonces;
             let next = self.transition.next(now, || {

@@ -39,7 +39,7 @@ impl Confirmations {
 
     /// Records that `node` replied, under exactly this view, to a request sent at `sent_at`.
     #[inline]
-    pub fn saw(&self, node: NodeIndex, sent_at: Instant) {
+    pub fn record(&self, node: NodeIndex, sent_at: Instant) {
         if sent_at > self.seen_at(node) + MIN_UPDATE_INTERVAL {
             self.seen_at[node.get()].fetch_max(sent_at.as_nanos(), Ordering::Relaxed);
         }
@@ -156,17 +156,17 @@ mod tests {
         let (view, seen) = (view(), Confirmations::new(5));
         let ms = Duration::from_millis;
         for (index, later) in [(0, 30), (1, 10)] {
-            seen.saw(node(index), T0 + ms(later));
+            seen.record(node(index), T0 + ms(later));
         }
         assert_eq!(seen.confirmed_at(&view, T0), Instant::default());
-        seen.saw(node(4), T0 + ms(20));
+        seen.record(node(4), T0 + ms(20));
         assert_eq!(seen.confirmed_at(&view, T0), T0 + ms(10));
         // An earlier result is enough.
-        seen.saw(node(2), T0 + ms(40));
+        seen.record(node(2), T0 + ms(40));
         assert_eq!(seen.confirmed_at(&view, T0), T0 + ms(10));
         assert_eq!(seen.confirmed_at(&view, T0 + ms(11)), T0 + ms(20));
         assert!(!seen.has_all(T0));
-        seen.saw(node(3), T0);
+        seen.record(node(3), T0);
         assert!(seen.has_all(T0));
     }
 
@@ -180,23 +180,23 @@ mod tests {
         let outside: Vec<NodeIndex> = outside.collect();
         assert_eq!(outside.len(), 2);
         assert_eq!(seen.probes(&view, &placement, T0), outside);
-        (0..5).for_each(|index| seen.saw(node(index), T0));
+        (0..5).for_each(|index| seen.record(node(index), T0));
         let half = T0 + view.view_lease() / 2;
         assert_eq!(seen.probes(&view, &placement, half), []);
         let later = half + MIN_UPDATE_INTERVAL;
         assert_eq!(seen.probes(&view, &placement, later), outside);
-        seen.saw(outside[0], later);
+        seen.record(outside[0], later);
         assert_eq!(seen.probes(&view, &placement, later), outside[1..]);
     }
 
     #[test]
     fn what_was_computed_is_no_part_of_the_value() {
         let (view, seen) = (view(), Confirmations::new(5));
-        (0..5).for_each(|index| seen.saw(node(index), T0));
+        (0..5).for_each(|index| seen.record(node(index), T0));
         let other = seen.clone();
         let _ = seen.confirmed_at(&view, T0);
         assert_eq!(seen, other);
-        other.saw(node(0), T0 + 2 * MIN_UPDATE_INTERVAL);
+        other.record(node(0), T0 + 2 * MIN_UPDATE_INTERVAL);
         assert_ne!(seen, other);
     }
 }

@@ -45,7 +45,7 @@ pub(crate) fn observe(
 ) {
     let now = clock::now();
     for (handle, status) in handles.iter().zip(&snapshot.statuses) {
-        transition.saw(now, &handle.name, status.clone());
+        transition.on_status(now, &handle.name, status.clone());
         transition.watched(&handle.name, handle.node.clock_watched_since());
         if handle.node.was_clock_stepped() {
             transition.saw_clock_step(&handle.name);

@@ -193,7 +193,7 @@ impl ViewNodes {
     ) {
         let own = self.view.id();
         if vouches_for(answer, own) {
-            self.confirmations.saw(from, t0);
+            self.confirmations.record(from, t0);
         }
         match answer {
             Ok(Reply::Stale(serving))

@@ -217,10 +217,10 @@ impl Transition {
     }
 
     /// Records a node's STATUS reply, received at `now`. `None` means that the node did not reply.
-    pub fn saw(&mut self, now: Instant, name: &str, status: Option<NodeStatus>) {
+    pub fn on_status(&mut self, now: Instant, name: &str, status: Option<NodeStatus>) {
         let listed = self.view.index_of(name).map(|node| self.view.nonce(node));
         let observation = self.observations.entry(name.into()).or_default();
-        observation.saw(now, listed, status);
+        observation.on_status(now, listed, status);
         self.note_change(now);
         self.record_exclusions(now);
     }
@@ -645,11 +645,11 @@ mod tests {
         }
 
         fn sees(&mut self, name: &str, status: NodeStatus) {
-            self.coordinator.saw(self.now, name, Some(status));
+            self.coordinator.on_status(self.now, name, Some(status));
         }
 
         fn misses(&mut self, name: &str) {
-            self.coordinator.saw(self.now, name, None);
+            self.coordinator.on_status(self.now, name, None);
         }
 
         /// Reports that the node serves this epoch under the nonce that the view lists.

@@ -334,7 +334,7 @@ impl Client {
             && serving == Some(view_nodes.view.id())
             && let Some(member) = view_nodes.member(node)
         {
-            view_nodes.confirmations.saw(member, sent_at);
+            view_nodes.confirmations.record(member, sent_at);
         }
         self.heard_stale(core, node, serving);
     }

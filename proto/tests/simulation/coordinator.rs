@@ -165,7 +165,7 @@ impl Coordinator {
             (Stage::Observe, Reply::Status(status)) => {
                 let now = core.local(self.host);
                 if let Some(transition) = &mut self.transition {
-                    transition.saw(now, &core.servers[node].name, Some((*status).clone()));
+                    transition.on_status(now, &core.servers[node].name, Some((*status).clone()));
                 }
                 self.seen.insert(node, *status);
             }
@@ -202,7 +202,7 @@ impl Coordinator {
                 for node in silent {
                     self.seen.remove(&node);
                     if let Some(transition) = &mut self.transition {
-                        transition.saw(now, &core.servers[node].name, None);
+                        transition.on_status(now, &core.servers[node].name, None);
                     }
                 }
             }

@@ -60,7 +60,7 @@ impl ChangeObserver {
         let now = Instant::from_nanos(u64::try_from(elapsed).unwrap_or(u64::MAX));
         for report in &snapshot.server_reports {
             let status = report.seen.as_ref().ok().map(|seen| seen.status.clone());
-            self.transition.saw(now, &report.name, status);
+            self.transition.on_status(now, &report.name, status);
         }
         // The step's requests are never sent, so their nonces need not be unique.
         let step = self.transition.next(now, || "observer".into());
