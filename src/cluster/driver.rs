@@ -78,7 +78,7 @@ pub(crate) async fn step(
     for (answer, (place, is_adoption)) in answers.into_iter().zip(sent) {
         stepped.is_adopted |= is_adoption && answer == Ok(Reply::Done);
         if let Err(error) = answer {
-            transition.refused(&handles[place].name);
+            transition.on_refusal(&handles[place].name);
             stepped.failed.push((NodeIndex::new(place as u16), error));
         }
     }

@@ -229,7 +229,7 @@ impl Transition {
     ///
     /// The node gets no further request until it is observed again (M5). Requests take priority
     /// over proposals, so a server that rejects writes would otherwise block every readmission.
-    pub fn refused(&mut self, name: &str) {
+    pub fn on_refusal(&mut self, name: &str) {
         if let Some(observation) = self.observations.get_mut(name) {
             observation.has_refused = true;
         }
@@ -923,7 +923,7 @@ mod tests {
             script.reports(),
             adoptions(script.coordinator.view(), &["c"])
         );
-        script.coordinator.refused("c");
+        script.coordinator.on_refusal("c");
         script.excludes("b", &["a", "d", "e"]);
         script.waits(script.now, TTL + LEASE, Waiting::Quarantine);
         let nonces = nonces_but(&all, &[("b", "x")]);
@@ -944,8 +944,8 @@ mod tests {
         script.serves("a", 4);
         script.sees("d", absent());
         assert_eq!(script.reports().len(), 2);
-        script.coordinator.refused("a");
-        script.coordinator.refused("d");
+        script.coordinator.on_refusal("a");
+        script.coordinator.on_refusal("d");
         let back = View::stable(6, topology(&OLD), &nonces(&OLD)).unwrap();
         assert_same(&script.proposes(), &back);
         script.moves_to(back);
