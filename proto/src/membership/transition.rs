@@ -221,7 +221,7 @@ impl Transition {
         let listed = self.view.index_of(name).map(|node| self.view.nonce(node));
         let observation = self.observations.entry(name.into()).or_default();
         observation.on_status(now, listed, status);
-        self.note_change(now);
+        self.record_joint_progress(now);
         self.record_exclusions(now);
     }
 
@@ -253,7 +253,7 @@ impl Transition {
     }
 
     /// Starts the waits of P3 and P4 when their conditions first hold.
-    fn note_change(&mut self, now: Instant) {
+    fn record_joint_progress(&mut self, now: Instant) {
         let since = self.view.since();
         if self.majority_reached_at.is_none() && self.has_majority_reached(since) {
             self.majority_reached_at = Some(now);
