@@ -327,7 +327,7 @@ pub(crate) const NEW_OWNER_WIPED: Scenario = Scenario {
 };
 
 /// The passage is taken back and begins again, after the new owner has forgotten the first one.
-pub(crate) const FORGOTTEN_PASSAGE: Scenario = Scenario {
+pub(crate) const FORGOTTEN_JOINT_PHASE: Scenario = Scenario {
     name: "new owner wiped between two passages",
     joint: Some(B),
     coordinators: &[&[Aim::Abort, Aim::Reach(A, B)]],
@@ -629,7 +629,7 @@ each_holds! {
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_new_owner_lost_breaks_no_claim: NEW_OWNER_WIPED,
     #[ignore = "long: scripts/model.sh"]
-    a_new_owner_that_forgot_a_passage_breaks_no_claim: FORGOTTEN_PASSAGE,
+    a_new_owner_that_forgot_a_passage_breaks_no_claim: FORGOTTEN_JOINT_PHASE,
     #[ignore = "long: scripts/model.sh"]
     an_owner_that_comes_back_breaks_no_claim: BACK,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]

@@ -13,7 +13,7 @@ use std::time::Instant;
 use stateright::{Checker, HasDiscoveries, Model};
 
 use crate::changes::{
-    ABORT_AGAIN, ABORT_TWICE, ABORT_UNSEEN, ABORT_VOTE, CARRY, CARRY_VANISH, FORGOTTEN_PASSAGE,
+    ABORT_AGAIN, ABORT_TWICE, ABORT_UNSEEN, ABORT_VOTE, CARRY, CARRY_VANISH, FORGOTTEN_JOINT_PHASE,
     GROW, HANDOVER, NEW_OWNER_WIPED, OUT_OF_REACH, OUT_OF_REACH_BRIEFLY, OUT_OF_REACH_OF_FOUR, OUTDATE,
     OVERLAP, OWNER_RESYNCED, OWNER_WIPED, OWNER_WIPED_LONGER, PAXOS, PAXOS_RESYNC, PAXOS_WIPE,
     RAISED, RENEWED, REPLACE, REPLACE_CARRY, REPLICA_WIPED, RIVALS, SHRINK, SHRUNK, WIPED_TWICE,
@@ -134,10 +134,10 @@ each_is_caught! { Mutant;
     without_a_joint_phase_of_three: NoJointPhase in REPLACE,
     without_a_joint_phase_under_extends: NoJointPhase in REPLACE_CARRY,
     with_groups_counted_together: GroupsCountedTogether in GROW,
-    without_a_wait_in_the_passage: NoPassageWait in HANDOVER,
+    without_a_wait_in_the_passage: NoJointPhaseWait in HANDOVER,
     #[ignore = "long: scripts/model.sh; the same safeguard is removed from a smaller world"]
-    without_a_wait_for_what_a_new_owner_forgot: NoPassageWait in FORGOTTEN_PASSAGE,
-    with_a_passage_one_tick_early: ShortPassageWait in SHRINK,
+    without_a_wait_for_what_a_new_owner_forgot: NoJointPhaseWait in FORGOTTEN_JOINT_PHASE,
+    with_a_passage_one_tick_early: ShortJointPhaseWait in SHRINK,
     without_the_view_lease_in_the_wait: NoViewLeaseWait in OUT_OF_REACH_BRIEFLY,
     without_confirmation_in_a_change: NoConfirmation in OUT_OF_REACH,
     with_a_third_that_confirms: FewConfirm in OUT_OF_REACH,

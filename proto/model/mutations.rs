@@ -140,8 +140,8 @@ pub(crate) fn clock(scenario: &Scenario, view: &View, tick: u8) -> Instant {
     let tick = Duration::from_millis(1024);
     let is_joint = view.next().is_some();
     let ahead = match scenario.mutant {
-        Some(Mutant::NoPassageWait) if is_joint => span(100),
-        Some(Mutant::ShortPassageWait) if is_joint => tick,
+        Some(Mutant::NoJointPhaseWait) if is_joint => span(100),
+        Some(Mutant::ShortJointPhaseWait) if is_joint => tick,
         Some(Mutant::NoViewLeaseWait) if is_joint => view.longest_view_lease() + tick / 10,
         Some(Mutant::ShorterTtlWaited) if is_joint => {
             outwait(view.longest_ttl()) - outwait(view.max_ttl())

@@ -327,9 +327,9 @@ pub(crate) enum Mutant {
     /// A grant in a joint view needs a majority of all its nodes.
     GroupsCountedTogether,
     /// A joint view ends without a wait.
-    NoPassageWait,
+    NoJointPhaseWait,
     /// It ends one tick early.
-    ShortPassageWait,
+    ShortJointPhaseWait,
     /// Its end does not wait for clients that rely on the view before it.
     NoViewLeaseWait,
     /// Its end waits for the shorter ttl of both topologies.

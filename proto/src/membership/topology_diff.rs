@@ -26,7 +26,7 @@ const CONFIGURED: Sides = Sides {
     with_addresses: false,
 };
 
-const PASSAGE: Sides = Sides {
+const CHANGE: Sides = Sides {
     old: "now",
     new: "after the change",
     only_old: "leaves",
@@ -38,7 +38,7 @@ const PASSAGE: Sides = Sides {
 impl Topology {
     /// Describes each change from this topology to `next`, as a sentence without a final period.
     pub fn changes_to(&self, next: &Self) -> Vec<String> {
-        PASSAGE.compare(self, next)
+        CHANGE.compare(self, next)
     }
 }
 
@@ -46,7 +46,7 @@ impl Topology {
 impl Topology {
     /// Describes only the changes to permit limits.
     pub fn permits_to(&self, next: &Self) -> Vec<String> {
-        PASSAGE.permits(self, next)
+        CHANGE.permits(self, next)
     }
 }
 

@@ -209,8 +209,8 @@ impl Transition {
         // P3: a readmission continues the same joint phase, so the time already waited counts.
         // Before any other joint phase, the old replicas alone may have granted new leases, so the
         // waits must restart.
-        let is_same_passage = view.next() == self.view.next() && view.since() == self.view.since();
-        if !is_same_passage {
+        let is_same_joint_phase = view.next() == self.view.next() && view.since() == self.view.since();
+        if !is_same_joint_phase {
             (self.majority_reached_at, self.cut_off_at) = (None, None);
         }
         self.view = view;
@@ -1311,14 +1311,14 @@ mod tests {
             let nonces = nonces_but(&OLD, &[("b", nonce)]);
             View::stable(epoch, topology(&OLD), &nonces).unwrap()
         };
-        let passage = |since: u32| joint(5, &OLD, &NEW, since);
+        let joint_phase = |since: u32| joint(5, &OLD, &NEW, since);
         for (known, views, is_known) in [
             // Rolled back during the joint phase: seen in the next view, in a later view, or after
             // another change to the same target has begun.
-            (passage(5), vec![back(6)], true),
-            (passage(4), vec![returned(7, "x")], true),
-            (passage(5), vec![back(6), again(7)], true),
-            (passage(5), vec![again(7)], true),
+            (joint_phase(5), vec![back(6)], true),
+            (joint_phase(4), vec![returned(7, "x")], true),
+            (joint_phase(5), vec![back(6), again(7)], true),
+            (joint_phase(5), vec![again(7)], true),
             // Rolled back before this coordinator began: another one began the change, or the plan
             // was invalidated.
             (back(4), vec![back(6)], true),

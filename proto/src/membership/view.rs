@@ -178,7 +178,7 @@ impl View {
         if form != sheet.form() {
             return Err(damaged(id, &format_args!("format version {form}")));
         }
-        let next = sheet.joint.as_ref().map(|passage| &passage.to);
+        let next = sheet.joint.as_ref().map(|joint_phase| &joint_phase.to);
         for topology in std::iter::once(&sheet.stable).chain(next) {
             if Topology::clone(topology).canonical() != **topology {
                 return Err(damaged(id, &"not in canonical order"));
@@ -198,8 +198,8 @@ impl View {
         let layout = Layout::new(sheet.stable.into_owned())?;
         let mut nodes = layout.topology.nodes.clone();
         let next = match sheet.joint {
-            Some(passage) if (1..=id.epoch).contains(&passage.since) => {
-                let layout = Layout::new(passage.to.into_owned())?;
+            Some(joint_phase) if (1..=id.epoch).contains(&joint_phase.since) => {
+                let layout = Layout::new(joint_phase.to.into_owned())?;
                 let voters = layout
                     .topology
                     .nodes
@@ -209,7 +209,7 @@ impl View {
                 Some(Next {
                     layout,
                     voters,
-                    since: passage.since,
+                    since: joint_phase.since,
                 })
             }
             Some(_) => {
