@@ -122,8 +122,8 @@ impl Model for Scenario {
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Self::Action>) {
-        let newcomer = state.phases.iter().position(|&phase| phase == Phase::New);
-        actions.extend(newcomer.map(|waiter| (waiter, Step::Arrive)));
+        let joining_node = state.phases.iter().position(|&phase| phase == Phase::New);
+        actions.extend(joining_node.map(|waiter| (waiter, Step::Arrive)));
         for waiter in 0..WAITERS {
             actions.extend(self.next_step(state, waiter).map(|step| (waiter, step)));
             if state.waits(waiter) {

@@ -165,7 +165,7 @@ async fn a_process_that_knows_the_cluster_is_not_overtaken() {
             short.connect()
         };
         let knowing = connect().await.unwrap();
-        let newcomer = connect();
+        let joining_node = connect();
         drop(knowing.acquire(KEY).await.unwrap());
         let lost = nonce(&cluster.nodes[0]).await;
         cluster.nodes[0].wipe();
@@ -174,7 +174,7 @@ async fn a_process_that_knows_the_cluster_is_not_overtaken() {
             while [None, lost.clone()].contains(&nonce(&cluster.nodes[0]).await) {
                 tokio::time::sleep(ms(1)).await;
             }
-            newcomer.await.unwrap().route(KEY).unwrap().view
+            joining_node.await.unwrap().route(KEY).unwrap().view
         };
         let (guard, view) = tokio::join!(knowing.acquire(KEY).wait(LONG), starts);
         assert!(view.epoch > 1_000, "{arm:?}: {view}");

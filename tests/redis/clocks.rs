@@ -244,7 +244,7 @@ async fn a_step_of_a_sealed_server_delays_its_return() {
         .exec(&mut servers[0].server.client())
         .unwrap();
     servers[0].server.restart();
-    let newcomer = router(&servers, 1).await;
-    drop(newcomer.acquire(&key).wait(MAX_TTL * 3).await.unwrap());
+    let joining_node = router(&servers, 1).await;
+    drop(joining_node.acquire(&key).wait(MAX_TTL * 3).await.unwrap());
     assert!(now() > guard.valid_until(), "two holders");
 }

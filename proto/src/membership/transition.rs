@@ -190,7 +190,7 @@ impl Transition {
 
     /// Returns the names of all nodes to poll: the members and the joining nodes.
     pub fn nodes_to_poll(&self) -> BTreeSet<String> {
-        let newcomers = self.newcomers().into_iter();
+        let newcomers = self.joining_nodes().into_iter();
         let members = self.view.members().map(|node| node.name.clone());
         members.chain(newcomers).collect()
     }
@@ -348,7 +348,7 @@ impl Transition {
     }
 
     /// Returns the joining nodes: those in the target topology that are not yet in the view.
-    fn newcomers(&self) -> Vec<String> {
+    fn joining_nodes(&self) -> Vec<String> {
         let Goal::Reach { to, .. } = &self.goal else {
             return Vec::new();
         };
@@ -417,7 +417,7 @@ impl Transition {
     fn begin_joint_phase(&self, to: &Topology) -> Result<Action, TopologyError> {
         let mut nonces = self.view.nonces();
         let mut obstacles = Vec::new();
-        for name in self.newcomers() {
+        for name in self.joining_nodes() {
             let observation = self.observations.get(&name).cloned().unwrap_or_default();
             match (
                 observation.status.map(|status| status.standing()),

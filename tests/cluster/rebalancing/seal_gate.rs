@@ -223,8 +223,8 @@ async fn a_replica_that_returns_after_the_restart_costs_no_lease() {
     })
     .await;
     // A new router starts on the new id, and the first one notices it at its next check.
-    let newcomer = connect(&cluster, 1, LONG_TTL).await;
-    let busy = newcomer
+    let joining_node = connect(&cluster, 1, LONG_TTL).await;
+    let busy = joining_node
         .try_acquire(held.key().as_bytes())
         .await
         .unwrap_err();

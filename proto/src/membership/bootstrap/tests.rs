@@ -116,14 +116,14 @@ fn a_process_that_knows_the_view_takes_over_before_one_that_does_not() {
 fn a_process_that_knows_more_takes_over_at_once() {
     let mut servers = Servers::new(3);
     let lost = servers.lose(first(3, 30));
-    let mut newcomer = servers.begin(first(3, 2));
-    servers.run(&mut newcomer);
+    let mut joining_node = servers.begin(first(3, 2));
+    servers.run(&mut joining_node);
     let mut veteran = servers.begin(Goal::restart(&lost, secs(30)));
     servers.run(&mut veteran);
     assert!(veteran.is_leader());
     // The newcomer's driver must read the view that the veteran has stored.
     let stop = Step::Stop(StopReason::Superseded);
-    assert_eq!(servers.run(&mut newcomer), stop);
+    assert_eq!(servers.run(&mut joining_node), stop);
     assert_eq!(servers.finish(&mut veteran).1, outwait(secs(40)));
 }
 

@@ -124,7 +124,7 @@ pub(crate) async fn run(
     let cluster = Cluster::new(&config)?;
     let mut members = cluster.snapshot().await?;
     members.leave_retired();
-    let (mut findings, hosts) = preflight::newcomers(&newcomers, &members, &view).await?;
+    let (mut findings, hosts) = preflight::check_joining_nodes(&newcomers, &members, &view).await?;
     let other_logins = preflight::logins(&config, &introduced, &view, &mut findings).await?;
     if let Some(check) = findings.checks.iter().find(|c| c.verdict == CheckStatus::Fail) {
         let node = check.node.as_deref().unwrap_or_default();

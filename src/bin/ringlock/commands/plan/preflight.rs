@@ -20,7 +20,7 @@ const MAX_KEYS: usize = 10_000;
 pub(super) type Hosts = BTreeMap<String, String>;
 
 /// Checks every server that the plan introduces, and finds out which hosts they share.
-pub(super) async fn newcomers(
+pub(super) async fn check_joining_nodes(
     newcomers: &Cluster,
     members: &ClusterSnapshot<'_>,
     view: &View,
