@@ -221,7 +221,7 @@ impl<'a> Executor<'a> {
         if self.awaited.is_empty() {
             return Vec::new();
         }
-        let mut missing = self.transition.out();
+        let mut missing = self.transition.members_not_serving();
         missing.retain(|(name, _)| self.awaited.contains(name));
         missing
     }

@@ -321,7 +321,7 @@ impl Transition {
         let soonest = changes.values().filter_map(|(_, due)| *due).min();
         Ok(match (soonest, step) {
             // A node is excluded, and too few acceptors serve that view for its wait to begin.
-            (None, Action::Done) if !changes.is_empty() => Action::Blocked(self.out()),
+            (None, Action::Done) if !changes.is_empty() => Action::Blocked(self.members_not_serving()),
             (Some(until), Action::Done | Action::Blocked(_)) => Action::Wait {
                 until,
                 reason: Waiting::Quarantine,
@@ -490,7 +490,7 @@ impl Transition {
     }
 
     /// Returns the members that do not serve the view, each with the reason.
-    pub fn out(&self) -> Vec<(String, Obstacle)> {
+    pub fn members_not_serving(&self) -> Vec<(String, Obstacle)> {
         let members = self.view.indices();
         self.obstacles(members, self.view.id().epoch)
     }
@@ -498,7 +498,7 @@ impl Transition {
     /// Returns `Done` if a majority of the members, and every member that replies, serve the view
     /// (P9). Returns `Blocked` otherwise.
     fn check_adoption(&self) -> Action {
-        let obstacles = self.out();
+        let obstacles = self.members_not_serving();
         let is_behind = |(_, obstacle): &(String, Obstacle)| *obstacle != Obstacle::Silent;
         let serves = self.view.len() - obstacles.len();
         if obstacles.iter().any(is_behind) || serves < majority(self.view.len()) {

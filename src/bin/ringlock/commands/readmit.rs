@@ -52,14 +52,14 @@ struct Readmitted {
     /// Nodes that were readmitted.
     readmitted: Vec<String>,
     /// The nodes that are not serving or are still settling, with reasons.
-    out: Vec<Out>,
+    out: Vec<UnavailableNode>,
     /// The time until the last node has settled, if all are serving.
     #[serde(skip)]
     settled_in: Option<Duration>,
 }
 
 #[derive(Clone, Serialize)]
-struct Out {
+struct UnavailableNode {
     node: String,
     state: State,
     reason: Option<String>,
@@ -141,13 +141,13 @@ async fn poll(options: &Options, config: &Config) -> Result<Readmitted, Failure>
         }
         let seen = server_report.seen.as_ref().ok();
         settled_in = settled_in.max(seen.and_then(|seen| snapshot.settles_in(seen)));
-        Some(Out {
+        Some(UnavailableNode {
             node,
             state,
             reason,
         })
     });
-    let out: Vec<Out> = out.collect();
+    let out: Vec<UnavailableNode> = out.collect();
     Ok(Readmitted {
         view: view.id().to_string(),
         readmitted: Vec::new(),
