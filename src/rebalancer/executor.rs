@@ -13,7 +13,7 @@ use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
 use crate::cluster::snapshot::{ClusterSnapshot, send_all};
 use crate::error::NodeCause;
-use crate::proto::membership::transition::{Goal, Action, Obstacle, Transition, Waiting};
+use crate::proto::membership::transition::{Goal, Action, Obstacle, Transition, WaitReason};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{Reply, ViewId};
 use crate::proto::operation::machine::Refusal;
@@ -267,8 +267,8 @@ fn progress_at((from, begun): (ViewId, Instant), view: &View, step: &Action) -> 
     let (phase, remaining) = match step {
         Action::Wait { until, reason } => {
             let phase = match reason {
-                Waiting::Quarantine => Phase::Quarantine,
-                Waiting::Leases => Phase::Joint,
+                WaitReason::Quarantine => Phase::Quarantine,
+                WaitReason::Leases => Phase::Joint,
             };
             (phase, Some(until.saturating_since(now)))
         }

@@ -83,7 +83,7 @@ pub enum Action {
         /// The time at which the next step is due.
         until: Instant,
         /// The reason for the wait.
-        reason: Waiting,
+        reason: WaitReason,
     },
     /// These nodes block the change. Keep polling.
     Blocked(Vec<(String, Obstacle)>),
@@ -96,7 +96,7 @@ pub enum Action {
 
 /// The reason for a wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Waiting {
+pub enum WaitReason {
     /// Leases from the previous server of a node must expire.
     Quarantine,
     /// Leases and view confirmations from before the joint view must expire.
@@ -324,7 +324,7 @@ impl Transition {
             (None, Action::Done) if !changes.is_empty() => Action::Blocked(self.members_not_serving()),
             (Some(until), Action::Done | Action::Blocked(_)) => Action::Wait {
                 until,
-                reason: Waiting::Quarantine,
+                reason: WaitReason::Quarantine,
             },
             (Some(soonest), Action::Wait { until, reason }) => Action::Wait {
                 until: until.min(soonest),
@@ -475,7 +475,7 @@ impl Transition {
         // under the old view, so `max_ttl` is enough.
         let until = after(self.majority_reached_at, ttl + lease).min(after(self.cut_off_at, ttl));
         if now < until {
-            let reason = Waiting::Leases;
+            let reason = WaitReason::Leases;
             return Ok(Action::Wait { until, reason });
         }
         // B7: the new members become the acceptors. Unless a majority of them can vote, the cluster
@@ -739,7 +739,7 @@ mod tests {
         /// Asserts that the coordinator waits for `span` from `since`, and advances time to the
         /// end.
         #[track_caller]
-        fn waits(&mut self, since: Instant, span: Duration, expected: Waiting) {
+        fn waits(&mut self, since: Instant, span: Duration, expected: WaitReason) {
             let end = since + outwait(span);
             assert!(self.now < end);
             for now in [self.now, end - NANO] {
@@ -885,7 +885,7 @@ mod tests {
         script.now = script.now + 10 * TTL;
         script.is_blocked_by(&[("b", Obstacle::Behind), ("c", Obstacle::Silent)]);
         script.serve(&["c"]);
-        script.waits(script.now, TTL + LEASE, Waiting::Quarantine);
+        script.waits(script.now, TTL + LEASE, WaitReason::Quarantine);
         let nonces = nonces_but(&OLD, &[("b", "x")]);
         let next = View::stable(6, topology(&OLD), &nonces).unwrap();
         assert_same(&script.proposes(), &next);
@@ -925,7 +925,7 @@ mod tests {
         );
         script.coordinator.on_refusal("c");
         script.excludes("b", &["a", "d", "e"]);
-        script.waits(script.now, TTL + LEASE, Waiting::Quarantine);
+        script.waits(script.now, TTL + LEASE, WaitReason::Quarantine);
         let nonces = nonces_but(&all, &[("b", "x")]);
         let next = View::stable(6, topology(&all), &nonces).unwrap();
         assert_same(&script.proposes(), &next);
@@ -964,13 +964,13 @@ mod tests {
         let second = script.now;
         script.sees("c", quarantined("y"));
         script.excludes("c", &others);
-        script.waits(first, TTL + LEASE, Waiting::Quarantine);
+        script.waits(first, TTL + LEASE, WaitReason::Quarantine);
         let nonces = nonces_but(&all, &[("b", "x"), ("c", &placeholder("nonce of c", 6))]);
         let next = View::stable(7, topology(&all), &nonces).unwrap();
         assert_same(&script.proposes(), &next);
         script.moves_to(next);
         script.serve(&["a", "b", "d", "e"]);
-        script.waits(second, TTL + LEASE, Waiting::Quarantine);
+        script.waits(second, TTL + LEASE, WaitReason::Quarantine);
         let nonces = nonces_but(&all, &[("b", "x"), ("c", "y")]);
         let last = View::stable(8, topology(&all), &nonces).unwrap();
         assert_same(&script.proposes(), &last);
@@ -993,7 +993,7 @@ mod tests {
                 );
             }
             script.sees("b", quarantined(nonce));
-            script.waits(script.now, TTL, Waiting::Quarantine);
+            script.waits(script.now, TTL, WaitReason::Quarantine);
             let nonces = nonces_but(&OLD, &[("b", nonce)]);
             let next = View::stable(6, topology(&OLD), &nonces).unwrap();
             assert_same(&script.proposes(), &next);
@@ -1010,7 +1010,7 @@ mod tests {
         script.is_done();
         script.now = since + outwait(TTL + LEASE) - NANO;
         script.sees("b", quarantined("x"));
-        script.waits(since, TTL + LEASE, Waiting::Quarantine);
+        script.waits(since, TTL + LEASE, WaitReason::Quarantine);
         script.misses("b");
         script.is_done();
         script.sees("b", quarantined("x"));
@@ -1023,7 +1023,7 @@ mod tests {
         script.serve(&["a", "c", "d"]);
         script.sees("b", quarantined("x"));
         script.excludes("b", &["a", "c", "d"]);
-        script.waits(script.now, TTL + LEASE, Waiting::Quarantine);
+        script.waits(script.now, TTL + LEASE, WaitReason::Quarantine);
         let nonces = nonces_but(&["a", "b", "c", "d"], &[("b", "x")]);
         let next = View::joint(7, topology(&OLD), topology(&NEW), 4, &nonces).unwrap();
         assert_same(&script.proposes(), &next);
@@ -1110,7 +1110,7 @@ mod tests {
         assert_same(&script.proposes(), &begun);
         script.moves_to(begun);
         script.serve(&["a", "c", "d"]);
-        script.waits(since, TTL + LEASE, Waiting::Leases);
+        script.waits(since, TTL + LEASE, WaitReason::Leases);
         assert_same(&script.proposes(), &with_b(7, "x"));
     }
 
@@ -1134,11 +1134,11 @@ mod tests {
             script.serve(&["a", "c", "d"]);
             script.sees("b", quarantined("x"));
             script.excludes("b", &["a", "c", "d"]);
-            script.waits(script.now, longer + LEASE, Waiting::Quarantine);
+            script.waits(script.now, longer + LEASE, WaitReason::Quarantine);
             let _ = script.proposes();
             let mut script = Script::new(goal, view);
             script.serve(&["a", "b", "d"]);
-            script.waits(script.now, longer + LEASE, Waiting::Leases);
+            script.waits(script.now, longer + LEASE, WaitReason::Leases);
             let _ = script.proposes();
         }
     }
@@ -1154,7 +1154,7 @@ mod tests {
         // The wait continues even if the majority stops replying.
         script.misses("a");
         script.misses("b");
-        script.waits(since, TTL + LEASE, Waiting::Leases);
+        script.waits(since, TTL + LEASE, WaitReason::Leases);
         // A majority of the new acceptors must be available.
         script.is_blocked_by(&[("b", Obstacle::Silent), ("c", Obstacle::Silent)]);
         script.serve(&["b"]);
@@ -1175,7 +1175,7 @@ mod tests {
         script.serve(&["a", "b", "d"]);
         script.now = script.now + Duration::from_secs(4);
         script.serve(&["c"]);
-        script.waits(script.now, TTL, Waiting::Leases);
+        script.waits(script.now, TTL, WaitReason::Leases);
         assert_same(&script.proposes(), &stable(6, &NEW));
 
         // The last node replies too late to shorten the wait.
@@ -1184,7 +1184,7 @@ mod tests {
         script.serve(&["a", "b", "d"]);
         script.now = since + TTL;
         script.serve(&["c"]);
-        script.waits(since, TTL + LEASE, Waiting::Leases);
+        script.waits(since, TTL + LEASE, WaitReason::Leases);
         assert_same(&script.proposes(), &stable(6, &NEW));
     }
 
@@ -1201,7 +1201,7 @@ mod tests {
         script.serve(&["a", "b", "c"]);
         script.now = script.now + Duration::from_secs(4);
         script.serve(&["e"]);
-        script.waits(script.now, TTL, Waiting::Leases);
+        script.waits(script.now, TTL, WaitReason::Leases);
         let _ = script.proposes();
     }
 
@@ -1214,7 +1214,7 @@ mod tests {
         };
         let mut script = fenced(&["c"]);
         script.serve(&["a", "b", "d"]);
-        script.waits(script.now, TTL, Waiting::Leases);
+        script.waits(script.now, TTL, WaitReason::Leases);
         assert_same(&script.proposes(), &stable(6, &NEW));
         // The operator's assertion alone does not make a majority.
         let mut script = fenced(&["b", "c"]);
@@ -1222,7 +1222,7 @@ mod tests {
         script.is_blocked_by(&[("b", Obstacle::Silent), ("c", Obstacle::Silent)]);
         script.now = script.now + TTL;
         script.serve(&["b"]);
-        script.waits(script.now, TTL, Waiting::Leases);
+        script.waits(script.now, TTL, WaitReason::Leases);
     }
 
     #[test]
@@ -1271,7 +1271,7 @@ mod tests {
         script.misses("a");
         script.now = script.now + Duration::from_secs(1);
         script.serve(&["b"]);
-        script.waits(since, TTL + LEASE, Waiting::Leases);
+        script.waits(since, TTL + LEASE, WaitReason::Leases);
         assert_same(&script.proposes(), &stable(8, &NEW));
     }
 
@@ -1288,7 +1288,7 @@ mod tests {
         );
         script.sees("d", quarantined("x"));
         script.excludes("d", &OLD);
-        script.waits(script.now, TTL + LEASE, Waiting::Quarantine);
+        script.waits(script.now, TTL + LEASE, WaitReason::Quarantine);
         let nonces = nonces_but(&["a", "b", "c", "d"], &[("d", "x")]);
         let next = View::joint(7, topology(&OLD), topology(&NEW), 5, &nonces).unwrap();
         assert_same(&script.proposes(), &next);
@@ -1446,7 +1446,7 @@ mod tests {
         script.is_blocked_by(&[("d", Obstacle::Foreign(view_id(9)))]);
         script.sees("d", quarantined("x"));
         script.excludes("d", &["b", "c"]);
-        script.waits(script.now, TTL + LEASE, Waiting::Quarantine);
+        script.waits(script.now, TTL + LEASE, WaitReason::Quarantine);
         let _ = script.proposes();
     }
 
@@ -1521,16 +1521,16 @@ mod tests {
         assert!(!restarted.coordinator.is_sealed("a") && restarted.coordinator.keeps_entries("a"));
         // A process that has not monitored the server's clock must wait.
         restarted.coordinator.watched("a", None);
-        restarted.clone().waits(since, TTL, Waiting::Quarantine);
+        restarted.clone().waits(since, TTL, WaitReason::Quarantine);
         // So does a process whose watch began after the seal, or with a step.
         restarted.coordinator.served_at("a", since);
         let late = Some(since + Duration::from_millis(1));
         restarted.coordinator.watched("a", late);
-        restarted.clone().waits(since, TTL, Waiting::Quarantine);
+        restarted.clone().waits(since, TTL, WaitReason::Quarantine);
         restarted.coordinator.watched("a", Some(since));
         let mut stepped = restarted.clone();
         stepped.coordinator.saw_clock_step("a");
-        stepped.waits(since, TTL, Waiting::Quarantine);
+        stepped.waits(since, TTL, WaitReason::Quarantine);
         let next = restarted.proposes();
         let expected = nonces_but(&OLD, &[("a", back)]);
         assert_same(&next, &View::stable(8, topology(&OLD), &expected).unwrap());
@@ -1540,9 +1540,9 @@ mod tests {
         restarted.sees("a", quarantined("nonce of a>late"));
         restarted.coordinator.watched("a", Some(secs(0)));
         restarted.excludes("a", &["b", "c"]);
-        restarted.waits(since, TTL + LEASE, Waiting::Quarantine);
+        restarted.waits(since, TTL + LEASE, WaitReason::Quarantine);
         // The seal is canceled if the server does not restart.
-        script.waits(since, TTL, Waiting::Quarantine);
+        script.waits(since, TTL, WaitReason::Quarantine);
         let expected = nonces_but(&OLD, &[("a", &sealed)]);
         let next = View::stable(8, topology(&OLD), &expected).unwrap();
         assert_same(&script.proposes(), &next);

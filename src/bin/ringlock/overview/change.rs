@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlock::proto::membership::transition::{Goal, Action, Transition, Waiting};
+use ringlock::proto::membership::transition::{Goal, Action, Transition, WaitReason};
 use ringlock::proto::membership::view::View;
 use ringlock::proto::time::Instant;
 use ringlock::rebalancer::Phase;
@@ -67,8 +67,8 @@ impl ChangeObserver {
         let (stage, remaining) = match step {
             Ok(Action::Wait { until, reason }) => {
                 let phase = match reason {
-                    Waiting::Quarantine => Phase::Quarantine,
-                    Waiting::Leases => Phase::Joint,
+                    WaitReason::Quarantine => Phase::Quarantine,
+                    WaitReason::Leases => Phase::Joint,
                 };
                 (in_words(&phase), Some(until.saturating_since(now)))
             }
