@@ -312,7 +312,7 @@ impl Transition {
             }
             Goal::Abort => Ok(self.check_adoption()),
             Goal::Reach { to, .. } => match self.view.next() {
-                Some(next) if next == to => self.complete(now, to),
+                Some(next) if next == to => self.end_joint_phase(now, to),
                 _ if self.view.topology() == to => Ok(self.check_adoption()),
                 _ => self.begin_joint_phase(to),
             },
@@ -444,7 +444,7 @@ impl Transition {
 
     /// Proposes the stable view of `to`, which ends the joint phase, once all earlier leases have
     /// expired or moved and every joining node serves the joint view.
-    fn complete(&self, now: Instant, to: &Topology) -> Result<Action, TopologyError> {
+    fn end_joint_phase(&self, now: Instant, to: &Topology) -> Result<Action, TopologyError> {
         debug_assert!(
             self.view.next().is_some(),
             "only a joint view has a joint phase"
