@@ -23,7 +23,7 @@ use crate::node::message::{NodeState, NodeStatus, Nonce};
 use crate::time::{Instant, outwait};
 
 /// The next step for a member whose server is quarantined under an unlisted nonce.
-enum Return {
+enum ReadmissionStep {
     /// The view must list a placeholder for the node.
     Exclude,
     /// The server may be admitted at this time; `None` until the wait has begun.
@@ -85,8 +85,8 @@ impl Transition {
             let name = self.view.member(node).name.as_str();
             let (_, since) = self.observations.get(name)?.quarantined.as_ref()?;
             match self.next_return_step(node)? {
-                Return::Admit(Some(due)) => Some((name, due)),
-                Return::Exclude | Return::Admit(None) => Some((name, self.after_exclusion(*since))),
+                ReadmissionStep::Admit(Some(due)) => Some((name, due)),
+                ReadmissionStep::Exclude | ReadmissionStep::Admit(None) => Some((name, self.after_exclusion(*since))),
             }
         })
     }
@@ -98,19 +98,19 @@ impl Transition {
             let name = &self.view.member(node).name;
             let nonce = self.status(name)?.nonce.as_ref()?;
             let change = match self.next_return_step(node)? {
-                Return::Exclude => {
+                ReadmissionStep::Exclude => {
                     let epoch = self.view.id().epoch + 1;
                     let placeholder = placeholder(self.view.nonce(node), epoch);
                     (placeholder, Some(Instant::default()))
                 }
-                Return::Admit(due) => (Arc::clone(nonce), due),
+                ReadmissionStep::Admit(due) => (Arc::clone(nonce), due),
             };
             Some((name.clone(), change))
         };
         self.view.indices().filter_map(change).collect()
     }
 
-    fn next_return_step(&self, node: NodeIndex) -> Option<Return> {
+    fn next_return_step(&self, node: NodeIndex) -> Option<ReadmissionStep> {
         let observation = self.observations.get(&self.view.member(node).name)?;
         let (nonce, since) = observation.quarantined.as_ref()?;
         let listed = self.view.nonce(node);
@@ -123,16 +123,16 @@ impl Transition {
             // M3: a server that keeps restarting is not admitted, and uses up no epochs.
             let stable_at = after(*since, expiry_wait(&self.view));
             let due = excluded.map(|(_, at)| self.after_exclusion(*at).max(stable_at));
-            return Some(Return::Admit(due));
+            return Some(ReadmissionStep::Admit(due));
         }
         // M2: without a seal, the previous server may still be granting locks. A wait would prove
         // nothing until that server is excluded.
         if !has_all_entries(nonce, listed) {
-            return Some(Return::Exclude);
+            return Some(ReadmissionStep::Exclude);
         }
         // M8, M9: a sealed server that is back has lost no entry, unless its clock was stepped.
         if !is_sealed(nonce) && observation.has_spanned_restart() {
-            return Some(Return::Admit(Some(*since)));
+            return Some(ReadmissionStep::Admit(Some(*since)));
         }
         let due = if is_sealed(nonce) {
             // M10: the server has not restarted, and its seal expires.
@@ -141,7 +141,7 @@ impl Transition {
             let watched = observation.watched_since.unwrap_or(*since);
             after(watched.min(*since), expiry_wait(&self.view))
         };
-        Some(Return::Admit(Some(due)))
+        Some(ReadmissionStep::Admit(Some(due)))
     }
 
     fn after_exclusion(&self, excluded: Instant) -> Instant {
