@@ -171,9 +171,9 @@ impl Explored {
 /// stepped, it has seen a step just now, and the node serving no earlier.
 pub(crate) fn watch(scenario: &Scenario, transition: &mut Transition, name: &str, now: Instant) {
     if scenario.loss != Some(Loss::Stepped) || scenario.is(Mutant::StepIgnored) {
-        return transition.watched(name, Some(Instant::default()));
+        return transition.set_clock_monitored_since(name, Some(Instant::default()));
     }
-    transition.watched(name, Some(now));
+    transition.set_clock_monitored_since(name, Some(now));
     transition.served_at(name, now);
     if !scenario.is(Mutant::SeenStepIgnored) {
         transition.saw_clock_step(name);

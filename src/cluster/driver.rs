@@ -46,7 +46,7 @@ pub(crate) fn observe(
     let now = clock::now();
     for (handle, status) in handles.iter().zip(&snapshot.statuses) {
         transition.on_status(now, &handle.name, status.clone());
-        transition.watched(&handle.name, handle.node.clock_watched_since());
+        transition.set_clock_monitored_since(&handle.name, handle.node.clock_watched_since());
         if handle.node.was_clock_stepped() {
             transition.saw_clock_step(&handle.name);
         }

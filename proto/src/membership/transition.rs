@@ -1495,7 +1495,7 @@ mod tests {
         script.serve(&["b", "c"]);
         let sealed = sealed(&nonce("a"), "s");
         script.sees("a", quarantined(&sealed));
-        script.coordinator.watched("a", Some(secs(0)));
+        script.coordinator.set_clock_monitored_since("a", Some(secs(0)));
         assert!(script.coordinator.is_sealed("a"));
         let since = script.now;
         // The server may restart at any moment, which changes its incarnation.
@@ -1520,14 +1520,14 @@ mod tests {
         restarted.sees("a", status);
         assert!(!restarted.coordinator.is_sealed("a") && restarted.coordinator.keeps_entries("a"));
         // A process that has not monitored the server's clock must wait.
-        restarted.coordinator.watched("a", None);
+        restarted.coordinator.set_clock_monitored_since("a", None);
         restarted.clone().waits(since, TTL, WaitReason::Quarantine);
         // So does a process whose watch began after the seal, or with a step.
         restarted.coordinator.served_at("a", since);
         let late = Some(since + Duration::from_millis(1));
-        restarted.coordinator.watched("a", late);
+        restarted.coordinator.set_clock_monitored_since("a", late);
         restarted.clone().waits(since, TTL, WaitReason::Quarantine);
-        restarted.coordinator.watched("a", Some(since));
+        restarted.coordinator.set_clock_monitored_since("a", Some(since));
         let mut stepped = restarted.clone();
         stepped.coordinator.saw_clock_step("a");
         stepped.waits(since, TTL, WaitReason::Quarantine);
@@ -1538,7 +1538,7 @@ mod tests {
         restarted.moves_to(next);
         restarted.serve(&["b", "c"]);
         restarted.sees("a", quarantined("nonce of a>late"));
-        restarted.coordinator.watched("a", Some(secs(0)));
+        restarted.coordinator.set_clock_monitored_since("a", Some(secs(0)));
         restarted.excludes("a", &["b", "c"]);
         restarted.waits(since, TTL + LEASE, WaitReason::Quarantine);
         // The seal is canceled if the server does not restart.

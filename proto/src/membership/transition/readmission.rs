@@ -36,7 +36,7 @@ impl Transition {
     ///
     /// A forward step during a sealed restart expires entries early. No valid lease is affected if
     /// the clock has been monitored since before the seal, or for the longest TTL (M9).
-    pub fn watched(&mut self, name: &str, since: Option<Instant>) {
+    pub fn set_clock_monitored_since(&mut self, name: &str, since: Option<Instant>) {
         if let Some(observation) = self.observations.get_mut(name) {
             observation.watched_since = since;
         }
@@ -48,7 +48,7 @@ impl Transition {
         *served_at = Some(at).max(*served_at);
     }
 
-    /// Records that the [watch](Self::watched) of a node's clock began with a step.
+    /// Records that the [watch](Self::set_clock_monitored_since) of a node's clock began with a step.
     pub fn saw_clock_step(&mut self, name: &str) {
         self.observations.entry(name.into()).or_default().was_stepped = true;
     }
