@@ -176,7 +176,7 @@ pub(crate) fn watch(scenario: &Scenario, transition: &mut Transition, name: &str
     transition.set_clock_monitored_since(name, Some(now));
     transition.served_at(name, now);
     if !scenario.is(Mutant::SeenStepIgnored) {
-        transition.saw_clock_step(name);
+        transition.on_clock_step(name);
     }
 }
 

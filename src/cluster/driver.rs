@@ -48,7 +48,7 @@ pub(crate) fn observe(
         transition.on_status(now, &handle.name, status.clone());
         transition.set_clock_monitored_since(&handle.name, handle.node.clock_watched_since());
         if handle.node.was_clock_stepped() {
-            transition.saw_clock_step(&handle.name);
+            transition.on_clock_step(&handle.name);
         }
     }
 }

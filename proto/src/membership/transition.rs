@@ -1529,7 +1529,7 @@ mod tests {
         restarted.clone().waits(since, TTL, WaitReason::Quarantine);
         restarted.coordinator.set_clock_monitored_since("a", Some(since));
         let mut stepped = restarted.clone();
-        stepped.coordinator.saw_clock_step("a");
+        stepped.coordinator.on_clock_step("a");
         stepped.waits(since, TTL, WaitReason::Quarantine);
         let next = restarted.proposes();
         let expected = nonces_but(&OLD, &[("a", back)]);

@@ -49,7 +49,7 @@ impl Transition {
     }
 
     /// Records that the [watch](Self::set_clock_monitored_since) of a node's clock began with a step.
-    pub fn saw_clock_step(&mut self, name: &str) {
+    pub fn on_clock_step(&mut self, name: &str) {
         self.observations.entry(name.into()).or_default().was_stepped = true;
     }
 
