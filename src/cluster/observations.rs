@@ -38,7 +38,7 @@ pub(crate) fn record(
     let is_delayed =
         |(name, _): &(&str, _)| waits_after_loss(view) || transition.keeps_entries(name);
     let returning = transition
-        .returning()
+        .pending_readmissions()
         .filter(is_delayed)
         .filter_map(|(name, at)| {
             Some(Returning {
@@ -53,7 +53,7 @@ pub(crate) fn record(
 /// Logs the readmission wait of each member that is not in `announced`, and updates that list.
 pub(crate) fn announce_waits(transition: &Transition, announced: &mut Vec<String>) {
     let (now, known) = (clock::now(), std::mem::take(announced));
-    for (name, at) in transition.returning() {
+    for (name, at) in transition.pending_readmissions() {
         announced.push(name.to_owned());
         let wait = at.saturating_since(now);
         if wait.is_zero() || known.iter().any(|known| known == name) {

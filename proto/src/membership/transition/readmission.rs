@@ -80,7 +80,7 @@ impl Transition {
 
     /// Returns the members that lost their data or are sealed, each with the earliest time of
     /// its readmission.
-    pub fn returning(&self) -> impl Iterator<Item = (&str, Instant)> {
+    pub fn pending_readmissions(&self) -> impl Iterator<Item = (&str, Instant)> {
         self.view.indices().filter_map(|node| {
             let name = self.view.member(node).name.as_str();
             let (_, since) = self.observations.get(name)?.quarantined.as_ref()?;
