@@ -206,9 +206,9 @@ impl Explored {
             return None;
         }
         let goal = self.mutated(Goal::restart(view, min_wait), view);
-        let first = home(view, view.deciders().next()?);
+        let first = home(view, view.acceptors().next()?);
         let count = if self.scenario.is(Mutant::JoiningNodesIgnored) {
-            view.deciders().len()
+            view.acceptors().len()
         } else {
             view.len()
         };

@@ -113,7 +113,7 @@ impl Client {
 
     /// Records that every member has answered under the client's view at tick 0.
     pub(crate) fn confirm_view(&mut self) {
-        for node in self.view.deciders() {
+        for node in self.view.acceptors() {
             self.confirmations.record(node, at(0));
         }
     }

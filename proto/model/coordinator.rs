@@ -293,10 +293,10 @@ impl Explored {
             view: motion.id(),
             document: Arc::clone(motion.document()),
         };
-        let mut decision = BallotRun::new(view.id(), view.deciders(), ballot, paper);
+        let mut decision = BallotRun::new(view.id(), view.acceptors(), ballot, paper);
         let mut call = decision.start();
         if self.scenario.is(Mutant::NoPrepare) {
-            for node in view.deciders() {
+            for node in view.acceptors() {
                 let Outgoing { ask, .. } = decision.on(node, Ok(Reply::Promised(None)));
                 call.ask = ask.or(call.ask);
             }
@@ -326,8 +326,8 @@ impl Explored {
     ) {
         let serial = coordinator.ballots;
         if let (Some(request), Some(vote)) = (call.ask, &mut coordinator.vote) {
-            let deciders = vote.view.deciders().map(|node| home(&vote.view, node));
-            vote.waits = deciders.collect();
+            let acceptors = vote.view.acceptors().map(|node| home(&vote.view, node));
+            vote.waits = acceptors.collect();
             let kind = match request {
                 Request::Prepare { .. } => OrderKind::Prepare(serial),
                 _ => OrderKind::Accept(serial),

@@ -88,7 +88,7 @@ pub(crate) fn placement(scenario: &Scenario, view: &View) -> Placement {
 /// When one member fewer than half last confirmed a stable view.
 pub(crate) fn confirmed_by_few(view: &View, confirmations: &Confirmations) -> Instant {
     let mut seen: Vec<Instant> = view
-        .deciders()
+        .acceptors()
         .map(|it| confirmations.seen_at(it))
         .collect();
     seen.sort_unstable();

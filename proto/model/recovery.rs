@@ -178,10 +178,10 @@ impl<'a> Recovery<'a> {
             document: Arc::clone(motion.document()),
         };
         let view = Arc::clone(self.transition.view());
-        let mut decision = BallotRun::new(view.id(), view.deciders(), ballot, paper);
+        let mut decision = BallotRun::new(view.id(), view.acceptors(), ballot, paper);
         let mut call = decision.start();
         while let Some(request) = call.ask.take() {
-            for node in view.deciders() {
+            for node in view.acceptors() {
                 let table = &mut self.nodes[home(&view, node)];
                 let step = decision.on(node, Ok(table.apply(at(0), &request)));
                 call.ask = call.ask.or(step.ask);

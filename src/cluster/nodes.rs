@@ -222,7 +222,7 @@ impl ViewNodes {
 
     /// Returns true if `node` is joining: it is only in the new topology of a joint view.
     fn joins(&self, node: NodeIndex) -> bool {
-        node.get() >= self.view.deciders().len()
+        node.get() >= self.view.acceptors().len()
     }
 
     /// Returns true if the router has moved on to a view at least as new as `serving`. No refresh

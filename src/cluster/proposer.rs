@@ -60,7 +60,7 @@ pub(crate) async fn decide(
             round,
             proposer: random::unique_id(),
         };
-        let decision = BallotRun::new(view.id(), view.deciders(), ballot, motion.clone());
+        let decision = BallotRun::new(view.id(), view.acceptors(), ballot, motion.clone());
         match run_ballot(decision, handles).await {
             BallotOutcome::Decided(motion) => {
                 let decided = View::read(motion.view, &motion.document)?;
@@ -85,12 +85,12 @@ async fn run_ballot(mut decision: BallotRun, handles: &[NodeHandle]) -> BallotOu
     let mut call = decision.start();
     while let Some(request) = call.ask.take() {
         let deadline = clock::now() + STEP_TIMEOUT;
-        let deciders: Vec<NodeIndex> = decision.deciders().collect();
+        let acceptors: Vec<NodeIndex> = decision.acceptors().collect();
         let ask = |from: NodeIndex| {
             let (node, request) = (Arc::clone(&handles[from.get()].node), request.clone());
             async move { (from, node::call(&*node, request, deadline).await) }
         };
-        let mut answers: FuturesUnordered<_> = deciders.into_iter().map(ask).collect();
+        let mut answers: FuturesUnordered<_> = acceptors.into_iter().map(ask).collect();
         while let Some((from, answer)) = answers.next().await {
             call = decision.on(from, answer);
             if let Some(ruling) = call.ruling.take() {

@@ -565,7 +565,7 @@ impl Reconciler {
                     }
                 }
                 if view.nonces() != before.nonces() {
-                    events::not_readmitted(voted, majority(before.deciders().len()));
+                    events::not_readmitted(voted, majority(before.acceptors().len()));
                 }
                 Ok(NextStep::default())
             }

@@ -246,7 +246,7 @@ impl<'p> ClusterSnapshot<'p> {
 
     /// Returns true if enough acceptors replied to decide the successor of `view`.
     pub(crate) fn can_vote(&self, view: &View) -> bool {
-        self.voters(view) >= majority(view.deciders().len())
+        self.voters(view) >= majority(view.acceptors().len())
     }
 
     /// Returns the number of acceptors that can vote on the successor of `view`: those that replied
@@ -256,7 +256,7 @@ impl<'p> ClusterSnapshot<'p> {
             let status = self.status(&view.member(node).name);
             status.is_some_and(|status| is_listed(view, node, status))
         };
-        view.deciders().filter(can_vote).count()
+        view.acceptors().filter(can_vote).count()
     }
 
     /// Returns the nodes that reported no status, with their errors.
@@ -419,7 +419,7 @@ impl<'p> ClusterSnapshot<'p> {
         };
         let is_counted = |handle: &NodeHandle| {
             let node = known.index_of(&handle.name);
-            node.is_none_or(|node| node.get() < known.deciders().len())
+            node.is_none_or(|node| node.get() < known.acceptors().len())
         };
         let counted = self.handles.iter().filter(|it| is_counted(it)).count();
         let members = self

@@ -298,7 +298,7 @@ pub(super) fn too_few_votes(
     });
     RebalanceError::TooFewVotes {
         voted,
-        needed: majority(view.deciders().len()),
+        needed: majority(view.acceptors().len()),
         causes: causes.collect(),
     }
 }

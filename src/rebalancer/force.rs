@@ -213,7 +213,7 @@ impl Rebalancer {
                 nodes: nodes.collect(),
             });
         }
-        let (voters, needed) = (snapshot.voters(&before), majority(before.deciders().len()));
+        let (voters, needed) = (snapshot.voters(&before), majority(before.acceptors().len()));
         if voters >= needed && !self.risks.vote {
             return Err(RebalanceError::VotePossible { voters, needed });
         }

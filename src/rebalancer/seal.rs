@@ -227,7 +227,7 @@ impl Rebalancer {
         if !snapshot.can_vote(view) && !causes.is_empty() {
             return Err(RebalanceError::TooFewVotes {
                 voted: snapshot.voters(view),
-                needed: majority(view.deciders().len()),
+                needed: majority(view.acceptors().len()),
                 causes,
             });
         }

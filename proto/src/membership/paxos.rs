@@ -75,7 +75,7 @@ pub struct Outgoing {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct BallotRun {
     view: ViewId,
-    deciders: BTreeSet<NodeIndex>,
+    acceptors: BTreeSet<NodeIndex>,
     ballot: Ballot,
     proposal: Proposal,
     stage: Stage,
@@ -100,13 +100,13 @@ impl BallotRun {
     /// [`start`](Self::start) next.
     pub fn new(
         view: ViewId,
-        deciders: impl IntoIterator<Item = NodeIndex>,
+        acceptors: impl IntoIterator<Item = NodeIndex>,
         ballot: Ballot,
         proposal: Proposal,
     ) -> Self {
         Self {
             view,
-            deciders: deciders.into_iter().collect(),
+            acceptors: acceptors.into_iter().collect(),
             ballot,
             proposal,
             stage: Stage::Preparing,
@@ -120,8 +120,8 @@ impl BallotRun {
     }
 
     /// Returns the acceptors.
-    pub fn deciders(&self) -> impl Iterator<Item = NodeIndex> + '_ {
-        self.deciders.iter().copied()
+    pub fn acceptors(&self) -> impl Iterator<Item = NodeIndex> + '_ {
+        self.acceptors.iter().copied()
     }
 
     /// Returns the PREPARE request that starts phase 1.
@@ -137,7 +137,7 @@ impl BallotRun {
 
     /// Processes an acceptor's reply.
     pub fn on(&mut self, from: NodeIndex, answer: Answer) -> Outgoing {
-        if self.stage == Stage::Over || !self.deciders.contains(&from) {
+        if self.stage == Stage::Over || !self.acceptors.contains(&from) {
             return Outgoing::default();
         }
         match (self.stage, answer) {
@@ -191,10 +191,10 @@ impl BallotRun {
         debug_assert!(
             self.yes
                 .union(&self.no)
-                .all(|node| self.deciders.contains(node)),
+                .all(|node| self.acceptors.contains(node)),
             "only acceptors vote"
         );
-        let needed = majority(self.deciders.len());
+        let needed = majority(self.acceptors.len());
         if self.yes.len() >= needed {
             return match self.stage {
                 Stage::Preparing => self.propose(),
@@ -204,7 +204,7 @@ impl BallotRun {
             };
         }
         // A refusal does not end the ballot while the other acceptors can still form a majority.
-        if self.deciders.len() - self.no.len() >= needed {
+        if self.acceptors.len() - self.no.len() >= needed {
             return Outgoing::default();
         }
         // A later view takes precedence: retrying a finished instance with a higher ballot is
@@ -227,7 +227,7 @@ impl BallotRun {
     /// decide two views for one epoch.
     fn propose(&mut self) -> Outgoing {
         debug_assert!(matches!(self.stage, Stage::Preparing));
-        debug_assert!(self.yes.len() >= majority(self.deciders.len()), "V1");
+        debug_assert!(self.yes.len() >= majority(self.acceptors.len()), "V1");
         self.stage = Stage::Accepting;
         // Count from zero: an acceptor that did not promise may still accept.
         self.yes.clear();
@@ -310,10 +310,10 @@ mod tests {
 
     impl Script {
         /// Creates a ballot on proposal 1 with the given number of acceptors.
-        fn new(deciders: u16) -> Self {
-            let deciders: Vec<_> = (0..deciders).map(NodeIndex::new).collect();
-            let decision = BallotRun::new(VIEW, deciders.clone(), BALLOT, proposal(1));
-            assert_eq!(decision.deciders().collect::<Vec<_>>(), deciders);
+        fn new(acceptors: u16) -> Self {
+            let acceptors: Vec<_> = (0..acceptors).map(NodeIndex::new).collect();
+            let decision = BallotRun::new(VIEW, acceptors.clone(), BALLOT, proposal(1));
+            assert_eq!(decision.acceptors().collect::<Vec<_>>(), acceptors);
             let (view, ballot) = (VIEW, BALLOT);
             let ask = Some(Request::Prepare { view, ballot });
             assert_eq!(decision.start(), Outgoing { ask, ruling: None });
@@ -321,8 +321,8 @@ mod tests {
         }
 
         /// Creates a ballot on proposal 1 that the first `promises` acceptors have promised.
-        fn promised_by(deciders: u16, promises: u16) -> Self {
-            let mut script = Self::new(deciders);
+        fn promised_by(acceptors: u16, promises: u16) -> Self {
+            let mut script = Self::new(acceptors);
             for node in 1..promises {
                 script.waits_on(node, Reply::Promised(None));
             }

@@ -42,7 +42,7 @@ impl Requirements {
         Self {
             epoch: view.id().epoch,
             wait: restart_wait(view, Duration::ZERO),
-            members: view.deciders().len(),
+            members: view.acceptors().len(),
             is_forced: false,
         }
     }

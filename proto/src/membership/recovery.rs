@@ -79,10 +79,10 @@ pub fn vote_outlook<'s>(
                 status.standing() == NodeState::Absent || status.nonce.as_ref() != Some(nonce)
             })
     };
-    let deciders = view.deciders();
-    let needed = majority(deciders.len());
-    let total = deciders.len();
-    let lost = deciders.filter(|&node| is_lost(&view.member(node).name, view.nonce(node)));
+    let acceptors = view.acceptors();
+    let needed = majority(acceptors.len());
+    let total = acceptors.len();
+    let lost = acceptors.filter(|&node| is_lost(&view.member(node).name, view.nonce(node)));
     if lost.count() <= total - needed {
         return VoteOutlook::Votes;
     }
@@ -90,7 +90,7 @@ pub fn vote_outlook<'s>(
     // T6: if every acceptor is lost, a server with an older view was restored from a backup. If
     // some remain, that server may belong to another cluster.
     let is_any_left = view
-        .deciders()
+        .acceptors()
         .any(|node| !is_lost(&view.member(node).name, view.nonce(node)));
     let is_foreign = |name: &&str| {
         let Some(NodeState::Serving(served)) = status(name).map(NodeStatus::standing) else {

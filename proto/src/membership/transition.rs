@@ -244,7 +244,7 @@ impl Transition {
     /// Returns true if so many acceptors have reached `epoch` that no earlier view can be
     /// confirmed any more (G6).
     fn has_majority_reached(&self, epoch: u32) -> bool {
-        let acceptors = self.view.deciders();
+        let acceptors = self.view.acceptors();
         let needed = majority(acceptors.len());
         acceptors
             .filter(|&node| self.has_reached(node, epoch))
@@ -455,11 +455,11 @@ impl Transition {
         );
         // B7: holders cannot copy their leases to a joining node that does not serve the joint
         // view. The view lists the joining nodes after the old members.
-        let old = self.view.deciders().len();
+        let old = self.view.acceptors().len();
         let newcomers = (old..self.view.len()).map(|node| NodeIndex::new(node as u16));
         let mut obstacles = self.obstacles(newcomers, self.view.since());
         if self.majority_reached_at.is_none() {
-            obstacles.extend(self.obstacles(self.view.deciders(), self.view.since()));
+            obstacles.extend(self.obstacles(self.view.acceptors(), self.view.since()));
         }
         if !obstacles.is_empty() {
             return Ok(Action::Blocked(obstacles));

@@ -287,7 +287,7 @@ impl View {
     }
 
     /// Returns the Paxos acceptors for the next view: the nodes of the current (old) topology (V1).
-    pub fn deciders(&self) -> impl ExactSizeIterator<Item = NodeIndex> {
+    pub fn acceptors(&self) -> impl ExactSizeIterator<Item = NodeIndex> {
         (0..self.layout.topology.nodes.len()).map(|index| NodeIndex::new(index as u16))
     }
 
@@ -296,7 +296,7 @@ impl View {
         let has_most = |group: &mut dyn Iterator<Item = NodeIndex>, n: usize| {
             group.filter(|&node| is_in(node)).count() >= majority(n)
         };
-        has_most(&mut self.deciders(), self.deciders().len())
+        has_most(&mut self.acceptors(), self.acceptors().len())
             && self
                 .next
                 .as_ref()
@@ -311,7 +311,7 @@ impl View {
             seen.sort_unstable_by(|a, b| b.cmp(a));
             seen[blocking(seen.len()) - 1]
         };
-        let old = enough_since(&mut self.deciders().map(&seen_at).collect());
+        let old = enough_since(&mut self.acceptors().map(&seen_at).collect());
         let new = self.next.as_ref().map(|next| {
             let mut seen = next.voters.iter().copied().map(&seen_at).collect();
             enough_since(&mut seen)
@@ -327,13 +327,13 @@ impl View {
     /// Returns how many members of the larger topology are needed to confirm the view.
     pub fn confirming(&self) -> usize {
         let new = self.next.as_ref().map_or(0, |next| next.voters.len());
-        blocking(self.deciders().len().max(new))
+        blocking(self.acceptors().len().max(new))
     }
 
     /// Returns the size of a majority of the larger topology.
     pub fn majority(&self) -> usize {
         let new = self.next.as_ref().map_or(0, |next| next.voters.len());
-        majority(self.deciders().len().max(new))
+        majority(self.acceptors().len().max(new))
     }
 
     /// Returns the maximum TTL that may be granted. A joint view uses the shorter of its two
@@ -618,7 +618,7 @@ mod tests {
         let read = View::read(view.id(), view.document()).unwrap();
         let names: Vec<&str> = read.members().map(|node| node.name.as_str()).collect();
         assert_eq!(names, ["b", "c", "d", "a"]);
-        assert_eq!((read.since(), read.deciders().len()), (2, 3));
+        assert_eq!((read.since(), read.acceptors().len()), (2, 3));
         assert_eq!(read.next(), view.next());
         let key = Key::new("k").unwrap();
         assert_eq!(read.place(&key), view.place(&key));

@@ -253,8 +253,8 @@ impl Core {
         let decided = self.decided();
         decided.iter().take(2).all(|view| {
             let new_members = view.next().filter(|_| is_voting);
-            let mut deciders = std::iter::once(view.topology()).chain(new_members);
-            deciders.all(|topology| self.keeps_majority(view, topology, node))
+            let mut acceptors = std::iter::once(view.topology()).chain(new_members);
+            acceptors.all(|topology| self.keeps_majority(view, topology, node))
         })
     }
 

@@ -35,7 +35,7 @@ impl Coordinator {
         if view.next().is_none() {
             core.voting_until = core.now + VOTE_TIMEOUT;
         }
-        let decision = BallotRun::new(current.id(), current.deciders(), ballot, motion);
+        let decision = BallotRun::new(current.id(), current.acceptors(), ballot, motion);
         let call = decision.start();
         self.decision = Some(decision);
         self.vote = 0;
@@ -59,7 +59,7 @@ impl Coordinator {
         {
             let view = transition.view();
             let server = |node: NodeIndex| index_of(&view.member(node).name);
-            let requests = decision.deciders().map(server);
+            let requests = decision.acceptors().map(server);
             let requests = requests.map(|node| (node, request.clone())).collect();
             self.ask(core, Stage::Vote, requests);
             if self.vote == 0 {

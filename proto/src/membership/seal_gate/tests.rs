@@ -35,7 +35,7 @@ impl Cluster {
             watch_left: Duration::ZERO,
             watches_targets: false,
         };
-        for node in cluster.view.clone().deciders() {
+        for node in cluster.view.clone().acceptors() {
             let request = quarantine(&cluster.status(node), own_nonces[node.get()].into());
             assert_eq!(cluster.send(node, &request), Reply::Done);
             assert_eq!(cluster.send(node, &adopt(&cluster.view, node)), Reply::Done);
@@ -56,7 +56,7 @@ impl Cluster {
 
     fn step(&mut self, targets: &[NodeIndex], proposer: u64) -> SealStep {
         let view = self.view.clone();
-        let reports = view.deciders().map(|node| {
+        let reports = view.acceptors().map(|node| {
             let (status, age) = (self.status(node), Some(self.ages[node.get()]));
             let is_watched = targets.contains(&node) == self.watches_targets;
             let watch_left = self.watch_left * u32::from(is_watched);

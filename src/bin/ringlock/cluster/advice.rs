@@ -103,10 +103,10 @@ impl ClusterSnapshot<'_> {
     /// view.
     pub(super) fn can_vote(&self, view: &View) -> bool {
         let status = |name: &str| self.status(name);
-        let voters = view.deciders().filter(|&node| {
+        let voters = view.acceptors().filter(|&node| {
             status(&view.member(node).name).is_some_and(|status| is_listed(view, node, status))
         });
-        voters.count() >= majority(view.deciders().len())
+        voters.count() >= majority(view.acceptors().len())
             && vote_outlook(view, status) == VoteOutlook::Votes
     }
 

@@ -24,7 +24,7 @@ impl ClusterSnapshot<'_> {
     pub(crate) fn settles_in(&self, seen: &Inspection<'_>) -> Option<Duration> {
         let view = self.view.as_ref()?;
         let node = identify(view, &seen.status)?;
-        view.deciders().find(|&old| old == node)?;
+        view.acceptors().find(|&old| old == node)?;
         let members = (self.server_reports.iter()).filter(|it| self.is_member(&it.name));
         let members = members.filter_map(|report| report.seen.as_ref().ok());
         let others = members.filter(|other| other.serving().is_some());

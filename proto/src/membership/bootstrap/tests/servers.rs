@@ -80,7 +80,7 @@ impl Servers {
             match self.run(bootstrap) {
                 Step::Wait(until) => self.now = until,
                 Step::Adopt(view) => {
-                    for node in view.deciders() {
+                    for node in view.acceptors() {
                         let reply = self.tables[node.get()].apply(self.now, &adopt(&view, node));
                         assert_eq!(reply, Reply::Done);
                     }
