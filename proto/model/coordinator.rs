@@ -340,7 +340,7 @@ impl Explored {
                     .push((Order { from, kind, to }, request.clone()));
             }
         }
-        if let Some(ruling) = call.ruling {
+        if let Some(ruling) = call.outcome {
             self.rule(world, (who, &mut coordinator), ruling);
         }
         world.coordinators[who] = Shared::new(coordinator);

@@ -185,10 +185,10 @@ impl<'a> Recovery<'a> {
                 let table = &mut self.nodes[home(&view, node)];
                 let step = decision.on(node, Ok(table.apply(at(0), &request)));
                 call.ask = call.ask.or(step.ask);
-                call.ruling = call.ruling.or(step.ruling);
+                call.outcome = call.outcome.or(step.outcome);
             }
         }
-        match call.ruling {
+        match call.outcome {
             Some(BallotOutcome::Decided(motion)) => {
                 let view = self.model.library.read(motion.view, &motion.document);
                 self.move_to(view);

@@ -93,7 +93,7 @@ async fn run_ballot(mut decision: BallotRun, handles: &[NodeHandle]) -> BallotOu
         let mut answers: FuturesUnordered<_> = acceptors.into_iter().map(ask).collect();
         while let Some((from, answer)) = answers.next().await {
             call = decision.on(from, answer);
-            if let Some(ruling) = call.ruling.take() {
+            if let Some(ruling) = call.outcome.take() {
                 return ruling;
             }
             if call.ask.is_some() {

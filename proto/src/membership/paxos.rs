@@ -68,7 +68,7 @@ pub struct Outgoing {
     /// The request to send to every acceptor.
     pub ask: Option<Request>,
     /// The outcome; reported once.
-    pub ruling: Option<BallotOutcome>,
+    pub outcome: Option<BallotOutcome>,
 }
 
 /// The proposer's state machine for one ballot.
@@ -131,7 +131,7 @@ impl BallotRun {
                 view: self.view,
                 ballot: self.ballot,
             }),
-            ruling: None,
+            outcome: None,
         }
     }
 
@@ -243,7 +243,7 @@ impl BallotRun {
                 next: self.proposal.view,
                 document: Arc::clone(&self.proposal.document),
             }),
-            ruling: None,
+            outcome: None,
         }
     }
 
@@ -251,7 +251,7 @@ impl BallotRun {
         self.stage = Stage::Over;
         Outgoing {
             ask: None,
-            ruling: Some(ruling),
+            outcome: Some(ruling),
         }
     }
 }
@@ -316,7 +316,7 @@ mod tests {
             assert_eq!(decision.acceptors().collect::<Vec<_>>(), acceptors);
             let (view, ballot) = (VIEW, BALLOT);
             let ask = Some(Request::Prepare { view, ballot });
-            assert_eq!(decision.start(), Outgoing { ask, ruling: None });
+            assert_eq!(decision.start(), Outgoing { ask, outcome: None });
             Self { decision }
         }
 
@@ -351,7 +351,7 @@ mod tests {
                 document,
             });
             let call = self.hears(from, Ok(reply));
-            assert_eq!(call, Outgoing { ask, ruling: None });
+            assert_eq!(call, Outgoing { ask, outcome: None });
         }
 
         /// Asserts that the reply ends the ballot, and returns the outcome.
@@ -359,7 +359,7 @@ mod tests {
         fn rules(&mut self, from: u16, answer: Answer) -> BallotOutcome {
             let call = self.hears(from, answer);
             assert_eq!(call.ask, None);
-            call.ruling.expect("a ruling")
+            call.outcome.expect("a ruling")
         }
     }
 
@@ -580,7 +580,7 @@ mod tests {
         for node in [0, 1] {
             let call = script.hears(node, Ok(Reply::Done));
             assert_eq!(call.ask, None);
-            assert_eq!(call.ruling.is_some(), node == 1);
+            assert_eq!(call.outcome.is_some(), node == 1);
         }
         let mut script = Script::promised_by(3, 2);
         script.waits_on(0, Reply::Released);

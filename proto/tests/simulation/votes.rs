@@ -66,7 +66,7 @@ impl Coordinator {
                 self.vote = self.round;
             }
         }
-        match call.ruling {
+        match call.outcome {
             None => {}
             Some(BallotOutcome::Decided(motion)) => self.decided(core, &motion),
             Some(BallotOutcome::Preempted(ballot)) => {
