@@ -82,7 +82,7 @@ pub struct BallotRun {
     yes: BTreeSet<NodeIndex>,
     no: BTreeSet<NodeIndex>,
     /// The view with the highest accepted ballot among the promises.
-    forced: Option<Accepted>,
+    highest_accepted: Option<Accepted>,
     outbid: Option<Ballot>,
     overtaken: Option<ViewId>,
     refusals: Vec<(NodeIndex, Refusal)>,
@@ -112,7 +112,7 @@ impl BallotRun {
             stage: Stage::Preparing,
             yes: BTreeSet::new(),
             no: BTreeSet::new(),
-            forced: None,
+            highest_accepted: None,
             outbid: None,
             overtaken: None,
             refusals: Vec::new(),
@@ -145,9 +145,9 @@ impl BallotRun {
                 // V2: keep the view with the highest accepted ballot. A view with a lower ballot
                 // may have lost to it. `None` orders below every ballot.
                 if accepted.as_ref().map(|accepted| accepted.ballot)
-                    > self.forced.as_ref().map(|forced| forced.ballot)
+                    > self.highest_accepted.as_ref().map(|forced| forced.ballot)
                 {
-                    self.forced = accepted.map(|accepted| *accepted);
+                    self.highest_accepted = accepted.map(|accepted| *accepted);
                 }
                 self.yes.insert(from);
             }
@@ -233,7 +233,7 @@ impl BallotRun {
         self.yes.clear();
         self.no.clear();
         self.refusals.clear();
-        if let Some(Accepted { view, document, .. }) = self.forced.take() {
+        if let Some(Accepted { view, document, .. }) = self.highest_accepted.take() {
             self.proposal = Proposal { view, document };
         }
         Outgoing {
