@@ -83,7 +83,7 @@ pub struct BallotRun {
     no: BTreeSet<NodeIndex>,
     /// The view with the highest accepted ballot among the promises.
     highest_accepted: Option<Accepted>,
-    outbid: Option<Ballot>,
+    preempted_by: Option<Ballot>,
     overtaken: Option<ViewId>,
     refusals: Vec<(NodeIndex, Refusal)>,
 }
@@ -113,7 +113,7 @@ impl BallotRun {
             yes: BTreeSet::new(),
             no: BTreeSet::new(),
             highest_accepted: None,
-            outbid: None,
+            preempted_by: None,
             overtaken: None,
             refusals: Vec::new(),
         }
@@ -165,7 +165,7 @@ impl BallotRun {
     fn refuse(&mut self, from: NodeIndex, answer: Answer) {
         self.no.insert(from);
         match &answer {
-            Ok(Reply::Preempted(ballot)) => self.outbid = self.outbid.max(Some(*ballot)),
+            Ok(Reply::Preempted(ballot)) => self.preempted_by = self.preempted_by.max(Some(*ballot)),
             Ok(Reply::Refused(status)) => {
                 // Nodes adopt only decided views (N12), so a later epoch means that this instance
                 // is finished. An acceptor that is behind proves nothing.
@@ -209,7 +209,7 @@ impl BallotRun {
         }
         // A later view takes precedence: retrying a finished instance with a higher ballot is
         // futile.
-        let ruling = match (self.overtaken, self.outbid) {
+        let ruling = match (self.overtaken, self.preempted_by) {
             (Some(view), _) => BallotOutcome::Overtaken(view),
             (None, Some(ballot)) => BallotOutcome::Preempted(ballot),
             (None, None) => BallotOutcome::TooFew {
