@@ -1,4 +1,4 @@
-//! Coordinators: the driver around [`Transition`] and [`BallotRun`].
+//! Coordinators: the driver around [`Transition`] and [`Proposer`].
 //!
 //! An observation is one atomic reading of every node; the resulting step may follow
 //! at any later time. Votes and quarantines are messages that arrive late or never,
@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlock_proto::membership::paxos::{BallotOutcome, BallotRun, Outgoing, Proposal};
+use ringlock_proto::membership::paxos::{BallotOutcome, Proposer, Outgoing, Proposal};
 use ringlock_proto::membership::transition::{Goal, Action, Transition};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
@@ -46,7 +46,7 @@ pub(crate) struct Coordinator {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Vote {
-    decision: BallotRun,
+    decision: Proposer,
     /// The view in force.
     view: Arc<View>,
     /// The view that was proposed.
@@ -293,7 +293,7 @@ impl Explored {
             view: motion.id(),
             document: Arc::clone(motion.document()),
         };
-        let mut decision = BallotRun::new(view.id(), view.acceptors(), ballot, paper);
+        let mut decision = Proposer::new(view.id(), view.acceptors(), ballot, paper);
         let mut call = decision.start();
         if self.scenario.is(Mutant::NoPrepare) {
             for node in view.acceptors() {

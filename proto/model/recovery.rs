@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ringlock_proto::membership::bootstrap::{self, Bootstrap, History, Report, Step};
 use ringlock_proto::membership::recovery::{VoteOutlook, vote_outlook};
-use ringlock_proto::membership::paxos::{BallotOutcome, BallotRun, Proposal};
+use ringlock_proto::membership::paxos::{BallotOutcome, Proposer, Proposal};
 use ringlock_proto::membership::transition::{Goal, Action, Transition};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
@@ -178,7 +178,7 @@ impl<'a> Recovery<'a> {
             document: Arc::clone(motion.document()),
         };
         let view = Arc::clone(self.transition.view());
-        let mut decision = BallotRun::new(view.id(), view.acceptors(), ballot, paper);
+        let mut decision = Proposer::new(view.id(), view.acceptors(), ballot, paper);
         let mut call = decision.start();
         while let Some(request) = call.ask.take() {
             for node in view.acceptors() {

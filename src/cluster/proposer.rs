@@ -13,7 +13,7 @@ use crate::cluster::snapshot::STEP_TIMEOUT;
 use crate::error::Error;
 use crate::node;
 use crate::proto::backoff::Backoff;
-use crate::proto::membership::paxos::{BallotOutcome, BallotRun, Proposal};
+use crate::proto::membership::paxos::{BallotOutcome, Proposer, Proposal};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::Ballot;
 use crate::proto::operation::machine::Refusal;
@@ -60,7 +60,7 @@ pub(crate) async fn decide(
             round,
             proposer: random::unique_id(),
         };
-        let decision = BallotRun::new(view.id(), view.acceptors(), ballot, motion.clone());
+        let decision = Proposer::new(view.id(), view.acceptors(), ballot, motion.clone());
         match run_ballot(decision, handles).await {
             BallotOutcome::Decided(motion) => {
                 let decided = View::read(motion.view, &motion.document)?;
@@ -81,7 +81,7 @@ pub(crate) async fn decide(
 }
 
 /// Runs the prepare and accept phases of one ballot.
-async fn run_ballot(mut decision: BallotRun, handles: &[NodeHandle]) -> BallotOutcome {
+async fn run_ballot(mut decision: Proposer, handles: &[NodeHandle]) -> BallotOutcome {
     let mut call = decision.start();
     while let Some(request) = call.ask.take() {
         let deadline = clock::now() + STEP_TIMEOUT;

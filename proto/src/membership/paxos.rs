@@ -8,7 +8,7 @@
 //!
 //! # States
 //!
-//! A [`BallotRun`] runs one ballot, without I/O or locks. The caller sends the requests, retries
+//! A [`Proposer`] runs one ballot, without I/O or locks. The caller sends the requests, retries
 //! with a higher ballot, and distributes the decided view with ADOPT (V3).
 //!
 //! - `Preparing` (phase 1) collects promises. A majority leads to `Accepting`.
@@ -73,7 +73,7 @@ pub struct Outgoing {
 
 /// The proposer's state machine for one ballot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct BallotRun {
+pub struct Proposer {
     view: ViewId,
     acceptors: BTreeSet<NodeIndex>,
     ballot: Ballot,
@@ -95,7 +95,7 @@ enum Stage {
     Over,
 }
 
-impl BallotRun {
+impl Proposer {
     /// Creates a ballot that proposes `proposal` as the successor of `view`. Call
     /// [`start`](Self::start) next.
     pub fn new(
@@ -305,14 +305,14 @@ mod tests {
     }
 
     struct Script {
-        decision: BallotRun,
+        decision: Proposer,
     }
 
     impl Script {
         /// Creates a ballot on proposal 1 with the given number of acceptors.
         fn new(acceptors: u16) -> Self {
             let acceptors: Vec<_> = (0..acceptors).map(NodeIndex::new).collect();
-            let decision = BallotRun::new(VIEW, acceptors.clone(), BALLOT, proposal(1));
+            let decision = Proposer::new(VIEW, acceptors.clone(), BALLOT, proposal(1));
             assert_eq!(decision.acceptors().collect::<Vec<_>>(), acceptors);
             let (view, ballot) = (VIEW, BALLOT);
             let ask = Some(Request::Prepare { view, ballot });

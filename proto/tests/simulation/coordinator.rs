@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
-use ringlock_proto::membership::paxos::BallotRun;
+use ringlock_proto::membership::paxos::Proposer;
 use ringlock_proto::membership::transition::{Goal, Action, Transition};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::{
@@ -71,7 +71,7 @@ pub(crate) struct Coordinator {
     seen: BTreeMap<usize, NodeStatus>,
     goal: Option<Goal>,
     pub(crate) transition: Option<Transition>,
-    pub(crate) decision: Option<BallotRun>,
+    pub(crate) decision: Option<Proposer>,
     pub(crate) ballot: u32,
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rand::RngExt;
-use ringlock_proto::membership::paxos::{BallotOutcome, BallotRun, Outgoing, Proposal};
+use ringlock_proto::membership::paxos::{BallotOutcome, Proposer, Outgoing, Proposal};
 use ringlock_proto::membership::transition::{Transition, adopt};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::{Answer, Ballot, Request};
@@ -35,7 +35,7 @@ impl Coordinator {
         if view.next().is_none() {
             core.voting_until = core.now + VOTE_TIMEOUT;
         }
-        let decision = BallotRun::new(current.id(), current.acceptors(), ballot, motion);
+        let decision = Proposer::new(current.id(), current.acceptors(), ballot, motion);
         let call = decision.start();
         self.decision = Some(decision);
         self.vote = 0;
