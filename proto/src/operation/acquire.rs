@@ -49,7 +49,7 @@ pub struct Attempt {
     busy: VoterSet,
     /// Whether the attempt has already failed and released its entries. Outstanding replies only
     /// determine whether the cause is another holder or an outage.
-    is_doomed: bool,
+    has_failed: bool,
     /// The counter value of each voter that granted. Up to five voters, which covers the usual
     /// group sizes, need no allocation.
     counters: SmallVec<[u64; 5]>,
@@ -91,7 +91,7 @@ impl Attempt {
             granted: VoterSet::NONE,
             denied: VoterSet::NONE,
             busy: VoterSet::NONE,
-            is_doomed: false,
+            has_failed: false,
             counters: smallvec![0; params.placement.nodes().len()],
             floor: 0,
             write_back: None,
@@ -188,7 +188,7 @@ impl Attempt {
     fn decide(&mut self, now: Instant, confirmed_at: Instant) -> AttemptEffects {
         let placement = self.params.placement;
         if placement.is_blocked_by(self.denied) {
-            return self.doom();
+            return self.fail_attempt();
         }
         // G7: the first entries may have expired by now, so even a quorum would prove nothing.
         if now >= self.valid_until {
@@ -224,7 +224,7 @@ impl Attempt {
     /// The entries are released immediately, but the outcome waits until the cause is clear: other
     /// holders alone block the quorum, failed nodes alone block it, or all nodes have replied.
     /// Otherwise the order of the replies could make an outage look like a busy key.
-    fn doom(&mut self) -> AttemptEffects {
+    fn fail_attempt(&mut self) -> AttemptEffects {
         let placement = self.params.placement;
         let is_clear = placement.is_blocked_by(self.busy)
             || placement.is_blocked_by(self.denied.minus(self.busy))
@@ -233,7 +233,7 @@ impl Attempt {
             return self.refuse(DenyReason::Votes);
         }
         let release = self.owed_releases();
-        self.is_doomed = true;
+        self.has_failed = true;
         Effects {
             release,
             ..Effects::default()
@@ -350,7 +350,7 @@ impl Attempt {
 
     /// Returns the voters that may have an entry, unless their releases were already requested.
     fn owed_releases(&self) -> VoterSet {
-        if self.is_doomed {
+        if self.has_failed {
             VoterSet::NONE
         } else {
             self.asked.minus(self.untouched)
@@ -364,7 +364,7 @@ impl Attempt {
 
     #[inline]
     fn grant(&mut self, fences: FenceBlock) -> AttemptEffects {
-        debug_assert!(!self.is_doomed);
+        debug_assert!(!self.has_failed);
         let counter = fences.last().counter();
         self.stage = Stage::Granted(counter);
         let vouches = |&voter: &Voter| vouches(self.counters[voter.get()], counter);
@@ -786,9 +786,9 @@ mod tests {
         let _ = script.granted(1, 1);
         let _ = script.busy(0);
         let _ = script.silent(2, Step::Main);
-        let doomed = script.busy(3);
-        assert_eq!(doomed.release, script.voters(&[1, 2, 4]));
-        assert_eq!(doomed.outcome, None);
+        let failed = script.busy(3);
+        assert_eq!(failed.release, script.voters(&[1, 2, 4]));
+        assert_eq!(failed.outcome, None);
         let decided = script.silent(4, Step::Main);
         assert!(decided.release.is_empty());
         assert_eq!(refusal(decided).refusals.len(), 4);
