@@ -198,7 +198,7 @@ impl Attempt {
             return self.widen();
         }
         let Some(counter) = self.agreed_counter() else {
-            return self.bring_together();
+            return self.write_back();
         };
         // G6: the replicas may be partitioned from a cluster that has since moved the key. A
         // coordinator allows only `view_lease` for such clients (P3, M2), so a grant under an older
@@ -290,7 +290,7 @@ impl Attempt {
     ///
     /// The target is fixed by the first call. Outstanding ACQUIRE replies still count, and the
     /// first value to reach a quorum wins.
-    fn bring_together(&mut self) -> AttemptEffects {
+    fn write_back(&mut self) -> AttemptEffects {
         let placement = self.params.placement;
         let highest = self.highest_counter();
         let write_back = self.write_back.get_or_insert(WriteBack {
