@@ -195,7 +195,7 @@ impl Attempt {
             return self.refuse(DenyReason::Expired);
         }
         if !placement.has_quorum(self.granted) {
-            return self.widen();
+            return self.ask_new_group();
         }
         let Some(counter) = self.agreed_counter() else {
             return self.write_back();
@@ -241,7 +241,7 @@ impl Attempt {
     }
 
     /// Asks the new group of a joint placement once the old one has granted.
-    fn widen(&mut self) -> AttemptEffects {
+    fn ask_new_group(&mut self) -> AttemptEffects {
         let placement = self.params.placement;
         let old = placement.groups().next().unwrap_or_default();
         let unasked = placement.voters().minus(self.asked);
@@ -318,7 +318,7 @@ impl Attempt {
         // agreement needs the remaining nodes, ask them now, or the attempt would never finish.
         let unasked = placement.voters().minus(self.asked);
         if low.is_empty() && placement.is_blocked_by(useless.union(unasked)) {
-            return self.widen();
+            return self.ask_new_group();
         }
         let send = (!low.is_empty()).then_some((Step::WriteBack, low));
         Effects {
