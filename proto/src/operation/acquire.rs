@@ -128,7 +128,7 @@ impl Attempt {
     }
 
     #[inline]
-    fn take(&mut self, from: NodeIndex, step: Step, answer: Answer) {
+    fn record_reply(&mut self, from: NodeIndex, step: Step, answer: Answer) {
         let voter = self.params.placement.voter(from);
         match (step, voter) {
             (Step::Main, Some(voter)) => match answer {
@@ -429,7 +429,7 @@ impl Machine for Attempt {
         match (self.stage, event) {
             (Stage::Open, Event::Start { probes }) => self.start(probes),
             (Stage::Open, Event::Answered { from, step, answer }) => {
-                self.take(from, step, answer);
+                self.record_reply(from, step, answer);
                 self.decide(now, confirmed_at)
             }
             (Stage::Open | Stage::Granted(_), Event::Abandoned) => {

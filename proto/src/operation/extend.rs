@@ -198,7 +198,7 @@ impl Extend {
         self.established().fold(VoterSet::NONE, VoterSet::union)
     }
 
-    fn take(&mut self, from: NodeIndex, step: Step, answer: Answer) -> EntryState {
+    fn record_reply(&mut self, from: NodeIndex, step: Step, answer: Answer) -> EntryState {
         let voter = self
             .params
             .placement
@@ -374,7 +374,7 @@ impl Machine for Extend {
                 }
             }
             Event::Answered { from, step, answer } => {
-                let EntryState { has, lacks } = self.take(from, step, answer);
+                let EntryState { has, lacks } = self.record_reply(from, step, answer);
                 let mut effects = Effects {
                     acknowledged: has,
                     disowned: lacks,

@@ -123,7 +123,7 @@ pub(crate) async fn run(
     if !options.force && !held.is_empty() {
         return Err(refusal(&key, &held));
     }
-    let mut nodes = take(&mut snapshot, &key, &entries, &found.skipped).await;
+    let mut nodes = delete_entries(&mut snapshot, &key, &entries, &found.skipped).await;
     correct(&mut nodes, &snapshot, &found.no_locks);
     let mut is_held_again = take_again(&mut snapshot, &key, &found.all).await;
     // An entry whose deletion failed does not count as recreated.
@@ -218,7 +218,7 @@ async fn take_again(
             return again.into_iter().flat_map(|holding| holding.on).collect();
         }
         let entries = entries(snapshot, &again);
-        let _ = take(snapshot, key, &entries, &[]).await;
+        let _ = delete_entries(snapshot, key, &entries, &[]).await;
     }
     Vec::new()
 }
@@ -232,7 +232,7 @@ fn entries(snapshot: &ClusterSnapshot<'_>, held: &[LockView]) -> Vec<Vec<Entry>>
     (0..snapshot.server_reports.len()).map(of).collect()
 }
 
-async fn take(
+async fn delete_entries(
     snapshot: &mut ClusterSnapshot<'_>,
     key: &Key,
     entries: &[Vec<Entry>],
