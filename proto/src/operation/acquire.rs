@@ -140,7 +140,7 @@ impl Attempt {
                     self.granted = self.granted.with(voter);
                     self.counters[voter.get()] = counter;
                 }
-                other => self.take_refusal(from, voter, other),
+                other => self.record_refusal(from, voter, other),
             },
             (Step::WriteBack, Some(voter)) => self.take_write_back(from, voter, answer),
             (Step::Probe | Step::Heal, _) | (_, None) => {
@@ -165,7 +165,7 @@ impl Attempt {
                 if matches!(other, Ok(Reply::Lost(_))) {
                     // The entry is gone, so this node's grant no longer counts.
                     self.granted = self.granted.without(voter);
-                    self.take_refusal(from, voter, other);
+                    self.record_refusal(from, voter, other);
                 } else {
                     self.refusals.push((from, Refusal::from_answer(other)));
                 }
@@ -173,7 +173,7 @@ impl Attempt {
         }
     }
 
-    fn take_refusal(&mut self, from: NodeIndex, voter: Voter, answer: Answer) {
+    fn record_refusal(&mut self, from: NodeIndex, voter: Voter, answer: Answer) {
         self.denied = self.denied.with(voter);
         if matches!(answer, Ok(Reply::Busy(_) | Reply::Lost(_))) {
             self.busy = self.busy.with(voter);
