@@ -142,7 +142,7 @@ impl Attempt {
                 }
                 other => self.record_refusal(from, voter, other),
             },
-            (Step::WriteBack, Some(voter)) => self.take_write_back(from, voter, answer),
+            (Step::WriteBack, Some(voter)) => self.record_write_back(from, voter, answer),
             (Step::Probe | Step::Heal, _) | (_, None) => {
                 self.probes_out = self.probes_out.saturating_sub(1)
             }
@@ -154,7 +154,7 @@ impl Attempt {
     /// KEPT counts as the target value, whatever counter it reports. The attempt's entry is still
     /// there, and each request is sent only once, so the node has not granted the key to another
     /// client in between.
-    fn take_write_back(&mut self, from: NodeIndex, voter: Voter, answer: Answer) {
+    fn record_write_back(&mut self, from: NodeIndex, voter: Voter, answer: Answer) {
         let Some(write_back) = &mut self.write_back else {
             return;
         };
