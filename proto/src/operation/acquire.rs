@@ -55,7 +55,7 @@ pub struct Attempt {
     counters: SmallVec<[u64; 5]>,
     floor: u64,
     write_back: Option<WriteBack>,
-    probes_out: usize,
+    pending_probes: usize,
     refusals: Vec<(NodeIndex, Refusal)>,
 }
 
@@ -95,7 +95,7 @@ impl Attempt {
             counters: smallvec![0; params.placement.nodes().len()],
             floor: 0,
             write_back: None,
-            probes_out: 0,
+            pending_probes: 0,
             refusals: Vec::new(),
             params,
         }
@@ -119,7 +119,7 @@ impl Attempt {
         // G2: in a joint view, ask the old group first. Otherwise a contender could take the key on
         // the new replicas and keep the current holder from moving its lease there.
         self.asked = self.params.placement.groups().next().unwrap_or_default();
-        self.probes_out = probes.len();
+        self.pending_probes = probes.len();
         Effects {
             send: Some((Step::Main, self.asked)),
             probe: probes,
@@ -144,7 +144,7 @@ impl Attempt {
             },
             (Step::WriteBack, Some(voter)) => self.record_write_back(from, voter, answer),
             (Step::Probe | Step::Heal, _) | (_, None) => {
-                self.probes_out = self.probes_out.saturating_sub(1)
+                self.pending_probes = self.pending_probes.saturating_sub(1)
             }
         }
     }
@@ -204,7 +204,7 @@ impl Attempt {
         // coordinator allows only `view_lease` for such clients (P3, M2), so a grant under an older
         // confirmation could overlap another lease. A pending reply may still confirm the view.
         if self.params.t0 >= confirmed_at + self.params.view_lease {
-            let is_waiting = self.probes_out > 0 || !self.unanswered().is_empty();
+            let is_waiting = self.pending_probes > 0 || !self.unanswered().is_empty();
             let wait = Effects::default();
             return if is_waiting {
                 wait
