@@ -513,7 +513,7 @@ impl Machine for Attempt {
     fn undo(&self, to: Voter) -> Option<Request> {
         let is_proved = self.if_missing_at(to) == IfMissing::Report;
         let is_lost = self.params.placement.is_blocked_by(self.busy);
-        (is_proved && !is_lost).then(|| self.params.gives_back())?
+        (is_proved && !is_lost).then(|| self.params.restore_request())?
     }
 
     fn placement(&self) -> &Placement {

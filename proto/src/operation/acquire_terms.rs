@@ -37,7 +37,7 @@ pub struct AcquireParams {
 impl AcquireParams {
     /// Returns the SWAP that restores the previous holder's token, or `None` if the attempt is not
     /// an adoption.
-    pub(super) fn gives_back(&self) -> Option<Request> {
+    pub(super) fn restore_request(&self) -> Option<Request> {
         let before = self.previous_token.as_ref()?;
         Some(Request::Swap(Box::new(Swap {
             view: self.view,
