@@ -15,7 +15,7 @@ use crate::node::{ReplyTo, Sink};
 use crate::proto::lease::Token;
 use crate::proto::lease_record::state::LeaseState;
 use crate::proto::node::message::{Answer, Request};
-use crate::proto::operation::acquire::{Denied, Grant, has_made_nothing};
+use crate::proto::operation::acquire::{Denied, Grant, created_no_entry};
 use crate::proto::operation::owner_attempt::OwnerAttempt;
 use crate::proto::operation::running::Outcome;
 use crate::proto::time::Instant;
@@ -146,7 +146,7 @@ pub(super) fn answered(lease: &Arc<Lease>, owner: NodeIndex, answer: Answer) {
     let (t0, (ttl, fences)) = lease.read(|lease_state| (lease_state.began(), lease.requested_ttl_and_fences(lease_state)));
     at.on_reply(owner, &answer, t0, Some(now.saturating_since(t0)));
     let confirmed_at = at.confirmations.for_operation(&at.view, t0);
-    let is_untouched = has_made_nothing(&answer);
+    let is_untouched = created_no_entry(&answer);
     let attempt = OwnerAttempt {
         view: at.view.id(),
         view_lease: at.view.view_lease(),

@@ -26,7 +26,7 @@ use smallvec::{SmallVec, smallvec};
 use crate::lease::{COUNTER_LIMIT, Fence, FenceBlock};
 use crate::node::message::{Answer, IfMissing, Reply, Request, Swap};
 pub use crate::operation::acquire_terms::{
-    AcquireParams, Denied, DenyReason, Grant, has_made_nothing,
+    AcquireParams, Denied, DenyReason, Grant, created_no_entry,
 };
 use crate::operation::known::Known;
 use crate::operation::machine::{Effects, Event, Machine, Refusal, Step};
@@ -178,7 +178,7 @@ impl Attempt {
         if matches!(answer, Ok(Reply::Busy(_) | Reply::Lost(_))) {
             self.busy = self.busy.with(voter);
         }
-        if has_made_nothing(&answer) {
+        if created_no_entry(&answer) {
             self.untouched = self.untouched.with(voter);
         }
         self.refusals.push((from, Refusal::from_answer(answer)));

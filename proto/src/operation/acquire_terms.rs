@@ -101,7 +101,7 @@ impl Denied {
 
 /// Returns true if the result of an ACQUIRE proves that no entry was created: the request was never
 /// sent, or the key was busy. An ACQUIRE executes at most once (B1), so no entry can appear later.
-pub fn has_made_nothing(answer: &Answer) -> bool {
+pub fn created_no_entry(answer: &Answer) -> bool {
     match answer {
         Ok(reply) => matches!(reply, Reply::Busy(_)),
         Err(error) => error.is_unsent(),

@@ -101,7 +101,7 @@ mod tests {
     use crate::node::message::{
         CurrentHolder, FenceCounterId, NodeError, NodeErrorKind, NodeStatus,
     };
-    use crate::operation::acquire::{AcquireParams, Attempt, has_made_nothing};
+    use crate::operation::acquire::{AcquireParams, Attempt, created_no_entry};
     use crate::operation::machine::{Event, Machine, Step};
     use crate::quorum::Placement;
 
@@ -179,7 +179,7 @@ mod tests {
                             t0: T0,
                         };
                         let outcome = attempt.decide(owner, answer.clone(), now, confirmed_at);
-                        let is_owed = outcome.is_err() && !has_made_nothing(&answer);
+                        let is_owed = outcome.is_err() && !created_no_entry(&answer);
                         assert_eq!(!effects.release.is_empty(), is_owed, "{answer:?}");
                         assert_eq!(effects.outcome, Some(outcome), "{answer:?}");
                         assert!(effects.send.is_none() && effects.probe.is_empty());
