@@ -121,9 +121,9 @@ pub struct Extend {
     absent: VoterSet,
     foreign: VoterSet,
     failed: VoterSet,
-    /// The voters that were asked to create the entry. `unhealed` is the subset that failed to.
+    /// The voters that were asked to create the entry. `heal_failed` is the subset that failed to.
     heal_requested: VoterSet,
-    unhealed: VoterSet,
+    heal_failed: VoterSet,
     /// Voters that vouch because of this extend.
     promoted: VoterSet,
     /// Whether the lease was extended.
@@ -163,7 +163,7 @@ impl Extend {
             foreign: VoterSet::NONE,
             failed: VoterSet::NONE,
             heal_requested: VoterSet::NONE,
-            unhealed: VoterSet::NONE,
+            heal_failed: VoterSet::NONE,
             promoted: VoterSet::NONE,
             has_succeeded: false,
             probes_out: 0,
@@ -217,7 +217,7 @@ impl Extend {
             // KEPT in reply to a heal counts as created: another request may have just created the
             // entry, so it does not prove that the lease was held throughout.
             (Step::Heal, Ok(Reply::Kept { .. } | Reply::Made { .. })) => &mut self.made,
-            (Step::Heal, _) => &mut self.unhealed,
+            (Step::Heal, _) => &mut self.heal_failed,
             (_, Ok(Reply::Kept { .. })) => &mut self.kept,
             (_, Ok(Reply::Made { .. })) => &mut self.made,
             (_, Ok(Reply::Lost(None))) => &mut self.absent,
@@ -355,7 +355,7 @@ impl Extend {
         let reported = self.kept.union(self.made).union(self.failed);
         let reported = reported.union(self.absent).union(self.foreign);
         let kept = self.asked().minus(reported);
-        kept.union(self.heal_requested.minus(self.made).minus(self.unhealed))
+        kept.union(self.heal_requested.minus(self.made).minus(self.heal_failed))
     }
 }
 
