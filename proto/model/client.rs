@@ -11,7 +11,7 @@ use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::{Answer, NodeError, NodeErrorKind, Reply, Request};
 use ringlock_proto::operation::acquire::{AcquireParams, Attempt};
 use ringlock_proto::operation::extend::Extend;
-use ringlock_proto::operation::machine::{Event, Machine, Step, vouches_for};
+use ringlock_proto::operation::machine::{Event, Machine, Step, confirms_view};
 use ringlock_proto::operation::release::ReleaseVotes;
 use ringlock_proto::operation::running::Running;
 use ringlock_proto::quorum::Placement;
@@ -211,7 +211,7 @@ impl Client {
             Some(op) if (self.attempts, op.serial) == (address.attempt, address.serial) => {
                 op.waits.retain(|wait| *wait != (from, address.kind));
                 if op.unconfirmed().is_some()
-                    && vouches_for(&answer, op.view.id())
+                    && confirms_view(&answer, op.view.id())
                     && let Some(node) = member(&op.view, from)
                 {
                     let confirmations = op.confirmations.as_ref();

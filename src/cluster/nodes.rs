@@ -17,7 +17,7 @@ use crate::proto::lease::{Key, RENEWED_AT, Ttl};
 use crate::proto::lease_record::position::InView;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Reply, Request, ViewId};
-use crate::proto::operation::machine::{Refusal, vouches_for};
+use crate::proto::operation::machine::{Refusal, confirms_view};
 use crate::proto::quorum::{Placement, majority};
 use crate::proto::time::Instant;
 use crate::telemetry::metrics::NodeMeter;
@@ -192,7 +192,7 @@ impl ViewNodes {
         took: Option<Duration>,
     ) {
         let own = self.view.id();
-        if vouches_for(answer, own) {
+        if confirms_view(answer, own) {
             self.confirmations.record(from, t0);
         }
         match answer {

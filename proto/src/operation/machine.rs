@@ -158,7 +158,7 @@ impl Refusal {
 }
 
 /// Returns true if `answer` proves that the node served exactly `view` when it replied.
-pub fn vouches_for(answer: &Answer, view: ViewId) -> bool {
+pub fn confirms_view(answer: &Answer, view: ViewId) -> bool {
     match answer {
         Ok(
             Reply::Granted { .. }
@@ -209,7 +209,7 @@ mod tests {
             Reply::Lost(Some(holder)),
             Reply::Lost(None),
         ] {
-            assert!(vouches_for(&Ok(reply.clone()), VIEW), "{reply:?}");
+            assert!(confirms_view(&Ok(reply.clone()), VIEW), "{reply:?}");
         }
         // RELEASE has no view check.
         for reply in [
@@ -221,10 +221,10 @@ mod tests {
             Reply::Document(None),
             Reply::Done,
         ] {
-            assert!(!vouches_for(&Ok(reply.clone()), VIEW), "{reply:?}");
+            assert!(!confirms_view(&Ok(reply.clone()), VIEW), "{reply:?}");
         }
         let timeout = NodeError::new(NodeErrorKind::Timeout, "no answer");
-        assert!(!vouches_for(&Err(timeout), VIEW));
+        assert!(!confirms_view(&Err(timeout), VIEW));
     }
 
     #[test]
@@ -233,11 +233,11 @@ mod tests {
             epoch: 1,
             digest: 12,
         };
-        assert!(vouches_for(&status(Some(VIEW), "run-1"), VIEW));
-        assert!(!vouches_for(&status(Some(other), "run-1"), VIEW));
-        assert!(!vouches_for(&status(None, "run-1"), VIEW));
+        assert!(confirms_view(&status(Some(VIEW), "run-1"), VIEW));
+        assert!(!confirms_view(&status(Some(other), "run-1"), VIEW));
+        assert!(!confirms_view(&status(None, "run-1"), VIEW));
         // Stamped by another incarnation: it may have lost its entries.
-        assert!(!vouches_for(&status(Some(VIEW), "run-0"), VIEW));
+        assert!(!confirms_view(&status(Some(VIEW), "run-0"), VIEW));
     }
 
     #[test]

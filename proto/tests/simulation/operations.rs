@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rand::RngExt;
 use ringlock_proto::driver::{Action, Driver, Moment};
 use ringlock_proto::node::message::{NodeError, NodeErrorKind, NodeState, Reply};
-use ringlock_proto::operation::machine::{Event, Machine, Step, vouches_for};
+use ringlock_proto::operation::machine::{Event, Machine, Step, confirms_view};
 use ringlock_proto::operation::running::{Outcome, Running};
 use ringlock_proto::time::Instant;
 
@@ -141,7 +141,7 @@ impl Client {
         operation.waits.swap_remove(waited);
         let view = operation.view_nodes.view.id();
         let answer = Ok(answered.reply);
-        if vouches_for(&answer, view) {
+        if confirms_view(&answer, view) {
             operation.view_nodes.confirmations.record(from, operation.t0);
         }
         let stale = match &answer {
