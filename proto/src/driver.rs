@@ -221,7 +221,7 @@ impl Driver {
             }
             (outcome, _) => {
                 let (seen, vouching) = (effects.acknowledged, effects.vouching);
-                let news = (Known { seen, vouching }, effects.disowned);
+                let news = (Known { seen, vouching }, effects.missing);
                 let is_unconfirmed = lease.acknowledge(at, placement, news, now);
                 if let Some(Outcome::Extend(outcome)) = outcome {
                     let lost = lease.extended(at, placement, outcome, now, random);

@@ -377,7 +377,7 @@ impl Machine for Extend {
                 let EntryState { has, lacks } = self.record_reply(from, step, answer);
                 let mut effects = Effects {
                     acknowledged: has,
-                    disowned: lacks,
+                    missing: lacks,
                     ..Effects::default()
                 };
                 self.heal(now, &mut effects);
@@ -516,7 +516,7 @@ mod tests {
             let effects = self.hears(from, Step::Main, Ok(Reply::Kept { counter: 12 }));
             let voter = self.voters(&[from]);
             assert_eq!(
-                (effects.acknowledged, effects.disowned),
+                (effects.acknowledged, effects.missing),
                 (voter, VoterSet::NONE)
             );
             effects
@@ -550,7 +550,7 @@ mod tests {
             let effects = self.hears(from, Step::Heal, Ok(Reply::Made { counter: 12 }));
             let voter = self.voters(&[from]);
             assert_eq!(
-                (effects.acknowledged, effects.disowned),
+                (effects.acknowledged, effects.missing),
                 (voter, VoterSet::NONE)
             );
             effects.outcome
@@ -564,7 +564,7 @@ mod tests {
             let effects = self.hears(from, Step::Main, Ok(Reply::Lost(holder)));
             let voter = self.voters(&[from]);
             assert_eq!(
-                (effects.acknowledged, effects.disowned),
+                (effects.acknowledged, effects.missing),
                 (VoterSet::NONE, voter)
             );
             effects
@@ -909,7 +909,7 @@ mod tests {
         assert_eq!(script.kept(0), None);
         assert_eq!(script.hears(1, Step::Main, stale()).outcome, None);
         let effects = script.hears(2, Step::Main, stale());
-        assert_eq!((effects.acknowledged, effects.disowned), Default::default());
+        assert_eq!((effects.acknowledged, effects.missing), Default::default());
         assert!(is_unchanged(effects.outcome, 1));
     }
 }

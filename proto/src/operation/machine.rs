@@ -57,7 +57,7 @@ pub struct Effects<Outcome> {
     /// These voters vouch for the lease from now on.
     pub vouching: VoterSet,
     /// These voters are known not to hold the entry.
-    pub disowned: VoterSet,
+    pub missing: VoterSet,
     /// The operation's outcome; reported once.
     pub outcome: Option<Outcome>,
 }
@@ -70,7 +70,7 @@ impl<Outcome> Default for Effects<Outcome> {
             release: VoterSet::NONE,
             acknowledged: VoterSet::NONE,
             vouching: VoterSet::NONE,
-            disowned: VoterSet::NONE,
+            missing: VoterSet::NONE,
             outcome: None,
         }
     }
@@ -86,7 +86,7 @@ impl<Outcome> Effects<Outcome> {
             release: self.release,
             acknowledged: self.acknowledged,
             vouching: self.vouching,
-            disowned: self.disowned,
+            missing: self.missing,
             outcome: self.outcome.map(outcome),
         }
     }

@@ -165,7 +165,7 @@ impl Machine for PermitAttempt {
             release: effects.release.minus(refused),
             acknowledged: effects.acknowledged,
             vouching: effects.vouching,
-            disowned: effects.disowned,
+            missing: effects.missing,
             outcome,
         }
     }
