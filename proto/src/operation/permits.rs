@@ -91,7 +91,7 @@ impl PermitAttempt {
     /// Records the permit numbers in a reply, and converts it to the equivalent reply for a lock.
     fn handle_reply(&mut self, from: NodeIndex, answer: Answer) -> Answer {
         match answer {
-            Ok(Reply::Permits { numbers, counter }) if self.fits(&numbers) => {
+            Ok(Reply::Permits { numbers, counter }) if self.matches_request(&numbers) => {
                 self.numbers = numbers;
                 Ok(Reply::Granted { counter })
             }
@@ -109,7 +109,7 @@ impl PermitAttempt {
         }
     }
 
-    fn fits(&self, numbers: &[u16]) -> bool {
+    fn matches_request(&self, numbers: &[u16]) -> bool {
         let PermitChoice { limit, weight, .. } = self.choice;
         let is_asked_for = match self.attempt.params().key.as_permit() {
             Some(Permit::Number(number)) => *numbers == [number],
