@@ -14,7 +14,7 @@ use crate::lease::scheduler::{Due, Outstanding};
 use crate::lease::state::{Lease, Phase, ReleaseProgress};
 use crate::node::{ReplyTo, Sink};
 use crate::proto::node::message::{Answer, Request};
-use crate::proto::operation::release::{Owed, ReleaseRetry, ReleaseOutcome, ReleaseVotes};
+use crate::proto::operation::release::{ReleaseStep, ReleaseRetry, ReleaseOutcome, ReleaseVotes};
 use crate::proto::quorum::Placement;
 use crate::proto::time::{Instant, kept_for};
 use crate::runtime::task::keep_waker;
@@ -183,9 +183,9 @@ impl PendingRelease {
         let has_room = || context.pending_releases.load(Ordering::Relaxed) <= MAX_DEFERRED;
         let owed = self.owed.lock().on(answer, clock::now(), rand::random());
         match owed {
-            Owed::Nothing => {}
-            Owed::Now => self.send(),
-            Owed::At(due) if has_room() => {
+            ReleaseStep::Nothing => {}
+            ReleaseStep::Now => self.send(),
+            ReleaseStep::At(due) if has_room() => {
                 if !context
                     .scheduler
                     .schedule(Arc::clone(self) as Arc<dyn Due>, due)
@@ -193,8 +193,8 @@ impl PendingRelease {
                     self.give_up();
                 }
             }
-            Owed::At(_) => self.give_up(),
-            Owed::TooLate => self.count_failure(),
+            ReleaseStep::At(_) => self.give_up(),
+            ReleaseStep::TooLate => self.count_failure(),
         }
     }
 

@@ -119,7 +119,7 @@ pub struct ReleaseRetry {
 
 /// The next step of an [`ReleaseRetry`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Owed {
+pub enum ReleaseStep {
     /// The node has no entry of the lease.
     Nothing,
     /// Send the next request immediately.
@@ -153,16 +153,16 @@ impl ReleaseRetry {
     }
 
     /// Processes the result of the last request. `random` is as in [`Backoff::wait`].
-    pub fn on(&mut self, answer: &Answer, now: Instant, random: u32) -> Owed {
+    pub fn on(&mut self, answer: &Answer, now: Instant, random: u32) -> ReleaseStep {
         match answer {
             // H5: the SWAP restored the previous token, so nothing is left to release.
-            Ok(Reply::Granted { .. }) => Owed::Nothing,
+            Ok(Reply::Granted { .. }) => ReleaseStep::Nothing,
             // If the previous token could not be restored, release the entry instead.
-            Ok(_) => self.undo.take().map_or(Owed::Nothing, |_| Owed::Now),
-            Err(_) if now >= self.until => Owed::TooLate,
+            Ok(_) => self.undo.take().map_or(ReleaseStep::Nothing, |_| ReleaseStep::Now),
+            Err(_) if now >= self.until => ReleaseStep::TooLate,
             Err(_) => {
                 self.failures = self.failures.saturating_add(1);
-                Owed::At(now + Backoff::RECONNECT.wait(self.failures, random))
+                ReleaseStep::At(now + Backoff::RECONNECT.wait(self.failures, random))
             }
         }
     }
@@ -220,17 +220,17 @@ mod tests {
         let undo = Request::Status;
         let mut owed = ReleaseRetry::new(&asked(terms()).base().at, Some(undo.clone()), T0);
         let request = |owed: &ReleaseRetry| owed.request(key(0), Token::new(7, None));
-        assert!(matches!(owed.on(&Err(silence()), T0, 1 << 31), Owed::At(at) if at > T0));
+        assert!(matches!(owed.on(&Err(silence()), T0, 1 << 31), ReleaseStep::At(at) if at > T0));
         assert_eq!(request(&owed), undo);
         let given_back = Ok(Reply::Granted { counter: 1 });
-        assert_eq!(owed.clone().on(&given_back, T0, 1 << 31), Owed::Nothing);
-        assert_eq!(owed.on(&Ok(Reply::Stale(None)), T0, 1 << 31), Owed::Now);
+        assert_eq!(owed.clone().on(&given_back, T0, 1 << 31), ReleaseStep::Nothing);
+        assert_eq!(owed.on(&Ok(Reply::Stale(None)), T0, 1 << 31), ReleaseStep::Now);
         assert!(matches!(request(&owed), Request::Release { .. }));
         assert_eq!(
             owed.on(&Err(silence()), owed.until(), 1 << 31),
-            Owed::TooLate
+            ReleaseStep::TooLate
         );
-        assert_eq!(owed.on(&Ok(Reply::Missing), T0, 1 << 31), Owed::Nothing);
+        assert_eq!(owed.on(&Ok(Reply::Missing), T0, 1 << 31), ReleaseStep::Nothing);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use rand::RngExt;
 use ringlock_proto::lease::{Key, Token};
 use ringlock_proto::node::message::{NodeError, NodeErrorKind, Reply, Request, ViewId};
 use ringlock_proto::operation::machine::Step;
-use ringlock_proto::operation::release::{Owed, ReleaseRetry};
+use ringlock_proto::operation::release::{ReleaseStep, ReleaseRetry};
 use ringlock_proto::time::Instant;
 use ringlock_ring::NodeIndex;
 
@@ -90,7 +90,7 @@ impl Client {
         if std::mem::take(&mut release.is_out) {
             let silence = Err(NodeError::new(NodeErrorKind::Timeout, "no answer"));
             match release.owed.on(&silence, now, core.random.random()) {
-                Owed::At(due) => core.wake(self.host, due, Alarm::NodeRequest(id)),
+                ReleaseStep::At(due) => core.wake(self.host, due, Alarm::NodeRequest(id)),
                 _ => drop(self.node_requests.remove(&id)),
             }
             return;
