@@ -91,7 +91,7 @@ impl Lease {
                     .take_if(|_| votes.outcome(placement).is_some()),
                 release
                     .outstanding
-                    .take_if(|_| votes.are_settled(placement)),
+                    .take_if(|_| votes.is_safe_to_exit(placement)),
             )
         });
         // Outside the lock: both the waker and dropping `outstanding` wake other tasks.

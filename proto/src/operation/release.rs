@@ -85,7 +85,7 @@ impl ReleaseVotes {
     /// Returns true if the process may exit: no RELEASE would be interrupted, and the lease no
     /// longer blocks the key even if unreachable nodes keep their entries.
     #[inline]
-    pub fn are_settled(&self, placement: &Placement) -> bool {
+    pub fn is_safe_to_exit(&self, placement: &Placement) -> bool {
         let is_free = || placement.has_quorum(self.released) || placement.is_blocked_by(self.gone);
         self.late.is_empty() && self.are_complete(placement) && is_free()
     }
@@ -203,7 +203,7 @@ mod tests {
             let (mut votes, placement) = started(3);
             let mut settles = |from, answer| {
                 votes.count(&placement, NodeIndex::new(from), answer);
-                votes.are_settled(&placement)
+                votes.is_safe_to_exit(&placement)
             };
             assert!(!settles(0, Ok(Reply::Released)));
             assert!(!settles(1, Ok(Reply::Released)));
