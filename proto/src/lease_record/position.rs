@@ -73,7 +73,7 @@ impl<V: InView + Clone> Position<V> {
     pub(super) fn carry(&self, to: V, key: &Key) -> Self {
         let placement = to.view().place(key);
         let mut carried = Self::new(to, placement);
-        carried.established = self.groups_of(&carried);
+        carried.established = self.established_groups_in(&carried);
         carried.known = self.known.map(|voters| self.transfer(voters, &carried));
         carried
     }
@@ -82,7 +82,7 @@ impl<V: InView + Clone> Position<V> {
     ///
     /// The new group of a joint view counts only if this position belongs to the same membership
     /// change. Otherwise its nodes may have left the cluster and rejoined without their data.
-    pub(super) fn groups_of(&self, to: &Self) -> u8 {
+    pub(super) fn established_groups_in(&self, to: &Self) -> u8 {
         let is_same_change = self.at.view().since() == to.at.view().since();
         let is_established = |&(index, group): &(usize, VoterSet)| {
             let names = to.names(group);

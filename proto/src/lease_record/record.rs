@@ -254,7 +254,7 @@ impl<V: InView + Clone> LeaseRecord<V> {
         };
         succeeded.establish();
         later.trial = trial.map(|trial| Position {
-            established: succeeded.groups_of(&trial),
+            established: succeeded.established_groups_in(&trial),
             ..trial
         });
         later.leave(&self.base, at.view().longest_ttl(), now);
