@@ -7,7 +7,7 @@
 use ringlock_ring::NodeIndex;
 
 use crate::lease::{Holder, Loss};
-use crate::lease_record::position::InView;
+use crate::lease_record::position::ViewHandle;
 use crate::lease_record::state::{Ending, LeaseState};
 use crate::node::message::{Answer, NodeError, NodeErrorKind, Reply, Request};
 use crate::operation::known::Known;
@@ -95,7 +95,7 @@ impl Driver {
     /// Processes one event, and queues the resulting actions for [`Self::poll`]. Returns the
     /// outcome once, after recording it in `lease`.
     #[inline]
-    pub fn on<V: InView + Clone>(
+    pub fn on<V: ViewHandle + Clone>(
         &mut self,
         lease: &mut LeaseState<V>,
         moment: &Moment<'_, V>,
@@ -166,14 +166,14 @@ impl Driver {
         }
     }
 
-    fn end<V: InView + Clone>(&mut self, lease: &mut LeaseState<V>, why: Option<Loss>, now: Instant) {
+    fn end<V: ViewHandle + Clone>(&mut self, lease: &mut LeaseState<V>, why: Option<Loss>, now: Instant) {
         if let Some(ending) = lease.end(why, now) {
             self.outbox.end = Some(ending);
         }
     }
 
     /// Schedules the release of an entry that would otherwise outlive its lease (B5, B12).
-    fn clean_up_late_entry<V: InView + Clone>(
+    fn clean_up_late_entry<V: ViewHandle + Clone>(
         &mut self,
         lease: &LeaseState<V>,
         (from, step, answer): (NodeIndex, Step, &Answer),
@@ -201,7 +201,7 @@ impl Driver {
     /// Records the effects in the lease, whether or not a caller is waiting. Returns true if they
     /// reveal an entry that does not vouch yet.
     #[inline]
-    fn record<V: InView + Clone>(
+    fn record<V: ViewHandle + Clone>(
         &mut self,
         lease: &mut LeaseState<V>,
         moment: &Moment<'_, V>,

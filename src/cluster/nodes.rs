@@ -14,7 +14,7 @@ use crate::error::{Cause, Error, KeptOut, NodeCause};
 use crate::node::{Node, ReplyTimeout, ReplyTo};
 use crate::proto::confirmation::Confirmations;
 use crate::proto::lease::{Key, RENEWED_AT, Ttl};
-use crate::proto::lease_record::position::InView;
+use crate::proto::lease_record::position::ViewHandle;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Reply, Request, ViewId};
 use crate::proto::operation::machine::{Refusal, confirms_view};
@@ -369,7 +369,7 @@ impl Outlook {
     }
 }
 
-impl InView for ViewNodes {
+impl ViewHandle for ViewNodes {
     fn view(&self) -> &View {
         &self.view
     }

@@ -14,7 +14,7 @@ use crate::operation::known::Known;
 use crate::quorum::{Placement, VoterSet};
 
 /// A handle to a view, of a type chosen by the owner of the lease record.
-pub trait InView {
+pub trait ViewHandle {
     /// Returns the view.
     fn view(&self) -> &View;
 
@@ -26,13 +26,13 @@ pub trait InView {
 }
 
 #[doc(hidden)]
-impl InView for View {
+impl ViewHandle for View {
     fn view(&self) -> &View {
         self
     }
 }
 
-impl<V: InView> InView for Arc<V> {
+impl<V: ViewHandle> ViewHandle for Arc<V> {
     fn view(&self) -> &View {
         (**self).view()
     }
@@ -55,7 +55,7 @@ pub struct Position<V> {
     pub known: Known,
 }
 
-impl<V: InView + Clone> Position<V> {
+impl<V: ViewHandle + Clone> Position<V> {
     /// Creates a position in `at` with no established groups and no known entries.
     pub(super) fn new(at: V, placement: Placement) -> Self {
         Self {

@@ -23,7 +23,7 @@ use std::time::Duration;
 use ringlock_ring::NodeIndex;
 
 use crate::lease::{Fence, FenceBlock, Key, Token, Ttl};
-use crate::lease_record::position::{InView, Position};
+use crate::lease_record::position::{ViewHandle, Position};
 use crate::operation::extend::ExtendParams;
 use crate::operation::known::Known;
 use crate::quorum::{Placement, VoterSet};
@@ -56,7 +56,7 @@ struct FormerPosition<V> {
     until: Instant,
 }
 
-impl<V: InView + Clone> LeaseRecord<V> {
+impl<V: ViewHandle + Clone> LeaseRecord<V> {
     /// Creates the record of a lease that is not yet granted. `placement` is the key's placement in
     /// `at`.
     pub fn new(at: V, placement: Placement) -> Self {
@@ -309,7 +309,7 @@ impl<V> Default for Later<V> {
     }
 }
 
-impl<V: InView + Clone> Later<V> {
+impl<V: ViewHandle + Clone> Later<V> {
     /// Records that the nodes of `position` may have entries for the longest TTL of its view, or
     /// for `longest_ttl`, that of the newer view, if this is longer.
     fn leave(&mut self, position: &Position<V>, longest_ttl: Duration, now: Instant) {

@@ -32,7 +32,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use crate::lease::{Fence, Key, Loss, Token, Ttl};
-use crate::lease_record::position::{InView, Position};
+use crate::lease_record::position::{ViewHandle, Position};
 use crate::lease_record::record::LeaseRecord;
 use crate::lease_record::renewal::{RenewalSchedule, on_grid};
 use crate::lease_record::reserve::Reserve;
@@ -126,7 +126,7 @@ pub struct LeaseState<V> {
     awaits_confirmation: bool,
 }
 
-impl<V: InView + Clone> LeaseState<V> {
+impl<V: ViewHandle + Clone> LeaseState<V> {
     /// Creates the state of a lease requested at `began`. `placement` is the key's placement in
     /// `at`.
     pub fn new(at: V, placement: Placement, began: Instant, terms: Terms) -> Self {

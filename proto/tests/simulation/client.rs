@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use ringlock_proto::confirmation::Confirmations;
-use ringlock_proto::lease_record::position::InView;
+use ringlock_proto::lease_record::position::ViewHandle;
 use ringlock_proto::membership::transition::adopt;
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::{NodeState, NodeStatus, Request, ViewId};
@@ -99,7 +99,7 @@ impl ViewNodes {
     }
 }
 
-impl InView for ViewNodes {
+impl ViewHandle for ViewNodes {
     fn view(&self) -> &View {
         &self.view
     }
