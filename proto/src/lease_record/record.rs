@@ -36,12 +36,12 @@ pub struct LeaseRecord<V> {
     valid_until: Instant,
     base: Position<V>,
     /// Boxed: most leases never leave their first view.
-    later: Option<Box<Later<V>>>,
+    later: Option<Box<MigrationState<V>>>,
 }
 
 /// The part of a record that exists once the lease has left its first view.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Later<V> {
+struct MigrationState<V> {
     /// The position in a newer view than the base's.
     trial: Option<Position<V>>,
     /// Former positions, each with the time until which its nodes may have entries. A view change
@@ -300,7 +300,7 @@ impl<V: ViewHandle + Clone> LeaseRecord<V> {
     }
 }
 
-impl<V> Default for Later<V> {
+impl<V> Default for MigrationState<V> {
     fn default() -> Self {
         Self {
             trial: None,
@@ -309,7 +309,7 @@ impl<V> Default for Later<V> {
     }
 }
 
-impl<V: ViewHandle + Clone> Later<V> {
+impl<V: ViewHandle + Clone> MigrationState<V> {
     /// Records that the nodes of `position` may have entries for the longest TTL of its view, or
     /// for `longest_ttl`, that of the newer view, if this is longer.
     fn leave(&mut self, position: &Position<V>, longest_ttl: Duration, now: Instant) {
