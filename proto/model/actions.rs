@@ -244,7 +244,7 @@ impl Client {
             op.waits.extend(here.clone().map(|to| (to, kind)));
             self.op = Some(op);
         }
-        let elsewhere = record.elsewhere(context.now(), |at, node| home(at, node));
+        let elsewhere = record.other_nodes_with_entries(context.now(), |at, node| home(at, node));
         let elsewhere = elsewhere
             .iter()
             .map(|(at, node)| (home(at, *node), Kind::ReleaseOutcome));

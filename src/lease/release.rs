@@ -39,7 +39,7 @@ impl Lease {
         });
         let record = state.lease_state.record();
         let placement = record.base().placement;
-        let elsewhere = record.elsewhere(now, |at, node| Arc::as_ptr(&at.handle(node).node).addr());
+        let elsewhere = record.other_nodes_with_entries(now, |at, node| Arc::as_ptr(&at.handle(node).node).addr());
         drop(state);
         let deadline = last.deadline(self.ttl, now, None);
         let reply_timeout = last.reply_timeout(self.ttl, now, Some(now + self.ttl.get()));

@@ -263,7 +263,7 @@ impl<V: ViewHandle + Clone> LeaseRecord<V> {
 
     /// Returns the distinct nodes outside the base's placement that may have an entry (R1).
     /// `connection` must return equal values if two views reach a node through the same connection.
-    pub fn elsewhere<C: PartialEq>(
+    pub fn other_nodes_with_entries<C: PartialEq>(
         &self,
         now: Instant,
         connection: impl Fn(&V, NodeIndex) -> C,

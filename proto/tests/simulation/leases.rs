@@ -280,7 +280,7 @@ impl Client {
     pub(crate) fn settle(&mut self, core: &mut Core, id: u64) {
         core.note(Action::Ended { lease: id });
         let record = self.leases[&id].lease_state.record();
-        let mut nodes = record.elsewhere(core.local(self.host), |at, node| at.server(node));
+        let mut nodes = record.other_nodes_with_entries(core.local(self.host), |at, node| at.server(node));
         let here = record.base().placement.nodes().iter();
         nodes.extend(here.map(|&node| (Arc::clone(&record.base().at), node)));
         for (at, node) in nodes {
