@@ -78,6 +78,6 @@ impl Lease {
     /// Whether the next caller of its process could take it over.
     pub(crate) fn is_of_use(&self, ttl: Ttl, now: Instant) -> bool {
         let mut record = self.record().clone();
-        record.pass_on(self.lasts_until, (ttl, true), now).is_some()
+        record.reuse(self.lasts_until, (ttl, true), now).is_some()
     }
 }

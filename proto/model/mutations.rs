@@ -120,7 +120,7 @@ pub(crate) fn pass_on(
     } else {
         lease.lasts_until
     };
-    let fence = lease_state.pass_on(lasts_until, (ttl, true), None, now, 0.0)?;
+    let fence = lease_state.reuse(lasts_until, (ttl, true), None, now, 0.0)?;
     match scenario.mutant {
         Some(Mutant::FenceTwice) => before,
         Some(Mutant::RetainedOverView) => Fence::new(in_force.id().epoch, fence.counter()),

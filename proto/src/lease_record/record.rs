@@ -94,7 +94,7 @@ impl<V: ViewHandle + Clone> LeaseRecord<V> {
     ///
     /// Returns `None` if the lease must be released instead: it has no fence left, would not last
     /// for `ttl` (I2), or has moved to a newer view (I5).
-    pub fn pass_on(
+    pub fn reuse(
         &mut self,
         lasts_until: Instant,
         (ttl, keeps_alive): (Ttl, bool),
@@ -381,7 +381,7 @@ mod tests {
         let (view, half) = (stable(&OLD), Ttl::new(SECOND / 2, SECOND).unwrap());
         let fence = |counter| Fence::new(view.id().epoch, counter).unwrap();
         let next = |record: &mut Record, keeps_alive, now| {
-            record.pass_on(T0 + SECOND, (half, keeps_alive), now)
+            record.reuse(T0 + SECOND, (half, keeps_alive), now)
         };
         let mut record = granted(&view, &OLD);
         assert_eq!(next(&mut record, false, T0), None, "it has one fence");

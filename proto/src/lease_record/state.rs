@@ -241,8 +241,8 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
     }
 
     /// Restarts the lease for the next caller in this process, and returns that caller's fence.
-    /// Returns `None` in the same cases as [`LeaseRecord::pass_on`].
-    pub fn pass_on(
+    /// Returns `None` in the same cases as [`LeaseRecord::reuse`].
+    pub fn reuse(
         &mut self,
         lasts_until: Instant,
         (ttl, lasts_on): (Ttl, bool),
@@ -251,7 +251,7 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
         random: f64,
     ) -> Option<Fence> {
         let terms = (ttl, lasts_on || keep_alive.is_some());
-        let fence = self.record.pass_on(lasts_until, terms, now)?;
+        let fence = self.record.reuse(lasts_until, terms, now)?;
         (self.began, self.rtt, self.ended) = (now, 0, None);
         (self.terms.ttl, self.terms.keep_alive) = (ttl, keep_alive);
         self.renew_from(now, random);
@@ -514,11 +514,11 @@ mod tests {
         let (first, now) = (lease_state.fence(), T0 + SECOND / 2);
         lease_state.end(Some(Loss::Released), now);
         let terms = (Ttl::new(SECOND / 4, SECOND).unwrap(), false);
-        let fence = lease_state.pass_on(T0 + SECOND, terms, None, now, 0.0);
+        let fence = lease_state.reuse(T0 + SECOND, terms, None, now, 0.0);
         assert!(fence > first && fence == lease_state.fence());
         assert_eq!((lease_state.ended(), lease_state.granted_at()), (None, now));
         lease_state.end(Some(Loss::Released), now);
-        assert_eq!(lease_state.pass_on(T0 + SECOND, terms, None, now, 0.0), None);
+        assert_eq!(lease_state.reuse(T0 + SECOND, terms, None, now, 0.0), None);
     }
 
     #[test]

@@ -170,7 +170,7 @@ impl Lease {
             // Readers that join the first one also need their full TTL.
             let terms = (next.ttl, next.is_reader);
             let (keep_alive, random) = (next.keep_alive, rand::random());
-            let fence = lease_state.pass_on(lasts_until, terms, keep_alive, now, random)?;
+            let fence = lease_state.reuse(lasts_until, terms, keep_alive, now, random)?;
             own.ttl = next.ttl;
             own.sharing = Sharing::taken_over(next.is_reader);
             Some(fence)

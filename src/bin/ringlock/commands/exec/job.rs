@@ -145,7 +145,7 @@ impl Job {
                     loss = Some(reason);
                     self.report(Frame::End(options.signal.as_raw()));
                 }
-                signal = signals.next() => self.pass_on(signal),
+                signal = signals.next() => self.forward_signal(signal),
                 () = sleep_until(report_at), if loss.is_none() => {
                     let [longest, shortest] = REPORTS;
                     // Send four updates within the remaining validity, however late the lease was
@@ -160,7 +160,7 @@ impl Job {
         Ok((end, loss.or(lapsed)))
     }
 
-    fn pass_on(&mut self, signal: Signal) {
+    fn forward_signal(&mut self, signal: Signal) {
         match signal {
             // Ignored: in its own group, the command would keep running while this process is
             // suspended and the lease expires.

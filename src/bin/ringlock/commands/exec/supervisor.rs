@@ -265,7 +265,7 @@ impl SupervisedCommand {
             Frame::Until(until) => self.until = until,
             Frame::Signal(number) => match Signal::from_named_raw(number) {
                 Some(Signal::TERM) => self.end(Signal::TERM),
-                Some(signal) => self.pass_on(signal),
+                Some(signal) => self.forward_signal(signal),
                 None => {}
             },
             // The command was already asked to terminate.
@@ -301,7 +301,7 @@ impl SupervisedCommand {
     /// Asks the command and its descendants to terminate. A suspended process handles the signal as
     /// soon as it resumes.
     fn end(&mut self, signal: Signal) {
-        self.pass_on(signal);
+        self.forward_signal(signal);
         for process in descendants(getpid()) {
             let is_reported = match self.is_group {
                 true => process.group == Some(self.pid),
@@ -316,7 +316,7 @@ impl SupervisedCommand {
 
     /// Signals the command, or its process group if it leads one. Does nothing if the process has
     /// already exited.
-    fn pass_on(&self, signal: Signal) {
+    fn forward_signal(&self, signal: Signal) {
         let _ = match self.is_group {
             true => kill_process_group(self.pid, signal),
             false => kill_process(self.pid, signal),
@@ -326,7 +326,7 @@ impl SupervisedCommand {
     /// Kills all processes and schedules another pass, because new ones may have started during the
     /// scan.
     fn kill(&mut self) {
-        self.pass_on(Signal::KILL);
+        self.forward_signal(Signal::KILL);
         self.kill_rest();
         self.kill_at = Some(now() + POLL_INTERVAL);
     }
