@@ -33,7 +33,7 @@ impl RenewalSchedule {
     /// second half of the interval. `random` must be uniform in [0, 1).
     pub fn new(interval: Duration, now: Instant, random: f64) -> Self {
         Self {
-            at: on_grid(now, interval.mul_f64(1.0 - random / 2.0)),
+            at: batched_deadline(now, interval.mul_f64(1.0 - random / 2.0)),
             awaits_view: false,
             is_under_way: false,
             is_new: true,
@@ -45,7 +45,7 @@ impl RenewalSchedule {
     /// started together spread out.
     pub fn extended(&mut self, now: Instant, interval: Duration, max_ttl: Duration, random: f64) {
         let interval = interval.min(max_ttl / 3);
-        self.at = on_grid(now, interval - interval.mul_f64(random / 10.0));
+        self.at = batched_deadline(now, interval - interval.mul_f64(random / 10.0));
         (self.awaits_view, self.is_under_way) = (false, false);
     }
 
@@ -98,7 +98,7 @@ impl RenewalSchedule {
 }
 
 /// Returns `now + interval`, rounded down so that renewals due at nearly the same time are batched.
-pub fn on_grid(now: Instant, interval: Duration) -> Instant {
+pub fn batched_deadline(now: Instant, interval: Duration) -> Instant {
     let grid = (interval / 64).min(BATCH_INTERVAL).as_nanos().max(1) as u64;
     Instant::from_nanos((now + interval).as_nanos() / grid * grid)
 }

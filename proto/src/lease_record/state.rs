@@ -34,7 +34,7 @@ use std::time::Duration;
 use crate::lease::{Fence, Key, Loss, Token, Ttl};
 use crate::lease_record::position::{ViewHandle, Position};
 use crate::lease_record::record::LeaseRecord;
-use crate::lease_record::renewal::{RenewalSchedule, on_grid};
+use crate::lease_record::renewal::{RenewalSchedule, batched_deadline};
 use crate::lease_record::reserve::Reserve;
 use crate::operation::acquire::{AcquireParams, Grant};
 use crate::operation::extend::{ExtendOutcome, ExtendParams};
@@ -336,7 +336,7 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
     pub(crate) fn schedule_confirmation(&mut self, now: Instant) -> Option<Instant> {
         let is_new =
             self.needs_confirmation() && !std::mem::replace(&mut self.awaits_confirmation, true);
-        is_new.then(|| on_grid(now, CONFIRMATION_DELAY))
+        is_new.then(|| batched_deadline(now, CONFIRMATION_DELAY))
     }
 
     /// Returns the TTL of the confirmation that is due at `now`, if one is still needed. It is
@@ -412,7 +412,7 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
     /// Returns the first timer deadline of a lease with keep-alive: at the latest, when all nodes
     /// have had time to reply to the attempt (X9).
     pub fn first_wake(&self, now: Instant, node_timeout: Duration) -> Instant {
-        self.next_event(on_grid(now, node_timeout))
+        self.next_event(batched_deadline(now, node_timeout))
     }
 
     /// Returns the next timer deadline, or `None` if nothing is left to do.
