@@ -21,7 +21,7 @@ pub struct RenewalSchedule {
     /// The last extend failed because it needs a newer view.
     awaits_view: bool,
     /// Whether a renewal is in flight.
-    is_under_way: bool,
+    is_in_flight: bool,
     /// Whether replies to the acquire attempt may still arrive.
     is_new: bool,
 }
@@ -35,7 +35,7 @@ impl RenewalSchedule {
         Self {
             at: batched_deadline(now, interval.mul_f64(1.0 - random / 2.0)),
             awaits_view: false,
-            is_under_way: false,
+            is_in_flight: false,
             is_new: true,
         }
     }
@@ -46,13 +46,13 @@ impl RenewalSchedule {
     pub fn extended(&mut self, now: Instant, interval: Duration, max_ttl: Duration, random: f64) {
         let interval = interval.min(max_ttl / 3);
         self.at = batched_deadline(now, interval - interval.mul_f64(random / 10.0));
-        (self.awaits_view, self.is_under_way) = (false, false);
+        (self.awaits_view, self.is_in_flight) = (false, false);
     }
 
     /// Records an extend that failed with these answers.
     pub fn failed(&mut self, refusals: &[(NodeIndex, Refusal)]) {
         self.awaits_view |= refusals.iter().any(|(_, refusal)| refusal.is_stale());
-        self.is_under_way = false;
+        self.is_in_flight = false;
     }
 
     /// Records that every node has had time to reply to the attempt. If some node does not vouch,
@@ -78,13 +78,13 @@ impl RenewalSchedule {
         if is_due {
             self.at = retry;
         }
-        is_due && !std::mem::replace(&mut self.is_under_way, true)
+        is_due && !std::mem::replace(&mut self.is_in_flight, true)
     }
 
     /// Handles a newer view. If an extend failed on a stale view or is still in flight under the
     /// old view, makes a renewal due at `now` and returns true.
     pub fn view_changed(&mut self, now: Instant) -> bool {
-        let is_due = std::mem::take(&mut self.is_under_way) || self.awaits_view;
+        let is_due = std::mem::take(&mut self.is_in_flight) || self.awaits_view;
         if is_due {
             self.at = now;
         }
