@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ringlock_proto::driver::{Action, Driver, Moment};
 use ringlock_proto::lease::{Loss, Token};
-use ringlock_proto::lease_record::state::{Afterwards, Ending, Timed};
+use ringlock_proto::lease_record::state::{Cleanup, Ending, Timed};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::{Answer, Request};
 use ringlock_proto::operation::machine::{Event, Step};
@@ -193,23 +193,23 @@ impl Client {
     }
 
     fn settle(&mut self, context: &mut Context<'_>, ending: Option<Ending>) {
-        let Some(Ending { loss, afterwards }) = ending else {
+        let Some(Ending { loss, cleanup }) = ending else {
             return;
         };
         let has_lapsed = loss == Loss::Expired;
         if has_lapsed {
             context.model.see(Seen::Lapsed);
         }
-        match (afterwards, context.model.scenario.mutant) {
-            (Afterwards::Released, Some(Mutant::LapseUnreleased)) if has_lapsed => {
+        match (cleanup, context.model.scenario.mutant) {
+            (Cleanup::Released, Some(Mutant::LapseUnreleased)) if has_lapsed => {
                 drop(self.let_go(context))
             }
-            (Afterwards::Released, _) => self.release(context),
-            (Afterwards::KeptUntil(_), Some(Mutant::ReleasedInGrace)) => {
+            (Cleanup::Released, _) => self.release(context),
+            (Cleanup::KeptUntil(_), Some(Mutant::ReleasedInGrace)) => {
                 self.release_entries(context)
             }
-            (Afterwards::KeptUntil(_), _) => {}
-            (Afterwards::HandedOver, _) => drop(self.let_go(context)),
+            (Cleanup::KeptUntil(_), _) => {}
+            (Cleanup::HandedOver, _) => drop(self.let_go(context)),
         }
     }
 

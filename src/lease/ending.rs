@@ -35,7 +35,7 @@ use crate::lease::local_queue::ticket::HeldTurn;
 use crate::lease::scheduler::{Due, Outstanding};
 use crate::lease::state::Lease;
 use crate::lease::fairness::Streak;
-use crate::proto::lease_record::state::{Afterwards, Ending, LeaseState};
+use crate::proto::lease_record::state::{Cleanup, Ending, LeaseState};
 use crate::proto::time::Instant;
 use crate::telemetry::events;
 
@@ -75,7 +75,7 @@ impl Lease {
     }
 
     /// Cleans up an ended lease: records metrics, disposes of the entries and passes the turn on.
-    pub(super) fn finish(self: &Arc<Self>, Ending { loss, afterwards }: Ending, now: Instant) {
+    pub(super) fn finish(self: &Arc<Self>, Ending { loss, cleanup }: Ending, now: Instant) {
         debug_assert!(self.read(LeaseState::ended).is_some(), "R3: the lease is over");
         let counters = &self.context.counters;
         if !matches!(loss, Loss::Released | Loss::HandedOver) {
@@ -92,8 +92,8 @@ impl Lease {
         if let Some(turn) = &mut turn {
             turn.record_hold(held);
         }
-        match afterwards {
-            Afterwards::Released => {
+        match cleanup {
+            Cleanup::Released => {
                 // I1: a lost lease must not be reused, because another client may hold the key. A
                 // lease without a turn has no queue to be stored in.
                 let stays = loss == Loss::Released && self.may_become_idle(now);
@@ -103,9 +103,9 @@ impl Lease {
                 }
             }
             // R5: releasing now would cut the minimum hold time or grace period short.
-            Afterwards::KeptUntil(until) => LapseTimer::start(self, until),
+            Cleanup::KeptUntil(until) => LapseTimer::start(self, until),
             // H1: a release would let a third client take the key before the adopter.
-            Afterwards::HandedOver => {
+            Cleanup::HandedOver => {
                 if let Some(retained) = &self.retained {
                     retained.end();
                 }

@@ -87,12 +87,12 @@ pub struct Ending {
     /// The reason why the lease ended.
     pub loss: Loss,
     /// The cleanup for the lease's entries.
-    pub afterwards: Afterwards,
+    pub cleanup: Cleanup,
 }
 
 /// The cleanup for the entries of a lease that has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Afterwards {
+pub enum Cleanup {
     /// Send RELEASE to every node that may have an entry, unless the next caller in the process
     /// reuses the lease.
     Released,
@@ -279,12 +279,12 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
         if let Some(reserve) = &mut self.terms.reserve {
             reserve.begin(granted_at, loss, now);
         }
-        let afterwards = match self.kept_until() {
-            Some(until) => Afterwards::KeptUntil(until),
-            None if loss == Loss::HandedOver => Afterwards::HandedOver,
-            None => Afterwards::Released,
+        let cleanup = match self.kept_until() {
+            Some(until) => Cleanup::KeptUntil(until),
+            None if loss == Loss::HandedOver => Cleanup::HandedOver,
+            None => Cleanup::Released,
         };
-        Some(Ending { loss, afterwards })
+        Some(Ending { loss, cleanup })
     }
 
     /// Ends the lease because no caller is waiting for its attempt. The attempt releases its own
@@ -461,8 +461,8 @@ mod tests {
     }
 
     fn released(loss: Loss) -> Option<Ending> {
-        let afterwards = Afterwards::Released;
-        Some(Ending { loss, afterwards })
+        let cleanup = Cleanup::Released;
+        Some(Ending { loss, cleanup })
     }
 
     #[test]
@@ -500,7 +500,7 @@ mod tests {
         let mut lease_state = held(Terms { reserve, ..terms() });
         let (now, until) = (T0 + SECOND / 2, lease_state.granted_at() + 2 * SECOND);
         let ending = lease_state.end(Some(Loss::Released), now).unwrap();
-        assert_eq!(ending.afterwards, Afterwards::KeptUntil(until));
+        assert_eq!(ending.cleanup, Cleanup::KeptUntil(until));
         assert_eq!(lease_state.take_due(now, SECOND), None);
         assert_eq!(lease_state.wake_at(now), Some(until));
         assert_eq!(lease_state.take_due(until, SECOND), Some(Timed::Release));
