@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ringlock_proto::driver::{Action, Driver, Moment};
 use ringlock_proto::lease::{Loss, Token};
-use ringlock_proto::lease_record::state::{Cleanup, Ending, Timed};
+use ringlock_proto::lease_record::state::{Cleanup, Ending, TimerAction};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::{Answer, Request};
 use ringlock_proto::operation::machine::{Event, Step};
@@ -169,7 +169,7 @@ impl Client {
         self.end(context, None);
         let Some(lease) = &mut self.lease else { return };
         let is_due = match lease.idle_since {
-            None => lease.lease_state.0.take_due(now, span(1)) == Some(Timed::Release),
+            None => lease.lease_state.0.take_due(now, span(1)) == Some(TimerAction::Release),
             Some(_) if scenario.sleeps => false,
             Some(_) if scenario.is(Mutant::RetainedTooLong) => now >= lease.record().valid_until(),
             Some(_) => !lease.is_of_use(context.ttl(), now),

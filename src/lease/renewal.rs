@@ -16,7 +16,7 @@ use crate::lease::retained::Retained;
 use crate::lease::scheduler::Due;
 use crate::lease::state::Lease;
 use crate::proto::lease::Ttl;
-use crate::proto::lease_record::state::{LeaseState, Timed};
+use crate::proto::lease_record::state::{LeaseState, TimerAction};
 use crate::proto::operation::extend::{Extend, ExtendParams};
 use crate::proto::operation::running::Running;
 use crate::proto::time::Instant;
@@ -103,8 +103,8 @@ impl Due for Lease {
         let node_timeout = self.view_nodes.node_timeout(self.ttl);
         match self.update(|lease_state| lease_state.take_due(now, node_timeout)) {
             // The lease records the outcome.
-            Some(Timed::Extend) => drop(self.renew(self.ttl)),
-            Some(Timed::Release) => {
+            Some(TimerAction::Extend) => drop(self.renew(self.ttl)),
+            Some(TimerAction::Release) => {
                 // The thread that ended the lease may not have passed its turn on yet.
                 let turn = self.state.lock().take_turn();
                 self.release(now);

@@ -104,7 +104,7 @@ pub enum Cleanup {
 
 /// An action that a lease's timer triggers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Timed {
+pub enum TimerAction {
     /// A keep-alive renewal.
     Extend,
     /// The release of entries that were kept after the lease ended.
@@ -393,12 +393,12 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
     ///
     /// A failed renewal is retried after slightly more than `node_timeout`, or after a tenth of the
     /// TTL if that is sooner (X10).
-    pub fn take_due(&mut self, now: Instant, node_timeout: Duration) -> Option<Timed> {
+    pub fn take_due(&mut self, now: Instant, node_timeout: Duration) -> Option<TimerAction> {
         if self.ended.is_some() {
             let kept_until = &mut self.terms.reserve.as_mut()?.until;
             return kept_until
                 .take_if(|until| now >= *until)
-                .map(|_| Timed::Release);
+                .map(|_| TimerAction::Release);
         }
         let renewals = self.renewals.as_mut()?;
         renewals.answered(now, self.record.is_vouched_by_all());
@@ -406,7 +406,7 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
         // flight.
         let failed_after = node_timeout + node_timeout / 8;
         let retry = now + failed_after.min(self.terms.ttl.get() / 10);
-        renewals.take_due(now, retry).then_some(Timed::Extend)
+        renewals.take_due(now, retry).then_some(TimerAction::Extend)
     }
 
     /// Returns the first timer deadline of a lease with keep-alive: at the latest, when all nodes
@@ -503,7 +503,7 @@ mod tests {
         assert_eq!(ending.cleanup, Cleanup::KeptUntil(until));
         assert_eq!(lease_state.take_due(now, SECOND), None);
         assert_eq!(lease_state.wake_at(now), Some(until));
-        assert_eq!(lease_state.take_due(until, SECOND), Some(Timed::Release));
+        assert_eq!(lease_state.take_due(until, SECOND), Some(TimerAction::Release));
         assert_eq!(lease_state.take_due(until, SECOND), None);
         assert_eq!(lease_state.wake_at(until), None);
     }
@@ -531,13 +531,13 @@ mod tests {
             refusals: Vec::new(),
         };
         let mut now = T0 + SECOND / 2;
-        assert_eq!(lease_state.take_due(now, SECOND), Some(Timed::Extend));
+        assert_eq!(lease_state.take_due(now, SECOND), Some(TimerAction::Extend));
         assert!(lease_state.view_changed(now));
-        assert_eq!(lease_state.take_due(now, SECOND), Some(Timed::Extend));
+        assert_eq!(lease_state.take_due(now, SECOND), Some(TimerAction::Extend));
         let second = lease_state.extend(Some(Arc::clone(&new)), (&key, &token), ttl, now);
         for (at, placement, due) in [
             (old.at, old.placement, None),
-            (new, second.unwrap().placement, Some(Timed::Extend)),
+            (new, second.unwrap().placement, Some(TimerAction::Extend)),
         ] {
             lease_state.extended(&at, &placement, &failed, now, 0.0);
             now = lease_state.wake_at(now).unwrap();

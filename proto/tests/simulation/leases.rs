@@ -6,7 +6,7 @@ use std::time::Duration;
 use rand::RngExt;
 use ringlock_proto::backoff::Backoff;
 use ringlock_proto::lease::{Fence, Loss, Token, Ttl};
-use ringlock_proto::lease_record::state::{KeepAlive, LeaseState, Terms, Timed};
+use ringlock_proto::lease_record::state::{KeepAlive, LeaseState, Terms, TimerAction};
 use ringlock_proto::operation::acquire::{Attempt, Denied, DenyReason, Grant};
 use ringlock_proto::operation::extend::{Extend, ExtendOutcome};
 use ringlock_proto::operation::machine::Refusal;
@@ -226,7 +226,7 @@ impl Client {
             let next = next.max(now + Duration::from_millis(1));
             core.wake(self.host, next, Alarm::Tend(id));
         }
-        if due == Some(Timed::Extend) && lease.plan.keeps_alive {
+        if due == Some(TimerAction::Extend) && lease.plan.keeps_alive {
             self.extend(core, id, ttl.get());
         }
     }
