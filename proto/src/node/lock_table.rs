@@ -167,10 +167,10 @@ impl LockTable {
                 slot,
                 floor,
                 count,
-            } => self.guarded(*view, |table| {
+            } => self.if_serving(*view, |table| {
                 table.acquire(now, (key, token), *ttl, (*slot, *floor, *count))
             }),
-            Request::AcquireAny(any) => self.guarded(any.view, |table| table.acquire_any(now, any)),
+            Request::AcquireAny(any) => self.if_serving(any.view, |table| table.acquire_any(now, any)),
             Request::Extend {
                 view,
                 key,
@@ -179,14 +179,14 @@ impl LockTable {
                 slot,
                 floor,
                 if_missing,
-            } => self.guarded(*view, |table| {
+            } => self.if_serving(*view, |table| {
                 table.extend(now, (key, token), *ttl, (*slot, *floor), *if_missing)
             }),
-            Request::Swap(swap) => self.guarded(swap.view, |table| table.swap(now, swap)),
+            Request::Swap(swap) => self.if_serving(swap.view, |table| table.swap(now, swap)),
             // N7: no view check. Deleting the caller's own entry is always safe, and refusing would
             // leave the key locked after a view change.
             Request::Release { key, token } => self.release(now, key, token),
-            Request::Inspect { view, key } => self.guarded(*view, |table| {
+            Request::Inspect { view, key } => self.if_serving(*view, |table| {
                 Reply::Holder(table.entry(now, key).map(|entry| entry.current_holder(now)))
             }),
             Request::Status => Reply::Status(self.status()),
@@ -228,7 +228,7 @@ impl LockTable {
         }
     }
 
-    fn guarded(&mut self, view: ViewId, act: impl FnOnce(&mut Self) -> Reply) -> Reply {
+    fn if_serving(&mut self, view: ViewId, act: impl FnOnce(&mut Self) -> Reply) -> Reply {
         // N1: under another view, the key may belong to other nodes. A node without a view may have
         // lost the current holder's entry. In both cases a grant could create a second holder.
         match self.status().standing() {
