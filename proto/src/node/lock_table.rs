@@ -191,7 +191,7 @@ impl LockTable {
             }),
             Request::Status => Reply::Status(self.status()),
             Request::Document => Reply::Document(self.document()),
-            Request::PriorState => Reply::PriorState(self.past(now)),
+            Request::PriorState => Reply::PriorState(self.prior_state(now)),
             Request::Quarantine {
                 expected_nonce,
                 expected_view,
@@ -330,7 +330,7 @@ impl LockTable {
         adopted.or(stored).cloned()
     }
 
-    fn past(&self, now: Instant) -> PriorState {
+    fn prior_state(&self, now: Instant) -> PriorState {
         let since = match self.status().standing() {
             NodeState::Quarantined => self.member.as_ref().and_then(|member| member.since),
             NodeState::Absent | NodeState::Serving(_) => None,
