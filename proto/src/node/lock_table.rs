@@ -249,7 +249,7 @@ impl LockTable {
     ) -> Reply {
         let counter = self.advance_counter(slot, floor, count);
         match self.entry(now, key) {
-            Some(entry) => match entry.admits(now, token, now + ttl.get()) {
+            Some(entry) => match entry.try_acquire(now, token, now + ttl.get()) {
                 true => Reply::Granted { counter },
                 false => Reply::Busy(entry.current_holder(now)),
             },

@@ -117,7 +117,7 @@ impl Entry {
     }
 
     /// Applies an ACQUIRE. Returns true if `token` now holds the key until at least `end`.
-    pub(super) fn admits(&mut self, now: Instant, token: &Token, end: Instant) -> bool {
+    pub(super) fn try_acquire(&mut self, now: Instant, token: &Token, end: Instant) -> bool {
         match (&mut *self, token.mode()) {
             (Self::Exclusive(_), Mode::Shared) | (Self::Shared(_), Mode::Exclusive) => false,
             (Self::Exclusive(hold), _) => hold.raise(token, end),
@@ -268,9 +268,9 @@ mod tests {
     #[test]
     fn readers_hold_a_key_together_each_until_its_own_end() {
         let mut entry = Entry::new(&reader(2), at(5));
-        assert!(entry.admits(at(0), &reader(1), at(9)));
+        assert!(entry.try_acquire(at(0), &reader(1), at(9)));
         assert_eq!(holders(&entry, at(0)), [(1, at(9)), (2, at(5))]);
-        assert!(entry.admits(at(0), &reader(1), at(3)), "it is one already");
+        assert!(entry.try_acquire(at(0), &reader(1), at(3)), "it is one already");
         assert_eq!(holders(&entry, at(5)), [(1, at(9))]);
         let holder = entry.current_holder(at(6));
         assert_eq!(holder.remaining, Some(Duration::from_secs(3)));
@@ -285,13 +285,13 @@ mod tests {
         let writer = Token::new(7, None);
         for other in [writer.clone(), waiting(7, 1)] {
             let mut entry = Entry::new(&reader(1), at(9));
-            assert!(!entry.admits(at(0), &other, at(9)));
+            assert!(!entry.try_acquire(at(0), &other, at(9)));
             assert_eq!(entry.extend(&other, at(9), true), ExtendResult::Excluded);
             assert_eq!(entry.release(&other), (Reply::Missing, false));
             assert_eq!(holders(&entry, at(0)), [(1, at(9))]);
         }
         let mut entry = Entry::new(&writer, at(9));
-        assert!(!entry.admits(at(0), &reader(1), at(9)));
+        assert!(!entry.try_acquire(at(0), &reader(1), at(9)));
         assert!(!entry.is_open(at(8)) && entry.is_open(at(9)));
         assert_eq!(entry.extend(&reader(1), at(9), true), ExtendResult::Excluded);
         assert_eq!(entry.release(&reader(1)), (Reply::Foreign, false));
@@ -301,17 +301,17 @@ mod tests {
     #[test]
     fn a_writer_that_waits_keeps_new_readers_out_and_comes_next() {
         let mut entry = Entry::new(&reader(1), at(9));
-        assert!(!entry.admits(at(0), &waiting(7, 4), at(9)));
+        assert!(!entry.try_acquire(at(0), &waiting(7, 4), at(9)));
         assert!(entry.is_reserved(at(3)) && !entry.is_reserved(at(4)));
         assert!(!entry.is_open(at(3)) && entry.is_open(at(4)) && entry.is_open(at(9)));
-        assert!(!entry.admits(at(1), &reader(2), at(9)));
+        assert!(!entry.try_acquire(at(1), &reader(2), at(9)));
         // Existing readers can still extend and heal their entries.
         assert_eq!(entry.extend(&reader(1), at(10), false), ExtendResult::Kept);
         assert_eq!(entry.extend(&reader(3), at(10), true), ExtendResult::Made);
         // Another writer renews the intent once half of it has passed.
-        assert!(!entry.admits(at(2), &waiting(8, 4), at(9)));
+        assert!(!entry.try_acquire(at(2), &waiting(8, 4), at(9)));
         assert!(!entry.is_reserved(at(4)));
-        assert!(!entry.admits(at(3), &waiting(8, 4), at(9)));
+        assert!(!entry.try_acquire(at(3), &waiting(8, 4), at(9)));
         assert!(entry.is_reserved(at(6)));
         for (number, is_last) in [(1, false), (3, false)] {
             assert_eq!(entry.release(&reader(number)), (Reply::Released, is_last));
@@ -320,16 +320,16 @@ mod tests {
         assert!(
             others
                 .iter()
-                .all(|other| !entry.admits(at(4), other, at(9)))
+                .all(|other| !entry.try_acquire(at(4), other, at(9)))
         );
-        assert!(entry.admits(at(4), &waiting(8, 4), at(9)));
+        assert!(entry.try_acquire(at(4), &waiting(8, 4), at(9)));
         assert_eq!(entry, Entry::new(&waiting(8, 4), at(9)));
     }
 
     #[test]
     fn an_intent_ends_by_itself() {
         let mut entry = Entry::new(&reader(1), at(2));
-        assert!(!entry.admits(at(0), &waiting(7, 4), at(9)));
+        assert!(!entry.try_acquire(at(0), &waiting(7, 4), at(9)));
         assert!(entry.expire(at(3)) && holders(&entry, at(3)).is_empty());
         assert!(!entry.expire(at(4)));
     }
@@ -341,7 +341,7 @@ mod tests {
         let same = writer.in_mode(Mode::Shared);
         assert_eq!(entry.extend(&same, at(5), false), ExtendResult::Kept);
         assert_eq!(holders(&entry, at(0)), [(7, at(9))]);
-        assert!(entry.admits(at(0), &reader(1), at(9)));
+        assert!(entry.try_acquire(at(0), &reader(1), at(9)));
         assert_eq!(entry.extend(&writer, at(9), true), ExtendResult::Excluded);
         assert_eq!(entry.release(&same), (Reply::Released, false));
         // The release also works on a node that missed the downgrade.

@@ -40,7 +40,7 @@ impl LockTable {
         for &number in &numbers {
             match self.entry(now, &key(number)) {
                 // The token already holds this permit, so only its TTL is raised.
-                Some(entry) => _ = entry.admits(now, &any.token, now + any.ttl.get()),
+                Some(entry) => _ = entry.try_acquire(now, &any.token, now + any.ttl.get()),
                 None => self.insert(now, &key(number), &any.token, any.ttl),
             }
         }
