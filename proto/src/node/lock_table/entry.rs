@@ -71,7 +71,7 @@ impl Entry {
             Self::Shared(readers) => {
                 readers.holds.retain(|(_, end)| *end > now);
                 readers.intent = readers.intent.filter(|end| *end > now);
-                !readers.are_gone()
+                !readers.is_empty()
             }
         }
     }
@@ -188,7 +188,7 @@ impl Entry {
                 } else {
                     Reply::Missing
                 };
-                (reply, readers.are_gone())
+                (reply, readers.is_empty())
             }
         }
     }
@@ -214,7 +214,7 @@ impl Readers {
         ends.chain(self.intent)
     }
 
-    fn are_gone(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.holds.is_empty() && self.intent.is_none()
     }
 
