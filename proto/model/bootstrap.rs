@@ -337,7 +337,7 @@ impl Explored {
         let (asked_at, now) = (self.observation_time(world), starter_clock(world.tick));
         (run.bootstrap).observe(asked_at, now, own_clock, reports.collect());
         let is_old = |history: &History| history.data_age > history.prior.quarantined_for;
-        if run.bootstrap.is_first() && run.bootstrap.due().is_some() && histories.iter().all(is_old)
+        if run.bootstrap.is_first() && run.bootstrap.wait_deadline().is_some() && histories.iter().all(is_old)
         {
             self.see(Seen::Remembered);
         }

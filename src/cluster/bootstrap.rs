@@ -162,7 +162,7 @@ async fn send(
 /// Reports the remaining wait to `listener` and returns it. Returns `None` if no wait remains.
 fn announce_wait(bootstrap: &Bootstrap, listener: &Listener, now: Instant) -> Option<Duration> {
     let remaining = bootstrap
-        .due()
+        .wait_deadline()
         .filter(|due| now < *due)?
         .saturating_since(now);
     listener.report_wait_start(remaining, bootstrap.is_first());
@@ -172,7 +172,7 @@ fn announce_wait(bootstrap: &Bootstrap, listener: &Listener, now: Instant) -> Op
 
 /// Returns when to check the servers again during a wait.
 fn next_poll(bootstrap: &Bootstrap, audience: &Audience<'_>, now: Instant) -> Instant {
-    let due = bootstrap.due().filter(|due| now < *due);
+    let due = bootstrap.wait_deadline().filter(|due| now < *due);
     match due {
         _ if bootstrap.is_leader() => now + POLL_INTERVAL,
         // The leader is about to send the view.

@@ -300,7 +300,7 @@ impl Bootstrap {
             return Ok(Step::Stop(StopReason::Superseded));
         }
         // The history is read after the last quarantine, and confirms all of them (T1).
-        let Some(due) = self.due() else {
+        let Some(due) = self.wait_deadline() else {
             return Ok(Step::Observe);
         };
         if self.observed_at < due {
@@ -340,7 +340,7 @@ impl Bootstrap {
 
     /// Returns when every earlier lease is over. `None` until every server is quarantined and
     /// has reported its history.
-    pub fn due(&self) -> Option<Instant> {
+    pub fn wait_deadline(&self) -> Option<Instant> {
         let (wait, is_first) = (outwait(self.requirements().wait), self.is_first());
         let former_primary = self.former_primary_idle.map(|idle| end_of_wait(idle, wait));
         let mut due = former_primary.unwrap_or_default();
@@ -446,7 +446,7 @@ impl Bootstrap {
         if self.goal.requirements.epoch < self.requirements().epoch {
             delay *= OUTDATED_DELAY_FACTOR;
         }
-        let due = self.due().unwrap_or_default();
+        let due = self.wait_deadline().unwrap_or_default();
         let overdue = due.max(self.servers[0].unchanged_since) + delay;
         (self.observed_at < overdue).then_some(Step::Wait(overdue))
     }
