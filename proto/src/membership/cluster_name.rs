@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::membership::topology::Topology;
 
 /// Separator between a cluster's name and the prefix of its keys.
-const PREFIX_MARK: char = '/';
+const PREFIX_SEPARATOR: char = '/';
 
 /// Maximum recorded length of an escaped prefix; far below `MAX_TEXT`.
 const MAX_PREFIX_LEN: usize = 256;
@@ -21,7 +21,7 @@ impl Topology {
     /// the cluster was created by an earlier version that did not record the prefix.
     pub fn key_prefix(&self) -> Option<&str> {
         self.cluster
-            .split_once(PREFIX_MARK)
+            .split_once(PREFIX_SEPARATOR)
             .map(|(_, prefix)| prefix)
     }
 
@@ -38,8 +38,8 @@ impl Topology {
     #[must_use]
     pub fn with_key_prefix(mut self, prefix: &str) -> Self {
         let text = encode_key_prefix(prefix);
-        let name = self.cluster.split(PREFIX_MARK).next().unwrap_or_default();
-        self.cluster = format!("{name}{PREFIX_MARK}{text}");
+        let name = self.cluster.split(PREFIX_SEPARATOR).next().unwrap_or_default();
+        self.cluster = format!("{name}{PREFIX_SEPARATOR}{text}");
         self
     }
 
@@ -61,7 +61,7 @@ impl Topology {
     }
 
     fn name_range(&self) -> Range<usize> {
-        self.name_offset()..self.cluster.find(PREFIX_MARK).unwrap_or(self.cluster.len())
+        self.name_offset()..self.cluster.find(PREFIX_SEPARATOR).unwrap_or(self.cluster.len())
     }
 
     /// Returns true unless both topologies record a key prefix and the prefixes differ.
