@@ -19,20 +19,20 @@ pub fn waits_after_loss(view: &View) -> bool {
 /// Returns how long a node of `view` stays excluded after a data loss (M2). Clients of its
 /// previous server rely on the earlier view for `view_lease`, and their last lease lasts `max_ttl`.
 pub fn exclusion_wait(view: &View) -> Duration {
-    wait_of(view, view.longest_ttl() + view.longest_view_lease())
+    wait_if_enabled(view, view.longest_ttl() + view.longest_view_lease())
 }
 
 /// Returns the maximum lifetime of a lock that a server of `view` may have lost, or zero if the
 /// cluster does not wait after a data loss.
 pub fn expiry_wait(view: &View) -> Duration {
-    wait_of(view, view.longest_ttl())
+    wait_if_enabled(view, view.longest_ttl())
 }
 
 /// Returns the wait of a bootstrap that restarts the cluster of `view`, and must also cover the
 /// leases of a cluster that waits for `other` (T3).
 pub fn restart_wait(view: &View, other: Duration) -> Duration {
     let own = view.longest_ttl() + view_lease_among(view.len(), view.longest_view_lease());
-    wait_of(view, own.max(other))
+    wait_if_enabled(view, own.max(other))
 }
 
 /// Returns the part of a bootstrap's wait that covers a replaced server (T3). Its clients rely on
@@ -45,7 +45,7 @@ pub(super) fn view_lease_among(members: usize, view_lease: Duration) -> Duration
     }
 }
 
-fn wait_of(view: &View, wait: Duration) -> Duration {
+fn wait_if_enabled(view: &View, wait: Duration) -> Duration {
     if waits_after_loss(view) {
         wait
     } else {
