@@ -6,7 +6,7 @@ use std::time::Duration;
 use ringlock_proto::confirmation::Confirmations;
 use ringlock_proto::lease::{Fence, Ttl};
 use ringlock_proto::lease_record::state::LeaseState;
-use ringlock_proto::membership::recovery::START_LEAP;
+use ringlock_proto::membership::recovery::BOOTSTRAP_EPOCH_GAP;
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{Reply, Request};
@@ -163,7 +163,7 @@ pub(crate) fn motion(scenario: &Scenario, view: View) -> View {
             View::stable(view.id().epoch, next.clone(), &nonces).unwrap()
         }
         None if scenario.raises => {
-            let epoch = view.id().epoch + START_LEAP;
+            let epoch = view.id().epoch + BOOTSTRAP_EPOCH_GAP;
             View::stable(epoch, view.topology().clone(), &view.nonces()).unwrap()
         }
         _ => view,

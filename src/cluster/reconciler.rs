@@ -81,7 +81,7 @@ use crate::cluster::snapshot::{ClusterSnapshot, STEP_TIMEOUT};
 use crate::config::Init;
 use crate::error::{Cause, Error, KeptOut};
 use crate::proto::membership::loss_waits::waits_after_loss;
-use crate::proto::membership::recovery::{RestartObstacle, START_LEAP, VoteOutlook, vote_outlook};
+use crate::proto::membership::recovery::{RestartObstacle, BOOTSTRAP_EPOCH_GAP, VoteOutlook, vote_outlook};
 use crate::proto::membership::transition::{Goal, Action, Transition};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::ViewId;
@@ -536,7 +536,7 @@ impl Reconciler {
                 known,
             });
         }
-        let (epoch, topology) = (known.epoch + START_LEAP, other.topology().clone());
+        let (epoch, topology) = (known.epoch + BOOTSTRAP_EPOCH_GAP, other.topology().clone());
         let raised = View::stable(epoch, topology, &other.nonces())?;
         // V1: the nodes vote under the view that they serve. The router never locks under `other`.
         let other = ViewNodes::new(Arc::new(other), members, Arc::clone(&self.refresh));

@@ -28,7 +28,7 @@ pub use self::goal::{Goal, diverges};
 pub use self::server::{History, Report};
 use self::server::{Server, end_of_wait, idle_start};
 use crate::lease::EPOCH_LEAP;
-use crate::membership::recovery::START_LEAP;
+use crate::membership::recovery::BOOTSTRAP_EPOCH_GAP;
 use crate::membership::quarantine_record::{QuarantineRecord, Requirements};
 use crate::membership::requests::{adopt_under, quarantine, quarantine_with_view};
 use crate::membership::topology::{Node, TopologyError};
@@ -470,7 +470,7 @@ impl Bootstrap {
             Requirements {
                 is_forced: true, ..
             } => EPOCH_LEAP,
-            _ => START_LEAP,
+            _ => BOOTSTRAP_EPOCH_GAP,
         };
         let epoch = required.epoch.saturating_add(margin).max(self.calendar.0);
         let topology = self.goal.topology.clone().named(name);

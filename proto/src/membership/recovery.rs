@@ -16,7 +16,7 @@ use crate::quorum::majority;
 
 /// The number of epochs that a bootstrap adds to the highest known epoch, to cover views that lost
 /// members may have decided unobserved. It is small so that the time-derived epoch soon catches up.
-pub const START_LEAP: u32 = 16;
+pub const BOOTSTRAP_EPOCH_GAP: u32 = 16;
 
 /// The start of 2020 as Unix time.
 const EPOCH_ORIGIN: Duration = Duration::from_secs((50 * 365 + 12) * 86_400);
@@ -243,6 +243,6 @@ mod tests {
         assert_eq!(epoch_from_time(Duration::ZERO), 0);
         assert_eq!(epoch_from_time(day), 24);
         assert_eq!(epoch_from_time(day + hours(1)), 25);
-        assert!(epoch_from_time(Duration::MAX) < EPOCH_LIMIT - START_LEAP);
+        assert!(epoch_from_time(Duration::MAX) < EPOCH_LIMIT - BOOTSTRAP_EPOCH_GAP);
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::membership::former_primary::was_stopped;
-use crate::membership::recovery::START_LEAP;
+use crate::membership::recovery::BOOTSTRAP_EPOCH_GAP;
 use crate::membership::quarantine_record::{QuarantineRecord, Requirements, is_for_new_cluster};
 use crate::node::message::{NodeState, NodeStatus, Nonce, PriorState};
 use crate::time::{Instant, certainly_passed};
@@ -140,7 +140,7 @@ impl Server {
         } else if let Some(history) = report.history.filter(|_| self.needs_history()) {
             // T9: the server that replaced this one was bootstrapped, which skipped epochs.
             let leap = if was_stopped(&self.status) {
-                START_LEAP
+                BOOTSTRAP_EPOCH_GAP
             } else {
                 0
             };

@@ -81,7 +81,7 @@ fn a_restart_adds_view_lease_only_if_there_are_other_members() {
         servers.data_ages.fill(Some(secs(900)));
         let (view, waited) = servers.complete(Goal::restart(&lost, secs(2)));
         assert_eq!(waited, outwait(secs(wait)));
-        assert_eq!(view.id().epoch, lost.id().epoch + START_LEAP);
+        assert_eq!(view.id().epoch, lost.id().epoch + BOOTSTRAP_EPOCH_GAP);
         assert_ne!(view.cluster(), lost.cluster());
     }
 }
@@ -95,7 +95,7 @@ fn a_process_that_knows_less_keeps_the_recorded_wait_and_epoch() {
     let (view, waited) = servers.complete(Goal::first(topology(1, 2), false, true));
     let left = outwait(secs(60)) - certainly_passed(secs(20));
     assert_eq!(waited, left + TAKEOVER_DELAY * OUTDATED_DELAY_FACTOR);
-    assert_eq!(view.id().epoch, lost.id().epoch + START_LEAP);
+    assert_eq!(view.id().epoch, lost.id().epoch + BOOTSTRAP_EPOCH_GAP);
 }
 
 #[test]
@@ -222,7 +222,7 @@ fn the_epoch_is_above_a_view_that_a_survivor_has_only_accepted() {
     );
     servers.tables[0] = LockTable::new("run-2");
     let (restarted, _) = servers.complete(Goal::restart(&view, secs(30)));
-    assert_eq!(restarted.id().epoch, epoch + START_LEAP);
+    assert_eq!(restarted.id().epoch, epoch + BOOTSTRAP_EPOCH_GAP);
 }
 
 #[test]
