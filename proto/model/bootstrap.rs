@@ -202,7 +202,7 @@ impl Explored {
         min_wait: Duration,
     ) -> Option<(Goal, Range<usize>)> {
         let statuses: Vec<NodeStatus> = world.nodes.iter().map(|it| faults::status(it)).collect();
-        if vote_outlook(view, |name| Some(&statuses[home_of(name)])) != VoteOutlook::StartsAnew {
+        if vote_outlook(view, |name| Some(&statuses[home_of(name)])) != VoteOutlook::NeedsBootstrap {
             return None;
         }
         let goal = self.mutated(Goal::restart(view, min_wait), view);

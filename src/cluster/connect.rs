@@ -280,7 +280,7 @@ async fn join(
             continue;
         }
         let must_restart =
-            vote_outlook(&known, |name| snapshot.status(name)) == VoteOutlook::StartsAnew;
+            vote_outlook(&known, |name| snapshot.status(name)) == VoteOutlook::NeedsBootstrap;
         if (seeds.newest().is_none() || must_restart)
             && let Some(served) = snapshot.recreated_view(&known).await
         {
@@ -365,7 +365,7 @@ pub(crate) async fn restart(
     audience: Audience<'_>,
 ) -> Result<Outcome, Error> {
     let snapshot = ClusterSnapshot::poll_all(handles).await;
-    let is_lost = vote_outlook(view, |name| snapshot.status(name)) == VoteOutlook::StartsAnew
+    let is_lost = vote_outlook(view, |name| snapshot.status(name)) == VoteOutlook::NeedsBootstrap
         && snapshot
             .newest()
             .is_none_or(|newest| newest.epoch <= view.id().epoch)

@@ -361,7 +361,7 @@ impl Reconciler {
         match self.assess_recovery(view_nodes, &snapshot) {
             // T1: the bootstrap needs its own nonce on every member. Quarantining a member here
             // could replace that nonce and make the bootstrap repeat its work.
-            VoteOutlook::StartsAnew if self.options.init != Init::Never => {
+            VoteOutlook::NeedsBootstrap if self.options.init != Init::Never => {
                 Ok(self.await_quick_bootstrap(&view_nodes.view).await)
             }
             // T5: no node serves this view, so it may come from an old snapshot. A quarantine would
@@ -428,10 +428,10 @@ impl Reconciler {
                 nodes: nodes.clone(),
             }),
             VoteOutlook::NeedsForce(doubt) => Some(KeptOut::needs_force(doubt)),
-            VoteOutlook::StartsAnew if self.options.init == Init::Never => {
+            VoteOutlook::NeedsBootstrap if self.options.init == Init::Never => {
                 Some(KeptOut::needs_init())
             }
-            VoteOutlook::StartsAnew => Some(match &self.bootstrap_obstacle {
+            VoteOutlook::NeedsBootstrap => Some(match &self.bootstrap_obstacle {
                 Some((view, why)) if *view == view_nodes.view.id() => KeptOut::needs_force(why),
                 _ => {
                     self.spawn_bootstrap(view_nodes);

@@ -367,7 +367,7 @@ impl<'p> ClusterSnapshot<'p> {
     /// Returns a later view that a server has only stored, if `known` would be restarted without
     /// a vote: that view may have more members or a longer `max_ttl`.
     pub(crate) async fn later_stored_view(&self, known: &View) -> Result<Option<View>, Error> {
-        if vote_outlook(known, |name| self.status(name)) != VoteOutlook::StartsAnew {
+        if vote_outlook(known, |name| self.status(name)) != VoteOutlook::NeedsBootstrap {
             return Ok(None);
         }
         let stored = self.stored_view().await?;

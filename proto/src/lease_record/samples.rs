@@ -23,39 +23,39 @@ pub(super) fn topology(names: &[&str], replicas: usize) -> Topology {
     }
 }
 
-/// Returns a nonce for each node. The nodes in `anew` get a different one than usual.
-pub(super) fn nonces(names: &[&str], anew: &[&str]) -> Nonces {
+/// Returns a nonce for each node. The nodes in `replaced` get a different one than usual.
+pub(super) fn nonces(names: &[&str], replaced: &[&str]) -> Nonces {
     let nonce = |&name: &&str| {
-        let is_new = anew.contains(&name);
+        let is_new = replaced.contains(&name);
         let kind = if is_new { "new" } else { "old" };
         (name.into(), format!("{kind} nonce of {name}").into())
     };
     names.iter().map(nonce).collect()
 }
 
-pub(super) fn stable_at(epoch: u32, names: &[&str], anew: &[&str]) -> Arc<View> {
-    Arc::new(View::stable(epoch, topology(names, 3), &nonces(names, anew)).unwrap())
+pub(super) fn stable_at(epoch: u32, names: &[&str], replaced: &[&str]) -> Arc<View> {
+    Arc::new(View::stable(epoch, topology(names, 3), &nonces(names, replaced)).unwrap())
 }
 
-pub(super) fn stable_but(names: &[&str], anew: &[&str]) -> Arc<View> {
-    stable_at(9, names, anew)
+pub(super) fn stable_but(names: &[&str], replaced: &[&str]) -> Arc<View> {
+    stable_at(9, names, replaced)
 }
 
 pub(super) fn stable(names: &[&str]) -> Arc<View> {
     stable_but(names, &[])
 }
 
-pub(super) fn joint_at(epoch: u32, old: &[&str], new: &[&str], anew: &[&str]) -> Arc<View> {
+pub(super) fn joint_at(epoch: u32, old: &[&str], new: &[&str], replaced: &[&str]) -> Arc<View> {
     let all: Vec<&str> = ALL
         .into_iter()
         .filter(|name| old.contains(name) || new.contains(name))
         .collect();
     let (from, to) = (topology(old, 3), topology(new, 3));
-    Arc::new(View::joint(epoch, from, to, epoch, &nonces(&all, anew)).unwrap())
+    Arc::new(View::joint(epoch, from, to, epoch, &nonces(&all, replaced)).unwrap())
 }
 
-pub(super) fn joint_but(old: &[&str], new: &[&str], anew: &[&str]) -> Arc<View> {
-    joint_at(9, old, new, anew)
+pub(super) fn joint_but(old: &[&str], new: &[&str], replaced: &[&str]) -> Arc<View> {
+    joint_at(9, old, new, replaced)
 }
 
 pub(super) fn joint(old: &[&str], new: &[&str]) -> Arc<View> {

@@ -40,7 +40,7 @@ pub enum VoteOutlook {
     Votes,
     /// No majority has kept its data, and every member replies, so the cluster can be bootstrapped.
     /// This rolls back any change in progress.
-    StartsAnew,
+    NeedsBootstrap,
     /// No majority has kept its data, and the bootstrap must wait for these unresponsive members.
     Awaits(Vec<String>),
     /// No majority has kept its data, and the cluster may be running elsewhere. An operator must
@@ -111,7 +111,7 @@ pub fn vote_outlook<'s>(
         .map(Into::into)
         .collect();
     match silent.is_empty() {
-        true => VoteOutlook::StartsAnew,
+        true => VoteOutlook::NeedsBootstrap,
         false => VoteOutlook::Awaits(silent),
     }
 }
@@ -197,37 +197,37 @@ mod tests {
             (&one, "s", VoteOutlook::Votes),
             (&one, "-", VoteOutlook::Votes),
             (&one, "h", VoteOutlook::Votes),
-            (&one, "w", VoteOutlook::StartsAnew),
-            (&one, "x", VoteOutlook::StartsAnew),
-            (&one, "r", VoteOutlook::StartsAnew),
+            (&one, "w", VoteOutlook::NeedsBootstrap),
+            (&one, "x", VoteOutlook::NeedsBootstrap),
+            (&one, "r", VoteOutlook::NeedsBootstrap),
             (&one, "f", foreign("a")),
             (&three, "sss", VoteOutlook::Votes),
             (&three, "wss", VoteOutlook::Votes),
             // A node that only needs an ADOPT can still vote.
             (&three, "who", VoteOutlook::Votes),
             (&three, "w--", VoteOutlook::Votes),
-            (&three, "wws", VoteOutlook::StartsAnew),
-            (&three, "xro", VoteOutlook::StartsAnew),
-            (&three, "wxh", VoteOutlook::StartsAnew),
-            (&three, "www", VoteOutlook::StartsAnew),
+            (&three, "wws", VoteOutlook::NeedsBootstrap),
+            (&three, "xro", VoteOutlook::NeedsBootstrap),
+            (&three, "wxh", VoteOutlook::NeedsBootstrap),
+            (&three, "www", VoteOutlook::NeedsBootstrap),
             (&three, "ww-", awaits(&["c"])),
             (&three, "wwf", foreign("c")),
-            (&three, "lll", VoteOutlook::StartsAnew),
-            (&three, "wll", VoteOutlook::StartsAnew),
+            (&three, "lll", VoteOutlook::NeedsBootstrap),
+            (&three, "wll", VoteOutlook::NeedsBootstrap),
             (&three, "lls", foreign("a")),
             (&three, "llf", foreign("c")),
             (&five, "wwsss", VoteOutlook::Votes),
             (&five, "ww--s", VoteOutlook::Votes),
-            (&five, "wwxss", VoteOutlook::StartsAnew),
+            (&five, "wwxss", VoteOutlook::NeedsBootstrap),
             (&five, "wwx-s", awaits(&["d"])),
             (&five, "wwx--", awaits(&["d", "e"])),
             // a, b and c decide; d only joins.
             (&moving, "sswx", VoteOutlook::Votes),
-            (&moving, "wwss", VoteOutlook::StartsAnew),
-            (&moving, "wwws", VoteOutlook::StartsAnew),
+            (&moving, "wwss", VoteOutlook::NeedsBootstrap),
+            (&moving, "wwws", VoteOutlook::NeedsBootstrap),
             (&moving, "wws-", awaits(&["d"])),
             (&moving, "www-", awaits(&["d"])),
-            (&moving, "wxrw", VoteOutlook::StartsAnew),
+            (&moving, "wxrw", VoteOutlook::NeedsBootstrap),
         ];
         for (view, requests, expected) in cases {
             let seen = seen(view, requests);

@@ -149,7 +149,7 @@ pub(crate) struct Core {
     pub(crate) tasks: Vec<Task>,
     pub(crate) is_healed: bool,
     /// Some node has begun to serve another view.
-    pub(crate) is_served_anew: bool,
+    pub(crate) is_served_again: bool,
     /// Until when a vote on a stable view may be in progress.
     pub(crate) voting_until: Time,
     /// Keys that were acquired at the end.
@@ -183,7 +183,7 @@ impl Core {
             mutant,
             tasks: Vec::new(),
             is_healed: false,
-            is_served_anew: false,
+            is_served_again: false,
             voting_until: 0,
             swept: 0,
             landed: BTreeMap::new(),

@@ -123,7 +123,7 @@ impl Core {
                     server.has_accepted = false;
                 }
                 if let (true, Some(view)) = (after != before, after) {
-                    self.is_served_anew = true;
+                    self.is_served_again = true;
                     self.note(Action::Decided(view));
                 }
             }

@@ -93,7 +93,7 @@ impl World {
             Event::Heal => self.heal(),
             Event::Check => self.check(),
         }
-        if std::mem::take(&mut self.core.is_served_anew) {
+        if std::mem::take(&mut self.core.is_served_again) {
             self.look_at_leases();
         }
         for task in std::mem::take(&mut self.core.tasks) {

@@ -368,7 +368,7 @@ impl ClusterSnapshot<'_> {
     /// bootstrap brings the cluster back.
     pub(crate) fn has_lost_majority(&self) -> bool {
         let outlook = |view| vote_outlook(view, |name| self.status(name));
-        self.view.as_ref().map(outlook) == Some(VoteOutlook::StartsAnew)
+        self.view.as_ref().map(outlook) == Some(VoteOutlook::NeedsBootstrap)
     }
 
     /// Returns an earlier node in the list that is the same server.

@@ -164,7 +164,7 @@ impl Lease {
             // A pending reply, or a task that awaits the lease's end, still has a reference.
             self = Arc::new(self.copy());
         }
-        let begin_anew = |own: &mut Self| {
+        let restart = |own: &mut Self| {
             let lasts_until = own.retained.as_ref()?.lasts_until;
             let lease_state = &mut own.state.get_mut().lease_state;
             // Readers that join the first one also need their full TTL.
@@ -175,7 +175,7 @@ impl Lease {
             own.sharing = Sharing::taken_over(next.is_reader);
             Some(fence)
         };
-        let Some(fence) = Arc::get_mut(&mut self).and_then(begin_anew) else {
+        let Some(fence) = Arc::get_mut(&mut self).and_then(restart) else {
             // The lease has no fencing token left, or too little time (I2).
             return Err(self);
         };
