@@ -57,7 +57,7 @@ impl NodeObservation {
     /// Returns true if the restart of a sealed node has hidden no step of its clock:
     /// its server has not restarted, or this process has watched the clock since before the seal
     /// and has never seen a step (M9).
-    pub(super) fn has_spanned_restart(&self) -> bool {
+    pub(super) fn rules_out_clock_step(&self) -> bool {
         let incarnation = self.status.as_ref().map(|status| &status.incarnation);
         let has_run_on = incarnation.is_some() && incarnation == self.sealed_incarnation.as_ref();
         let watch = self.watched_since.zip(self.served_at);

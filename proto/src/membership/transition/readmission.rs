@@ -131,7 +131,7 @@ impl Transition {
             return Some(ReadmissionStep::Exclude);
         }
         // M8, M9: a sealed server that is back has lost no entry, unless its clock was stepped.
-        if !is_sealed(nonce) && observation.has_spanned_restart() {
+        if !is_sealed(nonce) && observation.rules_out_clock_step() {
             return Some(ReadmissionStep::Admit(Some(*since)));
         }
         let due = if is_sealed(nonce) {
