@@ -14,7 +14,7 @@ use crate::cluster::nodes::NodeHandle;
 use crate::cluster::snapshot::{ClusterSnapshot, STEP_TIMEOUT, send_all};
 use crate::node::ReplyTo;
 use crate::proto::membership::placeholder::is_exclusion;
-use crate::proto::membership::seal::is_unbroken;
+use crate::proto::membership::seal::same_lineage;
 use crate::proto::membership::topology::TopologyError;
 use crate::proto::membership::transition::{Action, Transition, adopt, adopt_under};
 use crate::proto::membership::view::View;
@@ -95,7 +95,7 @@ pub(crate) fn log(view: &View, next: &Action) {
     for (name, request) in requests {
         let is_whole = |nonce| {
             view.index_of(name)
-                .is_some_and(|node| is_unbroken(nonce, view.nonce(node)))
+                .is_some_and(|node| same_lineage(nonce, view.nonce(node)))
         };
         match request {
             Request::Quarantine { nonce, .. } if is_whole(nonce) => events::whole(name),

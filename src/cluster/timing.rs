@@ -12,7 +12,7 @@ use crate::clock;
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::proto::membership::loss_waits::waits_after_loss;
 use crate::proto::membership::placeholder::is_exclusion;
-use crate::proto::membership::seal::is_unbroken;
+use crate::proto::membership::seal::same_lineage;
 use crate::proto::membership::transition::Transition;
 use crate::proto::membership::view::View;
 use crate::proto::time::Instant;
@@ -57,7 +57,7 @@ pub(crate) fn proposal_jitter(view: &View, next: &View) -> Duration {
         let node = NodeIndex::new(index as u16);
         let after = next.index_of(&view.member(node).name);
         let (before, after) = (view.nonce(node), after.map(|after| next.nonce(after)));
-        after.is_some_and(|after| after != before && is_unbroken(after, before))
+        after.is_some_and(|after| after != before && same_lineage(after, before))
     };
     if !waits_after_loss(view) || is_exclusion(next) || (0..view.len()).any(is_sealed) {
         MAX_URGENT_PROPOSAL_DELAY

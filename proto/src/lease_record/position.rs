@@ -8,7 +8,7 @@ use std::sync::Arc;
 use ringlock_ring::NodeIndex;
 
 use crate::lease::Key;
-use crate::membership::seal::is_unbroken;
+use crate::membership::seal::same_lineage;
 use crate::membership::view::View;
 use crate::operation::known::Known;
 use crate::quorum::{Placement, VoterSet};
@@ -21,7 +21,7 @@ pub trait ViewHandle {
     /// Returns true if `node` is the same node as `other` in the view `there`, with no data loss in
     /// between. A new nonce makes it a different node, unless the node was sealed (M8).
     fn is_same_node(&self, node: NodeIndex, there: &Self, other: NodeIndex) -> bool {
-        is_unbroken(self.view().nonce(node), there.view().nonce(other))
+        same_lineage(self.view().nonce(node), there.view().nonce(other))
     }
 }
 

@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::membership::placeholder::{min_record_epoch, replaces};
 use crate::membership::quarantine_record::QuarantineRecord;
-use crate::membership::seal::is_unbroken;
+use crate::membership::seal::same_lineage;
 use crate::membership::topology::TopologyError;
 use crate::membership::view::View;
 use crate::node::message::{NodeState, NodeStatus, ViewId};
@@ -24,7 +24,7 @@ pub fn is_listed(view: &View, node: NodeIndex, status: &NodeStatus) -> bool {
 pub fn identifies(view: &View, node: NodeIndex, status: &NodeStatus) -> bool {
     let listed = view.nonce(node);
     let nonce = status.nonce.as_deref();
-    nonce.is_some_and(|nonce| is_unbroken(nonce, listed) || replaces(listed, nonce))
+    nonce.is_some_and(|nonce| same_lineage(nonce, listed) || replaces(listed, nonce))
         || QuarantineRecord::from_status(status).is_some_and(|it| is_current(view, node, it))
 }
 

@@ -62,7 +62,7 @@ pub fn has_all_entries(nonce: &str, listed: &str) -> bool {
 }
 
 /// Returns true if a node that was a member under both nonces has kept its entries in between.
-pub fn is_unbroken(one: &str, other: &str) -> bool {
+pub fn same_lineage(one: &str, other: &str) -> bool {
     let follows = |nonce: &str, before: &str| {
         let mut earlier = nonce.rsplit(THEN).skip(1);
         earlier.any(|earlier| earlier == latest(before))
@@ -89,13 +89,13 @@ mod tests {
         assert!(is_sealed(&sealed) && has_all_entries(&sealed, "a"));
         let back = unsealed(&sealed, "b");
         assert!(!is_sealed(&back) && has_all_entries(&back, "a"));
-        assert!(is_unbroken("a", &back) && is_unbroken(&back, "a"));
+        assert!(same_lineage("a", &back) && same_lineage(&back, "a"));
         // The view lists `back` now: neither copy counts any more.
         let again = unsealed(&sealed, "c");
         for copy in [&*sealed, &*back, &*again, "a", "x"] {
             assert!(!has_all_entries(copy, &back), "{copy}");
         }
-        assert!(!is_unbroken(&again, &back));
+        assert!(!same_lineage(&again, &back));
     }
 
     #[test]
@@ -110,7 +110,7 @@ mod tests {
             nonce = unsealed(&sealed, &fresh);
             line.push(Nonce::clone(&nonce));
         }
-        let unbroken = |known: &&Nonce| is_unbroken(known, &nonce);
+        let unbroken = |known: &&Nonce| same_lineage(known, &nonce);
         assert_eq!(line.iter().filter(unbroken).count(), 1 + MAX_LINEAGE_LEN);
     }
 }
