@@ -14,7 +14,7 @@
 use crate::node::message::{Ballot, Nonce};
 
 /// Separates the successive nonces of a node, oldest first.
-const THEN: char = '>';
+const LINEAGE_SEPARATOR: char = '>';
 
 /// The suffix of a sealed node's nonce.
 const SEALED: &str = "-sealed";
@@ -25,16 +25,16 @@ const MAX_LINEAGE_LEN: usize = 3;
 
 /// Returns the nonce that seals a node whose nonce is `own`. `fresh` must never have been used.
 pub fn sealed(own: &str, fresh: &str) -> Nonce {
-    let mut line: Vec<&str> = own.rsplit(THEN).take(MAX_LINEAGE_LEN).collect();
+    let mut line: Vec<&str> = own.rsplit(LINEAGE_SEPARATOR).take(MAX_LINEAGE_LEN).collect();
     line.reverse();
-    format!("{}{THEN}{fresh}{SEALED}", line.join(">")).into()
+    format!("{}{LINEAGE_SEPARATOR}{fresh}{SEALED}", line.join(">")).into()
 }
 
 /// Returns the next nonce for a node that has served nothing under `own` and [has all its
 /// entries](has_all_entries).
 pub fn unsealed(own: &str, fresh: &str) -> Nonce {
-    match own.rsplit_once(THEN) {
-        Some((before, _)) => format!("{before}{THEN}{fresh}").into(),
+    match own.rsplit_once(LINEAGE_SEPARATOR) {
+        Some((before, _)) => format!("{before}{LINEAGE_SEPARATOR}{fresh}").into(),
         None => fresh.into(),
     }
 }
@@ -52,19 +52,19 @@ pub fn seal_ballot(nonce: &str) -> Option<Ballot> {
 
 /// Returns true if the nonce names an earlier one.
 pub fn has_lineage(nonce: &str) -> bool {
-    nonce.contains(THEN)
+    nonce.contains(LINEAGE_SEPARATOR)
 }
 
 /// Returns true if a non-serving node with `nonce` has every entry that it created as a member
 /// under `listed`.
 pub fn has_all_entries(nonce: &str, listed: &str) -> bool {
-    nonce.rsplit(THEN).nth(1) == Some(latest(listed))
+    nonce.rsplit(LINEAGE_SEPARATOR).nth(1) == Some(latest(listed))
 }
 
 /// Returns true if a node that was a member under both nonces has kept its entries in between.
 pub fn same_lineage(one: &str, other: &str) -> bool {
     let follows = |nonce: &str, before: &str| {
-        let mut earlier = nonce.rsplit(THEN).skip(1);
+        let mut earlier = nonce.rsplit(LINEAGE_SEPARATOR).skip(1);
         earlier.any(|earlier| earlier == latest(before))
     };
     one == other || follows(one, other) || follows(other, one)
@@ -72,11 +72,11 @@ pub fn same_lineage(one: &str, other: &str) -> bool {
 
 /// Returns the earliest nonce that `nonce` names, or `nonce` itself.
 pub(super) fn oldest(nonce: &str) -> &str {
-    nonce.split(THEN).next().unwrap_or(nonce)
+    nonce.split(LINEAGE_SEPARATOR).next().unwrap_or(nonce)
 }
 
 fn latest(nonce: &str) -> &str {
-    nonce.rsplit(THEN).next().unwrap_or(nonce)
+    nonce.rsplit(LINEAGE_SEPARATOR).next().unwrap_or(nonce)
 }
 
 #[cfg(test)]
