@@ -19,7 +19,7 @@ pub struct Shortfall {
     /// The configured nodes that those changes add.
     newcomers: Vec<String>,
     /// The subset of `newcomers` that is unreachable.
-    away: Vec<String>,
+    unreachable: Vec<String>,
     /// The settings that would make the configuration match the cluster.
     served: Vec<String>,
 }
@@ -32,7 +32,7 @@ impl Shortfall {
             lacks: Vec::new(),
             changes: Vec::new(),
             newcomers: Vec::new(),
-            away: Vec::new(),
+            unreachable: Vec::new(),
             served: Vec::new(),
         };
         found.compare_replicas(served, configured);
@@ -122,7 +122,7 @@ impl Shortfall {
     #[must_use]
     pub fn without(mut self, silent: impl Fn(&str) -> bool) -> Self {
         let away = self.newcomers.iter().filter(|name| silent(name));
-        self.away = away.cloned().collect();
+        self.unreachable = away.cloned().collect();
         self
     }
 
@@ -130,14 +130,14 @@ impl Shortfall {
     /// because the configuration may be the outdated one.
     pub fn remedy(&self) -> String {
         let (changes, served) = (self.changes.join(" --and "), self.served.join(", "));
-        if self.away.is_empty() {
+        if self.unreachable.is_empty() {
             return format!(
                 "run `ringlock plan --out plan.json {changes}`, then `ringlock apply plan.json`; \
                  or, if the configuration is older than the cluster's last change, update it to: \
                  {served}"
             );
         }
-        let away = self.away.join(", ");
+        let away = self.unreachable.join(", ");
         format!(
             "the cluster does not have {away}, which must be reachable to add replicas: start \
              the missing servers; or, if the configuration is older than the cluster's last \
