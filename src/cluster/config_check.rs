@@ -92,7 +92,7 @@ pub(crate) async fn compare(
         return Ok(());
     };
     let asked = ClusterSnapshot::poll_all(seeds).await;
-    let shortfall = shortfall.without(|name| asked.status(name).is_none());
+    let shortfall = shortfall.with_unreachable(|name| asked.status(name).is_none());
     Err(Error::LessSafe {
         serving: view.id(),
         differences: shortfall.to_string(),

@@ -120,7 +120,7 @@ impl Shortfall {
 
     /// Records which nodes are unreachable and therefore cannot join.
     #[must_use]
-    pub fn without(mut self, silent: impl Fn(&str) -> bool) -> Self {
+    pub fn with_unreachable(mut self, silent: impl Fn(&str) -> bool) -> Self {
         let away = self.newcomers.iter().filter(|name| silent(name));
         self.unreachable = away.cloned().collect();
         self
@@ -353,7 +353,7 @@ mod tests {
     fn nodes_that_are_away_are_not_to_be_added() {
         let (served, configured) = (with(&["c"], 1, &[]), with(&["a", "b", "c"], 3, &[]));
         let found = Shortfall::between(&served, &configured).unwrap();
-        let found = found.without(|name| name != "b");
+        let found = found.with_unreachable(|name| name != "b");
         let remedy = found.remedy();
         assert!(!remedy.contains('`'), "no command helps: {remedy}");
         assert!(

@@ -57,6 +57,6 @@ impl ClusterSnapshot<'_> {
             }
         }
         let found = Shortfall::between(view.next().unwrap_or(view.topology()), &configured)?;
-        Some(found.without(|name| self.status(name).is_none()))
+        Some(found.with_unreachable(|name| self.status(name).is_none()))
     }
 }
