@@ -13,7 +13,7 @@ use crate::quorum::majority;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shortfall {
     /// The deficiencies, each as a sentence without a final period.
-    lacks: Vec<String>,
+    deficiencies: Vec<String>,
     /// The changes that fix them, as arguments of `ringlock plan`.
     changes: Vec<String>,
     /// The configured nodes that those changes add.
@@ -29,7 +29,7 @@ impl Shortfall {
     /// every key.
     pub fn between(served: &Topology, configured: &Topology) -> Option<Self> {
         let mut found = Self {
-            lacks: Vec::new(),
+            deficiencies: Vec::new(),
             changes: Vec::new(),
             newcomers: Vec::new(),
             unreachable: Vec::new(),
@@ -37,16 +37,16 @@ impl Shortfall {
         };
         found.compare_replicas(served, configured);
         // A key with one replica has nothing that zones and hosts could keep apart.
-        let lacks_replicas = !found.lacks.is_empty();
+        let lacks_replicas = !found.deficiencies.is_empty();
         if configured.has_quorums() {
             found.compare_labels(served, configured);
         }
         // A label that only has another name costs no safety. Where replicas are lacking, the
         // labels are part of the remedy, because they decide where the new replicas go.
-        if !lacks_replicas && !found.lacks.is_empty() {
-            found.lacks.insert(0, find_crowding(served, configured)?);
+        if !lacks_replicas && !found.deficiencies.is_empty() {
+            found.deficiencies.insert(0, find_crowding(served, configured)?);
         }
-        (!found.lacks.is_empty()).then_some(found)
+        (!found.deficiencies.is_empty()).then_some(found)
     }
 
     fn compare_replicas(&mut self, served: &Topology, configured: &Topology) {
@@ -74,7 +74,7 @@ impl Shortfall {
                 ),
                 None => ("keys".into(), String::new()),
             };
-            self.lacks
+            self.deficiencies
                 .push(format!("{keys} have {has} of {wants} configured replicas"));
             self.changes.push(format!("replicas {wants}{option}"));
             let of = prefix.map_or_else(String::new, |prefix| format!(" for {prefix:?}"));
@@ -106,7 +106,7 @@ impl Shortfall {
                     Some(served) => format!("{served:?}"),
                     None => "none".into(),
                 };
-                self.lacks.push(format!(
+                self.deficiencies.push(format!(
                     "the {label} of node {name} is {served} in the cluster but {wanted:?} in the configuration"
                 ));
                 options += &format!(" {}", shell_word(&format!("--{label}={wanted}")));
@@ -193,7 +193,7 @@ impl Topology {
 
 impl fmt::Display for Shortfall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.lacks.join("; "))
+        f.write_str(&self.deficiencies.join("; "))
     }
 }
 
