@@ -8,7 +8,7 @@ use crate::node::message::ViewId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum TransitionStop {
     /// This view shows that the change was rolled back or its plan was invalidated.
-    TakenBack(ViewId),
+    RolledBack(ViewId),
     /// The change may have been rolled back by a view that the coordinator missed.
     Unseen,
 }
@@ -24,7 +24,7 @@ impl TransitionStop {
         if known.topology() != from || newer.topology() != from || from == to {
             return None;
         }
-        let taken_back = Some(Self::TakenBack(newer.id()));
+        let taken_back = Some(Self::RolledBack(newer.id()));
         match (known.next(), newer.next()) {
             (Some(next), None) if next == to => taken_back,
             (Some(next), Some(other)) if next == to && other == to => {
@@ -39,7 +39,7 @@ impl TransitionStop {
     /// Returns the view that proves the rollback, if there is one.
     pub(crate) fn rolled_back_by(self) -> Option<ViewId> {
         match self {
-            Self::TakenBack(view) => Some(view),
+            Self::RolledBack(view) => Some(view),
             Self::Unseen => None,
         }
     }
