@@ -9,7 +9,7 @@ use crate::lease::{Key, MAX_KEY_BYTES, Token};
 use crate::confusables::is_unseen;
 
 /// The prefix of a serialized lease, including the format version.
-const BEGINNING: &str = "ringlock-lease:1:";
+const PREFIX: &str = "ringlock-lease:1:";
 
 /// The maximum length of a serialized lease in bytes. Fits the longest key and token in hex.
 const MAX_TEXT: usize = 4096;
@@ -43,7 +43,7 @@ impl fmt::Display for HandedOver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (key, token) = (hex(self.key.as_bytes()), hex(&self.token.stored()));
         let content = format!("{key}:{token}");
-        write!(f, "{BEGINNING}{content}:{:016x}", check(&content))
+        write!(f, "{PREFIX}{content}:{:016x}", check(&content))
     }
 }
 
@@ -54,7 +54,7 @@ impl FromStr for HandedOver {
         use HandedOverError::{Form, Malformed};
         // Files and pipes often add a trailing newline.
         let text = text.trim_matches(is_unseen);
-        let Some(rest) = text.strip_prefix(BEGINNING) else {
+        let Some(rest) = text.strip_prefix(PREFIX) else {
             let is_ours = text.starts_with("ringlock-lease:");
             return Err(if is_ours { Form } else { Malformed });
         };
@@ -146,7 +146,7 @@ mod tests {
         let long = "0".repeat(MAX_TEXT);
         let malformed = Err(HandedOverError::Malformed);
         assert_eq!(
-            format!("{BEGINNING}{long}").parse::<HandedOver>(),
+            format!("{PREFIX}{long}").parse::<HandedOver>(),
             malformed
         );
     }

@@ -378,7 +378,7 @@ impl Layout {
         let is_bad = |limit: &&PermitLimit| !(1..=MAX_PERMITS).contains(&limit.permits);
         if let Some(limit) = topology.permits.iter().find(is_bad) {
             return Err(TopologyError::Permits {
-                prefix: beginning(&limit.prefix),
+                prefix: truncate_for_error(&limit.prefix),
                 permits: limit.permits,
             });
         }
@@ -423,11 +423,11 @@ pub(crate) struct RingPosition {
 fn first_bad<'t>(mut prefixes: impl Iterator<Item = &'t str>) -> Option<String> {
     let mut known = BTreeSet::new();
     let is_bad = |prefix: &str| prefix.is_empty() || prefix.len() > MAX_KEY_BYTES;
-    prefixes.find_map(|prefix| (is_bad(prefix) || !known.insert(prefix)).then(|| beginning(prefix)))
+    prefixes.find_map(|prefix| (is_bad(prefix) || !known.insert(prefix)).then(|| truncate_for_error(prefix)))
 }
 
 /// Truncates `text` for quoting in an error.
-fn beginning(text: &str) -> String {
+fn truncate_for_error(text: &str) -> String {
     text.chars().take(64).collect()
 }
 
@@ -458,7 +458,7 @@ fn check_texts(topology: &Topology) -> Result<(), TopologyError> {
     match texts.find(|(_, text)| is_unfit(text)) {
         Some((what, text)) => Err(TopologyError::Text {
             what,
-            text: beginning(&text),
+            text: truncate_for_error(&text),
         }),
         None => Ok(()),
     }
