@@ -368,11 +368,11 @@ impl Layout {
             .overrides
             .iter()
             .map(|exception| &*exception.prefix);
-        if let Some(prefix) = first_bad(prefixes) {
+        if let Some(prefix) = first_invalid_prefix(prefixes) {
             return Err(TopologyError::Prefix { prefix });
         }
         let prefixes = topology.permits.iter().map(|limit| &*limit.prefix);
-        if let Some(prefix) = first_bad(prefixes) {
+        if let Some(prefix) = first_invalid_prefix(prefixes) {
             return Err(TopologyError::PermitPrefix { prefix });
         }
         let is_bad = |limit: &&PermitLimit| !(1..=MAX_PERMITS).contains(&limit.permits);
@@ -420,7 +420,7 @@ pub(crate) struct RingPosition {
 }
 
 /// Returns the first prefix that is empty, longer than any key, or the same as one before it.
-fn first_bad<'t>(mut prefixes: impl Iterator<Item = &'t str>) -> Option<String> {
+fn first_invalid_prefix<'t>(mut prefixes: impl Iterator<Item = &'t str>) -> Option<String> {
     let mut known = BTreeSet::new();
     let is_bad = |prefix: &str| prefix.is_empty() || prefix.len() > MAX_KEY_BYTES;
     prefixes.find_map(|prefix| (is_bad(prefix) || !known.insert(prefix)).then(|| truncate_for_error(prefix)))
