@@ -27,8 +27,8 @@ pub(crate) struct Limits {
 impl Limits {
     /// Returns when to stop waiting for nodes, unless the node timeout comes first.
     pub(crate) fn answer_by(&self) -> Option<Instant> {
-        let least = self.started + MIN_ATTEMPT_TIMEOUT;
-        self.deadline.map(|deadline| deadline.max(least))
+        let min = self.started + MIN_ATTEMPT_TIMEOUT;
+        self.deadline.map(|deadline| deadline.max(min))
     }
 
     /// Returns the call's final error, given the number of attempts and the `last` error.

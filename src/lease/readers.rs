@@ -126,13 +126,13 @@ impl SharedKey {
             let has_waited = terms.called_at <= granted_at;
             // A lease capped at `max_ttl` has no extra time for joining, so readers that waited for
             // the grant accept a shorter TTL.
-            let least = match has_waited {
+            let min = match has_waited {
                 true => terms.ttl.get() - terms.ttl.get() / JOIN_WINDOW_DIVISOR,
                 false => terms.ttl.get(),
             };
             let lasts = match (terms.kept_until, keep_alive) {
                 (Some(until), Some(kept)) => kept.until >= until,
-                (None, None) => valid_until >= end_of(now, least),
+                (None, None) => valid_until >= end_of(now, min),
                 _ => false,
             };
             let is_open =

@@ -171,8 +171,8 @@ impl Retained {
     /// retained.
     pub(crate) fn streak_after_reuse(&self) -> Option<Streak> {
         let is_recalled = self.is_recalled();
-        let least = if is_recalled { MIN_HOLDERS_PER_RECALL } else { 2 };
-        let is_due = self.holders.load(Ordering::Relaxed) >= least;
+        let min = if is_recalled { MIN_HOLDERS_PER_RECALL } else { 2 };
+        let is_due = self.holders.load(Ordering::Relaxed) >= min;
         let rtt = Duration::from_micros(self.rtt.load(Ordering::Relaxed).into());
         is_due.then(|| Streak::retained(rtt, self.pauses.load(Ordering::Relaxed), is_recalled))
     }

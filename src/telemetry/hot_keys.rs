@@ -110,10 +110,10 @@ impl Sketch {
         }
         let mut excess = 0;
         if self.0.len() >= MAX_KEYS {
-            let least = self.0.iter().min_by_key(|(_, tally)| tally.times);
-            let least = least.map(|(key, tally)| (key.clone(), tally.times));
-            if let Some((least, times)) = least {
-                self.0.remove(&least);
+            let min = self.0.iter().min_by_key(|(_, tally)| tally.times);
+            let min = min.map(|(key, tally)| (key.clone(), tally.times));
+            if let Some((min, times)) = min {
+                self.0.remove(&min);
                 excess = times;
             }
         }

@@ -75,12 +75,12 @@ impl Reserve {
     /// Sets the release time for a lease that was granted at `granted_at` and ended at `now`
     /// because of `loss`.
     pub(super) fn begin(&mut self, granted_at: Instant, loss: Loss, now: Instant) {
-        let least = granted_at + self.at_least;
+        let min = granted_at + self.at_least;
         let until = match loss {
-            Loss::Expired | Loss::MaxHold | Loss::Shutdown => least.max(now + self.grace),
+            Loss::Expired | Loss::MaxHold | Loss::Shutdown => min.max(now + self.grace),
             // The entries now belong to the process that adopts the lease.
             Loss::HandedOver => now,
-            _ => least,
+            _ => min,
         };
         self.until = (now < until).then_some(until);
     }

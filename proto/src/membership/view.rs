@@ -339,7 +339,7 @@ impl View {
     /// Returns the maximum TTL that may be granted. A joint view uses the shorter of its two
     /// limits, so that a wait based on either topology covers every lease (V4).
     pub fn max_ttl(&self) -> Duration {
-        self.least(Topology::max_ttl)
+        self.min_over_topologies(Topology::max_ttl)
     }
 
     /// Returns true if shared leases are allowed. In a joint view, both topologies must allow them.
@@ -350,7 +350,7 @@ impl View {
     /// Returns how long a confirmation of the view is valid; in a joint view, the shorter of both
     /// values.
     pub fn view_lease(&self) -> Duration {
-        self.least(Topology::view_lease)
+        self.min_over_topologies(Topology::view_lease)
     }
 
     /// Returns true if any key has several replicas in either topology.
@@ -370,7 +370,7 @@ impl View {
         self.most(Topology::view_lease)
     }
 
-    fn least(&self, of: impl Fn(&Topology) -> Duration) -> Duration {
+    fn min_over_topologies(&self, of: impl Fn(&Topology) -> Duration) -> Duration {
         let old = of(self.topology());
         self.next().map_or(old, |next| of(next).min(old))
     }

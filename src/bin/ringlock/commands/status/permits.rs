@@ -66,9 +66,9 @@ pub(super) fn human(semaphore: &Semaphore) -> String {
         permits,
         is_cut_short,
     } = semaphore;
-    let least = if *is_cut_short { "at least " } else { "" };
+    let min = if *is_cut_short { "at least " } else { "" };
     match permits {
-        Some(permits) => format!("permits of {key}: {least}{in_use} of {permits} in use"),
-        None => format!("permits of {key}: {least}{in_use} in use, and no more are granted"),
+        Some(permits) => format!("permits of {key}: {min}{in_use} of {permits} in use"),
+        None => format!("permits of {key}: {min}{in_use} in use, and no more are granted"),
     }
 }
