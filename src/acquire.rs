@@ -471,8 +471,8 @@ fn clean_note(note: &str) -> Option<Arc<str>> {
     truncate(note.replace(char::is_control, " "), MAX_NOTE_BYTES)
 }
 
-fn truncate(mut text: String, most: usize) -> Option<Arc<str>> {
-    while text.len() > most {
+fn truncate(mut text: String, max: usize) -> Option<Arc<str>> {
+    while text.len() > max {
         text.pop();
     }
     (!text.is_empty()).then(|| text.into())

@@ -225,7 +225,7 @@ impl RouterConfig {
     pub(crate) fn local_handoffs(&self) -> u32 {
         let (own, former) = (self.max_local_handoffs, self.hand_overs);
         match own.max(former) {
-            most if most > MAX_LOCAL_HANDOFFS => most,
+            max if max > MAX_LOCAL_HANDOFFS => max,
             _ => own.min(former),
         }
     }

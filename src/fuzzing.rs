@@ -150,7 +150,7 @@ fn view(bytes: &[u8]) {
 /// Returns true if a document describes a ring too large to be worth building here. The ring's own
 /// tests cover the size limit.
 fn is_large(text: &str) -> bool {
-    let most = |name: &str| {
+    let max = |name: &str| {
         let values = text.split(name).skip(1).map(|rest| {
             let digits = rest.trim_start_matches(|char: char| !char.is_ascii_digit());
             let end = digits.find(|char: char| !char.is_ascii_digit());
@@ -160,7 +160,7 @@ fn is_large(text: &str) -> bool {
         });
         values.max().unwrap_or(1)
     };
-    most("vnodes").saturating_mul(most("weight")) > MAX_POINTS
+    max("vnodes").saturating_mul(max("weight")) > MAX_POINTS
 }
 
 /// Fuzzes the parsing of plan files.

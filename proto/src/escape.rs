@@ -2,16 +2,16 @@
 
 use std::fmt::Write;
 
-/// Returns `text` for display, truncated with an ellipsis once the output reaches `most` bytes.
+/// Returns `text` for display, truncated with an ellipsis once the output reaches `max` bytes.
 ///
 /// Escapes the characters that a terminal or log would interpret: control characters, escape
 /// sequences and bidirectional marks.
-pub fn for_display(text: &[u8], most: usize) -> String {
+pub fn for_display(text: &[u8], max: usize) -> String {
     // Each input byte that is shown produces at least one byte of output.
-    let cut = &text[..text.len().min(most.saturating_add(1))];
+    let cut = &text[..text.len().min(max.saturating_add(1))];
     let mut out = String::new();
     for char in String::from_utf8_lossy(cut).chars() {
-        if out.len() >= most {
+        if out.len() >= max {
             out.push('…');
             break;
         }

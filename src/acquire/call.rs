@@ -282,12 +282,12 @@ impl AcquireCall<'_> {
     /// of consecutive grants. The pause is the fallback for the FIFO queue.
     pub(super) fn pause(&self, turn: &mut Turn) -> Option<Duration> {
         let leases = &self.call.leases;
-        let most = leases.defaults.max_local_handoffs;
+        let max = leases.defaults.max_local_handoffs;
         let ticket = turn.as_mut()?;
-        if !ticket.streak.is_due(most) {
+        if !ticket.streak.is_due(max) {
             return None;
         }
-        let pause = ticket.streak.pause(&leases.nodes(), self.key, most)?;
+        let pause = ticket.streak.pause(&leases.nodes(), self.key, max)?;
         ticket.pauses();
         Some(pause)
     }
@@ -420,7 +420,7 @@ impl AcquireCall<'_> {
         let is_late = deadline.is_some_and(|deadline| clock::now() >= deadline);
         let is_last = retry
             .max_attempts()
-            .is_some_and(|most| attempts >= most);
+            .is_some_and(|max| attempts >= max);
         if !is_late && !is_last {
             return Some(deadline);
         }

@@ -25,8 +25,8 @@ const MAX_IN_FLIGHT: usize = 1_024;
 
 fn check_count(given: usize) -> Result<(), Error> {
     if given > MAX_KEYS {
-        let most = MAX_KEYS;
-        return Err(Error::TooManyKeys { given, most });
+        let max = MAX_KEYS;
+        return Err(Error::TooManyKeys { given, most: max });
     }
     Ok(())
 }

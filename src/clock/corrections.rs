@@ -59,8 +59,8 @@ impl Corrections {
         };
         let sum = sum();
         let followed = last.map_or(sum, |last| {
-            let most = (now.saturating_sub(last.at) / SLEW_DIVISOR).cast_signed();
-            sum.clamp(last.followed - most, last.followed + most)
+            let max = (now.saturating_sub(last.at) / SLEW_DIVISOR).cast_signed();
+            sum.clamp(last.followed - max, last.followed + max)
         });
         *last = Some(Reading { at: now, followed });
         let withheld = (sum - followed).cast_unsigned();

@@ -43,10 +43,10 @@ impl RetainRules {
     /// Fails if a retention time plus the default TTL exceeds `max_ttl`.
     pub(crate) fn from_config(config: &Config) -> Result<Self, ConfigError> {
         let router = &config.router;
-        let most = router.max_ttl.saturating_sub(router.ttl);
+        let max = router.max_ttl.saturating_sub(router.ttl);
         let times = config.retain.iter().map(|rule| ("retain.time", rule.time));
         for (setting, time) in times.chain([("router.retain", router.retain)]) {
-            if time > most {
+            if time > max {
                 return Err(ConfigError::Setting {
                     setting,
                     value: format!("{time:?}"),

@@ -161,7 +161,7 @@ impl Streak {
     }
 
     fn pause_for(&mut self, interest: Interest, max_local_handoffs: u32) -> Option<Duration> {
-        let most = max_local_handoffs.max(1);
+        let max = max_local_handoffs.max(1);
         let doublings = self.pauses.min(MAX_DOUBLINGS);
         let twice = (2 * doublings).min(MAX_DOUBLINGS);
         let yield_time = yield_time(self.rtt());
@@ -173,7 +173,7 @@ impl Streak {
             }
             // Doubled, so that slower processes also have time for an attempt.
             Interest::Somebody => (2 * yield_time * (1 << twice)).min(MAX_YIELD_DELAY),
-            Interest::Unknown if u32::from(self.grants) < most << doublings => return None,
+            Interest::Unknown if u32::from(self.grants) < max << doublings => return None,
             Interest::Unknown => yield_time,
         };
         self.grants = 0;

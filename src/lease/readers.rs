@@ -179,7 +179,7 @@ impl SharedKey {
 impl Offer {
     /// Returns true if another reader may join: no writer of another process is known to wait. If
     /// the nodes cannot tell, only a limited number of readers may join.
-    fn is_open(&self, lease: &Lease, most: u32) -> bool {
+    fn is_open(&self, lease: &Lease, max: u32) -> bool {
         if lease.sharing.is_locally_shared() {
             // The lease is still exclusive, so a waiting process would have recalled it.
             return lease.may_be_idle();
@@ -187,7 +187,7 @@ impl Offer {
         match interest(&lease.view_nodes, &lease.key, <dyn Node>::intent) {
             Interest::Nobody => true,
             Interest::Somebody => false,
-            Interest::Unknown => self.joined.fetch_add(1, Ordering::Relaxed) < most.max(1),
+            Interest::Unknown => self.joined.fetch_add(1, Ordering::Relaxed) < max.max(1),
         }
     }
 }

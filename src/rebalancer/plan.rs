@@ -280,7 +280,7 @@ impl fmt::Display for Plan {
             [] => "none".to_owned(),
             names => names.join(", "),
         };
-        let (min, most) = self.duration();
+        let (min, max) = self.duration();
         writeln!(f, "from view  {}", self.parent)?;
         writeln!(f, "joining    {}", list(self.newcomers().collect()))?;
         writeln!(f, "leaving    {}", list(self.leavers().collect()))?;
@@ -336,7 +336,7 @@ impl fmt::Display for Plan {
             self.needs(),
             self.from.nodes.len()
         )?;
-        write!(f, "takes      {min:.1?} to {most:.1?}")
+        write!(f, "takes      {min:.1?} to {max:.1?}")
     }
 }
 

@@ -48,9 +48,9 @@ impl HolderText {
     /// Parses stored text and escapes it for display.
     pub(crate) fn from_stored(stored: &[u8]) -> Self {
         let mut parts = stored.splitn(2, |&byte| byte == NOTE_MARK as u8);
-        let mut part = |most: usize, most_shown| {
+        let mut part = |max: usize, most_shown| {
             let part = parts.next().unwrap_or_default();
-            for_display(&part[..part.len().min(most)], most_shown)
+            for_display(&part[..part.len().min(max)], most_shown)
         };
         let label = part(MAX_LABEL_BYTES, MAX_SHOWN_LABEL);
         Self(with_note(
@@ -91,9 +91,9 @@ fn truncate(text: Arc<str>) -> Option<Arc<str>> {
     }
     // A part is dropped if its limit falls inside a character. This is only a fallback, because
     // callers truncate their own text.
-    let part = |part: &str, most: usize| match part.len() <= most {
+    let part = |part: &str, max: usize| match part.len() <= max {
         true => Some(part.to_owned()),
-        false => part.get(..most).map(Into::into),
+        false => part.get(..max).map(Into::into),
     };
     let note = part(note, MAX_NOTE_BYTES).unwrap_or_default();
     with_note(part(label, MAX_LABEL_BYTES).as_deref(), &note)

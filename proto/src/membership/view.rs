@@ -361,13 +361,13 @@ impl View {
     /// Returns the longest `max_ttl` of the view's topologies. Waits use it to cover earlier leases
     /// (V4).
     pub fn longest_ttl(&self) -> Duration {
-        self.most(Topology::max_ttl)
+        self.max_over_topologies(Topology::max_ttl)
     }
 
     /// Returns the longest `view_lease` of the view's topologies. Waits use it to cover clients
     /// that rely on an earlier view (V4).
     pub fn longest_view_lease(&self) -> Duration {
-        self.most(Topology::view_lease)
+        self.max_over_topologies(Topology::view_lease)
     }
 
     fn min_over_topologies(&self, of: impl Fn(&Topology) -> Duration) -> Duration {
@@ -375,7 +375,7 @@ impl View {
         self.next().map_or(old, |next| of(next).min(old))
     }
 
-    fn most(&self, of: impl Fn(&Topology) -> Duration) -> Duration {
+    fn max_over_topologies(&self, of: impl Fn(&Topology) -> Duration) -> Duration {
         let old = of(self.topology());
         self.next().map_or(old, |next| of(next).max(old))
     }

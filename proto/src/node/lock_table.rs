@@ -508,8 +508,8 @@ mod tests {
     }
 
     fn ttl(secs: u64) -> Ttl {
-        let most = Duration::from_secs(3600);
-        Ttl::new(Duration::from_secs(secs), most).unwrap()
+        let max = Duration::from_secs(3600);
+        Ttl::new(Duration::from_secs(secs), max).unwrap()
     }
 
     fn key() -> Key {

@@ -247,8 +247,8 @@ impl AcquireAllCall {
             if granted == end {
                 break;
             }
-            let most = end.min(begun + width - under_way.len());
-            let open = (begun..most).filter(|&index| won[index].is_none());
+            let max = end.min(begun + width - under_way.len());
+            let open = (begun..max).filter(|&index| won[index].is_none());
             under_way.extend(open.map(|index| {
                 let acquire_call = calls[index];
                 async move {
@@ -256,7 +256,7 @@ impl AcquireAllCall {
                     (index, attempted.map(|won| acquire_call.call.guard(won)))
                 }
             }));
-            begun = begun.max(most);
+            begun = begun.max(max);
             match under_way.next().await {
                 Some((index, Ok(guard))) => {
                     if let Some(ticket) = turns[index].take() {

@@ -74,9 +74,9 @@ pub(crate) struct FollowedKeys {
 }
 
 impl FollowedKeys {
-    pub(crate) fn new(most: usize) -> Self {
+    pub(crate) fn new(max: usize) -> Self {
         Self {
-            most,
+            most: max,
             traces: BTreeMap::new(),
             total: 0,
             cursors: BTreeMap::new(),
@@ -123,12 +123,12 @@ impl FollowedKeys {
         if room == 0 {
             return;
         }
-        let most = room.div_ceil(snapshot.server_reports.len().max(1));
+        let max = room.div_ceil(snapshot.server_reports.len().max(1));
         let cursors = &self.cursors;
         let samples = snapshot.server_reports.iter_mut().map(async |report| {
             let seen = report.seen.as_mut().ok()?;
             let from = cursors.get(&report.name).cloned().unwrap_or_default();
-            let (keys, next) = seen.look.sample(from, most).await.ok()?;
+            let (keys, next) = seen.look.sample(from, max).await.ok()?;
             Some((report.name.clone(), keys, next))
         });
         let samples = join_all(samples).await;
@@ -137,7 +137,7 @@ impl FollowedKeys {
             let keys = keys
                 .into_iter()
                 .filter(|key| !self.traces.contains_key(key));
-            let new: Vec<Key> = keys.take(most.min(self.most - self.traces.len())).collect();
+            let new: Vec<Key> = keys.take(max.min(self.most - self.traces.len())).collect();
             self.total += new.len();
             self.traces
                 .extend(new.into_iter().map(|key| (key, Trace::default())));

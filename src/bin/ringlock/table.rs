@@ -62,13 +62,13 @@ impl Table {
         self.shortened(long).fit_whole(width)
     }
 
-    /// Returns a copy with long cells truncated to `most` characters.
-    fn shortened(&self, most: usize) -> Self {
+    /// Returns a copy with long cells truncated to `max` characters.
+    fn shortened(&self, max: usize) -> Self {
         let mut table = self.clone();
         for row in &mut table.rows {
             for (head, cell) in self.heads.iter().zip(row) {
                 if self.truncated_columns.contains(&&**head) {
-                    *cell = shortened(cell, most);
+                    *cell = shortened(cell, max);
                 }
             }
         }
@@ -102,7 +102,7 @@ impl Table {
             }
             let Some(name) = spare.next() else {
                 return match self.room_for_long(&shown, &widths, width) {
-                    Some(most) => self.shortened(most).fit_whole(width),
+                    Some(max) => self.shortened(max).fit_whole(width),
                     None => self.paragraphs(width),
                 };
             };
@@ -119,9 +119,9 @@ impl Table {
             columns.partition(|(column, _)| self.truncated_columns.contains(&&*self.heads[**column]));
         let others: usize = others.iter().map(|(_, width)| *width + GAP.len()).sum();
         let room = width.checked_sub(others)?.checked_div(long.len())?;
-        let most = room.checked_sub(GAP.len())?;
-        let is_longer = long.iter().any(|(_, width)| **width > most);
-        (most >= MIN_TRUNCATED_WIDTH && is_longer).then_some(most)
+        let max = room.checked_sub(GAP.len())?;
+        let is_longer = long.iter().any(|(_, width)| **width > max);
+        (max >= MIN_TRUNCATED_WIDTH && is_longer).then_some(max)
     }
 
     fn width_of(&self, column: usize) -> usize {

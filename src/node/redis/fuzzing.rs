@@ -45,9 +45,9 @@ impl<'a> Bytes<'a> {
         first
     }
 
-    /// From 1 to `most` bytes, as the first byte determines; fewer at the end.
-    pub(crate) fn some(&mut self, most: usize) -> &'a [u8] {
-        let len = 1 + usize::from(self.byte()) % most;
+    /// From 1 to `max` bytes, as the first byte determines; fewer at the end.
+    pub(crate) fn some(&mut self, max: usize) -> &'a [u8] {
+        let len = 1 + usize::from(self.byte()) % max;
         let (some, rest) = self.0.split_at(len.min(self.0.len()));
         self.0 = rest;
         some

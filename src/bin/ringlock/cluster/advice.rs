@@ -242,6 +242,6 @@ fn without(topology: &Topology, lost: &[String]) -> Topology {
 /// Returns the maximum number of replicas that `topology` can place, if it cannot place `replicas`.
 fn fewer_replicas(topology: &Topology, replicas: usize) -> Option<usize> {
     let mut counts = (1..=replicas).rev().step_by(2);
-    let most = counts.find(|&count| topology.replica_sets(count).is_ok())?;
-    (most < replicas).then_some(most)
+    let max = counts.find(|&count| topology.replica_sets(count).is_ok())?;
+    (max < replicas).then_some(max)
 }

@@ -67,11 +67,11 @@ fn meaning(name: &str, plan: &Plan) -> String {
         let share = moves.sets * 100.0;
         text += &format!("\n{share:.1} % of {keys} move to other nodes");
     }
-    let (min, most) = plan.duration();
+    let (min, max) = plan.duration();
     let left = plan.to.nodes.len();
     text + &format!(
         "\n{left} nodes remain, and a membership change needs {} of them\nthe change takes \
-         {min:.1?} to {most:.1?}; until then `ringlock abort` rolls it back",
+         {min:.1?} to {max:.1?}; until then `ringlock abort` rolls it back",
         left / 2 + 1
     )
 }

@@ -46,8 +46,8 @@ impl Dialect {
     }
 
     pub(super) fn release_any(&self, key: &Key, token: &Token, nonce_echo: u32, out: &mut Vec<u8>) {
-        let (permits, most) = (self.permits_of(key), MAX_PERMITS.to_string());
-        let arguments = [&*token.stored(), most.as_bytes()];
+        let (permits, max) = (self.permits_of(key), MAX_PERMITS.to_string());
+        let arguments = [&*token.stored(), max.as_bytes()];
         self.call(Script::ReleaseAny, &[&permits], &arguments, nonce_echo, out);
     }
 

@@ -115,11 +115,11 @@ impl ClockMonitor {
         // The whole gain may have happened within one lock's life, so a longer gap allows no more.
         let silence = known.map_or(Duration::ZERO, |known| read_at.saturating_since(known.at));
         let gained = gain_over(silence.min(longest_ttl));
-        let most = new.most + gain_over(read_at.saturating_since(sent_at));
+        let max = new.most + gain_over(read_at.saturating_since(sent_at));
         let expected = self
             .expected
-            .replace(most)
-            .map_or(most, |last| last + gained);
+            .replace(max)
+            .map_or(max, |last| last + gained);
         // M9: a younger process may have missed the step, and readmit the node at once.
         let expected = (step_in_restart.filter(|_| self.keeps_entries)).unwrap_or(expected);
         if new.least > expected + nanos(server_drift(Duration::ZERO)) {
@@ -130,7 +130,7 @@ impl ClockMonitor {
             self.watched_since = Some(read_at);
             return ClockCheck::Ahead(step);
         }
-        self.expected = Some(expected.min(most));
+        self.expected = Some(expected.min(max));
         let Some(known) = known.map(|known| known.widened(read_at)) else {
             return ClockCheck::Steady;
         };

@@ -96,7 +96,7 @@ impl Inspector<'_> {
         read().ok_or_else(|| unexpected_reply(&answers, "INFO, HGETALL and GET"))
     }
 
-    /// Returns roughly `most` locked keys, starting at `from`, and the cursor for the next sample.
+    /// Returns roughly `max` locked keys, starting at `from`, and the cursor for the next sample.
     /// Makes at most 20 SCAN calls.
     ///
     /// # Errors
@@ -107,7 +107,7 @@ impl Inspector<'_> {
     pub async fn sample(
         &mut self,
         from: Cursor,
-        most: usize,
+        max: usize,
     ) -> Result<(Vec<Key>, Cursor), NodeError> {
         let pattern = pattern(self.server.key_prefix(), b"");
         let (mut keys, mut cursor) = (Vec::new(), from.0);
@@ -116,7 +116,7 @@ impl Inspector<'_> {
             let (next, names) = page(&answer).ok_or_else(|| unexpected_reply(&answer, "SCAN"))?;
             keys.extend(names.into_iter().filter_map(|name| self.server.key(name)));
             cursor = next.to_vec();
-            if keys.len() >= most || cursor == b"0" {
+            if keys.len() >= max || cursor == b"0" {
                 break;
             }
         }

@@ -62,7 +62,7 @@ impl Inspector<'_> {
     ///
     /// # Cancel safety
     /// A dropped call changes nothing on the server.
-    pub async fn scan(&mut self, prefix: &[u8], most: usize) -> Result<Scan, NodeError> {
+    pub async fn scan(&mut self, prefix: &[u8], max: usize) -> Result<Scan, NodeError> {
         let own = self.server.key_prefix();
         // Any key under the key prefix is a lock or blocks one, so skip the type filter. Each type
         // would need its own pass, at about a second per million keys.
@@ -70,7 +70,7 @@ impl Inspector<'_> {
             true => &[LOCKS, READERS],
             false => &[ANY],
         };
-        self.scan_names(pattern(own, prefix), types, most).await
+        self.scan_names(pattern(own, prefix), types, max).await
     }
 
     /// Returns up to `most` held permits of the semaphores whose keys start with `prefix`.
@@ -80,9 +80,9 @@ impl Inspector<'_> {
     ///
     /// # Cancel safety
     /// A dropped call changes nothing on the server.
-    pub async fn scan_permits(&mut self, prefix: &[u8], most: usize) -> Result<Scan, NodeError> {
+    pub async fn scan_permits(&mut self, prefix: &[u8], max: usize) -> Result<Scan, NodeError> {
         let pattern = pattern(&self.server.permit_prefix(), prefix);
-        self.scan_names(pattern, &[LOCKS], most).await
+        self.scan_names(pattern, &[LOCKS], max).await
     }
 
     /// Resumes an unfinished scan, with the same limit on SCAN commands.
@@ -128,13 +128,13 @@ impl Inspector<'_> {
         &mut self,
         pattern: Vec<u8>,
         types: &'static [&'static [u8]],
-        most: usize,
+        max: usize,
     ) -> Result<Scan, NodeError> {
         let search = Search {
             pattern,
             types,
             cursor: b"0".to_vec(),
-            most,
+            most: max,
         };
         let begun = Scan {
             keys: Vec::new(),

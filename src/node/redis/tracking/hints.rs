@@ -293,9 +293,9 @@ mod tests {
         }
         let total: usize = last_reads.iter().sum();
         assert!(total <= 3_200 * 10 + MAX_REREAD_BATCH, "{total} looks");
-        let (min, most) = (last_reads.iter().min(), last_reads.iter().max());
+        let (min, max) = (last_reads.iter().min(), last_reads.iter().max());
         // At least every 256 ms if the connection had time for all.
-        assert!(min > Some(&20) && most < Some(&90), "{min:?} {most:?}");
+        assert!(min > Some(&20) && max < Some(&90), "{min:?} {max:?}");
         // Keys that no longer have a waiter are forgotten.
         for millis in 10_000..20_000 {
             assert_eq!(hints.take_due_rereads(at(millis), |_| false), []);

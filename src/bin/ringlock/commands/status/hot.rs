@@ -216,12 +216,12 @@ fn expected(names: &[String], view: &View, grown: &[Option<Growth>]) -> Option<V
 fn hottest_arc(grown: &Growth) -> Option<HottestArc> {
     let total: u64 = grown.values().sum();
     let counted = grown.iter().filter(|(slot, _)| slot.replicas > 1);
-    let (slot, most) = counted.max_by_key(|(_, count)| **count)?;
+    let (slot, max) = counted.max_by_key(|(_, count)| **count)?;
     Some(HottestArc {
         arc: slot.arc,
         part: slot.part,
         replicas: slot.replicas,
-        share: *most as f64 / total as f64,
+        share: *max as f64 / total as f64,
     })
 }
 
