@@ -13,14 +13,14 @@ use crate::config::{ConfigError, OnDataLoss, check_duration_range, text_file};
 use crate::proto::escape::for_display;
 use crate::proto::lease::Key;
 use crate::proto::membership::topology::{Node, PermitLimit, Topology, TopologyError};
-use crate::proto::membership::view::{DOCUMENT_FORM, Nonces, View};
+use crate::proto::membership::view::{DOCUMENT_VERSION, Nonces, View};
 use crate::proto::node::message::ViewId;
 use crate::proto::quorum::majority;
 use crate::proto::time::outwait;
 
 /// The newest supported format version of a plan. A plan has the same format version as the view
 /// documents that it produces.
-const PLAN_FORMAT_VERSION: u32 = DOCUMENT_FORM;
+const PLAN_FORMAT_VERSION: u32 = DOCUMENT_VERSION;
 
 /// The maximum length of a displayed parse error, in bytes. The error may quote the plan.
 const MAX_DETAIL: usize = 300;

@@ -32,7 +32,7 @@ const MAX_JOINT_ARCS: u64 = 1 << 16;
 ///
 /// Each document uses the oldest version that can represent it, so that older routers can read it.
 /// Version 2 adds semaphores and shared leases, and version 3 adds `on_data_loss = "continue"`.
-pub const DOCUMENT_FORM: u32 = 3;
+pub const DOCUMENT_VERSION: u32 = 3;
 
 /// The nonce of every member, by name.
 pub type Nonces = BTreeMap<String, Nonce>;
@@ -163,11 +163,11 @@ impl View {
         // corruption.
         let VersionHeader { ringlock: form } =
             serde_json::from_str(text).map_err(|error| damaged(id, &error))?;
-        if !(1..=DOCUMENT_FORM).contains(&form) {
+        if !(1..=DOCUMENT_VERSION).contains(&form) {
             return Err(TopologyError::Form {
                 view: id,
                 form,
-                known: DOCUMENT_FORM,
+                known: DOCUMENT_VERSION,
             });
         }
         let sheet: Document<'_> =
@@ -820,7 +820,7 @@ mod tests {
                     refused,
                     TopologyError::Form {
                         form: 4,
-                        known: DOCUMENT_FORM,
+                        known: DOCUMENT_VERSION,
                         ..
                     }
                 ),
