@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ringlock_proto::driver::{Action, Driver, Moment};
+use ringlock_proto::driver::{Action, Driver, EventContext};
 use ringlock_proto::lease::{Loss, Token};
 use ringlock_proto::lease_record::state::{Cleanup, Ending, TimerAction};
 use ringlock_proto::membership::view::View;
@@ -38,7 +38,7 @@ fn drive(
     event: Event,
 ) -> Driven {
     let (scenario, now) = (&context.model.scenario, context.now());
-    let moment = Moment {
+    let moment = EventContext {
         at,
         now,
         confirmed_at,

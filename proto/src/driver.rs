@@ -26,7 +26,7 @@ pub struct Driver {
 
 /// The context in which an event is processed.
 #[derive(Debug)]
-pub struct Moment<'a, V> {
+pub struct EventContext<'a, V> {
     /// The view in which the operation runs.
     pub at: &'a V,
     /// The current time.
@@ -98,7 +98,7 @@ impl Driver {
     pub fn on<V: ViewHandle + Clone>(
         &mut self,
         lease: &mut LeaseState<V>,
-        moment: &Moment<'_, V>,
+        moment: &EventContext<'_, V>,
         mut event: Event,
     ) -> Option<Outcome> {
         let mut reached = None;
@@ -204,10 +204,10 @@ impl Driver {
     fn record<V: ViewHandle + Clone>(
         &mut self,
         lease: &mut LeaseState<V>,
-        moment: &Moment<'_, V>,
+        moment: &EventContext<'_, V>,
         effects: &Effects<Outcome>,
     ) -> bool {
-        let &Moment {
+        let &EventContext {
             at, now, random, ..
         } = moment;
         let placement = self.machine.placement();
@@ -303,7 +303,7 @@ mod tests {
         }
 
         fn on(&mut self, event: Event) -> Vec<Action> {
-            let moment = Moment {
+            let moment = EventContext {
                 at: &Arc::clone(&self.lease.base().at),
                 now: self.now,
                 confirmed_at: T0,

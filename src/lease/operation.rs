@@ -18,7 +18,7 @@ use crate::lease::ending::LapseTimer;
 use crate::lease::scheduler::Outstanding;
 use crate::lease::state::Lease;
 use crate::node::{ReplyTo, Sink};
-use crate::proto::driver::{Action, Driver, Moment};
+use crate::proto::driver::{Action, Driver, EventContext};
 use crate::proto::lease::Token;
 use crate::proto::node::message::{Answer, Request};
 use crate::proto::operation::acquire::Attempt;
@@ -105,7 +105,7 @@ impl Operation {
 
     fn feed(self: &Arc<Self>, now: Instant, event: Event) {
         let Self { lease, at, .. } = &**self;
-        let moment = Moment {
+        let moment = EventContext {
             at,
             now,
             confirmed_at: at.confirmations.for_operation(&at.view, self.t0),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rand::RngExt;
-use ringlock_proto::driver::{Action, Driver, Moment};
+use ringlock_proto::driver::{Action, Driver, EventContext};
 use ringlock_proto::node::message::{NodeError, NodeErrorKind, NodeState, Reply};
 use ringlock_proto::operation::machine::{Event, Machine, Step, confirms_view};
 use ringlock_proto::operation::running::{Outcome, Running};
@@ -62,7 +62,7 @@ impl Client {
             .leases
             .get_mut(&about)
             .expect("a lease outlives its operations");
-        let moment = Moment {
+        let moment = EventContext {
             at,
             now,
             confirmed_at: at.confirmations.for_operation(&at.view, t0),
