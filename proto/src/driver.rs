@@ -110,7 +110,7 @@ impl Driver {
                 if let Running::Extend(extend) = &mut self.machine {
                     extend.add_vouching(lease.record().vouching_in(moment.at));
                     if moment.is_shared {
-                        excuse_readers(answer);
+                        ignore_loss_after_downgrade(answer);
                     }
                 } else if !answer.as_ref().is_err_and(NodeError::is_unsent) {
                     reached = self.machine.placement().voter(*from);
@@ -252,7 +252,7 @@ impl Outbox {
 
 /// Converts LOST to a transient error if the key is held by readers. An exclusive EXTEND can arrive
 /// after its lease was downgraded (W5). The lease is then one of those readers, and is not lost.
-fn excuse_readers(answer: &mut Answer) {
+fn ignore_loss_after_downgrade(answer: &mut Answer) {
     if let Ok(Reply::Lost(Some(holder))) = answer
         && holder.holder.as_ref().is_some_and(Holder::is_shared)
     {

@@ -108,10 +108,10 @@ impl InFlight {
         self.batches.shrink_to_fit();
     }
 
-    /// See [`RoundTrip::excuse`].
-    pub(crate) fn excuse(&mut self, due: Instant, now: Instant) {
+    /// See [`RoundTrip::discount_stall`].
+    pub(crate) fn discount_stall(&mut self, due: Instant, now: Instant) {
         for (.., round_trip) in &mut self.batches {
-            round_trip.excuse(due, now);
+            round_trip.discount_stall(due, now);
         }
     }
 

@@ -50,7 +50,7 @@ impl RoundTrip {
     }
 
     /// Discounts a stall of this process from `due` to `now`.
-    pub(crate) fn excuse(&mut self, due: Instant, now: Instant) {
+    pub(crate) fn discount_stall(&mut self, due: Instant, now: Instant) {
         self.own_delay += now.saturating_since(due.max(self.sent_at));
     }
 }
@@ -243,7 +243,7 @@ mod tests {
             let (mut trip, mut now) = (RoundTrip::new(sent_at), sent_at + round_trip);
             if batch % 2 == 1 {
                 now = sent_at + standstill;
-                trip.excuse(sent_at + HEARTBEAT_INTERVAL, now);
+                trip.discount_stall(sent_at + HEARTBEAT_INTERVAL, now);
             }
             window.answered(trip, now);
             assert!(window.has_room(MAX_NEARBY_BATCHES as usize - 1), "{window:?}");

@@ -66,7 +66,7 @@ impl ConnectionTask {
 
     /// Runs until the pipeline is closed and everything in it is answered.
     pub(crate) async fn run(mut self) {
-        self.excuse(self.made_at);
+        self.discount_stall(self.made_at);
         let mut failures = 0;
         let mut reported = None;
         let mut known = None;
@@ -184,7 +184,7 @@ impl ConnectionTask {
             };
             let now = clock::now();
             if let (Some(at), Some(timer)) = (report_at, timer) {
-                report_at = Some(at + self.excuse(timer));
+                report_at = Some(at + self.discount_stall(timer));
             }
             if let Some(connected) = connected {
                 return connected.unwrap_or_else(|| Err(attempt.timeout_error(&self.address)));
@@ -199,7 +199,7 @@ impl ConnectionTask {
 
     /// Returns how long this process has been stalled since `due`, and extends the deadlines of
     /// membership requests by that time.
-    fn excuse(&self, due: Instant) -> Duration {
+    fn discount_stall(&self, due: Instant) -> Duration {
         let now = clock::now();
         if now <= due + HEARTBEAT_INTERVAL {
             return Duration::ZERO;

@@ -289,7 +289,7 @@ impl Writer {
     /// since then, so that time is discounted from the batches in flight.
     pub(crate) fn stop_heartbeat(&mut self, now: Instant) -> Option<Instant> {
         let due = self.heartbeat.take_if(|due| *due <= now)?;
-        self.in_flight.excuse(due, now);
+        self.in_flight.discount_stall(due, now);
         Some(due)
     }
 
