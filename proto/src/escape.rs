@@ -26,7 +26,7 @@ pub fn for_display(text: &[u8], max: usize) -> String {
 }
 
 /// Returns `text` as a single shell word, quoted if necessary.
-pub fn shell_word(text: &str) -> String {
+pub fn shell_quote(text: &str) -> String {
     let is_plain = |char: char| char.is_ascii_alphanumeric() || "/:._-@,+%=".contains(char);
     match !text.is_empty() && text.chars().all(is_plain) {
         true => text.into(),
@@ -56,10 +56,10 @@ mod tests {
 
     #[test]
     fn a_word_stays_one_word_in_a_shell() {
-        assert_eq!(shell_word("redis://a:1/2"), "redis://a:1/2");
-        assert_eq!(shell_word("unix:///s?db=2"), "'unix:///s?db=2'");
-        assert_eq!(shell_word(""), "''");
-        assert_eq!(shell_word("it's"), r"'it'\''s'");
+        assert_eq!(shell_quote("redis://a:1/2"), "redis://a:1/2");
+        assert_eq!(shell_quote("unix:///s?db=2"), "'unix:///s?db=2'");
+        assert_eq!(shell_quote(""), "''");
+        assert_eq!(shell_quote("it's"), r"'it'\''s'");
     }
 
     #[test]

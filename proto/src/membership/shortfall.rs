@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use crate::escape::shell_word;
+use crate::escape::shell_quote;
 use crate::confusables::trimmed;
 use crate::membership::topology::{Node, Topology};
 use crate::quorum::majority;
@@ -70,7 +70,7 @@ impl Shortfall {
             let (keys, option) = match prefix {
                 Some(prefix) => (
                     format!("keys that begin with {prefix:?}"),
-                    format!(" {}", shell_word(&format!("--prefix={prefix}"))),
+                    format!(" {}", shell_quote(&format!("--prefix={prefix}"))),
                 ),
                 None => ("keys".into(), String::new()),
             };
@@ -109,10 +109,10 @@ impl Shortfall {
                 self.deficiencies.push(format!(
                     "the {label} of node {name} is {served} in the cluster but {wanted:?} in the configuration"
                 ));
-                options += &format!(" {}", shell_word(&format!("--{label}={wanted}")));
+                options += &format!(" {}", shell_quote(&format!("--{label}={wanted}")));
             }
             if !options.is_empty() {
-                let name = shell_word(&node.name);
+                let name = shell_quote(&node.name);
                 self.changes.push(format!("relabel {name}{options}"));
             }
         }
@@ -203,9 +203,9 @@ impl Node {
     pub fn addition(&self) -> String {
         let mut words = vec![
             "add".into(),
-            shell_word(&self.name),
+            shell_quote(&self.name),
             "--url".into(),
-            shell_word(&self.address),
+            shell_quote(&self.address),
         ];
         if self.weight != 1 {
             words.push(format!("--weight={}", self.weight));
@@ -215,7 +215,7 @@ impl Node {
         let host = self.host.as_ref();
         let host = host.filter(|_| !self.address.contains("+cluster://"));
         for (label, value) in [("zone", self.zone.as_ref()), ("host", host)] {
-            words.extend(value.map(|value| shell_word(&format!("--{label}={value}"))));
+            words.extend(value.map(|value| shell_quote(&format!("--{label}={value}"))));
         }
         words.join(" ")
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use ringlock::proto::escape::shell_word;
+use ringlock::proto::escape::shell_quote;
 use ringlock::proto::membership::topology::Topology;
 use ringlock::proto::membership::view::View;
 use ringlock::{Config, NodeConfig, OnDataLoss};
@@ -128,7 +128,7 @@ impl ConfigSource {
         if !option.starts_with("--") {
             return text.into();
         }
-        let command = format!("ringlock {option} {} ", shell_word(&value));
+        let command = format!("ringlock {option} {} ", shell_quote(&value));
         match text.strip_prefix("ringlock ") {
             Some(rest) => command + rest,
             None => text.replace("`ringlock ", &format!("`{command}")),

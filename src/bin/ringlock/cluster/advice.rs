@@ -1,6 +1,6 @@
 //! Ready-to-run commands that repair a cluster.
 
-use ringlock::proto::escape::shell_word;
+use ringlock::proto::escape::shell_quote;
 use ringlock::proto::membership::identity::{identifies, is_listed};
 use ringlock::proto::membership::recovery::{VoteOutlook, vote_outlook};
 use ringlock::proto::membership::topology::{Node, Topology};
@@ -128,7 +128,7 @@ impl ClusterSnapshot<'_> {
             let (Ok(seen), Some(node)) = (&report.seen, view.index_of(&report.name)) else {
                 continue;
             };
-            let name = shell_word(&report.name);
+            let name = shell_quote(&report.name);
             let is_expired = |seen: &Inspection<'_>| seen.quarantined_for > Some(view.longest_ttl());
             match state {
                 _ if self.address_in_view(report).is_some() => {}
@@ -171,14 +171,14 @@ impl Advice {
             return self.if_lost.push("ringlock abort".into());
         }
         let rest = without(view.topology(), &self.lost);
-        let names = self.lost.iter().map(|name| shell_word(name));
+        let names = self.lost.iter().map(|name| shell_quote(name));
         let mut changes: Vec<String> = names.map(|name| format!("remove {name}")).collect();
         for (prefix, count) in self.lower_replicas(&rest, |count| count) {
-            let prefix = prefix.map(|it| format!(" {}", shell_word(&format!("--prefix={it}"))));
+            let prefix = prefix.map(|it| format!(" {}", shell_quote(&format!("--prefix={it}"))));
             changes.push(format!("replicas {count}{}", prefix.unwrap_or_default()));
         }
         self.if_lost = match (&self.lost[..], changes.len()) {
-            ([name], 1) => vec![format!("ringlock drain {}", shell_word(name))],
+            ([name], 1) => vec![format!("ringlock drain {}", shell_quote(name))],
             _ => vec![
                 format!("ringlock plan --out plan.json {}", changes.join(" --and ")),
                 "ringlock apply plan.json".into(),
@@ -197,7 +197,7 @@ impl Advice {
         let abandoned = self
             .lost
             .iter()
-            .map(|it| format!(" --abandon {}", shell_word(it)));
+            .map(|it| format!(" --abandon {}", shell_quote(it)));
         let mut command = format!("ringlock force{}", abandoned.collect::<String>());
         // `force` gives the default number to the overrides that no longer fit.
         let default = fewer_replicas(&rest, rest.replicas).unwrap_or(rest.replicas);

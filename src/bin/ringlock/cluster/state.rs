@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use console::style;
 use ringlock::node::redis::inspect::EVICTION_CHOICES;
-use ringlock::proto::escape::shell_word;
+use ringlock::proto::escape::shell_quote;
 use ringlock::proto::membership::identity::identifies;
 use ringlock::proto::membership::view::View;
 use ringlock::proto::node::evictions::has_evicted_since_stamp;
@@ -277,7 +277,7 @@ fn sealed(name: &str, left: Option<Duration>) -> String {
     });
     format!(
         "it grants nothing until its server has restarted{expiry}; `ringlock seal --undo {}` cancels it now, if the other serving nodes form a majority",
-        shell_word(name)
+        shell_quote(name)
     )
 }
 

@@ -20,7 +20,7 @@ use crate::cluster::{Cluster, key_prefix};
 use crate::config_source::SourceOptions;
 use crate::connection::connect;
 use crate::output::{Exit, Failure, FormatOptions, Output};
-use ringlock::proto::escape::shell_word;
+use ringlock::proto::escape::shell_quote;
 
 /// Separates two changes of one plan.
 const AND: &str = "--and";
@@ -157,7 +157,7 @@ pub(crate) async fn run(
     let path = out.as_deref().unwrap_or(Path::new("plan.json"));
     let apply = format!(
         "`ringlock apply {}`",
-        shell_word(&path.display().to_string())
+        shell_quote(&path.display().to_string())
     );
     let described = |plan: &Plan| {
         let mut text = format!("{plan}\n{moving}\n");

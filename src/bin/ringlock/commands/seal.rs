@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use ringlock::proto::escape::shell_word;
+use ringlock::proto::escape::shell_quote;
 use ringlock::rebalancer::{Phase, Progress, RebalanceError, SealBlocker};
 use ringlock::{Config, parse_duration};
 use serde::Serialize;
@@ -335,7 +335,7 @@ fn human(sealed: &Sealed) -> String {
             "node {node} may lose its data: {reason}; stop its server with SHUTDOWN SAVE"
         ));
     }
-    let nodes: Vec<String> = sealed.nodes.iter().map(|node| shell_word(node)).collect();
+    let nodes: Vec<String> = sealed.nodes.iter().map(|node| shell_quote(node)).collect();
     lines.push(format!(
         "next: restart the server now; running routers cancel the seal if the server has not \
          restarted in {}, and `ringlock seal --undo {}` does so at once\na router that is \
