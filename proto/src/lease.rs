@@ -40,7 +40,7 @@ pub const MAX_KEY_BYTES: usize = 1024;
 
 /// The number of epochs that a forced view adds to the highest known epoch, to cover views that
 /// unreachable nodes may have decided (F2).
-pub const EPOCH_LEAP: u32 = 1024;
+pub const FORCE_EPOCH_GAP: u32 = 1024;
 
 /// The name of a resource to lock: 1 to 1,024 arbitrary bytes.
 ///

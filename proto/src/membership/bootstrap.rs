@@ -27,7 +27,7 @@ use self::clock_epoch::agreed_epoch;
 pub use self::goal::{Goal, diverges};
 pub use self::server::{History, Report};
 use self::server::{Server, end_of_wait, idle_start};
-use crate::lease::EPOCH_LEAP;
+use crate::lease::FORCE_EPOCH_GAP;
 use crate::membership::recovery::BOOTSTRAP_EPOCH_GAP;
 use crate::membership::quarantine_record::{QuarantineRecord, Requirements};
 use crate::membership::requests::{adopt_under, quarantine, quarantine_with_view};
@@ -469,7 +469,7 @@ impl Bootstrap {
             Requirements { epoch: 0, .. } => 1,
             Requirements {
                 is_forced: true, ..
-            } => EPOCH_LEAP,
+            } => FORCE_EPOCH_GAP,
             _ => BOOTSTRAP_EPOCH_GAP,
         };
         let epoch = required.epoch.saturating_add(margin).max(self.calendar.0);

@@ -178,7 +178,7 @@ fn force_discards_earlier_time_in_quarantine_for_every_process() {
     assert_eq!(step, Step::Wait(servers.now + outwait(secs(40))));
     let (view, waited) = servers.complete(Goal::finish_force(&lost, topology(1, 30)));
     assert_eq!(waited, outwait(secs(40)) + TAKEOVER_DELAY);
-    assert_eq!(view.id().epoch, lost.id().epoch + EPOCH_LEAP);
+    assert_eq!(view.id().epoch, lost.id().epoch + FORCE_EPOCH_GAP);
 }
 
 #[test]
@@ -388,7 +388,7 @@ fn a_record_that_was_read_still_applies_when_its_server_loses_it() {
     servers.tables[0] = LockTable::new("run-3");
     let (view, waited) = servers.finish(&mut bootstrap);
     assert_eq!(waited, outwait(secs(40)));
-    assert_eq!(view.id().epoch, lost.id().epoch + EPOCH_LEAP);
+    assert_eq!(view.id().epoch, lost.id().epoch + FORCE_EPOCH_GAP);
 }
 
 #[test]
