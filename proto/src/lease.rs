@@ -185,7 +185,7 @@ pub struct RecallId(NonZeroU32);
 const RECALL_DIGITS: usize = 8;
 
 /// Separates the recall ID from the holder's label and note, which contain no tabs.
-const RECALL_MARK: u8 = b'\t';
+const RECALL_SEPARATOR: u8 = b'\t';
 
 impl RecallId {
     /// Creates an ID from random bits.
@@ -206,7 +206,7 @@ impl RecallId {
             let number = u32::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?;
             let id = Self(NonZeroU32::new(number)?);
             // Accept only the canonical spelling, because the ID is part of a Pub/Sub channel name.
-            (*mark == RECALL_MARK && id.digits() == *digits).then_some((label, Some(id)))
+            (*mark == RECALL_SEPARATOR && id.digits() == *digits).then_some((label, Some(id)))
         };
         read().unwrap_or((label, None))
     }
@@ -345,7 +345,7 @@ impl Token {
             out.extend_from_slice(self.text().unwrap_or_default().as_bytes());
         }
         if let Some(recall) = recall {
-            out.push(RECALL_MARK);
+            out.push(RECALL_SEPARATOR);
             out.extend_from_slice(&recall.digits());
         }
     }
