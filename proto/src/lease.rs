@@ -21,7 +21,7 @@ use std::sync::Arc;
 use serde::{Serialize, Serializer};
 
 pub use self::fence::{
-    COUNTER_BITS, COUNTER_LIMIT, EPOCH_LIMIT, Fence, FenceBlock, FenceError, MAX_BLOCK, RENEWED_AT,
+    COUNTER_BITS, COUNTER_LIMIT, EPOCH_LIMIT, Fence, FenceBlock, FenceError, MAX_BLOCK, EPOCH_RENEWAL_THRESHOLD,
 };
 pub use self::handed_over::{HandedOver, HandedOverError};
 use self::holder_text::HolderText;

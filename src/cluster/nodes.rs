@@ -13,7 +13,7 @@ use crate::cluster::refresh::RefreshSignal;
 use crate::error::{Cause, Error, KeptOut, NodeCause};
 use crate::node::{Node, ReplyTimeout, ReplyTo};
 use crate::proto::confirmation::Confirmations;
-use crate::proto::lease::{Key, RENEWED_AT, Ttl};
+use crate::proto::lease::{Key, EPOCH_RENEWAL_THRESHOLD, Ttl};
 use crate::proto::lease_record::position::ViewHandle;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Reply, Request, ViewId};
@@ -202,7 +202,7 @@ impl ViewNodes {
                 self.refresh.wake();
             }
             Ok(Reply::Granted { counter } | Reply::Permits { counter, .. })
-                if *counter > RENEWED_AT =>
+                if *counter > EPOCH_RENEWAL_THRESHOLD =>
             {
                 self.refresh.mark_fences_exhausted(own.epoch);
             }

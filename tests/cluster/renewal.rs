@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use redis::Commands;
 use ringlock::Router;
-use ringlock::proto::lease::RENEWED_AT;
+use ringlock::proto::lease::EPOCH_RENEWAL_THRESHOLD;
 use ringlock_test_support::{Arm, Cluster, TestNode, eventually};
 
 /// Routers wait up to a second for each other before one of them proposes the epoch.
@@ -45,11 +45,11 @@ async fn an_epoch_is_renewed_long_before_its_counts_end() {
             .release()
             .await
             .unwrap();
-        count_to(&cluster, RENEWED_AT);
+        count_to(&cluster, EPOCH_RENEWAL_THRESHOLD);
         let last = routers[1].acquire("k").await.unwrap();
         assert_eq!(
             (last.fence().epoch(), last.fence().counter()),
-            (first, RENEWED_AT + 1)
+            (first, EPOCH_RENEWAL_THRESHOLD + 1)
         );
         for router in &routers {
             eventually(RENEWAL_TIMEOUT, "the epoch is renewed", || {
@@ -62,7 +62,7 @@ async fn an_epoch_is_renewed_long_before_its_counts_end() {
         last.release().await.unwrap();
         let next = routers[0].acquire("k").await.unwrap();
         assert!(next.fence() > fence);
-        assert!(next.fence().counter() < RENEWED_AT, "{:?}", next.fence());
+        assert!(next.fence().counter() < EPOCH_RENEWAL_THRESHOLD, "{:?}", next.fence());
         // The lease of the earlier epoch is extended in the later one.
         held.extend().await.unwrap();
         assert_eq!(epoch(&routers[0]), first + 1, "it goes on by itself");

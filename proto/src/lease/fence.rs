@@ -15,7 +15,7 @@ pub const COUNTER_LIMIT: u64 = 1 << COUNTER_BITS;
 
 /// The counter value at which the cluster should move to the next epoch, which resets the counters
 /// (B16). The remaining range lasts for weeks, in case the cluster cannot vote right away.
-pub const RENEWED_AT: u64 = COUNTER_LIMIT / 4;
+pub const EPOCH_RENEWAL_THRESHOLD: u64 = COUNTER_LIMIT / 4;
 
 /// The exclusive upper bound of an epoch, chosen so that a fence fits in a signed 64-bit database
 /// column.
