@@ -43,7 +43,7 @@ impl fmt::Display for HandedOver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (key, token) = (hex(self.key.as_bytes()), hex(&self.token.stored()));
         let content = format!("{key}:{token}");
-        write!(f, "{PREFIX}{content}:{:016x}", check(&content))
+        write!(f, "{PREFIX}{content}:{:016x}", checksum(&content))
     }
 }
 
@@ -61,7 +61,7 @@ impl FromStr for HandedOver {
         let read = || {
             let (content, digits) = rest.rsplit_once(':').filter(|_| text.len() <= MAX_TEXT)?;
             let (key, token) = content.split_once(':')?;
-            let is_whole = format!("{:016x}", check(content)) == digits;
+            let is_whole = format!("{:016x}", checksum(content)) == digits;
             let key = Key::new(bytes(key).filter(|_| is_whole)?).ok()?;
             let token = Token::from_stored(&bytes(token)?)?;
             Some(Self { key, token })
@@ -71,7 +71,7 @@ impl FromStr for HandedOver {
 }
 
 /// Returns the checksum that detects a truncated string.
-fn check(content: &str) -> u64 {
+fn checksum(content: &str) -> u64 {
     xxh3_64(content.as_bytes())
 }
 
