@@ -19,7 +19,7 @@ const MAX_SHOWN_LABEL: usize = 8 * MAX_LABEL_BYTES;
 const MAX_SHOWN_NOTE: usize = 2 * MAX_NOTE_BYTES;
 
 /// Separates the label from the note. Neither contains control characters.
-const NOTE_MARK: char = '\n';
+const NOTE_SEPARATOR: char = '\n';
 
 /// A label, or a label and a note.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -30,7 +30,7 @@ pub fn with_note(label: Option<&str>, note: &str) -> Option<Arc<str>> {
     let label = label.unwrap_or_default();
     match note {
         "" => (!label.is_empty()).then(|| label.into()),
-        note => Some(format!("{label}{NOTE_MARK}{note}").into()),
+        note => Some(format!("{label}{NOTE_SEPARATOR}{note}").into()),
     }
 }
 
@@ -47,7 +47,7 @@ impl HolderText {
 
     /// Parses stored text and escapes it for display.
     pub(crate) fn from_stored(stored: &[u8]) -> Self {
-        let mut parts = stored.splitn(2, |&byte| byte == NOTE_MARK as u8);
+        let mut parts = stored.splitn(2, |&byte| byte == NOTE_SEPARATOR as u8);
         let mut part = |max: usize, most_shown| {
             let part = parts.next().unwrap_or_default();
             for_display(&part[..part.len().min(max)], most_shown)
@@ -76,7 +76,7 @@ impl HolderText {
 
     fn parts(&self) -> (&str, Option<&str>) {
         let text = self.0.as_deref().unwrap_or_default();
-        match text.split_once(NOTE_MARK) {
+        match text.split_once(NOTE_SEPARATOR) {
             Some((label, note)) => (label, Some(note)),
             None => (text, None),
         }
@@ -85,7 +85,7 @@ impl HolderText {
 
 /// Truncates the label and the note to their maximum lengths.
 fn truncate(text: Arc<str>) -> Option<Arc<str>> {
-    let (label, note) = text.split_once(NOTE_MARK).unwrap_or((&text, ""));
+    let (label, note) = text.split_once(NOTE_SEPARATOR).unwrap_or((&text, ""));
     if label.len() <= MAX_LABEL_BYTES && note.len() <= MAX_NOTE_BYTES {
         return Some(text);
     }
