@@ -257,7 +257,7 @@ impl Hash for Token {
     /// Hashes the random bits, which identify the holder, and the mode.
     #[inline]
     fn hash<H: Hasher>(&self, state: &mut H) {
-        state.write_u128(self.random() ^ self.mode().mark());
+        state.write_u128(self.random() ^ self.mode().hash_bits());
     }
 }
 

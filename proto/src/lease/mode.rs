@@ -24,7 +24,7 @@ impl Mode {
 
     /// Returns the bits that distinguish the modes in a token's hash.
     #[inline]
-    pub(super) fn mark(self) -> u128 {
+    pub(super) fn hash_bits(self) -> u128 {
         match self {
             Self::Exclusive => 0,
             Self::Intent(_) => 1 << 126,

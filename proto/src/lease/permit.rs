@@ -11,7 +11,7 @@ use super::{Key, KeyBytes};
 pub const MAX_PERMITS: u16 = 1024;
 
 /// Separates the key of a semaphore from the number of a permit.
-const MARK: u8 = b'#';
+const PERMIT_SEPARATOR: u8 = b'#';
 
 /// Which permit of a semaphore a key names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -54,12 +54,12 @@ impl Key {
 
     /// Returns the part of this semaphore's permit names that precedes the number.
     pub fn permit_prefix(&self) -> Vec<u8> {
-        [self.route(), &[MARK]].concat()
+        [self.route(), &[PERMIT_SEPARATOR]].concat()
     }
 
     /// Parses the name of a numbered permit. Returns `None` if `name` is not one.
     pub fn from_permit_name(name: &[u8]) -> Option<Self> {
-        let mark = name.iter().rposition(|&byte| byte == MARK)?;
+        let mark = name.iter().rposition(|&byte| byte == PERMIT_SEPARATOR)?;
         let number: u16 = std::str::from_utf8(&name[mark + 1..]).ok()?.parse().ok()?;
         let key = Self::new(&name[..mark]).ok()?;
         let key = key.permit(Permit::Number(number));
