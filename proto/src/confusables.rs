@@ -1,14 +1,14 @@
 //! Normalizes strings that look alike.
 
 /// Returns true for whitespace and invisible characters, which often appear in pasted text.
-pub fn is_unseen(char: char) -> bool {
+pub fn is_invisible(char: char) -> bool {
     matches!(char, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2064}' | '\u{feff}')
         || char.is_whitespace()
 }
 
 /// Trims whitespace and invisible characters from a label. Returns `None` if nothing remains.
 pub fn trimmed(label: Option<&str>) -> Option<String> {
-    let label = label?.trim_matches(is_unseen);
+    let label = label?.trim_matches(is_invisible);
     (!label.is_empty()).then(|| label.into())
 }
 
@@ -17,7 +17,7 @@ pub fn trimmed(label: Option<&str>) -> Option<String> {
 pub fn normalize(text: &str) -> String {
     let seen = text.chars().filter_map(|char| match char {
         char if char.is_whitespace() => Some(' '),
-        char => (!is_unseen(char)).then_some(char),
+        char => (!is_invisible(char)).then_some(char),
     });
     let seen: String = seen.flat_map(char::to_lowercase).collect();
     seen.trim().into()

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::lease::{Key, MAX_KEY_BYTES, Token};
-use crate::confusables::is_unseen;
+use crate::confusables::is_invisible;
 
 /// The prefix of a serialized lease, including the format version.
 const PREFIX: &str = "ringlock-lease:1:";
@@ -53,7 +53,7 @@ impl FromStr for HandedOver {
     fn from_str(text: &str) -> Result<Self, HandedOverError> {
         use HandedOverError::{Form, Malformed};
         // Files and pipes often add a trailing newline.
-        let text = text.trim_matches(is_unseen);
+        let text = text.trim_matches(is_invisible);
         let Some(rest) = text.strip_prefix(PREFIX) else {
             let is_ours = text.starts_with("ringlock-lease:");
             return Err(if is_ours { Form } else { Malformed });

@@ -10,7 +10,7 @@ use super::sample::{Section, sections};
 use crate::config::shown_url::without_passwords;
 use crate::config::{ConfigError, parse_duration};
 use crate::proto::escape::for_display;
-use crate::proto::confusables::is_unseen;
+use crate::proto::confusables::is_invisible;
 
 /// Quote characters from word processors and other languages, which TOML does not accept.
 const TYPOGRAPHIC_QUOTES: [char; 10] = ['“', '”', '„', '‟', '‘', '’', '‚', '«', '»', '`'];
@@ -90,7 +90,7 @@ impl<'t> ErrorLine<'t> {
                 None => self.section(sections, name, problem),
             };
         }
-        let is_odd = |char: &char| is_unseen(*char) && !matches!(char, ' ' | '\t');
+        let is_odd = |char: &char| is_invisible(*char) && !matches!(char, ' ' | '\t');
         if let Some(char) = self.line.chars().find(is_odd) {
             let code = u32::from(char);
             return format!(
