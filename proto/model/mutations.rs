@@ -12,7 +12,7 @@ use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{Reply, Request};
 use ringlock_proto::operation::known::Known;
 use ringlock_proto::operation::machine::Step;
-use ringlock_proto::quorum::{Placement, VoterSet, blocking};
+use ringlock_proto::quorum::{Placement, VoterSet, blocking_set_size};
 use ringlock_proto::time::{Instant, outwait, valid_until};
 use ringlock_ring::NodeIndex;
 
@@ -92,7 +92,7 @@ pub(crate) fn confirmed_by_few(view: &View, confirmations: &Confirmations) -> In
         .map(|it| confirmations.seen_at(it))
         .collect();
     seen.sort_unstable();
-    seen[seen.len() - (blocking(seen.len()) - 1).max(1)]
+    seen[seen.len() - (blocking_set_size(seen.len()) - 1).max(1)]
 }
 
 /// The request that is sent in place of `request`.

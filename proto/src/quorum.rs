@@ -20,7 +20,7 @@ pub const fn majority(n: usize) -> usize {
 
 /// Returns the smallest number of `n` nodes that intersects every majority: half, rounded up.
 #[inline]
-pub const fn blocking(n: usize) -> usize {
+pub const fn blocking_set_size(n: usize) -> usize {
     n - majority(n) + 1
 }
 

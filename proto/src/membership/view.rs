@@ -17,7 +17,7 @@ use crate::escape::for_display;
 use crate::lease::{EPOCH_LIMIT, Key};
 use crate::membership::topology::{Layout, Node, RingPosition, Topology, TopologyError};
 use crate::node::message::{FenceCounterId, Nonce, ViewId};
-use crate::quorum::{Placement, blocking, majority};
+use crate::quorum::{Placement, blocking_set_size, majority};
 
 /// Minimum number of fence counters over which the keys of one replica count are
 /// spread: two concurrent operations then rarely share one, and a quorum's
@@ -309,7 +309,7 @@ impl View {
     pub fn confirmed_at(&self, seen_at: impl Fn(NodeIndex) -> u64) -> u64 {
         let enough_since = |seen: &mut Vec<u64>| {
             seen.sort_unstable_by(|a, b| b.cmp(a));
-            seen[blocking(seen.len()) - 1]
+            seen[blocking_set_size(seen.len()) - 1]
         };
         let old = enough_since(&mut self.acceptors().map(&seen_at).collect());
         let new = self.next.as_ref().map(|next| {
@@ -327,7 +327,7 @@ impl View {
     /// Returns how many members of the larger topology are needed to confirm the view.
     pub fn confirming(&self) -> usize {
         let new = self.next.as_ref().map_or(0, |next| next.voters.len());
-        blocking(self.acceptors().len().max(new))
+        blocking_set_size(self.acceptors().len().max(new))
     }
 
     /// Returns the size of a majority of the larger topology.
