@@ -118,7 +118,7 @@ fn view(bytes: &[u8]) {
     assert_eq!((view.id(), &**view.document()), (id, text));
     assert!(view.max_ttl() <= view.longest_ttl());
     assert!(
-        crate::proto::time::outwait(view.longest_ttl() + view.longest_view_lease())
+        crate::proto::time::with_drift_margin(view.longest_ttl() + view.longest_view_lease())
             > view.max_ttl()
     );
     for key in ["a", "billing/1", "\u{0}"] {

@@ -13,7 +13,7 @@ use ringlock_proto::node::message::{Reply, Request};
 use ringlock_proto::operation::known::Known;
 use ringlock_proto::operation::machine::Step;
 use ringlock_proto::quorum::{Placement, VoterSet, blocking_set_size};
-use ringlock_proto::time::{Instant, outwait, valid_until};
+use ringlock_proto::time::{Instant, with_drift_margin, valid_until};
 use ringlock_ring::NodeIndex;
 
 use crate::client::Op;
@@ -144,7 +144,7 @@ pub(crate) fn clock(scenario: &Scenario, view: &View, tick: u8) -> Instant {
         Some(Mutant::ShortJointPhaseWait) if is_joint => tick,
         Some(Mutant::NoViewLeaseWait) if is_joint => view.longest_view_lease() + tick / 10,
         Some(Mutant::ShorterTtlWaited) if is_joint => {
-            outwait(view.longest_ttl()) - outwait(view.max_ttl())
+            with_drift_margin(view.longest_ttl()) - with_drift_margin(view.max_ttl())
         }
         Some(Mutant::NoViewLeaseAfterExclusion) => view.longest_view_lease() + tick / 10,
         Some(Mutant::NoQuarantineWait) => span(100),

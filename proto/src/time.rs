@@ -116,7 +116,7 @@ pub fn less_grace(end: Instant, grace: Duration) -> Instant {
 
 /// Returns how long to wait on the local clock so that `span` has passed on every clock: `span`
 /// plus twice its drift allowance, which includes a margin for timers.
-pub fn outwait(span: Duration) -> Duration {
+pub fn with_drift_margin(span: Duration) -> Duration {
     span.saturating_add(2 * drift(span))
 }
 
@@ -182,7 +182,7 @@ mod tests {
         assert_eq!(Instant::MAX - Duration::MAX, Instant::default());
         let since = Instant::default().saturating_since(Instant::MAX);
         assert_eq!(since, Duration::ZERO);
-        assert_eq!(outwait(Duration::MAX), Duration::MAX);
+        assert_eq!(with_drift_margin(Duration::MAX), Duration::MAX);
         assert_eq!(
             valid_until(Instant::from_nanos(1), Duration::MAX),
             Instant::MAX

@@ -17,7 +17,7 @@ use crate::proto::membership::transition::{Obstacle, quarantine};
 use crate::proto::membership::view::{Nonces, View};
 use crate::proto::node::message::{NodeStatus, ViewId};
 use crate::proto::quorum::majority;
-use crate::proto::time::outwait;
+use crate::proto::time::with_drift_margin;
 use crate::runtime::random::fresh_nonce;
 use crate::telemetry::events;
 
@@ -99,7 +99,7 @@ impl Rebalancer {
             view: before.id(),
             stopped: left.iter().map(|handle| handle.name.to_string()).collect(),
             moves: plan::moves(from, &goal.topology)?,
-            wait: outwait(goal.requirements.wait),
+            wait: with_drift_margin(goal.requirements.wait),
             abandoned: assessment.abandoned.into_iter().collect(),
         })
     }

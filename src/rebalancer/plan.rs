@@ -16,7 +16,7 @@ use crate::proto::membership::topology::{Node, PermitLimit, Topology, TopologyEr
 use crate::proto::membership::view::{DOCUMENT_VERSION, Nonces, View};
 use crate::proto::node::message::ViewId;
 use crate::proto::quorum::majority;
-use crate::proto::time::outwait;
+use crate::proto::time::with_drift_margin;
 
 /// The newest supported format version of a plan. A plan has the same format version as the view
 /// documents that it produces.
@@ -186,7 +186,7 @@ impl Plan {
     pub fn duration(&self) -> (Duration, Duration) {
         let ttl = self.from.max_ttl().max(self.to.max_ttl());
         let lease = self.from.view_lease().max(self.to.view_lease());
-        (outwait(ttl), outwait(ttl + lease))
+        (with_drift_margin(ttl), with_drift_margin(ttl + lease))
     }
 
     /// Returns the old and new replicas of `key`, or `None` if the key does not move.

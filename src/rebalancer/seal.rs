@@ -24,7 +24,7 @@ use crate::proto::membership::transition::{Goal, Obstacle};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{Ballot, NodeStatus, Reply, ViewId};
 use crate::proto::quorum::majority;
-use crate::proto::time::{Instant, outwait};
+use crate::proto::time::{Instant, with_drift_margin};
 use crate::rebalancer::evictions::refuse_evicting;
 use crate::rebalancer::executor::Executor;
 use crate::runtime::random;
@@ -401,7 +401,7 @@ impl SealWait {
         let (_, view_since) = *self.view.insert(known.unwrap_or((view.id(), now)));
         // By this time, every quarantine or seal should have ended or produced a new view.
         let is_overdue =
-            now >= view_since + outwait(view.longest_ttl() + view.longest_view_lease());
+            now >= view_since + with_drift_margin(view.longest_ttl() + view.longest_view_lease());
         let is_out = |(_, why): &(_, SealBlocker)| {
             matches!(why, SealBlocker::NotServing | SealBlocker::Sealed)
         };

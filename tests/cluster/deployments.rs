@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use ringlock::proto::membership::placeholder::excluded_at;
-use ringlock::proto::time::outwait;
+use ringlock::proto::time::with_drift_margin;
 use ringlock::rebalancer::{Change, RaiseLimit};
 use ringlock::{
     Config, Error, Fence, Guard, Init, IntoConfig, NodeConfig, PermitLimit, Router, RouterBuilder,
@@ -100,7 +100,7 @@ async fn a_client_that_is_cut_off_with_the_old_primary_loses_its_lease_first() {
     let failed_over = Instant::now();
     let rival = builder(&urls).connect().await.unwrap();
     let second = succeed(&rival, &key, &first).await;
-    assert!(failed_over.elapsed() >= outwait(MAX_TTL + VIEW_LEASE));
+    assert!(failed_over.elapsed() >= with_drift_margin(MAX_TTL + VIEW_LEASE));
     assert_eq!(second.fence().epoch(), first.fence().epoch() + 2);
 
     // Back in the network, the holder's router leaves the old primary and excludes no node.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ringlock::Router;
-use ringlock::proto::time::outwait;
+use ringlock::proto::time::with_drift_margin;
 use ringlock_test_support::{Arm, Cluster, RedisServer, TestNode, ms};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -88,7 +88,7 @@ async fn who_waits_is_served_once_the_locks_of_before_have_expired() {
         // Only other nodes can confirm a view to the clients of a replaced server.
         let view_lease = routers[0].view().view_lease() * u32::from(nodes > 1);
         assert!(
-            took <= outwait(SPAN + view_lease) + 3 * ms(1_000),
+            took <= with_drift_margin(SPAN + view_lease) + 3 * ms(1_000),
             "{lost} of {nodes}: {took:?}"
         );
     }

@@ -34,7 +34,7 @@ use crate::membership::requests::{adopt_under, quarantine, quarantine_with_view}
 use crate::membership::topology::{Node, TopologyError};
 use crate::membership::view::{Nonces, View};
 use crate::node::message::{Ballot, NodeStatus, Nonce, Reply, Request};
-use crate::time::{Instant, certainly_passed, outwait};
+use crate::time::{Instant, certainly_passed, with_drift_margin};
 
 /// How many times longer a process waits before it takes over, if another process knows a later
 /// view. Processes that know that view then go first, and the cluster keeps its topology (T7).
@@ -341,7 +341,7 @@ impl Bootstrap {
     /// Returns when every earlier lease is over. `None` until every server is quarantined and
     /// has reported its history.
     pub fn wait_deadline(&self) -> Option<Instant> {
-        let (wait, is_first) = (outwait(self.requirements().wait), self.is_first());
+        let (wait, is_first) = (with_drift_margin(self.requirements().wait), self.is_first());
         let former_primary = self.former_primary_idle.map(|idle| end_of_wait(idle, wait));
         let mut due = former_primary.unwrap_or_default();
         for server in &self.servers {

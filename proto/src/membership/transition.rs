@@ -49,7 +49,7 @@ use crate::membership::topology::{Topology, TopologyError};
 use crate::membership::view::{Nonces, View};
 use crate::node::message::{NodeState, NodeStatus, Nonce, Request, ViewId};
 use crate::quorum::majority;
-use crate::time::{Instant, outwait};
+use crate::time::{Instant, with_drift_margin};
 
 /// A coordinator's goal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -466,7 +466,7 @@ impl Transition {
         }
         let ttl = self.view.longest_ttl();
         let lease = self.view.longest_view_lease();
-        let after = |at: Option<Instant>, span| at.map_or(Instant::MAX, |at| at + outwait(span));
+        let after = |at: Option<Instant>, span| at.map_or(Instant::MAX, |at| at + with_drift_margin(span));
         // P3: a client may reach old replicas that this coordinator cannot. The client can use the
         // old view for another `view_lease` (G6), and its last lease lasts up to `max_ttl`. Ending
         // the joint phase sooner would let the new replicas grant that key again.
@@ -740,7 +740,7 @@ mod tests {
         /// end.
         #[track_caller]
         fn waits(&mut self, since: Instant, span: Duration, expected: WaitReason) {
-            let end = since + outwait(span);
+            let end = since + with_drift_margin(span);
             assert!(self.now < end);
             for now in [self.now, end - NANO] {
                 self.now = now;
@@ -1008,7 +1008,7 @@ mod tests {
         script.excludes("b", &["a", "c"]);
         script.misses("b");
         script.is_done();
-        script.now = since + outwait(TTL + LEASE) - NANO;
+        script.now = since + with_drift_margin(TTL + LEASE) - NANO;
         script.sees("b", quarantined("x"));
         script.waits(since, TTL + LEASE, WaitReason::Quarantine);
         script.misses("b");
@@ -1068,10 +1068,10 @@ mod tests {
         script.is_blocked_by(&[("d", Obstacle::Silent), ("e", Obstacle::Silent)]);
         script.sees("d", serving("x", view_id(9)));
         script.sees("e", quarantined("nonce of e"));
-        script.now = script.now + outwait(TTL);
+        script.now = script.now + with_drift_margin(TTL);
         script.is_blocked_by(&[("d", Obstacle::Foreign(view_id(9)))]);
         script.sees("d", quarantined("nonce of d"));
-        script.now = script.now + outwait(TTL);
+        script.now = script.now + with_drift_margin(TTL);
         script.misses("d");
         script.is_blocked_by(&[("d", Obstacle::Silent)]);
         script.sees("d", quarantined("nonce of d"));

@@ -52,10 +52,10 @@ fn accept(view: &View, next: &View) -> Request {
 
 #[test]
 fn a_first_start_waits_like_a_restart_unless_the_operator_waives_it() {
-    assert_eq!(Servers::new(1).complete(first(1, 30)).1, outwait(secs(30)));
+    assert_eq!(Servers::new(1).complete(first(1, 30)).1, with_drift_margin(secs(30)));
     let (view, waited) = Servers::new(3).complete(first(3, 30));
     assert_eq!(view.id().epoch, epoch_from_time(TODAY));
-    assert_eq!(waited, outwait(secs(40)));
+    assert_eq!(waited, with_drift_margin(secs(40)));
     let (_, waited) = Servers::new(3).complete(Goal::first(topology(3, 30), true, true));
     assert_eq!(waited, Duration::ZERO);
 }
@@ -68,8 +68,8 @@ fn the_youngest_data_sets_the_wait_of_a_first_start() {
         servers.complete(first(2, 30)).1
     };
     assert_eq!(waited([Some(900), Some(900)]), Duration::ZERO);
-    assert_eq!(waited([Some(900), None]), outwait(secs(40)));
-    let expected = outwait(secs(40)) - certainly_passed(secs(12));
+    assert_eq!(waited([Some(900), None]), with_drift_margin(secs(40)));
+    let expected = with_drift_margin(secs(40)) - certainly_passed(secs(12));
     assert_eq!(waited([Some(900), Some(12)]), expected);
 }
 
@@ -80,7 +80,7 @@ fn a_restart_adds_view_lease_only_if_there_are_other_members() {
         let lost = servers.lose(first(nodes, 30));
         servers.data_ages.fill(Some(secs(900)));
         let (view, waited) = servers.complete(Goal::restart(&lost, secs(2)));
-        assert_eq!(waited, outwait(secs(wait)));
+        assert_eq!(waited, with_drift_margin(secs(wait)));
         assert_eq!(view.id().epoch, lost.id().epoch + BOOTSTRAP_EPOCH_GAP);
         assert_ne!(view.cluster(), lost.cluster());
     }
@@ -93,7 +93,7 @@ fn a_process_that_knows_less_keeps_the_recorded_wait_and_epoch() {
     servers.interrupt(Goal::restart(&lost, secs(60)));
     servers.now = servers.now + secs(20);
     let (view, waited) = servers.complete(Goal::first(topology(1, 2), false, true));
-    let left = outwait(secs(60)) - certainly_passed(secs(20));
+    let left = with_drift_margin(secs(60)) - certainly_passed(secs(20));
     assert_eq!(waited, left + TAKEOVER_DELAY * OUTDATED_DELAY_FACTOR);
     assert_eq!(view.id().epoch, lost.id().epoch + BOOTSTRAP_EPOCH_GAP);
 }
@@ -124,7 +124,7 @@ fn a_process_that_knows_more_takes_over_at_once() {
     // The newcomer's driver must read the view that the veteran has stored.
     let stop = Step::Stop(StopReason::Superseded);
     assert_eq!(servers.run(&mut joining_node), stop);
-    assert_eq!(servers.finish(&mut veteran).1, outwait(secs(40)));
+    assert_eq!(servers.finish(&mut veteran).1, with_drift_margin(secs(40)));
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn a_server_that_is_flushed_during_the_wait_starts_it_again() {
     servers.run(&mut bootstrap);
     servers.now = servers.now + secs(31);
     servers.tables[1] = LockTable::new("run-1");
-    assert_eq!(servers.finish(&mut bootstrap).1, outwait(secs(40)));
+    assert_eq!(servers.finish(&mut bootstrap).1, with_drift_margin(secs(40)));
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn a_quarantine_by_an_earlier_version_is_given_its_full_wait() {
     let by_url = servers.interrupt(Goal::first(topology(1, 30), false, false));
     assert_eq!(by_url, Step::Stop(StopReason::LargerCluster(0)));
     let (_, waited) = servers.complete(first(1, 30));
-    assert_eq!(waited, outwait(secs(30)) + TAKEOVER_DELAY);
+    assert_eq!(waited, with_drift_margin(secs(30)) + TAKEOVER_DELAY);
 }
 
 #[test]
@@ -175,9 +175,9 @@ fn force_discards_earlier_time_in_quarantine_for_every_process() {
     servers.interrupt(Goal::restart(&lost, secs(30)));
     servers.now = servers.now + secs(3600);
     let step = servers.interrupt(Goal::force(&lost, topology(1, 30)));
-    assert_eq!(step, Step::Wait(servers.now + outwait(secs(40))));
+    assert_eq!(step, Step::Wait(servers.now + with_drift_margin(secs(40))));
     let (view, waited) = servers.complete(Goal::finish_force(&lost, topology(1, 30)));
-    assert_eq!(waited, outwait(secs(40)) + TAKEOVER_DELAY);
+    assert_eq!(waited, with_drift_margin(secs(40)) + TAKEOVER_DELAY);
     assert_eq!(view.id().epoch, lost.id().epoch + FORCE_EPOCH_GAP);
 }
 
@@ -205,7 +205,7 @@ fn a_change_that_a_survivor_has_accepted_is_looked_for_on_its_new_nodes() {
             let step = servers.run(&mut bootstrap);
             assert_eq!(step, Step::Stop(StopReason::Superseded));
         } else {
-            assert_eq!(servers.finish(&mut bootstrap).1, outwait(secs(70)));
+            assert_eq!(servers.finish(&mut bootstrap).1, with_drift_margin(secs(70)));
         }
     }
 }
@@ -254,7 +254,7 @@ fn a_file_replaces_a_stored_view_only_if_it_has_no_less() {
     assert_eq!(Goal::configured(&stored, topology(1, 60)), None);
     let goal = Goal::configured(&stored, topology(3, 2)).unwrap();
     let (view, waited) = Servers::new(3).complete(goal);
-    assert_eq!((view.len(), waited), (3, outwait(secs(70))));
+    assert_eq!((view.len(), waited), (3, with_drift_margin(secs(70))));
     assert_eq!(view.topology().max_ttl(), secs(60));
 
     let mut quorum = first(3, 30);
@@ -353,7 +353,7 @@ fn urls_do_not_take_over_a_first_start_with_a_shorter_wait() {
     servers.run(&mut by_file);
     let mut by_urls = servers.begin(Goal::first(topology(3, 30), false, false));
     servers.run(&mut by_urls);
-    assert_eq!(servers.finish(&mut by_file).1, outwait(secs(12)));
+    assert_eq!(servers.finish(&mut by_file).1, with_drift_margin(secs(12)));
 }
 
 #[test]
@@ -387,7 +387,7 @@ fn a_record_that_was_read_still_applies_when_its_server_loses_it() {
     servers.run(&mut bootstrap);
     servers.tables[0] = LockTable::new("run-3");
     let (view, waited) = servers.finish(&mut bootstrap);
-    assert_eq!(waited, outwait(secs(40)));
+    assert_eq!(waited, with_drift_margin(secs(40)));
     assert_eq!(view.id().epoch, lost.id().epoch + FORCE_EPOCH_GAP);
 }
 

@@ -20,7 +20,7 @@ use crate::membership::seal::{is_sealed, has_all_entries, unsealed};
 use crate::membership::transition::Transition;
 use crate::node::message::Request;
 use crate::node::message::{NodeState, NodeStatus, Nonce};
-use crate::time::{Instant, outwait};
+use crate::time::{Instant, with_drift_margin};
 
 /// The next step for a member whose server is quarantined under an unlisted nonce.
 enum ReadmissionStep {
@@ -218,6 +218,6 @@ fn after(start: Instant, wait: Duration) -> Instant {
     if wait.is_zero() {
         start
     } else {
-        start + outwait(wait)
+        start + with_drift_margin(wait)
     }
 }

@@ -7,7 +7,7 @@ use ringlock::proto::membership::loss_waits::{exclusion_wait, expiry_wait};
 use ringlock::proto::membership::quarantine_record::QuarantineRecord;
 use ringlock::proto::membership::seal::has_all_entries;
 use ringlock::proto::membership::settling::time_to_settle;
-use ringlock::proto::time::outwait;
+use ringlock::proto::time::with_drift_margin;
 
 use super::{ClusterSnapshot, Inspection, ServerReport};
 
@@ -49,11 +49,11 @@ impl ClusterSnapshot<'_> {
             return None;
         }
         let wait = if seen.is_sealed() && has_all_entries(seen.status.nonce.as_deref()?, listed) {
-            outwait(view.longest_ttl())
+            with_drift_margin(view.longest_ttl())
         } else if is_back {
-            outwait(expiry_wait(view))
+            with_drift_margin(expiry_wait(view))
         } else {
-            outwait(exclusion_wait(view)) + MEAN_PROPOSAL_DELAY
+            with_drift_margin(exclusion_wait(view)) + MEAN_PROPOSAL_DELAY
         };
         wait.checked_sub(age)
     }
@@ -68,7 +68,7 @@ impl ClusterSnapshot<'_> {
         for report in self.server_reports.iter().filter(is_member) {
             let seen = report.seen.as_ref().ok()?;
             let record = QuarantineRecord::from_status(&seen.status)?;
-            wait = wait.max(outwait(record.requirements.wait));
+            wait = wait.max(with_drift_margin(record.requirements.wait));
             waited = waited.min(seen.quarantined_for?.saturating_sub(record.skipped));
         }
         wait.checked_sub(waited)

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::SystemTime;
 
 use clap::Args;
-use ringlock::proto::time::outwait;
+use ringlock::proto::time::with_drift_margin;
 use ringlock::rebalancer::{ForceOutlook, RebalanceError};
 use ringlock::{Change, Config, Init};
 
@@ -140,7 +140,7 @@ pub(crate) async fn run(
 /// Waits before a new cluster starts on the nodes of `left`, none of which has a stored view.
 async fn wait_for_earlier_locks(left: &Config, output: Output) -> Result<(), Failure> {
     // F1: the abandoned nodes may have granted locks until now, whatever the others can show.
-    let wait = outwait(left.router.max_ttl + left.router.view_lease);
+    let wait = with_drift_margin(left.router.max_ttl + left.router.view_lease);
     output.note(&format!(
         "no node has a stored view, so the cluster is recreated from the configuration; fencing tokens continue from the current time (see `ringlock raise-fences --help`); waiting {} until all earlier locks have expired",
         span(wait)

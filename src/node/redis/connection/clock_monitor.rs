@@ -25,7 +25,7 @@ use crate::clock;
 use crate::node::redis::resp::error_reply::unexpected;
 use crate::node::redis::resp::parser::{Replies, read_text};
 use crate::proto::node::message::{NodeError, NodeErrorKind};
-use crate::proto::time::{Instant, outwait, server_drift};
+use crate::proto::time::{Instant, with_drift_margin, server_drift};
 
 /// How old the last reading may be when a lock is requested: the resolution at
 /// which entries expire. Under load, one reading serves dozens of locks.
@@ -125,7 +125,7 @@ impl ClockMonitor {
         if new.least > expected + nanos(server_drift(Duration::ZERO)) {
             // The stepped clock is the new reference.
             let step = span(new.least - expected);
-            let until = read_at + outwait(longest_ttl);
+            let until = read_at + with_drift_margin(longest_ttl);
             self.hold = Some(ClockHold { step, until });
             self.watched_since = Some(read_at);
             return ClockCheck::Ahead(step);
@@ -271,7 +271,7 @@ mod tests {
         };
         assert!(ms(1_880) < step && step < ms(2_000), "{step:?}");
         let hold = clock.hold().unwrap();
-        assert_eq!(hold.until, at(1_001) + outwait(TTL));
+        assert_eq!(hold.until, at(1_001) + with_drift_margin(TTL));
         let refusal = hold.refusal(at(2_001)).unwrap();
         assert_eq!(refusal.kind(), NodeErrorKind::ClockStepped);
         assert!(refusal.to_string().contains("another 2.064s"), "{refusal}");

@@ -50,7 +50,7 @@ use crate::node::redis::pipeline::state::Pipeline;
 use crate::node::redis::pipeline::writer::{Writer, is_absent};
 use crate::node::redis::resp::parser::{Malformed, take_push};
 use crate::proto::node::message::{NodeError, NodeErrorKind, NodeStatus};
-use crate::proto::time::{Instant, outwait};
+use crate::proto::time::{Instant, with_drift_margin};
 use crate::telemetry::events;
 
 /// The minimum free capacity of the inbox before a read.
@@ -464,7 +464,7 @@ impl<'a> ConnectionReader<'a> {
                 (self.pipeline.was_clock_stepped).store(true, Ordering::Relaxed);
                 let since = self.clock_monitor.watched_since();
                 self.pipeline.set_clock_watched_since(since);
-                events::clock_stepped(node, step, outwait(longest_ttl));
+                events::clock_stepped(node, step, with_drift_margin(longest_ttl));
             }
             ClockCheck::Back(step) => events::clock_stepped_back(node, step),
         }
