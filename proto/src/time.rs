@@ -75,7 +75,7 @@ pub(crate) const MAX_SLEW_DIVISOR: u32 = 10;
 /// Returns the server-side expiry for a lease of `ttl`. The extra 10% lets the entries outlast the
 /// lease even while the server's clock is being slewed (N18).
 #[inline]
-pub fn kept_for(ttl: Duration) -> Duration {
+pub fn with_slew_margin(ttl: Duration) -> Duration {
     ttl.saturating_add(ttl / MAX_SLEW_DIVISOR)
 }
 
@@ -155,15 +155,15 @@ mod tests {
         for millis in [13, 100, 3_000, 10_000, 3_600_000] {
             let ttl = Duration::from_millis(millis);
             let lease = valid_until(Instant::default(), ttl).saturating_since(Instant::default());
-            assert!(lease + server_drift(lease) <= kept_for(ttl), "{ttl:?}");
-            assert_eq!(left_of_ttl(kept_for(ttl)), ttl);
+            assert!(lease + server_drift(lease) <= with_slew_margin(ttl), "{ttl:?}");
+            assert_eq!(left_of_ttl(with_slew_margin(ttl)), ttl);
         }
     }
 
     #[test]
     fn what_has_passed_by_a_corrected_clock_has_passed_by_every_one() {
         let hour = Duration::from_secs(3_600);
-        let passed = certainly_passed(kept_for(hour));
+        let passed = certainly_passed(with_slew_margin(hour));
         assert_eq!(passed, hour - drift(hour));
         assert_eq!(certainly_passed(Duration::from_millis(1)), Duration::ZERO);
     }

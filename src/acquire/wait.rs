@@ -39,7 +39,7 @@ use crate::proto::lease::{Holder, Key, RecallId};
 use crate::proto::node::message::{CurrentHolder, NodeErrorKind};
 use crate::proto::operation::machine::Refusal;
 use crate::proto::quorum::{Placement, Voter, VoterSet};
-use crate::proto::time::{Instant, kept_for};
+use crate::proto::time::{Instant, with_slew_margin};
 use crate::runtime::lifecycle::Lifecycle;
 
 /// The maximum time between attempts while watching, because a watch may fail silently. Jitter
@@ -70,7 +70,7 @@ fn free_in(holder: &CurrentHolder) -> Option<Duration> {
     let is_foreign = holder.holder.as_ref().is_some_and(Holder::is_foreign);
     holder.remaining.map(|left| match is_foreign {
         true => left,
-        false => kept_for(left),
+        false => with_slew_margin(left),
     })
 }
 
@@ -677,7 +677,7 @@ mod tests {
     fn the_first_entry_to_expire_counts() {
         let placement = Placement::stable(FenceCounterId::SINGLE, &[1, 2, 3].map(NodeIndex::new));
         let conflict = Conflict::from_refusals(&placement, 0, &[busy(3), busy(2), down(1)]);
-        assert_eq!(conflict.free_in, Some(kept_for(Duration::from_millis(7))));
+        assert_eq!(conflict.free_in, Some(with_slew_margin(Duration::from_millis(7))));
     }
 
     #[test]

@@ -16,7 +16,7 @@ use crate::node::{ReplyTo, Sink};
 use crate::proto::node::message::{Answer, Request};
 use crate::proto::operation::release::{ReleaseStep, ReleaseRetry, ReleaseOutcome, ReleaseVotes};
 use crate::proto::quorum::Placement;
-use crate::proto::time::{Instant, kept_for};
+use crate::proto::time::{Instant, with_slew_margin};
 use crate::runtime::task::keep_waker;
 use crate::telemetry::{events, handles};
 
@@ -217,7 +217,7 @@ impl Due for PendingRelease {
 
     /// Abandons the release, and records until when the key may stay locked.
     fn give_up(&self) {
-        let expires_by = clock::now() + kept_for(self.at.view.longest_ttl());
+        let expires_by = clock::now() + with_slew_margin(self.at.view.longest_ttl());
         self.lease.context.scheduler.record_unreleased(expires_by);
         self.count_failure();
     }

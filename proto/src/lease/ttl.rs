@@ -116,7 +116,7 @@ impl Ttl {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::time::{kept_for, valid_until};
+    use crate::time::{with_slew_margin, valid_until};
 
     #[test]
     fn a_ttl_knows_its_validity() {
@@ -157,7 +157,7 @@ mod tests {
         for millis in [13, 999, 10_000, 3_600_000] {
             let ttl = Ttl::new(Duration::from_millis(millis), Duration::MAX).unwrap();
             let kept = Duration::from_millis(ttl.kept_millis());
-            let exact = kept_for(ttl.get());
+            let exact = with_slew_margin(ttl.get());
             assert!(exact <= kept && kept < exact + Duration::from_millis(1));
             assert_eq!(ttl.outlasting().kept_millis(), millis);
         }

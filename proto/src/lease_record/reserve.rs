@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use crate::lease::{Loss, Ttl, TtlError};
-use crate::time::{Instant, kept_for, less_grace, valid_until};
+use crate::time::{Instant, with_slew_margin, less_grace, valid_until};
 
 /// The periods for which a lease's entries remain after the lease ends.
 #[derive(Clone, Debug)]
@@ -48,7 +48,7 @@ impl Reserve {
         let entries = Ttl::new(whole, max).unwrap_or(ttl);
         // N18: an entry that already outlasts its lease by the margin for clock corrections needs
         // no further margin, which would only lengthen the minimum hold time.
-        match whole >= kept_for(relied_upon) {
+        match whole >= with_slew_margin(relied_upon) {
             true => entries.outlasting(),
             false => entries,
         }

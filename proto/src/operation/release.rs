@@ -12,7 +12,7 @@ use crate::membership::view::View;
 use crate::node::message::{Answer, NodeErrorKind, Reply, Request};
 use crate::operation::machine::Refusal;
 use crate::quorum::{Placement, VoterSet};
-use crate::time::{Instant, kept_for};
+use crate::time::{Instant, with_slew_margin};
 
 /// The outcome of a release.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -137,7 +137,7 @@ impl ReleaseRetry {
         Self {
             undo: undo.map(Box::new),
             failures: 0,
-            until: now + kept_for(view.longest_ttl()),
+            until: now + with_slew_margin(view.longest_ttl()),
         }
     }
 

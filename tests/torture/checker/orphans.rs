@@ -4,7 +4,7 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use ringlock::proto::time::kept_for;
+use ringlock::proto::time::with_slew_margin;
 
 use crate::checker::entities::Call;
 use crate::checker::observations::{Observation, Whose};
@@ -87,7 +87,7 @@ impl Orphans {
         verdicts.examined(Claim::Orphans, 1);
         let call = &timeline.calls[place as usize];
         let node = timeline.nodes.name(look.node);
-        let kept = kept_for(Duration::from_nanos(call.ttl)).as_nanos() as Time;
+        let kept = with_slew_margin(Duration::from_nanos(call.ttl)).as_nanos() as Time;
         if remaining > kept + ROUNDING && self.reported.insert((place, look.node)) {
             let text = format!("an entry on {node} lasts {} more", show(remaining));
             verdicts.broken(Claim::Orphans, look.at, &[place as usize], text);

@@ -223,7 +223,7 @@ pub(crate) fn time(reply: &[u8]) -> Result<Duration, NodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::time::{kept_for, valid_until};
+    use crate::proto::time::{with_slew_margin, valid_until};
 
     const TTL: Duration = Duration::from_secs(3);
 
@@ -369,7 +369,7 @@ mod tests {
     fn a_step_that_cuts_a_lease_short_is_detected_unless_the_silence_exceeds_its_ttl() {
         for ttl in [100, 1_000, 2_500] {
             let relied_on = valid_until(at(0), ms(ttl)).saturating_since(at(0));
-            let harmful = kept_for(ms(ttl)) - relied_on + Duration::from_micros(1);
+            let harmful = with_slew_margin(ms(ttl)) - relied_on + Duration::from_micros(1);
             assert!(is_detected(harmful, ttl), "{ttl}");
             assert!(!is_detected(harmful, ttl + 1), "{ttl}");
         }
