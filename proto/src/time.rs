@@ -82,7 +82,7 @@ pub fn with_slew_margin(ttl: Duration) -> Duration {
 /// Converts an entry's remaining server-side expiry to the remaining TTL, by removing the slew
 /// margin.
 #[inline]
-pub fn left_of_ttl(kept: Duration) -> Duration {
+pub fn without_slew_margin(kept: Duration) -> Duration {
     kept - kept / (MAX_SLEW_DIVISOR + 1)
 }
 
@@ -96,7 +96,7 @@ pub fn server_drift(span: Duration) -> Duration {
 /// Returns the minimum time that has passed on every client's clock when a server has measured
 /// `span`.
 pub fn certainly_passed(span: Duration) -> Duration {
-    let uncorrected = left_of_ttl(span);
+    let uncorrected = without_slew_margin(span);
     uncorrected.saturating_sub(drift(uncorrected))
 }
 
@@ -156,7 +156,7 @@ mod tests {
             let ttl = Duration::from_millis(millis);
             let lease = valid_until(Instant::default(), ttl).saturating_since(Instant::default());
             assert!(lease + server_drift(lease) <= with_slew_margin(ttl), "{ttl:?}");
-            assert_eq!(left_of_ttl(with_slew_margin(ttl)), ttl);
+            assert_eq!(without_slew_margin(with_slew_margin(ttl)), ttl);
         }
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ringlock::proto::lease::{Key, Token};
 use ringlock::proto::node::lock_table::LockTable;
 use ringlock::proto::node::message::{Accepted, Ballot, Incarnation, NodeStatus, Reply, Request};
-use ringlock::proto::time::left_of_ttl;
+use ringlock::proto::time::without_slew_margin;
 use ringlock_test_support::node::now;
 
 use super::generator::{MANY_KEYS, numbered};
@@ -113,7 +113,7 @@ impl Image {
             if get::<String>(client, "TYPE", &name) == "string" {
                 let left: i64 = get(client, "PTTL", &name);
                 let left = u64::try_from(left).ok().map(Duration::from_millis);
-                let left = left.map(left_of_ttl);
+                let left = left.map(without_slew_margin);
                 let holder = get(client, "GET", &name);
                 entries.insert((name, holder), left);
             } else {
@@ -174,7 +174,7 @@ pub(super) fn readers(
     }
     members.into_iter().map(move |(member, end)| {
         let member = format!("{READER}{member}");
-        let left = left_of_ttl(Duration::from_millis(end.saturating_sub(now)));
+        let left = without_slew_margin(Duration::from_millis(end.saturating_sub(now)));
         let left = (member != INTENT).then_some(left);
         ((name.to_vec(), member), left)
     })

@@ -6,7 +6,7 @@ use crate::node::redis::resp::error_reply::ErrorReply;
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::lease::{Holder, MAX_PERMITS};
 use crate::proto::node::message::{Answer, CurrentHolder, InUse, Reply, Request};
-use crate::proto::time::left_of_ttl;
+use crate::proto::time::without_slew_margin;
 
 /// Decodes a reply of `ask.lua` to a request with a view.
 pub(super) fn asked(request: &Request, values: &mut Replies<'_>) -> Option<Answer> {
@@ -140,7 +140,7 @@ pub(crate) fn lease_remaining(holder: &Holder, kept: Duration) -> Duration {
     match holder.is_foreign() {
         // Other clients add no margin to their ttl.
         true => kept,
-        false => left_of_ttl(kept),
+        false => without_slew_margin(kept),
     }
 }
 

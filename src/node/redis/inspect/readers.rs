@@ -9,7 +9,7 @@ use crate::node::redis::resp::error_reply::ErrorReply;
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::lease::{Holder, Key};
 use crate::proto::node::message::NodeError;
-use crate::proto::time::left_of_ttl;
+use crate::proto::time::without_slew_margin;
 
 /// The maximum number of readers that are listed per key.
 pub const MAX_READERS: usize = 1000;
@@ -82,7 +82,7 @@ pub(super) fn found(values: &mut Replies<'_>, now: u64) -> Option<Found> {
         .filter(|&(value, end)| end > now && value != INTENT);
     let entry = |(value, end): (&[u8], u64)| Entry {
         value: value.to_vec(),
-        remaining: Some(left_of_ttl(Duration::from_millis(end - now))),
+        remaining: Some(without_slew_margin(Duration::from_millis(end - now))),
         is_shared: true,
     };
     Some(Found::Shared(
