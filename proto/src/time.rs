@@ -110,7 +110,7 @@ pub fn valid_until(t0: Instant, ttl: Duration) -> Instant {
 
 /// Returns the expiry of a lease whose entries are valid until `end` and include `grace` in their
 /// TTL. Only 99% of `grace` is subtracted, because `end` already allows for its drift.
-pub fn less_grace(end: Instant, grace: Duration) -> Instant {
+pub fn subtract_grace(end: Instant, grace: Duration) -> Instant {
     end - (grace - grace / 100)
 }
 
@@ -142,7 +142,7 @@ mod tests {
         let t0 = Instant::from_nanos(1_000_000_000_000);
         for (ttl, grace) in [(13, 1), (999, 29_001), (10_000, 0), (30_000, 30_000)] {
             let [ttl, grace] = [ttl, grace].map(Duration::from_millis);
-            let end = less_grace(valid_until(t0, ttl + grace), grace);
+            let end = subtract_grace(valid_until(t0, ttl + grace), grace);
             let exact = valid_until(t0, ttl);
             let rounded = Duration::from_nanos(2);
             assert!(end <= exact && end + rounded >= exact, "{ttl:?} {grace:?}");

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use crate::lease::{Loss, Ttl, TtlError};
-use crate::time::{Instant, with_slew_margin, less_grace, valid_until};
+use crate::time::{Instant, with_slew_margin, subtract_grace, valid_until};
 
 /// The periods for which a lease's entries remain after the lease ends.
 #[derive(Clone, Debug)]
@@ -64,12 +64,12 @@ impl Reserve {
     /// Returns the expiry of a lease requested for `ttl` at `t0`, whose entries are valid until
     /// `end`.
     pub(super) fn end_of_grant(&self, t0: Instant, ttl: Ttl, end: Instant) -> Instant {
-        less_grace(end, self.grace).min(valid_until(t0, ttl.get()))
+        subtract_grace(end, self.grace).min(valid_until(t0, ttl.get()))
     }
 
     /// Returns the expiry of an extended lease whose entries are valid until `end`.
     pub(super) fn end_of_extend(&self, end: Instant) -> Instant {
-        less_grace(end, self.grace)
+        subtract_grace(end, self.grace)
     }
 
     /// Sets the release time for a lease that was granted at `granted_at` and ended at `now`
