@@ -95,7 +95,7 @@ impl RingDiff {
                     .or_default()
                     .add(changed.range);
             }
-            let exchange = (less(&before, &after), less(&after, &before));
+            let exchange = (difference(&before, &after), difference(&after, &before));
             if exchange != (vec![], vec![]) {
                 sets.entry(exchange).or_default().add(changed.range);
             }
@@ -321,7 +321,7 @@ fn names(sets: &ReplicaSets, segment: Segment) -> Vec<&str> {
 }
 
 /// Returns the `names` that are not in `others`, sorted.
-fn less<'a>(names: &[&'a str], others: &[&str]) -> Vec<&'a str> {
+fn difference<'a>(names: &[&'a str], others: &[&str]) -> Vec<&'a str> {
     let mut rest: Vec<_> = names
         .iter()
         .copied()
