@@ -42,7 +42,7 @@ impl Ring {
 impl ReplicaSets {
     pub(crate) fn new(ring: &Ring, replicas: usize) -> Result<Self, RingError> {
         let rules = Rules::new(ring, replicas)?;
-        let rows = if rules.are_void() {
+        let rows = if rules.is_unconstrained() {
             plain_rows(ring, replicas)
         } else {
             ruled_rows(ring, &rules)
@@ -237,7 +237,7 @@ impl Rules {
     }
 
     /// Returns true if no member carries a label that could exclude it.
-    fn are_void(&self) -> bool {
+    fn is_unconstrained(&self) -> bool {
         let distinct: BTreeSet<_> = self.hosts.iter().collect();
         distinct.len() == self.hosts.len() && self.zones.iter().all(Option::is_none)
     }
