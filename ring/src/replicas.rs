@@ -45,7 +45,7 @@ impl ReplicaSets {
         let rows = if rules.is_unconstrained() {
             plain_rows(ring, replicas)
         } else {
-            ruled_rows(ring, &rules)
+            constrained_rows(ring, &rules)
         };
         Ok(Self {
             ring: ring.clone(),
@@ -137,7 +137,7 @@ fn plain_rows(ring: &Ring, replicas: usize) -> Vec<NodeIndex> {
 }
 
 /// Builds the replica sets under host and zone constraints, by walking clockwise from every point.
-fn ruled_rows(ring: &Ring, rules: &Rules) -> Vec<NodeIndex> {
+fn constrained_rows(ring: &Ring, rules: &Rules) -> Vec<NodeIndex> {
     let owners = ring.owners();
     let mut rows = Vec::with_capacity(owners.len() * rules.replicas);
     for i in 0..owners.len() {
