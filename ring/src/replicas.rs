@@ -41,7 +41,7 @@ impl Ring {
 
 impl ReplicaSets {
     pub(crate) fn new(ring: &Ring, replicas: usize) -> Result<Self, RingError> {
-        let rules = Rules::new(ring, replicas)?;
+        let rules = Constraints::new(ring, replicas)?;
         let rows = if rules.is_unconstrained() {
             plain_rows(ring, replicas)
         } else {
@@ -137,7 +137,7 @@ fn plain_rows(ring: &Ring, replicas: usize) -> Vec<NodeIndex> {
 }
 
 /// Builds the replica sets under host and zone constraints, by walking clockwise from every point.
-fn constrained_rows(ring: &Ring, rules: &Rules) -> Vec<NodeIndex> {
+fn constrained_rows(ring: &Ring, rules: &Constraints) -> Vec<NodeIndex> {
     let owners = ring.owners();
     let mut rows = Vec::with_capacity(owners.len() * rules.replicas);
     for i in 0..owners.len() {
@@ -155,7 +155,7 @@ fn constrained_rows(ring: &Ring, rules: &Rules) -> Vec<NodeIndex> {
 }
 
 /// The host and zone constraints for one ring and replica count.
-struct Rules {
+struct Constraints {
     replicas: usize,
     /// How many members of a set may share a zone.
     zone_limit: usize,
@@ -165,7 +165,7 @@ struct Rules {
     zones: Vec<Option<usize>>,
 }
 
-impl Rules {
+impl Constraints {
     /// Creates the constraints, and checks that a walk from any point can satisfy them.
     ///
     /// The ring builder ensures that each host lies in one zone, so the allowed sets form a laminar
