@@ -55,7 +55,7 @@ struct Retired {
 }
 
 /// Receives the progress of a change.
-pub(crate) type Watch<'a> = &'a mut dyn FnMut(&Progress);
+pub(crate) type ProgressCallback<'a> = &'a mut dyn FnMut(&Progress);
 
 /// Connects, calls `act` to run a change, and reports the result. SIGINT and SIGTERM stop the
 /// command without rolling the change back.
@@ -63,7 +63,7 @@ pub(crate) async fn run(
     config: Config,
     output: Output,
     change_options: ChangeOptions,
-    act: impl AsyncFnOnce(&Rebalancer, Watch<'_>) -> Result<Report, RebalanceError>,
+    act: impl AsyncFnOnce(&Rebalancer, ProgressCallback<'_>) -> Result<Report, RebalanceError>,
 ) -> Result<ExitCode, Failure> {
     let mut interrupts = Interrupts::listen()?;
     let router = tokio::select! {
