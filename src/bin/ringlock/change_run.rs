@@ -90,7 +90,7 @@ pub(crate) async fn run(
             output.report(&report, human)?;
         }
         Err(RebalanceError::NothingUnderWay { view }) => {
-            output.report(&ChangeReport::nothing(view), |reported| {
+            output.report(&ChangeReport::unchanged(view), |reported| {
                 format!(
                     "no change is in progress: view {} is stable\nan `apply` that is still \
                      preparing its nodes has committed nothing and cannot be detected: `ringlock \
@@ -106,7 +106,7 @@ pub(crate) async fn run(
 
 impl ChangeReport {
     /// Creates the report for a command that had nothing to do.
-    fn nothing(view: ViewId) -> Self {
+    fn unchanged(view: ViewId) -> Self {
         Self {
             from: view.to_string(),
             to: view.to_string(),
