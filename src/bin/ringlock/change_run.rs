@@ -99,7 +99,7 @@ pub(crate) async fn run(
                 )
             })?;
         }
-        Err(error) => return Err(stuck(error, &router)),
+        Err(error) => return Err(change_failure(error, &router)),
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -177,7 +177,7 @@ fn recovery_advice(router: &Router) -> &'static str {
 }
 
 /// Converts the error of an unfinished change into a failure with advice.
-pub(crate) fn stuck(error: RebalanceError, router: &Router) -> Failure {
+pub(crate) fn change_failure(error: RebalanceError, router: &Router) -> Failure {
     use RebalanceError as E;
     let failure = Failure::from(error.clone());
     match error {

@@ -8,7 +8,7 @@ use ringlock::rebalancer::{Progress, RebalanceError};
 use ringlock::{Config, Init, Router};
 use serde::Serialize;
 
-use crate::change_run::{ChangeOptions, stuck};
+use crate::change_run::{ChangeOptions, change_failure};
 use crate::cluster::{Cluster, Inspection, State, ViewState};
 use crate::commands::init;
 use crate::connection::{INIT_ADVICE, connect, refuse_memory};
@@ -167,7 +167,7 @@ fn still_out(error: RebalanceError, router: &Router) -> Failure {
             Failure::new(Exit::Failed, message)
                 .next("start it and repeat the command, or, if it is permanently lost, run the commands that `ringlock status` prints")
         }
-        error => stuck(error, router),
+        error => change_failure(error, router),
     }
 }
 
