@@ -34,7 +34,7 @@ impl CheckStatus {
         }
     }
 
-    fn coloured(self) -> String {
+    fn colored(self) -> String {
         let word = style(self.as_str());
         let word = match self {
             Self::Ok => word.green(),
@@ -178,7 +178,7 @@ impl fmt::Display for Report {
             let Check { check, detail, .. } = group[0];
             let nodes: Vec<&str> = group.iter().filter_map(|it| it.node.as_deref()).collect();
             let on = if nodes.is_empty() { "" } else { " on " };
-            let (verdict, nodes) = (group[0].verdict.coloured(), nodes.join(", "));
+            let (verdict, nodes) = (group[0].verdict.colored(), nodes.join(", "));
             writeln!(f, "{verdict} {check}{on}{nodes}: {detail}")?;
             // Consecutive problems with the same fix print it only once.
             let remedy = group[0].remedy.as_deref();
@@ -190,7 +190,7 @@ impl fmt::Display for Report {
         let mut rows = table(["", "check", "found"]);
         for (name, entries) in self.by_name() {
             let worst = entries.iter().map(|check| check.verdict).max();
-            let worst = worst.unwrap_or_default().coloured();
+            let worst = worst.unwrap_or_default().colored();
             rows.add_row([worst, name.into(), found(&entries)]);
         }
         write!(f, "{rows}")

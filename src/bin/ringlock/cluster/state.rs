@@ -74,7 +74,7 @@ impl State {
     }
 
     /// Returns the state's name, in color if the terminal supports it.
-    pub(crate) fn coloured(self) -> String {
+    pub(crate) fn colored(self) -> String {
         let word = style(self.as_str());
         let word = match self {
             Self::Serving => word.green(),

@@ -281,7 +281,7 @@ fn rows(nodes: &[Node]) -> Table {
         let facts = node.facts.as_ref();
         rows.add_row([
             node.node.clone(),
-            node.state.coloured(),
+            node.state.colored(),
             located(&node.address, node.place.as_deref()),
             or_dash(facts.and_then(|facts| facts.role.as_ref())),
             or_dash(facts.map(|facts| format!("{} {}", facts.family, facts.version))),

@@ -27,8 +27,8 @@ pub(super) fn svg(ring: &Ring) -> String {
          <g fill=\"none\" stroke-width=\"{STROKE}\">\n"
     );
     for (index, outline) in outlines(ring).iter().enumerate() {
-        let colour = colour(index);
-        let _ = writeln!(svg, "<path d=\"{outline}\" stroke=\"{colour}\"/>");
+        let color = color(index);
+        let _ = writeln!(svg, "<path d=\"{outline}\" stroke=\"{color}\"/>");
     }
     svg += "</g>\n";
     let middle = format!("{} points, {}", ring.segments(), ring.format());
@@ -44,7 +44,7 @@ pub(super) fn svg(ring: &Ring) -> String {
             "<rect x=\"{LEGEND_X}\" y=\"{}\" width=\"14\" height=\"14\" fill=\"{}\"/>\
              <text x=\"{}\" y=\"{y}\">{} {:.2} %</text>",
             y - 12,
-            colour(index),
+            color(index),
             LEGEND_X + 22,
             escaped(member.name()),
             fraction(share) * 100.0
@@ -105,13 +105,13 @@ pub(crate) fn outlines(ring: &Ring) -> Vec<String> {
 
 /// Returns a color from the colorblind-safe Okabe-Ito palette. Further hues are a golden angle
 /// apart.
-pub(crate) fn colour(index: usize) -> String {
-    const COLOURS: [&str; 7] = [
+pub(crate) fn color(index: usize) -> String {
+    const COLORS: [&str; 7] = [
         "#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#5a5a5a",
     ];
-    COLOURS.get(index).map_or_else(
+    COLORS.get(index).map_or_else(
         || format!("hsl({:.0},60%,45%)", (index as f64 * 137.508) % 360.0),
-        |&colour| colour.into(),
+        |&color| color.into(),
     )
 }
 

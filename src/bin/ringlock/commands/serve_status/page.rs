@@ -5,7 +5,7 @@ use hyper::body::Bytes;
 use maud::{DOCTYPE, Markup, html};
 
 use crate::cluster::State;
-use crate::commands::ring::plot::{CENTRE, STROKE, colour, outlines};
+use crate::commands::ring::plot::{CENTRE, STROKE, color, outlines};
 use crate::followed_keys::FollowedKey;
 use crate::overview::figures::{count, left, milliseconds, percent};
 use crate::overview::{Change, Node, Overview};
@@ -143,7 +143,7 @@ fn ring(overview: &Overview) -> Markup {
     html! {
         svg #ring viewBox=(format!("0 0 {0} {0}", 2.0 * CENTRE)) role="img" aria-label="the ring: the arcs of each node" {
             @for (index, (member, outline)) in outlines {
-                path.out[is_out(member.name())] d=(outline) stroke=(colour(index)) stroke-width=(STROKE) {
+                path.out[is_out(member.name())] d=(outline) stroke=(color(index)) stroke-width=(STROKE) {
                     title { (member.name()) }
                 }
             }
@@ -157,7 +157,7 @@ fn nodes_table(overview: &Overview) -> Markup {
     let swatch = |node: &Node| {
         let view = overview.served.as_ref()?;
         let index = view.index_of(&node.load.node)?.get();
-        (index < view.ring().len()).then(|| colour(index))
+        (index < view.ring().len()).then(|| color(index))
     };
     html! {
         h2 { "Nodes" }
@@ -177,8 +177,8 @@ fn nodes_table(overview: &Overview) -> Markup {
             tbody { @for node in &overview.nodes {
                 tr {
                     th scope="row" title=(node.address) {
-                        @if let Some(colour) = swatch(node) {
-                            svg.swatch viewBox="0 0 1 1" aria-hidden="true" { rect width="1" height="1" fill=(colour) {} }
+                        @if let Some(color) = swatch(node) {
+                            svg.swatch viewBox="0 0 1 1" aria-hidden="true" { rect width="1" height="1" fill=(color) {} }
                         }
                         (node.load.node)
                     }

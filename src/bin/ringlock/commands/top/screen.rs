@@ -232,7 +232,7 @@ impl Screen {
             match node.state {
                 State::Serving if node.load.is_hot => row.bold(),
                 State::Serving => row,
-                _ => row.fg(colour(node.state)),
+                _ => row.fg(color(node.state)),
             }
         });
         let widths = shown.iter().enumerate().map(|(index, column)| match index {
@@ -271,7 +271,7 @@ fn styled(text: &str, style: Style, width: u16) -> Vec<Line<'static>> {
 
 /// Renders lock availability, the totals and the view.
 fn summary(overview: &Overview, width: u16) -> Vec<Line<'static>> {
-    let colour = match overview.is_well() {
+    let color = match overview.is_well() {
         true => Color::Green,
         false => Color::Red,
     };
@@ -279,7 +279,7 @@ fn summary(overview: &Overview, width: u16) -> Vec<Line<'static>> {
         .totals()
         .map(|(name, figure)| format!("{figure} {name}"));
     [
-        styled(&overview.summary, Style::new().bold().fg(colour), width),
+        styled(&overview.summary, Style::new().bold().fg(color), width),
         styled(&totals.join(", "), Style::new(), width),
         styled(&overview.standing(), Style::new().dim(), width),
     ]
@@ -322,7 +322,7 @@ fn reasons(overview: &Overview, width: u16) -> Vec<Line<'static>> {
         for line in wrapped(&format!("{name} {reason}"), width) {
             lines.push(match line.strip_prefix(&name) {
                 Some(rest) => Line::from(vec![
-                    Span::styled(name.clone(), colour(node.state)),
+                    Span::styled(name.clone(), color(node.state)),
                     rest.to_owned().into(),
                 ]),
                 None => line.into(),
@@ -375,7 +375,7 @@ fn heads<T>(columns: &[Column<T>]) -> Row<'static> {
     Row::new(heads).style(style)
 }
 
-fn colour(state: State) -> Color {
+fn color(state: State) -> Color {
     match state {
         State::Serving => Color::Green,
         State::Settling | State::Behind | State::Quarantined | State::Sealed | State::Absent => {
