@@ -191,14 +191,14 @@ impl fmt::Display for Report {
         for (name, entries) in self.by_name() {
             let worst = entries.iter().map(|check| check.verdict).max();
             let worst = worst.unwrap_or_default().colored();
-            rows.add_row([worst, name.into(), found(&entries)]);
+            rows.add_row([worst, name.into(), summarize_check(&entries)]);
         }
         write!(f, "{rows}")
     }
 }
 
 /// Summarizes one check in a line: its findings if it passed, otherwise its verdicts, worst first.
-fn found(entries: &[&Check]) -> String {
+fn summarize_check(entries: &[&Check]) -> String {
     let mut entries = entries.to_vec();
     entries.sort_by_key(|check| Reverse(check.verdict));
     let is_ok = entries.iter().all(|check| check.verdict == CheckStatus::Ok);
