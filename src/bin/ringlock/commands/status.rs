@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use self::outage::{Outage, Service};
 use crate::cluster::{
-    Advice, CONTINUES, Cluster, ClusterSnapshot, Inspection, State, ViewState, epoch_ahead_text, located,
+    Advice, DATA_LOSS_WARNING, Cluster, ClusterSnapshot, Inspection, State, ViewState, epoch_ahead_text, located,
 };
 use crate::config_source::ConfigSource;
 use crate::output::{Exit, Failure, Output, millis, or_dash};
@@ -333,7 +333,7 @@ fn human(status: &Status, meaning: String, steps: &[String]) -> String {
         text += &format!("\n{}", permits::human(semaphore));
     }
     if status.on_data_loss == Some(OnDataLoss::Continue) {
-        text += &format!("\n{CONTINUES}");
+        text += &format!("\n{DATA_LOSS_WARNING}");
     }
     if let Some(until) = &status.epoch_ahead_until {
         text += &format!("\n{}", epoch_ahead_text(until));

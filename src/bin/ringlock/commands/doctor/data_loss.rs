@@ -4,7 +4,7 @@ use ringlock::node::redis::inspect::{EVICTION_CHOICES, Facts};
 use ringlock::{Config, Init, OnDataLoss};
 
 use crate::checklist::Report;
-use crate::cluster::{CONTINUES, ClusterSnapshot};
+use crate::cluster::{DATA_LOSS_WARNING, ClusterSnapshot};
 
 /// Shows the cluster's setting, or that of a cluster which `config` would create. `configured` is
 /// the process's own setting: `config` may have the cluster's.
@@ -22,11 +22,11 @@ pub(super) fn check(
     match (served, configured) {
         (OnDataLoss::Continue, OnDataLoss::Continue) => {
             let remedy = "nothing, if two holders do no harm; otherwise run `ringlock plan on-data-loss wait`";
-            report.warn(CHECK, None, CONTINUES, remedy);
+            report.warn(CHECK, None, DATA_LOSS_WARNING, remedy);
         }
         (OnDataLoss::Continue, OnDataLoss::Wait) => {
             let detail = format!(
-                "a process with this configuration refuses the cluster, which has {CONTINUES}"
+                "a process with this configuration refuses the cluster, which has {DATA_LOSS_WARNING}"
             );
             let remedy = "set that here too (in a URL, ?on_data_loss=continue), or run `ringlock plan on-data-loss wait`";
             report.fail(CHECK, None, detail, remedy);
