@@ -165,7 +165,7 @@ impl Cluster {
     }
 
     /// Inspects only the listed servers, ignoring any view that they serve.
-    pub(crate) async fn strangers(&self) -> ClusterSnapshot<'_> {
+    pub(crate) async fn snapshot_without_view(&self) -> ClusterSnapshot<'_> {
         ClusterSnapshot {
             server_reports: inspect_all(&self.configured).await,
             view: None,

@@ -26,7 +26,7 @@ pub(super) async fn check_joining_nodes(
     view: &View,
 ) -> Result<(Report, Hosts), Failure> {
     let mut report = Report::default();
-    let mut snapshot = newcomers.strangers().await;
+    let mut snapshot = newcomers.snapshot_without_view().await;
     let hosts = shared_hosts(&snapshot, members, view);
     checks::servers(&mut snapshot, &mut report).await;
     for (index, server_report) in snapshot.server_reports.iter().enumerate() {
