@@ -270,7 +270,7 @@ impl<'a> ServerReport<'a> {
 }
 
 /// Formats a node's address, followed by its resolved server address if there is one.
-pub(crate) fn located(address: &str, place: Option<&str>) -> String {
+pub(crate) fn format_address(address: &str, place: Option<&str>) -> String {
     match place {
         Some(place) => format!("{address}, at {place}"),
         None => address.to_owned(),

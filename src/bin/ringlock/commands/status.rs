@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use self::outage::{Outage, Service};
 use crate::cluster::{
-    Advice, DATA_LOSS_WARNING, Cluster, ClusterSnapshot, Inspection, State, ViewState, epoch_ahead_text, located,
+    Advice, DATA_LOSS_WARNING, Cluster, ClusterSnapshot, Inspection, State, ViewState, epoch_ahead_text, format_address,
 };
 use crate::config_source::ConfigSource;
 use crate::output::{Exit, Failure, Output, millis, or_dash};
@@ -282,7 +282,7 @@ fn rows(nodes: &[Node]) -> Table {
         rows.add_row([
             node.node.clone(),
             node.state.colored(),
-            located(&node.address, node.place.as_deref()),
+            format_address(&node.address, node.place.as_deref()),
             or_dash(facts.and_then(|facts| facts.role.as_ref())),
             or_dash(facts.map(|facts| format!("{} {}", facts.family, facts.version))),
             or_dash(facts.and_then(|facts| facts.maxmemory_policy.as_ref())),

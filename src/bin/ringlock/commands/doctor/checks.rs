@@ -6,7 +6,7 @@ use ringlock::node::redis::inspect::{Inspector, Server};
 use ringlock::{Config, NodeErrorKind};
 
 use crate::checklist::Report;
-use crate::cluster::{ClusterSnapshot, Inspection, ServerReport, epoch_ahead_text, located};
+use crate::cluster::{ClusterSnapshot, Inspection, ServerReport, epoch_ahead_text, format_address};
 
 /// The setting that stops a whole Redis Cluster when any slot is unavailable.
 const FULL_COVERAGE: &str = "cluster-require-full-coverage";
@@ -145,7 +145,7 @@ fn is_reached(server_report: &ServerReport<'_>, report: &mut Report) -> bool {
     let name = Some(&*server_report.name);
     let address = server_report.node.server.address();
     let Err(error) = &server_report.seen else {
-        let detail = located(&address, server_report.resolved_address().as_deref());
+        let detail = format_address(&address, server_report.resolved_address().as_deref());
         report.ok("reachable", name, detail);
         report.ok("credentials", name, "accepted");
         return true;
