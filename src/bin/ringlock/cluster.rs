@@ -372,7 +372,7 @@ impl ClusterSnapshot<'_> {
     }
 
     /// Returns an earlier node in the list that is the same server.
-    pub(crate) fn twin(&self, index: usize) -> Option<&ServerReport<'_>> {
+    pub(crate) fn earlier_duplicate(&self, index: usize) -> Option<&ServerReport<'_>> {
         let own = self.server_reports[index].incarnation()?;
         let mut earlier = self.server_reports[..index].iter();
         earlier.find(|other| other.incarnation().as_ref() == Some(&own))

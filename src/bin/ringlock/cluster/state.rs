@@ -93,7 +93,7 @@ impl ClusterSnapshot<'_> {
             .iter()
             .enumerate()
             .map(
-                |(index, server_report)| match (&server_report.seen, self.twin(index)) {
+                |(index, server_report)| match (&server_report.seen, self.earlier_duplicate(index)) {
                     (_, Some(twin)) => {
                         let reason = format!(
                             "it is the same server as node {}: give each node its own server",

@@ -261,7 +261,7 @@ pub(crate) async fn partial_coverage(look: &mut Inspector<'_>) -> Result<(), (St
 pub(super) fn together(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
     let mut is_double = false;
     for (index, server_report) in snapshot.server_reports.iter().enumerate() {
-        if let Some(twin) = snapshot.twin(index) {
+        if let Some(twin) = snapshot.earlier_duplicate(index) {
             is_double = true;
             let detail = format!("it is the same server as node {}", twin.name);
             let remedy = "give each node its own server: one server would vote twice";
