@@ -417,7 +417,7 @@ impl ClusterSnapshot<'_> {
     }
 
     /// Removes the nodes that are not members of the view: they hold no locks.
-    pub(crate) fn leave_retired(&mut self) {
+    pub(crate) fn remove_retired(&mut self) {
         let server_reports = std::mem::take(&mut self.server_reports);
         let (members, _): (Vec<_>, Vec<_>) = server_reports
             .into_iter()

@@ -113,7 +113,7 @@ pub(crate) async fn run(
     let cluster = Cluster::new(config)?;
     let mut snapshot = cluster.snapshot().await?;
     snapshot.check_any()?;
-    snapshot.leave_retired();
+    snapshot.remove_retired();
     let (keys, mut incomplete, mut skipped) = match &options.key {
         Some(key) => {
             let key = Key::new(key.as_bytes()).map_err(ringlock::Error::from)?;

@@ -123,7 +123,7 @@ pub(crate) async fn run(
     let newcomers = Cluster::with_nodes(&config, &introduced)?;
     let cluster = Cluster::new(&config)?;
     let mut members = cluster.snapshot().await?;
-    members.leave_retired();
+    members.remove_retired();
     let (mut findings, hosts) = preflight::check_joining_nodes(&newcomers, &members, &view).await?;
     let other_logins = preflight::logins(&config, &introduced, &view, &mut findings).await?;
     if let Some(check) = findings.checks.iter().find(|c| c.verdict == CheckStatus::Fail) {

@@ -112,7 +112,7 @@ pub(crate) async fn run(
     let cluster = Cluster::new(config)?;
     let mut snapshot = cluster.snapshot().await?;
     snapshot.check_any()?;
-    snapshot.leave_retired();
+    snapshot.remove_retired();
     let mut found = snapshot.find(std::slice::from_ref(&key)).await;
     if let Some(label) = &options.holder {
         let is_meant = |lock: &LockView| lock.entry.holder().label() == Some(label);
