@@ -426,7 +426,7 @@ impl ClusterSnapshot<'_> {
     }
 
     /// Returns whether the current view is known, and if not, why.
-    pub(crate) fn knowledge(&self) -> ViewState {
+    pub(crate) fn view_state(&self) -> ViewState {
         if self.view.is_some() {
             return ViewState::Served;
         }

@@ -166,7 +166,7 @@ impl<'a> Observer<'a> {
         let snapshot = &mut self.monitor.snapshot;
         let change = self.change.as_mut().map(|change| change.observe(snapshot));
         // Collect these before the unsuitable servers are removed from the snapshot.
-        let (mut nodes, knowledge) = (nodes(snapshot), snapshot.knowledge());
+        let (mut nodes, knowledge) = (nodes(snapshot), snapshot.view_state());
         let out = nodes.iter().filter(|node| node.state.is_unavailable());
         let out = out.filter(|node| !snapshot.serves_elsewhere(&node.load.node));
         let out = out.map(|node| &*node.load.node).collect();

@@ -73,7 +73,7 @@ impl ClusterSnapshot<'_> {
         let is_complete = |view: &View| {
             self.lost_among(view.members()).is_empty() && self.serving_elsewhere.is_empty()
         };
-        if self.knowledge() == ViewState::None
+        if self.view_state() == ViewState::None
             || self.has_lost_majority() && self.view.as_ref().is_some_and(is_complete)
         {
             if init == Init::Never || stored.is_none() {

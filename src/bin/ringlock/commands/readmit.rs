@@ -99,7 +99,7 @@ pub(crate) async fn run(
 async fn bootstrap_if_lost(config: &Config, is_file: bool, output: Output) -> Result<(), Failure> {
     let cluster = Cluster::new(config)?;
     let snapshot = cluster.snapshot().await?;
-    if snapshot.knowledge() != ViewState::None && !snapshot.has_lost_majority() {
+    if snapshot.view_state() != ViewState::None && !snapshot.has_lost_majority() {
         return Ok(());
     }
     if config.router.init == Init::Never {

@@ -163,7 +163,7 @@ pub(crate) async fn run(
     let out = nodes.iter().filter(|node| node.state.is_unavailable());
     let out = out.filter(|node| !snapshot.serves_elsewhere(&node.node));
     let out: BTreeSet<&str> = out.map(|node| &*node.node).collect();
-    let knowledge = snapshot.knowledge();
+    let knowledge = snapshot.view_state();
     let service = match &snapshot.view {
         Some(view) => Service::new(view, &out),
         None => Service {

@@ -62,7 +62,7 @@ fn without_view(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Re
         return report.fail("view", None, detail, remedy);
     }
     let is_any_reached = snapshot.server_reports.iter().any(|s| s.seen.is_ok());
-    match snapshot.knowledge() {
+    match snapshot.view_state() {
         ViewState::Unreadable { views } => {
             let detail = format!("view {} is served, but cannot be used", views.join(", "));
             let remedy = "upgrade this program, or repair the servers that serve it";
