@@ -42,7 +42,7 @@ impl<'a> Monitor<'a> {
     /// Tries to reconnect to unreachable servers until `next`, then polls the others. Returns false
     /// if the view has changed, because the cluster may then have different servers.
     pub(crate) async fn refresh(&mut self, next: Instant) -> bool {
-        self.reach_for(next).await;
+        self.reconnect(next).await;
         let reports = self.snapshot.server_reports.iter_mut();
         join_all(reports.map(async |report| {
             if let Ok(seen) = &mut report.seen
@@ -55,7 +55,7 @@ impl<'a> Monitor<'a> {
         served(&self.snapshot.server_reports) == self.served
     }
 
-    async fn reach_for(&mut self, next: Instant) {
+    async fn reconnect(&mut self, next: Instant) {
         for (index, report) in self.snapshot.server_reports.iter().enumerate() {
             if report.seen.is_err() && self.attempted.insert(index) {
                 let server = &report.node.server;
