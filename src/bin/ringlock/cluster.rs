@@ -130,7 +130,7 @@ impl Cluster {
         for others in &self.others {
             let view = newest(&server_reports);
             view.iter()
-                .for_each(|view| names::take_over(view, &mut server_reports));
+                .for_each(|view| names::adopt_cluster_names(view, &mut server_reports));
             let missing = self.missing(view.as_ref(), &server_reports)?;
             if missing.is_empty() {
                 break;

@@ -8,7 +8,7 @@ use ringlock::proto::membership::view::View;
 use super::{ClusterSnapshot, ServerReport, key_prefix};
 
 /// Renames each server to its name in the cluster, identifying it by its nonce.
-pub(super) fn take_over(view: &View, server_reports: &mut [ServerReport<'_>]) {
+pub(super) fn adopt_cluster_names(view: &View, server_reports: &mut [ServerReport<'_>]) {
     for report in server_reports {
         let Some(nonce) = report
             .seen

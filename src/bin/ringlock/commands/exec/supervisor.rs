@@ -29,7 +29,7 @@ use tokio::sync::mpsc;
 
 use super::signals::Signals;
 use super::tree::descendants;
-use super::wire::{Frame, hand_over, own_end, queue, take_over};
+use super::wire::{Frame, hand_over, own_end, queue, recv_with_fd};
 
 /// The hidden subcommand that runs a supervisor.
 pub(crate) const SUPERVISOR: &str = "exec-supervisor";
@@ -104,7 +104,7 @@ pub(crate) fn become_command(options: &CommandOptions) -> std::io::Result<ExitCo
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
     let parent = getppid().map(|pid| pid.as_raw_nonzero().get());
-    let Some((Frame::Granted(fence), stdin)) = take_over(&socket)? else {
+    let Some((Frame::Granted(fence), stdin)) = recv_with_fd(&socket)? else {
         return Ok(ExitCode::FAILURE);
     };
     if parent != Some(options.parent) {
@@ -135,7 +135,7 @@ async fn supervise(options: &Options) -> std::io::Result<ExitCode> {
     let _handled = Signals::listen(&[])?;
     let mut child_signal = signal(SignalKind::child())?;
     let mut socket = own_end()?;
-    let Some((Frame::Granted(fence), stdin)) = take_over(&socket)? else {
+    let Some((Frame::Granted(fence), stdin)) = recv_with_fd(&socket)? else {
         return Ok(ExitCode::SUCCESS);
     };
     let (slot, next) = match Frame::read(&mut socket) {

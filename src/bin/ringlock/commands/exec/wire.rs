@@ -119,7 +119,7 @@ pub(super) fn hand_over(socket: &UnixStream, frame: Frame, file: impl AsFd) -> s
 }
 
 /// Receives the frame and file sent by [`hand_over`]. Returns `None` if the peer is gone.
-pub(super) fn take_over(socket: &UnixStream) -> std::io::Result<Option<(Frame, OwnedFd)>> {
+pub(super) fn recv_with_fd(socket: &UnixStream) -> std::io::Result<Option<(Frame, OwnedFd)>> {
     let mut bytes = [0; LENGTH];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut beside = RecvAncillaryBuffer::new(&mut space);
@@ -199,13 +199,13 @@ mod tests {
         let (mut reader, writer) = std::io::pipe().unwrap();
         hand_over(&here, Frame::Granted(7), &writer).unwrap();
         drop(writer);
-        let (frame, file) = take_over(&there).unwrap().unwrap();
+        let (frame, file) = recv_with_fd(&there).unwrap().unwrap();
         assert_eq!(frame, Frame::Granted(7));
         std::fs::File::from(file).write_all(b"through").unwrap();
         let mut text = String::new();
         reader.read_to_string(&mut text).unwrap();
         assert_eq!(text, "through");
         drop(here);
-        assert!(take_over(&there).unwrap().is_none());
+        assert!(recv_with_fd(&there).unwrap().is_none());
     }
 }
