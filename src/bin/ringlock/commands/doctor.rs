@@ -76,7 +76,7 @@ pub(crate) async fn run(
 }
 
 async fn servers(setup: &Setup, cluster: &Cluster, report: &mut Report) {
-    match started(cluster).await {
+    match snapshot_after_startup(cluster).await {
         Ok(mut snapshot) => {
             checks::processor(report).await;
             checks::servers(&mut snapshot, report).await;
@@ -94,7 +94,7 @@ async fn servers(setup: &Setup, cluster: &Cluster, report: &mut Report) {
 }
 
 /// Inspects the servers, waiting briefly for any that are still starting.
-async fn started(cluster: &Cluster) -> Result<ClusterSnapshot<'_>, Failure> {
+async fn snapshot_after_startup(cluster: &Cluster) -> Result<ClusterSnapshot<'_>, Failure> {
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     loop {
         // The topology check reports a prefix that differs.
