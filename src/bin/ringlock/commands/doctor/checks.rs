@@ -17,7 +17,7 @@ const FULL_COVERAGE: &str = "cluster-require-full-coverage";
 const MAX_CLOCK_OFFSET: Duration = Duration::from_millis(100);
 
 /// The number of short sleeps used to measure scheduling latency, and the limit for its mean.
-const NAPS: u32 = 20;
+const LATENCY_SAMPLES: u32 = 20;
 const LATENCY_SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
 const MAX_SCHEDULING_DELAY: Duration = Duration::from_millis(25);
 
@@ -67,10 +67,10 @@ fn machine(config: &Config, node: &ringlock::NodeConfig) -> Option<String> {
 /// server.
 pub(crate) async fn processor(report: &mut Report) {
     let begun = Instant::now();
-    for _ in 0..NAPS {
+    for _ in 0..LATENCY_SAMPLES {
         tokio::time::sleep(LATENCY_SAMPLE_INTERVAL).await;
     }
-    let delay = begun.elapsed().saturating_sub(NAPS * LATENCY_SAMPLE_INTERVAL) / NAPS;
+    let delay = begun.elapsed().saturating_sub(LATENCY_SAMPLES * LATENCY_SAMPLE_INTERVAL) / LATENCY_SAMPLES;
     let detail = format!("scheduling latency {delay:.0?}");
     if delay <= MAX_SCHEDULING_DELAY {
         return report.ok("processor", None, detail);
