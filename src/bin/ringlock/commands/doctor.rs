@@ -78,7 +78,7 @@ pub(crate) async fn run(
 async fn servers(setup: &Setup, cluster: &Cluster, report: &mut Report) {
     match snapshot_after_startup(cluster).await {
         Ok(mut snapshot) => {
-            checks::processor(report).await;
+            checks::check_scheduling_latency(report).await;
             checks::servers(&mut snapshot, report).await;
             checks::together(&setup.config, &snapshot, report);
             data_loss::check(setup.on_data_loss, &setup.config, &snapshot, report);

@@ -65,7 +65,7 @@ fn machine(config: &Config, node: &ringlock::NodeConfig) -> Option<String> {
 
 /// Checks this machine's scheduling latency. A delayed process can mistake its own delay for a slow
 /// server.
-pub(crate) async fn processor(report: &mut Report) {
+pub(crate) async fn check_scheduling_latency(report: &mut Report) {
     let begun = Instant::now();
     for _ in 0..LATENCY_SAMPLES {
         tokio::time::sleep(LATENCY_SAMPLE_INTERVAL).await;
