@@ -80,7 +80,7 @@ async fn servers(setup: &Setup, cluster: &Cluster, report: &mut Report) {
         Ok(mut snapshot) => {
             checks::check_scheduling_latency(report).await;
             checks::servers(&mut snapshot, report).await;
-            checks::together(&setup.config, &snapshot, report);
+            checks::check_cluster(&setup.config, &snapshot, report);
             data_loss::check(setup.on_data_loss, &setup.config, &snapshot, report);
             failover::check(&mut snapshot, report).await;
             let Some(view) = &snapshot.view else { return };

@@ -9,14 +9,14 @@ pub(crate) struct Capabilities {
     /// `SET … NX GET`.
     pub(crate) set_nx_get: bool,
     /// `MSETEX`.
-    pub(crate) together: bool,
+    pub(crate) has_msetex: bool,
     pub(crate) delete_if: Option<DeleteIf>,
 }
 
 impl Capabilities {
     /// Disables the commands that need optional ACL rights.
     pub(crate) fn forget_commands(&mut self) {
-        self.together = false;
+        self.has_msetex = false;
         self.delete_if = None;
     }
 }

@@ -3,7 +3,7 @@
 use crate::node::redis::codec::capabilities::{DeleteIf, Dialect};
 use crate::node::redis::codec::command_group::{CommandGroup, GroupKind, CounterIncrements};
 use crate::node::redis::codec::request::PendingRequest;
-use crate::node::redis::codec::scripts::{Script, together};
+use crate::node::redis::codec::scripts::{Script, call_with_source};
 use crate::node::redis::codec::stamp;
 use crate::node::redis::resp::encoder::{array, bulk, bulk_number, command, number};
 use crate::proto::lease::{Key, Token, Ttl};
@@ -15,7 +15,7 @@ impl Dialect {
         match group.script().filter(|_| group.has_text) {
             Some(script) => {
                 let call = |out: &mut Vec<u8>| self.encode_bare(group, out);
-                group.replies_due = together(script, call, out);
+                group.replies_due = call_with_source(script, call, out);
             }
             None => self.encode_bare(group, out),
         }
@@ -379,7 +379,7 @@ impl Dialect {
         out: &mut Vec<u8>,
     ) -> Option<usize> {
         let script = Script::from_request(request)?;
-        Some(together(
+        Some(call_with_source(
             script,
             |out| self.control(request, nonce_echo, out),
             out,

@@ -154,7 +154,7 @@ impl Scripts {
 const REPLIES: usize = 4;
 
 /// Appends the loading of `script` and what `call` appends, as one transaction.
-pub(crate) fn together(
+pub(crate) fn call_with_source(
     script: Script,
     call: impl FnOnce(&mut Vec<u8>),
     out: &mut Vec<u8>,
@@ -166,7 +166,7 @@ pub(crate) fn together(
     REPLIES
 }
 
-/// Extracts the script's reply from the replies to [`together`]. Returns `None` for other replies.
+/// Extracts the script's reply from the replies to [`call_with_source`]. Returns `None` for other replies.
 pub(crate) fn unpacked(replies: &[u8]) -> Option<&[u8]> {
     let mut values = Replies::new(replies);
     for _ in 1..REPLIES {

@@ -185,7 +185,7 @@ fn decode_probe(reply: &[u8]) -> Result<Option<Capabilities>, NodeError> {
     }
     let mut may = || values.int() == Some(1);
     Ok(Some(Capabilities {
-        together: may(),
+        has_msetex: may(),
         delete_if: match (may(), may()) {
             (true, _) => Some(DeleteIf::Delifeq),
             (_, true) => Some(DeleteIf::Delex),

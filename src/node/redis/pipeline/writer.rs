@@ -188,7 +188,7 @@ impl Writer {
             if check == Some(Check::Ahead) {
                 self.push(identity_check::check(true, now));
             }
-            if self.capabilities.together {
+            if self.capabilities.has_msetex {
                 batch.join(&mut self.join_backoff);
             }
             if let Some(last) = batch.groups.last_mut() {

@@ -258,7 +258,7 @@ pub(crate) async fn partial_coverage(look: &mut Inspector<'_>) -> Result<(), (St
 }
 
 /// Runs the cluster-wide checks.
-pub(super) fn together(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
+pub(super) fn check_cluster(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
     let mut is_double = false;
     for (index, server_report) in snapshot.server_reports.iter().enumerate() {
         if let Some(twin) = snapshot.earlier_duplicate(index) {
