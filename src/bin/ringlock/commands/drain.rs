@@ -38,7 +38,7 @@ pub(crate) async fn run(
         async |rebalancer, watch| {
             let node = options.name.clone();
             let plan = rebalancer.plan([Change::Remove { node }]).await?;
-            output.note(&meaning(&options.name, &plan));
+            output.note(&describe_removal(&options.name, &plan));
             let mut nodes = plan.from.nodes.iter();
             drained = nodes.find(|node| node.name == options.name).cloned();
             rebalancer.apply(&plan, watch).await
@@ -55,7 +55,7 @@ pub(crate) async fn run(
 }
 
 /// Describes the effect of removing the node.
-fn meaning(name: &str, plan: &Plan) -> String {
+fn describe_removal(name: &str, plan: &Plan) -> String {
     let mut text = format!(
         "node {name} will leave the cluster; locks stay available, and held locks stay valid, unless a node is sealed or down"
     );
