@@ -172,7 +172,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 
 /// How the command ended.
 #[derive(Serialize)]
-struct Ended {
+struct ExitReport {
     #[serde(flatten)]
     key: KeyText,
     fence: u64,
@@ -305,7 +305,7 @@ fn report(
         (None, End::Code(code)) => u8::try_from(code).unwrap_or(u8::MAX),
         (None, End::Signal(signal)) => killed_by(signal),
     };
-    let ended = Ended {
+    let ended = ExitReport {
         key: KeyText::new(options.key().as_bytes()),
         fence,
         fence_text: fence.to_string(),
