@@ -24,7 +24,7 @@ use super::wire::{Frame, hand_over, queue};
 use crate::output::{Exit, Failure, Output};
 
 /// The maximum and minimum interval between lease deadline updates to the supervisor.
-const REPORTS: [Duration; 2] = [Duration::from_secs(1), Duration::from_millis(1)];
+const DEADLINE_UPDATE_INTERVALS: [Duration; 2] = [Duration::from_secs(1), Duration::from_millis(1)];
 
 /// How often to check whether a killed command is gone.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -147,7 +147,7 @@ impl Job {
                 }
                 signal = signals.next() => self.forward_signal(signal),
                 () = sleep_until(report_at), if loss.is_none() => {
-                    let [longest, shortest] = REPORTS;
+                    let [longest, shortest] = DEADLINE_UPDATE_INTERVALS;
                     // Send four updates within the remaining validity, however late the lease was
                     // extended.
                     let pause = (held.remaining() / 4).clamp(shortest, longest);
