@@ -133,7 +133,7 @@ impl Job {
                 frame = self.frames.recv() => match frame {
                     Some(Frame::Exited(code)) => break End::Code(code),
                     Some(Frame::Killed(signal)) => break End::Signal(signal),
-                    Some(Frame::Unstarted(error)) => return Err(unstarted(&options.command[0], error)),
+                    Some(Frame::Unstarted(error)) => return Err(start_failure(&options.command[0], error)),
                     Some(Frame::Started(pid)) => self.pid = Pid::from_raw(pid),
                     Some(Frame::Lapsed) => {
                         lapsed = Some("it was not extended in time".to_owned());
@@ -204,7 +204,7 @@ impl Job {
     }
 }
 
-fn unstarted(program: &OsString, error: i32) -> Failure {
+fn start_failure(program: &OsString, error: i32) -> Failure {
     let error = std::io::Error::from_raw_os_error(error);
     let exit = match error.kind() {
         std::io::ErrorKind::NotFound => Exit::NotFound,
