@@ -237,7 +237,7 @@ async fn attempt(
     };
     loop {
         let turn = run_round(options, &router, supervisor, &mut signals).await;
-        let is_next = options.run_mode == RunMode::Terms && !signals.are_final();
+        let is_next = options.run_mode == RunMode::Terms && !signals.exit_requested();
         if let Ok(RoundOutcome::Over { granted, lost, .. }) = &turn
             && let Some(lost) = lost.as_ref().filter(|_| is_next)
         {

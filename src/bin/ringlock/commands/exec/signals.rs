@@ -47,7 +47,7 @@ pub(super) fn killed_by(signal: i32) -> u8 {
 /// by a command.
 pub(super) struct Signals {
     streams: Vec<(Signal, tokio::signal::unix::Signal)>,
-    are_final: bool,
+    exit_requested: bool,
 }
 
 impl Signals {
@@ -64,14 +64,14 @@ impl Signals {
         }
         Ok(Self {
             streams,
-            are_final: false,
+            exit_requested: false,
         })
     }
 
     /// Returns true if a received signal asked this process to exit, regardless of what the command
     /// does.
-    pub(super) fn are_final(&self) -> bool {
-        self.are_final
+    pub(super) fn exit_requested(&self) -> bool {
+        self.exit_requested
     }
 
     /// Waits for the next terminating signal. Cancel safe.
@@ -89,7 +89,7 @@ impl Signals {
         std::future::poll_fn(|context| {
             for (name, stream) in &mut self.streams {
                 if stream.poll_recv(context).is_ready() {
-                    self.are_final |= matches!(*name, Signal::TERM | Signal::INT | Signal::QUIT);
+                    self.exit_requested |= matches!(*name, Signal::TERM | Signal::INT | Signal::QUIT);
                     return std::task::Poll::Ready(*name);
                 }
             }
