@@ -106,7 +106,7 @@ struct Ignored(u64);
 impl Ignored {
     fn read() -> Self {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        Self::from_proc_status(&status).unwrap_or_else(Self::by_shell)
+        Self::from_proc_status(&status).unwrap_or_else(Self::from_shell)
     }
 
     /// Parses the mask from the contents of Linux's `/proc/PID/status`.
@@ -116,7 +116,7 @@ impl Ignored {
     }
 
     /// Detects the mask by running a shell, which inherits ignored signals and cannot trap them.
-    fn by_shell() -> Self {
+    fn from_shell() -> Self {
         let names = FORWARDED.map(|signal| signal.as_raw().to_string());
         let script = format!(
             "for s in {}; do trap \"echo $s\" $s; kill -$s $$; done",
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn a_shell_reports_the_same_as_the_system() {
-        let (read, reported) = (Ignored::read(), Ignored::by_shell());
+        let (read, reported) = (Ignored::read(), Ignored::from_shell());
         for signal in FORWARDED {
             assert_eq!(read.has(signal), reported.has(signal), "{signal:?}");
         }
