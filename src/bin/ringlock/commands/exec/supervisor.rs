@@ -51,7 +51,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The number of rounds for draining the socket. Each round reads more than `exec` sends in one
 /// TTL.
-const CATCH_UP: usize = 8;
+const DRAIN_ROUNDS: usize = 8;
 
 /// The maximum sleep between clock readings, because runtime timers pause during system suspend.
 const MAX_SLEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -281,7 +281,7 @@ impl SupervisedCommand {
     /// this process was stalled. One yield lets the runtime read the socket, another one lets the
     /// queue fill.
     async fn catch_up(&mut self, orders: &mut mpsc::Receiver<Frame>) {
-        for _ in 0..CATCH_UP {
+        for _ in 0..DRAIN_ROUNDS {
             tokio::task::yield_now().await;
             while let Ok(order) = orders.try_recv() {
                 self.obey(order);
