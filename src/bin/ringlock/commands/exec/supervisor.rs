@@ -175,7 +175,7 @@ async fn supervise(options: &Options) -> std::io::Result<ExitCode> {
                 break status;
             },
             order = orders.recv() => match order {
-                Some(order) => charge.obey(order),
+                Some(order) => charge.handle_frame(order),
                 None => {
                     charge.kill();
                     charge.end_rest(&mut orders).await;
@@ -260,7 +260,7 @@ impl SupervisedCommand {
         status
     }
 
-    fn obey(&mut self, order: Frame) {
+    fn handle_frame(&mut self, order: Frame) {
         match order {
             Frame::Until(until) => self.until = until,
             Frame::Signal(number) => match Signal::from_named_raw(number) {
@@ -284,7 +284,7 @@ impl SupervisedCommand {
         for _ in 0..DRAIN_ROUNDS {
             tokio::task::yield_now().await;
             while let Ok(order) = orders.try_recv() {
-                self.obey(order);
+                self.handle_frame(order);
             }
         }
     }
