@@ -183,7 +183,7 @@ async fn supervise(options: &Options) -> std::io::Result<ExitCode> {
                 }
             },
             () = sleep_until(charge.until), if charge.kill_at.is_none() => {
-                charge.lapse(&mut orders).await;
+                charge.on_lease_expired(&mut orders).await;
             }
             () = sleep_until(charge.kill_at.unwrap_or(Instant::MAX)) => charge.kill(),
         }
@@ -290,7 +290,7 @@ impl SupervisedCommand {
     }
 
     /// Handles the expiry of the last known lease deadline.
-    async fn lapse(&mut self, orders: &mut mpsc::Receiver<Frame>) {
+    async fn on_lease_expired(&mut self, orders: &mut mpsc::Receiver<Frame>) {
         self.catch_up(orders).await;
         if now() >= self.until && self.kill_at.is_none() {
             self.lapsed = true;
