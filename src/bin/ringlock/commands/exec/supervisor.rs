@@ -327,13 +327,13 @@ impl SupervisedCommand {
     /// scan.
     fn kill(&mut self) {
         self.forward_signal(Signal::KILL);
-        self.kill_rest();
+        self.kill_descendants();
         self.kill_at = Some(now() + POLL_INTERVAL);
     }
 
     /// Kills the command's descendants. This is safe after the command was reaped, because a
     /// process group ID is not reused while the group has members.
-    fn kill_rest(&self) {
+    fn kill_descendants(&self) {
         if !cfg!(target_os = "linux") && self.is_group {
             let _ = kill_process_group(self.pid, Signal::KILL);
         }
@@ -351,7 +351,7 @@ impl SupervisedCommand {
         let mut is_alone = false;
         loop {
             if now() >= kill_at {
-                self.kill_rest();
+                self.kill_descendants();
             }
             self.reap();
             if !self.has_rest() || now() >= kill_at + KILL_TIMEOUT {
