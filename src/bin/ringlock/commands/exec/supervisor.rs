@@ -178,7 +178,7 @@ async fn supervise(options: &Options) -> std::io::Result<ExitCode> {
                 Some(order) => charge.handle_frame(order),
                 None => {
                     charge.kill();
-                    charge.end_rest(&mut orders).await;
+                    charge.terminate_descendants(&mut orders).await;
                     return Ok(ExitCode::SUCCESS);
                 }
             },
@@ -188,7 +188,7 @@ async fn supervise(options: &Options) -> std::io::Result<ExitCode> {
             () = sleep_until(charge.kill_at.unwrap_or(Instant::MAX)) => charge.kill(),
         }
     };
-    charge.end_rest(&mut orders).await;
+    charge.terminate_descendants(&mut orders).await;
     // The stream is closed: its writer has either executed the command or exited.
     if let Some(unstarted) = report.recv().await {
         unstarted.write(&mut socket)?;
@@ -344,7 +344,7 @@ impl SupervisedCommand {
 
     /// If the command was asked to terminate, waits for its descendants to exit, and kills any that
     /// outlive the grace period. [`KILL_TIMEOUT`] bounds the wait.
-    async fn end_rest(&mut self, orders: &mut mpsc::Receiver<Frame>) {
+    async fn terminate_descendants(&mut self, orders: &mut mpsc::Receiver<Frame>) {
         let Some(mut kill_at) = self.kill_at else {
             return;
         };
