@@ -354,7 +354,7 @@ impl SupervisedCommand {
                 self.kill_descendants();
             }
             self.reap();
-            if !self.has_rest() || now() >= kill_at + KILL_TIMEOUT {
+            if !self.has_descendants() || now() >= kill_at + KILL_TIMEOUT {
                 return;
             }
             tokio::select! {
@@ -368,7 +368,7 @@ impl SupervisedCommand {
         }
     }
 
-    fn has_rest(&self) -> bool {
+    fn has_descendants(&self) -> bool {
         match cfg!(target_os = "linux") {
             true => !descendants(getpid()).is_empty(),
             false => self.is_group && test_kill_process_group(self.pid).is_ok(),
