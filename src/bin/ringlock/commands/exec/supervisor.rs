@@ -29,7 +29,7 @@ use tokio::sync::mpsc;
 
 use super::signals::Signals;
 use super::tree::descendants;
-use super::wire::{Frame, hand_over, own_end, queue, recv_with_fd};
+use super::wire::{Frame, hand_over, inherited_socket, queue, recv_with_fd};
 
 /// The hidden subcommand that runs a supervisor.
 pub(crate) const SUPERVISOR: &str = "exec-supervisor";
@@ -99,7 +99,7 @@ pub(super) fn this_program() -> std::io::Result<Command> {
 /// On Linux it is killed when its parent, the supervisor, dies. A parent that
 /// died before the request took effect is noticed by its process id.
 pub(crate) fn become_command(options: &CommandOptions) -> std::io::Result<ExitCode> {
-    let mut socket = own_end()?;
+    let mut socket = inherited_socket()?;
     // If the system refuses this, only the supervisor ends the command.
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
@@ -134,7 +134,7 @@ async fn supervise(options: &Options) -> std::io::Result<ExitCode> {
     // the supervisor must survive it.
     let _handled = Signals::listen(&[])?;
     let mut child_signal = signal(SignalKind::child())?;
-    let mut socket = own_end()?;
+    let mut socket = inherited_socket()?;
     let Some((Frame::Granted(fence), stdin)) = recv_with_fd(&socket)? else {
         return Ok(ExitCode::SUCCESS);
     };

@@ -94,7 +94,7 @@ impl Frame {
 }
 
 /// Returns the socket that this process received as stdin. The command does not inherit it.
-pub(super) fn own_end() -> std::io::Result<UnixStream> {
+pub(super) fn inherited_socket() -> std::io::Result<UnixStream> {
     let socket = fcntl_dupfd_cloexec(rustix::stdio::stdin(), 3)?;
     Ok(UnixStream::from(socket))
 }
