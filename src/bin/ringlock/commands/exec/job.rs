@@ -20,7 +20,7 @@ use super::held::Held;
 use super::program::refuse;
 use super::signals::Signals;
 use super::supervisor::{SUPERVISOR, this_program};
-use super::wire::{Frame, hand_over, queue};
+use super::wire::{Frame, send_with_fd, queue};
 use crate::output::{Exit, Failure, Output};
 
 /// The maximum and minimum interval between lease deadline updates to the supervisor.
@@ -92,7 +92,7 @@ impl Supervisor {
 
     /// Runs the command, now that the lock is held.
     pub(super) fn start(mut self, held: &Held) -> Result<Job, Failure> {
-        hand_over(&self.socket, Frame::Granted(held.fence()), std::io::stdin())?;
+        send_with_fd(&self.socket, Frame::Granted(held.fence()), std::io::stdin())?;
         if let Some(slot) = held.slot() {
             Frame::Slot(slot.into()).write(&mut self.socket)?;
         }

@@ -29,7 +29,7 @@ use tokio::sync::mpsc;
 
 use super::signals::Signals;
 use super::tree::descendants;
-use super::wire::{Frame, hand_over, inherited_socket, queue, recv_with_fd};
+use super::wire::{Frame, send_with_fd, inherited_socket, queue, recv_with_fd};
 
 /// The hidden subcommand that runs a supervisor.
 pub(crate) const SUPERVISOR: &str = "exec-supervisor";
@@ -226,7 +226,7 @@ fn start(
     let mut child = command.spawn()?;
     // Close our copy of the socket, or the child's exit would not cause EOF.
     drop(command);
-    if let Err(error) = hand_over(&own, Frame::Granted(fence), stdin) {
+    if let Err(error) = send_with_fd(&own, Frame::Granted(fence), stdin) {
         child.kill()?;
         child.wait()?;
         return Err(error);

@@ -100,7 +100,7 @@ pub(super) fn inherited_socket() -> std::io::Result<UnixStream> {
 }
 
 /// Sends `frame` together with an open file.
-pub(super) fn hand_over(socket: &UnixStream, frame: Frame, file: impl AsFd) -> std::io::Result<()> {
+pub(super) fn send_with_fd(socket: &UnixStream, frame: Frame, file: impl AsFd) -> std::io::Result<()> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut beside = SendAncillaryBuffer::new(&mut space);
     let files = [file.as_fd()];
@@ -118,7 +118,7 @@ pub(super) fn hand_over(socket: &UnixStream, frame: Frame, file: impl AsFd) -> s
     }
 }
 
-/// Receives the frame and file sent by [`hand_over`]. Returns `None` if the peer is gone.
+/// Receives the frame and file sent by [`send_with_fd`]. Returns `None` if the peer is gone.
 pub(super) fn recv_with_fd(socket: &UnixStream) -> std::io::Result<Option<(Frame, OwnedFd)>> {
     let mut bytes = [0; LENGTH];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
@@ -197,7 +197,7 @@ mod tests {
     fn a_file_is_handed_over() {
         let (here, there) = UnixStream::pair().unwrap();
         let (mut reader, writer) = std::io::pipe().unwrap();
-        hand_over(&here, Frame::Granted(7), &writer).unwrap();
+        send_with_fd(&here, Frame::Granted(7), &writer).unwrap();
         drop(writer);
         let (frame, file) = recv_with_fd(&there).unwrap().unwrap();
         assert_eq!(frame, Frame::Granted(7));
