@@ -121,7 +121,7 @@ pub(crate) async fn run(
             let outlook = rebalancer
                 .force_outlook(options.abandon.clone(), replicas.clone())
                 .await
-                .inspect_err(|error| silent = in_the_way(error))?;
+                .inspect_err(|error| silent = blocking_nodes(error))?;
             output.note(&reported(&outlook, SystemTime::now()));
             rebalancer
                 .force(options.abandon.clone(), replicas, watch)
@@ -155,7 +155,7 @@ async fn wait_for_earlier_locks(left: &Config, output: Output) -> Result<(), Fai
 }
 
 /// Describes the nodes in `error` that are unreachable but not abandoned, if any.
-fn in_the_way(error: &RebalanceError) -> Option<String> {
+fn blocking_nodes(error: &RebalanceError) -> Option<String> {
     let RebalanceError::Blocked { nodes } = error else {
         return None;
     };
