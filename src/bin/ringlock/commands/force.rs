@@ -122,7 +122,7 @@ pub(crate) async fn run(
                 .force_outlook(options.abandon.clone(), replicas.clone())
                 .await
                 .inspect_err(|error| silent = blocking_nodes(error))?;
-            output.note(&reported(&outlook, SystemTime::now()));
+            output.note(&describe_outlook(&outlook, SystemTime::now()));
             rebalancer
                 .force(options.abandon.clone(), replicas, watch)
                 .await
@@ -164,7 +164,7 @@ fn blocking_nodes(error: &RebalanceError) -> Option<String> {
 }
 
 /// Describes how long locking is paused, and what changes afterward.
-fn reported(outlook: &ForceOutlook, now: SystemTime) -> String {
+fn describe_outlook(outlook: &ForceOutlook, now: SystemTime) -> String {
     let until = humantime::format_rfc3339_seconds(now + outlook.wait);
     let mut text = format!(
         "continuing without {}: no key can be locked before {until}, in {} (max_ttl + \
