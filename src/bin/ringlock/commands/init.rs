@@ -57,13 +57,13 @@ impl Options {
 }
 
 #[derive(Serialize)]
-struct Begun {
+struct InitReport {
     view: String,
     epoch: u32,
     nodes: Vec<String>,
 }
 
-impl Begun {
+impl InitReport {
     fn from_view(view: &View) -> Self {
         Self {
             view: view.id().to_string(),
@@ -97,7 +97,7 @@ pub(crate) async fn run(
 
 /// Initializes the cluster, and reports its view.
 pub(crate) async fn start(config: Config, output: Output) -> Result<ExitCode, Failure> {
-    let begun = Begun::from_view(&connect(config, output).await?.view());
+    let begun = InitReport::from_view(&connect(config, output).await?.view());
     output.report(&begun, |begun| {
         format!(
             "cluster initialized with view {} on {}",
@@ -130,7 +130,7 @@ pub(crate) async fn connect(mut config: Config, output: Output) -> Result<Router
 
 /// Checks for an existing view, which is never replaced. A view that matches the configuration is
 /// returned; any other view is an error.
-async fn served(config: &Config) -> Result<Option<Begun>, Failure> {
+async fn served(config: &Config) -> Result<Option<InitReport>, Failure> {
     let cluster = Cluster::new(config)?;
     let snapshot = cluster.snapshot().await?;
     snapshot.check_allowed()?;
@@ -141,7 +141,7 @@ async fn served(config: &Config) -> Result<Option<Begun>, Failure> {
         .with_cluster_names(config)
         .differences(view.next().unwrap_or(view.topology()));
     if differences.is_empty() {
-        return Ok(Some(Begun::from_view(view)));
+        return Ok(Some(InitReport::from_view(view)));
     }
     let message = format!(
         "the cluster is already initialized: view {} is active, and {}",
