@@ -185,7 +185,7 @@ async fn scan(
         let begun = look.scan(prefix, limit).await;
         Some(finish(look, begun, until).await)
     });
-    let scans = announced(search, options.time, output).await;
+    let scans = with_slow_notice(search, options.time, output).await;
     let permits = scan_permits(snapshot, prefix, limit, until).await;
     let (mut keys, mut is_cut, mut is_unfinished) = (BTreeSet::new(), false, false);
     let permits = permits.into_iter().enumerate();
@@ -223,7 +223,7 @@ async fn scan(
 }
 
 /// Runs `search`, and prints a notice on a terminal if it is slow.
-async fn announced<T>(search: impl Future<Output = T>, longest: Duration, output: Output) -> T {
+async fn with_slow_notice<T>(search: impl Future<Output = T>, longest: Duration, output: Output) -> T {
     let mut search = pin!(search);
     if let Ok(found) = tokio::time::timeout(SCAN_NOTICE_DELAY, &mut search).await {
         return found;
