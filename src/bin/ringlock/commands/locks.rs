@@ -315,7 +315,7 @@ fn lock(snapshot: &ClusterSnapshot<'_>, holding: &LockView, fence: Option<u64>) 
 
 impl Lock {
     /// Formats the holder.
-    pub(crate) fn who(&self) -> String {
+    pub(crate) fn holder_text(&self) -> String {
         let who = match (&self.holder, self.is_foreign) {
             (Some(label), _) => printable(label.as_bytes()),
             (None, true) => "(another program)".into(),
@@ -366,7 +366,7 @@ pub(crate) fn rows(locks: &[Lock]) -> String {
     for lock in locks {
         table.add_row([
             lock.key.to_string(),
-            lock.who(),
+            lock.holder_text(),
             lock.how_long(),
             lock.on.join(", "),
             lock.votes(),
