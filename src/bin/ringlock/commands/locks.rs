@@ -333,7 +333,7 @@ impl Lock {
     }
 
     /// Formats the remaining time.
-    pub(crate) fn how_long(&self) -> String {
+    pub(crate) fn remaining_text(&self) -> String {
         self.remaining_ms.map_or_else(
             || "forever (no expiry)".into(),
             |ms| span(Duration::from_millis(ms)),
@@ -367,7 +367,7 @@ pub(crate) fn rows(locks: &[Lock]) -> String {
         table.add_row([
             lock.key.to_string(),
             lock.holder_text(),
-            lock.how_long(),
+            lock.remaining_text(),
             lock.on.join(", "),
             lock.votes(),
             or_dash(lock.fence_at_most),

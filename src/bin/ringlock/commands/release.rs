@@ -285,7 +285,7 @@ fn outcome(answer: Option<Result<Option<Reply>, NodeError>>) -> (Outcome, Option
 fn refusal(key: &Key, held: &[Lock]) -> Failure {
     let holders = held.iter().map(|lock| {
         let (who, on) = (lock.holder_text(), lock.on.join(", "));
-        format!("by {who} on {on} for up to {}", lock.how_long())
+        format!("by {who} on {on} for up to {}", lock.remaining_text())
     });
     let fence = held.iter().find_map(|lock| lock.fence_at_most);
     let fence = fence.map_or_else(String::new, |fence| format!(" (at most {fence})"));
