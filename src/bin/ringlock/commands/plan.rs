@@ -37,7 +37,7 @@ pub(crate) struct Options {
     wanted: ChangeCommand,
 
     #[command(flatten)]
-    saving: Saving,
+    saving: PlanOptions,
 
     /// Add another change to the same plan. Can be repeated; otherwise only options may follow it.
     #[arg(
@@ -61,7 +61,7 @@ pub(crate) struct Options {
 
 /// Options that apply to the whole plan, wherever they appear on the command line.
 #[derive(Args, Debug, Default)]
-struct Saving {
+struct PlanOptions {
     /// Promise that no client can reach this node, because it is shut down or isolated. The change
     /// then need not wait for clients that rely on the node. Can be repeated.
     #[arg(long, global = true, value_name = "NODE")]
@@ -110,7 +110,7 @@ pub(crate) async fn run(
     is_file: bool,
     output: Output,
 ) -> Result<ExitCode, Failure> {
-    let Saving { fenced, out } = &options.saving;
+    let PlanOptions { fenced, out } = &options.saving;
     let wanted = [&options.wanted].into_iter().chain(&options.further);
     let wanted: Vec<&ChangeCommand> = wanted.collect();
     let router = connect(config.clone()).await?;

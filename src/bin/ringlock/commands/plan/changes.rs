@@ -7,7 +7,7 @@ use clap::{ArgAction, Args, Parser, Subcommand};
 use ringlock::proto::membership::view::View;
 use ringlock::{Change, Config, NodeConfig, OnDataLoss, parse_duration};
 
-use super::Saving;
+use super::PlanOptions;
 use super::preflight::Hosts;
 use crate::config_source::SourceOptions;
 use crate::output::FormatOptions;
@@ -19,7 +19,7 @@ pub(super) struct Line {
     #[command(subcommand)]
     pub(super) wanted: ChangeCommand,
     #[command(flatten)]
-    pub(super) saving: Saving,
+    pub(super) saving: PlanOptions,
     #[command(flatten)]
     pub(super) source: SourceOptions,
     #[command(flatten)]
