@@ -144,7 +144,7 @@ pub(crate) async fn run(
         other_logins,
     };
     let order = ChangeOrder::new(&plan.from, &plan.to, &deployment);
-    check_spans(config, is_file, &plan)?;
+    check_durations(config, is_file, &plan)?;
     check_fenced(fenced, &plan)?;
     let plan = plan.fenced(fenced.iter().cloned());
     if let Some(path) = out {
@@ -193,7 +193,7 @@ fn next_step(order: &ChangeOrder, apply: &str, is_saved: bool) -> String {
 
 /// Checks that the planned durations are valid in a configuration, because later processes will be
 /// configured with them. A URL list does not reveal the TTL that those processes use.
-fn check_spans(mut config: Config, is_file: bool, plan: &Plan) -> Result<(), Failure> {
+fn check_durations(mut config: Config, is_file: bool, plan: &Plan) -> Result<(), Failure> {
     let (ttl, max_ttl) = (config.router.ttl, plan.to.max_ttl());
     if is_file && max_ttl < ttl && max_ttl < plan.from.max_ttl() {
         let [ttl, max_ttl] = [ttl, max_ttl].map(humantime::format_duration);
