@@ -14,7 +14,7 @@ use clap::{Args, Parser};
 use ringlock::proto::membership::change_order::{ChangeOrder, Deployment};
 use ringlock::{Config, OnMismatch, Plan};
 
-use self::changes::{Line, ChangeCommand};
+use self::changes::{ChainedChange, ChangeCommand};
 use crate::checklist::CheckStatus;
 use crate::cluster::{Cluster, key_prefix};
 use crate::config_source::SourceOptions;
@@ -82,7 +82,7 @@ impl Options {
     ) -> Result<(), Failure> {
         let lines = self.and.split(|word| word == AND);
         for line in lines.filter(|line| !line.is_empty()) {
-            let line = Line::try_parse_from(line).map_err(|error| {
+            let line = ChainedChange::try_parse_from(line).map_err(|error| {
                 let message = format!("{error:#}");
                 let message = message.trim().trim_start_matches("error: ");
                 Failure::new(Exit::Usage, format!("after {AND}: {message}"))

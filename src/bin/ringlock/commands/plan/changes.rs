@@ -15,7 +15,7 @@ use crate::output::FormatOptions;
 /// One change after `--and`, with the options that may follow it.
 #[derive(Debug, Parser)]
 #[command(name = "--and", no_binary_name = true, disable_help_flag = true)]
-pub(super) struct Line {
+pub(super) struct ChainedChange {
     #[command(subcommand)]
     pub(super) wanted: ChangeCommand,
     #[command(flatten)]
