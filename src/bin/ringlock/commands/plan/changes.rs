@@ -36,7 +36,7 @@ pub(crate) enum ChangeCommand {
         #[command(flatten)]
         place: UrlOptions,
         #[command(flatten)]
-        traits: Traits,
+        traits: NodeOptions,
     },
     /// Remove a node; it need not be reachable.
     Remove {
@@ -53,7 +53,7 @@ pub(crate) enum ChangeCommand {
         #[command(flatten)]
         place: UrlOptions,
         #[command(flatten)]
-        traits: Traits,
+        traits: NodeOptions,
     },
     /// Change a node's weight, and thus its share of the keys.
     Reweight {
@@ -133,7 +133,7 @@ pub(crate) struct UrlOptions {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Traits {
+pub(crate) struct NodeOptions {
     /// The node's relative share of the keys; 1 by default.
     #[arg(long, value_name = "N")]
     weight: Option<u32>,
@@ -228,7 +228,7 @@ impl UrlOptions {
     }
 }
 
-impl Traits {
+impl NodeOptions {
     fn apply_to(&self, mut node: NodeConfig, hosts: &Hosts) -> NodeConfig {
         node.weight = self.weight.unwrap_or(node.weight);
         node.zone.clone_from(&self.zone);
