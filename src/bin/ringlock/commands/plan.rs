@@ -152,7 +152,7 @@ pub(crate) async fn run(
     }
     let moving = match output.is_document() {
         true => String::new(),
-        false => preflight::moving(&mut members, &plan).await?,
+        false => preflight::count_moving_locks(&mut members, &plan).await?,
     };
     let path = out.as_deref().unwrap_or(Path::new("plan.json"));
     let apply = format!(

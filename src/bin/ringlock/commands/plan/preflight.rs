@@ -159,7 +159,7 @@ fn family(name: &str, own: &str, members: &ClusterSnapshot<'_>, report: &mut Rep
 }
 
 /// Counts the currently held locks whose replicas change.
-pub(super) async fn moving(
+pub(super) async fn count_moving_locks(
     snapshot: &mut ClusterSnapshot<'_>,
     plan: &Plan,
 ) -> Result<String, Failure> {
