@@ -157,7 +157,7 @@ async fn poll(options: &Options, config: &Config) -> Result<Readmitted, Failure>
 }
 
 /// Converts a readmission error into a failure with advice.
-fn still_out(error: RebalanceError, router: &Router) -> Failure {
+fn readmit_failure(error: RebalanceError, router: &Router) -> Failure {
     match error {
         // There is no membership change to resume or abort.
         RebalanceError::Blocked { nodes } if router.view().next().is_none() => {
@@ -186,7 +186,7 @@ async fn wait(
             let rebalancer = options.change_options.apply_to(router.rebalancer());
             let watch = |progress: &Progress| reporter.readmission(progress);
             let done = rebalancer.readmit(options.nodes.clone(), watch).await;
-            done.map_err(|error| still_out(error, &router))?;
+            done.map_err(|error| readmit_failure(error, &router))?;
             reported = poll(options, config).await?;
         }
         // Nodes that another router readmitted earlier may still be settling.
