@@ -125,7 +125,7 @@ pub(crate) async fn run(
     }
     let mut nodes = delete_entries(&mut snapshot, &key, &entries, &found.skipped).await;
     correct(&mut nodes, &snapshot, &found.no_locks);
-    let mut is_held_again = take_again(&mut snapshot, &key, &found.all).await;
+    let mut is_held_again = delete_recreated(&mut snapshot, &key, &found.all).await;
     // An entry whose deletion failed does not count as recreated.
     is_held_again.retain(|&index| nodes[index].outcome != Outcome::Failed);
     let is_done = |index: usize| {
@@ -202,7 +202,7 @@ fn too_few(released: &Released) -> Failure {
 ///
 /// The nodes are reached one after the other. A holder that extends its lease during this finds its
 /// entry on a majority, and recreates it on the node that was reached first.
-async fn take_again(
+async fn delete_recreated(
     snapshot: &mut ClusterSnapshot<'_>,
     key: &Key,
     taken: &[LockView],
