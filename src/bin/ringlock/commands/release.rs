@@ -165,7 +165,7 @@ pub(crate) async fn run(
         );
         return Err(Failure::new(Exit::Failed, message).next(locks::NO_LOCK));
     }
-    Err(too_few(&released))
+    Err(no_quorum_failure(&released))
 }
 
 /// Corrects the outcomes that the reply alone does not determine.
@@ -184,7 +184,7 @@ fn correct(nodes: &mut [Node], snapshot: &ClusterSnapshot<'_>, no_locks: &[(Key,
 }
 
 /// Returns the failure for too few reachable nodes, with one failed node and its error.
-fn too_few(released: &Released) -> Failure {
+fn no_quorum_failure(released: &Released) -> Failure {
     let mut message = format!("{}: too few of its nodes could be queried", released.key);
     let failed = released
         .nodes
