@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use ringlock_ring::{NodeIndex, Ring, fraction};
 
 const WIDTH: u32 = 720;
-pub(crate) const CENTRE: f64 = 260.0;
+pub(crate) const CENTER: f64 = 260.0;
 const RADIUS: f64 = 220.0;
 pub(crate) const STROKE: u32 = 44;
 /// The minimum length of a drawn arc, in turns. Rounding would make a shorter arc's direction
@@ -19,7 +19,7 @@ const LINE: usize = 22;
 
 /// Draws the ring, clockwise from the top, with a legend.
 pub(super) fn svg(ring: &Ring) -> String {
-    let height = (2.0 * CENTRE).max((LINE * (ring.len() + 3)) as f64);
+    let height = (2.0 * CENTER).max((LINE * (ring.len() + 3)) as f64);
     let mut svg = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" \
          font-family=\"sans-serif\" font-size=\"13\">\n\
@@ -34,7 +34,7 @@ pub(super) fn svg(ring: &Ring) -> String {
     let middle = format!("{} points, {}", ring.segments(), ring.format());
     let _ = writeln!(
         svg,
-        "<text x=\"{CENTRE}\" y=\"{CENTRE}\" text-anchor=\"middle\">{middle}</text>"
+        "<text x=\"{CENTER}\" y=\"{CENTER}\" text-anchor=\"middle\">{middle}</text>"
     );
     let shares = ring.shares();
     for (index, (member, share)) in ring.members().iter().zip(shares).enumerate() {
@@ -78,14 +78,14 @@ fn arcs(ring: &Ring) -> Vec<Arc> {
     arcs
 }
 
-/// Returns each member's arcs as SVG path data around ([`CENTRE`], [`CENTRE`]).
+/// Returns each member's arcs as SVG path data around ([`CENTER`], [`CENTER`]).
 pub(crate) fn outlines(ring: &Ring) -> Vec<String> {
     let mut outlines = vec![String::new(); ring.len()];
     for arc in arcs(ring).iter().filter(|arc| arc.turns > MIN_ARC_TURNS) {
         let outline = &mut outlines[arc.owner.get()];
         let point = |turns: f64| {
             let (sin, cos) = (turns * TAU).sin_cos();
-            (CENTRE + RADIUS * sin, CENTRE - RADIUS * cos)
+            (CENTER + RADIUS * sin, CENTER - RADIUS * cos)
         };
         let (x, y) = point(arc.start);
         let _ = write!(outline, "M{x:.4} {y:.4}");

@@ -5,7 +5,7 @@ use hyper::body::Bytes;
 use maud::{DOCTYPE, Markup, html};
 
 use crate::cluster::State;
-use crate::commands::ring::plot::{CENTRE, STROKE, color, outlines};
+use crate::commands::ring::plot::{CENTER, STROKE, color, outlines};
 use crate::followed_keys::FollowedKey;
 use crate::overview::figures::{count, left, milliseconds, percent};
 use crate::overview::{Change, Node, Overview};
@@ -141,14 +141,14 @@ fn ring(overview: &Overview) -> Markup {
     let ring = view.ring();
     let outlines = ring.members().iter().zip(outlines(ring)).enumerate();
     html! {
-        svg #ring viewBox=(format!("0 0 {0} {0}", 2.0 * CENTRE)) role="img" aria-label="the ring: the arcs of each node" {
+        svg #ring viewBox=(format!("0 0 {0} {0}", 2.0 * CENTER)) role="img" aria-label="the ring: the arcs of each node" {
             @for (index, (member, outline)) in outlines {
                 path.out[is_out(member.name())] d=(outline) stroke=(color(index)) stroke-width=(STROKE) {
                     title { (member.name()) }
                 }
             }
-            text x=(CENTRE) y=(CENTRE) { (ring.len()) " nodes" }
-            text.minor x=(CENTRE) y=(CENTRE + 40.0) { (ring.segments()) " points" }
+            text x=(CENTER) y=(CENTER) { (ring.len()) " nodes" }
+            text.minor x=(CENTER) y=(CENTER + 40.0) { (ring.segments()) " points" }
         }
     }
 }
