@@ -131,7 +131,7 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
     let (began, restart_takes) = (Instant::now(), options.restart_takes);
     let cluster = Cluster::new(config)?;
     if options.wait {
-        let mut snapshot = only(&cluster, &options.nodes).await?;
+        let mut snapshot = snapshot_nodes(&cluster, &options.nodes).await?;
         let (ending, _) = ending(&mut snapshot, restart_takes).await;
         if !ending.is_empty() {
             let count = ending.len();
@@ -156,7 +156,7 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
     let sealed_at = Instant::now();
     drop(reporter);
     // Sealed nodes no longer extend locks, so this list cannot grow.
-    let mut snapshot = only(&cluster, &times.nodes).await?;
+    let mut snapshot = snapshot_nodes(&cluster, &times.nodes).await?;
     let (all, unlisted) = match times.budget {
         Some(_) => ending(&mut snapshot, restart_takes).await,
         None => Default::default(),
@@ -192,7 +192,7 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
 }
 
 /// Returns a snapshot of only the named nodes.
-async fn only<'a>(cluster: &'a Cluster, names: &[String]) -> Result<ClusterSnapshot<'a>, Failure> {
+async fn snapshot_nodes<'a>(cluster: &'a Cluster, names: &[String]) -> Result<ClusterSnapshot<'a>, Failure> {
     let mut snapshot = cluster.snapshot().await?;
     snapshot.check_any()?;
     let is_unknown = |name: &&String| !snapshot.is_member(name);
