@@ -132,7 +132,7 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
     let cluster = Cluster::new(config)?;
     if options.wait {
         let mut snapshot = snapshot_nodes(&cluster, &options.nodes).await?;
-        let (ending, _) = ending(&mut snapshot, restart_takes).await;
+        let (ending, _) = expiring_locks(&mut snapshot, restart_takes).await;
         if !ending.is_empty() {
             let count = ending.len();
             output.note(&format!(
@@ -158,7 +158,7 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
     // Sealed nodes no longer extend locks, so this list cannot grow.
     let mut snapshot = snapshot_nodes(&cluster, &times.nodes).await?;
     let (all, unlisted) = match times.budget {
-        Some(_) => ending(&mut snapshot, restart_takes).await,
+        Some(_) => expiring_locks(&mut snapshot, restart_takes).await,
         None => Default::default(),
     };
     let found = LocksView {
@@ -206,7 +206,7 @@ async fn snapshot_nodes<'a>(cluster: &'a Cluster, names: &[String]) -> Result<Cl
 
 /// Returns the locks that have no quorum without these servers and end within this time, and the
 /// servers whose locks could not all be checked.
-async fn ending(
+async fn expiring_locks(
     snapshot: &mut ClusterSnapshot<'_>,
     within: Duration,
 ) -> (Vec<LockView>, Vec<Warning>) {
