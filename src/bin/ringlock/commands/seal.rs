@@ -138,7 +138,7 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
             output.note(&format!(
                 "{count} locks would expire during the restart: waiting for them"
             ));
-            let outlasted = outlast(&mut snapshot, ending, restart_takes);
+            let outlasted = wait_for_expiring(&mut snapshot, ending, restart_takes);
             // The seal itself reports a timeout that has passed.
             let _ = tokio::time::timeout(options.timeout.unwrap_or(Duration::MAX), outlasted).await;
         }
@@ -254,7 +254,7 @@ fn ends_within(lock: &LockView, within: Duration) -> bool {
 
 /// Waits until these locks have ended or been extended beyond `within`. The wait is bounded,
 /// because a lock with a short TTL can be renewed forever without reaching that point.
-async fn outlast(snapshot: &mut ClusterSnapshot<'_>, mut ending: Vec<LockView>, within: Duration) {
+async fn wait_for_expiring(snapshot: &mut ClusterSnapshot<'_>, mut ending: Vec<LockView>, within: Duration) {
     let until = Instant::now() + within + POLL_INTERVAL;
     while !ending.is_empty() && Instant::now() < until {
         tokio::time::sleep(POLL_INTERVAL).await;
