@@ -168,7 +168,7 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
     let ending = locks::describe(&mut snapshot, &found).await;
     let mut lossy = Vec::new();
     for report in &mut snapshot.server_reports {
-        if let Some(reason) = unsaved(report).await {
+        if let Some(reason) = persistence_warning(report).await {
             let node = report.name.clone();
             lossy.push(Warning { node, reason });
         }
@@ -271,7 +271,7 @@ async fn wait_for_expiring(snapshot: &mut ClusterSnapshot<'_>, mut ending: Vec<L
 }
 
 /// Returns the reason why the server may restart without its data, if any.
-async fn unsaved(report: &mut ServerReport<'_>) -> Option<String> {
+async fn persistence_warning(report: &mut ServerReport<'_>) -> Option<String> {
     let seen = report.seen.as_mut().ok()?;
     if seen.facts.info("aof_enabled") == Some("1") {
         return None;
