@@ -113,7 +113,7 @@ pub(super) async fn serve(
 
 impl Site {
     fn answer(&self, request: &Request<Incoming>) -> Response<Body> {
-        let mut answer = if !self.is_own(host(request).as_ref()) {
+        let mut answer = if !self.is_allowed_host(host(request).as_ref()) {
             let text = "host name not allowed: use the server's IP address, or start it with --host NAME\n";
             refuse(StatusCode::MISDIRECTED_REQUEST, text)
         } else if ![Method::GET, Method::HEAD].contains(request.method()) {
@@ -131,7 +131,7 @@ impl Site {
     /// Returns true if `host` is an allowed name or an IP address. The owner of any other name
     /// could point it at this server so that their own page can read this one (DNS rebinding). An
     /// IP address cannot be rebound.
-    fn is_own(&self, host: Option<&Authority>) -> bool {
+    fn is_allowed_host(&self, host: Option<&Authority>) -> bool {
         host.is_some_and(|host| {
             let host = host.host();
             let address = host.trim_start_matches('[').trim_end_matches(']');
