@@ -97,7 +97,7 @@ fn main(overview: &Overview, ring: &Markup) -> Markup {
                 h1 { "ringlock" }
                 p.well[is_well].bad[!is_well] { (summary) }
             }
-            @if let Some(change) = &overview.change { (under_way(change)) }
+            @if let Some(change) = &overview.change { (change_section(change)) }
             section.ring {
                 (ring)
                 dl { @for (name, figure) in overview.totals() {
@@ -113,7 +113,7 @@ fn main(overview: &Overview, ring: &Markup) -> Markup {
     }
 }
 
-fn under_way(change: &Change) -> Markup {
+fn change_section(change: &Change) -> Markup {
     html! {
         section.change {
             h2 { "Change since epoch " (change.joint.since) }
