@@ -71,7 +71,7 @@ struct Status {
     /// Members of the view that the configuration does not list.
     unconfigured: Vec<String>,
     /// How the cluster is less safe than configured; `null` if it is not.
-    shortfall: Option<Shortage>,
+    shortfall: Option<ShortfallReport>,
     /// The keys that cannot be locked, or have fewer replicas, by prefix.
     outages: Vec<Outage>,
     /// The membership change in progress; `null` if the view is stable.
@@ -87,7 +87,7 @@ struct Status {
 
 /// The ways in which the cluster is less safe than configured.
 #[derive(Serialize)]
-struct Shortage {
+struct ShortfallReport {
     lacks: String,
     /// The commands that fix the shortfall.
     remedy: String,
@@ -173,7 +173,7 @@ pub(crate) async fn run(
     };
     let meaning = service.human();
     let unconfigured = snapshot.unconfigured();
-    let shortfall = snapshot.shortfall(config).map(|shortfall| Shortage {
+    let shortfall = snapshot.shortfall(config).map(|shortfall| ShortfallReport {
         lacks: shortfall.to_string(),
         remedy: shortfall.remedy(),
     });
@@ -323,7 +323,7 @@ fn human(status: &Status, meaning: String, steps: &[String]) -> String {
             text += &format!("\nnode {} is {}: {reason}", node.node, node.state.as_str());
         }
     }
-    if let Some(Shortage { lacks, remedy }) = &status.shortfall {
+    if let Some(ShortfallReport { lacks, remedy }) = &status.shortfall {
         text += &format!("\nless safe than configured: {lacks}; {remedy}");
     }
     for name in &status.unconfigured {
