@@ -178,7 +178,7 @@ impl<'a> Observer<'a> {
         let mut locked = keys.reports();
         locked.retain(|key| key.is_locked);
         let id = self.view.as_ref().map(|view| view.id());
-        let pulses = hot::pulses(snapshot, id).await;
+        let pulses = hot::read_counters(snapshot, id).await;
         let before = std::mem::take(&mut self.pulses).into_iter();
         let pulses: Vec<(TimedPulse, TimedPulse)> = before.zip(pulses).collect();
         let names: Vec<String> = nodes.iter().map(|node| node.load.node.clone()).collect();

@@ -92,7 +92,7 @@ pub(super) async fn observe(snapshot: &mut ClusterSnapshot<'_>, time: Duration) 
     // Skip the nodes that are unsuitable for locks.
     let _ = snapshot.leave_unfit();
     let began = Instant::now();
-    let before = pulses(snapshot, id).await;
+    let before = read_counters(snapshot, id).await;
     let looks = (time.as_millis() / POLL_INTERVAL.as_millis()) as u32;
     let looks = looks.clamp(2, MAX_POLLS);
     let mut keys = FollowedKeys::new(MAX_FOLLOWED_KEYS);
@@ -101,7 +101,7 @@ pub(super) async fn observe(snapshot: &mut ClusterSnapshot<'_>, time: Duration) 
         let next = began + time * (look + 1) / looks;
         tokio::time::sleep(next.saturating_duration_since(Instant::now())).await;
     }
-    let after = pulses(snapshot, id).await;
+    let after = read_counters(snapshot, id).await;
     let felt: Vec<(TimedPulse, TimedPulse)> = before.into_iter().zip(after).collect();
     Hot {
         looked_for_ms: u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX),
@@ -113,7 +113,7 @@ pub(super) async fn observe(snapshot: &mut ClusterSnapshot<'_>, time: Duration) 
 }
 
 /// Reads each server's cumulative counters.
-pub(crate) async fn pulses(
+pub(crate) async fn read_counters(
     snapshot: &mut ClusterSnapshot<'_>,
     view: Option<ViewId>,
 ) -> Vec<TimedPulse> {
