@@ -10,7 +10,7 @@ use ringlock_ring::fraction;
 use serde::Serialize;
 
 /// A larger share is shown as 100.0 %.
-const ALL: f64 = 0.9995;
+const FULL_SHARE_THRESHOLD: f64 = 0.9995;
 
 /// The effect of unavailable nodes on all keys.
 pub(crate) struct Service {
@@ -31,7 +31,7 @@ impl Service {
         let summary = match blocked {
             _ if lost == 0 => "all keys can be locked".into(),
             None => format!("all keys can be locked; {why}"),
-            Some(_) if outages.iter().all(|outage| outage.blocked > ALL) => {
+            Some(_) if outages.iter().all(|outage| outage.blocked > FULL_SHARE_THRESHOLD) => {
                 format!("no key can be locked: {why}")
             }
             Some(some) if some.prefix.is_empty() => {
@@ -49,7 +49,7 @@ impl Service {
     /// Formats the summary and any details that it does not cover.
     pub(super) fn human(&self) -> String {
         let mut text = self.summary.clone();
-        let is_stopped = self.outages.iter().all(|outage| outage.blocked > ALL);
+        let is_stopped = self.outages.iter().all(|outage| outage.blocked > FULL_SHARE_THRESHOLD);
         for outage in self.outages.iter().filter(|_| !is_stopped) {
             if !outage.prefix.is_empty() || outage.weakened > 0.0 {
                 let _ = write!(text, "\n{}", human(outage));
