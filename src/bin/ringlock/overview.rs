@@ -19,7 +19,7 @@ use self::figures::count;
 use crate::cluster::monitor::Monitor;
 use crate::cluster::{Cluster, ClusterSnapshot, State, ViewState};
 use crate::commands::status::hot::{self, TimedPulse};
-use crate::commands::status::outage::Service;
+use crate::commands::status::outage::Availability;
 use crate::commands::status::without_view;
 use crate::connection::impatiently;
 use crate::followed_keys::{FollowedKey, FollowedKeys};
@@ -171,7 +171,7 @@ impl<'a> Observer<'a> {
         let out = out.filter(|node| !snapshot.serves_elsewhere(&node.load.node));
         let out = out.map(|node| &*node.load.node).collect();
         let summary = match &self.view {
-            Some(view) => Service::new(view, &out).summary,
+            Some(view) => Availability::new(view, &out).summary,
             None => without_view(&knowledge),
         };
         keys.poll(snapshot).await;

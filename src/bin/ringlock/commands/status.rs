@@ -10,7 +10,7 @@ use ringlock::proto::membership::view::View;
 use ringlock::{Config, OnDataLoss, parse_duration};
 use serde::Serialize;
 
-use self::outage::{Outage, Service};
+use self::outage::{Outage, Availability};
 use crate::cluster::{
     Advice, DATA_LOSS_WARNING, Cluster, ClusterSnapshot, Inspection, State, ViewState, epoch_ahead_text, format_address,
 };
@@ -165,8 +165,8 @@ pub(crate) async fn run(
     let out: BTreeSet<&str> = out.map(|node| &*node.node).collect();
     let knowledge = snapshot.view_state();
     let service = match &snapshot.view {
-        Some(view) => Service::new(view, &out),
-        None => Service {
+        Some(view) => Availability::new(view, &out),
+        None => Availability {
             summary: (snapshot.served_elsewhere()).unwrap_or_else(|| without_view(&knowledge)),
             outages: Vec::new(),
         },

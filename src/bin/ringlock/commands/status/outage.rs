@@ -13,14 +13,14 @@ use serde::Serialize;
 const FULL_SHARE_THRESHOLD: f64 = 0.9995;
 
 /// The effect of unavailable nodes on all keys.
-pub(crate) struct Service {
+pub(crate) struct Availability {
     /// A one-sentence summary.
     pub(crate) summary: String,
     /// The details for each affected key prefix.
     pub(super) outages: Vec<Outage>,
 }
 
-impl Service {
+impl Availability {
     pub(crate) fn new(view: &View, out: &BTreeSet<&str>) -> Self {
         let mut outages = outages(view, out);
         let lost = view.members().filter(|node| out.contains(&*node.name));
@@ -159,12 +159,12 @@ mod tests {
         let topology = text.parse::<Config>().unwrap().layout();
         let nonces = ["a", "b", "c"].map(|name| (name.to_owned(), name.into()));
         let view = View::stable(1, topology, &nonces.into()).unwrap();
-        let well = Service::new(&view, &BTreeSet::new());
+        let well = Availability::new(&view, &BTreeSet::new());
         assert_eq!(
             (&*well.summary, &well.outages[..]),
             ("all keys can be locked", &[][..])
         );
-        let one_is_out = Service::new(&view, &["b"].into());
+        let one_is_out = Availability::new(&view, &["b"].into());
         let [single, quorum] = &one_is_out.outages[..] else {
             panic!("one for each prefix");
         };
@@ -181,7 +181,7 @@ mod tests {
         assert_eq!((single.weakened, quorum.blocked), (0.0, 0.0));
         assert!((quorum.weakened - 1.0).abs() < 1e-9, "{quorum:?}");
         // One node of three cannot confirm that the view is current.
-        let both = Service::new(&view, &["a", "b"].into());
+        let both = Availability::new(&view, &["a", "b"].into());
         assert_eq!(
             both.human(),
             "no key can be locked: 2 of 3 nodes are unavailable"
