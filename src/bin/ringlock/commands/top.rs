@@ -97,7 +97,7 @@ async fn show(mut overviews: Overviews) -> Result<Exit, Failure> {
             }
             event = events.next() => match event {
                 Some(Ok(Event::Key(key))) if key.kind != KeyEventKind::Release => {
-                    if let Some(exit) = press(key, &mut screen, &mut terminal)? {
+                    if let Some(exit) = handle_key(key, &mut screen, &mut terminal)? {
                         return Ok(exit);
                     }
                 }
@@ -111,7 +111,7 @@ async fn show(mut overviews: Overviews) -> Result<Exit, Failure> {
 }
 
 /// Handles a key press. Returns the exit status if the key quits.
-fn press(
+fn handle_key(
     key: KeyEvent,
     screen: &mut Screen,
     terminal: &mut FullScreen,
