@@ -165,7 +165,7 @@ impl Screen {
     pub(super) fn draw(&self, frame: &mut Frame<'_>) {
         let [body, foot] =
             Layout::vertical([Constraint::Fill(1), Constraint::Length(1)]).areas(frame.area());
-        frame.render_widget(self.foot(), foot);
+        frame.render_widget(self.footer(), foot);
         let Some(overview) = &self.overview else {
             frame.render_widget("querying the servers …", body);
             return;
@@ -199,7 +199,7 @@ impl Screen {
         draw_keys(frame, keys, overview);
     }
 
-    fn foot(&self) -> Line<'_> {
+    fn footer(&self) -> Line<'_> {
         let mut foot = Line::from(format!(
             "q quit  p pause  s sort: {}  ↑↓ scroll",
             self.order.as_str()
