@@ -239,7 +239,7 @@ impl Screen {
             0 => Constraint::Length(column.width + extra),
             _ => Constraint::Length(column.width),
         });
-        frame.render_widget(Table::new(rows, widths).header(heads(shown)), area);
+        frame.render_widget(Table::new(rows, widths).header(headers(shown)), area);
     }
 }
 
@@ -355,7 +355,7 @@ fn draw_keys(frame: &mut Frame<'_>, area: Rect, overview: &Overview) {
         0 => Constraint::Fill(1),
         _ => Constraint::Length(column.width),
     });
-    frame.render_widget(Table::new(rows, widths).header(heads(shown)), area);
+    frame.render_widget(Table::new(rows, widths).header(headers(shown)), area);
 }
 
 /// Returns the leading columns that fit in `width`.
@@ -369,7 +369,7 @@ fn fitting<T>(columns: &[Column<T>], width: u16) -> &[Column<T>] {
     &columns[..count]
 }
 
-fn heads<T>(columns: &[Column<T>]) -> Row<'static> {
+fn headers<T>(columns: &[Column<T>]) -> Row<'static> {
     let style = Style::new().add_modifier(Modifier::REVERSED);
     let heads = columns.iter().map(|column| column.cell(column.head.into()));
     Row::new(heads).style(style)
