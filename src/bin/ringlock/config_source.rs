@@ -64,7 +64,7 @@ impl ConfigSource {
     pub(crate) fn choose(options: &SourceOptions) -> Result<Self, Failure> {
         match Self::named(options)? {
             Some(source) => Ok(source),
-            None => search(&own_folders()),
+            None => search(&default_directories()),
         }
     }
 
@@ -72,7 +72,7 @@ impl ConfigSource {
     pub(crate) fn settings(options: &SourceOptions) -> Result<Config, Failure> {
         let source = match Self::named(options)? {
             Some(source) => Some(source),
-            None => search(&own_folders()).ok(),
+            None => search(&default_directories()).ok(),
         };
         match source {
             Some(source @ Self::File { .. }) => source.read(),
@@ -210,7 +210,7 @@ pub(crate) fn variable(name: &str) -> Option<OsString> {
     std::env::var_os(name).filter(is_set)
 }
 
-fn own_folders() -> Vec<(PathBuf, &'static str)> {
+fn default_directories() -> Vec<(PathBuf, &'static str)> {
     folders(variable("XDG_CONFIG_HOME"), variable("HOME"))
 }
 
