@@ -211,11 +211,11 @@ pub(crate) fn variable(name: &str) -> Option<OsString> {
 }
 
 fn default_directories() -> Vec<(PathBuf, &'static str)> {
-    folders(variable("XDG_CONFIG_HOME"), variable("HOME"))
+    search_directories(variable("XDG_CONFIG_HOME"), variable("HOME"))
 }
 
 /// Returns the directories to search for a configuration file, in order, each with a description.
-fn folders(config_home: Option<OsString>, home: Option<OsString>) -> Vec<(PathBuf, &'static str)> {
+fn search_directories(config_home: Option<OsString>, home: Option<OsString>) -> Vec<(PathBuf, &'static str)> {
     // The XDG specification treats a relative path as invalid.
     let config_home = config_home
         .map(PathBuf::from)
@@ -313,7 +313,7 @@ mod tests {
     #[test]
     fn the_user_comes_before_the_system() {
         let paths = |config_home: Option<&str>, home: Option<&str>| {
-            let folders = folders(config_home.map(Into::into), home.map(Into::into));
+            let folders = search_directories(config_home.map(Into::into), home.map(Into::into));
             let paths = folders
                 .into_iter()
                 .map(|(path, _)| path.display().to_string());
