@@ -168,7 +168,7 @@ impl ConfigSource {
         };
         let reports = first_reports(&seeds).await;
         Ok(match newest(&reports) {
-            Some(view) => as_served(&config, &seeds, &reports, &view),
+            Some(view) => config_from_view(&config, &seeds, &reports, &view),
             None => config,
         })
     }
@@ -264,7 +264,7 @@ fn path(value: OsString) -> PathBuf {
 
 /// Builds a configuration from the served view, because URLs specify neither node names nor replica
 /// counts.
-fn as_served(config: &Config, seeds: &[Node], reports: &[ServerReport<'_>], view: &View) -> Config {
+fn config_from_view(config: &Config, seeds: &[Node], reports: &[ServerReport<'_>], view: &View) -> Config {
     let topology = view.next().unwrap_or(view.topology());
     let mut others: Vec<(&NodeConfig, &Node)> = config.nodes.iter().zip(seeds).collect();
     let members = topology.nodes.iter().map(|member| {
