@@ -14,7 +14,7 @@ use ringlock::proto::membership::view::View;
 use ringlock::{Config, NodeConfig, OnDataLoss};
 
 use crate::cluster::{Node, ServerReport, key_prefix, newest};
-use crate::connection::impatiently;
+use crate::connection::connect_fail_fast;
 use crate::output::{Exit, Failure};
 
 /// The default name of the configuration file.
@@ -160,7 +160,7 @@ impl ConfigSource {
         let Self::Nodes { .. } = self else {
             return Ok(config);
         };
-        impatiently(&mut config);
+        connect_fail_fast(&mut config);
         let seeds = config.nodes.iter().map(|node| Node::new(&config, node));
         // In-memory nodes cannot be queried from another process.
         let Ok(seeds) = seeds.collect::<Result<Vec<Node>, _>>() else {

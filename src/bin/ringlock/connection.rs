@@ -30,7 +30,7 @@ pub(crate) async fn connect(mut config: Config) -> Result<Router, Failure> {
     config = config.as_served();
     // This router locks nothing, so it may manage a cluster with either setting.
     config.router.on_data_loss = OnDataLoss::Continue;
-    impatiently(&mut config);
+    connect_fail_fast(&mut config);
     Router::connect(config).await.map_err(|error| match error {
         // The error would blame a setting that the user did not choose.
         Error::Uninitialised { detail } if !is_forbidden && detail.contains("init = \"never\"") => {
@@ -112,7 +112,7 @@ fn not_ready(remaining: Option<Duration>) -> Failure {
         .next("run the command again: the wait continues and does not start over")
 }
 
-pub(crate) fn impatiently(config: &mut Config) {
+pub(crate) fn connect_fail_fast(config: &mut Config) {
     config.router.connect_timeout = config.router.connect_timeout.min(CONNECT_TIMEOUT);
 }
 

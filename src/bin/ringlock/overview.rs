@@ -21,7 +21,7 @@ use crate::cluster::{Cluster, ClusterSnapshot, State, ViewState};
 use crate::commands::status::hot::{self, TimedPulse};
 use crate::commands::status::outage::Availability;
 use crate::commands::status::without_view;
-use crate::connection::impatiently;
+use crate::connection::connect_fail_fast;
 use crate::followed_keys::{FollowedKey, FollowedKeys};
 use crate::output::Failure;
 
@@ -124,7 +124,7 @@ pub(crate) async fn observe(
     pace: PollOptions,
     mut publish: impl FnMut(Overview),
 ) -> Result<Infallible, Failure> {
-    impatiently(&mut config);
+    connect_fail_fast(&mut config);
     let mut keys = FollowedKeys::new(MAX_FOLLOWED_KEYS);
     loop {
         // Each iteration observes the servers of one view.

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use crate::cluster::Cluster;
 use crate::config_source::{ConfigSource, SourceOptions};
-use crate::connection::{impatiently, refuse_memory};
+use crate::connection::{connect_fail_fast, refuse_memory};
 use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output};
 use crate::progress::ProgressReporter;
@@ -111,7 +111,7 @@ pub(crate) async fn start(config: Config, output: Output) -> Result<ExitCode, Fa
 /// Connects, and shows the progress of the bootstrap that this may need.
 pub(crate) async fn connect(mut config: Config, output: Output) -> Result<Router, Failure> {
     let mut interrupts = Interrupts::listen()?;
-    impatiently(&mut config);
+    connect_fail_fast(&mut config);
     let reporter = Mutex::new(ProgressReporter::new(output));
     let builder = RouterBuilder::from(config).on_progress(move |progress| {
         if let Ok(mut reporter) = reporter.lock() {
