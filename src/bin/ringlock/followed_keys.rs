@@ -15,7 +15,7 @@ use crate::locks_view::{LockView, LocksView};
 use crate::output::printable;
 
 /// When the sample is full, each poll replaces this many keys whose holder has not changed.
-const REPLACED: usize = 16;
+const REPLACED_PER_POLL: usize = 16;
 
 /// A key is replaced after being free for this many consecutive polls, unless it is known to change
 /// holders.
@@ -112,7 +112,7 @@ impl FollowedKeys {
         let quiet = self.traces.iter().filter(|(_, trace)| trace.changed == 0);
         let mut quiet: Vec<(u32, Key)> = quiet.map(|(key, it)| (it.looks, key.clone())).collect();
         quiet.sort_by_key(|(looks, _)| Reverse(*looks));
-        for (_, key) in quiet.into_iter().take(REPLACED) {
+        for (_, key) in quiet.into_iter().take(REPLACED_PER_POLL) {
             self.traces.remove(&key);
         }
     }
