@@ -43,7 +43,7 @@ pub(crate) struct LocksView {
 impl ClusterSnapshot<'_> {
     /// Reads `keys` from every node. A node that fails is excluded from later queries.
     pub(crate) async fn find(&mut self, keys: &[Key]) -> LocksView {
-        let skipped = self.leave_unfit();
+        let skipped = self.remove_unsuitable();
         let answers = self.ask_all(async |server_report| {
             let seen = server_report.seen.as_mut().ok()?;
             Some(seen.look.find(keys).await)
@@ -83,7 +83,7 @@ impl ClusterSnapshot<'_> {
     }
 
     /// Removes the nodes that are unreachable or unsuitable for locks.
-    pub(crate) fn leave_unfit(&mut self) -> Vec<Skipped> {
+    pub(crate) fn remove_unsuitable(&mut self) -> Vec<Skipped> {
         let states = self.states();
         let mut skipped = Vec::new();
         for (server_report, (state, reason)) in self.server_reports.iter_mut().zip(states) {

@@ -173,7 +173,7 @@ async fn scan(
     options: &Options,
     output: Output,
 ) -> (Vec<Key>, Option<String>, Vec<Skipped>) {
-    let mut skipped = snapshot.leave_unfit();
+    let mut skipped = snapshot.remove_unsuitable();
     let prefix = options
         .prefix
         .as_deref()

@@ -90,7 +90,7 @@ pub(super) async fn observe(snapshot: &mut ClusterSnapshot<'_>, time: Duration) 
     let view = snapshot.view.clone();
     let id = view.as_ref().map(View::id);
     // Skip the nodes that are unsuitable for locks.
-    let _ = snapshot.leave_unfit();
+    let _ = snapshot.remove_unsuitable();
     let began = Instant::now();
     let before = read_counters(snapshot, id).await;
     let looks = (time.as_millis() / POLL_INTERVAL.as_millis()) as u32;
