@@ -57,7 +57,7 @@ impl ClusterSnapshot<'_> {
         for (index, answer) in answers.into_iter().enumerate() {
             match answer {
                 Some(Ok(found)) => lists.push((index, found)),
-                Some(Err(error)) => locks.skipped.push(self.drop_out(index, error)),
+                Some(Err(error)) => locks.skipped.push(self.mark_failed(index, error)),
                 None => {}
             }
         }
@@ -101,7 +101,7 @@ impl ClusterSnapshot<'_> {
     }
 
     /// Records that the node did not answer this time.
-    pub(crate) fn drop_out(&mut self, index: usize, error: NodeError) -> Skipped {
+    pub(crate) fn mark_failed(&mut self, index: usize, error: NodeError) -> Skipped {
         let server_report = &mut self.server_reports[index];
         let reason = format!("{error:#}");
         server_report.seen = Err(error);

@@ -197,7 +197,7 @@ async fn scan(
                 keys.extend(scan.keys);
             }
             Some(Err(error)) if snapshot.server_reports[index].seen.is_ok() => {
-                skipped.push(snapshot.drop_out(index, error));
+                skipped.push(snapshot.mark_failed(index, error));
             }
             _ => {}
         }
