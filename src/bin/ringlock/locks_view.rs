@@ -44,7 +44,7 @@ impl ClusterSnapshot<'_> {
     /// Reads `keys` from every node. A node that fails is excluded from later queries.
     pub(crate) async fn find(&mut self, keys: &[Key]) -> LocksView {
         let skipped = self.remove_unsuitable();
-        let answers = self.ask_all(async |server_report| {
+        let answers = self.query_all(async |server_report| {
             let seen = server_report.seen.as_mut().ok()?;
             Some(seen.look.find(keys).await)
         });
@@ -112,7 +112,7 @@ impl ClusterSnapshot<'_> {
     }
 
     /// Queries all nodes concurrently.
-    pub(crate) async fn ask_all<T>(
+    pub(crate) async fn query_all<T>(
         &mut self,
         question: impl AsyncFn(&mut ServerReport<'_>) -> T,
     ) -> Vec<T> {
@@ -144,7 +144,7 @@ impl ClusterSnapshot<'_> {
         };
         let id = view.id();
         let slots: Vec<FenceCounterId> = keys.iter().map(|key| view.place(key).slot()).collect();
-        let counts = self.ask_all(async |server_report| {
+        let counts = self.query_all(async |server_report| {
             let seen = server_report.seen.as_mut().ok()?;
             seen.serving().filter(|serving| *serving == id)?;
             seen.look.counters(id, &slots).await.ok()?

@@ -180,7 +180,7 @@ async fn scan(
         .map_or(&[][..], OsStrExt::as_bytes);
     let limit = options.limit as usize;
     let until = Instant::now() + options.time;
-    let search = snapshot.ask_all(async |server_report| {
+    let search = snapshot.query_all(async |server_report| {
         let look = &mut server_report.seen.as_mut().ok()?.look;
         let begun = look.scan(prefix, limit).await;
         Some(finish(look, begun, until).await)
@@ -261,7 +261,7 @@ pub(crate) async fn scan_permits(
     if view.is_none_or(|view| view.topology().permits.is_empty()) {
         return Vec::new();
     }
-    let scans = snapshot.ask_all(async |server_report| {
+    let scans = snapshot.query_all(async |server_report| {
         let look = &mut server_report.seen.as_mut().ok()?.look;
         let begun = look.scan_permits(prefix, limit).await;
         Some(finish(look, begun, until).await)

@@ -243,7 +243,7 @@ async fn delete_entries(
         .iter()
         .map(|server_report| server_report.name.clone())
         .collect();
-    let answers = snapshot.ask_all(async |server_report| {
+    let answers = snapshot.query_all(async |server_report| {
         let index = names.iter().position(|name| *name == server_report.name)?;
         let seen = server_report.seen.as_mut().ok()?;
         let mut released = Ok(None);

@@ -163,7 +163,7 @@ pub(super) async fn count_moving_locks(
     snapshot: &mut ClusterSnapshot<'_>,
     plan: &Plan,
 ) -> Result<String, Failure> {
-    let scans = snapshot.ask_all(async |server_report| {
+    let scans = snapshot.query_all(async |server_report| {
         let seen = server_report.seen.as_mut().ok()?;
         Some(seen.look.scan(b"", MAX_KEYS).await)
     });

@@ -117,7 +117,7 @@ pub(crate) async fn read_counters(
     snapshot: &mut ClusterSnapshot<'_>,
     view: Option<ViewId>,
 ) -> Vec<TimedPulse> {
-    let felt = snapshot.ask_all(async |server_report| {
+    let felt = snapshot.query_all(async |server_report| {
         let seen = server_report.seen.as_mut().ok()?;
         let pulse = seen.look.pulse(view?).await.ok()?;
         Some((Instant::now(), pulse))
