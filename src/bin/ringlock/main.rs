@@ -83,7 +83,7 @@ enum Command {
 fn main() -> ExitCode {
     let mut cli = match Cli::try_parse() {
         Ok(cli) => cli,
-        Err(error) => return refuse(&error),
+        Err(error) => return report_usage_error(&error),
     };
     if let Command::Plan(options) = &mut cli.command
         && let Err(failure) = options.read_further(&mut cli.source, &mut cli.format)
@@ -171,7 +171,7 @@ fn run(command: Command, source: &SourceOptions, output: Output) -> Result<ExitC
 }
 
 /// Reports what is wrong with the command line, or prints the requested help.
-fn refuse(error: &clap::Error) -> ExitCode {
+fn report_usage_error(error: &clap::Error) -> ExitCode {
     let format = intended_format();
     if error.use_stderr() && format != Format::Table {
         let message = error.to_string();
