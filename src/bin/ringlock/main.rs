@@ -94,7 +94,7 @@ fn main() -> ExitCode {
     let format = cli.format.format();
     let output = Output { format };
     if output.is_document() {
-        notices::omit();
+        notices::suppress();
     }
     let done = match cli.command {
         Command::Bench(options) => bench::run::<Cli>(&options, cli.source.urls, output),

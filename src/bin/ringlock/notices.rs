@@ -5,7 +5,7 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber, subscriber};
 
 /// Suppresses the notices, for when stderr carries JSON or YAML.
-pub(crate) fn omit() {
+pub(crate) fn suppress() {
     // There is no other subscriber, so this cannot fail.
     let _ = subscriber::set_global_default(Omitted);
 }
