@@ -7,13 +7,13 @@ use tracing::{Event, Metadata, Subscriber, subscriber};
 /// Suppresses the notices, for when stderr carries JSON or YAML.
 pub(crate) fn suppress() {
     // There is no other subscriber, so this cannot fail.
-    let _ = subscriber::set_global_default(Omitted);
+    let _ = subscriber::set_global_default(NullSubscriber);
 }
 
 /// A subscriber that discards all events, which keeps notices off stderr.
-struct Omitted;
+struct NullSubscriber;
 
-impl Subscriber for Omitted {
+impl Subscriber for NullSubscriber {
     fn enabled(&self, _: &Metadata<'_>) -> bool {
         false
     }
