@@ -253,7 +253,7 @@ impl FormatOptions {
     }
 
     /// Returns true if no output format was specified.
-    pub(crate) fn is_open(self) -> bool {
+    pub(crate) fn is_unspecified(self) -> bool {
         self.format.is_none() && !self.json
     }
 

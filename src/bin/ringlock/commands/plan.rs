@@ -99,7 +99,7 @@ impl Options {
             self.further.push(line.wanted);
         }
         self.is_redirected =
-            self.saving.out.is_none() && format.is_open() && !io::stdout().is_terminal();
+            self.saving.out.is_none() && format.is_unspecified() && !io::stdout().is_terminal();
         Ok(())
     }
 }
