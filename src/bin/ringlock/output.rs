@@ -278,7 +278,7 @@ struct ErrorReport<'a> {
 }
 
 /// Returns the failure for a result that cannot be written in the requested format.
-fn unwritten(error: impl fmt::Display) -> Failure {
+fn write_failure(error: impl fmt::Display) -> Failure {
     Failure::new(Exit::Failed, format!("{error:#}"))
 }
 
@@ -295,8 +295,8 @@ impl Output {
         human: impl FnOnce(&T) -> String,
     ) -> Result<(), Failure> {
         let text = match self.format {
-            Format::Json => serde_json::to_string_pretty(result).map_err(unwritten)?,
-            Format::Yaml => yaml_serde::to_string(result).map_err(unwritten)?,
+            Format::Json => serde_json::to_string_pretty(result).map_err(write_failure)?,
+            Format::Yaml => yaml_serde::to_string(result).map_err(write_failure)?,
             Format::Table | Format::Name | Format::Name0 => fold(&human(result), &Term::stdout()),
         };
         self.print_text(&text)
@@ -306,10 +306,10 @@ impl Output {
     pub(crate) fn document<T: Serialize>(self, result: &T) -> Result<String, Failure> {
         match self.format {
             Format::Yaml => {
-                let text = yaml_serde::to_string(result).map_err(unwritten)?;
+                let text = yaml_serde::to_string(result).map_err(write_failure)?;
                 Ok(format!("---\n{}", text.trim_end()))
             }
-            _ => serde_json::to_string(result).map_err(unwritten),
+            _ => serde_json::to_string(result).map_err(write_failure),
         }
     }
 
