@@ -93,7 +93,7 @@ fn main() -> ExitCode {
     }
     let format = cli.format.format();
     let output = Output { format };
-    if output.is_document() {
+    if output.is_structured() {
         notices::suppress();
     }
     let done = match cli.command {

@@ -284,7 +284,7 @@ fn write_failure(error: impl fmt::Display) -> Failure {
 
 impl Output {
     /// Returns true if the output is JSON or YAML, with no human-readable text.
-    pub(crate) fn is_document(self) -> bool {
+    pub(crate) fn is_structured(self) -> bool {
         matches!(self.format, Format::Json | Format::Yaml)
     }
 
@@ -360,7 +360,7 @@ impl Output {
 
     /// Prints a human-readable note on stderr.
     pub(crate) fn note(self, text: &str) {
-        if !self.is_document() {
+        if !self.is_structured() {
             let text = fold(text.trim_end(), &Term::stderr());
             // There is nowhere left to report this failure.
             let _ = writeln!(io::stderr(), "{text}");

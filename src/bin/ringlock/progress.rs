@@ -31,7 +31,7 @@ impl ProgressReporter {
     pub(crate) fn new(output: Output) -> Self {
         Self {
             output,
-            is_terminal: io::stderr().is_terminal() && !output.is_document(),
+            is_terminal: io::stderr().is_terminal() && !output.is_structured(),
             bar: None,
             reported: String::new(),
             whole: Duration::ZERO,

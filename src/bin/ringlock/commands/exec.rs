@@ -196,7 +196,7 @@ pub(crate) async fn run(
     let done = attempt(options, config, output).await;
     done.or_else(|failure| match failure.exit {
         // Exit code 0 means that a conflict is expected, and any output would make cron send mail.
-        Exit::NotLocked if options.conflict_exit_code == 0 && !output.is_document() => {
+        Exit::NotLocked if options.conflict_exit_code == 0 && !output.is_structured() => {
             Ok(ExitCode::SUCCESS)
         }
         Exit::NotLocked => Err(failure.code(options.conflict_exit_code)),
@@ -315,7 +315,7 @@ fn report(
         lost,
         exit_code,
     };
-    if output.is_document() {
+    if output.is_structured() {
         output.report(&ended, |_| String::new())?;
     }
     match &ended.lost {

@@ -150,7 +150,7 @@ pub(crate) async fn run(
     if let Some(path) = out {
         save(&plan, path)?;
     }
-    let moving = match output.is_document() {
+    let moving = match output.is_structured() {
         true => String::new(),
         false => preflight::count_moving_locks(&mut members, &plan).await?,
     };

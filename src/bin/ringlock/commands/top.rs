@@ -40,7 +40,7 @@ pub(crate) async fn run(
     output: Output,
 ) -> Result<ExitCode, Failure> {
     let has_terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
-    if !output.is_document() && !has_terminal {
+    if !output.is_structured() && !has_terminal {
         let message = "top needs a terminal on stdin and stdout";
         return Err(Failure::new(Exit::Usage, message).next(
             "`ringlock status --hot` prints a single report, `ringlock top --json` one line per poll",
@@ -52,7 +52,7 @@ pub(crate) async fn run(
     let mut quit = signal(SignalKind::quit())?;
     let (sender, overviews) = watch::channel(None);
     let shown = async {
-        match output.is_document() {
+        match output.is_structured() {
             true => documents(overviews, output).await,
             false => show(overviews).await,
         }

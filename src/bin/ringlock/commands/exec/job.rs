@@ -76,7 +76,7 @@ impl Supervisor {
             .stdin(OwnedFd::from(other))
             // Keep the supervisor safe from signals that kill or stop this process's group.
             .process_group(0);
-        if output.is_document() {
+        if output.is_structured() {
             command.stdout(Stdio::from(std::io::stderr()));
         }
         let child = command.spawn().map_err(|error| {

@@ -80,7 +80,7 @@ pub(super) async fn run(
         }
     }
     let proposal = Proposal { nodes };
-    if output.is_document() {
+    if output.is_structured() {
         output.report(&proposal, |_| String::new())?;
     } else {
         output.print_text(&proposal.to_string())?;
