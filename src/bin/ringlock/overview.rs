@@ -39,11 +39,11 @@ const MAX_FOLLOWED_KEYS: usize = 128;
 pub(crate) struct PollOptions {
     /// The polling interval, from 500ms to 1m. Each poll costs a server 18 commands, up to 20 short
     /// scans, and two cheap reads for each of up to 128 tracked keys.
-    #[arg(long, default_value = "2s", value_name = "DURATION", value_parser = pause)]
+    #[arg(long, default_value = "2s", value_name = "DURATION", value_parser = parse_interval)]
     every: Duration,
 }
 
-fn pause(text: &str) -> Result<Duration, String> {
+fn parse_interval(text: &str) -> Result<Duration, String> {
     let pause = parse_duration(text)?;
     match (MIN_POLL_INTERVAL..=MAX_POLL_INTERVAL).contains(&pause) {
         true => Ok(pause),
