@@ -88,7 +88,7 @@ pub(crate) struct Node {
 
 impl Overview {
     /// Whether all nodes serve the view.
-    pub(crate) fn is_well(&self) -> bool {
+    pub(crate) fn is_healthy(&self) -> bool {
         self.view.is_some() && self.nodes.iter().all(|node| node.state.serves())
     }
 

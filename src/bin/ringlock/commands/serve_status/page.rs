@@ -86,7 +86,7 @@ impl Content {
 }
 
 fn main(overview: &Overview, ring: &Markup) -> Markup {
-    let (is_well, summary) = (overview.is_well(), &overview.summary);
+    let (is_well, summary) = (overview.is_healthy(), &overview.summary);
     let title = match is_well {
         true => "ringlock".into(),
         false => format!("⚠ {summary} – ringlock"),

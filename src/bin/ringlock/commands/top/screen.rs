@@ -271,7 +271,7 @@ fn styled(text: &str, style: Style, width: u16) -> Vec<Line<'static>> {
 
 /// Renders lock availability, the totals and the view.
 fn summary(overview: &Overview, width: u16) -> Vec<Line<'static>> {
-    let color = match overview.is_well() {
+    let color = match overview.is_healthy() {
         true => Color::Green,
         false => Color::Red,
     };
