@@ -93,7 +93,7 @@ impl Overview {
     }
 
     /// Describes the view and how many nodes serve it.
-    pub(crate) fn standing(&self) -> String {
+    pub(crate) fn view_summary(&self) -> String {
         let serving = self.nodes.iter().filter(|node| node.state.serves());
         let (serving, all) = (serving.count(), self.nodes.len());
         self.view.as_ref().map_or_else(

@@ -106,7 +106,7 @@ fn main(overview: &Overview, ring: &Markup) -> Markup {
             }
             section {
                 (nodes_table(overview))
-                p.note { (overview.standing()) }
+                p.note { (overview.view_summary()) }
             }
             section { (keys_table(overview)) }
         }

@@ -281,7 +281,7 @@ fn summary(overview: &Overview, width: u16) -> Vec<Line<'static>> {
     [
         styled(&overview.summary, Style::new().bold().fg(color), width),
         styled(&totals.join(", "), Style::new(), width),
-        styled(&overview.standing(), Style::new().dim(), width),
+        styled(&overview.view_summary(), Style::new().dim(), width),
     ]
     .concat()
 }
