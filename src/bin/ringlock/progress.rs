@@ -39,7 +39,7 @@ impl ProgressReporter {
     }
 
     pub(crate) fn change(&mut self, progress: &Progress) {
-        let phase = in_words(&progress.phase);
+        let phase = describe_phase(&progress.phase);
         let what = format!("epoch {}: {phase}", progress.view.epoch);
         self.report(&what, progress.remaining);
     }
@@ -90,7 +90,7 @@ impl ProgressReporter {
 }
 
 /// Describes a phase of a membership change.
-pub(crate) fn in_words(phase: &Phase) -> String {
+pub(crate) fn describe_phase(phase: &Phase) -> String {
     match phase {
         Phase::Beginning => "preparing nodes".into(),
         Phase::Quarantine => QUARANTINE.into(),

@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use crate::cluster::ClusterSnapshot;
 use crate::commands::status::Joint;
-use crate::progress::in_words;
+use crate::progress::describe_phase;
 
 /// The stage shown once all waits have ended.
 const NEXT: &str =
@@ -70,10 +70,10 @@ impl ChangeObserver {
                     WaitReason::Quarantine => Phase::Quarantine,
                     WaitReason::Leases => Phase::Joint,
                 };
-                (in_words(&phase), Some(until.saturating_since(now)))
+                (describe_phase(&phase), Some(until.saturating_since(now)))
             }
-            Ok(Action::Blocked(nodes)) => (in_words(&Phase::Blocked(nodes)), None),
-            Ok(Action::Send(_)) => (in_words(&Phase::Settling), None),
+            Ok(Action::Blocked(nodes)) => (describe_phase(&Phase::Blocked(nodes)), None),
+            Ok(Action::Send(_)) => (describe_phase(&Phase::Settling), None),
             _ => (NEXT.into(), None),
         };
         self.whole = self.whole.max(remaining.unwrap_or_default());
