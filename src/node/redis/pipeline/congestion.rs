@@ -32,7 +32,7 @@ const JITTER_MARGIN: Duration = Duration::from_millis(20);
 /// shorter stall goes unnoticed, but is within [`JITTER_MARGIN`].
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Each reply raises `quickest` by one part in this many, because the network path may change.
+/// Each reply raises `base_rtt` by one part in this many, because the network path may change.
 const AGING: u32 = 64;
 
 /// The timing of a batch in flight.
@@ -61,8 +61,8 @@ pub(crate) struct Window {
     batches: u32,
     /// Timely replies since the window last changed.
     in_time: u32,
-    quickest: Duration,
-    /// The shortest round trip ever. Unlike `quickest` it does not age, so that load cannot make a
+    base_rtt: Duration,
+    /// The shortest round trip ever. Unlike `base_rtt` it does not age, so that load cannot make a
     /// nearby server look distant.
     min_rtt: Option<Duration>,
     /// The upper bound of `batches`, which follows from `min_rtt`.
@@ -80,7 +80,7 @@ impl Default for Window {
         Self {
             batches: MAX_NEARBY_BATCHES,
             in_time: 0,
-            quickest: Duration::MAX,
+            base_rtt: Duration::MAX,
             min_rtt: None,
             limit: MAX_NEARBY_BATCHES,
             expected: Duration::ZERO,
@@ -108,7 +108,7 @@ impl Window {
 
     /// Returns the round-trip time if the server is distant.
     pub(crate) fn distant_rtt(&self) -> Option<Duration> {
-        (self.min_rtt? >= MIN_DISTANT_RTT).then_some(self.quickest)
+        (self.min_rtt? >= MIN_DISTANT_RTT).then_some(self.base_rtt)
     }
 
     fn set_min_rtt(&mut self, rtt: Duration) {
@@ -128,14 +128,14 @@ impl Window {
         }
         // The server kept working during a stall, so a discounted time would understate the
         // minimum.
-        self.quickest = self.quickest.min(whole);
-        let took = whole.saturating_sub(round_trip.own_delay).max(self.quickest);
+        self.base_rtt = self.base_rtt.min(whole);
+        let took = whole.saturating_sub(round_trip.own_delay).max(self.base_rtt);
         self.expected = (self.expected * 3 + whole) / 4;
         self.server_latency = (self.server_latency * 3 + took) / 4;
         if round_trip.sent_at < self.shrunk_at {
             return;
         }
-        if took > SLOW_RTT_FACTOR * self.quickest + JITTER_MARGIN {
+        if took > SLOW_RTT_FACTOR * self.base_rtt + JITTER_MARGIN {
             self.batches = (self.batches / 2).max(1);
             self.shrunk_at = now;
             self.in_time = 0;
@@ -146,7 +146,7 @@ impl Window {
                 self.in_time = 0;
             }
         }
-        self.quickest += self.quickest / AGING;
+        self.base_rtt += self.base_rtt / AGING;
     }
 }
 
