@@ -43,14 +43,14 @@ impl SetKeys {
 /// Exponential backoff for MSETEX. One held key fails the whole command, and costs all its keys
 /// another round trip.
 #[derive(Debug, Default)]
-pub(crate) struct JoinBackoff {
+pub(crate) struct MsetexBackoff {
     /// How many batches skip MSETEX after each attempt.
     pause: u32,
     /// How many of these have yet to be skipped.
     left: u32,
 }
 
-impl JoinBackoff {
+impl MsetexBackoff {
     /// The requests that are sent again are the first to be skipped.
     const MIN_PAUSE: u32 = 2;
 
@@ -228,7 +228,7 @@ impl Batch {
     }
 
     /// Switches acquires to MSETEX where that is possible and the backoff allows it.
-    pub(crate) fn join(&mut self, join_backoff: &mut JoinBackoff) {
+    pub(crate) fn join(&mut self, join_backoff: &mut MsetexBackoff) {
         for group in &mut self.groups {
             if let GroupKind::AcquireCommands(view, _) = group.kind
                 && group.can_be_joined()
@@ -352,8 +352,8 @@ mod tests {
 
     #[test]
     fn setting_together_is_tried_more_and_more_seldom() {
-        let mut join_backoff = JoinBackoff::default();
-        let skipped = |join_backoff: &mut JoinBackoff| {
+        let mut join_backoff = MsetexBackoff::default();
+        let skipped = |join_backoff: &mut MsetexBackoff| {
             let tries = std::iter::repeat_with(|| join_backoff.allows_a_try());
             tries.take_while(|is_allowed| !is_allowed).count()
         };

@@ -35,7 +35,7 @@ use crate::node::redis::codec::request::{Completions, unsent_in_time};
 use crate::node::redis::codec::scripts::Script;
 use crate::node::redis::connection::clock_monitor::{ClockHold, READ_INTERVAL};
 use crate::node::redis::connection::stream::Socket;
-use crate::node::redis::pipeline::batch::{Batch, InFlight, JoinBackoff, gather};
+use crate::node::redis::pipeline::batch::{Batch, InFlight, MsetexBackoff, gather};
 use crate::node::redis::pipeline::congestion::{HEARTBEAT_INTERVAL, Window};
 use crate::node::redis::pipeline::evictions::Evictions;
 use crate::node::redis::pipeline::flush::Flush;
@@ -67,7 +67,7 @@ pub(crate) struct Writer {
     dialect: Arc<Dialect>,
     /// The dialect's capabilities, without those that the server has denied since.
     pub(crate) capabilities: Capabilities,
-    pub(crate) join_backoff: JoinBackoff,
+    pub(crate) join_backoff: MsetexBackoff,
     pub(crate) status: NodeStatus,
     /// The view that was last read on this connection. View ids never repeat, so if the same id is
     /// read after an acquire, that view was served throughout (E1).
@@ -119,7 +119,7 @@ impl Writer {
     ) -> Self {
         Self {
             capabilities: dialect.capabilities,
-            join_backoff: JoinBackoff::default(),
+            join_backoff: MsetexBackoff::default(),
             dialect,
             served: status.serving,
             status,
