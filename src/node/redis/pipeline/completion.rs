@@ -122,7 +122,7 @@ pub(crate) fn complete(
         GroupKind::Found => not_released(group, replies, answers),
         GroupKind::Recheck => {
             let status = control::asked_status(replies, group.nonce_echo, &dialect.incarnation)?;
-            if !dialect.literal && is_another(&status, server.status) {
+            if !dialect.literal && has_foreign_stamp(&status, server.status) {
                 return Err(another_server());
             }
             completion.served = Some(status.serving);
@@ -166,7 +166,7 @@ fn control(
         let answer = control::control(&pending.request, replies, group.nonce_echo, incarnation);
         let answer = answer.and_then(|answer| match &answer {
             Ok(Reply::Status(now) | Reply::Refused(now))
-                if !is_literal && is_another(now, status) =>
+                if !is_literal && has_foreign_stamp(now, status) =>
             {
                 Err(another_server())
             }
@@ -207,7 +207,7 @@ fn control(
 ///
 /// Either another server answers, or this one has a new replication id (C13), and only a new
 /// connection can tell. Reporting the node as absent would get it quarantined for no reason.
-fn is_another(now: &NodeStatus, before: &NodeStatus) -> bool {
+fn has_foreign_stamp(now: &NodeStatus, before: &NodeStatus) -> bool {
     let is_own = |stamped: &Incarnation| *stamped == before.incarnation;
     now.stamped != before.stamped && !now.stamped.as_ref().is_none_or(is_own)
 }
