@@ -129,7 +129,7 @@ pub(crate) struct ReplyTrust {
     /// When the newest check that passed was requested.
     verified_at: Instant,
     /// A push or a refusal has arrived since then.
-    is_doubtful: bool,
+    is_unverified: bool,
     /// A push arrived in the middle of the replies to a check: what the check
     /// read before the push is out of date.
     is_pierced: bool,
@@ -144,7 +144,7 @@ impl ReplyTrust {
         Self {
             is_reported,
             verified_at,
-            is_doubtful: false,
+            is_unverified: false,
             is_pierced: false,
             asked_at: verified_at,
             held: VecDeque::new(),
@@ -154,7 +154,7 @@ impl ReplyTrust {
     /// Records that the server's data may have changed. `front` is the oldest group in flight, and
     /// `read` bytes of its replies had arrived.
     pub(crate) fn mark_unverified(&mut self, front: Option<&CommandGroup>, read: usize) {
-        self.is_doubtful = true;
+        self.is_unverified = true;
         self.is_pierced |= read > 0 && front.is_some_and(CommandGroup::is_check);
     }
 
@@ -169,7 +169,7 @@ impl ReplyTrust {
         let is_stale = now > self.verified_at + MAX_AGE || evictions.need_check_behind();
         !self.held.is_empty()
             || group.kind.relies_on_identity()
-                && (!self.is_reported || self.is_doubtful || is_stale)
+                && (!self.is_reported || self.is_unverified || is_stale)
     }
 
     pub(crate) fn hold(&mut self, group: CommandGroup, replies: &[u8]) {
@@ -179,14 +179,14 @@ impl ReplyTrust {
     /// A check that was requested at `asked_at` has passed.
     pub(crate) fn verified(&mut self, asked_at: Instant) {
         if !std::mem::take(&mut self.is_pierced) {
-            self.is_doubtful = false;
+            self.is_unverified = false;
             self.verified_at = self.verified_at.max(asked_at);
         }
     }
 
     /// Removes the oldest held group, unless the server is still unverified.
     pub(crate) fn next_believed(&mut self) -> Option<(CommandGroup, Vec<u8>)> {
-        if self.is_doubtful {
+        if self.is_unverified {
             return None;
         }
         self.held.pop_front()
@@ -195,7 +195,7 @@ impl ReplyTrust {
     /// Returns true if a check should be in flight. Without held replies this is rate limited,
     /// because a server may be flushed continuously.
     pub(crate) fn wants_check(&mut self, now: Instant) -> bool {
-        let wants = !self.held.is_empty() || self.is_doubtful && now >= self.asked_at + CHECK_INTERVAL;
+        let wants = !self.held.is_empty() || self.is_unverified && now >= self.asked_at + CHECK_INTERVAL;
         if wants {
             self.asked_at = now;
         }
