@@ -132,7 +132,7 @@ pub(crate) struct ReplyTrust {
     is_unverified: bool,
     /// A push arrived in the middle of the replies to a check: what the check
     /// read before the push is out of date.
-    is_pierced: bool,
+    check_is_stale: bool,
     asked_at: Instant,
     /// Groups and replies that wait for a check, oldest first. The window bounds their number.
     held: VecDeque<(CommandGroup, Vec<u8>)>,
@@ -145,7 +145,7 @@ impl ReplyTrust {
             is_reported,
             verified_at,
             is_unverified: false,
-            is_pierced: false,
+            check_is_stale: false,
             asked_at: verified_at,
             held: VecDeque::new(),
         }
@@ -155,7 +155,7 @@ impl ReplyTrust {
     /// `read` bytes of its replies had arrived.
     pub(crate) fn mark_unverified(&mut self, front: Option<&CommandGroup>, read: usize) {
         self.is_unverified = true;
-        self.is_pierced |= read > 0 && front.is_some_and(CommandGroup::is_check);
+        self.check_is_stale |= read > 0 && front.is_some_and(CommandGroup::is_check);
     }
 
     /// Whether the replies to this group wait for a check. Once one group
@@ -178,7 +178,7 @@ impl ReplyTrust {
 
     /// A check that was requested at `asked_at` has passed.
     pub(crate) fn verified(&mut self, asked_at: Instant) {
-        if !std::mem::take(&mut self.is_pierced) {
+        if !std::mem::take(&mut self.check_is_stale) {
             self.is_unverified = false;
             self.verified_at = self.verified_at.max(asked_at);
         }
