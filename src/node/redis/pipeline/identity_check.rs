@@ -185,7 +185,7 @@ impl ReplyTrust {
     }
 
     /// Removes the oldest held group, unless the server is still unverified.
-    pub(crate) fn next_believed(&mut self) -> Option<(CommandGroup, Vec<u8>)> {
+    pub(crate) fn next_verified(&mut self) -> Option<(CommandGroup, Vec<u8>)> {
         if self.is_unverified {
             return None;
         }
@@ -388,9 +388,9 @@ mod tests {
         trust.hold(sample_group(EXTEND), b"first");
         assert!(holds(&trust, RELEASE, 1), "it does not overtake");
         trust.hold(sample_group(RELEASE), b"second");
-        assert!(trust.wants_check(at(1)) && trust.next_believed().is_none());
+        assert!(trust.wants_check(at(1)) && trust.next_verified().is_none());
         trust.verified(at(1));
-        let released: Vec<_> = std::iter::from_fn(|| trust.next_believed())
+        let released: Vec<_> = std::iter::from_fn(|| trust.next_verified())
             .map(|(_, replies)| replies)
             .collect();
         assert_eq!(released, [&b"first"[..], b"second"]);

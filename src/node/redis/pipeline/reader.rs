@@ -424,7 +424,7 @@ impl<'a> ConnectionReader<'a> {
             complete(group, replies, &self.server(), completion, answers)?;
             self.trust.verified(asked_at);
             // The server ran this check after the held groups, so it vouches for them.
-            while let Some((group, replies)) = self.trust.next_believed() {
+            while let Some((group, replies)) = self.trust.next_verified() {
                 complete(group, &replies, &self.server(), completion, answers)?;
             }
             return Ok(());
