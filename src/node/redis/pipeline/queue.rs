@@ -236,13 +236,13 @@ impl Queue {
 
     /// Removes the oldest acquire if more than a batch of them is queued, and a reply at
     /// `answered_at` would be too late for it.
-    pub(crate) fn pop_hopeless(&mut self, answered_at: Instant) -> Option<PendingRequest> {
+    pub(crate) fn pop_overdue(&mut self, answered_at: Instant) -> Option<PendingRequest> {
         if self.acquires() <= MAX_BATCH {
             return None;
         }
         let oldest = self.oldest()?;
-        let is_hopeless = oldest.latest() < answered_at && oldest.request.acquirer().is_some();
-        is_hopeless.then(|| self.pop_ordinary())?
+        let should_shed = oldest.latest() < answered_at && oldest.request.acquirer().is_some();
+        should_shed.then(|| self.pop_ordinary())?
     }
 
     /// Returns an empty vector with capacity for `room` requests.
@@ -455,11 +455,11 @@ mod tests {
         for random in 1..=many {
             queue.push(pending(acquire_by("a", random), 5));
         }
-        assert!(queue.pop_hopeless(at(5)).is_none());
-        let hopeless = queue.pop_hopeless(at(6)).map(|pending| pending.request);
-        assert_eq!(hopeless, Some(acquire_by("a", 1)));
+        assert!(queue.pop_overdue(at(5)).is_none());
+        let shed = queue.pop_overdue(at(6)).map(|pending| pending.request);
+        assert_eq!(shed, Some(acquire_by("a", 1)));
         assert!(
-            queue.pop_hopeless(at(6)).is_none(),
+            queue.pop_overdue(at(6)).is_none(),
             "the last show how quick the server is"
         );
     }

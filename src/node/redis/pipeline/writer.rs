@@ -159,7 +159,7 @@ impl Writer {
         while self.turn == WriteTurn::Free && self.may_send(queue.len()) {
             let now = clock::now();
             if queue.len() > MAX_BATCH {
-                self.drop_hopeless(queue, now, answers);
+                self.shed_load(queue, now, answers);
             }
             let mut batch = gather(queue, self.capabilities, self.served, &self.in_flight, now);
             // B4: the next request must wait for a batch in flight.
@@ -262,10 +262,10 @@ impl Writer {
 
     /// Sheds load: fails acquires whose reply would come too late. One batch of them is always
     /// kept, so that the server's latency is still measured.
-    fn drop_hopeless(&self, queue: &mut Queue, now: Instant, answers: &mut Completions) {
+    fn shed_load(&self, queue: &mut Queue, now: Instant, answers: &mut Completions) {
         let answered_at = now + ANSWER_TIME_MARGIN * self.window.server_latency();
-        while let Some(hopeless) = queue.pop_hopeless(answered_at) {
-            answers.push((hopeless.reply, Err(unsent_in_time())));
+        while let Some(shed) = queue.pop_overdue(answered_at) {
+            answers.push((shed.reply, Err(unsent_in_time())));
         }
     }
 
