@@ -107,7 +107,7 @@ const MAX_PARALLEL_CONNECTIONS: u32 = 3;
 /// by [`MAX_PARALLEL_CONNECTIONS`] passes without a result: a connection that was opened while
 /// the network lost its state stays silent after the network has recovered. The
 /// first result counts.
-pub(crate) async fn backed_if_silent<T, F>(total: Duration, open: impl Fn() -> F) -> T
+pub(crate) async fn hedged<T, F>(total: Duration, open: impl Fn() -> F) -> T
 where
     F: Future<Output = T>,
 {
@@ -163,7 +163,7 @@ mod tests {
         // Which connection answers, and how many are opened until then.
         for (answers, opened) in [(1, 1), (2, 2), (3, 3)] {
             let count = Cell::new(0);
-            let result = backed_if_silent(Duration::from_millis(60), || {
+            let result = hedged(Duration::from_millis(60), || {
                 count.set(count.get() + 1);
                 let own = count.get();
                 async move {

@@ -169,7 +169,7 @@ impl ConnectionTask {
         let max_wait = max_wait.clamp(MIN_CONNECT_WAIT, MAX_CONNECT_WAIT);
         let mut report_at = Some(clock::now() + max_wait);
         let connecting =
-            attempt::backed_if_silent(attempt::limit(self.options.connect_timeout), || {
+            attempt::hedged(attempt::limit(self.options.connect_timeout), || {
                 connect(&self.address, &self.options, &attempt)
             });
         let connecting = attempt.limit(connecting);
