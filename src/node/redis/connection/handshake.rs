@@ -53,7 +53,7 @@ pub(crate) struct Connection {
     /// A reading of the server's wall clock, and when it was requested.
     pub(crate) clock: (Instant, Duration),
     /// Whether the server pushes an invalidation when its data is flushed or replaced.
-    pub(crate) is_reported: bool,
+    pub(crate) has_pushes: bool,
     /// When the server was asked for its identity.
     pub(crate) verified_at: Instant,
     /// A push has arrived since then.
@@ -78,7 +78,7 @@ pub(crate) async fn connect(
     let mut exchange = Exchange::open(address, attempt).await?;
     attempt.set_step("the server does not identify itself");
     let verified_at = clock::now();
-    let (is_reported, identity) = exchange.identify_with_pushes().await?;
+    let (has_pushes, identity) = exchange.identify_with_pushes().await?;
     identity.check_loaded()?;
     if address.is_located() && identity.check_role().is_err() {
         return Err(NodeError::new(
@@ -139,7 +139,7 @@ pub(crate) async fn connect(
         dialect,
         status,
         clock,
-        is_reported,
+        has_pushes,
         verified_at,
     })
 }

@@ -161,14 +161,14 @@ impl<'a> ConnectionReader<'a> {
             dialect,
             status,
             clock: (asked_at, time),
-            is_reported,
+            has_pushes,
             verified_at,
             is_doubtful,
             ..
         } = connection;
         let (receiver, sender) = stream.into_ends();
         let dialect = Arc::new(dialect);
-        let checks = Checks::new(is_reported, verified_at);
+        let checks = Checks::new(has_pushes, verified_at);
         let mut writer = Writer::new(
             Arc::clone(&dialect),
             status.clone(),
@@ -181,7 +181,7 @@ impl<'a> ConnectionReader<'a> {
             clock_monitor,
             dialect,
             status,
-            trust: ReplyTrust::new(is_reported, verified_at),
+            trust: ReplyTrust::new(has_pushes, verified_at),
             count: Count::default(),
             recheck_at: clock::now() + RECHECK_INTERVAL,
             shrink_at: None,
