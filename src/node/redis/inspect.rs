@@ -94,7 +94,7 @@ impl Inspector<'_> {
     /// A dropped call changes nothing on the server.
     pub async fn facts(&mut self) -> Result<Facts, NodeError> {
         let identity = self
-            .with(async |exchange| exchange.introduce().await)
+            .with(async |exchange| exchange.identify().await)
             .await?;
         let (mut round_trip, mut clock_ahead_us) = (Duration::MAX, 0);
         for _ in 0..CLOCK_READINGS {

@@ -53,7 +53,7 @@ pub(crate) async fn query(address: &Address, incarnation: &str) -> Option<Durati
     let attempt = Attempt::until(clock::now() + QUERY_TIMEOUT);
     let asked = async {
         let mut exchange = Exchange::open(address, &attempt).await.ok()?;
-        let identity = exchange.introduce().await.ok()?;
+        let identity = exchange.identify().await.ok()?;
         let count = |out: &mut Vec<u8>| command(out, &[b"INFO", b"commandstats"]);
         let answer = exchange.ask(count, 1).await.ok()?;
         let is_same = identity.incarnation().ok()? == incarnation;

@@ -51,7 +51,7 @@ pub(crate) async fn former_primaries(address: &Address) -> Vec<Address> {
         let address = address.with_target(ConnectTarget::at(server, service.is_tls));
         let identity = async {
             let mut exchange = Exchange::open(&address, &attempt).await.ok()?;
-            exchange.introduce().await.ok()
+            exchange.identify().await.ok()
         };
         let identity = attempt.limit(identity).await??;
         identity.check_role().ok()?;

@@ -271,7 +271,7 @@ impl Identity {
 
 impl Exchange<'_> {
     /// Asks for the server's identity.
-    pub(crate) async fn introduce(&mut self) -> Result<Identity, NodeError> {
+    pub(crate) async fn identify(&mut self) -> Result<Identity, NodeError> {
         let (_, identity) = self.ask_identity(&[]).await?;
         Ok(identity)
     }
