@@ -558,7 +558,7 @@ fn found(values: &mut Replies<'_>) -> Option<Found> {
     let value = values.next()?;
     let left = values.int()?;
     match value {
-        Value::Error(line) if ErrorReply::parse(line).is_no_lock() => Some(Found::NoLock),
+        Value::Error(line) if ErrorReply::parse(line).is_wrong_type() => Some(Found::NoLock),
         Value::Bulk(_) if left == -2 => Some(Found::Free),
         Value::Bulk(value) if value.len() >= MAX_VALUE_LEN => Some(Found::NoLock),
         Value::Bulk(value) => Some(Found::Held(Entry {

@@ -240,7 +240,7 @@ fn resolve(
         Value::Bulk(_) | Value::Error(_) if !is_served => Is(Ok(Reply::Stale(serving))),
         Value::Bulk(holder) if *holder == *token.stored() => ReplyAction::Raise(counter),
         Value::Bulk(holder) => ReplyAction::AskRemaining(Holder::from_stored(holder)),
-        Value::Error(line) if ErrorReply::parse(line).is_no_lock() => ReplyAction::AskReaders,
+        Value::Error(line) if ErrorReply::parse(line).is_wrong_type() => ReplyAction::AskReaders,
         Value::Error(line) => Is(Err(ErrorReply::parse(line).explain())),
         _ => return None,
     })
@@ -281,7 +281,7 @@ fn deleted(requests: &[PendingRequest], mut values: Replies<'_>) -> Option<Actio
             Value::Int(0) => ReplyAction::AskFound,
             Value::Error(line) => match ErrorReply::parse(line) {
                 error if error.is_denial() => ReplyAction::Again,
-                error if error.is_no_lock() => Is(Ok(Reply::Missing)),
+                error if error.is_wrong_type() => Is(Ok(Reply::Missing)),
                 error => Is(Err(error.explain())),
             },
             _ => return None,
@@ -297,7 +297,7 @@ pub(crate) fn not_released(token: &Token, found: Option<Value<'_>>) -> Answer {
         Some(Value::Nil) => Ok(Reply::Missing),
         Some(Value::Bulk(holder)) if *holder == *token.stored() => Ok(Reply::Missing),
         Some(Value::Bulk(_)) => Ok(Reply::Foreign),
-        Some(Value::Error(line)) if ErrorReply::parse(line).is_no_lock() => Ok(Reply::Missing),
+        Some(Value::Error(line)) if ErrorReply::parse(line).is_wrong_type() => Ok(Reply::Missing),
         other => Err(unexpected(other, "GET")),
     }
 }

@@ -112,7 +112,7 @@ pub(crate) fn complete(
     );
     // Refusals that concern single keys do not affect the connection.
     let refusal = if group.is_refused {
-        ErrorReply::all(replies).find(|error| !error.is_no_lock())
+        ErrorReply::all(replies).find(|error| !error.is_wrong_type())
     } else {
         None
     };

@@ -262,7 +262,7 @@ impl Count {
 /// for example that it is, or briefly was, a replica.
 pub(crate) fn suggests_failover(replies: &[u8]) -> bool {
     ErrorReply::all(replies)
-        .any(|error| !error.is_no_lock() && !error.is_denial() && error.code != "NOSCRIPT")
+        .any(|error| !error.is_wrong_type() && !error.is_denial() && error.code != "NOSCRIPT")
 }
 
 #[cfg(test)]

@@ -214,7 +214,7 @@ impl<'a> ErrorReply<'a> {
     }
 
     /// Returns true if the key has the wrong type.
-    pub(crate) fn is_no_lock(&self) -> bool {
+    pub(crate) fn is_wrong_type(&self) -> bool {
         self.rule().is_some_and(|rule| rule.kind == WrongType)
     }
 
@@ -258,7 +258,7 @@ impl<'a> ErrorReply<'a> {
     pub(crate) fn explain_state(&self) -> NodeError {
         let is_damage = |sign: &&str| self.code == *sign || self.details.contains(sign);
         // Any rule but that of WRONGTYPE, whose advice is about lock keys, is more specific.
-        let is_known = self.rule().is_some() && !self.is_no_lock();
+        let is_known = self.rule().is_some() && !self.is_wrong_type();
         if is_known || !DAMAGE.iter().any(is_damage) {
             return self.explain();
         }
@@ -443,7 +443,7 @@ mod tests {
         }
         assert!(
             ErrorReply::parse(b"ERR Error running script (call to f_49): @user_script:1: WRONGTYPE x")
-                .is_no_lock()
+                .is_wrong_type()
         );
     }
 

@@ -237,7 +237,7 @@ impl<'a> TrackingConnection<'a> {
                     state.unsent.push(TrackingCommand::Recall(owner, key));
                 }
             }
-            (TrackingCommand::Watch(key, _), Some(Value::Error(line))) if ErrorReply::parse(line).is_no_lock() => {
+            (TrackingCommand::Watch(key, _), Some(Value::Error(line))) if ErrorReply::parse(line).is_wrong_type() => {
                 state.lock().unsent.push(TrackingCommand::Reserved(key));
             }
             (ask @ (TrackingCommand::Reserved(_) | TrackingCommand::Readers(_)), reply) => {
