@@ -115,7 +115,7 @@ impl Explored {
 
     /// The time at which a starter believes that it asks the servers.
     fn observation_time(&self, world: &World) -> Instant {
-        let is_early = self.scenario.is(Mutant::ShortNewStartWait);
+        let is_early = self.scenario.is(Mutant::ShortBootstrapWait);
         starter_clock(world.tick + u8::from(is_early))
     }
 
@@ -218,7 +218,7 @@ impl Explored {
     /// Shortens the wait of `goal`, which follows `view`, if the scenario's mutant does.
     fn mutated(&self, mut goal: Goal, view: &View) -> Goal {
         if self.scenario.is(Mutant::NoViewLeaseInRestart)
-            || self.scenario.is(Mutant::ShortNewStartWait)
+            || self.scenario.is(Mutant::ShortBootstrapWait)
         {
             goal.requirements.wait = view.longest_ttl();
         }

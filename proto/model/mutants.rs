@@ -173,9 +173,9 @@ each_is_caught! { Mutant;
     with_an_entry_that_vouches_once_seen: SeenVouches in FORCED,
     with_a_late_grant_that_vouches_whatever_its_count: LateGrantVouches in FORCED_LATE_GRANT,
     with_the_new_group_first: NewGroupFirst in CARRY,
-    with_a_new_start_one_tick_early: ShortNewStartWait in OWNER_LOST,
+    with_a_new_start_one_tick_early: ShortBootstrapWait in OWNER_LOST,
     #[ignore = "long: scripts/model.sh; the same safeguard is removed from a smaller world"]
-    with_a_new_start_of_replicas_one_tick_early: ShortNewStartWait in REPLICAS_LOST,
+    with_a_new_start_of_replicas_one_tick_early: ShortBootstrapWait in REPLICAS_LOST,
     #[ignore = "minutes: scripts/model.sh"]
     with_the_longest_time_in_quarantine: LongestQuarantineCounts in OWNER_LAST,
     with_the_longest_memory_of_all: LongestMemoryCounts in APART,

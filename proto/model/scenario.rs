@@ -361,7 +361,7 @@ pub(crate) enum Mutant {
     /// An attempt in a joint view asks the new group first.
     NewGroupFirst,
     /// A cluster is started again one tick before `max_ttl` has passed.
-    ShortNewStartWait,
+    ShortBootstrapWait,
     /// The longest time in quarantine counts for all members.
     LongestQuarantineCounts,
     /// The longest time for which a member has forgotten nothing counts for all.
