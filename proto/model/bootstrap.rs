@@ -402,7 +402,7 @@ impl Explored {
     }
 
     fn write(&self, mut view: View) -> Arc<View> {
-        if self.scenario.is(Mutant::NewStartBelow) {
+        if self.scenario.is(Mutant::BootstrapBelow) {
             view = View::stable(1, view.topology().clone(), &view.nonces()).unwrap();
         }
         let view = Arc::new(view);

@@ -375,7 +375,7 @@ pub(crate) enum Mutant {
     /// What members show before they are quarantined counts.
     ShownBefore,
     /// A new start ignores the epochs before it.
-    NewStartBelow,
+    BootstrapBelow,
     /// Where most members lost their data, nothing is done.
     NoNewStart,
     /// An extend creates the entry wherever it is absent, whatever other nodes hold.
