@@ -115,7 +115,7 @@ impl<'a> Recovery<'a> {
             |nodes: &[LockTable]| -> Vec<NodeStatus> { nodes.iter().map(faults::status).collect() };
         let seen = statuses(&self.nodes);
         let vote_outlook = vote_outlook(&view, |name| Some(&seen[home_of(name)]));
-        if vote_outlook != VoteOutlook::NeedsBootstrap || self.model.scenario.is(Mutant::NoNewStart) {
+        if vote_outlook != VoteOutlook::NeedsBootstrap || self.model.scenario.is(Mutant::NoBootstrap) {
             return;
         }
         let homes: Vec<usize> = view.members().map(|node| home_of(&node.name)).collect();

@@ -377,7 +377,7 @@ pub(crate) enum Mutant {
     /// A new start ignores the epochs before it.
     BootstrapBelow,
     /// Where most members lost their data, nothing is done.
-    NoNewStart,
+    NoBootstrap,
     /// An extend creates the entry wherever it is absent, whatever other nodes hold.
     HealsAtOnce,
     /// An entry vouches as soon as it is seen.
