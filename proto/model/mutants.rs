@@ -38,7 +38,7 @@ use crate::retained::{
 use crate::scenario::{Mutant, Scenario};
 use crate::scenarios::{
     CUT_OFF, EXTENDS, FORCED, FORCED_LATE_GRANT, FORCED_SLOW, LATE, LENGTHS, OVERTAKING, QUORUM,
-    REINITIALISE, REINITIALISE_THREE, RESTART, RESYNC, RESYNC_THREE, SINGLE, VANISH, VIEWS, WIPE,
+    REINITIALIZE, REINITIALIZE_THREE, RESTART, RESYNC, RESYNC_THREE, SINGLE, VANISH, VIEWS, WIPE,
 };
 use crate::sealed::{SEALED, SEALED_RIVALS, STEPPED};
 use crate::shared::{DOWNGRADE, READ_EXTENDS_OF_THREE, READ_WRITE, READ_WRITE_OF_THREE, READERS};
@@ -93,7 +93,7 @@ each_is_caught! { Mutant;
     without_confirmation: NoConfirmation in CUT_OFF,
     without_write_back: NoWriteBack in QUORUM,
     with_write_back_under_any_token: WriteBackAnyToken in VANISH,
-    without_epoch_in_the_fence: NoEpochInFence in REINITIALISE,
+    without_epoch_in_the_fence: NoEpochInFence in REINITIALIZE,
     with_an_extend_after_the_lapse: ExtendAfterLapse in SINGLE,
     with_an_extend_after_the_lapse_of_a_quorum: ExtendAfterLapse in EXTENDS,
     with_an_extend_that_shortens: ExtendShortens in LENGTHS,
@@ -107,7 +107,7 @@ each_is_caught! { Mutant;
     with_a_lapsed_lease_that_is_not_released: LapseUnreleased in HASTY,
     with_a_lease_retained_amid_its_extend: ExtendedRetained in HASTY_RETAINED,
     with_an_attempt_that_asks_nobody_else: RestUnasked in OVERLAP,
-    with_a_second_life_one_tick_early: ShortWait in REINITIALISE,
+    with_a_second_life_one_tick_early: ShortWait in REINITIALIZE,
     #[ignore = "long: scripts/model.sh; the same safeguard is removed from a smaller world"]
     with_a_cut_off_owner_one_tick_early: ShortWait in CUT_OFF,
     with_a_stamp_that_survives_a_restart: StampSurvives in RESTART,
@@ -129,7 +129,7 @@ each_is_caught! { Mutant;
     without_view_check_in_a_change: NoViewCheck in HANDOVER,
     without_view_check_in_a_renewed_epoch: NoViewCheck in RENEWED,
     without_view_check_in_a_raised_epoch: NoViewCheck in RAISED,
-    without_view_check_in_a_second_life: NoViewCheck in REINITIALISE_THREE,
+    without_view_check_in_a_second_life: NoViewCheck in REINITIALIZE_THREE,
     without_a_joint_phase: NoJointPhase in HANDOVER,
     without_a_joint_phase_of_three: NoJointPhase in REPLACE,
     without_a_joint_phase_under_extends: NoJointPhase in REPLACE_CARRY,

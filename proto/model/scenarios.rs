@@ -313,7 +313,7 @@ pub(crate) const FORCED_LATE_GRANT: Scenario = Scenario {
 };
 
 /// Every node is lost, and the cluster is initialised a second time.
-pub(crate) const REINITIALISE: Scenario = Scenario {
+pub(crate) const REINITIALIZE: Scenario = Scenario {
     name: "re-initialised",
     attempts: [2, 2],
     horizon: 4,
@@ -325,7 +325,7 @@ pub(crate) const REINITIALISE: Scenario = Scenario {
 };
 
 /// The same with three nodes that come back one by one.
-pub(crate) const REINITIALISE_THREE: Scenario = Scenario {
+pub(crate) const REINITIALIZE_THREE: Scenario = Scenario {
     name: "re-initialised, quorum",
     attempts: [1, 2],
     nodes: 3,
@@ -333,7 +333,7 @@ pub(crate) const REINITIALISE_THREE: Scenario = Scenario {
     horizon: 3,
     slow: 0,
     late: 0,
-    ..REINITIALISE
+    ..REINITIALIZE
 };
 
 /// A newer view spreads node by node.
@@ -450,9 +450,9 @@ each_holds! {
     forced_out_is_free: FORCED_SLOW,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     forced_out_stays_out_after_a_late_grant: FORCED_LATE_GRANT,
-    a_second_life_breaks_no_claim: REINITIALISE,
+    a_second_life_breaks_no_claim: REINITIALIZE,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
-    a_second_life_of_three_breaks_no_claim: REINITIALISE_THREE,
+    a_second_life_of_three_breaks_no_claim: REINITIALIZE_THREE,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     two_views_at_once_break_no_claim: VIEWS,
     an_owner_cut_off_breaks_no_claim: CUT_OFF,
