@@ -216,7 +216,7 @@ impl Client {
     /// Takes the lease from the client. An extend under way goes on where holders are hasty.
     fn let_go(&mut self, context: &Context<'_>) -> Option<Lease> {
         let lease = self.lease.take()?;
-        match self.op.as_mut().filter(|_| context.model.scenario.is_hasty) {
+        match self.op.as_mut().filter(|_| context.model.scenario.ends_mid_extend) {
             Some(op) => op.lease_state = Some(lease.lease_state.clone()),
             None => (self.op, self.token) = (None, None),
         }

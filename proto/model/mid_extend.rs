@@ -7,9 +7,9 @@ use crate::scenarios::{EXTENDS, each_holds};
 use crate::transferred::HANDED_EXTENDS;
 
 /// A quorum of three: the extend heals a node behind the release.
-pub(crate) const HASTY: Scenario = Scenario {
+pub(crate) const MID_EXTEND: Scenario = Scenario {
     name: "released amid an extend",
-    is_hasty: true,
+    ends_mid_extend: true,
     attempts: [1, 0],
     extend_ttls: &[2],
     slow: 1,
@@ -18,35 +18,35 @@ pub(crate) const HASTY: Scenario = Scenario {
 };
 
 /// The same beside a contender.
-const HASTY_CONTENDED: Scenario = Scenario {
+const MID_EXTEND_CONTENDED: Scenario = Scenario {
     name: "released amid an extend, contended",
     attempts: [1, 1],
     horizon: 0,
     slow: 0,
     coverage: &[Seen::Again, Seen::Healed, Seen::ReleasedAgain],
-    ..HASTY
+    ..MID_EXTEND
 };
 
 /// The lease could have stayed with its process.
-pub(crate) const HASTY_RETAINED: Scenario = Scenario {
+pub(crate) const MID_EXTEND_RETAINED: Scenario = Scenario {
     name: "retained and ended amid an extend",
-    is_hasty: true,
+    ends_mid_extend: true,
     claims: Claim::ALL,
     coverage: &[Seen::Again, Seen::Reused, Seen::ReleasedAgain],
     ..RETAINED_EXTENDS
 };
 
 /// The lease is handed over.
-const HASTY_HANDED: Scenario = Scenario {
+const MID_EXTEND_HANDED: Scenario = Scenario {
     name: "handed over amid an extend",
-    is_hasty: true,
+    ends_mid_extend: true,
     attempts: [1, 1],
     ..HANDED_EXTENDS
 };
 
 each_holds! {
-    a_release_amid_an_extend_leaves_nothing: HASTY,
-    a_release_amid_an_extend_breaks_no_claim: HASTY_CONTENDED,
-    a_retained_lease_ended_amid_an_extend_breaks_no_claim: HASTY_RETAINED,
-    a_lease_handed_over_amid_an_extend_breaks_no_claim: HASTY_HANDED,
+    a_release_amid_an_extend_leaves_nothing: MID_EXTEND,
+    a_release_amid_an_extend_breaks_no_claim: MID_EXTEND_CONTENDED,
+    a_retained_lease_ended_amid_an_extend_breaks_no_claim: MID_EXTEND_RETAINED,
+    a_lease_handed_over_amid_an_extend_breaks_no_claim: MID_EXTEND_HANDED,
 }

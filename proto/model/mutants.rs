@@ -25,7 +25,7 @@ use crate::deployments::{
 };
 use crate::forgotten::{APART, CONFIGURED, FLUSHED, PROMOTED, RIVAL_NEWCOMERS};
 use crate::grace::{GRACE, GRACE_OF_THREE};
-use crate::mid_extend::{HASTY, HASTY_RETAINED};
+use crate::mid_extend::{MID_EXTEND, MID_EXTEND_RETAINED};
 use crate::losses::{
     LOST_AFTER_CHANGE, LOST_IN_CHANGE, NEVER_STUCK, OWNER_LAST, OWNER_LEFT, OWNER_LOST,
     REPLICAS_LOST, RIVAL_STARTS, RIVAL_VIEWS,
@@ -103,9 +103,9 @@ each_is_caught! { Mutant;
     with_ballots_that_two_proposers_draw: ForkedBallots in PAXOS,
     with_a_release_that_overtakes: ReleaseOvertakes in LATE,
     with_silent_nodes_that_are_not_released: SilentForgotten in LATE,
-    with_an_entry_that_is_made_behind_its_release: LateEntryStays in HASTY,
-    with_a_lapsed_lease_that_is_not_released: LapseUnreleased in HASTY,
-    with_a_lease_retained_amid_its_extend: ExtendedRetained in HASTY_RETAINED,
+    with_an_entry_that_is_made_behind_its_release: LateEntryStays in MID_EXTEND,
+    with_a_lapsed_lease_that_is_not_released: LapseUnreleased in MID_EXTEND,
+    with_a_lease_retained_amid_its_extend: ExtendedRetained in MID_EXTEND_RETAINED,
     with_an_attempt_that_asks_nobody_else: RestUnasked in OVERLAP,
     with_a_second_life_one_tick_early: ShortWait in REINITIALIZE,
     #[ignore = "long: scripts/model.sh; the same safeguard is removed from a smaller world"]

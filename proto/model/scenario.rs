@@ -169,7 +169,7 @@ pub(crate) struct Scenario {
     /// Whether a client waits for the answers to its RELEASE.
     pub(crate) awaits_release: bool,
     /// Whether a holder may end its lease amid an extend, which goes on.
-    pub(crate) is_hasty: bool,
+    pub(crate) ends_mid_extend: bool,
     /// Whether attempts may be abandoned.
     pub(crate) abandons: bool,
     pub(crate) loss: Option<Loss>,

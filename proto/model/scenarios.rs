@@ -38,7 +38,7 @@ pub(crate) const BASE: Scenario = Scenario {
     late: 0,
     slow: 0,
     awaits_release: false,
-    is_hasty: false,
+    ends_mid_extend: false,
     abandons: false,
     loss: None,
     losses: 0,

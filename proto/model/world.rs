@@ -326,7 +326,7 @@ impl Explored {
             if scenario.abandons && matches!(op.machine(), Some(Running::Attempt(_))) {
                 acts.push(Act::Abandon(who));
             }
-            if scenario.is_hasty && client.is_holder() {
+            if scenario.ends_mid_extend && client.is_holder() {
                 acts.push(Act::Release(who));
                 acts.extend(
                     scenario
