@@ -236,19 +236,19 @@ mod tests {
     /// Nor does it make the round trip look shorter, so that the usual one would be slow.
     #[test]
     fn a_standstill_is_not_slowness() {
-        let [round_trip, standstill] = [80, 500].map(Duration::from_millis);
+        let [round_trip, stall] = [80, 500].map(Duration::from_millis);
         let mut window = Window::default();
         for batch in 0..200 {
             let sent_at = Instant::default() + Duration::from_secs(batch);
             let (mut trip, mut now) = (RoundTrip::new(sent_at), sent_at + round_trip);
             if batch % 2 == 1 {
-                now = sent_at + standstill;
+                now = sent_at + stall;
                 trip.discount_stall(sent_at + HEARTBEAT_INTERVAL, now);
             }
             window.answered(trip, now);
             assert!(window.has_room(MAX_NEARBY_BATCHES as usize - 1), "{window:?}");
         }
         assert!(window.server_latency() < round_trip + JITTER_MARGIN, "{window:?}");
-        assert!(window.expected() > standstill / 2, "{window:?}");
+        assert!(window.expected() > stall / 2, "{window:?}");
     }
 }
