@@ -79,16 +79,16 @@ fn carry_out(server: &RedisServer, commands: &[&[&str]]) {
 #[tokio::test]
 async fn servers_that_have_forgotten_nothing_start_at_once() {
     let servers = Edition::ALL.map(|edition| {
-        let forgetful = FORGETS.map(|commands| {
+        let flushed = FORGETS.map(|commands| {
             let server = RedisServer::start_edition(edition, &[]);
             carry_out(&server, commands);
             server
         });
-        (edition, RedisServer::start_edition(edition, &[]), forgetful)
+        (edition, RedisServer::start_edition(edition, &[]), flushed)
     });
-    for (edition, sound, forgetful) in &servers {
+    for (edition, sound, flushed) in &servers {
         up_for(sound, 2).await;
-        for (server, commands) in forgetful.iter().zip(FORGETS) {
+        for (server, commands) in flushed.iter().zip(FORGETS) {
             up_for(server, 2).await;
             let waits = wait(builder(&[sound, server], ms(300))).await;
             assert!(waits.is_some(), "{edition:?} {commands:?}");
