@@ -129,7 +129,7 @@ impl View {
         joint: Option<(Topology, u32)>,
         nonces: &Nonces,
     ) -> Result<Self, TopologyError> {
-        let mut sheet = Document {
+        let mut parsed = Document {
             ringlock: 0,
             epoch,
             stable: Cow::Owned(stable),
@@ -139,15 +139,15 @@ impl View {
             }),
             nonces: Cow::Borrowed(nonces),
         };
-        sheet.ringlock = sheet.form();
-        let text: Arc<str> = serde_json::to_string(&sheet)
+        parsed.ringlock = parsed.form();
+        let text: Arc<str> = serde_json::to_string(&parsed)
             .map_err(|error| damaged(ViewId { epoch, digest: 0 }, &error))?
             .into();
         let id = ViewId {
             epoch,
             digest: xxh3_128(text.as_bytes()),
         };
-        Self::assemble(id, text, sheet)
+        Self::assemble(id, text, parsed)
     }
 
     /// Reads the document of view `id`.
@@ -170,34 +170,34 @@ impl View {
                 known: DOCUMENT_VERSION,
             });
         }
-        let sheet: Document<'_> =
+        let parsed: Document<'_> =
             serde_json::from_str(text).map_err(|error| damaged(id, &error))?;
-        if sheet.epoch != id.epoch {
-            return Err(damaged(id, &format_args!("epoch {}", sheet.epoch)));
+        if parsed.epoch != id.epoch {
+            return Err(damaged(id, &format_args!("epoch {}", parsed.epoch)));
         }
-        if form != sheet.form() {
+        if form != parsed.form() {
             return Err(damaged(id, &format_args!("format version {form}")));
         }
-        let next = sheet.joint.as_ref().map(|joint_phase| &joint_phase.to);
-        for topology in std::iter::once(&sheet.stable).chain(next) {
+        let next = parsed.joint.as_ref().map(|joint_phase| &joint_phase.to);
+        for topology in std::iter::once(&parsed.stable).chain(next) {
             if Topology::clone(topology).canonical() != **topology {
                 return Err(damaged(id, &"not in canonical order"));
             }
         }
-        Self::assemble(id, text.into(), sheet)
+        Self::assemble(id, text.into(), parsed)
     }
 
     fn assemble(
         id: ViewId,
         document: Arc<str>,
-        sheet: Document<'_>,
+        parsed: Document<'_>,
     ) -> Result<Self, TopologyError> {
         if id.epoch == 0 || id.epoch >= EPOCH_LIMIT {
             return Err(damaged(id, &"its epoch is out of range"));
         }
-        let layout = Layout::new(sheet.stable.into_owned())?;
+        let layout = Layout::new(parsed.stable.into_owned())?;
         let mut nodes = layout.topology.nodes.clone();
-        let next = match sheet.joint {
+        let next = match parsed.joint {
             Some(joint_phase) if (1..=id.epoch).contains(&joint_phase.since) => {
                 let layout = Layout::new(joint_phase.to.into_owned())?;
                 let voters = layout
@@ -220,7 +220,7 @@ impl View {
             }
             None => None,
         };
-        let nonces = sheet.nonces;
+        let nonces = parsed.nonces;
         let with_nonce = |node: Node| {
             let nonce = nonces.get(&node.name).map(Arc::clone)?;
             Some(Member { node, nonce })
