@@ -521,8 +521,8 @@ pub(super) fn record_outcome(
 /// Counts a successful attempt.
 pub(super) fn count_grant(lease: &Lease, grant: &Grant) {
     let counters = &lease.context.counters;
-    counters.granted.add_one();
+    counters.granted.increment();
     if grant.wrote_back {
-        counters.write_backs.add_one();
+        counters.write_backs.increment();
     }
 }

@@ -65,7 +65,7 @@ impl AcquireCall<'_> {
             Mode::Exclusive => token,
             _ => token.in_mode(mode),
         };
-        context.counters.attempts.add_one();
+        context.counters.attempts.increment();
         let reserve = reserve.then(|| Box::new(Reserve::new(rare.at_least, rare.grace)));
         let ttl = Ttl::new(ttl.get() + self.time_to_join(), Duration::MAX).unwrap_or(ttl);
         let terms = Terms {

@@ -112,9 +112,9 @@ fn count(lease: &Lease, is_contended: bool) {
     let counters = &lease.context.counters;
     if is_contended {
         counters.hot.record(&lease.key);
-        counters.contended.add_one();
+        counters.contended.increment();
     } else {
-        counters.failed.add_one();
+        counters.failed.increment();
     }
 }
 

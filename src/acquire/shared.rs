@@ -158,7 +158,7 @@ impl AcquireCall<'_> {
             max_local_handoffs: call.leases.defaults.max_local_handoffs,
         };
         let lease = place.join(terms, now)?;
-        call.leases.counters().reused.add_one();
+        call.leases.counters().reused.increment();
         let fence = lease.read(LeaseState::fence)?;
         let won = Granted { lease, fence };
         metrics.granted(|| now.saturating_since(limits.started));

@@ -69,8 +69,8 @@ impl Lease {
         }
         let counters = &self.context.counters;
         match self.end(Some(Loss::Released), now) {
-            None => counters.released_in_time.add_one(),
-            Some(_) => counters.released_too_late.add_one(),
+            None => counters.released_in_time.increment(),
+            Some(_) => counters.released_too_late.increment(),
         }
     }
 
@@ -191,8 +191,8 @@ impl Expires for Lease {
         let counters = &self.context.counters;
         let retained = self.retained.as_ref();
         match retained.is_some_and(|retained| retained.is_recalled()) {
-            true => counters.recalled.add_one(),
-            false => counters.idle_released.add_one(),
+            true => counters.recalled.increment(),
+            false => counters.idle_released.increment(),
         }
         self.release(clock::now());
     }

@@ -459,7 +459,7 @@ impl Guard {
         match outcome {
             None | Some(ReleaseOutcome::Released) => (Released::InTime, None),
             Some(ReleaseOutcome::TooLate { is_taken }) => {
-                lease.context.counters.gone.add_one();
+                lease.context.counters.gone.increment();
                 events::released_too_late(&lease.key, self.fence);
                 let loss = if is_taken {
                     Loss::TakenOver

@@ -145,12 +145,12 @@ impl Operation {
     fn count(&self, outcome: &ExtendOutcome) {
         let counters = &self.lease.context.counters;
         match outcome {
-            ExtendOutcome::Extended(_) => counters.extended.add_one(),
+            ExtendOutcome::Extended(_) => counters.extended.increment(),
             ExtendOutcome::Unchanged { refusals, .. } => {
                 events::extend_failed(&self.lease.key, refusals.len());
-                counters.extend_unchanged.add_one();
+                counters.extend_unchanged.increment();
             }
-            ExtendOutcome::Lost { .. } => counters.extend_lost.add_one(),
+            ExtendOutcome::Lost { .. } => counters.extend_lost.increment(),
         }
     }
 

@@ -205,7 +205,7 @@ impl PendingRelease {
                 .on_release(|release, _| release.outstanding.take()),
         );
         events::release_given_up(&self.lease.key);
-        self.lease.context.counters.release_failures.add_one();
+        self.lease.context.counters.release_failures.increment();
     }
 }
 

@@ -67,7 +67,7 @@ handle!(
 );
 
 impl CounterHandle {
-    pub(crate) fn add_one(&self) {
+    pub(crate) fn increment(&self) {
         self.newest.increment(1);
         self.previous.increment(1);
     }
@@ -79,7 +79,7 @@ impl GaugeHandle {
         self.previous.set(value);
     }
 
-    pub(crate) fn add_one(&self) {
+    pub(crate) fn increment(&self) {
         self.newest.increment(1);
         self.previous.increment(1);
     }

@@ -57,7 +57,7 @@ impl RouterMeter {
 
     /// Records the outcome of an acquire call.
     pub(crate) fn ended(&self, outcome: Outcome) {
-        self.acquires[outcome as usize].add_one();
+        self.acquires[outcome as usize].increment();
     }
 
     /// Records how long a successful call waited.
@@ -139,7 +139,7 @@ impl NodeMeter {
             Request::Release { .. } => 2,
             _ => return,
         };
-        parts.requests[at].add_one();
+        parts.requests[at].increment();
     }
 
     /// Records the round-trip time of a reply, if known, or counts an error.
@@ -151,7 +151,7 @@ impl NodeMeter {
                     parts.round_trip.record_duration(took);
                 }
             }
-            Err(error) => parts.errors[error.kind().metric_index()].add_one(),
+            Err(error) => parts.errors[error.kind().metric_index()].increment(),
         }
     }
 

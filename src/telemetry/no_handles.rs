@@ -25,13 +25,13 @@ handle!(GaugeHandle);
 handle!(HistogramHandle);
 
 impl CounterHandle {
-    pub(crate) fn add_one(&self) {}
+    pub(crate) fn increment(&self) {}
 }
 
 impl GaugeHandle {
     pub(crate) fn set(&self, _: u32) {}
 
-    pub(crate) fn add_one(&self) {}
+    pub(crate) fn increment(&self) {}
 
     pub(crate) fn decrement(&self) {}
 }

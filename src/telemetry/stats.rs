@@ -124,10 +124,10 @@ impl Counters {
     /// Counts a lease that was lost while held.
     pub(crate) fn lost(&self, loss: Loss) {
         match loss {
-            Loss::Expired => self.expired.add_one(),
-            Loss::TakenOver => self.taken_over.add_one(),
-            Loss::Gone => self.vanished.add_one(),
-            Loss::MaxHold => self.max_hold.add_one(),
+            Loss::Expired => self.expired.increment(),
+            Loss::TakenOver => self.taken_over.increment(),
+            Loss::Gone => self.vanished.increment(),
+            Loss::MaxHold => self.max_hold.increment(),
             _ => {}
         }
     }
@@ -217,9 +217,9 @@ impl Counter {
         }
     }
 
-    pub(crate) fn add_one(&self) {
+    pub(crate) fn increment(&self) {
         self.stripes.local().fetch_add(1, Ordering::Relaxed);
-        self.metric.add_one();
+        self.metric.increment();
     }
 
     fn sum(&self) -> u64 {
@@ -247,12 +247,12 @@ impl LiveCount {
     }
 
     pub(crate) fn increment(&self) {
-        self.increments.add_one();
-        self.metric.add_one();
+        self.increments.increment();
+        self.metric.increment();
     }
 
     pub(crate) fn decrement(&self) {
-        self.decrements.add_one();
+        self.decrements.increment();
         self.metric.decrement();
     }
 

@@ -180,7 +180,7 @@ impl Lease {
             return Err(self);
         };
         self.context.counters.held.increment();
-        self.context.counters.reused.add_one();
+        self.context.counters.reused.increment();
         Ok((self, fence))
     }
 

@@ -358,7 +358,7 @@ impl Pipeline {
 
     /// Counts the loss of an established connection.
     pub(crate) fn lost(&self) {
-        self.meter.lost.add_one();
+        self.meter.lost.increment();
     }
 
     /// Fails the queued requests, and all new ones until there is a connection.
