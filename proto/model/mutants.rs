@@ -187,7 +187,7 @@ each_is_caught! { Mutant;
     with_a_new_start_below_the_owner_s_epoch: BootstrapBelow in OWNER_LEFT,
     with_two_new_starts_below_the_epochs: BootstrapBelow in RIVAL_STARTS,
     with_new_starts_without_a_nonce_in_adopt: NonceUnchecked in RIVAL_VIEWS,
-    without_a_new_start: NoBootstrap in NEVER_STUCK,
+    without_a_bootstrap: NoBootstrap in NEVER_STUCK,
     with_parts_whose_view_was_not_read_ahead: NoReadAhead in PARTS_VIEWS,
     with_parts_whose_view_is_not_read_behind: NoReadBehind in PARTS_VIEWS,
     with_a_count_before_the_entry: CountBeforeSet in PARTS,
