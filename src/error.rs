@@ -634,7 +634,7 @@ mod tests {
     }
 
     #[test]
-    fn what_timed_out_reports_why_when_asked_for_all() {
+    fn a_timeout_reports_why_when_asked_for_all() {
         let timed_out = all()
             .into_iter()
             .find(|(error, _)| matches!(error, Error::TimedOut { .. }));

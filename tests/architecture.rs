@@ -468,7 +468,7 @@ fn findings(sources: &[Source], check: impl Fn(&Source) -> Vec<String>) -> Strin
 }
 
 #[test]
-fn imports_point_down_and_not_in_a_circle() {
+fn imports_point_down_and_have_no_cycles() {
     let sources = library();
     let imports: usize = sources.iter().map(|source| source.imports().count()).sum();
     assert!(sources.len() > 80 && imports > 500, "{imports} imports");
@@ -603,7 +603,7 @@ fn unheld((id, names): (&str, Vec<&str>)) -> Vec<String> {
 /// Each rule of the protocol names what fails without it, and that exists. So do the
 /// tests, files and mutants that other documents name.
 #[test]
-fn what_holds_a_rule_exists() {
+fn every_check_that_a_rule_cites_exists() {
     let protocol = read("docs/PROTOCOL.md").unwrap();
     let rules: Vec<_> = rules(&protocol).collect();
     println!("{} rules", rules.len());
@@ -708,7 +708,7 @@ fn named(name: &str) -> Option<Named<'_>> {
 }
 
 #[test]
-fn what_the_document_names_is_recognised() {
+fn cited_names_are_recognized() {
     let (mutant, scenario) = ("NoViewCheck", "VIEWS");
     for (name, is) in [
         ("NoViewCheck/VIEWS", Named::Mutant { mutant, scenario }),
@@ -760,7 +760,7 @@ fn what_the_document_names_is_recognised() {
 }
 
 #[test]
-fn the_checks_find_what_they_are_made_for() {
+fn the_checks_find_known_violations() {
     let source = Source::parse;
     let proto = source(
         "src/proto/acquire.rs",

@@ -228,7 +228,7 @@ fn one_worker_works_and_another_takes_over() {
 }
 
 #[test]
-fn the_tours_go_to_their_ends() {
+fn the_examples_run_to_completion() {
     let mut tour = Example::start("quickstart", &[]);
     tour.says("   1 of 3: still locked");
     tour.says("   2 of 3: billing/42: no quorum");

@@ -599,9 +599,9 @@ each_holds! {
     a_shorter_ttl_breaks_no_claim: SHRINK,
     a_change_after_a_shorter_ttl_breaks_no_claim: SHRUNK,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
-    an_owner_out_of_reach_breaks_no_claim: OUT_OF_REACH,
+    an_owner_unreachable_breaks_no_claim: OUT_OF_REACH,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
-    one_of_four_out_of_reach_breaks_no_claim: OUT_OF_REACH_OF_FOUR,
+    one_of_four_unreachable_breaks_no_claim: OUT_OF_REACH_OF_FOUR,
     #[ignore = "long: scripts/model.sh"]
     an_owner_that_leaves_another_breaks_no_claim: TWO_MEMBERS,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
@@ -621,15 +621,15 @@ each_holds! {
     #[ignore = "long: scripts/model.sh"]
     coordinators_with_one_goal_break_no_claim: ALLIES,
     #[ignore = "long: scripts/model.sh"]
-    a_passage_taken_back_breaks_no_claim: ABORT,
-    a_passage_of_the_same_nodes_taken_back_breaks_no_claim: ABORT_AGAIN,
-    a_passage_taken_back_unseen_breaks_no_claim: ABORT_UNSEEN,
-    a_passage_taken_back_by_two_breaks_no_claim: ABORT_TWICE,
+    a_joint_phase_rolled_back_breaks_no_claim: ABORT,
+    a_joint_phase_of_the_same_nodes_rolled_back_breaks_no_claim: ABORT_AGAIN,
+    a_joint_phase_rolled_back_unseen_breaks_no_claim: ABORT_UNSEEN,
+    a_joint_phase_rolled_back_by_two_breaks_no_claim: ABORT_TWICE,
     a_plan_outdated_breaks_no_claim: OUTDATE,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_new_owner_lost_breaks_no_claim: NEW_OWNER_WIPED,
     #[ignore = "long: scripts/model.sh"]
-    a_new_owner_that_forgot_a_passage_breaks_no_claim: FORGOTTEN_JOINT_PHASE,
+    a_new_owner_that_forgot_a_joint_phase_breaks_no_claim: FORGOTTEN_JOINT_PHASE,
     #[ignore = "long: scripts/model.sh"]
     an_owner_that_comes_back_breaks_no_claim: BACK,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]

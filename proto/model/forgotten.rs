@@ -101,7 +101,7 @@ each_holds! {
     a_forgotten_cluster_flushed_breaks_no_claim: FLUSHED,
     a_forgotten_cluster_failed_over_breaks_no_claim: PROMOTED,
     a_forgotten_cluster_extended_breaks_no_claim: APART,
-    two_newcomers_break_no_claim: RIVAL_NEWCOMERS,
+    two_new_clients_break_no_claim: RIVAL_NEWCOMERS,
     #[ignore = "long: scripts/model.sh"]
     a_forgotten_owner_breaks_no_claim: CONFIGURED,
 }

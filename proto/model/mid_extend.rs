@@ -45,8 +45,8 @@ const MID_EXTEND_HANDED: Scenario = Scenario {
 };
 
 each_holds! {
-    a_release_amid_an_extend_leaves_nothing: MID_EXTEND,
-    a_release_amid_an_extend_breaks_no_claim: MID_EXTEND_CONTENDED,
-    a_retained_lease_ended_amid_an_extend_breaks_no_claim: MID_EXTEND_RETAINED,
-    a_lease_handed_over_amid_an_extend_breaks_no_claim: MID_EXTEND_HANDED,
+    a_release_during_an_extend_leaves_nothing: MID_EXTEND,
+    a_release_during_an_extend_breaks_no_claim: MID_EXTEND_CONTENDED,
+    a_retained_lease_ended_during_an_extend_breaks_no_claim: MID_EXTEND_RETAINED,
+    a_lease_handed_over_during_an_extend_breaks_no_claim: MID_EXTEND_HANDED,
 }

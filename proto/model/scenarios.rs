@@ -450,9 +450,9 @@ each_holds! {
     forced_out_is_free: FORCED_SLOW,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     forced_out_stays_out_after_a_late_grant: FORCED_LATE_GRANT,
-    a_second_life_breaks_no_claim: REINITIALIZE,
+    a_recreated_cluster_breaks_no_claim: REINITIALIZE,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
-    a_second_life_of_three_breaks_no_claim: REINITIALIZE_THREE,
+    a_recreated_cluster_of_three_breaks_no_claim: REINITIALIZE_THREE,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     two_views_at_once_break_no_claim: VIEWS,
     an_owner_cut_off_breaks_no_claim: CUT_OFF,

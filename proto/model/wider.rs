@@ -81,7 +81,7 @@ each_holds! {
     #[ignore = "minutes: scripts/model.sh"]
     coordinators_with_stale_observations_break_no_claim: RIVALS_WIDE,
     #[ignore = "minutes: scripts/model.sh"]
-    a_passage_taken_back_breaks_no_claim: ABORT_WIDE,
+    a_joint_phase_rolled_back_breaks_no_claim: ABORT_WIDE,
     #[ignore = "minutes: scripts/model.sh"]
     a_new_owner_lost_breaks_no_claim: NEW_OWNER_WIPED_WIDE,
     #[ignore = "minutes: scripts/model.sh"]

@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_computed_is_no_part_of_the_value() {
+    fn cached_results_do_not_affect_equality() {
         let (view, seen) = (view(), Confirmations::new(5));
         (0..5).for_each(|index| seen.record(node(index), T0));
         let other = seen.clone();

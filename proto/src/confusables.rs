@@ -41,7 +41,7 @@ mod tests {
     }
 
     #[test]
-    fn what_looks_alike_has_one_look() {
+    fn confusable_labels_normalize_alike() {
         for text in ["Rack 7", "rack\u{a0}7", " ra\u{ad}ck 7", "rack 7\u{200b}"] {
             assert_eq!(normalize(text), "rack 7", "{text:?}");
         }

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_terminal_would_obey_is_escaped() {
+    fn control_characters_are_escaped() {
         assert_eq!(
             for_display(b"a\x1b[31m\r\nb\x07", 99),
             "a\\u{1b}[31m\\r\\nb\\u{7}"
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_long_is_cut() {
+    fn long_text_is_truncated() {
         assert_eq!(for_display(b"abcdef", 6), "abcdef");
         assert_eq!(for_display(b"abcdefg", 6), "abcdef…");
         assert!(for_display(&[0x1b; 1 << 20], 100).len() < 120);

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_passed_by_a_corrected_clock_has_passed_by_every_one() {
+    fn time_elapsed_on_a_slewed_clock_has_elapsed_on_all() {
         let hour = Duration::from_secs(3_600);
         let passed = certainly_passed(with_slew_margin(hour));
         assert_eq!(passed, hour - drift(hour));

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_two_meanings_is_refused() {
+    fn an_ambiguous_duration_is_refused() {
         for (text, advice) in [
             ("5M", "months: write \"5m\""),
             ("1h 5M", "write \"1h 5m\""),

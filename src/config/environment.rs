@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_has_the_meaning_of_its_place() {
+    fn a_value_is_escaped_for_its_url_part() {
         for (url, value, expected) in [
             ("${X}", "redis://me:a%2Fb@h/1", "redis://me:a%2Fb@h/1"),
             (

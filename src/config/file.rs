@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_in_a_setting_is_answered_with_the_right_line() {
+    fn a_typo_in_a_setting_is_answered_with_the_right_line() {
         let cases = [
             ("init = now", "write init = \"now\""),
             ("init = \"Now\"", "expected one of `wait`, `now`"),
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_in_a_section_is_answered_with_the_right_one() {
+    fn a_typo_in_a_section_is_answered_with_the_right_one() {
         let cases = [
             ("ttl = \"3s\"", "line 1: `ttl` is a setting of [router]"),
             (
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_in_a_node_shows_no_password() {
+    fn a_typo_in_a_node_shows_no_password() {
         let cases = [
             (
                 "\n[[node]]\nname = \"a\"",

@@ -698,7 +698,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_printed_parses_to_the_same(
+        fn a_printed_url_round_trips(
             place in places(),
             login in logins(),
             database in prop_oneof![Just(0), any::<u64>()],

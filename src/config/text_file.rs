@@ -94,7 +94,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_is_no_text_is_named() {
+    fn a_binary_file_is_reported() {
         for (bytes, longest, problem) in [
             (&b"a\nM\xfcller"[..], 99, "line 2 is neither UTF-8"),
             (b"\xff\xfea", 99, "malformed"),

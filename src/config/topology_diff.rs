@@ -33,7 +33,7 @@ mod tests {
         [[override]]\nprefix = \"x/\"\nreplicas = 1\n";
 
     #[test]
-    fn what_is_alike_has_no_differences() {
+    fn equal_topologies_have_no_differences() {
         let served = config(SERVED).layout();
         assert_eq!(config(SERVED).differences(&served), [""; 0]);
     }

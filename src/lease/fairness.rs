@@ -335,7 +335,7 @@ mod tests {
 
     /// On a busy machine, the next call may come after the base pause has passed.
     #[test]
-    fn a_key_that_was_recalled_is_left_alone_for_longer_each_time() {
+    fn a_key_that_was_recalled_is_left_untouched_for_longer_each_time() {
         let mut streaks = RecentStreaks::default();
         let mut last = Duration::ZERO;
         for unused in 0..3 {
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn where_no_note_can_be_read_a_key_is_left_more_and_more_seldom() {
+    fn where_no_waiter_hint_can_be_read_a_key_is_left_with_backoff() {
         let (grants, pauses) = pauses(Interest::Unknown);
         assert_eq!(grants, [16, 32, 64, 128, 256, 512, 1_024, 1_024]);
         assert_eq!(pauses, [4; 8]);

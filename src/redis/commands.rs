@@ -219,7 +219,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_servers_do_not_run_in_scripts_is_refused() {
+    fn commands_forbidden_in_scripts_are_refused() {
         for edition in Edition::here() {
             let server = RedisServer::start_edition(edition, &[]);
             let (mut refused, mut run) = (0, 0);

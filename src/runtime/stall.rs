@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_delay_of_late_counts() {
+    fn the_longest_recent_delay_counts() {
         let at = |seconds: u64| Instant::from_nanos(seconds * 1_000_000_000);
         let [short, long] = [10, 90].map(Duration::from_millis);
         let mut worst = MaxDelays::NONE;

@@ -497,7 +497,7 @@ async fn rights() {
 
 /// Scripts run with the rights of their caller.
 #[tokio::test]
-async fn rights_within_scripts() {
+async fn permissions_within_scripts() {
     let rights = [
         "--user", "locker", "on", ">s3cret", "~*", "+@all", "-set", "-del", "-pttl",
     ];
@@ -726,7 +726,7 @@ async fn servers_that_are_not_redis() {
 /// The server answers well at connect, and then with replies that do not fit
 /// the request.
 #[tokio::test]
-async fn replies_that_do_not_fit() {
+async fn malformed_replies() {
     let server = RedisServer::start();
     let fake = FakeServer::before(&server).await;
     let misfits: [&[u8]; 16] = [

@@ -88,7 +88,7 @@ fn permits_are_taken_by_blocking_calls() {
 }
 
 #[test]
-fn many_keys_are_locked_each_for_itself_or_as_one() {
+fn many_keys_are_locked_independently_or_as_a_set() {
     for arm in ARMS {
         let cluster = Cluster::start(arm, 3);
         let (router, other) = (connect(&cluster), connect(&cluster));

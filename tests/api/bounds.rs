@@ -147,7 +147,7 @@ async fn in_time<F: IntoFuture>(what: impl Debug, future: F) -> F::Output {
 }
 
 #[tokio::test]
-async fn every_setting_of_a_call_at_its_ends() {
+async fn every_setting_of_a_call_at_its_bounds() {
     for arm in ARMS {
         for replicas in [1, 3] {
             let cluster = Cluster::start(arm, 3);
@@ -241,7 +241,7 @@ async fn no_wait_is_a_single_try() {
 /// Without a wait the call waits for nobody; with one a single try becomes a
 /// wait.
 #[tokio::test]
-async fn the_last_word_on_waiting_counts() {
+async fn the_last_wait_setting_wins() {
     let router = Router::in_memory(1).await.unwrap();
     let guard = router.acquire(KEY).await.unwrap();
     let started = Instant::now();
@@ -307,7 +307,7 @@ async fn no_pause_is_so_short_that_nodes_are_hammered() {
 }
 
 #[tokio::test]
-async fn extends_at_the_ends_are_refused() {
+async fn extends_at_the_bounds_are_refused() {
     let router = Router::in_memory(3).await.unwrap();
     let guard = router.acquire(KEY).await.unwrap();
     for ttl in ENDS {
@@ -369,7 +369,7 @@ fn one_node() -> RouterBuilder {
 }
 
 #[tokio::test]
-async fn every_span_of_the_configuration_at_its_ends() {
+async fn every_duration_of_the_configuration_at_its_bounds() {
     let longest = format!("{}s", u64::MAX);
     for (name, change, fits) in SPANS {
         for ((value, text), fits) in ENDS.into_iter().zip(["0s", "1ns", &longest]).zip(fits) {
@@ -396,7 +396,7 @@ async fn every_span_of_the_configuration_at_its_ends() {
 
 /// Every count of the configuration, at its limits.
 #[tokio::test]
-async fn every_count_of_the_configuration_at_its_ends() {
+async fn every_count_of_the_configuration_at_its_bounds() {
     type Count = (&'static str, fn(&mut Config, u32), [bool; 2]);
     let counts: [Count; 5] = [
         (
@@ -451,7 +451,7 @@ async fn every_count_of_the_configuration_at_its_ends() {
 }
 
 #[tokio::test]
-async fn changes_of_membership_at_the_ends_are_refused() {
+async fn changes_of_membership_at_the_bounds_are_refused() {
     let router = one_node().connect().await.unwrap();
     let weight = |weight| Change::Reweight {
         node: "a".into(),

@@ -101,7 +101,7 @@ fn fault(leases: &[Lease]) -> Option<String> {
 }
 
 #[test]
-fn the_check_finds_what_it_is_made_for() {
+fn the_check_finds_known_violations() {
     let lease = |fence, granted, ended| Lease {
         key: 1,
         fence,

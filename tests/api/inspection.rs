@@ -135,7 +135,7 @@ async fn a_watch_outlasts_an_outage_and_ends_with_its_router() {
 }
 
 #[tokio::test]
-async fn what_was_handed_over_names_its_last_holder() {
+async fn a_handed_over_lease_names_its_last_holder() {
     let cluster = Cluster::start(Arm::Memory, 3);
     let router = cluster.router(3).await;
     let guard = router.acquire(KEY).label("first").await.unwrap();

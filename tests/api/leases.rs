@@ -142,7 +142,7 @@ async fn a_lease_is_kept_alive_up_to_max_hold() {
 /// Compared with bare timers of the same runtime: their lateness is that of the
 /// machine.
 #[tokio::test]
-async fn the_loss_is_signalled_in_time_with_all_nodes_down() {
+async fn the_loss_is_signaled_in_time_with_all_nodes_down() {
     let (mut latest, mut timers_latest) = (Duration::ZERO, Duration::ZERO);
     for arm in ARMS {
         for (replicas, is_kept) in [(1, false), (1, true), (3, false), (3, true)] {
@@ -611,7 +611,7 @@ async fn a_lease_that_lapsed_before_its_caller_ran_blocks_no_other() {
 /// The keeper extends while the guard is dropped: the release overtakes some of
 /// the extends, and those create the entry again.
 #[tokio::test]
-async fn a_guard_dropped_amid_an_extend_leaves_nothing_locked() {
+async fn a_guard_dropped_during_an_extend_leaves_nothing_locked() {
     for replicas in [1, 3, 5] {
         let victim = Arc::new(Mutex::new(None));
         let nodes: Vec<MemoryNode> = (0..5).map(|i| MemoryNode::new(name(i))).collect();

@@ -125,7 +125,7 @@ fn nodes(count: usize) -> Vec<MemoryNode> {
 }
 
 #[test]
-fn what_is_registered_is_what_is_documented() {
+fn registered_metrics_match_the_guide() {
     recorded(async |record| {
         let server = RedisServer::start();
         let router = Router::builder().node("a", server.url()).init(Init::Now);
@@ -292,7 +292,7 @@ fn leases_count_by_how_they_end() {
 }
 
 #[test]
-fn nodes_and_views_are_seen() {
+fn nodes_and_views_are_detected() {
     recorded(async |record| {
         let nodes = nodes(3);
         let short = |config: &mut ringlock::Config| config.router.view_lease = ms(200);

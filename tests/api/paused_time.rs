@@ -408,7 +408,7 @@ async fn idle_leases_end_in_the_second_half_of_their_time() {
 /// Further ones are released by their callers.
 #[tokio::test(start_paused = true)]
 #[ignore = "long: scripts/nightly.sh"]
-async fn so_many_idle_leases_are_kept_and_no_more() {
+async fn idle_leases_are_limited() {
     const MAX_IDLE: usize = 65_536;
     const AT_ONCE: usize = 16_384;
     let node = MemoryNode::new("a");
@@ -476,7 +476,7 @@ async fn a_writer_that_is_gone_keeps_readers_out_for_a_second_at_most() {
 
 /// One who waits may not know whom to recall it from: it has seen a lease that was not kept.
 #[tokio::test(start_paused = true)]
-async fn a_key_that_is_kept_again_and_again_is_left_to_who_waits() {
+async fn a_key_that_is_kept_repeatedly_is_left_to_a_waiter() {
     /// More than a lease has fences.
     const CALLERS: u64 = 300;
     for is_wanted in [false, true] {

@@ -32,7 +32,7 @@ async fn assert_free(cluster: &Cluster, router: &Router) {
 }
 
 #[tokio::test]
-async fn so_many_hold_a_permit_and_no_more() {
+async fn permit_holders_are_limited() {
     for (arm, replicas) in ARMS.into_iter().flat_map(|arm| [(arm, 1), (arm, 3)]) {
         let cluster = Cluster::start(arm, 3);
         let routers = [

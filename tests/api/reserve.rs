@@ -19,7 +19,7 @@ async fn remaining(router: &ringlock::Router) -> Duration {
 }
 
 #[tokio::test]
-async fn a_key_stays_locked_for_its_least_time() {
+async fn a_key_stays_locked_for_its_minimum_hold_time() {
     for arm in ARMS {
         for replicas in [1, 3] {
             let cluster = Cluster::start(arm, 3);

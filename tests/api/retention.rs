@@ -274,7 +274,7 @@ async fn each_caller_has_a_lease_of_its_own() {
 /// Callers of several threads take a kept key from each other, some as they find it and some
 /// with settings of their own, while another process asks for it again and again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_kept_key_has_one_holder_at_a_time() {
+async fn a_retained_key_has_one_holder_at_a_time() {
     const PAIRS: u64 = 300;
     let cluster = Cluster::start(Arm::Memory, 1);
     let router = keeping(&cluster, 1).await;
@@ -327,7 +327,7 @@ async fn a_kept_key_has_one_holder_at_a_time() {
 
 /// Its next request would always be there before theirs.
 #[tokio::test]
-async fn a_process_that_locks_a_kept_key_again_and_again_leaves_it_to_others() {
+async fn a_process_that_locks_a_retained_key_repeatedly_leaves_it_to_others() {
     for arm in ARMS {
         let cluster = Cluster::start(arm, 1);
         let router = keeping(&cluster, 1).await;
@@ -348,7 +348,7 @@ async fn a_process_that_locks_a_kept_key_again_and_again_leaves_it_to_others() {
 
 /// Nothing of such a call waits: the task must return to its runtime all the same.
 #[tokio::test]
-async fn a_task_that_locks_a_kept_key_again_and_again_lets_others_run() {
+async fn a_task_that_locks_a_retained_key_repeatedly_lets_others_run() {
     let cluster = Cluster::start(Arm::Memory, 1);
     let router = keeping(&cluster, 1).await;
     let other = tokio::spawn(async {});

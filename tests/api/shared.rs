@@ -124,7 +124,7 @@ async fn readers_of_one_process_need_one_lease() {
 }
 
 #[tokio::test]
-async fn a_writer_goes_on_as_a_reader() {
+async fn a_writer_downgrades_to_a_reader() {
     everywhere(async |cluster, replicas, what| {
         let router = cluster.router(replicas).await;
         let other = cluster.router(replicas).await;
@@ -150,7 +150,7 @@ async fn a_writer_goes_on_as_a_reader() {
 
 /// An extend that is under way asks for the writer's entry, which is a reader's by then.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn no_extend_under_way_loses_a_lease_that_becomes_shared() {
+async fn no_extend_in_flight_loses_a_lease_that_becomes_shared() {
     for replicas in [1, 3] {
         let cluster = Cluster::start(Arm::Memory, 3);
         let router = cluster.router(replicas).await;
@@ -237,7 +237,7 @@ async fn a_writer_tells_readers(replicas: usize) {
 /// Readers that follow each other leave no moment in which the key is free. All at once:
 /// they mostly wait.
 #[tokio::test]
-async fn who_waits_learns_that_the_holder_reads() {
+async fn a_waiter_learns_that_the_holder_reads() {
     tokio::join!(
         a_reader_joins_readers(1),
         a_reader_joins_readers(3),
@@ -248,7 +248,7 @@ async fn who_waits_learns_that_the_holder_reads() {
 
 /// Only one holder at a time can hand a lease over, and go on with it.
 #[tokio::test]
-async fn what_is_read_is_shown_and_not_handed_over() {
+async fn a_shared_lease_is_shown_and_not_handed_over() {
     everywhere(async |cluster, replicas, what| {
         let router = cluster.router(replicas).await;
         let other = cluster.router(replicas).await;

@@ -294,7 +294,7 @@ async fn attempts_are_counted_and_paused_between() {
 
 /// The longest pause is a minute, the rival's lease a fraction of a second.
 #[tokio::test]
-async fn no_waiter_sleeps_past_the_end_of_a_rivals_lease() {
+async fn no_waiter_sleeps_past_the_end_of_a_holders_lease() {
     for arm in ARMS {
         for replicas in [1, 3] {
             let cluster = Cluster::start(arm, 3);
@@ -740,7 +740,7 @@ async fn a_holder_that_a_sibling_met_is_reported_to_those_behind_it() {
 
 /// An attempt that the wait cuts short does not hide an outage that is certain.
 #[tokio::test]
-async fn a_node_out_of_reach_is_reported_however_short_the_wait() {
+async fn a_node_unreachable_is_reported_however_short_the_wait() {
     let cluster = Cluster::start(Arm::Memory, 1);
     let router = cluster.router(1).await;
     let other = cluster.router(1).await;

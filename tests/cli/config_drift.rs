@@ -105,7 +105,7 @@ fn the_cluster_may_know_its_nodes_by_other_names() {
 
 /// A program without a subscriber for `tracing` hears of every other difference.
 #[test]
-fn other_differences_are_told_on_the_standard_error() {
+fn other_differences_are_printed_to_stderr() {
     let testbed = Testbed::short(2, 2, 1);
     testbed.configure(&testbed.urls()[..1], 1, SHORT);
     let run = testbed.locks("k");

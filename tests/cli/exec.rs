@@ -136,7 +136,7 @@ fn exec_passes_signals_on() {
 }
 
 #[test]
-fn what_is_ignored_at_the_start_stays_ignored() {
+fn an_ignored_signal_at_the_start_stays_ignored() {
     let testbed = Testbed::new(1, 1);
     testbed.init();
     for (signal, name) in [

@@ -3,7 +3,7 @@
 use crate::testbed::{TTL, Testbed, WAIT};
 
 #[test]
-fn a_short_job_keeps_its_key_for_the_least_time() {
+fn a_short_job_keeps_its_key_for_the_minimum_hold_time() {
     let testbed = Testbed::new(3, 3);
     testbed.init();
     let job = ["exec", "k", "--at-least", TTL, "--note", "on web-1", "-n"];

@@ -160,7 +160,7 @@ fn a_command_does_not_outlive_the_lease_of_an_exec_that_is_stopped() {
 }
 
 #[test]
-fn what_a_command_started_ends_with_it_when_the_lock_is_lost() {
+fn a_commands_children_end_with_it_when_the_lock_is_lost() {
     let testbed = Testbed::new(1, 1);
     testbed.init();
     // `timeout` creates its own process group, which the signal to the
@@ -178,7 +178,7 @@ fn what_a_command_started_ends_with_it_when_the_lock_is_lost() {
 }
 
 #[test]
-fn what_a_command_leaves_running_is_left_alone() {
+fn what_a_command_leaves_running_is_left_untouched() {
     let testbed = Testbed::new(1, 1);
     testbed.init();
     let run = testbed.run(&[

@@ -94,7 +94,7 @@ fn a_hot_key_and_its_node_are_found() {
 }
 
 #[test]
-fn of_replicas_the_arc_is_reported() {
+fn the_arc_is_reported_in_quorum_mode() {
     let testbed = Testbed::new(3, 3);
     testbed.init();
     let fight = Fight::over("orders/42", &testbed);
@@ -162,7 +162,7 @@ fn a_node_that_is_out_is_left_out() {
 }
 
 #[test]
-fn how_long_to_look_is_bounded() {
+fn the_sample_time_is_bounded() {
     let testbed = Testbed::from_servers(Vec::new(), 1);
     for arguments in [
         &["--for", "5s"][..],

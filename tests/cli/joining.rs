@@ -113,7 +113,7 @@ fn routers_read_the_login_of_a_new_node() {
 }
 
 #[test]
-fn a_change_that_would_lose_leases_is_taken_back() {
+fn a_change_that_would_lose_leases_is_rolled_back() {
     let scene = Scene::new("forgotten.toml");
     scene.configure_the_node();
     assert_eq!(scene.plan(&scene.url).code, 0);

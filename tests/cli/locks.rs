@@ -243,7 +243,7 @@ fn locks_of_a_quorum_are_counted_by_token() {
 }
 
 #[test]
-fn release_wants_to_be_forced() {
+fn release_requires_force() {
     let testbed = Testbed::new(3, 3);
     testbed.init();
     for node in 0..3 {
@@ -342,7 +342,7 @@ fn release_spares_the_clusters_own_state() {
 }
 
 #[test]
-fn foreign_data_is_reported_and_left_alone() {
+fn foreign_data_is_reported_and_left_untouched() {
     let testbed = Testbed::new(1, 1);
     testbed.init();
     redis::cmd("RPUSH")
@@ -385,7 +385,7 @@ fn an_entry_without_expiry_can_be_released() {
 
 /// The holder's lease is kept alive continuously, and must not return.
 #[test]
-fn what_is_released_by_force_stays_free() {
+fn a_force_released_key_stays_free() {
     let testbed = Testbed::new(3, 3);
     testbed.init();
     let job = Job::start(&testbed, &["k"], "echo held; cat");

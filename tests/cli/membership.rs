@@ -145,7 +145,7 @@ pub(crate) fn states(json: &Value) -> Vec<(&str, &str)> {
 }
 
 #[test]
-fn a_cluster_is_initialised_once() {
+fn a_cluster_is_initialized_once() {
     let testbed = Testbed::new(2, 1);
     testbed.configure(&testbed.urls(), 1, SHORT);
     testbed.servers.iter().for_each(RedisServer::flush);
@@ -229,7 +229,7 @@ fn a_first_start_may_be_interrupted() {
 }
 
 #[test]
-fn a_cluster_is_not_initialised_without_all_nodes() {
+fn a_cluster_is_not_initialized_without_all_nodes() {
     let mut testbed = Testbed::new(2, 1);
     testbed.configure(&testbed.urls(), 1, SHORT);
     testbed.servers[1].kill();

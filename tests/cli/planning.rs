@@ -159,7 +159,7 @@ fn the_configuration_after_a_change_is_printed_whole() {
 
 /// Nobody could start with the configuration that the change asks for.
 #[test]
-fn no_longest_ttl_is_planned_below_the_configured_ttl() {
+fn no_max_ttl_is_planned_below_the_configured_ttl() {
     let testbed = Testbed::short(1, 1, 1);
     let run = testbed.run(&["plan", "max-ttl", "900ms"]);
     assert_eq!((run.code, &*run.stdout), (2, ""), "{run:?}");
@@ -174,7 +174,7 @@ fn no_longest_ttl_is_planned_below_the_configured_ttl() {
 }
 
 #[test]
-fn what_cannot_be_planned_is_refused() {
+fn an_invalid_change_is_refused() {
     let testbed = Testbed::short(3, 3, 3);
     for (arguments, code) in [
         (&["remove", "x"][..], 2),

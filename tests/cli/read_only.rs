@@ -62,7 +62,7 @@ fn the_help_has_the_exit_codes() {
 }
 
 #[test]
-fn nodes_in_memory_are_not_looked_into() {
+fn nodes_in_memory_are_not_inspected() {
     let testbed = Testbed::from_servers(Vec::new(), 1);
     testbed.configure(&["memory://".into()], 1, "");
     for arguments in [
@@ -303,7 +303,7 @@ fn found<'a>(json: &'a Value, verdict: &str) -> Vec<(&'a str, Option<&'a str>)> 
 }
 
 #[test]
-fn doctor_finds_nothing_where_all_is_well() {
+fn doctor_finds_nothing_in_a_healthy_cluster() {
     let testbed = Testbed::new(2, 1);
     let (human, json) = testbed.both(&["doctor"], 0);
     assert_eq!(

@@ -132,7 +132,7 @@ fn single_owners_that_are_drained() {
 
 /// What a change of the nodes has put on new ones counts when it ends.
 #[test]
-fn right_behind_a_change() {
+fn right_after_a_change() {
     let mut scene = Scene::new(4, 3, IN_MEMORY, false);
     let urls = scene.testbed.urls();
     let add = ["add", "d", "--url", &urls[3]];

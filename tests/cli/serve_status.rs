@@ -138,7 +138,7 @@ fn only_this_machine_reaches_it_by_default() {
 }
 
 #[test]
-fn events_bring_each_look_and_names_are_escaped() {
+fn events_bring_each_poll_and_names_are_escaped() {
     let testbed = Testbed::new(1, 1);
     testbed.init();
     let site = Site::open(&testbed, &["127.0.0.1:0"]);

@@ -128,7 +128,7 @@ fn it_shows_keys_and_what_the_nodes_do() {
 
 /// With the default pause, on a server with few and with very many locks.
 #[test]
-fn what_its_looks_cost() {
+fn polling_cost_is_bounded() {
     let testbed = Testbed::new(1, 1);
     testbed.init();
     let mut looks = Looks::with(&testbed, &[]);
@@ -195,7 +195,7 @@ fn it_ends_with_its_reader() {
 }
 
 #[test]
-fn in_yaml_each_look_is_a_document() {
+fn in_yaml_each_poll_is_a_document() {
     let testbed = Testbed::new(1, 1);
     testbed.init();
     let mut looks = testbed.command(&["top", "-o", "yaml", "--every", "500ms"]);

@@ -53,7 +53,7 @@ fn every_line_fits_the_terminal() {
 }
 
 #[test]
-fn colours_are_for_terminals_that_want_them() {
+fn colors_are_for_terminals_that_want_them() {
     let testbed = Testbed::new(1, 1);
     testbed.init();
     let mut terminal = Terminal::open(&testbed);

@@ -99,7 +99,7 @@ async fn servers_that_have_forgotten_nothing_start_at_once() {
 
 /// The user that the guide recommends needs no further right for it, and asks for none.
 #[tokio::test]
-async fn the_least_rights_are_enough_to_start_at_once() {
+async fn minimal_permissions_are_enough_to_start_at_once() {
     let user = least_user("s3cret");
     let user: Vec<&str> = user.iter().map(String::as_str).collect();
     let (server, port) = RedisServer::start_on_tcp(&user);
@@ -141,7 +141,7 @@ async fn a_redis_cluster_does_not_start_at_once() {
 
 /// The operator's word also ends a wait that has begun, here or in another process.
 #[tokio::test]
-async fn the_operators_word_ends_the_wait_of_others() {
+async fn operator_override_ends_the_wait_of_others() {
     let cluster = Cluster::start(Arm::Redis, 3);
     cluster.forget();
     let first = cluster.builder().init(Init::Wait).connect();

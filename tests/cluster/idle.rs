@@ -43,7 +43,7 @@ async fn routers(cluster: &Cluster) -> Vec<Router> {
 /// Nodes that are lost at once, of so many.
 #[tokio::test(start_paused = true)]
 #[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
-async fn they_ask_little_more_where_nodes_are_lost() {
+async fn idle_traffic_stays_low_when_nodes_are_lost() {
     for (nodes, lost) in [(1, 1), (2, 1), (3, 1), (3, 2), (3, 3), (5, 1)] {
         for is_back in [true, false] {
             let mut cluster = Cluster::start(Arm::Memory, nodes);
@@ -64,7 +64,7 @@ async fn they_ask_little_more_where_nodes_are_lost() {
 /// Little is asked, and yet callers need not wait for the next question of their router.
 #[tokio::test(start_paused = true)]
 #[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
-async fn who_waits_is_served_once_the_locks_of_before_have_expired() {
+async fn a_waiter_is_served_once_earlier_locks_have_expired() {
     for (nodes, lost) in [(1, 1), (3, 1), (3, 3)] {
         let mut cluster = Cluster::start(Arm::Memory, nodes);
         let routers = routers(&cluster).await;
@@ -103,7 +103,7 @@ fn commands(server: &RedisServer) -> u64 {
 /// A server that came back empty and accepts no writes, as after a fail-over without further
 /// replicas: nobody can start the cluster again.
 #[tokio::test]
-async fn they_ask_little_more_where_a_server_refuses_writes() {
+async fn idle_traffic_stays_low_when_a_server_refuses_writes() {
     let cluster = Cluster::start(Arm::Redis, 1);
     let [TestNode::Redis(server)] = &*cluster.nodes else {
         unreachable!("the arm has servers only")

@@ -169,7 +169,7 @@ async fn a_new_cluster_waits_until_old_locks_have_expired() {
 }
 
 #[tokio::test]
-async fn a_new_cluster_starts_at_once_on_the_operators_word() {
+async fn a_new_cluster_starts_at_once_on_operator_override() {
     for arm in ARMS {
         let cluster = Cluster::start(arm, 3);
         // If it waited, it would wait for half a minute.
@@ -182,7 +182,7 @@ async fn a_new_cluster_starts_at_once_on_the_operators_word() {
 }
 
 #[tokio::test]
-async fn a_cluster_that_may_not_be_initialised_is_not() {
+async fn a_cluster_that_may_not_be_initialized_is_not() {
     for arm in ARMS {
         let cluster = Cluster::start(arm, 3);
         let error = cluster.builder().init(Init::Never).connect().await;
@@ -613,7 +613,7 @@ async fn a_node_that_restarted_with_its_data_counts_as_lost() {
 }
 
 #[tokio::test]
-async fn a_server_that_restarted_with_its_data_is_believed_on_the_operators_word() {
+async fn a_server_that_restarted_with_its_data_is_trusted_on_operator_override() {
     for is_durable in [false, true] {
         let mut server =
             RedisServer::start_with(&["--appendonly", "yes", "--appendfsync", "always"]);

@@ -173,7 +173,7 @@ async fn a_clock_that_is_corrected_gives_no_lock_away_and_keeps_no_key() {
     not(target_os = "linux"),
     ignore = "the library that steps a server's clock is made for Linux"
 )]
-async fn one_step_of_three_goes_unfelt_and_two_stop_all() {
+async fn one_step_of_three_is_tolerated_and_two_stop_all() {
     let mut servers: Vec<_> = (0..3).map(|_| Clockwork::start()).collect();
     let router = router(&servers, 3).await;
 

@@ -335,7 +335,7 @@ fn a_command_may_be_as_long_as_stated() {
 }
 
 #[test]
-fn missing_rights_are_named() {
+fn missing_permissions_are_named() {
     for edition in Edition::here() {
         let (server, port) = RedisServer::start_edition_on_tcp(edition, &[]);
         let write = |key: &str| {

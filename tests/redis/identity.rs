@@ -563,7 +563,7 @@ fn calls(server: &RedisServer, command: &str) -> u64 {
 /// A check is three commands. With pushes there is at most one every 50 ms;
 /// without, two commands, or three, follow each batch.
 #[tokio::test]
-async fn what_checks_cost() {
+async fn identity_check_cost_is_bounded() {
     for reported in [Reported::Yes, Reported::Denied] {
         let server = RedisServer::start();
         if reported == Reported::Denied {

@@ -375,7 +375,7 @@ fn kind(error: &Error) -> Option<NodeErrorKind> {
 }
 
 #[tokio::test]
-async fn what_is_wrong_is_reported() {
+async fn misconfiguration_is_reported() {
     let mut watched = Watched::start(1);
     let reported = |error: &Error, parts: &[&str]| {
         let text = format!("{error:#}");

@@ -78,7 +78,7 @@ async fn reads_facts(server: RedisServer) {
 }
 
 #[test]
-fn no_limit_for_a_server_runs_out_in_a_standstill() {
+fn no_server_timeout_expires_in_a_stall() {
     std::thread::scope(|scenes| {
         scenes.spawn(|| block_on(connects(RedisServer::start())));
         scenes.spawn(|| block_on(plans(RedisServer::start())));
@@ -133,7 +133,7 @@ async fn an_attempt_that_ended_in_a_stall_is_made_again_at_once() {
 
 /// It stands still for longer than a server may take to accept a connection.
 #[tokio::test]
-async fn a_process_that_stood_still_while_it_connected_blames_no_server() {
+async fn a_process_that_stalled_while_it_connected_blames_no_server() {
     let server = RedisServer::start();
     let node = RedisNode::new(&server.url(), RedisOptions::default()).unwrap();
     server.freeze();
@@ -146,7 +146,7 @@ async fn a_process_that_stood_still_while_it_connected_blames_no_server() {
 
 /// The answers are there when the process continues: the server was not at fault.
 #[tokio::test]
-async fn a_process_that_stood_still_keeps_its_connections() {
+async fn a_process_that_stalled_keeps_its_connections() {
     let server = RedisServer::start();
     let builder = Router::builder().init(Init::Now).node("a", server.url());
     let router = builder.connect().await.unwrap();
@@ -216,7 +216,7 @@ const FLOOD: usize = 1_000;
 /// The answers lie in the socket for a good part of the time that the callers have. Taken for
 /// the server's pace, that would make it hopeless to send what waits.
 #[tokio::test]
-async fn a_standstill_does_not_make_a_server_slow() {
+async fn a_stall_does_not_make_a_server_slow() {
     const TTL: Duration = Duration::from_secs(30);
 
     let server = RedisServer::start();

@@ -103,7 +103,7 @@ async fn sockets_with_odd_names() {
 }
 
 #[tokio::test]
-async fn the_newer_protocol_of_addresses() {
+async fn ipv6_addresses() {
     let (_server, port) = RedisServer::start_on_ipv6(&[]);
     locks(&format!("redis://[::1]:{port}")).await;
     locks(&format!("redis://[::1]:{port}/2")).await;
@@ -153,7 +153,7 @@ fn with_least_user_of(edition: Edition) -> (RedisServer, String) {
 /// The guide's user can do everything that a router does. Whoever watches the server sees no
 /// error: a router asks which of the newer commands there are, and tries none.
 #[tokio::test]
-async fn a_user_with_the_least_rights() {
+async fn a_user_with_minimal_permissions() {
     for edition in Edition::ALL {
         let (server, url) = with_least_user_of(edition);
         let mut client = server.client();
@@ -170,7 +170,7 @@ async fn a_user_with_the_least_rights() {
 
 /// Without the rights that the guide adds for it, no lease is retained, and that is all.
 #[tokio::test]
-async fn the_rights_to_retain_leases() {
+async fn the_permissions_to_retain_leases() {
     let (server, url) = with_least_user();
     let connect = || {
         let builder = Router::builder().init(Init::Now).node("a", &url);
@@ -205,7 +205,7 @@ async fn the_rights_to_retain_leases() {
 /// Without the rights that the guide adds for them, readers are refused; each of these is
 /// necessary.
 #[tokio::test]
-async fn the_rights_to_share_keys() {
+async fn the_permissions_to_share_keys() {
     let (server, url) = with_least_user();
     let connect = async || {
         let builder = Router::builder().init(Init::Now).shared_leases();
@@ -239,7 +239,7 @@ async fn the_rights_to_share_keys() {
 
 /// Every right of the guide's user is necessary.
 #[tokio::test]
-async fn no_user_has_fewer_rights() {
+async fn no_user_has_fewer_permissions() {
     let (server, url) = with_least_user();
     let url = format!("{url}/3");
     let connect = || {

@@ -522,7 +522,7 @@ fn upgrade(servers: &[RedisServer]) -> ViewId {
 }
 
 #[tokio::test]
-async fn a_view_of_a_later_version_is_reported_by_its_form() {
+async fn a_view_of_a_later_version_is_reported_by_its_format_version() {
     let servers = rebuilt();
     let router = connect(&servers).await.unwrap();
     let guard = router.acquire("held").await.unwrap();
@@ -566,7 +566,7 @@ async fn a_view_of_a_later_version_is_reported_by_its_form() {
 }
 
 #[test]
-fn a_plan_of_a_later_version_is_reported_by_its_form() {
+fn a_plan_of_a_later_version_is_reported_by_its_format_version() {
     let text =
         recorded("plan.json").replacen("\"ringlock_plan\": 1", "\"ringlock_plan\": 4, \"x\": 1", 1);
     let error = Plan::from_json(&text).unwrap_err().to_string();

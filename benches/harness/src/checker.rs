@@ -199,21 +199,21 @@ mod tests {
     }
 
     #[test]
-    fn an_overlap_is_seen() {
+    fn an_overlap_is_detected() {
         let within = [(0, 10, 90, 0), (0, 20, 30, 0), (0, 40, 50, 0)];
         assert_eq!(faults(&[&within]).overlaps, 2, "the first one stays");
         assert_eq!(faults(&[&within[..1], &within[1..2]]).overlaps, 1);
     }
 
     #[test]
-    fn a_fence_that_goes_back_or_stands_still_is_seen() {
+    fn a_fence_that_does_not_increase_is_detected() {
         let turn = [(0, 1, 2, 5), (0, 3, 4, 5), (0, 5, 6, 4), (0, 7, 8, 6)];
         assert_eq!(faults(&[&turn]).reversals, 2);
         assert_eq!(faults(&[&turn[..1], &turn[1..]]).reversals, 2);
     }
 
     #[test]
-    fn a_late_release_is_seen() {
+    fn a_late_release_is_detected() {
         let checker = Checker::new(1);
         let late = Grant {
             was_late: true,

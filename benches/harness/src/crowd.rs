@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_passed_by_is_seen() {
+    fn an_overtaken_waiter_is_detected() {
         let late = Grant {
             asked: 15,
             ..grant(2, 50)

@@ -503,19 +503,19 @@ mod tests {
     }
 
     #[test]
-    fn two_holders_at_once_are_seen() {
+    fn two_holders_at_once_are_detected() {
         let (_, faults) = play(2, 1, ReleaseOutcome::InTime, Pace::Closed);
         assert!(faults.overlaps > 0);
     }
 
     #[test]
-    fn fences_that_go_back_are_seen() {
+    fn fences_that_go_back_are_detected() {
         let (_, faults) = play(1, -1, ReleaseOutcome::InTime, Pace::Closed);
         assert!(faults.reversals > 0 && faults.overlaps == 0);
     }
 
     #[test]
-    fn late_releases_are_seen() {
+    fn late_releases_are_detected() {
         let (_, faults) = play(1, 1, ReleaseOutcome::Late, Pace::Closed);
         assert!(faults.late_releases > 0);
     }

@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_permit_beyond_the_limit_is_seen() {
+    fn a_permit_beyond_the_limit_is_detected() {
         let occupancy = Occupancy::new(2, 3);
         for _ in 0..3 {
             occupancy.enter(1, 1);

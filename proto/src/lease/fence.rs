@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_fence_is_refused_in_every_form() {
+    fn an_invalid_fence_is_refused_in_every_form() {
         for number in [0, 1 << 63, u64::MAX] {
             assert_eq!(Fence::try_from(number), Err(FenceError), "{number}");
             assert_eq!(number.to_string().parse::<Fence>(), Err(FenceError));

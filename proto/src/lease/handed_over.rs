@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn a_serialized_lease_round_trips() {
         for lease in samples() {
             let text = lease.to_string();
             assert!(text.len() <= MAX_TEXT && text.bytes().all(|byte| byte.is_ascii_graphic()));
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_or_altered_is_refused() {
+    fn a_truncated_or_altered_token_is_refused() {
         let text = samples()[1].to_string();
         for end in 0..text.len() {
             assert!(text[..end].parse::<HandedOver>().is_err(), "{end}");

@@ -112,7 +112,7 @@ mod tests {
     use crate::lease::{Holder, RecallId, Token};
 
     #[test]
-    fn a_note_is_stored_behind_the_label() {
+    fn a_note_is_stored_after_the_label() {
         let id = RecallId::from_random(0xab);
         for (label, recall, stored) in [
             (Some("web:1"), None, " web:1\njob 17"),
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_long_is_cut() {
+    fn overlong_text_is_truncated() {
         let (label, note) = ("l".repeat(99), "n".repeat(999));
         let token = Token::new(7, with_note(Some(&label), &note));
         let longest = 32 + 1 + MAX_LABEL_BYTES + 1 + 512;

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_key_is_refused_in_every_form() {
+    fn an_invalid_key_is_refused_in_every_form() {
         assert_eq!("".into_key(), Err(KeyError::Empty));
         assert_eq!(String::new().into_key(), Err(KeyError::Empty));
         assert_eq!([0; 0].into_key(), Err(KeyError::Empty));

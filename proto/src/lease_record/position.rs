@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_joint_view_the_old_group_is_established() {
+    fn the_old_group_of_a_joint_view_is_established() {
         let next = joint(&OLD, &NEW);
         assert_eq!(carried(&stable(&OLD), &OLD, &next), (1, "bcd".into()));
         assert_eq!(next.place(&key(0)).groups().count(), 2);

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn an_extend_that_is_under_way_is_not_repeated() {
+    fn an_extend_that_is_in_flight_is_not_repeated() {
         let mut schedule = RenewalSchedule::new(INTERVAL, T0, 0.0);
         let take_next = |schedule: &mut RenewalSchedule| {
             let now = schedule.next();

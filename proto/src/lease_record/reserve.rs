@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_ends_at_the_later_of_both_times() {
+    fn the_reservation_ends_at_the_later_of_both_times() {
         let at = |secs: u64| Instant::from_nanos(secs * 1_000_000_000);
         for (loss, ended_at, until) in [
             (Loss::Released, 8, Some(10)),

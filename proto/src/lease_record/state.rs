@@ -509,7 +509,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_caller_begins_it_anew() {
+    fn the_next_caller_begins_it_again() {
         let mut lease_state = granted(None);
         let (first, now) = (lease_state.fence(), T0 + SECOND / 2);
         lease_state.end(Some(Loss::Released), now);

@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_adds_none_to_those_in_force() {
+    fn a_change_adds_no_confusable_label() {
         let served = topology(&[["a", "eu", ""], ["b", "EU", ""]]);
         let mut next = served.clone();
         next.nodes[0].weight = 2;

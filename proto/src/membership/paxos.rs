@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn most_promise_and_then_most_accept() {
+    fn a_majority_promises_and_then_accepts() {
         let mut script = Script::new(5);
         script.waits_on(4, Reply::Promised(None));
         script.waits_on(1, Reply::Promised(None));
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_proposers_of_one_round_the_higher_one_counts() {
+    fn the_higher_proposer_of_a_round_wins() {
         let of_proposer = |proposer, digest| match accepted(3, digest) {
             Reply::Promised(Some(accepted)) => Reply::Promised(Some(Box::new(Accepted {
                 ballot: Ballot { round: 3, proposer },
@@ -492,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_view_is_news_above_any_ballot() {
+    fn a_later_view_takes_precedence_over_any_ballot() {
         let view = |epoch| ViewId { epoch, digest: 66 };
         let mut script = Script::new(5);
         script.waits_on(0, serves(Some(view(7))));
@@ -589,7 +589,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_have_no_vote() {
+    fn non_members_have_no_vote() {
         let mut script = Script::new(3);
         script.waits_on(0, Reply::Promised(None));
         script.waits_on(3, accepted(9, 90));
@@ -603,7 +603,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ruling_is_given_once() {
+    fn the_outcome_is_reported_once() {
         let mut script = Script::promised_by(3, 2);
         script.waits_on(0, Reply::Done);
         let _ = script.rules(1, Ok(Reply::Done));

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn what_becomes_of_a_cluster() {
+    fn the_vote_outlook_follows_the_member_states() {
         let awaits =
             |names: &[&str]| VoteOutlook::Awaits(names.iter().map(|name| (*name).into()).collect());
         let foreign = |name: &str| VoteOutlook::NeedsForce(RestartObstacle::Foreign(name.into()));
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn the_calendar_is_above_what_nobody_remembers() {
+    fn the_clock_epoch_exceeds_forgotten_epochs() {
         let hours = |hours: u64| Duration::from_secs(hours * 3600);
         let day = EPOCH_ORIGIN + hours(24);
         assert_eq!(epoch_from_time(Duration::ZERO), 0);

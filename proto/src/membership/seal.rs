@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sealed_copy_is_whole_until_its_node_is_back() {
+    fn a_sealed_copy_has_all_entries_until_its_node_is_back() {
         let sealed = sealed("a", "s");
         assert!(is_sealed(&sealed) && has_all_entries(&sealed, "a"));
         let back = unsealed(&sealed, "b");
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_of_restarts_is_unbroken_and_short() {
+    fn restarts_keep_a_bounded_lineage() {
         let mut nonce = Nonce::from("0".repeat(32));
         let mut line = vec![Nonce::clone(&nonce)];
         for restart in 1..9 {

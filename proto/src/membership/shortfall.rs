@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_as_safe_or_safer_lacks_nothing() {
+    fn an_equal_or_safer_topology_has_no_shortfall() {
         let names = ["a", "b", "c"];
         let quorum = with(&names, 3, &[]);
         for (served, configured) in [
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_are_away_are_not_to_be_added() {
+    fn unreachable_nodes_are_not_to_be_added() {
         let (served, configured) = (with(&["c"], 1, &[]), with(&["a", "b", "c"], 3, &[]));
         let found = Shortfall::between(&served, &configured).unwrap();
         let found = found.with_unreachable(|name| name != "b");

@@ -537,7 +537,7 @@ mod tests {
     use crate::membership::view::View;
 
     #[test]
-    fn the_prefix_of_keys_is_noted_next_to_the_name() {
+    fn the_key_prefix_is_recorded_next_to_the_name() {
         let sample = || Topology {
             cluster: String::new(),
             ..Topology::sample(&["a"], 1)

@@ -1034,7 +1034,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newcomer_is_quarantined_before_the_joint_view() {
+    fn a_joining_node_is_quarantined_before_the_joint_view() {
         let mut script = Script::new(reach(&OLD, &NEW), stable(4, &OLD));
         script.serve(&OLD);
         script.sees("d", absent());
@@ -1047,7 +1047,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_nonce_of_a_newcomer_counts() {
+    fn the_last_nonce_of_a_joining_node_counts() {
         let mut script = Script::new(reach(&OLD, &NEW), stable(4, &OLD));
         script.sees("d", quarantined("x"));
         // The node loses its data again.
@@ -1062,7 +1062,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_or_foreign_newcomer_blocks_the_change() {
+    fn a_silent_or_foreign_joining_node_blocks_the_change() {
         let to = ["c", "d", "e"];
         let mut script = Script::new(reach(&OLD, &to), stable(4, &OLD));
         script.is_blocked_by(&[("d", Obstacle::Silent), ("e", Obstacle::Silent)]);
@@ -1144,7 +1144,7 @@ mod tests {
     }
 
     #[test]
-    fn the_joint_view_ends_when_what_most_have_left_behind_has_run_out() {
+    fn the_joint_view_ends_when_leases_of_the_old_view_have_expired() {
         let mut script = Script::new(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
         script.serve(&["a", "d"]);
         script.now = script.now + 10 * TTL;
@@ -1162,7 +1162,7 @@ mod tests {
     }
 
     #[test]
-    fn newcomers_are_no_part_of_the_old_majority() {
+    fn joining_nodes_are_no_part_of_the_old_majority() {
         let to = ["c", "d", "e"];
         let mut script = Script::new(reach(&OLD, &to), joint(5, &OLD, &to, 5));
         script.serve(&["c", "d", "e"]);
@@ -1235,7 +1235,7 @@ mod tests {
     }
 
     #[test]
-    fn the_joint_view_does_not_end_before_every_newcomer_serves_it() {
+    fn the_joint_view_does_not_end_before_every_joining_node_serves_it() {
         let mut script = Script::new(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
         script.serve(&OLD);
         script.now = script.now + 10 * TTL;
@@ -1276,7 +1276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newcomer_that_is_lost_in_the_joint_phase_is_admitted_again() {
+    fn a_joining_node_that_is_lost_in_the_joint_phase_is_admitted_again() {
         let mut script = Script::new(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
         script.serve(&["a", "b", "c", "d"]);
         script.now = script.now + Duration::from_secs(1);
@@ -1381,7 +1381,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_taken_back_without_waiting() {
+    fn a_change_is_rolled_back_without_waiting() {
         let mut script = Script::new(Goal::Abort, joint(5, &OLD, &NEW, 5));
         assert_same(&script.proposes(), &stable(6, &OLD));
         script.moves_to(stable(6, &OLD));

@@ -802,7 +802,7 @@ mod tests {
     }
 
     #[test]
-    fn a_document_of_another_form_is_reported_by_its_form() {
+    fn a_document_of_another_format_is_reported_by_its_format_version() {
         let view = stable(&["a", "b", "c"], 1).unwrap();
         for (part, other) in [
             ("\"ringlock\":1", "\"ringlock\":4"),
@@ -835,7 +835,7 @@ mod tests {
 
     /// Routers of earlier versions read what they can serve, and nothing else.
     #[test]
-    fn a_document_has_the_oldest_form_that_can_express_it() {
+    fn a_document_has_the_oldest_format_that_can_express_it() {
         let names = ["a", "b", "c"];
         let topology = |shared_leases| Topology {
             shared_leases,
@@ -886,7 +886,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_fit_to_be_shown_is_refused() {
+    fn unprintable_text_is_refused() {
         let with = |change: fn(&mut Topology)| {
             let mut topology = topology(&["a", "b", "c"], 1);
             change(&mut topology);

@@ -713,7 +713,7 @@ mod tests {
     }
 
     #[test]
-    fn another_holders_entry_without_expiry_is_reported_and_left_alone() {
+    fn another_holders_entry_without_expiry_is_reported_and_left_untouched() {
         let mut table = serving();
         table.persist(at(0), &key(), &token(2));
         for reply in [
@@ -1053,7 +1053,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_count_apart() {
+    fn fence_counters_are_independent() {
         let mut table = serving();
         let _ = acquire(&mut table, 0, 1, TTL);
         let other = FenceCounterId {

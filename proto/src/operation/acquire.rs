@@ -655,7 +655,7 @@ mod tests {
     }
 
     #[test]
-    fn where_nothing_was_sent_nothing_is_taken_back() {
+    fn an_unsent_acquire_needs_no_release() {
         let mut script = Script::among(3);
         let unsent = NodeError::new(NodeErrorKind::Timeout, "never sent").unsent();
         let effects = script.hears(0, Step::Main, Err(unsent));
@@ -901,7 +901,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_has_no_vote() {
+    fn a_non_member_has_no_vote() {
         let mut script = Script::among(3);
         assert!(nothing(&script.granted(0, 1)));
         assert!(nothing(&script.granted(8, 1)));
@@ -1017,7 +1017,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_heard_after_the_verdict_is_acknowledged() {
+    fn a_grant_received_after_the_decision_is_acknowledged() {
         let mut script = Script::among(3);
         let _ = script.granted(0, 1);
         let _ = grant(script.granted(1, 1));

@@ -652,7 +652,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_seen_a_second_time_vouches_once_a_majority_does() {
+    fn an_entry_seen_twice_vouches_once_a_majority_does() {
         let known = |seen: &[u16]| Known {
             seen: voters(&group(5), seen),
             vouching: voters(&group(5), &[0, 1, 2]),
@@ -714,7 +714,7 @@ mod tests {
     }
 
     #[test]
-    fn what_arrives_after_the_old_validity_changes_nothing() {
+    fn a_reply_after_the_old_validity_changes_nothing() {
         for (now, is_extended) in [(OLD_END - Duration::from_nanos(1), true), (OLD_END, false)] {
             let mut script = Script::on(params(group(1), &[0]));
             script.now = now;

@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn other_permits_than_were_asked_for_are_not_believed() {
+    fn other_permits_than_were_asked_for_are_not_trusted() {
         for (nodes, weight, numbers) in [
             (1, 2, &[1][..]),
             (1, 2, &[3, 1]),

@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_owed_is_repeated_while_the_entry_may_last() {
+    fn a_pending_release_is_retried_while_the_entry_may_last() {
         let undo = Request::Status;
         let mut owed = ReleaseRetry::new(&asked(terms()).base().at, Some(undo.clone()), T0);
         let request = |owed: &ReleaseRetry| owed.request(key(0), Token::new(7, None));
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_has_no_vote() {
+    fn a_non_member_has_no_vote() {
         assert_eq!(hears(&mut started(1), 9, Some(Reply::Missing)), None);
     }
 }

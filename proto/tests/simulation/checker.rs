@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn two_holders_at_once_are_seen() {
+    fn two_holders_at_once_are_detected() {
         let mut deeds = vec![
             (0, began(1, 0)),
             (1, granted(1, 5, 10)),
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_release_that_comes_too_late_does_not_excuse() {
+    fn a_release_that_comes_too_late_permits_no_overlap() {
         let deeds = [
             (0, began(1, 0)),
             (1, granted(1, 5, 20)),
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn fences_out_of_order_are_seen() {
+    fn fences_out_of_order_are_detected() {
         let history = |began_at, fence| {
             vec![
                 (0, began(1, 0)),
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_over_is_not_granted_or_extended() {
+    fn an_expired_lease_is_not_granted_or_extended() {
         let late = [(0, began(1, 0)), (11, granted(1, 5, 10))];
         assert_eq!(claims(&late), [Claim::InTime]);
         let mut deeds = vec![
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_is_seen() {
+    fn a_gap_is_detected() {
         let gap = Action::Extended {
             lease: 1,
             began: 7,
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_of_another_memory_is_not_relied_upon() {
+    fn a_node_with_lost_data_is_not_relied_upon() {
         let (lease, node) = (1, 0);
         let held = Action::Held {
             lease,
@@ -458,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn an_orphan_that_outlives_its_ttl_is_seen() {
+    fn an_orphan_that_outlives_its_ttl_is_detected() {
         let blocked = |until| Action::Blocked {
             node: 0,
             until,
@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn what_never_ends_is_seen() {
+    fn a_stuck_operation_is_detected() {
         let swept = |key| Action::Swept { key };
         let settled = SETTLED_WITHIN;
         let mut deeds = vec![

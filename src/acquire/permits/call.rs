@@ -320,7 +320,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_free_is_asked_for_first() {
+    fn free_permits_are_requested_first() {
         let picked = |free: &[u16]| picked(free, 2, 5).collect::<Vec<_>>();
         assert_eq!(picked(&[]), [2, 3, 4, 0, 1]);
         assert_eq!(picked(&[0, 1, 4]), [4, 0, 1, 2, 3]);

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_that_others_want_is_retained_more_and_more_seldom() {
+    fn a_key_that_others_want_is_retained_with_backoff() {
         let history = ReuseHistory::default();
         for skipped in [8, 16, 32, 64] {
             assert!(history.is_next_retained(7));

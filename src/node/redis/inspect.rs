@@ -588,7 +588,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_do_not_fit_are_none() {
+    fn malformed_replies_are_rejected() {
         let mut values = Replies::new(b"$1\r\nx\r\n$1\r\ny\r\n");
         assert!(found(&mut values).is_none());
     }

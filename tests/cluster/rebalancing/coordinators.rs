@@ -206,7 +206,7 @@ async fn a_coordinator_dies_at_every_step() {
 
 #[tokio::test(start_paused = true)]
 #[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
-async fn a_dropped_change_can_be_taken_back() {
+async fn a_dropped_change_can_be_rolled_back() {
     let scene = Scene::new();
     let router = scene.router(&Fate::immortal()).await;
     let rebalancer = router.rebalancer();

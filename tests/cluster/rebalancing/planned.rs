@@ -214,7 +214,7 @@ async fn a_sealed_node_that_an_earlier_version_quarantines_waits() {
 
 /// Its server does not restart.
 #[tokio::test]
-async fn a_seal_is_taken_back() {
+async fn a_seal_is_canceled() {
     for arm in ARMS {
         let cluster = Cluster::start(arm, SERVERS);
         let router = connect(&cluster, 1).await;

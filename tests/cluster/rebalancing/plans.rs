@@ -22,7 +22,7 @@ async fn refusal(router: &Router, changes: impl IntoIterator<Item = Change>) -> 
 }
 
 #[tokio::test]
-async fn what_contradicts_itself_is_refused() {
+async fn a_contradictory_change_is_refused() {
     let cluster = Cluster::start(Arm::Memory, 4);
     let router = connect(&cluster, 3, 3).await;
     let first = router.view().id();

@@ -50,7 +50,7 @@ fn info(server: &RedisServer, field: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_concurrent_seals_one_succeeds_and_may_be_repeated() {
+async fn one_of_concurrent_seals_succeeds_and_may_be_repeated() {
     for arm in ARMS {
         let cluster = Cluster::start(arm, 3);
         let mut routers = Vec::new();
@@ -117,7 +117,7 @@ async fn a_seal_waits_for_a_node_that_settles_or_does_not_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_seal_watches_a_node_anew_that_has_refused_writes() {
+async fn a_seal_watches_a_node_again_that_has_refused_writes() {
     let mut cluster = Cluster::start(Arm::Redis, 3);
     let max_ttl = ms(2_000);
     let rebalancer = connect(&cluster, 3, max_ttl).await.rebalancer();

@@ -48,7 +48,7 @@ pub(crate) fn fault(history: &mut [HeldLease]) -> Option<String> {
 }
 
 #[test]
-fn a_fault_is_seen() {
+fn a_fault_is_detected() {
     let held_lease = |from, to, fence| HeldLease {
         key: "k".into(),
         fence,

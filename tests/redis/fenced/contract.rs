@@ -315,7 +315,7 @@ fn connect_as(server: &RedisServer, port: u16, rules: &str) -> Connection {
 }
 
 #[test]
-fn the_rights_that_12706fe_named_still_work() {
+fn the_permissions_that_12706fe_named_still_work() {
     for edition in Edition::here() {
         let (server, port) = RedisServer::start_edition_on_tcp(edition, &[]);
         let rules = "+eval +get +set +del +rpush +expire ~order:* ~{order:*";
@@ -335,7 +335,7 @@ fn the_rights_that_12706fe_named_still_work() {
 }
 
 #[test]
-fn the_rights_in_the_guide_allow_its_example() {
+fn the_permissions_in_the_guide_allow_its_example() {
     let guide = include_str!("../../../docs/guide/fencing.md");
     let (_, rules) = guide.split_once("ACL SETUSER app").unwrap();
     let (rules, _) = rules.split_once("```").unwrap();

@@ -93,7 +93,7 @@ impl Testbed {
 }
 
 #[tokio::test]
-async fn it_is_disconnected_and_taken_back() {
+async fn it_is_disconnected_and_reconnected() {
     let testbed = Testbed::new().await;
     let half: &[u8] = b"*2\r\n$1\r\n1\r\n*1\r\n:";
     let surplus = b"+OK\r\n".repeat(40);

@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_passes_later() {
+    fn held_traffic_passes_later() {
         let stalled = Echo::behind(Mode::Stall);
         let mut client = stalled.send(b"hello");
         expect_silence(&mut client);
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_dropped_stays_away() {
+    fn dropped_traffic_never_arrives() {
         let dead = Echo::behind(Mode::HalfOpen);
         let mut client = dead.send(b"hello");
         expect_silence(&mut client);

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stretches_that_meet_are_one() {
+    fn adjacent_spans_merge() {
         let spans: Spans = [(30, 40), (10, 20), (20, 25), (12, 15)]
             .into_iter()
             .collect();

@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_writer_goes_on_as_a_reader_and_not_back() {
+    fn a_writer_downgrades_to_a_reader_and_not_back() {
         let writer = Token::new(7, None);
         let mut entry = Entry::new(&writer, at(9));
         let same = writer.in_mode(Mode::Shared);

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn all_or_none_and_who_is_in_the_way() {
+    fn permits_are_all_or_none_and_a_refusal_names_the_holder() {
         let mut node = Node::serving();
         let _ = node.ask(0, 1, 30, (Permit::Any, 2, 1));
         let _ = node.ask(0, 2, 20, (Permit::Any, 3, 1));

@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn votes_that_do_not_fit() {
+    fn malformed_votes() {
         let (ballot, view) = (BALLOT.to_string(), VIEW.to_string());
         let (ballot, view) = (ballot.as_str(), view.as_str());
         let of_neither = [

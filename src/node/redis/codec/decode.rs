@@ -445,7 +445,7 @@ mod tests {
 
     /// Whatever precedes it: without the counts nothing is granted.
     #[test]
-    fn what_was_not_counted_is_not_granted() {
+    fn an_uncounted_acquire_is_not_granted() {
         for error in ["OOM used memory", "WRONGTYPE no hash", "NOPERM not you"] {
             let replies = format!(":1\r\n-{error}\r\n$34\r\n{VIEW}\r\n");
             let is_error = |action: &ReplyAction| matches!(action, Is(Err(_)));

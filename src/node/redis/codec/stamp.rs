@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_stamped_before_evictions_counted_is_known_by_its_fields() {
+    fn a_legacy_stamp_is_known_by_its_fields() {
         for (fields, expected) in [
             ("$-1\r\n$-1\r\n$-1\r\n", None),
             ("$-1\r\n$1\r\n5\r\n$-1\r\n", Some(0)),

@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_forward_holds_for_the_longest_ttl() {
+    fn a_step_forward_holds_for_the_max_ttl() {
         let mut clock = steady();
         let verdict = clock.read(at(1_000), at(1_001), wall(3_000), TTL);
         let ClockCheck::Ahead(step) = verdict else {
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_known_well_is_not_forgotten() {
+    fn a_precise_reading_is_kept() {
         let mut clock = steady();
         // Within these bounds no step can be detected.
         let vague = clock.read(at(1_000), at(6_000), wall(5_900), TTL);

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_remembers_since_its_start() {
+    fn the_data_age_is_the_uptime() {
         assert_eq!(shown_by(FACTS, COUNTS), Some(Duration::from_secs(89)));
         let refused = format!("{COUNTS}cmdstat_flushall:calls=0,usec=0,rejected_calls=1\r\n");
         assert_eq!(shown_by(FACTS, &refused), Some(Duration::from_secs(89)));
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_may_have_forgotten_shows_nothing() {
+    fn a_server_that_may_have_forgotten_has_no_data_age() {
         for (fact, other) in [
             ("evicted_keys:0", "evicted_keys:3"),
             ("lazyfreed_objects:0", "lazyfreed_objects:7"),
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_hides_something_shows_nothing() {
+    fn a_server_that_hides_something_has_no_data_age() {
         for line in FACTS.lines() {
             let facts = FACTS.replace(line, "");
             assert_eq!(shown_by(&facts, COUNTS), None, "without {line}");

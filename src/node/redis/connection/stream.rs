@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn protocol_versions_take_turns() {
+    fn address_families_alternate() {
         let addresses = |all: &[&str]| -> Vec<SocketAddr> {
             all.iter().map(|text| text.parse().unwrap()).collect()
         };

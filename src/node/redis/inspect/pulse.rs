@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_are_read_as_they_are_written() {
+    fn counter_ids_are_read_as_they_are_written() {
         let slot = FenceCounterId {
             replicas: 3,
             arc: 70_000,

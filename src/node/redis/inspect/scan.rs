@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_do_not_fit_are_none() {
+    fn malformed_replies_are_rejected() {
         assert!(page(b"*2\r\n$1\r\n0\r\n*1\r\n:1\r\n").is_none());
     }
 }

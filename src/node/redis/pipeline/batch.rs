@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn setting_together_is_tried_more_and_more_seldom() {
+    fn setting_together_is_tried_with_backoff() {
         let mut join_backoff = MsetexBackoff::default();
         let skipped = |join_backoff: &mut MsetexBackoff| {
             let tries = std::iter::repeat_with(|| join_backoff.allows_a_try());
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changes_the_view_goes_alone() {
+    fn a_view_change_is_sent_alone() {
         let restamp = || {
             pending(Request::Restamp {
                 expected: "run".into(),

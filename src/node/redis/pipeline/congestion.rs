@@ -235,7 +235,7 @@ mod tests {
 
     /// Nor does it make the round trip look shorter, so that the usual one would be slow.
     #[test]
-    fn a_standstill_is_not_slowness() {
+    fn a_stall_is_not_slowness() {
         let [round_trip, stall] = [80, 500].map(Duration::from_millis);
         let mut window = Window::default();
         for batch in 0..200 {

@@ -466,7 +466,7 @@ mod tests {
 
     /// Unless the server may have an entry although the acquire was not sent.
     #[test]
-    fn what_was_never_asked_for_needs_no_release() {
+    fn an_unsent_acquire_needs_no_release() {
         let mut queue = Queue::default();
         let withdrawn = |queue: &mut Queue, release: &Request| {
             let withdrawn = queue.withdraw(release);
@@ -514,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn the_memory_of_a_flood_is_given_back() {
+    fn memory_is_freed_after_a_flood() {
         let mut queue = Queue::default();
         for random in 10..1000 {
             for request in [acquire_by("a", random), extend("b"), release("c")] {
@@ -545,7 +545,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_for_a_server_that_answers_others_has_more_time() {
+    fn a_responsive_server_extends_queued_timeouts() {
         let mut queue = Queue::default();
         let reply_timeout = ReplyTimeout::new(Duration::from_millis(5), at(20), false);
         queue.push(PendingRequest {

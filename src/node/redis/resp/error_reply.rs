@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_rule_is_shown_and_nothing_panics() {
+    fn an_unknown_error_is_shown_and_nothing_panics() {
         for text in [
             "",
             "-",
@@ -464,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_quote_a_password_is_not_passed_on() {
+    fn an_error_that_may_quote_a_password_is_not_passed_on() {
         let unquoted = |text: &str| ErrorReply::parse(text.as_bytes()).explain_unquoted();
         for text in [
             "WRONGPASS s3cret",

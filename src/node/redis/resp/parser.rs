@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_is_whole_at_its_last_byte_only() {
+    fn a_reply_is_complete_at_its_last_byte_only() {
         let bytes = [EXEC, b"+OK\r\n"].concat();
         for len in 0..EXEC.len() {
             assert_eq!(reply_len(&bytes[..len]), Ok(None), "{len} bytes");
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_nest_so_deep_and_no_deeper() {
+    fn nesting_depth_is_limited() {
         let nested = |depth| [b"*1\r\n".repeat(depth), b":1\r\n".to_vec()].concat();
         assert!(reply_len(&nested(MAX_DEPTH)).unwrap().is_some());
         assert_eq!(reply_len(&nested(MAX_DEPTH + 1)), Err(Malformed));

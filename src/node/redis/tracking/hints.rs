@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_note_is_read_once_and_reported_from_then_on() {
+    fn a_waiter_hint_is_read_once_and_reported_from_then_on() {
         let mut notes = MarkerCache::default();
         let k = key("k");
         assert_eq!(notes.interest(&k, at(0)), (Interest::Unknown, true));
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_note_is_written_again_before_it_expires() {
+    fn a_waiter_hint_is_written_again_before_it_expires() {
         let mut hints = Hints::default();
         assert!(hints.should_write_hint(&key("k"), at(0)));
         assert!(!hints.should_write_hint(&key("k"), at(499)));
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_believed_until_a_look_finds_nothing() {
+    fn a_change_is_trusted_until_a_read_finds_nothing() {
         let mut hints = Hints::default();
         let k = key("k");
         assert!(hints.changed(&k, at(0)), "never looked at");
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn needless_looks_are_bounded_per_key_and_per_connection() {
+    fn needless_reads_are_bounded_per_key_and_per_connection() {
         let mut hints = Hints::default();
         let keys: Vec<Key> = (0..1000).map(|number| key(&number.to_string())).collect();
         let mut last_reads = vec![0; keys.len()];

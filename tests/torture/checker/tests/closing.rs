@@ -20,7 +20,7 @@ fn views_rise() {
 }
 
 #[test]
-fn a_stale_write_that_is_taken_is_seen() {
+fn a_stale_write_that_is_taken_is_detected() {
     let offered = |at, fence, is_taken, believed| {
         let key = "k".to_owned();
         let ask = ask(1, fence);
@@ -101,7 +101,7 @@ fn redis_must_refuse_late_writes_and_no_others() {
 }
 
 #[test]
-fn grants_that_do_not_resume_are_seen() {
+fn grants_that_do_not_resume_are_detected() {
     let killed = |from, id, node: &str| {
         let node = node.to_owned();
         let back = crate::history::Back::Empty;
@@ -149,7 +149,7 @@ fn grants_that_do_not_resume_are_seen() {
 }
 
 #[test]
-fn a_key_that_cannot_be_acquired_at_the_end_is_seen() {
+fn a_key_that_cannot_be_acquired_at_the_end_is_detected() {
     let a = ask(1, 1);
     let records = [asked(1000, a, 0), granted(1002, a, 5, 1990), ended(1100, a)];
     let swept = |error: Option<&str>| {
@@ -188,7 +188,7 @@ fn a_long_run_without_observations_proves_nothing() {
 }
 
 #[test]
-fn a_torn_history_is_seen() {
+fn a_torn_history_is_detected() {
     let a = ask(1, 1);
     assert_eq!(broken(&[granted(1002, a, 5, 1990)]), [Claim::Worth]);
 }

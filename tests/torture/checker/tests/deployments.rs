@@ -37,7 +37,7 @@ fn fences_may_restart_only_at_a_forgotten_loss() {
 }
 
 #[test]
-fn fences_below_the_calendar_epoch_must_keep_rising() {
+fn fences_below_the_clock_epoch_must_keep_rising() {
     let before = [lease(1, 100, CLOCK_EPOCH - 1), forgotten(1_000)].concat();
     let [higher, lower] = [CLOCK_EPOCH, 1].map(|epoch| lease(2, 2_000, epoch));
     assert_eq!(violated(&[before.clone(), higher]), []);
@@ -45,7 +45,7 @@ fn fences_below_the_calendar_epoch_must_keep_rising() {
 }
 
 #[test]
-fn a_forgotten_loss_excuses_no_overlap() {
+fn a_forgotten_loss_permits_no_overlap() {
     let [first, second] = [(1, 100), (2, 400)].map(|(by, at)| lease(by, at, CLOCK_EPOCH));
     assert_eq!(
         violated(&[first, forgotten(200), second]),

@@ -15,7 +15,7 @@ fn one_after_the_other(second: Time) -> Vec<Record> {
 }
 
 #[test]
-fn two_leases_at_once_are_seen() {
+fn two_leases_at_once_are_detected() {
     assert_eq!(broken(&one_after_the_other(1700)), []);
     assert_eq!(broken(&one_after_the_other(1699)), [Claim::Exclusion]);
 }
@@ -42,7 +42,7 @@ fn a_lease_that_is_kept_lasts_longer_and_one_that_is_lost_less() {
 }
 
 #[test]
-fn an_end_that_comes_too_late_does_not_excuse() {
+fn an_end_that_comes_too_late_permits_no_overlap() {
     let [a, b] = [ask(1, 1), ask(2, 1)];
     let records = [
         asked(1000, a, 0),
@@ -66,7 +66,7 @@ fn killed_processes_hold_nothing() {
 }
 
 #[test]
-fn a_stepped_clock_is_an_excuse_for_one_node_only() {
+fn a_stepped_clock_is_tolerated_for_one_node_only() {
     let mut records = one_after_the_other(1699);
     for record in &mut records {
         if let Action::Granted { replicas, .. } = &mut record.action {
@@ -102,7 +102,7 @@ fn a_stepped_clock_is_an_excuse_for_one_node_only() {
 }
 
 #[test]
-fn fences_out_of_order_are_seen() {
+fn fences_out_of_order_are_detected() {
     let records = |second_asked, fence| {
         let [a, b] = [ask(1, 1), ask(2, 1)];
         vec![
@@ -137,7 +137,7 @@ fn runs_out(reported: Option<Time>) -> Vec<Record> {
 }
 
 #[test]
-fn a_loss_that_is_reported_late_is_seen() {
+fn a_loss_that_is_reported_late_is_detected() {
     assert_eq!(broken(&runs_out(Some(2040))), []);
     assert_eq!(broken(&runs_out(Some(2041))), [Claim::Loss]);
     assert_eq!(broken(&runs_out(None)), [Claim::Loss]);
@@ -180,7 +180,7 @@ fn a_stopped_process_cannot_be_reported() {
 }
 
 #[test]
-fn what_is_over_is_not_granted() {
+fn an_expired_lease_is_not_granted() {
     let a = ask(1, 1);
     let records = |until| {
         vec![
@@ -201,7 +201,7 @@ fn what_is_over_is_not_granted() {
 }
 
 #[test]
-fn what_is_over_is_not_prolonged() {
+fn an_expired_lease_is_not_prolonged() {
     let a = ask(1, 1);
     let records = |at| {
         vec![
@@ -252,7 +252,7 @@ fn what_is_over_is_not_prolonged() {
 }
 
 #[test]
-fn a_call_that_comes_back_late_is_seen() {
+fn a_call_that_comes_back_late_is_detected() {
     let a = ask(1, 1);
     let records = |wait, done| {
         vec![

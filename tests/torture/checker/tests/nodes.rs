@@ -15,7 +15,7 @@ fn own(node: &str, at: Time) -> Record {
 }
 
 #[test]
-fn a_lease_without_a_quorum_of_entries_is_seen() {
+fn a_lease_without_a_quorum_of_entries_is_detected() {
     let of = |observations: &[Record]| broken(&with(&lease(), observations));
     let [a, b, c] = ["a", "b", "c"];
     assert_eq!(of(&[own(a, 1100), own(b, 1101), free(c, 1102)]), []);
@@ -140,7 +140,7 @@ fn released() -> Vec<Record> {
 }
 
 #[test]
-fn an_orphan_that_outlives_its_ttl_is_seen() {
+fn an_orphan_that_outlives_its_ttl_is_detected() {
     let seen = |at| look(at, "a", Some(VIEW), Some((Some(ask(1, 1)), 10)));
     let of = |records: &[Record], at| broken(&with(records, &[seen(at)]));
     assert_eq!(of(&released(), 2450), []);
@@ -242,7 +242,7 @@ fn a_retained_lease_is_that_of_the_last_call() {
 }
 
 #[test]
-fn an_entry_that_lasts_too_long_is_seen() {
+fn an_entry_that_lasts_too_long_is_detected() {
     let of = |left, node: &str| {
         let seen = look(1100, "a", Some(VIEW), Some((Some(ask(1, 1)), left)));
         let node = node.to_owned();

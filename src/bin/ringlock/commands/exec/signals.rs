@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_ignored_is_read_from_the_status() {
+    fn an_ignored_signal_is_read_from_the_status() {
         let ignored = Ignored::from_proc_status("SigBlk:\t0\nSigIgn:\t0000000000001001\n").unwrap();
         assert!(ignored.has(Signal::HUP) && !ignored.has(Signal::INT));
         assert_eq!(Ignored::from_proc_status("SigIgn: x"), None);
