@@ -1,5 +1,6 @@
 //! The only module that reads the clock.
 
+pub(crate) mod stall;
 mod timeout;
 #[cfg(any(target_os = "linux", target_os = "android"))]
 mod corrections;

@@ -7,7 +7,6 @@ pub(crate) mod identity_hasher;
     not(feature = "redis"),
     allow(dead_code, reason = "only connections to servers notice it")
 )]
-pub(crate) mod stall;
 pub(crate) mod lifecycle;
 pub(crate) mod fork;
 pub(crate) mod random;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::error::{Error, Loss};
-use crate::runtime::stall;
+use crate::clock::stall;
 use crate::runtime::stripes::Striped;
 use crate::telemetry::handles::{METRICS_ENABLED, CounterHandle, GaugeHandle};
 use crate::telemetry::hot_keys::HotKeys;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::node::ReplyTo;
 use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Request};
 use crate::proto::time::Instant;
-use crate::runtime::stall;
+use crate::clock::stall;
 
 const NO_ANSWER: &str = "no answer within the node timeout";
 

@@ -49,7 +49,7 @@ use crate::node::redis::pipeline::script_reload::without_released;
 use crate::node::redis::pipeline::writer::Writer;
 use crate::proto::node::message::{NodeError, Reply, Request};
 use crate::proto::time::Instant;
-use crate::runtime::stall;
+use crate::clock::stall;
 use crate::runtime::fork::ProcessOrigin;
 use crate::telemetry::metrics::PipelineMeter;
 
