@@ -33,7 +33,7 @@
 //! ```
 //!
 //! The commands run in one Lua script. The highest token of `account:42` is stored in the *fence
-//! key* `{account:42}!f`, for [`KEPT`] unless [`fence_ttl`](FencedWrite::fence_ttl) or
+//! key* `{account:42}!f`, for [`DEFAULT_FENCE_TTL`] unless [`fence_ttl`](FencedWrite::fence_ttl) or
 //! [`persistent_fence`](FencedWrite::persistent_fence) says otherwise. The guide's chapter on
 //! fencing has the ACL rights, the rules for Redis Cluster, and every remaining difference from
 //! unfenced commands.
@@ -59,7 +59,11 @@ use crate::proto::lease::Fence;
 
 /// The default TTL of a fence key: 30 days after its last use. A holder that is paused for longer
 /// can make a stale write.
-pub const KEPT: Duration = Duration::from_secs(30 * 24 * 3600);
+pub const DEFAULT_FENCE_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// The former name of [`DEFAULT_FENCE_TTL`].
+#[doc(hidden)]
+pub const KEPT: Duration = DEFAULT_FENCE_TTL;
 
 /// The shortest TTL of a fence key. Processes and virtual machines are paused for minutes.
 const MIN_FENCE_TTL: Duration = Duration::from_secs(3600);
@@ -125,7 +129,7 @@ enum Source<'a> {
 }
 
 impl FencedWrite<'_> {
-    /// Keeps the fence key for `ttl` from now, instead of [`KEPT`]. A holder that is paused for
+    /// Keeps the fence key for `ttl` from now, instead of [`DEFAULT_FENCE_TTL`]. A holder that is paused for
     /// longer can make a stale write. A key that already lives longer is not shortened, so pass the
     /// same `ttl` with every use of a resource, including reads.
     ///

@@ -84,6 +84,12 @@ impl Config {
         config.router.on_data_loss = on_data_loss.unwrap_or_default();
         Ok(config)
     }
+
+    /// The former name of [`Self::from_addresses`].
+    #[doc(hidden)]
+    pub fn of_addresses(list: &str, named_by: &str) -> Result<Self, ConfigError> {
+        Self::from_addresses(list, named_by)
+    }
 }
 
 /// Returns `url` without the query field `on_data_loss`, and puts its value into `setting`.

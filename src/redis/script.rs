@@ -88,7 +88,7 @@ impl<'a> ScriptCall<'a> {
         Ok(Self {
             commands,
             is_transaction,
-            ttl_secs: super::KEPT.as_secs(),
+            ttl_secs: super::DEFAULT_FENCE_TTL.as_secs(),
             fence,
             fence_keys: FenceKeys::new(resource),
             keys,

@@ -11,7 +11,7 @@ use redis::{
     Client, Cmd, Connection, ErrorKind, FromRedisValue, Pipeline, RedisResult, ServerErrorKind,
     Value, cmd, pipe,
 };
-use ringlock::redis::{Fenced, KEPT, is_late};
+use ringlock::redis::{Fenced, DEFAULT_FENCE_TTL, is_late};
 use ringlock::{Fence, Key, Router, blocking};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{RedisCluster, RedisServer};
@@ -201,7 +201,7 @@ fn every_write_renews_the_fence() {
     for _ in 0..2 {
         write.fenced("data", fence(7)).exec(&mut client).unwrap();
         let left: u64 = cmd("TTL").arg("{data}!f").query(&mut client).unwrap();
-        assert!(KEPT.as_secs() - left < 60, "{left}");
+        assert!(DEFAULT_FENCE_TTL.as_secs() - left < 60, "{left}");
         cmd("EXPIRE")
             .arg("{data}!f")
             .arg(100)

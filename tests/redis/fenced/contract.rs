@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use redis::{Client, Cmd, Commands, Connection, ErrorKind, cmd, pipe};
-use ringlock::redis::{Fenced, KEPT, is_late};
+use ringlock::redis::{Fenced, DEFAULT_FENCE_TTL, is_late};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{RedisCluster, RedisServer};
 
@@ -267,7 +267,7 @@ fn the_ttl_of_a_fence_key_is_chosen_and_never_shortened() {
     assert_eq!(hours(), 1);
     fenced().exec(&mut data).unwrap();
     fenced().fence_ttl(HOUR).exec(&mut data).unwrap();
-    assert_eq!(hours(), KEPT.as_secs() / 3600);
+    assert_eq!(hours(), DEFAULT_FENCE_TTL.as_secs() / 3600);
     run(&mut data, "PEXPIRE {a}!f 7200499");
     let deadline = |data: &mut Connection| query::<u64>(data, "PEXPIRETIME {a}!f");
     let before = deadline(&mut data);
@@ -282,7 +282,7 @@ fn the_ttl_of_a_fence_key_is_chosen_and_never_shortened() {
 fn released_write(data: &mut Connection, fence_key: &str, number: u64) -> redis::RedisResult<()> {
     let mut write = cmd("EVAL");
     write.arg(include_str!("../../released/files/fenced-12706fe.lua"));
-    write.arg(1).arg(fence_key).arg(number).arg(KEPT.as_secs());
+    write.arg(1).arg(fence_key).arg(number).arg(DEFAULT_FENCE_TTL.as_secs());
     write.arg(4).arg("PING").exec(data)
 }
 
