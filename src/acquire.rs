@@ -1,8 +1,8 @@
 //! The settings of an acquire, before any node is contacted.
 
 pub(crate) mod acquiring;
-mod candidate;
 mod call;
+mod candidate;
 pub(crate) mod election;
 pub(crate) mod failure;
 mod fifo;

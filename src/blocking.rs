@@ -30,8 +30,8 @@
 
 mod acquire;
 mod guard;
-mod runtime;
 mod permits;
+mod runtime;
 
 use std::fmt;
 use std::sync::Arc;
@@ -39,8 +39,8 @@ use std::time::Duration;
 
 pub use self::acquire::{Acquire, AcquireAll, AcquireMany, Outcomes};
 pub use self::guard::{Guard, GuardSet};
-use self::runtime::BackgroundRuntime;
 pub use self::permits::{AcquirePermit, PermitGuard, Permits};
+use self::runtime::BackgroundRuntime;
 use crate::acquire::inspect::HeldKey;
 use crate::config::IntoConfig;
 use crate::error::Error;

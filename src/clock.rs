@@ -1,10 +1,10 @@
 //! The only module that reads the clock.
 
-pub(crate) mod stall;
-mod timeout;
 #[cfg(any(target_os = "linux", target_os = "android"))]
 mod corrections;
 pub(crate) mod paused;
+pub(crate) mod stall;
+mod timeout;
 
 use std::time::Duration;
 

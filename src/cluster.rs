@@ -11,7 +11,6 @@ pub(crate) mod membership;
 pub(crate) mod nodes;
 mod observations;
 pub(crate) mod options;
-mod timing;
 pub(crate) mod progress;
 pub(crate) mod proposer;
 mod recheck;
@@ -19,5 +18,6 @@ pub(crate) mod reconciler;
 pub(crate) mod refresh;
 pub(crate) mod registry;
 pub(crate) mod snapshot;
+mod timing;
 
 pub use progress::ConnectProgress;

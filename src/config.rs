@@ -9,8 +9,8 @@ use std::time::Duration;
 use ringlock_ring::{DEFAULT_VNODES, Format};
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::proto::lease::{Ttl, TtlError};
 use crate::proto::confusables::trimmed;
+use crate::proto::lease::{Ttl, TtlError};
 use crate::proto::membership::topology::{
     MAX_DURATION, Node, Override, PermitLimit, Topology, TopologyError,
 };
@@ -473,7 +473,11 @@ impl Config {
                 remedy: "must be a word without spaces: it is the prefix of ringlock's metadata keys",
             });
         }
-        if self.router.key_prefix.starts_with(&self.router.state_prefix()) {
+        if self
+            .router
+            .key_prefix
+            .starts_with(&self.router.state_prefix())
+        {
             return Err(ConfigError::Setting {
                 setting: "router.key_prefix",
                 value: format!("{:?}", self.router.key_prefix),
@@ -496,7 +500,10 @@ impl Config {
 }
 
 /// Checks that a `max_ttl` or `view_lease` is between 100 ms and 24 hours.
-pub(crate) fn check_duration_range(setting: &'static str, value: Duration) -> Result<(), ConfigError> {
+pub(crate) fn check_duration_range(
+    setting: &'static str,
+    value: Duration,
+) -> Result<(), ConfigError> {
     if (Duration::from_millis(100)..=MAX_DURATION).contains(&value) {
         return Ok(());
     }

@@ -13,7 +13,9 @@ use crate::config::source_text::append_source;
 pub(crate) use crate::error::node_cause::Causes;
 pub use crate::error::node_cause::{Cause, KeptOut, NodeCause};
 pub(crate) use crate::error::phrases::whole_millis;
-use crate::error::phrases::{AttemptSummary, FirstExpiry, RemainingTime, HolderName, Needed, Reached};
+use crate::error::phrases::{
+    AttemptSummary, FirstExpiry, HolderName, Needed, Reached, RemainingTime,
+};
 #[doc(inline)]
 pub use crate::proto::lease::Loss;
 use crate::proto::lease::{HandedOverError, Holder, Key, KeyError, TtlError};

@@ -6,6 +6,7 @@ mod answers;
 mod confirmation;
 pub(crate) mod context;
 pub(crate) mod ending;
+pub(crate) mod fairness;
 pub(crate) mod guard;
 pub(crate) mod leases;
 pub(crate) mod local_queue;
@@ -20,7 +21,6 @@ pub(crate) mod scoped;
 pub(crate) mod sharing;
 pub(crate) mod shutdown;
 pub(crate) mod state;
-pub(crate) mod fairness;
 mod unqueued;
 
 pub use guard::{Guard, Released};

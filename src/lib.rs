@@ -60,6 +60,7 @@ pub mod blocking;
 mod clock;
 mod cluster;
 mod config;
+mod deprecated;
 mod error;
 #[cfg(all(any(test, fuzzing), feature = "redis"))]
 #[doc(hidden)]
@@ -71,7 +72,6 @@ pub mod node;
 pub mod rebalancer;
 #[cfg(feature = "redis-1-blocking")]
 pub mod redis;
-mod deprecated;
 mod router;
 mod runtime;
 mod telemetry;

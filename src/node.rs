@@ -304,7 +304,9 @@ impl ReplyTo {
     /// Returns the time after which the answer is useless, if the caller has set a time limit.
     #[cfg(feature = "redis")]
     pub(crate) fn limit(&self) -> Option<Instant> {
-        self.reply_timeout.is_limited.then_some(self.reply_timeout.latest)
+        self.reply_timeout
+            .is_limited
+            .then_some(self.reply_timeout.latest)
     }
 
     /// Creates a destination that discards the answer.

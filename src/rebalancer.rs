@@ -381,7 +381,10 @@ impl Rebalancer {
         self.leases.lifecycle().check()?;
         let view_nodes = self.leases.nodes();
         let look = view_nodes.refresh.poll(None);
-        let look = StallAwareTimeout::new(2 * STEP_TIMEOUT).limit(look).await.flatten();
+        let look = StallAwareTimeout::new(2 * STEP_TIMEOUT)
+            .limit(look)
+            .await
+            .flatten();
         if let Some(error) = look.and_then(|look| look.error) {
             return Err(error.into());
         }

@@ -2,13 +2,13 @@
 //! per-thread striping, table shrinking, precomputed hashes, stall detection, and a router's
 //! lifecycle.
 
+pub(crate) mod fork;
 pub(crate) mod identity_hasher;
 #[cfg_attr(
     not(feature = "redis"),
     allow(dead_code, reason = "only connections to servers notice it")
 )]
 pub(crate) mod lifecycle;
-pub(crate) mod fork;
 pub(crate) mod random;
 pub(crate) mod shrink;
 pub(crate) mod stripes;

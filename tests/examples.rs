@@ -17,7 +17,7 @@ use std::time::Instant;
 use ringlock::Config;
 use ringlock::blocking::Router;
 use ringlock_test_support::process::signal;
-use ringlock_test_support::{TEST_TIMEOUT, RedisServer, ms};
+use ringlock_test_support::{RedisServer, TEST_TIMEOUT, ms};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -8,7 +8,7 @@ use ringlock_proto::lease_record::state::{Cleanup, Ending, TimerAction};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::{Answer, Request};
 use ringlock_proto::operation::machine::{Event, Step};
-use ringlock_proto::operation::release::{ReleaseRetry, ReleaseOutcome, ReleaseVotes};
+use ringlock_proto::operation::release::{ReleaseOutcome, ReleaseRetry, ReleaseVotes};
 use ringlock_proto::operation::running::Outcome;
 use ringlock_proto::time::Instant;
 
@@ -205,9 +205,7 @@ impl Client {
                 drop(self.let_go(context))
             }
             (Cleanup::Released, _) => self.release(context),
-            (Cleanup::KeptUntil(_), Some(Mutant::ReleasedInGrace)) => {
-                self.release_entries(context)
-            }
+            (Cleanup::KeptUntil(_), Some(Mutant::ReleasedInGrace)) => self.release_entries(context),
             (Cleanup::KeptUntil(_), _) => {}
             (Cleanup::HandedOver, _) => drop(self.let_go(context)),
         }
@@ -216,7 +214,11 @@ impl Client {
     /// Takes the lease from the client. An extend under way goes on where holders are hasty.
     fn let_go(&mut self, context: &Context<'_>) -> Option<Lease> {
         let lease = self.lease.take()?;
-        match self.op.as_mut().filter(|_| context.model.scenario.ends_mid_extend) {
+        match self
+            .op
+            .as_mut()
+            .filter(|_| context.model.scenario.ends_mid_extend)
+        {
             Some(op) => op.lease_state = Some(lease.lease_state.clone()),
             None => (self.op, self.token) = (None, None),
         }

@@ -202,7 +202,8 @@ impl Explored {
         min_wait: Duration,
     ) -> Option<(Goal, Range<usize>)> {
         let statuses: Vec<NodeStatus> = world.nodes.iter().map(|it| faults::status(it)).collect();
-        if vote_outlook(view, |name| Some(&statuses[home_of(name)])) != VoteOutlook::NeedsBootstrap {
+        if vote_outlook(view, |name| Some(&statuses[home_of(name)])) != VoteOutlook::NeedsBootstrap
+        {
             return None;
         }
         let goal = self.mutated(Goal::restart(view, min_wait), view);
@@ -337,7 +338,9 @@ impl Explored {
         let (asked_at, now) = (self.observation_time(world), starter_clock(world.tick));
         (run.bootstrap).observe(asked_at, now, own_clock, reports.collect());
         let is_old = |history: &History| history.data_age > history.prior.quarantined_for;
-        if run.bootstrap.is_first() && run.bootstrap.wait_deadline().is_some() && histories.iter().all(is_old)
+        if run.bootstrap.is_first()
+            && run.bootstrap.wait_deadline().is_some()
+            && histories.iter().all(is_old)
         {
             self.see(Seen::Remembered);
         }

@@ -154,7 +154,11 @@ impl Client {
             fences: scenario.fences,
             ..lease_state.attempt(key(), token)
         });
-        self.begin(context, Running::Attempt(attempt), Some(Hashed(lease_state)));
+        self.begin(
+            context,
+            Running::Attempt(attempt),
+            Some(Hashed(lease_state)),
+        );
     }
 
     pub(crate) fn extend(&mut self, context: &mut Context<'_>, ticks: u8) {

@@ -8,8 +8,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlock_proto::membership::paxos::{BallotOutcome, Proposer, Outgoing, Proposal};
-use ringlock_proto::membership::transition::{Goal, Action, Transition};
+use ringlock_proto::membership::paxos::{BallotOutcome, Outgoing, Proposal, Proposer};
+use ringlock_proto::membership::transition::{Action, Goal, Transition};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{

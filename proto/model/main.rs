@@ -44,20 +44,21 @@
 )]
 
 mod actions;
+mod bootstrap;
 mod changes;
 mod client;
 mod cluster;
 mod coordinator;
 mod cow;
+mod data_age;
 mod deployments;
 mod faults;
 mod fences;
 mod forgotten;
 mod grace;
-mod mid_extend;
 mod lease;
 mod losses;
-mod data_age;
+mod mid_extend;
 mod mutants;
 mod mutations;
 mod network;
@@ -77,7 +78,6 @@ mod sealers;
 mod shared;
 mod shared_servers;
 mod sharing;
-mod bootstrap;
 mod steps;
 mod transfer;
 mod transferred;

@@ -13,7 +13,7 @@ use ringlock_proto::node::message::{Reply, Request};
 use ringlock_proto::operation::known::Known;
 use ringlock_proto::operation::machine::Step;
 use ringlock_proto::quorum::{Placement, VoterSet, blocking_set_size};
-use ringlock_proto::time::{Instant, with_drift_margin, valid_until};
+use ringlock_proto::time::{Instant, valid_until, with_drift_margin};
 use ringlock_ring::NodeIndex;
 
 use crate::client::Op;

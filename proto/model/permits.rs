@@ -519,15 +519,15 @@ impl Model for Explored {
         ];
         let coverage = self.crowd.coverage.iter();
         properties.extend(coverage.map(|case| match case {
-            Coverage::Granted => {
-                Property::sometimes("granted", |model: &Self, _| model.has_seen(Coverage::Granted))
-            }
-            Coverage::Refused => {
-                Property::sometimes("refused", |model: &Self, _| model.has_seen(Coverage::Refused))
-            }
-            Coverage::Full => {
-                Property::sometimes("all in use", |model: &Self, _| model.has_seen(Coverage::Full))
-            }
+            Coverage::Granted => Property::sometimes("granted", |model: &Self, _| {
+                model.has_seen(Coverage::Granted)
+            }),
+            Coverage::Refused => Property::sometimes("refused", |model: &Self, _| {
+                model.has_seen(Coverage::Refused)
+            }),
+            Coverage::Full => Property::sometimes("all in use", |model: &Self, _| {
+                model.has_seen(Coverage::Full)
+            }),
             Coverage::GrantedNext => Property::sometimes("granted next", |model: &Self, _| {
                 model.has_seen(Coverage::GrantedNext)
             }),

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringlock_proto::membership::bootstrap::{self, Bootstrap, History, Report, Step};
+use ringlock_proto::membership::paxos::{BallotOutcome, Proposal, Proposer};
 use ringlock_proto::membership::recovery::{VoteOutlook, vote_outlook};
-use ringlock_proto::membership::paxos::{BallotOutcome, Proposer, Proposal};
-use ringlock_proto::membership::transition::{Goal, Action, Transition};
+use ringlock_proto::membership::transition::{Action, Goal, Transition};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{Ballot, NodeStatus};
@@ -115,7 +115,9 @@ impl<'a> Recovery<'a> {
             |nodes: &[LockTable]| -> Vec<NodeStatus> { nodes.iter().map(faults::status).collect() };
         let seen = statuses(&self.nodes);
         let vote_outlook = vote_outlook(&view, |name| Some(&seen[home_of(name)]));
-        if vote_outlook != VoteOutlook::NeedsBootstrap || self.model.scenario.is(Mutant::NoBootstrap) {
+        if vote_outlook != VoteOutlook::NeedsBootstrap
+            || self.model.scenario.is(Mutant::NoBootstrap)
+        {
             return;
         }
         let homes: Vec<usize> = view.members().map(|node| home_of(&node.name)).collect();

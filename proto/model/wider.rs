@@ -2,8 +2,8 @@
 //! demand, by `scripts/model.sh`.
 
 use crate::changes::{
-    ABORT, CARRY, HANDOVER, NEW_OWNER_WIPED, OWNER_WIPED_LONGER, PAXOS, REPLACE, REPLICA_WIPED, RIVALS,
-    WHOLE,
+    ABORT, CARRY, HANDOVER, NEW_OWNER_WIPED, OWNER_WIPED_LONGER, PAXOS, REPLACE, REPLICA_WIPED,
+    RIVALS, WHOLE,
 };
 use crate::scenario::Scenario;
 use crate::scenarios::each_holds;

@@ -12,17 +12,17 @@ use ringlock_proto::operation::running::Running;
 use ringlock_proto::quorum::Placement;
 use stateright::{Model, Property};
 
+use crate::bootstrap::Starter;
 use crate::client::{Client, is_confirmed_by_votes};
 use crate::cluster::{Library, given, home, key};
 use crate::coordinator::{Coordinator, Order};
 use crate::cow::Shared;
+use crate::data_age::Memory;
 use crate::faults;
 use crate::fences::Fences;
-use crate::data_age::Memory;
 use crate::network::{Address, Kind, Message};
 use crate::properties::Claim;
 use crate::scenario::{Aim, Change, Loss, Mutant, Scenario, at, span, ttl};
-use crate::bootstrap::Starter;
 use crate::transfer::Transfer;
 
 /// A scenario under the checker.

@@ -166,7 +166,12 @@ impl Driver {
         }
     }
 
-    fn end<V: ViewHandle + Clone>(&mut self, lease: &mut LeaseState<V>, why: Option<Loss>, now: Instant) {
+    fn end<V: ViewHandle + Clone>(
+        &mut self,
+        lease: &mut LeaseState<V>,
+        why: Option<Loss>,
+        now: Instant,
+    ) {
         if let Some(ending) = lease.end(why, now) {
             self.outbox.end = Some(ending);
         }

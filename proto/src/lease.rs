@@ -21,7 +21,8 @@ use std::sync::Arc;
 use serde::{Serialize, Serializer};
 
 pub use self::fence::{
-    COUNTER_BITS, COUNTER_LIMIT, EPOCH_LIMIT, Fence, FenceBlock, FenceError, MAX_BLOCK, EPOCH_RENEWAL_THRESHOLD,
+    COUNTER_BITS, COUNTER_LIMIT, EPOCH_LIMIT, EPOCH_RENEWAL_THRESHOLD, Fence, FenceBlock,
+    FenceError, MAX_BLOCK,
 };
 pub use self::handed_over::{HandedOver, HandedOverError};
 use self::holder_text::HolderText;

@@ -34,12 +34,12 @@
 
 pub mod backoff;
 pub mod confirmation;
+pub mod confusables;
 pub mod driver;
 pub mod escape;
 mod hex;
 pub mod lease;
 pub mod lease_record;
-pub mod confusables;
 pub mod membership;
 pub mod node;
 pub mod operation;

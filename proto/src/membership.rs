@@ -1,5 +1,6 @@
 //! Cluster membership: views, Paxos on the next view, membership changes, and bootstrap.
 
+mod abort;
 pub mod bootstrap;
 pub mod change_order;
 pub mod cluster_name;
@@ -8,19 +9,18 @@ pub mod former_primary;
 pub mod identity;
 pub mod labels;
 pub mod loss_waits;
-pub mod recovery;
 mod observation;
 mod obstacle;
 pub mod paxos;
 pub mod placeholder;
 pub mod quarantine_record;
 pub mod raise;
+pub mod recovery;
 mod requests;
 pub mod seal;
 pub mod seal_gate;
 pub mod settling;
 pub mod shortfall;
-mod abort;
 pub mod topology;
 pub mod topology_diff;
 pub mod transition;

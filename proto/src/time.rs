@@ -155,7 +155,10 @@ mod tests {
         for millis in [13, 100, 3_000, 10_000, 3_600_000] {
             let ttl = Duration::from_millis(millis);
             let lease = valid_until(Instant::default(), ttl).saturating_since(Instant::default());
-            assert!(lease + server_drift(lease) <= with_slew_margin(ttl), "{ttl:?}");
+            assert!(
+                lease + server_drift(lease) <= with_slew_margin(ttl),
+                "{ttl:?}"
+            );
             assert_eq!(without_slew_margin(with_slew_margin(ttl)), ttl);
         }
     }

@@ -312,7 +312,8 @@ impl AcquireCall<'_> {
             true => {
                 // Node timeouts fire on the router's runtime. If that runtime has stopped, a caller
                 // on another one would wait forever without its own timer.
-                let limit = now + MAX_ATTEMPT_ROUNDS * lease.view_nodes.node_timeout(self.limits.ttl);
+                let limit =
+                    now + MAX_ATTEMPT_ROUNDS * lease.view_nodes.node_timeout(self.limits.ttl);
                 let attempt = Box::pin(clock::within(Some(limit), attempt));
                 attempt.await.flatten()
             }
@@ -349,9 +350,9 @@ impl AcquireCall<'_> {
         // The error that preceded the latest attempt.
         let mut before = self.error_while_queued(turn);
         // A single attempt also restarts under a newer view, but not without limit.
-        let restart_by = limits
-            .deadline
-            .unwrap_or_else(|| limits.started + MAX_RESTART_ROUNDS * failed.view_nodes.node_timeout(limits.ttl));
+        let restart_by = limits.deadline.unwrap_or_else(|| {
+            limits.started + MAX_RESTART_ROUNDS * failed.view_nodes.node_timeout(limits.ttl)
+        });
         loop {
             // A closed router has closed its nodes, so further attempts could only fail.
             call.leases.lifecycle().check()?;
@@ -418,9 +419,7 @@ impl AcquireCall<'_> {
         let retry = &self.call.retry;
         let deadline = self.limits.deadline;
         let is_late = deadline.is_some_and(|deadline| clock::now() >= deadline);
-        let is_last = retry
-            .max_attempts()
-            .is_some_and(|max| attempts >= max);
+        let is_last = retry.max_attempts().is_some_and(|max| attempts >= max);
         if !is_late && !is_last {
             return Some(deadline);
         }

@@ -71,7 +71,11 @@ impl FailedAttempt {
             view_nodes: Arc::clone(&lease.view_nodes),
             began: lease.read(LeaseState::began),
             error: Error::Closed,
-            conflict: Conflict::from_refusals(&lease.read(|lease_state| lease_state.base().placement), 0, &[]),
+            conflict: Conflict::from_refusals(
+                &lease.read(|lease_state| lease_state.base().placement),
+                0,
+                &[],
+            ),
             is_outdated: false,
             is_caused_by_timeouts: false,
         }

@@ -152,10 +152,12 @@ impl Conflict {
                 .min(),
             owners: owners(placement, refusals),
             was_split: granted > 0,
-            needs_long_backoff: refusals
+            needs_long_backoff: refusals.iter().any(|(_, refusal)| {
+                is_overload(refusal) || busy.is_empty() && serves_no_view(refusal)
+            }),
+            is_shared: refusals
                 .iter()
-                .any(|(_, refusal)| is_overload(refusal) || busy.is_empty() && serves_no_view(refusal)),
-            is_shared: refusals.iter().any(|(_, refusal)| is_blocked_by_readers(refusal)),
+                .any(|(_, refusal)| is_blocked_by_readers(refusal)),
         }
     }
 
@@ -427,7 +429,11 @@ impl RetryPacer {
             conflict.recall(view_nodes, keys);
             // W9: do not reread. A key that is reserved by a writer's intent still exists, although
             // that writer can acquire it.
-            let looks = if conflict.is_shared { 0 } else { self.required_free_reads() };
+            let looks = if conflict.is_shared {
+                0
+            } else {
+                self.required_free_reads()
+            };
             let freed = async {
                 tokio::select! {
                     biased;
@@ -510,7 +516,11 @@ impl RetryPacer {
         // collide again. A client that reads from another server than it writes to always finds the
         // key free, and would spin.
         let is_in_vain = conflict.was_split || self.next_event == Some(WatchEvent::Free);
-        self.futile_attempts = if is_in_vain { self.futile_attempts + 1 } else { 0 };
+        self.futile_attempts = if is_in_vain {
+            self.futile_attempts + 1
+        } else {
+            0
+        };
         let not_before = match self.futile_attempts {
             0 => began,
             in_vain => began + Backoff::SPLIT.wait(in_vain, rand::random()),
@@ -677,7 +687,10 @@ mod tests {
     fn the_first_entry_to_expire_counts() {
         let placement = Placement::stable(FenceCounterId::SINGLE, &[1, 2, 3].map(NodeIndex::new));
         let conflict = Conflict::from_refusals(&placement, 0, &[busy(3), busy(2), down(1)]);
-        assert_eq!(conflict.free_in, Some(with_slew_margin(Duration::from_millis(7))));
+        assert_eq!(
+            conflict.free_in,
+            Some(with_slew_margin(Duration::from_millis(7)))
+        );
     }
 
     #[test]

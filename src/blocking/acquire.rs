@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use crate::acquire::settings::settings;
 use crate::blocking::guard::{Guard, GuardSet};
-use crate::blocking::runtime::BackgroundRuntime;
 use crate::blocking::permits::AcquirePermit;
+use crate::blocking::runtime::BackgroundRuntime;
 use crate::error::Error;
 use crate::lease::scoped::{Fallible, WithError, flatten, flatten_fallible};
 use crate::proto::lease::IntoKey;

@@ -117,7 +117,10 @@ impl Guard {
     /// Releases the lease. Returns its key and the reason if the lease was already lost.
     pub(super) fn release_and_check(self) -> Option<(Key, Loss)> {
         let key = self.key().clone();
-        let ended = self.0.end(crate::Guard::release_with_loss).and_then(|ended| ended);
+        let ended = self
+            .0
+            .end(crate::Guard::release_with_loss)
+            .and_then(|ended| ended);
         let loss = ended.map_or(Some(Loss::Forked), |(_, loss)| loss);
         loss.map(|loss| (key, loss))
     }

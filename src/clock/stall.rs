@@ -31,7 +31,10 @@ impl MaxDelays {
     }
 
     fn recent(&self, now: Instant) -> Duration {
-        let recent = self.0.iter().filter(|(at, _)| second(now) < at + WINDOW_SECS);
+        let recent = self
+            .0
+            .iter()
+            .filter(|(at, _)| second(now) < at + WINDOW_SECS);
         recent.map(|&(_, delay)| delay).max().unwrap_or_default()
     }
 }

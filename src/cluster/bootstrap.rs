@@ -193,7 +193,10 @@ async fn observe(bootstrap: &mut Bootstrap, servers: &[NodeHandle]) -> Result<()
         let ages = servers.iter().zip(incarnations);
         let ages = ages.map(async |(server, incarnation)| {
             let age = server.node.remembers(incarnation?);
-            StallAwareTimeout::new(LOOKUP_TIMEOUT).limit(age).await.flatten()
+            StallAwareTimeout::new(LOOKUP_TIMEOUT)
+                .limit(age)
+                .await
+                .flatten()
         });
         let answers = answers.into_iter().zip(join_all(ages).await);
         for (index, (answer, data_age)) in answers.enumerate() {

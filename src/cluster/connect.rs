@@ -18,8 +18,8 @@ use crate::config::{ConfigError, Init};
 use crate::error::{Cause, Error, NodeCause};
 use crate::proto::membership::bootstrap::Goal;
 use crate::proto::membership::identity::{keeps_address, vouches_for};
-use crate::proto::membership::recovery::{RestartObstacle, VoteOutlook, vote_outlook};
 use crate::proto::membership::quarantine_record::QuarantineRecord;
+use crate::proto::membership::recovery::{RestartObstacle, VoteOutlook, vote_outlook};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{NodeErrorKind, NodeStatus};
 use crate::proto::time::Instant;
@@ -264,7 +264,10 @@ async fn join(
             handle.node.set_on_data_loss(known.on_data_loss());
         }
         let members;
-        let snapshot = match first_round.take().filter(|seeds| seeds.covers_exactly(&handles)) {
+        let snapshot = match first_round
+            .take()
+            .filter(|seeds| seeds.covers_exactly(&handles))
+        {
             Some(seeds) => seeds,
             None => {
                 members = ClusterSnapshot::poll_for_successor(&handles, &known).await;

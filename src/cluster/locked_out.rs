@@ -7,7 +7,7 @@ use crate::cluster::nodes::ViewNodes;
 use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
 use crate::error::Error;
-use crate::proto::membership::transition::{Goal, Action, Transition};
+use crate::proto::membership::transition::{Action, Goal, Transition};
 use crate::proto::membership::view::View;
 use crate::runtime::random;
 use crate::telemetry::events;

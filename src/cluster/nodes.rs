@@ -13,7 +13,7 @@ use crate::cluster::refresh::RefreshSignal;
 use crate::error::{Cause, Error, KeptOut, NodeCause};
 use crate::node::{Node, ReplyTimeout, ReplyTo};
 use crate::proto::confirmation::Confirmations;
-use crate::proto::lease::{Key, EPOCH_RENEWAL_THRESHOLD, Ttl};
+use crate::proto::lease::{EPOCH_RENEWAL_THRESHOLD, Key, Ttl};
 use crate::proto::lease_record::position::ViewHandle;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Reply, Request, ViewId};
@@ -265,7 +265,12 @@ impl ViewNodes {
     /// A busy node has until `limit`, or twice the node timeout if the caller does not want to
     /// wait. Both are capped at half the TTL, because a later grant is of little use.
     #[inline]
-    pub(crate) fn reply_timeout(&self, ttl: Ttl, now: Instant, limit: Option<Instant>) -> ReplyTimeout {
+    pub(crate) fn reply_timeout(
+        &self,
+        ttl: Ttl,
+        now: Instant,
+        limit: Option<Instant>,
+    ) -> ReplyTimeout {
         let silence = self.node_timeout(ttl);
         let latest = limit.unwrap_or_else(|| now + 2 * silence);
         ReplyTimeout::new(silence, latest.min(now + half(ttl)), limit.is_some())

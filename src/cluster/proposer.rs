@@ -13,7 +13,7 @@ use crate::cluster::snapshot::STEP_TIMEOUT;
 use crate::error::Error;
 use crate::node;
 use crate::proto::backoff::Backoff;
-use crate::proto::membership::paxos::{BallotOutcome, Proposer, Proposal};
+use crate::proto::membership::paxos::{BallotOutcome, Proposal, Proposer};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::Ballot;
 use crate::proto::operation::machine::Refusal;

@@ -70,7 +70,6 @@ use crate::cluster::membership::Membership;
 use crate::cluster::nodes::{NodeHandle, Outlook, ViewNodes};
 use crate::cluster::observations;
 use crate::cluster::options::ConnectOptions;
-use crate::cluster::timing::{MIN_POLL_INTERVAL, MAX_BACKOFF_EXPONENT, ProposalTimer, any_reconnects, idle_until, proposal_jitter};
 use crate::cluster::progress::{ConnectProgress, Listener};
 use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
@@ -78,11 +77,17 @@ use crate::cluster::recheck::{Found, ask_other_nodes, before_quarantine, check_m
 use crate::cluster::refresh::RefreshSignal;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::{ClusterSnapshot, STEP_TIMEOUT};
+use crate::cluster::timing::{
+    MAX_BACKOFF_EXPONENT, MIN_POLL_INTERVAL, ProposalTimer, any_reconnects, idle_until,
+    proposal_jitter,
+};
 use crate::config::Init;
 use crate::error::{Cause, Error, KeptOut};
 use crate::proto::membership::loss_waits::waits_after_loss;
-use crate::proto::membership::recovery::{RestartObstacle, BOOTSTRAP_EPOCH_GAP, VoteOutlook, vote_outlook};
-use crate::proto::membership::transition::{Goal, Action, Transition};
+use crate::proto::membership::recovery::{
+    BOOTSTRAP_EPOCH_GAP, RestartObstacle, VoteOutlook, vote_outlook,
+};
+use crate::proto::membership::transition::{Action, Goal, Transition};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::ViewId;
 use crate::proto::operation::machine::Refusal;
@@ -274,7 +279,8 @@ impl Reconciler {
             Ok(Ok(Outcome::NeedsOperator(obstacle))) => {
                 // T6: a bootstrap could create a second cluster that grants the same keys. Remember
                 // the obstacle, so that later checks of this view do not try again.
-                self.bootstrap_obstacle = self.view_nodes().map(|nodes| (nodes.view.id(), obstacle));
+                self.bootstrap_obstacle =
+                    self.view_nodes().map(|nodes| (nodes.view.id(), obstacle));
             }
             Ok(Err(error)) => {
                 events::first_start_failed(&error);
@@ -387,7 +393,10 @@ impl Reconciler {
         let mut next_step = NextStep::default();
         if !waits_after_loss(view) {
             let started = clock::within(Some(clock::now() + STEP_TIMEOUT), self.start.join_next());
-            next_step.made_progress = started.await.flatten().is_some_and(|it| self.on_bootstrap_end(it));
+            next_step.made_progress = started
+                .await
+                .flatten()
+                .is_some_and(|it| self.on_bootstrap_end(it));
             next_step.due = next_step.made_progress.then(clock::now);
         }
         next_step
@@ -417,7 +426,11 @@ impl Reconciler {
 
     /// Returns whether the cluster can recover by a vote. If it cannot vote, records the reason for
     /// callers' errors, and starts a bootstrap if one is needed and allowed.
-    fn assess_recovery(&mut self, view_nodes: &ViewNodes, snapshot: &ClusterSnapshot<'_>) -> VoteOutlook {
+    fn assess_recovery(
+        &mut self,
+        view_nodes: &ViewNodes,
+        snapshot: &ClusterSnapshot<'_>,
+    ) -> VoteOutlook {
         let vote_outlook = vote_outlook(&view_nodes.view, |name| snapshot.status(name));
         let why = match &vote_outlook {
             VoteOutlook::Votes if snapshot.can_vote(&view_nodes.view) => None,
@@ -500,7 +513,9 @@ impl Reconciler {
             Some(Action::Propose(view)) => {
                 // M2: all routers reach this step at about the same time. Without jitter, their
                 // ballots would keep preempting each other.
-                next_step.due = self.proposal_timer.pending_until(now, proposal_jitter(&view_nodes.view, &view));
+                next_step.due = self
+                    .proposal_timer
+                    .pending_until(now, proposal_jitter(&view_nodes.view, &view));
                 if next_step.due.is_none() {
                     return self.propose(view_nodes, *view).await;
                 }
@@ -520,7 +535,10 @@ impl Reconciler {
             other.id().epoch <= known.epoch,
             "V5: a higher view is followed"
         );
-        if let Some(due) = self.proposal_timer.pending_until(clock::now(), proposal_jitter(&other, &other)) {
+        if let Some(due) = self
+            .proposal_timer
+            .pending_until(clock::now(), proposal_jitter(&other, &other))
+        {
             return Ok(NextStep {
                 due: Some(due),
                 ..NextStep::default()

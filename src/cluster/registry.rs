@@ -131,7 +131,8 @@ impl NodeRegistry {
         for node in &config.nodes {
             if let Some(known) = known.get_mut(&node.name).filter(|known| !known.is_given) {
                 known.node.close();
-                (known.node, known.address, known.aliased) = (create_node(config, node)?, None, None);
+                (known.node, known.address, known.aliased) =
+                    (create_node(config, node)?, None, None);
             }
         }
         Ok(())

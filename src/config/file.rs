@@ -27,7 +27,8 @@ impl Config {
     /// [`ConfigError`] with the file, the line and the problem there.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
         let path = path.as_ref();
-        let text = File::open(path).and_then(|file| text_file::read(file, text_file::MAX_FILE_SIZE));
+        let text =
+            File::open(path).and_then(|file| text_file::read(file, text_file::MAX_FILE_SIZE));
         let text = text.map_err(|error| ConfigError::File {
             path: path.into(),
             error: Arc::new(error),

@@ -216,8 +216,10 @@ impl NodeUrl {
             }
         };
         take(&mut self.login, &other.login);
-        if let (ServerLocation::Service { login: own, .. }, ServerLocation::Service { login: other, .. }) =
-            (&mut self.location, &other.location)
+        if let (
+            ServerLocation::Service { login: own, .. },
+            ServerLocation::Service { login: other, .. },
+        ) = (&mut self.location, &other.location)
         {
             take(own, other);
         }
@@ -650,7 +652,8 @@ mod tests {
         let path = proptest::collection::vec(1_u8.., 0..30)
             .prop_map(|name| PathBuf::from(OsString::from_vec([b"/", &*name].concat())));
         prop_oneof![
-            (endpoints(), is_tls.clone()).prop_map(|(at, is_tls)| ServerLocation::Host { at, is_tls }),
+            (endpoints(), is_tls.clone())
+                .prop_map(|(at, is_tls)| ServerLocation::Host { at, is_tls }),
             path.prop_map(ServerLocation::Socket),
             (
                 "[a-zA-Z0-9._-]{1,12}",
@@ -669,7 +672,11 @@ mod tests {
                 proptest::collection::vec(endpoints(), 1..=MAX_LOCATORS),
                 is_tls
             )
-                .prop_map(|(tag, seeds, is_tls)| ServerLocation::Slot { tag, seeds, is_tls }),
+                .prop_map(|(tag, seeds, is_tls)| ServerLocation::Slot {
+                    tag,
+                    seeds,
+                    is_tls
+                }),
         ]
     }
 

@@ -30,11 +30,11 @@ use tokio::sync::Notify;
 
 use crate::clock;
 use crate::error::Loss;
+use crate::lease::fairness::Streak;
 use crate::lease::local_queue::Expires;
 use crate::lease::local_queue::ticket::HeldTurn;
 use crate::lease::scheduler::{Due, Outstanding};
 use crate::lease::state::Lease;
-use crate::lease::fairness::Streak;
 use crate::proto::lease_record::state::{Cleanup, Ending, LeaseState};
 use crate::proto::time::Instant;
 use crate::telemetry::events;
@@ -56,7 +56,8 @@ impl Lease {
         // neither, and finish before the release is sent.
         let is_awaited = why.is_some() && self.context.lifecycle.is_shut();
         let _release = is_awaited.then(|| Outstanding::new(&self.context.scheduler));
-        let (ending, loss) = self.update(|lease_state| (lease_state.end(why, now), lease_state.ended()));
+        let (ending, loss) =
+            self.update(|lease_state| (lease_state.end(why, now), lease_state.ended()));
         let Some(ending) = ending else { return loss };
         self.finish(ending, now);
         loss.filter(|_| loss != why)
@@ -76,7 +77,10 @@ impl Lease {
 
     /// Cleans up an ended lease: records metrics, disposes of the entries and passes the turn on.
     pub(super) fn finish(self: &Arc<Self>, Ending { loss, cleanup }: Ending, now: Instant) {
-        debug_assert!(self.read(LeaseState::ended).is_some(), "R3: the lease is over");
+        debug_assert!(
+            self.read(LeaseState::ended).is_some(),
+            "R3: the lease is over"
+        );
         let counters = &self.context.counters;
         if !matches!(loss, Loss::Released | Loss::HandedOver) {
             counters.lost(loss);

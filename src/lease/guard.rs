@@ -184,7 +184,8 @@ impl Guard {
 
     /// Returns the expiry time without regard to `max_hold`, which may end the lease earlier.
     pub(crate) fn extended_until(&self) -> Instant {
-        self.lease.read(|lease_state| lease_state.record().valid_until())
+        self.lease
+            .read(|lease_state| lease_state.record().valid_until())
     }
 
     /// Returns the time left on the lease, or zero once it has ended for any reason.
@@ -195,7 +196,10 @@ impl Guard {
         let now = clock::now();
         match self.lease.check(now) {
             Some(_) => Duration::ZERO,
-            None => self.lease.read(LeaseState::valid_until).saturating_since(now),
+            None => self
+                .lease
+                .read(LeaseState::valid_until)
+                .saturating_since(now),
         }
     }
 

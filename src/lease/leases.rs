@@ -74,7 +74,9 @@ impl Leases {
             active_calls: ActiveCalls::default(),
             unqueued: Unqueued::default(),
             context: Arc::clone(&context),
-            token_label: Striped::from_fn(|| Arc::new(TokenLabel::new(defaults.label.clone(), None))),
+            token_label: Striped::from_fn(|| {
+                Arc::new(TokenLabel::new(defaults.label.clone(), None))
+            }),
             defaults,
             reserved,
         });

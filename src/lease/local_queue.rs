@@ -47,10 +47,10 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::clock;
 use crate::error::Error;
+use crate::lease::fairness::{RecentStreaks, Streak};
 use crate::lease::local_queue::queue::{Blocker, Callers, Queue};
 use crate::lease::local_queue::ticket::{NONE, Ticket};
 use crate::lease::local_queue::wait::QueueWait;
-use crate::lease::fairness::{RecentStreaks, Streak};
 use crate::proto::lease::Key;
 use crate::proto::time::Instant;
 use crate::runtime::identity_hasher::IdentityHasher;

@@ -113,7 +113,9 @@ impl Operation {
             random: rand::random(),
         };
         let mut core = self.core.lock();
-        if let Some(outcome) = lease.update(|lease_state| core.driver.on(lease_state, &moment, event)) {
+        if let Some(outcome) =
+            lease.update(|lease_state| core.driver.on(lease_state, &moment, event))
+        {
             if let Outcome::Extend(outcome) = &outcome {
                 self.count(outcome);
             }
@@ -209,7 +211,11 @@ impl OperationFuture {
     /// [`Lifecycle::await_tasks`].
     pub(crate) async fn by(self, limit: Instant) -> Option<Outcome> {
         let operation = Arc::clone(&self.operation);
-        operation.lifecycle().await_tasks(self, limit).await.flatten()
+        operation
+            .lifecycle()
+            .await_tasks(self, limit)
+            .await
+            .flatten()
     }
 }
 

@@ -10,7 +10,7 @@ use ringlock_ring::NodeIndex;
 
 use crate::clock;
 use crate::lease::operation::{Operation, OperationFuture};
-use crate::lease::state::{Lease, Phase, AttemptProgress};
+use crate::lease::state::{AttemptProgress, Lease, Phase};
 use crate::node::{ReplyTo, Sink};
 use crate::proto::lease::Token;
 use crate::proto::lease_record::state::LeaseState;
@@ -111,7 +111,8 @@ impl Drop for OwnerFuture {
 /// sending if the key has several nodes, or other nodes must confirm the view (G3).
 fn ask_owner(lease: &Arc<Lease>, limit: Option<Instant>) -> bool {
     let at = &lease.view_nodes;
-    let (placement, t0) = lease.read(|lease_state| (lease_state.base().placement, lease_state.began()));
+    let (placement, t0) =
+        lease.read(|lease_state| (lease_state.base().placement, lease_state.began()));
     let &[owner] = placement.nodes() else {
         return false;
     };
@@ -143,7 +144,12 @@ fn ask_owner(lease: &Arc<Lease>, limit: Option<Instant>) -> bool {
 /// Handles the owner's reply, which may arrive after the caller has given up.
 pub(super) fn answered(lease: &Arc<Lease>, owner: NodeIndex, answer: Answer) {
     let (at, now) = (&lease.view_nodes, clock::now());
-    let (t0, (ttl, fences)) = lease.read(|lease_state| (lease_state.began(), lease.requested_ttl_and_fences(lease_state)));
+    let (t0, (ttl, fences)) = lease.read(|lease_state| {
+        (
+            lease_state.began(),
+            lease.requested_ttl_and_fences(lease_state),
+        )
+    });
     at.on_reply(owner, &answer, t0, Some(now.saturating_since(t0)));
     let confirmed_at = at.confirmations.for_operation(&at.view, t0);
     let is_untouched = created_no_entry(&answer);

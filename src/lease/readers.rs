@@ -7,9 +7,9 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 
 use crate::error::Error;
+use crate::lease::fairness::interest;
 use crate::lease::local_queue::Expires;
 use crate::lease::state::Lease;
-use crate::lease::fairness::interest;
 use crate::node::{Interest, Node};
 use crate::proto::lease::{Key, Ttl};
 use crate::proto::time::{Instant, valid_until as end_of};
@@ -170,7 +170,11 @@ impl SharedKey {
             lease: Arc::downgrade(lease),
             joined: AtomicU32::new(0),
         };
-        let kind = usize::from(lease.read(|lease_state| lease_state.terms().keep_alive).is_some());
+        let kind = usize::from(
+            lease
+                .read(|lease_state| lease_state.terms().keep_alive)
+                .is_some(),
+        );
         let before = std::mem::replace(&mut self.leases.lock()[kind], offer);
         drop(before);
     }

@@ -14,7 +14,7 @@ use crate::lease::scheduler::{Due, Outstanding};
 use crate::lease::state::{Lease, Phase, ReleaseProgress};
 use crate::node::{ReplyTo, Sink};
 use crate::proto::node::message::{Answer, Request};
-use crate::proto::operation::release::{ReleaseStep, ReleaseRetry, ReleaseOutcome, ReleaseVotes};
+use crate::proto::operation::release::{ReleaseOutcome, ReleaseRetry, ReleaseStep, ReleaseVotes};
 use crate::proto::quorum::Placement;
 use crate::proto::time::{Instant, with_slew_margin};
 use crate::runtime::task::keep_waker;
@@ -39,7 +39,8 @@ impl Lease {
         });
         let record = state.lease_state.record();
         let placement = record.base().placement;
-        let elsewhere = record.other_nodes_with_entries(now, |at, node| Arc::as_ptr(&at.handle(node).node).addr());
+        let elsewhere = record
+            .other_nodes_with_entries(now, |at, node| Arc::as_ptr(&at.handle(node).node).addr());
         drop(state);
         let deadline = last.deadline(self.ttl, now, None);
         let reply_timeout = last.reply_timeout(self.ttl, now, Some(now + self.ttl.get()));

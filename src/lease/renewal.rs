@@ -138,8 +138,8 @@ type Renewed = (Arc<Lease>, Instant);
 impl Renewals {
     pub(crate) fn new(lease: &Arc<Lease>) -> Self {
         let origin = &lease.context.lifecycle.origin;
-        let next =
-            (!origin.is_forked_child()).then(|| next_after(lease, lease.read(LeaseState::valid_until)));
+        let next = (!origin.is_forked_child())
+            .then(|| next_after(lease, lease.read(LeaseState::valid_until)));
         Self { next }
     }
 

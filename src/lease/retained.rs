@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::lease::local_queue::QueueId;
-use crate::lease::retained::reuse_history::{ReuseHistory, MIN_HOLDERS_PER_RECALL};
 use crate::lease::fairness::Streak;
+use crate::lease::local_queue::QueueId;
+use crate::lease::retained::reuse_history::{MIN_HOLDERS_PER_RECALL, ReuseHistory};
 use crate::proto::lease::{COUNTER_LIMIT, Fence, RecallId, Ttl};
 use crate::proto::membership::view::View;
 use crate::proto::time::{Instant, drift, valid_until};
@@ -65,7 +65,10 @@ impl Retention {
     ) -> Option<Arc<Retained>> {
         let retain = retain.min(view.max_ttl().saturating_sub(ttl.get()));
         let is_exhausted = self.exhausted_epoch.load(Ordering::Relaxed) == view.id().epoch;
-        if retain < MIN_RETENTION || is_exhausted || !self.history.is_next_retained(queue_id.short()) {
+        if retain < MIN_RETENTION
+            || is_exhausted
+            || !self.history.is_next_retained(queue_id.short())
+        {
             return None;
         }
         if self.open.fetch_add(1, Ordering::Relaxed) >= MAX_RETAINED {
@@ -171,7 +174,11 @@ impl Retained {
     /// retained.
     pub(crate) fn streak_after_reuse(&self) -> Option<Streak> {
         let is_recalled = self.is_recalled();
-        let min = if is_recalled { MIN_HOLDERS_PER_RECALL } else { 2 };
+        let min = if is_recalled {
+            MIN_HOLDERS_PER_RECALL
+        } else {
+            2
+        };
         let is_due = self.holders.load(Ordering::Relaxed) >= min;
         let rtt = Duration::from_micros(self.rtt.load(Ordering::Relaxed).into());
         is_due.then(|| Streak::retained(rtt, self.pauses.load(Ordering::Relaxed), is_recalled))

@@ -97,7 +97,9 @@ pub(crate) fn flatten<T, E: From<Error>>(
 pub(crate) type Fallible<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 /// Returns the value of fallible work, and converts every failure into an [`Error`].
-pub(crate) fn flatten_fallible<T>(outcome: Result<Fallible<T>, WithError<Fallible<T>>>) -> Result<T, Error> {
+pub(crate) fn flatten_fallible<T>(
+    outcome: Result<Fallible<T>, WithError<Fallible<T>>>,
+) -> Result<T, Error> {
     let (output, lost) = match outcome {
         Ok(output) => (output, None),
         Err(WithError::Lost {

@@ -31,7 +31,11 @@ impl Sharing {
 
     /// Creates the state of an idle lease that a local reader or writer takes over.
     pub(crate) fn taken_over(is_reader: bool) -> Self {
-        Self(AtomicU32::new(if is_reader { LOCAL_READERS | 1 } else { 0 }))
+        Self(AtomicU32::new(if is_reader {
+            LOCAL_READERS | 1
+        } else {
+            0
+        }))
     }
 
     /// Downgrades an exclusive lease to a shared one (W5).

@@ -92,7 +92,9 @@ impl State {
         counters: &Counters,
         change: impl FnOnce(&mut LeaseState<Arc<ViewNodes>>) -> T,
     ) -> T {
-        let standing = |lease_state: &LeaseState<_>| (lease_state.is_held(), lease_state.record().valid_until());
+        let standing = |lease_state: &LeaseState<_>| {
+            (lease_state.is_held(), lease_state.record().valid_until())
+        };
         let before = standing(&self.lease_state);
         let changed = change(&mut self.lease_state);
         let after = standing(&self.lease_state);
@@ -175,7 +177,10 @@ impl Lease {
 
     /// Returns the entry TTL and the number of fencing tokens to request. A retained lease needs
     /// more of both for its later callers (I1).
-    pub(super) fn requested_ttl_and_fences(&self, lease_state: &LeaseState<Arc<ViewNodes>>) -> (Ttl, u16) {
+    pub(super) fn requested_ttl_and_fences(
+        &self,
+        lease_state: &LeaseState<Arc<ViewNodes>>,
+    ) -> (Ttl, u16) {
         match &self.retained {
             Some(retained) => (retained.ttl, FENCE_BLOCK_SIZE),
             None => (lease_state.entry_ttl(), 1),

@@ -138,10 +138,7 @@ impl RedisNode {
     async fn follow_failovers(&self) {
         while self.address.is_located() {
             clock::sleep_until(clock::now() + FAILOVER_POLL_INTERVAL).await;
-            let (asked_at, attempt) = (
-                clock::now(),
-                Attempt::until(clock::now() + QUERY_TIMEOUT),
-            );
+            let (asked_at, attempt) = (clock::now(), Attempt::until(clock::now() + QUERY_TIMEOUT));
             let found = attempt.limit(self.address.locate(&attempt)).await;
             let server = self.pipeline.server();
             if matches!(found, Some(Ok(Some(primary))) if primary.endpoint() != server) {

@@ -13,7 +13,7 @@ use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
 use crate::cluster::snapshot::{ClusterSnapshot, send_all};
 use crate::error::NodeCause;
-use crate::proto::membership::transition::{Goal, Action, Obstacle, Transition, WaitReason};
+use crate::proto::membership::transition::{Action, Goal, Obstacle, Transition, WaitReason};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{Reply, ViewId};
 use crate::proto::operation::machine::Refusal;
@@ -127,7 +127,9 @@ impl<'a> Executor<'a> {
                     until.saturating_since(clock::now()).min(POLL_INTERVAL)
                 }
                 Some(Action::Propose(proposal)) => self.propose(&proposal, &handles).await?,
-                Some(Action::Blocked(nodes)) => self.retry_delay(RebalanceError::Blocked { nodes })?,
+                Some(Action::Blocked(nodes)) => {
+                    self.retry_delay(RebalanceError::Blocked { nodes })?
+                }
                 Some(Action::Done) => match self.missing() {
                     nodes if nodes.is_empty() => return Ok(self.report().await),
                     nodes => self.retry_delay(RebalanceError::Blocked { nodes })?,
@@ -186,8 +188,11 @@ impl<'a> Executor<'a> {
         let membership = &self.rebalancer.leases.membership;
         self.former
             .retain(|(handle, _)| view.index_of(&handle.name).is_none());
-        self.former
-            .extend(driver::removed_members(self.transition.view(), before, &view));
+        self.former.extend(driver::removed_members(
+            self.transition.view(),
+            before,
+            &view,
+        ));
         self.former.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
         let handles = membership.registry().members(&view)?;
         driver::broadcast_view(&view, &handles, &self.former);
@@ -231,7 +236,13 @@ impl<'a> Executor<'a> {
     fn retry_delay(&mut self, error: RebalanceError) -> Result<Duration, RebalanceError> {
         let now = clock::now();
         let since = *self.blocked_since.get_or_insert(now);
-        if now >= since + self.rebalancer.blocked_timeout.unwrap_or(DEFAULT_BLOCKED_TIMEOUT) {
+        if now
+            >= since
+                + self
+                    .rebalancer
+                    .blocked_timeout
+                    .unwrap_or(DEFAULT_BLOCKED_TIMEOUT)
+        {
             return Err(error);
         }
         let is_behind = |(_, obstacle): &(String, Obstacle)| {
@@ -239,7 +250,11 @@ impl<'a> Executor<'a> {
         };
         let is_soon =
             matches!(&error, RebalanceError::Blocked { nodes } if nodes.iter().all(is_behind));
-        Ok(if is_soon { FAST_POLL_INTERVAL } else { POLL_INTERVAL })
+        Ok(if is_soon {
+            FAST_POLL_INTERVAL
+        } else {
+            POLL_INTERVAL
+        })
     }
 
     /// Sends the final view to the removed nodes, and reports which of them acknowledged it.

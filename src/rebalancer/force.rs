@@ -300,7 +300,10 @@ fn sets_default_replicas(change: &Change) -> bool {
 }
 
 /// Fails unless every remaining node in `left` has responded.
-fn check_all_replied(left: &[NodeHandle], snapshot: &ClusterSnapshot<'_>) -> Result<(), RebalanceError> {
+fn check_all_replied(
+    left: &[NodeHandle],
+    snapshot: &ClusterSnapshot<'_>,
+) -> Result<(), RebalanceError> {
     let nodes: Vec<_> = left
         .iter()
         .filter(|handle| snapshot.status(&handle.name).is_none())

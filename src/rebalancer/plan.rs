@@ -133,8 +133,9 @@ impl Plan {
     pub fn from_json(text: &str) -> Result<Self, RebalanceError> {
         let text = text.trim_start_matches('\u{feff}');
         let unreadable = |detail: String| RebalanceError::Unreadable { detail };
-        let quoted =
-            |error: serde_json::Error| unreadable(for_display(error.to_string().as_bytes(), MAX_DETAIL));
+        let quoted = |error: serde_json::Error| {
+            unreadable(for_display(error.to_string().as_bytes(), MAX_DETAIL))
+        };
         if !text.trim_start().starts_with('{') {
             let remedy = "it is not JSON: save a plan with `--out`, or print it with `--json`";
             return Err(unreadable(remedy.into()));

@@ -47,7 +47,12 @@ impl Rebalancer {
         let from = view_nodes.view.id();
         while let Some(raised) = raised_view(&view_nodes, above, limit)? {
             if let Err(error) = self.decide_raise(&view_nodes, &raised).await? {
-                if clock::now() >= started_at + self.blocked_timeout.unwrap_or(super::DEFAULT_BLOCKED_TIMEOUT) {
+                if clock::now()
+                    >= started_at
+                        + self
+                            .blocked_timeout
+                            .unwrap_or(super::DEFAULT_BLOCKED_TIMEOUT)
+                {
                     return Err(error);
                 }
                 clock::sleep_until(clock::now() + RETRY_DELAY).await;

@@ -379,7 +379,8 @@ impl SealWait {
         Self {
             began,
             deadline: timeout.map(|timeout| began + timeout),
-            blocked_timeout: blocked_timeout.or(timeout.is_none().then_some(super::DEFAULT_BLOCKED_TIMEOUT)),
+            blocked_timeout: blocked_timeout
+                .or(timeout.is_none().then_some(super::DEFAULT_BLOCKED_TIMEOUT)),
             stuck_since: None,
             view: None,
         }
@@ -411,9 +412,11 @@ impl SealWait {
                 .any(|(_, why)| matches!(why, SealBlocker::Silent | SealBlocker::Refuses));
         self.stuck_since = is_stuck.then(|| self.stuck_since.unwrap_or(now));
         match self.stuck_since.zip(self.blocked_timeout) {
-            Some((since, blocked_timeout)) if now >= since + blocked_timeout => Err(RebalanceError::Blocked {
-                nodes: obstacles(&nodes),
-            }),
+            Some((since, blocked_timeout)) if now >= since + blocked_timeout => {
+                Err(RebalanceError::Blocked {
+                    nodes: obstacles(&nodes),
+                })
+            }
             _ => Ok(()),
         }
     }

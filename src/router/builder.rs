@@ -246,7 +246,9 @@ async fn establish(
     closing.disarm();
     let scheduler = Arc::clone(&context.scheduler);
     let counters = Arc::clone(&context.counters);
-    let membership = Membership::new(nodes, registry, counters, move || scheduler.on_view_change());
+    let membership = Membership::new(nodes, registry, counters, move || {
+        scheduler.on_view_change()
+    });
     let defaults = Defaults {
         ttl: Ttl::new(config.router.ttl, config.router.max_ttl).map_err(ConfigError::Ttl)?,
         wait: config.router.wait,

@@ -92,7 +92,11 @@ impl Lifecycle {
 
     /// Awaits `work`, which depends on the router's tasks. On a different runtime, gives up at
     /// `limit` and returns `None`.
-    pub(crate) async fn await_tasks<F: Future>(&self, work: F, limit: Instant) -> Option<F::Output> {
+    pub(crate) async fn await_tasks<F: Future>(
+        &self,
+        work: F,
+        limit: Instant,
+    ) -> Option<F::Output> {
         if self.is_on_other_runtime() {
             // Boxed to keep the future small, because most callers need no timer.
             Box::pin(clock::within(Some(limit), work)).await

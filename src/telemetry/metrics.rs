@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use crate::error::Error;
 use crate::proto::node::message::{Answer, NodeState, NodeStatus, Request, ViewId};
-use crate::telemetry::handles::{METRICS_ENABLED, CounterHandle, GaugeHandle, HistogramHandle, describe};
+use crate::telemetry::handles::{
+    CounterHandle, GaugeHandle, HistogramHandle, METRICS_ENABLED, describe,
+};
 use crate::telemetry::metric_names::{self, Metric};
 
 /// Registers one handle for each value of the last label of `metric`. `node` is the value of the
@@ -127,7 +129,11 @@ impl NodeMeter {
     }
 
     fn parts(&self) -> Option<&NodeParts> {
-        if METRICS_ENABLED { self.parts.as_deref() } else { None }
+        if METRICS_ENABLED {
+            self.parts.as_deref()
+        } else {
+            None
+        }
     }
 
     /// Counts a lock request that is submitted to the node.

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::error::{Error, Loss};
 use crate::clock::stall;
+use crate::error::{Error, Loss};
 use crate::runtime::stripes::Striped;
-use crate::telemetry::handles::{METRICS_ENABLED, CounterHandle, GaugeHandle};
+use crate::telemetry::handles::{CounterHandle, GaugeHandle, METRICS_ENABLED};
 use crate::telemetry::hot_keys::HotKeys;
 use crate::telemetry::metric_names;
 use crate::telemetry::metric_names::Metric;

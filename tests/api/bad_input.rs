@@ -430,7 +430,11 @@ async fn a_server_that_quotes_the_password() {
         .replace("redis://", &format!("redis://:{SECRET}@"));
     let node = RedisNode::new(&url, RedisOptions::default()).unwrap();
     assert!(!format!("{node:?} {}", node.address()).contains(SECRET));
-    reported(&ask(&node, Request::Status, CONNECT_TIMEOUT).await.unwrap_err());
+    reported(
+        &ask(&node, Request::Status, CONNECT_TIMEOUT)
+            .await
+            .unwrap_err(),
+    );
 }
 
 /// The error of the first request that the user may not make: an acquire by script,
@@ -712,7 +716,9 @@ async fn servers_that_are_not_redis() {
     for (answers, kind) in cases {
         let fake = FakeServer::answering(answers.clone()).await;
         let node = RedisNode::new(&fake.url(), RedisOptions::default()).unwrap();
-        let error = ask(&node, Request::Status, CONNECT_TIMEOUT).await.unwrap_err();
+        let error = ask(&node, Request::Status, CONNECT_TIMEOUT)
+            .await
+            .unwrap_err();
         assert_alive(&error);
         assert_eq!(error.kind(), kind, "{error}");
         assert_reported!(

@@ -69,7 +69,12 @@ fn permits_are_taken_by_blocking_calls() {
         let router = Router::build(cluster.builder().replicas(3).permits(KEY, 2)).unwrap();
         let permits = router.permits(KEY);
         assert_eq!(permits.limit().unwrap(), 2);
-        let both = permits.acquire().weight(2).ttl(TEST_TIMEOUT).lock().unwrap();
+        let both = permits
+            .acquire()
+            .weight(2)
+            .ttl(TEST_TIMEOUT)
+            .lock()
+            .unwrap();
         let (slots, end) = (both.slots().map(|(slot, _)| slot), both.valid_until());
         assert!(slots.eq([0, 1]), "{arm:?}");
         both.extend().unwrap();

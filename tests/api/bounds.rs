@@ -192,7 +192,12 @@ async fn no_wait_is_a_single_try() {
         for replicas in [1, 3] {
             let cluster = Cluster::start(arm, 3);
             // Longer than any step may take.
-            let connect = || cluster.builder().replicas(replicas).node_timeout(TEST_TIMEOUT);
+            let connect = || {
+                cluster
+                    .builder()
+                    .replicas(replicas)
+                    .node_timeout(TEST_TIMEOUT)
+            };
             let router = connect().connect().await.unwrap();
             let other = connect().connect().await.unwrap();
             let times = |wait| (0..amount(15, 50)).map(move |number| (wait, number));

@@ -14,7 +14,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use ringlock::{Acquire, Init, MemoryNode, Released, Router, RouterBuilder};
 use ringlock_test_support::{
-    Arm, BRIEF_TTL, Cluster, KEY, TEST_TIMEOUT, RedisServer, TestNode, amount, eventually, name,
+    Arm, BRIEF_TTL, Cluster, KEY, RedisServer, TEST_TIMEOUT, TestNode, amount, eventually, name,
 };
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
@@ -311,7 +311,9 @@ impl Bench {
         }
         assert_eq!(self.locked(), [""; 0], "{of:?} left it locked");
         let again = self.router.acquire(KEY).attempts(1).into_future();
-        let guard = timeout(TEST_TIMEOUT, again).await.expect("no queue is stuck");
+        let guard = timeout(TEST_TIMEOUT, again)
+            .await
+            .expect("no queue is stuck");
         let guard = guard.unwrap_or_else(|error| panic!("after {of:?}: {error}"));
         assert_eq!(guard.release().await.unwrap(), Released::InTime, "{of:?}");
         assert!(self.router.drained().await);

@@ -20,7 +20,9 @@ async fn one_leader_follows_the_other_under_a_higher_number() {
             let [first, second] = routers.each_ref().map(|router| router.election(NAME));
             let mut leaders = second.observe();
             let mut leader = async || {
-                let next = timeout(TEST_TIMEOUT, leaders.next()).await.expect("a leader");
+                let next = timeout(TEST_TIMEOUT, leaders.next())
+                    .await
+                    .expect("a leader");
                 let held = next.expect("it goes on").unwrap();
                 held.and_then(|held| held.holder.note().map(ToOwned::to_owned))
             };

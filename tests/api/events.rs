@@ -11,7 +11,7 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_core::span::Current;
 
-use ringlock_test_support::{BRIEF_TTL, TEST_TIMEOUT, RedisServer, ms, name};
+use ringlock_test_support::{BRIEF_TTL, RedisServer, TEST_TIMEOUT, ms, name};
 
 /// An event, or a span with its fields at its close.
 #[derive(Clone, Debug)]

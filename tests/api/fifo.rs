@@ -7,7 +7,7 @@ use redis::Commands;
 use ringlock::{Fence, Guard, Init, Router};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{
-    ARMS, Arm, Cluster, KEY, TEST_TIMEOUT, RedisServer, TestNode, eventually, least_user, ms,
+    ARMS, Arm, Cluster, KEY, RedisServer, TEST_TIMEOUT, TestNode, eventually, least_user, ms,
     queue_rights,
 };
 use tokio::task::{JoinHandle, JoinSet};

@@ -10,7 +10,10 @@ async fn a_guard_counts_the_attempts_that_it_took() {
         let (router, other) = (cluster.router(1).await, cluster.router(1).await);
         let held = other.acquire(KEY).await.unwrap();
         assert_eq!(held.attempts(), 1);
-        let polling = router.acquire(KEY).wait(4 * TEST_TIMEOUT).retry_delay(ms(5));
+        let polling = router
+            .acquire(KEY)
+            .wait(4 * TEST_TIMEOUT)
+            .retry_delay(ms(5));
         let polling = tokio::spawn(polling.into_future());
         let many = || router.stats().attempts >= 3;
         eventually(TEST_TIMEOUT, "it has tried three times", many).await;
@@ -31,7 +34,10 @@ async fn extends_are_reported_with_the_new_deadline() {
         let before = guard.deadline();
         let mut renewals = guard.renewals();
         guard.extend().await.unwrap();
-        let first = timeout(TEST_TIMEOUT, renewals.next()).await.unwrap().unwrap();
+        let first = timeout(TEST_TIMEOUT, renewals.next())
+            .await
+            .unwrap()
+            .unwrap();
         assert!(first > before, "{arm:?}");
         let (next, extended) = tokio::join!(renewals.next(), guard.extend());
         extended.unwrap();
@@ -41,7 +47,12 @@ async fn extends_are_reported_with_the_new_deadline() {
         let kept = router.acquire(KEY).keep_alive_every(ms(20)).await.unwrap();
         let mut renewals = kept.renewals();
         for _ in 0..3 {
-            assert!(timeout(TEST_TIMEOUT, renewals.next()).await.unwrap().is_some());
+            assert!(
+                timeout(TEST_TIMEOUT, renewals.next())
+                    .await
+                    .unwrap()
+                    .is_some()
+            );
         }
     }
 }

@@ -89,7 +89,9 @@ async fn an_idle_lease_is_reported_as_one() {
 }
 
 async fn next(holders: &mut Holders) -> Option<String> {
-    let next = timeout(TEST_TIMEOUT, holders.next()).await.expect("a change");
+    let next = timeout(TEST_TIMEOUT, holders.next())
+        .await
+        .expect("a change");
     let held = next.expect("it goes on").unwrap();
     held.map(|held| held.holder.to_string())
 }
@@ -122,7 +124,10 @@ async fn a_watch_outlasts_an_outage_and_ends_with_its_router() {
     let mut holders = router.watch(KEY);
     assert_eq!(next(&mut holders).await, None);
     cluster.nodes[0].stop();
-    let outage = timeout(TEST_TIMEOUT, holders.next()).await.unwrap().unwrap();
+    let outage = timeout(TEST_TIMEOUT, holders.next())
+        .await
+        .unwrap()
+        .unwrap();
     assert!(matches!(outage, Err(Error::NoQuorum { .. })), "{outage:?}");
     let silent = timeout(ms(100), holders.next()).await;
     assert!(silent.is_err(), "an outage is reported once");

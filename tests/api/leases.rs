@@ -9,7 +9,7 @@ use ringlock::proto::node::message::Request;
 use ringlock::{Error, Guard, Init, Instant, Key, Loss, MemoryNode, Released, Router, WithError};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{
-    ARMS, Arm, BRIEF_TTL, Cluster, KEY, MARGIN, TEST_TIMEOUT, RedisServer, TestNode, eventually,
+    ARMS, Arm, BRIEF_TTL, Cluster, KEY, MARGIN, RedisServer, TEST_TIMEOUT, TestNode, eventually,
     is_waiting, ms, name,
 };
 use rustix::time::{ClockId, clock_gettime};

@@ -10,7 +10,7 @@ use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use ringlock::{Error, Fence, GuardSet, Key, KeyError, Loss, Released, Router, WithError};
 use ringlock_test_support::{
-    ARMS, Arm, BRIEF_TTL, Cluster, TEST_TIMEOUT, RENEWED_TTL, TestNode, amount, ms, seed,
+    ARMS, Arm, BRIEF_TTL, Cluster, RENEWED_TTL, TEST_TIMEOUT, TestNode, amount, ms, seed,
 };
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -458,8 +458,10 @@ async fn a_lease_lost_on_the_way_is_taken_again() {
         }
     });
     let thief = other.acquire("b").ttl(2 * TTL).await.unwrap();
-    ringlock_test_support::eventually(TEST_TIMEOUT, "the loss is seen", || router.stats().lost == 1)
-        .await;
+    ringlock_test_support::eventually(TEST_TIMEOUT, "the loss is seen", || {
+        router.stats().lost == 1
+    })
+    .await;
     drop(theirs);
     assert!(!acquiring.is_finished());
     thief.release().await.unwrap();
@@ -569,7 +571,10 @@ async fn a_lost_lease_loses_the_set() {
             matches!(&error, Error::Lost { key, .. } if key.as_bytes() == b"b"),
             "{error}"
         );
-        let (key, loss) = timeout(TEST_TIMEOUT, lost).await.expect("the signal").unwrap();
+        let (key, loss) = timeout(TEST_TIMEOUT, lost)
+            .await
+            .expect("the signal")
+            .unwrap();
         assert_eq!((key.as_bytes(), loss), (&b"b"[..], Loss::TakenOver));
         assert_eq!(guards.loss(), Some((&key, Loss::TakenOver)));
         assert_eq!(guards.remaining(), Duration::ZERO);
@@ -605,7 +610,10 @@ async fn a_set_with_a_short_max_hold_is_not_extended_while_it_gathers() {
         let (router, other) = (cluster.router(1).await, cluster.router(1).await);
         let held = other.acquire("b").await.unwrap();
         let acquire = router.acquire_all(["a", "b"]).ttl(Duration::from_secs(20));
-        let acquire = acquire.keep_alive().max_hold(TEST_TIMEOUT).wait(TEST_TIMEOUT);
+        let acquire = acquire
+            .keep_alive()
+            .max_hold(TEST_TIMEOUT)
+            .wait(TEST_TIMEOUT);
         let release = async {
             tokio::time::sleep(ms(200)).await;
             held.release().await.unwrap()
@@ -632,11 +640,7 @@ async fn keep_alive_holds_the_set_past_its_ttl() {
             .keep_alive()
             .await
             .unwrap();
-        let measure = router
-            .acquire(&once[0])
-            .ttl(TTL + BRIEF_TTL)
-            .await
-            .unwrap();
+        let measure = router.acquire(&once[0]).ttl(TTL + BRIEF_TTL).await.unwrap();
         measure.lost().await;
         assert_eq!(guards.loss(), None, "{arm:?}");
         assert_eq!(guards.release().await.unwrap(), Released::InTime);

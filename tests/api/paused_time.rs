@@ -94,7 +94,10 @@ async fn a_wait_ends_in_time() {
     let begun = Instant::now();
     let error = other.acquire(KEY).wait(2 * SECOND).await.unwrap_err();
     let took = begun.elapsed();
-    assert!(took >= 2 * SECOND && took <= 2 * SECOND + TIMER_MARGIN, "{took:?}");
+    assert!(
+        took >= 2 * SECOND && took <= 2 * SECOND + TIMER_MARGIN,
+        "{took:?}"
+    );
     let Error::TimedOut { waited, last, .. } = error else {
         panic!("{error:?}");
     };
@@ -235,7 +238,10 @@ async fn nodes_have_a_twentieth_of_the_ttl_to_answer() {
         let silent = router.try_acquire(KEY).ttl(ms(ttl)).await.unwrap_err();
         let took = begun.elapsed();
         assert!(!silent.is_contention(), "{silent}");
-        assert!(took >= limit && took <= limit + TIMER_MARGIN, "{ttl}: {took:?}");
+        assert!(
+            took >= limit && took <= limit + TIMER_MARGIN,
+            "{ttl}: {took:?}"
+        );
     }
 }
 
@@ -440,7 +446,10 @@ async fn a_key_that_another_process_keeps_takes_two_round_trips_more() {
         drop(other.acquire(key).await.unwrap());
         took.push(begun.elapsed());
     }
-    assert!(took[1] <= took[0] + 2 * ROUND_TRIP + TIMER_MARGIN, "{took:?}");
+    assert!(
+        took[1] <= took[0] + 2 * ROUND_TRIP + TIMER_MARGIN,
+        "{took:?}"
+    );
 }
 
 /// Nobody takes back what it left with the readers.

@@ -38,7 +38,10 @@ async fn a_key_stays_locked_for_its_minimum_hold_time() {
                 let next = timeout(TEST_TIMEOUT, other.acquire(KEY).into_future()).await;
                 assert!(next.unwrap().unwrap().fence() > fence);
                 let took = now().saturating_since(started);
-                assert!(took + ROUNDING_MARGIN >= least, "{arm:?} n={replicas}: {took:?}");
+                assert!(
+                    took + ROUNDING_MARGIN >= least,
+                    "{arm:?} n={replicas}: {took:?}"
+                );
             }
             // After it, a release frees the key at once.
             let guard = router.acquire(KEY).at_least(ms(20)).await.unwrap();
@@ -73,7 +76,10 @@ async fn nobody_gets_the_key_for_a_while_after_a_lapse() {
             assert_eq!(guard.release().await.unwrap(), Released::TooLate);
             drop(other.acquire(KEY).await.unwrap());
             let took = now().saturating_since(end);
-            assert!(took + ROUNDING_MARGIN >= grace, "{arm:?} n={replicas}: {took:?}");
+            assert!(
+                took + ROUNDING_MARGIN >= grace,
+                "{arm:?} n={replicas}: {took:?}"
+            );
 
             let released = router.acquire(KEY).grace(LONG / 2);
             released.await.unwrap().release().await.unwrap();
@@ -87,7 +93,12 @@ async fn an_extend_proves_the_ttl_and_not_the_grace() {
     for arm in ARMS {
         let cluster = Cluster::start(arm, 3);
         let router = cluster.router(3).await;
-        let guard = router.acquire(KEY).ttl(TEST_TIMEOUT).grace(LONG).await.unwrap();
+        let guard = router
+            .acquire(KEY)
+            .ttl(TEST_TIMEOUT)
+            .grace(LONG)
+            .await
+            .unwrap();
         let end = guard.valid_until();
         guard.extend().await.unwrap();
         assert!(guard.valid_until() > end, "{arm:?}");

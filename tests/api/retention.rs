@@ -149,7 +149,9 @@ async fn a_lease_in_use_is_released_at_the_end_of_its_caller() {
         let fence = guard.fence();
         let waiting = tokio::spawn(async move { other.acquire(KEY).await });
         drop(guard);
-        let next = timeout(TEST_TIMEOUT, waiting).await.expect("it is released");
+        let next = timeout(TEST_TIMEOUT, waiting)
+            .await
+            .expect("it is released");
         assert!(next.unwrap().unwrap().fence() > fence);
     }
 }

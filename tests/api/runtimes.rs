@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use ringlock::rebalancer::RebalanceError;
 use ringlock::{Change, Error, Guard, Loss, Released, Router, WithError};
 use ringlock_test_support::{
-    ARMS, Arm, Cluster, KEY, MARGIN, TEST_TIMEOUT, RENEWED_TTL, TestNode, eventually, ms, node,
+    ARMS, Arm, Cluster, KEY, MARGIN, RENEWED_TTL, TEST_TIMEOUT, TestNode, eventually, ms, node,
 };
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
@@ -87,7 +87,11 @@ async fn every_call_is_closed(router: &Router, of: &str) {
         matches!(resumed, Err(RebalanceError::Cluster(Error::Closed))),
         "{of}: {resumed:?}"
     );
-    assert!(begun.elapsed() < TEST_TIMEOUT, "{of}: {:?}", begun.elapsed());
+    assert!(
+        begun.elapsed() < TEST_TIMEOUT,
+        "{of}: {:?}",
+        begun.elapsed()
+    );
 }
 
 /// Ends the runtime `home` once calls of the guest wait for tasks that run
@@ -200,7 +204,8 @@ fn no_call_waits_for_a_stopped_runtime() {
             let single = timeout(TEST_TIMEOUT, router.try_acquire("new").ttl(ttl)).await;
             let single = single.expect("a single attempt waits");
             assert!(matches!(single, Err(Error::Closed)), "{single:?}");
-            let waiting = timeout(TEST_TIMEOUT, router.acquire("next").ttl(ttl).wait(ms(500))).await;
+            let waiting =
+                timeout(TEST_TIMEOUT, router.acquire("next").ttl(ttl).wait(ms(500))).await;
             assert!(waiting.expect("a wait of half a second is longer").is_err());
             let extended = timeout(TEST_TIMEOUT, guard.extend()).await;
             assert!(extended.expect("an extend waits").is_err());

@@ -218,7 +218,9 @@ async fn a_reader_joins_readers(replicas: usize) {
     let cluster = Cluster::start(Arm::Redis, replicas);
     let (held, reader) = waiting(&cluster, replicas, true).await;
     held.downgrade().await.unwrap();
-    let read = timeout(NOTIFICATION_TIMEOUT, reader).await.expect("it is let in");
+    let read = timeout(NOTIFICATION_TIMEOUT, reader)
+        .await
+        .expect("it is let in");
     drop((read.unwrap().unwrap(), held));
 }
 
@@ -228,10 +230,19 @@ async fn a_writer_tells_readers(replicas: usize) {
     held.downgrade().await.unwrap();
     let (begun, other) = (Instant::now(), cluster.router(replicas).await);
     while other.try_acquire(KEY).shared().await.is_ok() {
-        assert!(begun.elapsed() < NOTIFICATION_TIMEOUT, "no reader hears of the writer");
+        assert!(
+            begun.elapsed() < NOTIFICATION_TIMEOUT,
+            "no reader hears of the writer"
+        );
     }
     drop(held);
-    drop(timeout(TEST_TIMEOUT, writer).await.unwrap().unwrap().unwrap());
+    drop(
+        timeout(TEST_TIMEOUT, writer)
+            .await
+            .unwrap()
+            .unwrap()
+            .unwrap(),
+    );
 }
 
 /// Readers that follow each other leave no moment in which the key is free. All at once:

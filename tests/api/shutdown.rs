@@ -200,7 +200,10 @@ async fn releases_that_were_given_up_are_reported_until_their_keys_expire() {
     }
     node.stop();
     drop(guards);
-    eventually(TEST_TIMEOUT, "given up", || router.stats().release_failures > 0).await;
+    eventually(TEST_TIMEOUT, "given up", || {
+        router.stats().release_failures > 0
+    })
+    .await;
     node.start();
     let given_up = router.stats().release_failures as usize;
     eventually(LONG, "the others", || node.locked().len() <= given_up).await;

@@ -541,7 +541,10 @@ async fn a_set_that_queued_until_the_end_learns_that_the_key_was_held() {
     let _guard = holder.acquire(KEY).await.unwrap();
     // None has the 500 ms that nodes may take.
     let first = tokio::spawn(router.acquire(KEY).wait(ms(100)).into_future());
-    eventually(TEST_TIMEOUT, "it has tried", || router.stats().contended > 0).await;
+    eventually(TEST_TIMEOUT, "it has tried", || {
+        router.stats().contended > 0
+    })
+    .await;
     let together = router.acquire_all([KEY, "orders/43"]).wait(ms(400));
     let together = tokio::spawn(together.into_future());
     let_others_run().await;
@@ -706,7 +709,10 @@ async fn a_holder_that_a_sibling_met_is_reported_to_those_behind_it() {
             let mut alone = router.acquire(KEY).wait(TEST_TIMEOUT).into_future();
             assert!(is_waiting(&mut alone).await);
             let alone = tokio::spawn(alone);
-            eventually(TEST_TIMEOUT, "it has tried", || router.stats().contended > 0).await;
+            eventually(TEST_TIMEOUT, "it has tried", || {
+                router.stats().contended > 0
+            })
+            .await;
             for error in give_up_in_line(&router, KEY, ms(10)).await {
                 let Error::Contended { holder, .. } = &error else {
                     panic!("{arm:?} n={replicas}: {error}");

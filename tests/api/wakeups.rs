@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use ringlock::{Error, Fence, Guard, Init, Router};
 use ringlock_test_support::{
-    ARMS, Arm, Cluster, KEY, MARGIN, TEST_TIMEOUT, RedisServer, TestNode, eventually, ms,
+    ARMS, Arm, Cluster, KEY, MARGIN, RedisServer, TEST_TIMEOUT, TestNode, eventually, ms,
 };
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{timeout, timeout_at};
@@ -281,7 +281,10 @@ async fn a_flush_wakes_all_waiters() {
     };
     redis::cmd("FLUSHALL").exec(&mut server.client()).unwrap();
     for router in &routers {
-        eventually(TEST_TIMEOUT, "it tries again", || router.stats().attempts > 1).await;
+        eventually(TEST_TIMEOUT, "it tries again", || {
+            router.stats().attempts > 1
+        })
+        .await;
     }
     waiters.iter().for_each(Waiter::abort);
 }

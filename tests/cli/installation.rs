@@ -35,8 +35,9 @@ fn the_guide_has_every_command() {
             .step_by(2);
         names.map(|name| name.split(' ').next().unwrap().to_owned())
     });
-    let mut commands: BTreeSet<String> =
-        commands(&Testbed::from_servers(Vec::new(), 1)).into_iter().collect();
+    let mut commands: BTreeSet<String> = commands(&Testbed::from_servers(Vec::new(), 1))
+        .into_iter()
+        .collect();
     commands.remove("help");
     // The help has it only where it is installed.
     commands.insert("bench".to_owned());

@@ -4,7 +4,7 @@
 use std::time::Instant;
 
 use ringlock::Router;
-use ringlock_test_support::{Arm, Cluster, TEST_TIMEOUT, RedisServer, TestNode, ms, pause_since};
+use ringlock_test_support::{Arm, Cluster, RedisServer, TEST_TIMEOUT, TestNode, ms, pause_since};
 
 use crate::testbed::Testbed;
 

@@ -47,10 +47,14 @@ impl RenewedLeases {
     /// Waits until every lease is renewed once more or lost, and describes the lost ones.
     pub(crate) fn losses(&self) -> Vec<String> {
         let ends: Vec<_> = self.all().map(|guard| guard.valid_until()).collect();
-        wait_until(self.ttl + TEST_TIMEOUT, "each lease is renewed or lost", || {
-            let mut leases = self.all().zip(&ends);
-            leases.all(|(guard, end)| guard.valid_until() > *end || guard.loss().is_some())
-        });
+        wait_until(
+            self.ttl + TEST_TIMEOUT,
+            "each lease is renewed or lost",
+            || {
+                let mut leases = self.all().zip(&ends);
+                leases.all(|(guard, end)| guard.valid_until() > *end || guard.loss().is_some())
+            },
+        );
         let describe = |guard: &Guard| Some(format!("{}: {:?}", guard.key(), guard.loss()?));
         self.all().filter_map(describe).collect()
     }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use ringlock::{Init, Router};
 use ringlock_test_support::{
-    KEY, TEST_TIMEOUT, RedisServer, least_user, operators_rights, retention_rights,
+    KEY, RedisServer, TEST_TIMEOUT, least_user, operators_rights, retention_rights,
 };
 
 use crate::testbed::Testbed;

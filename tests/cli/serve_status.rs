@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::testbed::{TOKEN, Testbed, until};
-use ringlock_test_support::{TEST_TIMEOUT, RedisServer};
+use ringlock_test_support::{RedisServer, TEST_TIMEOUT};
 
 /// A running `serve-status`.
 struct Site {

@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use ringlock_test_support::{TEST_TIMEOUT, RedisServer, name, wait_until};
+use ringlock_test_support::{RedisServer, TEST_TIMEOUT, name, wait_until};
 
 pub(crate) const TOKEN: &str = "000000000000000000000000000000ab web-1:42";
 pub(crate) const OTHER: &str = "000000000000000000000000000000cd web-2:43";

@@ -107,7 +107,11 @@ async fn a_client_that_is_cut_off_with_the_old_primary_loses_its_lease_first() {
     let view = rival.view();
     second.release().await.unwrap();
     links.iter().for_each(|link| link.set(Mode::Pass));
-    let third = holder.acquire(&key).wait(READMISSION_TIMEOUT).await.unwrap();
+    let third = holder
+        .acquire(&key)
+        .wait(READMISSION_TIMEOUT)
+        .await
+        .unwrap();
     assert_eq!(third.fence().epoch(), view.id().epoch);
     assert!(rival.try_acquire(&key).await.unwrap_err().is_contention());
 }
@@ -233,7 +237,10 @@ async fn a_shorter_max_ttl_does_not_shorten_the_wait() {
         servers[0].shut_down();
         if arguments.is_empty() {
             servers[0].spawn();
-            eventually(READMISSION_TIMEOUT, "it is quarantined", || nonce(&servers[0]).is_some()).await;
+            eventually(READMISSION_TIMEOUT, "it is quarantined", || {
+                nonce(&servers[0]).is_some()
+            })
+            .await;
             long.shutdown().await;
         } else {
             long.shutdown().await;
@@ -285,7 +292,12 @@ async fn a_router_with_the_default_key_prefix_adopts_the_clusters() {
     let own = own.connect().await.unwrap();
     // The prefix outlives a bootstrap.
     servers[0].flush();
-    let _held = own.acquire(KEY).wait(READMISSION_TIMEOUT).keep_alive().await.unwrap();
+    let _held = own
+        .acquire(KEY)
+        .wait(READMISSION_TIMEOUT)
+        .keep_alive()
+        .await
+        .unwrap();
     for router in [by_urls(&urls), builder(&urls)] {
         let router = router.connect().await.unwrap();
         assert!(router.try_acquire(KEY).await.unwrap_err().is_contention());
@@ -325,7 +337,10 @@ async fn an_interrupted_restart_is_finished_with_the_settings_of_the_cluster() {
     let own = own.connect().await.unwrap();
     let topology = own.view().topology().clone();
     servers[0].restart();
-    eventually(READMISSION_TIMEOUT, "it is quarantined", || nonce(&servers[0]).is_some()).await;
+    eventually(READMISSION_TIMEOUT, "it is quarantined", || {
+        nonce(&servers[0]).is_some()
+    })
+    .await;
     own.shutdown().await;
     let outdated = builder(&urls).configure(permits(3));
     let view = outdated.connect().await.unwrap().view();
@@ -418,6 +433,10 @@ async fn a_sealed_server_that_evicts_after_its_restart_waits() {
     }
     link.set(Mode::Pass);
     let key = key_of(&watcher, "a");
-    let guard = watcher.acquire(key).wait(READMISSION_TIMEOUT).await.unwrap();
+    let guard = watcher
+        .acquire(key)
+        .wait(READMISSION_TIMEOUT)
+        .await
+        .unwrap();
     assert_eq!(guard.fence().epoch(), before + 2, "it was excluded first");
 }

@@ -7,8 +7,8 @@ use ringlock::proto::node::message::Nonce;
 use ringlock::{ConnectProgress, Init, Router, RouterBuilder};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{
-    ARMS, Arm, Cluster, KEY, TEST_TIMEOUT, RedisCluster, RedisServer, TestNode, least_user, ms, name,
-    node,
+    ARMS, Arm, Cluster, KEY, RedisCluster, RedisServer, TEST_TIMEOUT, TestNode, least_user, ms,
+    name, node,
 };
 use tokio::sync::mpsc;
 use tokio::time::timeout;

@@ -55,7 +55,10 @@ async fn idle_traffic_stays_low_when_nodes_are_lost() {
             let asked = requests(&cluster).await;
             let what = format!("{lost} of {nodes}, back without data: {is_back}");
             println!("{what}: {asked} requests, usually {usual}");
-            assert!(asked <= MAX_LOAD_FACTOR * usual, "{what}: {asked}, usually {usual}");
+            assert!(
+                asked <= MAX_LOAD_FACTOR * usual,
+                "{what}: {asked}, usually {usual}"
+            );
             drop(routers);
         }
     }

@@ -164,7 +164,10 @@ async fn a_new_cluster_waits_until_old_locks_have_expired() {
     }
     let router = waiting.await.unwrap().unwrap();
     let took = started.elapsed();
-    assert!(took >= MAX_TTL && took < MAX_TTL + TEST_TIMEOUT / 2, "{took:?}");
+    assert!(
+        took >= MAX_TTL && took < MAX_TTL + TEST_TIMEOUT / 2,
+        "{took:?}"
+    );
     drop(router.try_acquire(KEY).await.unwrap());
 }
 
@@ -173,7 +176,9 @@ async fn a_new_cluster_starts_at_once_on_operator_override() {
     for arm in ARMS {
         let cluster = Cluster::start(arm, 3);
         // If it waited, it would wait for half a minute.
-        let router = timeout(TEST_TIMEOUT, cluster.router(3)).await.expect("no wait");
+        let router = timeout(TEST_TIMEOUT, cluster.router(3))
+            .await
+            .expect("no wait");
         drop(router.try_acquire(KEY).await.unwrap());
     }
     // In memory there is nothing to wait for.
@@ -475,7 +480,9 @@ async fn a_router_that_comes_later_takes_the_view_as_it_is() {
         // Init applies to a new cluster only; this one is not new.
         for init in [Init::Wait, Init::Now, Init::Never] {
             let later = cluster.builder().replicas(3).init(init);
-            let later = timeout(TEST_TIMEOUT, later.connect()).await.expect("no wait");
+            let later = timeout(TEST_TIMEOUT, later.connect())
+                .await
+                .expect("no wait");
             let later = later.unwrap();
             assert_eq!(later.route(KEY).unwrap(), first.route(KEY).unwrap());
             assert!(later.try_acquire(KEY).await.unwrap_err().is_contention());

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use redis::Commands;
 use ringlock::{Error, Router};
-use ringlock_test_support::{KEY, TEST_TIMEOUT, RedisServer, eventually, is_waiting, name, wait_until};
+use ringlock_test_support::{
+    KEY, RedisServer, TEST_TIMEOUT, eventually, is_waiting, name, wait_until,
+};
 
 const TTL: Duration = Duration::from_secs(30);
 

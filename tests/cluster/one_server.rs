@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use ringlock::{Change, Error, Guard, Init, OnDataLoss, Router, RouterBuilder};
 use ringlock_test_support::cache::{MemoryPressure, VOLATILE, evict_all};
-use ringlock_test_support::{KEY, TEST_TIMEOUT, RedisServer, ms, name};
+use ringlock_test_support::{KEY, RedisServer, TEST_TIMEOUT, ms, name};
 
 /// How many keys the first router holds during the event.
 const HELD_KEYS: usize = 8;

@@ -60,8 +60,10 @@ async fn concurrent_raises_end_above_the_higher_fence() {
     let (first, second) = (cluster.router(3).await, cluster.router(3).await);
     let granted = fence(&first, "k").await;
     let (low, high) = (epochs_above(granted, 10), epochs_above(granted, 20));
-    let (to_low, to_high) =
-        tokio::join!(raise(&first, low, LONG_TIMEOUT), raise(&second, high, LONG_TIMEOUT));
+    let (to_low, to_high) = tokio::join!(
+        raise(&first, low, LONG_TIMEOUT),
+        raise(&second, high, LONG_TIMEOUT)
+    );
     assert!(to_low.unwrap().to.epoch > low.epoch());
     assert_eq!(to_high.unwrap().to.epoch, high.epoch() + 1);
     assert!(fence(&first, "k").await > high);

@@ -62,7 +62,11 @@ async fn an_epoch_is_renewed_long_before_its_counts_end() {
         last.release().await.unwrap();
         let next = routers[0].acquire("k").await.unwrap();
         assert!(next.fence() > fence);
-        assert!(next.fence().counter() < EPOCH_RENEWAL_THRESHOLD, "{:?}", next.fence());
+        assert!(
+            next.fence().counter() < EPOCH_RENEWAL_THRESHOLD,
+            "{:?}",
+            next.fence()
+        );
         // The lease of the earlier epoch is extended in the later one.
         held.extend().await.unwrap();
         assert_eq!(epoch(&routers[0]), first + 1, "it goes on by itself");

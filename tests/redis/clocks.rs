@@ -6,7 +6,7 @@ use std::time::Duration;
 use ringlock::{Cause, Error, Init, NodeErrorKind, Router};
 use ringlock_test_support::node::now;
 use ringlock_test_support::shim::{self, Shim};
-use ringlock_test_support::{KEY, TEST_TIMEOUT, RedisServer, eventually, ms, name};
+use ringlock_test_support::{KEY, RedisServer, TEST_TIMEOUT, eventually, ms, name};
 use tempfile::TempDir;
 
 /// Long enough for a busy machine, and short enough that tests can wait for it.

@@ -13,7 +13,7 @@ use ringlock::{
 };
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::DEADLINE_MARGIN;
-use ringlock_test_support::{KEY, TEST_TIMEOUT, RedisServer, eventually, pause_since};
+use ringlock_test_support::{KEY, RedisServer, TEST_TIMEOUT, eventually, pause_since};
 use tempfile::TempDir;
 
 /// A server with a user whose password changes, and the file that contains the
@@ -135,7 +135,12 @@ async fn a_password_changes_under_a_lease() {
     // A connection that logs in again notifies waiters too.
     let waiting = tokio::spawn(other.acquire(KEY).wait(12 * TEST_TIMEOUT).into_future());
     let has_met_the_holder = || other.stats().contended > 0;
-    eventually(DEADLINE_MARGIN, "the waiter finds the key held", has_met_the_holder).await;
+    eventually(
+        DEADLINE_MARGIN,
+        "the waiter finds the key held",
+        has_met_the_holder,
+    )
+    .await;
     assert_eq!(guard.release().await.unwrap(), Released::InTime);
     let granted = tokio::time::timeout(DEADLINE_MARGIN, waiting).await;
     drop(granted.expect("the waiter was not woken").unwrap().unwrap());

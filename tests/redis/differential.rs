@@ -42,7 +42,7 @@ use ringlock_test_support::node::{Inbox, ask, now};
 use ringlock_test_support::{RedisServer, amount, seed};
 
 use generator::{Dice, KEYS, MANY_KEYS, document};
-use pair::{REQUEST_TIMEOUT, Pair};
+use pair::{Pair, REQUEST_TIMEOUT};
 
 /// Prints the counts.
 fn report(what: &str, pair: &Pair, started: Instant) {

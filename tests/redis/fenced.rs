@@ -11,7 +11,7 @@ use redis::{
     Client, Cmd, Connection, ErrorKind, FromRedisValue, Pipeline, RedisResult, ServerErrorKind,
     Value, cmd, pipe,
 };
-use ringlock::redis::{Fenced, DEFAULT_FENCE_TTL, is_late};
+use ringlock::redis::{DEFAULT_FENCE_TTL, Fenced, is_late};
 use ringlock::{Fence, Key, Router, blocking};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{RedisCluster, RedisServer};

@@ -3,8 +3,8 @@
 //!
 //! `RINGLOCK_SEED` repeats the random tests' runs.
 
+mod foreign_data;
 mod impostors;
 mod lies;
-mod foreign_data;
 mod secrets;
 mod shifted;

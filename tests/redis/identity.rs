@@ -332,7 +332,10 @@ async fn a_server_that_became_another_grants_nothing_to_idle_connections() {
 #[tokio::test]
 async fn replaced_data_is_noticed_ahead_of_the_next_grant() {
     let each = Edition::ALL.map(async |edition| {
-        for disruption in Disruption::ALL.into_iter().filter(|disruption| disruption.is_pushed()) {
+        for disruption in Disruption::ALL
+            .into_iter()
+            .filter(|disruption| disruption.is_pushed())
+        {
             nobody_gains(edition, disruption, Reported::Yes, true).await;
         }
     });

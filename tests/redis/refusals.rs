@@ -12,7 +12,9 @@ use ringlock::proto::lease::{Key, Token, Ttl};
 use ringlock::proto::node::message::{Answer, Ballot, FenceCounterId, IfMissing, Reply, Request};
 use ringlock::{Init, NodeError, NodeErrorKind, Released, Router};
 use ringlock_test_support::edition::Edition;
-use ringlock_test_support::node::{DEADLINE_MARGIN, Inbox, VIEW, acquire, ask, now, release, serving};
+use ringlock_test_support::node::{
+    DEADLINE_MARGIN, Inbox, VIEW, acquire, ask, now, release, serving,
+};
 use ringlock_test_support::{RedisServer, amount, pause_since, wait_until};
 
 const LONG: Duration = Duration::from_secs(60);

@@ -10,7 +10,7 @@ use ringlock::{
 };
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::process::{ServerProcess, free_port};
-use ringlock_test_support::{MARGIN, TEST_TIMEOUT, RedisServer, ms, pause_since, wait_until};
+use ringlock_test_support::{MARGIN, RedisServer, TEST_TIMEOUT, ms, pause_since, wait_until};
 use tempfile::TempDir;
 
 /// The name of the service.
@@ -354,7 +354,8 @@ async fn refused(url: &str) -> Error {
     const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
     let builder = builder().node("a", url);
     let builder = builder.configure(|config| config.router.connect_timeout = CONNECT_TIMEOUT);
-    let connecting = tokio::time::timeout(CONNECT_TIMEOUT + TEST_TIMEOUT + MARGIN, builder.connect());
+    let connecting =
+        tokio::time::timeout(CONNECT_TIMEOUT + TEST_TIMEOUT + MARGIN, builder.connect());
     let error = connecting.await.expect("in time").unwrap_err();
     let text = format!("{error:#}");
     assert!(

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use ringlock::{Guard, Init, Permits, Released, Router, RouterBuilder};
 use ringlock_test_support::edition::Edition;
-use ringlock_test_support::{TEST_TIMEOUT, RedisCluster, eventually, ms, pause_since};
+use ringlock_test_support::{RedisCluster, TEST_TIMEOUT, eventually, ms, pause_since};
 use tokio::runtime::Handle;
 
 const MAX_TTL: Duration = Duration::from_secs(3);

@@ -12,7 +12,7 @@ use ringlock::proto::node::message::{Reply, Request};
 use ringlock::{Change, Error, Init, NodeConfig, Router, RouterBuilder};
 use ringlock_test_support::fake::{Answers, FakeServer};
 use ringlock_test_support::node::{DEADLINE_MARGIN, acquire, ask, serving};
-use ringlock_test_support::{Arm, Cluster, TEST_TIMEOUT, RedisServer, is_waiting, ms};
+use ringlock_test_support::{Arm, Cluster, RedisServer, TEST_TIMEOUT, is_waiting, ms};
 
 /// Longer than a server may owe an answer.
 const STALL_DELAY: Duration = Duration::from_millis(3_200);

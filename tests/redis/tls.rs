@@ -12,7 +12,7 @@ use ringlock::{Cause, Error, Init, NodeError, NodeErrorKind, Released, Router, R
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::DEADLINE_MARGIN;
 use ringlock_test_support::process::{ServerProcess, free_port};
-use ringlock_test_support::{KEY, TEST_TIMEOUT, RedisServer, eventually, name, pause_since};
+use ringlock_test_support::{KEY, RedisServer, TEST_TIMEOUT, eventually, name, pause_since};
 use tempfile::TempDir;
 
 /// An authority, and a directory for its certificates.
@@ -319,7 +319,9 @@ fn start_sentinel(authority: &Authority, primary: u16) -> (ServerProcess, u16) {
     std::fs::write(&file, settings).unwrap();
     let mut process = ServerProcess::sentinel(Edition::System.program(), &file);
     let listens = || Ok(TcpStream::connect(("127.0.0.1", port)).map(drop)?);
-    process.start(&[], TEST_TIMEOUT, listens).expect("a sentinel");
+    process
+        .start(&[], TEST_TIMEOUT, listens)
+        .expect("a sentinel");
     (process, port)
 }
 

@@ -13,7 +13,7 @@ use ringlock::{Init, Router};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{Inbox, acquire, adopt, ask, now, quarantine, release, serving};
 use ringlock_test_support::proxy::{Mode, Proxy};
-use ringlock_test_support::{TEST_TIMEOUT, RedisServer, eventually, ms};
+use ringlock_test_support::{RedisServer, TEST_TIMEOUT, eventually, ms};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UnixStream};
 

@@ -18,7 +18,7 @@ use ringlock::{
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{DEADLINE_MARGIN, Inbox, VIEW, acquire, ask, now, serving};
 use ringlock_test_support::{
-    ARMS, Arm, Cluster, TEST_TIMEOUT, RedisServer, TestNode, amount, eventually, least_user, ms,
+    ARMS, Arm, Cluster, RedisServer, TEST_TIMEOUT, TestNode, amount, eventually, least_user, ms,
     pause_since, retention_rights, sharing_rights,
 };
 use tokio::task::JoinSet;

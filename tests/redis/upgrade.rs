@@ -326,7 +326,10 @@ async fn counted(node: &RedisNode, key: &str, slot: FenceCounterId, counter: u64
         key,
         token: token(),
     };
-    assert_eq!(ask(node, release, DEADLINE_MARGIN).await, Ok(Reply::Released));
+    assert_eq!(
+        ask(node, release, DEADLINE_MARGIN).await,
+        Ok(Reply::Released)
+    );
 }
 
 async fn taken(node: &RedisNode, key: &Key, slot: FenceCounterId, counter: u64) {
@@ -374,7 +377,10 @@ async fn state() {
         view: view.id(),
         ballot: BALLOT,
     };
-    assert_eq!(ask(&voter, prepare, DEADLINE_MARGIN).await, Ok(Reply::Promised(None)));
+    assert_eq!(
+        ask(&voter, prepare, DEADLINE_MARGIN).await,
+        Ok(Reply::Promised(None))
+    );
     let accept = Request::Accept {
         view: view.id(),
         ballot: BALLOT,

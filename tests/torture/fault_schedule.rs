@@ -13,7 +13,8 @@ use crate::layout::Layout;
 use crate::settings::{CALM, MAX_TTL, MEMBERS, Preset, Settings, VIEW_LEASE, WORKERS};
 
 /// The shortest time in which a node that lost its data is let in again.
-pub(crate) const MIN_READMISSION_DELAY: Duration = Duration::from_secs(5).saturating_add(VIEW_LEASE);
+pub(crate) const MIN_READMISSION_DELAY: Duration =
+    Duration::from_secs(5).saturating_add(VIEW_LEASE);
 
 /// One fault of the plan.
 #[derive(Clone, Debug)]

@@ -73,7 +73,10 @@ impl Server {
         }
         for _ in 0..2 {
             let socket = self.socket();
-            match self.process.start(&[], STARTUP_TIMEOUT, || is_ready(&socket)) {
+            match self
+                .process
+                .start(&[], STARTUP_TIMEOUT, || is_ready(&socket))
+            {
                 Ok(()) => return,
                 Err(error @ NotStarted::Late(_)) => panic!("{:?}: {error}", self.root),
                 Err(NotStarted::Ended(_)) => {
@@ -238,7 +241,9 @@ impl Server {
         let socket = self.socket();
         let started = self
             .process
-            .start(&["--appendonly", "no"], STARTUP_TIMEOUT, || is_ready(&socket));
+            .start(&["--appendonly", "no"], STARTUP_TIMEOUT, || {
+                is_ready(&socket)
+            });
         started.expect("a server that loads its snapshot");
         let enable = cmd("CONFIG").arg(&["SET", "appendonly", "yes"]).take();
         self.order(&enable).expect("an append-only file");

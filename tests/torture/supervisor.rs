@@ -219,7 +219,11 @@ async fn sweep(router: &Router, log: &Arc<Log>) {
         let (router, log) = (router.clone(), Arc::clone(log));
         tasks.spawn(async move {
             let key = key(index);
-            let acquire = router.acquire(&key).ttl(MAX_TTL).wait(SWEEP_TIMEOUT).label("sweep");
+            let acquire = router
+                .acquire(&key)
+                .ttl(MAX_TTL)
+                .wait(SWEEP_TIMEOUT)
+                .label("sweep");
             let error = acquire.await.err().map(|error| error.to_string());
             log.write(Action::Swept { key, error });
         });

@@ -48,6 +48,8 @@ pub(crate) async fn work(reported: Reported, log: Arc<Log>, is_over: Arc<AtomicB
             done.expect("a task");
         }
     };
-    tokio::time::timeout(EXIT_TIMEOUT, all).await.expect("tasks end");
+    tokio::time::timeout(EXIT_TIMEOUT, all)
+        .await
+        .expect("tasks end");
     router.shutdown().await;
 }

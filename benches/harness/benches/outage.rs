@@ -67,7 +67,10 @@ async fn work(router: &Router, span: Duration) -> Seen {
             while Instant::now() < end {
                 turn += 1;
                 let start = Instant::now();
-                let acquired = router.acquire(format!("{task}-{turn}")).wait(ACQUIRE_TIMEOUT).await;
+                let acquired = router
+                    .acquire(format!("{task}-{turn}"))
+                    .wait(ACQUIRE_TIMEOUT)
+                    .await;
                 let took = start.elapsed();
                 match acquired {
                     Ok(guard) => {
@@ -98,8 +101,9 @@ async fn work(router: &Router, span: Duration) -> Seen {
 async fn scene(trouble: Trouble, count: usize, span: Duration) -> bool {
     let mut servers = Server::start_all(NODES).expect("servers");
     let slow = if trouble == Trouble::Slow { count } else { 0 };
-    let before =
-        |server: &Server| Proxy::delaying_replies(&server.address(), SLOW_REPLY_DELAY).expect("a proxy");
+    let before = |server: &Server| {
+        Proxy::delaying_replies(&server.address(), SLOW_REPLY_DELAY).expect("a proxy")
+    };
     let proxies: Vec<Proxy> = servers.iter().take(slow).map(before).collect();
     let direct = servers.iter().skip(slow).map(Server::socket_url);
     let urls = proxies.iter().map(Proxy::url).chain(direct);

@@ -108,7 +108,10 @@ impl Tally {
     async fn call(&self, router: &Router, key: u64) {
         self.began.fetch_add(1, Ordering::Relaxed);
         let start = Instant::now();
-        let acquired = router.acquire(format!("crowd-{key}")).wait(ACQUIRE_TIMEOUT).await;
+        let acquired = router
+            .acquire(format!("crowd-{key}"))
+            .wait(ACQUIRE_TIMEOUT)
+            .await;
         let took = start.elapsed();
         match acquired {
             Ok(guard) => {
@@ -138,7 +141,13 @@ impl Keep {
         let mut guards = Vec::new();
         for lease in 0..leases {
             let acquire = router.acquire(format!("kept-{lease}"));
-            guards.push(acquire.wait(4 * ACQUIRE_TIMEOUT).keep_alive().await.expect("a lease"));
+            guards.push(
+                acquire
+                    .wait(4 * ACQUIRE_TIMEOUT)
+                    .keep_alive()
+                    .await
+                    .expect("a lease"),
+            );
         }
         let (guards, gaps) = (Arc::new(guards), Arc::new(Mutex::new(Vec::new())));
         let watch = tokio::spawn({
@@ -243,7 +252,10 @@ async fn recovery(router: &Router, usual: Duration, keys: &Arc<AtomicU64>) -> Du
     while in_a_row < 10 && relief.elapsed() < 10 * RECOVERY_TIMEOUT {
         let key = keys.fetch_add(1, Ordering::Relaxed);
         let start = Instant::now();
-        let acquired = router.acquire(format!("crowd-{key}")).wait(ACQUIRE_TIMEOUT).await;
+        let acquired = router
+            .acquire(format!("crowd-{key}"))
+            .wait(ACQUIRE_TIMEOUT)
+            .await;
         let is_default = start.elapsed() <= usual;
         if let Ok(guard) = acquired {
             let _ = guard.release().await;

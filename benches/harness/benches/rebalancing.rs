@@ -96,7 +96,11 @@ impl Plan {
             leases: leases as usize,
             tasks: tasks as usize,
             idle: Duration::from_secs_f64(idle),
-            calm: if is_bench { BASELINE_INTERVAL } else { BASELINE_INTERVAL / 10 },
+            calm: if is_bench {
+                BASELINE_INTERVAL
+            } else {
+                BASELINE_INTERVAL / 10
+            },
         }
     }
 
@@ -274,7 +278,12 @@ async fn keep(
     let mut failures = 0;
     while !*resting.borrow_and_update() {
         let asked = now();
-        let Ok(guard) = router.acquire(&key).wait(ACQUIRE_TIMEOUT).keep_alive().await else {
+        let Ok(guard) = router
+            .acquire(&key)
+            .wait(ACQUIRE_TIMEOUT)
+            .keep_alive()
+            .await
+        else {
             failures += 1;
             continue;
         };

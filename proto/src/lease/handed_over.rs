@@ -5,8 +5,8 @@ use std::str::FromStr;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::lease::{Key, MAX_KEY_BYTES, Token};
 use crate::confusables::is_invisible;
+use crate::lease::{Key, MAX_KEY_BYTES, Token};
 
 /// The prefix of a serialized lease, including the format version.
 const PREFIX: &str = "ringlock-lease:1:";
@@ -145,9 +145,6 @@ mod tests {
         assert_eq!(later.parse::<HandedOver>(), Err(HandedOverError::Form));
         let long = "0".repeat(MAX_TEXT);
         let malformed = Err(HandedOverError::Malformed);
-        assert_eq!(
-            format!("{PREFIX}{long}").parse::<HandedOver>(),
-            malformed
-        );
+        assert_eq!(format!("{PREFIX}{long}").parse::<HandedOver>(), malformed);
     }
 }

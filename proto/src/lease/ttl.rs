@@ -116,7 +116,7 @@ impl Ttl {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::time::{with_slew_margin, valid_until};
+    use crate::time::{valid_until, with_slew_margin};
 
     #[test]
     fn a_ttl_knows_its_validity() {

@@ -23,7 +23,7 @@ use std::time::Duration;
 use ringlock_ring::NodeIndex;
 
 use crate::lease::{Fence, FenceBlock, Key, Token, Ttl};
-use crate::lease_record::position::{ViewHandle, Position};
+use crate::lease_record::position::{Position, ViewHandle};
 use crate::operation::extend::ExtendParams;
 use crate::operation::known::Known;
 use crate::quorum::{Placement, VoterSet};

@@ -121,7 +121,10 @@ mod tests {
             assert!((secs(&schedule) - first).abs() <= 0.011, "{schedule:?}");
             schedule.extended(T0, INTERVAL, Duration::from_secs(60), random);
             assert!((secs(&schedule) - later).abs() <= 0.011, "{schedule:?}");
-            assert_eq!(schedule.next().as_nanos() % BATCH_INTERVAL.as_nanos() as u64, 0);
+            assert_eq!(
+                schedule.next().as_nanos() % BATCH_INTERVAL.as_nanos() as u64,
+                0
+            );
         }
     }
 

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use crate::lease::{Loss, Ttl, TtlError};
-use crate::time::{Instant, with_slew_margin, subtract_grace, valid_until};
+use crate::time::{Instant, subtract_grace, valid_until, with_slew_margin};
 
 /// The periods for which a lease's entries remain after the lease ends.
 #[derive(Clone, Debug)]

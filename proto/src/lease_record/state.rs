@@ -32,7 +32,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use crate::lease::{Fence, Key, Loss, Token, Ttl};
-use crate::lease_record::position::{ViewHandle, Position};
+use crate::lease_record::position::{Position, ViewHandle};
 use crate::lease_record::record::LeaseRecord;
 use crate::lease_record::renewal::{RenewalSchedule, batched_deadline};
 use crate::lease_record::reserve::Reserve;
@@ -503,7 +503,10 @@ mod tests {
         assert_eq!(ending.cleanup, Cleanup::KeptUntil(until));
         assert_eq!(lease_state.take_due(now, SECOND), None);
         assert_eq!(lease_state.wake_at(now), Some(until));
-        assert_eq!(lease_state.take_due(until, SECOND), Some(TimerAction::Release));
+        assert_eq!(
+            lease_state.take_due(until, SECOND),
+            Some(TimerAction::Release)
+        );
         assert_eq!(lease_state.take_due(until, SECOND), None);
         assert_eq!(lease_state.wake_at(until), None);
     }
@@ -549,7 +552,10 @@ mod tests {
     fn an_extend_that_comes_too_late_changes_nothing() {
         let keep_alive = KeepAlive::new(SECOND / 3, T0 + 9 * SECOND);
         let mut lease_state = granted(Some(keep_alive));
-        let (at, placement) = (Arc::clone(&lease_state.base().at), lease_state.base().placement);
+        let (at, placement) = (
+            Arc::clone(&lease_state.base().at),
+            lease_state.base().placement,
+        );
         let extended = ExtendOutcome::Extended(T0 + 2 * SECOND);
         let renewal = lease_state.next_event(T0 + SECOND);
         assert!(renewal < T0 + SECOND);

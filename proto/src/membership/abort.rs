@@ -20,7 +20,12 @@ impl TransitionStop {
     /// A change that starts and is rolled back between two observations leaves no trace except a
     /// gap of two epochs. A step of one epoch is either a readmission, which changes a nonce, or an
     /// invalidation of plans. Neither an invalidation nor a rollback changes any nonce.
-    pub(crate) fn detect(from: &Topology, to: &Topology, known: &View, newer: &View) -> Option<Self> {
+    pub(crate) fn detect(
+        from: &Topology,
+        to: &Topology,
+        known: &View,
+        newer: &View,
+    ) -> Option<Self> {
         if known.topology() != from || newer.topology() != from || from == to {
             return None;
         }

@@ -38,7 +38,11 @@ impl Topology {
     #[must_use]
     pub fn with_key_prefix(mut self, prefix: &str) -> Self {
         let text = encode_key_prefix(prefix);
-        let name = self.cluster.split(PREFIX_SEPARATOR).next().unwrap_or_default();
+        let name = self
+            .cluster
+            .split(PREFIX_SEPARATOR)
+            .next()
+            .unwrap_or_default();
         self.cluster = format!("{name}{PREFIX_SEPARATOR}{text}");
         self
     }
@@ -61,7 +65,11 @@ impl Topology {
     }
 
     fn name_range(&self) -> Range<usize> {
-        self.name_offset()..self.cluster.find(PREFIX_SEPARATOR).unwrap_or(self.cluster.len())
+        self.name_offset()
+            ..self
+                .cluster
+                .find(PREFIX_SEPARATOR)
+                .unwrap_or(self.cluster.len())
     }
 
     /// Returns true unless both topologies record a key prefix and the prefixes differ.

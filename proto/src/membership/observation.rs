@@ -32,7 +32,12 @@ pub(super) struct NodeObservation {
 
 impl NodeObservation {
     /// Records a STATUS reply, or its absence, at `now`. `listed` is the node's nonce in the view.
-    pub(super) fn on_status(&mut self, now: Instant, listed: Option<&Nonce>, status: Option<NodeStatus>) {
+    pub(super) fn on_status(
+        &mut self,
+        now: Instant,
+        listed: Option<&Nonce>,
+        status: Option<NodeStatus>,
+    ) {
         if let Some(status) = &status {
             let has_seal = status.nonce.as_deref().is_some_and(is_sealed);
             if has_seal && status.standing() == NodeState::Quarantined {

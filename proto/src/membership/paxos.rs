@@ -165,7 +165,9 @@ impl Proposer {
     fn refuse(&mut self, from: NodeIndex, answer: Answer) {
         self.no.insert(from);
         match &answer {
-            Ok(Reply::Preempted(ballot)) => self.preempted_by = self.preempted_by.max(Some(*ballot)),
+            Ok(Reply::Preempted(ballot)) => {
+                self.preempted_by = self.preempted_by.max(Some(*ballot))
+            }
             Ok(Reply::Refused(status)) => {
                 // Nodes adopt only decided views (N12), so a later epoch means that this instance
                 // is finished. An acceptor that is behind proves nothing.

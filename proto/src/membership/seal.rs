@@ -25,7 +25,10 @@ const MAX_LINEAGE_LEN: usize = 3;
 
 /// Returns the nonce that seals a node whose nonce is `own`. `fresh` must never have been used.
 pub fn sealed(own: &str, fresh: &str) -> Nonce {
-    let mut line: Vec<&str> = own.rsplit(LINEAGE_SEPARATOR).take(MAX_LINEAGE_LEN).collect();
+    let mut line: Vec<&str> = own
+        .rsplit(LINEAGE_SEPARATOR)
+        .take(MAX_LINEAGE_LEN)
+        .collect();
     line.reverse();
     format!("{}{LINEAGE_SEPARATOR}{fresh}{SEALED}", line.join(">")).into()
 }

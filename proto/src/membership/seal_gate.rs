@@ -14,7 +14,7 @@ use std::time::Duration;
 use ringlock_ring::NodeIndex;
 
 use crate::membership::requests::seal;
-use crate::membership::seal::{has_lineage, is_sealed, has_all_entries};
+use crate::membership::seal::{has_all_entries, has_lineage, is_sealed};
 use crate::membership::settling::time_to_settle;
 use crate::membership::view::View;
 use crate::node::message::{Ballot, NodeState, NodeStatus, Reply, Request};

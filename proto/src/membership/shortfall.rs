@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use crate::escape::shell_quote;
 use crate::confusables::trimmed;
+use crate::escape::shell_quote;
 use crate::membership::topology::{Node, Topology};
 use crate::quorum::majority;
 
@@ -44,7 +44,9 @@ impl Shortfall {
         // A label that only has another name costs no safety. Where replicas are lacking, the
         // labels are part of the remedy, because they decide where the new replicas go.
         if !lacks_replicas && !found.deficiencies.is_empty() {
-            found.deficiencies.insert(0, find_crowding(served, configured)?);
+            found
+                .deficiencies
+                .insert(0, find_crowding(served, configured)?);
         }
         (!found.deficiencies.is_empty()).then_some(found)
     }

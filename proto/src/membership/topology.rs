@@ -7,8 +7,8 @@ use std::time::Duration;
 use ringlock_ring::{Format, Member, NodeIndex, ReplicaSets, Ring, RingError, Segment};
 use serde::{Deserialize, Serialize};
 
-use crate::lease::{Key, MAX_KEY_BYTES, MAX_PERMITS};
 use crate::confusables::trimmed;
+use crate::lease::{Key, MAX_KEY_BYTES, MAX_PERMITS};
 use crate::membership::data_loss::OnDataLoss;
 use crate::node::message::ViewId;
 use crate::quorum::MAX_REPLICAS;
@@ -423,7 +423,9 @@ pub(crate) struct RingPosition {
 fn first_invalid_prefix<'t>(mut prefixes: impl Iterator<Item = &'t str>) -> Option<String> {
     let mut known = BTreeSet::new();
     let is_bad = |prefix: &str| prefix.is_empty() || prefix.len() > MAX_KEY_BYTES;
-    prefixes.find_map(|prefix| (is_bad(prefix) || !known.insert(prefix)).then(|| truncate_for_error(prefix)))
+    prefixes.find_map(|prefix| {
+        (is_bad(prefix) || !known.insert(prefix)).then(|| truncate_for_error(prefix))
+    })
 }
 
 /// Truncates `text` for quoting in an error.

@@ -41,10 +41,10 @@ use std::sync::Arc;
 
 use ringlock_ring::NodeIndex;
 
+use crate::membership::abort::TransitionStop;
 use crate::membership::observation::NodeObservation;
 pub use crate::membership::obstacle::Obstacle;
 pub use crate::membership::requests::{adopt, adopt_under, quarantine, seal};
-use crate::membership::abort::TransitionStop;
 use crate::membership::topology::{Topology, TopologyError};
 use crate::membership::view::{Nonces, View};
 use crate::node::message::{NodeState, NodeStatus, Nonce, Request, ViewId};
@@ -209,7 +209,8 @@ impl Transition {
         // P3: a readmission continues the same joint phase, so the time already waited counts.
         // Before any other joint phase, the old replicas alone may have granted new leases, so the
         // waits must restart.
-        let is_same_joint_phase = view.next() == self.view.next() && view.since() == self.view.since();
+        let is_same_joint_phase =
+            view.next() == self.view.next() && view.since() == self.view.since();
         if !is_same_joint_phase {
             (self.majority_reached_at, self.cut_off_at) = (None, None);
         }
@@ -321,7 +322,9 @@ impl Transition {
         let soonest = changes.values().filter_map(|(_, due)| *due).min();
         Ok(match (soonest, step) {
             // A node is excluded, and too few acceptors serve that view for its wait to begin.
-            (None, Action::Done) if !changes.is_empty() => Action::Blocked(self.members_not_serving()),
+            (None, Action::Done) if !changes.is_empty() => {
+                Action::Blocked(self.members_not_serving())
+            }
             (Some(until), Action::Done | Action::Blocked(_)) => Action::Wait {
                 until,
                 reason: WaitReason::Quarantine,
@@ -466,7 +469,8 @@ impl Transition {
         }
         let ttl = self.view.longest_ttl();
         let lease = self.view.longest_view_lease();
-        let after = |at: Option<Instant>, span| at.map_or(Instant::MAX, |at| at + with_drift_margin(span));
+        let after =
+            |at: Option<Instant>, span| at.map_or(Instant::MAX, |at| at + with_drift_margin(span));
         // P3: a client may reach old replicas that this coordinator cannot. The client can use the
         // old view for another `view_lease` (G6), and its last lease lasts up to `max_ttl`. Ending
         // the joint phase sooner would let the new replicas grant that key again.
@@ -715,7 +719,11 @@ mod tests {
 
         #[track_caller]
         fn is_superseded(&self) {
-            assert!(matches!(self.next(), Action::Superseded), "{:?}", self.next());
+            assert!(
+                matches!(self.next(), Action::Superseded),
+                "{:?}",
+                self.next()
+            );
         }
 
         /// Asserts that the next proposal only excludes the node, then lets `serving` adopt it.
@@ -1495,7 +1503,9 @@ mod tests {
         script.serve(&["b", "c"]);
         let sealed = sealed(&nonce("a"), "s");
         script.sees("a", quarantined(&sealed));
-        script.coordinator.set_clock_monitored_since("a", Some(secs(0)));
+        script
+            .coordinator
+            .set_clock_monitored_since("a", Some(secs(0)));
         assert!(script.coordinator.is_sealed("a"));
         let since = script.now;
         // The server may restart at any moment, which changes its incarnation.
@@ -1527,7 +1537,9 @@ mod tests {
         let late = Some(since + Duration::from_millis(1));
         restarted.coordinator.set_clock_monitored_since("a", late);
         restarted.clone().waits(since, TTL, WaitReason::Quarantine);
-        restarted.coordinator.set_clock_monitored_since("a", Some(since));
+        restarted
+            .coordinator
+            .set_clock_monitored_since("a", Some(since));
         let mut stepped = restarted.clone();
         stepped.coordinator.on_clock_step("a");
         stepped.waits(since, TTL, WaitReason::Quarantine);
@@ -1538,7 +1550,9 @@ mod tests {
         restarted.moves_to(next);
         restarted.serve(&["b", "c"]);
         restarted.sees("a", quarantined("nonce of a>late"));
-        restarted.coordinator.set_clock_monitored_since("a", Some(secs(0)));
+        restarted
+            .coordinator
+            .set_clock_monitored_since("a", Some(secs(0)));
         restarted.excludes("a", &["b", "c"]);
         restarted.waits(since, TTL + LEASE, WaitReason::Quarantine);
         // The seal is canceled if the server does not restart.

@@ -37,7 +37,7 @@ use std::sync::Arc;
 use self::member::Member;
 use crate::lease::{Key, Permit, Token, Ttl};
 use crate::membership::seal::seal_ballot;
-use crate::node::lock_table::entry::{Entry, Hold, ExtendResult};
+use crate::node::lock_table::entry::{Entry, ExtendResult, Hold};
 use crate::node::message::{
     Accepted, Ballot, FenceCounterId, IfMissing, Incarnation, NodeState, NodeStatus, Nonce,
     PriorState, Reply, Request, ViewId,
@@ -170,7 +170,9 @@ impl LockTable {
             } => self.if_serving(*view, |table| {
                 table.acquire(now, (key, token), *ttl, (*slot, *floor, *count))
             }),
-            Request::AcquireAny(any) => self.if_serving(any.view, |table| table.acquire_any(now, any)),
+            Request::AcquireAny(any) => {
+                self.if_serving(any.view, |table| table.acquire_any(now, any))
+            }
             Request::Extend {
                 view,
                 key,

@@ -100,7 +100,10 @@ impl PermitAttempt {
                 "the node granted different permits than were requested",
             )),
             Ok(Reply::Full(in_use)) => {
-                let InUse { free, rival: holder } = *in_use;
+                let InUse {
+                    free,
+                    rival: holder,
+                } = *in_use;
                 let voter = self.placement().voter(from);
                 self.refused.extend(voter.map(|voter| (voter, free)));
                 Ok(Reply::Busy(holder))

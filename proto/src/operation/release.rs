@@ -158,7 +158,10 @@ impl ReleaseRetry {
             // H5: the SWAP restored the previous token, so nothing is left to release.
             Ok(Reply::Granted { .. }) => ReleaseStep::Nothing,
             // If the previous token could not be restored, release the entry instead.
-            Ok(_) => self.undo.take().map_or(ReleaseStep::Nothing, |_| ReleaseStep::Now),
+            Ok(_) => self
+                .undo
+                .take()
+                .map_or(ReleaseStep::Nothing, |_| ReleaseStep::Now),
             Err(_) if now >= self.until => ReleaseStep::TooLate,
             Err(_) => {
                 self.failures = self.failures.saturating_add(1);
@@ -223,14 +226,23 @@ mod tests {
         assert!(matches!(owed.on(&Err(silence()), T0, 1 << 31), ReleaseStep::At(at) if at > T0));
         assert_eq!(request(&owed), undo);
         let given_back = Ok(Reply::Granted { counter: 1 });
-        assert_eq!(owed.clone().on(&given_back, T0, 1 << 31), ReleaseStep::Nothing);
-        assert_eq!(owed.on(&Ok(Reply::Stale(None)), T0, 1 << 31), ReleaseStep::Now);
+        assert_eq!(
+            owed.clone().on(&given_back, T0, 1 << 31),
+            ReleaseStep::Nothing
+        );
+        assert_eq!(
+            owed.on(&Ok(Reply::Stale(None)), T0, 1 << 31),
+            ReleaseStep::Now
+        );
         assert!(matches!(request(&owed), Request::Release { .. }));
         assert_eq!(
             owed.on(&Err(silence()), owed.until(), 1 << 31),
             ReleaseStep::TooLate
         );
-        assert_eq!(owed.on(&Ok(Reply::Missing), T0, 1 << 31), ReleaseStep::Nothing);
+        assert_eq!(
+            owed.on(&Ok(Reply::Missing), T0, 1 << 31),
+            ReleaseStep::Nothing
+        );
     }
 
     #[test]

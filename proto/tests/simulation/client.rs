@@ -158,7 +158,8 @@ impl Client {
     /// Leases that are valid now, and their keys.
     pub(crate) fn valid(&self, core: &Core) -> Vec<(u64, usize)> {
         let now = core.local(self.host);
-        let is_valid = |lease: &Lease| lease.lease_state.is_held() && now < lease.lease_state.valid_until();
+        let is_valid =
+            |lease: &Lease| lease.lease_state.is_held() && now < lease.lease_state.valid_until();
         let valid = self.leases.iter().filter(|(_, lease)| is_valid(lease));
         valid.map(|(&id, lease)| (id, lease.plan.key)).collect()
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use ringlock_proto::membership::paxos::Proposer;
-use ringlock_proto::membership::transition::{Goal, Action, Transition};
+use ringlock_proto::membership::transition::{Action, Goal, Transition};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::{
     NodeError, NodeErrorKind, NodeState, NodeStatus, Nonce, Reply, Request, ViewId,

@@ -238,7 +238,14 @@ impl Client {
         if !lease.lease_state.is_held() || !lease.plan.fidgets {
             return;
         }
-        let most = lease.lease_state.record().newest().at.view.max_ttl().as_millis() as u64;
+        let most = lease
+            .lease_state
+            .record()
+            .newest()
+            .at
+            .view
+            .max_ttl()
+            .as_millis() as u64;
         let (least, most_pause) = if self.is_eager { (most, 60) } else { (60, 400) };
         let ttl = Duration::from_millis(core.between(least, most));
         self.extend(core, id, ttl);
@@ -271,7 +278,10 @@ impl Client {
     fn end(&mut self, core: &mut Core, id: u64, why: Option<Loss>) {
         let now = core.local(self.host);
         let lease = self.leases.get_mut(&id);
-        if lease.and_then(|lease| lease.lease_state.end(why, now)).is_some() {
+        if lease
+            .and_then(|lease| lease.lease_state.end(why, now))
+            .is_some()
+        {
             self.settle(core, id);
         }
     }
@@ -280,7 +290,8 @@ impl Client {
     pub(crate) fn settle(&mut self, core: &mut Core, id: u64) {
         core.note(Action::Ended { lease: id });
         let record = self.leases[&id].lease_state.record();
-        let mut nodes = record.other_nodes_with_entries(core.local(self.host), |at, node| at.server(node));
+        let mut nodes =
+            record.other_nodes_with_entries(core.local(self.host), |at, node| at.server(node));
         let here = record.base().placement.nodes().iter();
         nodes.extend(here.map(|&node| (Arc::clone(&record.base().at), node)));
         for (at, node) in nodes {

@@ -6,7 +6,7 @@ use rand::RngExt;
 use ringlock_proto::lease::{Key, Token};
 use ringlock_proto::node::message::{NodeError, NodeErrorKind, Reply, Request, ViewId};
 use ringlock_proto::operation::machine::Step;
-use ringlock_proto::operation::release::{ReleaseStep, ReleaseRetry};
+use ringlock_proto::operation::release::{ReleaseRetry, ReleaseStep};
 use ringlock_proto::time::Instant;
 use ringlock_ring::NodeIndex;
 

@@ -142,7 +142,10 @@ impl Client {
         let view = operation.view_nodes.view.id();
         let answer = Ok(answered.reply);
         if confirms_view(&answer, view) {
-            operation.view_nodes.confirmations.record(from, operation.t0);
+            operation
+                .view_nodes
+                .confirmations
+                .record(from, operation.t0);
         }
         let stale = match &answer {
             Ok(Reply::Stale(serving)) => Some(*serving),

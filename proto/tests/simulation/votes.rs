@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rand::RngExt;
-use ringlock_proto::membership::paxos::{BallotOutcome, Proposer, Outgoing, Proposal};
+use ringlock_proto::membership::paxos::{BallotOutcome, Outgoing, Proposal, Proposer};
 use ringlock_proto::membership::transition::{Transition, adopt};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::{Answer, Ballot, Request};

@@ -62,7 +62,8 @@ pub(crate) fn run(seed: u64, mutant: Option<Mutant>, is_traced: bool) -> (Histor
 
 impl World {
     fn is_over(&self) -> bool {
-        self.core.swept == self.core.keys.len() || self.core.now > self.healed_at + MAX_RECOVERY_TIME
+        self.core.swept == self.core.keys.len()
+            || self.core.now > self.healed_at + MAX_RECOVERY_TIME
     }
 
     fn happen(&mut self, event: Event) {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::acquire::many::check_count;
 use crate::acquire::many::call::AcquireAllCall;
+use crate::acquire::many::check_count;
 use crate::acquire::many::guard_set::GuardSet;
 use crate::acquire::settings::settings;
 use crate::acquire::{Acquire, Acquiring};

@@ -126,7 +126,10 @@ impl AcquireAllCall {
         let acquire = |mut turn| async move {
             match acquire_call.take_over(&mut turn) {
                 Some(kept) => Ok((kept, turn)),
-                None => acquire_call.compete(&mut turn).await.map(|guard| (guard, turn)),
+                None => acquire_call
+                    .compete(&mut turn)
+                    .await
+                    .map(|guard| (guard, turn)),
             }
         };
         let (guard, turn) = match obstacle {

@@ -9,7 +9,9 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 
 use crate::acquire::Acquire;
-use crate::acquire::call::{AcquireCall, MAX_RESTARTS, MAX_ATTEMPT_ROUNDS, Turn, count_grant, record_outcome};
+use crate::acquire::call::{
+    AcquireCall, MAX_ATTEMPT_ROUNDS, MAX_RESTARTS, Turn, count_grant, record_outcome,
+};
 use crate::acquire::failure::FailedAttempt;
 use crate::acquire::permits::AcquirePermit;
 use crate::acquire::retry::Limits;
@@ -144,7 +146,9 @@ impl AcquirePermitCall {
         self.each.leases.lifecycle().check()?;
         match entered {
             Ok(ticket) => Ok((Some(ticket), has_waited)),
-            Err(Blocker::Contender(met)) => Err(acquire_call.give_up(0, acquire_call.queue_error(&met))),
+            Err(Blocker::Contender(met)) => {
+                Err(acquire_call.give_up(0, acquire_call.queue_error(&met)))
+            }
             // Permits are held without a turn.
             Err(Blocker::Holder(_)) => Ok((None, has_waited)),
         }
@@ -244,10 +248,12 @@ impl AcquirePermitCall {
             free,
         };
         match attempt.by(by).await {
-            Some(Outcome::Permits(Err(denied))) => match record_outcome(lease, Err(denied.denied)) {
-                Err(failed) => Err(refused(failed, denied.free)),
-                Ok(won) => Ok(vec![self.each.guard(won)]),
-            },
+            Some(Outcome::Permits(Err(denied))) => {
+                match record_outcome(lease, Err(denied.denied)) {
+                    Err(failed) => Err(refused(failed, denied.free)),
+                    Ok(won) => Ok(vec![self.each.guard(won)]),
+                }
+            }
             Some(Outcome::Permits(Ok(granted))) => {
                 let fence = granted.grant.fences.current();
                 count_grant(&lease, &granted.grant);
@@ -290,7 +296,8 @@ fn split_into_leases(lease: Arc<Lease>, granted: &PermitGrant, now: Instant) -> 
     if lease.key.as_permit() != Some(Permit::Any) {
         return vec![lease];
     }
-    let (began, terms) = lease.read(|lease_state| (lease_state.began(), lease_state.terms().clone()));
+    let (began, terms) =
+        lease.read(|lease_state| (lease_state.began(), lease_state.terms().clone()));
     let one = |&number: &u16| {
         let one = Lease::new(
             Arc::clone(&lease.context),

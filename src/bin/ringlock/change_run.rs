@@ -86,7 +86,9 @@ pub(crate) async fn run(
             report.differences = config.differences(view.topology());
             let is_missing = |node: &&Node| config.nodes.iter().all(|own| own.name != node.name);
             let missing = view.topology().nodes.iter().filter(is_missing);
-            report.missing_nodes = missing.map(|node| NodeText::from_node(node).to_string()).collect();
+            report.missing_nodes = missing
+                .map(|node| NodeText::from_node(node).to_string())
+                .collect();
             output.report(&report, human)?;
         }
         Err(RebalanceError::NothingUnderWay { view }) => {
@@ -162,7 +164,10 @@ fn human(reported: &ChangeReport) -> String {
 }
 
 fn interrupted(exit: Exit, router: Option<&Router>) -> Failure {
-    let how = router.map_or("see the state of the cluster with `ringlock status`", recovery_advice);
+    let how = router.map_or(
+        "see the state of the cluster with `ringlock status`",
+        recovery_advice,
+    );
     Failure::new(exit, "interrupted; completed steps remain in effect").next(how)
 }
 

@@ -403,7 +403,11 @@ impl ClusterSnapshot<'_> {
 
     /// Returns the members of the newest stored view that have no report.
     pub(crate) fn unlisted_members(&self) -> Vec<Member> {
-        let is_inspected = |member: &&Member| self.server_reports.iter().any(|it| it.matches_member(member));
+        let is_inspected = |member: &&Member| {
+            self.server_reports
+                .iter()
+                .any(|it| it.matches_member(member))
+        };
         let view = self.stored_view();
         let members = view.iter().flat_map(View::members);
         members.filter(|it| !is_inspected(it)).cloned().collect()

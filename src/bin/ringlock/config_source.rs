@@ -215,7 +215,10 @@ fn default_directories() -> Vec<(PathBuf, &'static str)> {
 }
 
 /// Returns the directories to search for a configuration file, in order, each with a description.
-fn search_directories(config_home: Option<OsString>, home: Option<OsString>) -> Vec<(PathBuf, &'static str)> {
+fn search_directories(
+    config_home: Option<OsString>,
+    home: Option<OsString>,
+) -> Vec<(PathBuf, &'static str)> {
     // The XDG specification treats a relative path as invalid.
     let config_home = config_home
         .map(PathBuf::from)
@@ -264,7 +267,12 @@ fn path(value: OsString) -> PathBuf {
 
 /// Builds a configuration from the served view, because URLs specify neither node names nor replica
 /// counts.
-fn config_from_view(config: &Config, seeds: &[Node], reports: &[ServerReport<'_>], view: &View) -> Config {
+fn config_from_view(
+    config: &Config,
+    seeds: &[Node],
+    reports: &[ServerReport<'_>],
+    view: &View,
+) -> Config {
     let topology = view.next().unwrap_or(view.topology());
     let mut others: Vec<(&NodeConfig, &Node)> = config.nodes.iter().zip(seeds).collect();
     let members = topology.nodes.iter().map(|member| {

@@ -41,12 +41,18 @@ pub(crate) fn table<H: Into<String>>(heads: impl IntoIterator<Item = H>) -> Tabl
 impl Table {
     /// Sets the columns to hide on a narrow terminal, least important first.
     pub(crate) fn optional_columns(self, optional_columns: &'static [&'static str]) -> Self {
-        Self { optional_columns, ..self }
+        Self {
+            optional_columns,
+            ..self
+        }
     }
 
     /// Sets the columns of unbounded length, which are truncated in the middle on a terminal.
     pub(crate) fn truncated_columns(self, truncated_columns: &'static [&'static str]) -> Self {
-        Self { truncated_columns, ..self }
+        Self {
+            truncated_columns,
+            ..self
+        }
     }
 
     pub(crate) fn add_row<C: Into<String>>(&mut self, cells: impl IntoIterator<Item = C>) {
@@ -115,8 +121,8 @@ impl Table {
     /// truncating does not help.
     fn room_for_long(&self, shown: &[usize], widths: &[usize], width: usize) -> Option<usize> {
         let columns = shown.iter().zip(widths);
-        let (long, others): (Vec<_>, Vec<_>) =
-            columns.partition(|(column, _)| self.truncated_columns.contains(&&*self.heads[**column]));
+        let (long, others): (Vec<_>, Vec<_>) = columns
+            .partition(|(column, _)| self.truncated_columns.contains(&&*self.heads[**column]));
         let others: usize = others.iter().map(|(_, width)| *width + GAP.len()).sum();
         let room = width.checked_sub(others)?.checked_div(long.len())?;
         let max = room.checked_sub(GAP.len())?;

@@ -9,8 +9,8 @@ use toml::de::Error;
 use super::sample::{Section, sections};
 use crate::config::shown_url::without_passwords;
 use crate::config::{ConfigError, parse_duration};
-use crate::proto::escape::for_display;
 use crate::proto::confusables::is_invisible;
+use crate::proto::escape::for_display;
 
 /// Quote characters from word processors and other languages, which TOML does not accept.
 const TYPOGRAPHIC_QUOTES: [char; 10] = ['“', '”', '„', '‟', '‘', '’', '‚', '«', '»', '`'];
@@ -252,7 +252,8 @@ impl<'t> ErrorLine<'t> {
             }
             _ => {
                 let is_part = |char: char| char.is_alphanumeric() || "-_.:/ ".contains(char);
-                let is_plain = value.chars().all(is_part) && (1..MAX_ECHO_LEN).contains(&value.len());
+                let is_plain =
+                    value.chars().all(is_part) && (1..MAX_ECHO_LEN).contains(&value.len());
                 let is_public = match self.key {
                     "url" => value.contains("://") && without_passwords(value) == value,
                     "password_file" => value.starts_with('/'),
@@ -301,7 +302,12 @@ fn normalize(name: &str) -> String {
 
 /// Returns the item whose name is most similar to `name`, if any is similar enough.
 fn nearest<'n, T>(name: &str, all: impl Iterator<Item = (&'n str, T)>) -> Option<T> {
-    let rated = all.map(|(known, it)| (strsim::jaro_winkler(&normalize(name), &normalize(known)), it));
+    let rated = all.map(|(known, it)| {
+        (
+            strsim::jaro_winkler(&normalize(name), &normalize(known)),
+            it,
+        )
+    });
     let best = rated.max_by(|(one, _), (other, _)| one.total_cmp(other))?;
     (best.0 >= MIN_SIMILARITY).then_some(best.1)
 }

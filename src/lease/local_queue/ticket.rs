@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use crate::clock;
 use crate::error::Error;
+use crate::lease::fairness::Streak;
 use crate::lease::local_queue::QueueHistory;
 use crate::lease::local_queue::{Expires, LocalQueue, QueueId};
-use crate::lease::fairness::Streak;
 use crate::proto::time::Instant;
 
 /// The right to contend for a key, and then to hold it.

@@ -12,12 +12,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use crate::cluster::nodes::ViewNodes;
+use crate::lease::fairness::Streak;
 use crate::lease::local_queue::LocalQueue;
 use crate::lease::retained::{Retained, Retention};
 use crate::lease::scheduler::Due;
 use crate::lease::sharing::Sharing;
 use crate::lease::state::{Lease, State};
-use crate::lease::fairness::Streak;
 use crate::node::RecallSink;
 use crate::proto::lease::{Fence, Key, RecallId, Ttl};
 use crate::proto::lease_record::state::{KeepAlive, LeaseState};

@@ -61,7 +61,8 @@ impl ReuseHistory {
                 history.backoff_exponent = history.backoff_exponent.saturating_sub(1);
             } else {
                 history.skipped = 1 << (MIN_BACKOFF_EXPONENT + history.backoff_exponent);
-                history.backoff_exponent = (history.backoff_exponent + 1).min(MAX_BACKOFF_EXPONENT - MIN_BACKOFF_EXPONENT);
+                history.backoff_exponent =
+                    (history.backoff_exponent + 1).min(MAX_BACKOFF_EXPONENT - MIN_BACKOFF_EXPONENT);
             }
         });
     }

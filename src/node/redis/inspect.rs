@@ -251,7 +251,8 @@ impl Inspector<'_> {
             };
             let answers = self.ask(write, 2).await?;
             let read = counts(&answers, slots.len());
-            let (counts, serving) = read.ok_or_else(|| unexpected_reply(&answers, "HMGET and GET"))?;
+            let (counts, serving) =
+                read.ok_or_else(|| unexpected_reply(&answers, "HMGET and GET"))?;
             if serving.as_deref() != Some(&*view.to_string()) {
                 return Ok(None);
             }
@@ -563,9 +564,9 @@ fn found(values: &mut Replies<'_>) -> Option<Found> {
         Value::Bulk(value) if value.len() >= MAX_VALUE_LEN => Some(Found::NoLock),
         Value::Bulk(value) => Some(Found::Held(Entry {
             value: value.to_vec(),
-            remaining: u64::try_from(left)
-                .ok()
-                .map(|left| lease_remaining(&Holder::from_stored(value), Duration::from_millis(left))),
+            remaining: u64::try_from(left).ok().map(|left| {
+                lease_remaining(&Holder::from_stored(value), Duration::from_millis(left))
+            }),
             is_shared: false,
         })),
         _ => None,

@@ -143,7 +143,9 @@ async fn die_at(dies_at: u64, is_done: bool, successor: Successor) -> bool {
         (Successor::Resumes, nodes) => assert_eq!(nodes, bcd, "{context}"),
         // The change was complete, or had not begun far enough to be taken
         // back.
-        (Successor::Aborts, nodes) => assert!([&abc[..], &bcd[..]].contains(&&nodes[..]), "{context}"),
+        (Successor::Aborts, nodes) => {
+            assert!([&abc[..], &bcd[..]].contains(&&nodes[..]), "{context}")
+        }
     }
     assert_eq!(guard.loss(), None, "{context}");
     true

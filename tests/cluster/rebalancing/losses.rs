@@ -77,7 +77,10 @@ async fn a_sharded_owner_is_away_for_a_while() {
         cluster.nodes[1].wipe();
         let mut reported = None;
         let guard = loop {
-            assert!(wiped.elapsed() < READMISSION_TIMEOUT, "{arm:?}: it is not readmitted");
+            assert!(
+                wiped.elapsed() < READMISSION_TIMEOUT,
+                "{arm:?}: it is not readmitted"
+            );
             // Keys of other nodes are not affected.
             drop(routers[1].try_acquire(&others).await.unwrap());
             match routers[1].try_acquire(&lost).await {
@@ -121,7 +124,13 @@ async fn a_second_loss_during_quarantine() {
         }
         let wiped = Instant::now();
         cluster.nodes[1].wipe();
-        drop(router.acquire(&key).wait(READMISSION_TIMEOUT).await.unwrap());
+        drop(
+            router
+                .acquire(&key)
+                .wait(READMISSION_TIMEOUT)
+                .await
+                .unwrap(),
+        );
         assert!(wiped.elapsed() >= MAX_TTL, "{arm:?} {:?}", wiped.elapsed());
         assert!(epoch(&router) <= first + 2);
     }
@@ -294,7 +303,11 @@ async fn a_majority_that_is_lost_during_a_change_rolls_it_back() {
         }
         let held = router.acquire(KEY).wait(TEST_TIMEOUT).await.unwrap();
         (0..2).for_each(|node| cluster.nodes[node].wipe());
-        let next = follower.acquire(KEY).wait(READMISSION_TIMEOUT).await.unwrap();
+        let next = follower
+            .acquire(KEY)
+            .wait(READMISSION_TIMEOUT)
+            .await
+            .unwrap();
         assert!(
             held.loss().is_some() && next.fence() > held.fence(),
             "{arm:?}"

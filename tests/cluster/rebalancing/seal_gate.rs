@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use ringlock::rebalancer::{RebalanceError, SealBlocker, Sealed};
 use ringlock::{Cause, Error, Router};
 use ringlock_test_support::{
-    ARMS, Arm, Cluster, TEST_TIMEOUT, RedisServer, TestNode, eventually, ms, name,
+    ARMS, Arm, Cluster, RedisServer, TEST_TIMEOUT, TestNode, eventually, ms, name,
 };
 
 use crate::rebalancing::{epoch, key_of};

@@ -55,7 +55,10 @@ fn a_fault_is_detected() {
         from,
         to,
     };
-    assert_eq!(fault(&mut [held_lease(10, 20, 2), held_lease(0, 10, 1)]), None);
+    assert_eq!(
+        fault(&mut [held_lease(10, 20, 2), held_lease(0, 10, 1)]),
+        None
+    );
     assert!(fault(&mut [held_lease(9, 20, 2), held_lease(0, 10, 1)]).is_some());
     assert!(fault(&mut [held_lease(10, 20, 1), held_lease(0, 10, 1)]).is_some());
 }

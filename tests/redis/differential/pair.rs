@@ -334,7 +334,10 @@ impl Pair {
         self.table.restart(incarnation(&mut self.client));
         let begun = Instant::now();
         while let Err(error) = ask(&self.node, Request::Status, REQUEST_TIMEOUT).await {
-            assert!(begun.elapsed() < REQUEST_TIMEOUT, "not reconnected: {error}");
+            assert!(
+                begun.elapsed() < REQUEST_TIMEOUT,
+                "not reconnected: {error}"
+            );
             tokio::time::sleep(pause_since(begun)).await;
         }
     }

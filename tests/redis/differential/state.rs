@@ -170,7 +170,10 @@ pub(super) fn readers(
     if let Ok(left) = u64::try_from(left) {
         let (_, last) = members.last().expect("a member");
         let gap = Duration::from_millis(last.abs_diff(now + left));
-        assert!(gap < TTL_MARGIN, "a set expires {gap:?} off its last member");
+        assert!(
+            gap < TTL_MARGIN,
+            "a set expires {gap:?} off its last member"
+        );
     }
     members.into_iter().map(move |(member, end)| {
         let member = format!("{READER}{member}");

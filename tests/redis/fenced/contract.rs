@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use redis::{Client, Cmd, Commands, Connection, ErrorKind, cmd, pipe};
-use ringlock::redis::{Fenced, DEFAULT_FENCE_TTL, is_late};
+use ringlock::redis::{DEFAULT_FENCE_TTL, Fenced, is_late};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{RedisCluster, RedisServer};
 
@@ -282,7 +282,11 @@ fn the_ttl_of_a_fence_key_is_chosen_and_never_shortened() {
 fn released_write(data: &mut Connection, fence_key: &str, number: u64) -> redis::RedisResult<()> {
     let mut write = cmd("EVAL");
     write.arg(include_str!("../../released/files/fenced-12706fe.lua"));
-    write.arg(1).arg(fence_key).arg(number).arg(DEFAULT_FENCE_TTL.as_secs());
+    write
+        .arg(1)
+        .arg(fence_key)
+        .arg(number)
+        .arg(DEFAULT_FENCE_TTL.as_secs());
     write.arg(4).arg("PING").exec(data)
 }
 

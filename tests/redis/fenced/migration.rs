@@ -5,7 +5,7 @@ use redis::cluster_async;
 use redis::{Client, Cmd, Connection, ErrorKind, ServerErrorKind, cmd, pipe};
 use ringlock::redis::{Fenced, is_late};
 use ringlock_test_support::edition::Edition;
-use ringlock_test_support::{TEST_TIMEOUT, RedisServer, wait_until};
+use ringlock_test_support::{RedisServer, TEST_TIMEOUT, wait_until};
 
 use super::{fence, query, run};
 

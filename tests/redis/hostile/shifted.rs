@@ -37,7 +37,9 @@ async fn a_grant_is_not_taken_for_the_one_before() {
         let options = RedisOptions::default().encoding(encoding);
         let honest = RedisNode::new(&server.url(), options.clone()).unwrap();
         let held = format!("held by another {encoding:?}");
-        ask(&honest, acquire(&held, 1), DEADLINE_MARGIN).await.unwrap();
+        ask(&honest, acquire(&held, 1), DEADLINE_MARGIN)
+            .await
+            .unwrap();
         let node = RedisNode::new(&liar.url(), options).unwrap();
         ask(&node, Request::Status, DEADLINE_MARGIN).await.unwrap();
         drop_next(&liar);

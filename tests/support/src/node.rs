@@ -56,7 +56,10 @@ pub async fn quarantine_as(node: &dyn Node, nonce: &str) {
         expected_view: status.serving,
         nonce: nonce.into(),
     };
-    assert_eq!(ask(node, quarantine, DEADLINE_MARGIN).await, Ok(Reply::Done));
+    assert_eq!(
+        ask(node, quarantine, DEADLINE_MARGIN).await,
+        Ok(Reply::Done)
+    );
 }
 
 /// How late after its deadline an answer may arrive: the machine may be busy.
@@ -174,7 +177,8 @@ impl Inbox {
     /// `limit` and a [`DEADLINE_MARGIN`].
     pub async fn all(&self, limit: Duration) -> Vec<Answer> {
         if self.missing() > 0 {
-            let in_time = tokio::time::timeout(limit + DEADLINE_MARGIN, self.complete.notified()).await;
+            let in_time =
+                tokio::time::timeout(limit + DEADLINE_MARGIN, self.complete.notified()).await;
             let missing = self.missing();
             assert!(in_time.is_ok(), "{missing} requests are unanswered");
         }

@@ -167,7 +167,9 @@ impl RedisCluster {
     pub fn revive(&mut self, index: usize) {
         self.servers[index].0.spawn();
         let linked = || info(self.server(index), "INFO", "master_link_status");
-        wait_until(CONVERGENCE_TIMEOUT, "it is a replica", || linked() == Some("up".into()));
+        wait_until(CONVERGENCE_TIMEOUT, "it is a replica", || {
+            linked() == Some("up".into())
+        });
     }
 
     fn becomes(&self, index: usize, role: &str) {

@@ -59,7 +59,9 @@ fn silence(
     if is_deep {
         // The observer bypasses the proxies, but not this fault.
         let node = timeline.nodes.find(trouble.fault.node()?)?;
-        to = observations.next_look(node, from).map_or(to, |look| look.min(to));
+        to = observations
+            .next_look(node, from)
+            .map_or(to, |look| look.min(to));
     }
     (from < to).then_some((from, to))
 }
@@ -143,7 +145,12 @@ fn honesty(timeline: &Timeline<'_>, observations: &Observations, verdicts: &mut 
 
 /// Whether the looks show every possible holder of the key, and no earlier
 /// request could still arrive.
-fn is_all_seen(timeline: &Timeline<'_>, observations: &Observations, call: &Call, since: Time) -> bool {
+fn is_all_seen(
+    timeline: &Timeline<'_>,
+    observations: &Observations,
+    call: &Call,
+    since: Time,
+) -> bool {
     timeline.sets[call.set as usize].iter().all(|&node| {
         observations.looked(node, since, call.done)
             && !timeline.held[node as usize].touch(since, call.done)

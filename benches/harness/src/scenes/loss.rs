@@ -42,7 +42,8 @@ pub(crate) async fn loss(run: &mut Run) -> Result<(), Fault> {
         run.progress.set_message(format!("node loss: {name}"));
         let urls: Vec<String> = servers.iter().map(Server::url).collect();
         let keys = Arc::new(KeySpace::new("lock:", run.stage.keys, 0.0));
-        let routed = Routed::connect_with(&urls, replicas, "loss", &keys, Some(ACQUIRE_TIMEOUT)).await?;
+        let routed =
+            Routed::connect_with(&urls, replicas, "loss", &keys, Some(ACQUIRE_TIMEOUT)).await?;
         let checked = Checked::new(routed, keys);
         let load = Load {
             span: run.plan.span * STRETCH,

@@ -218,7 +218,12 @@ impl Trial {
         };
         let is_own = self.own_replicas.is_some();
         // A cluster that never grants again would have no overlaps either.
-        if is_own && !turn.samples.iter().any(|sample| sample.done > FIRST_RESTART_DELAY + pause) {
+        if is_own
+            && !turn
+                .samples
+                .iter()
+                .any(|sample| sample.done > FIRST_RESTART_DELAY + pause)
+        {
             let label = self.label();
             return Err(
                 format!("{label}: no lock was granted after the pause of {pause:?}").into(),

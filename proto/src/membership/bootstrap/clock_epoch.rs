@@ -20,5 +20,8 @@ pub(super) fn agreed_epoch(own: Duration, servers: &[Option<Duration>]) -> (u32,
     if 2 * disagreeing.len() < clocks.clone().count() + 1 {
         return (epoch_from_time(own), Vec::new());
     }
-    (epoch_from_time(clocks.fold(own, Duration::min)), disagreeing)
+    (
+        epoch_from_time(clocks.fold(own, Duration::min)),
+        disagreeing,
+    )
 }

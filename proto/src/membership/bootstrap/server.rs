@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::membership::former_primary::was_stopped;
-use crate::membership::recovery::BOOTSTRAP_EPOCH_GAP;
 use crate::membership::quarantine_record::{QuarantineRecord, Requirements, is_for_new_cluster};
+use crate::membership::recovery::BOOTSTRAP_EPOCH_GAP;
 use crate::node::message::{NodeState, NodeStatus, Nonce, PriorState};
 use crate::time::{Instant, certainly_passed};
 

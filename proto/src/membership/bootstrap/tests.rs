@@ -52,7 +52,10 @@ fn accept(view: &View, next: &View) -> Request {
 
 #[test]
 fn a_first_start_waits_like_a_restart_unless_the_operator_waives_it() {
-    assert_eq!(Servers::new(1).complete(first(1, 30)).1, with_drift_margin(secs(30)));
+    assert_eq!(
+        Servers::new(1).complete(first(1, 30)).1,
+        with_drift_margin(secs(30))
+    );
     let (view, waited) = Servers::new(3).complete(first(3, 30));
     assert_eq!(view.id().epoch, epoch_from_time(TODAY));
     assert_eq!(waited, with_drift_margin(secs(40)));
@@ -134,7 +137,10 @@ fn a_server_that_is_flushed_during_the_wait_starts_it_again() {
     servers.run(&mut bootstrap);
     servers.now = servers.now + secs(31);
     servers.tables[1] = LockTable::new("run-1");
-    assert_eq!(servers.finish(&mut bootstrap).1, with_drift_margin(secs(40)));
+    assert_eq!(
+        servers.finish(&mut bootstrap).1,
+        with_drift_margin(secs(40))
+    );
 }
 
 #[test]
@@ -205,7 +211,10 @@ fn a_change_that_a_survivor_has_accepted_is_looked_for_on_its_new_nodes() {
             let step = servers.run(&mut bootstrap);
             assert_eq!(step, Step::Stop(StopReason::Superseded));
         } else {
-            assert_eq!(servers.finish(&mut bootstrap).1, with_drift_margin(secs(70)));
+            assert_eq!(
+                servers.finish(&mut bootstrap).1,
+                with_drift_margin(secs(70))
+            );
         }
     }
 }

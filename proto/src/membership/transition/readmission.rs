@@ -16,7 +16,7 @@ use crate::membership::loss_waits::{exclusion_wait, expiry_wait};
 use crate::membership::placeholder::{excluded_at, min_record_epoch, placeholder, replaces};
 use crate::membership::quarantine_record::{QuarantineRecord, Requirements, is_for_new_cluster};
 use crate::membership::requests::{quarantine, quarantine_with_view};
-use crate::membership::seal::{is_sealed, has_all_entries, unsealed};
+use crate::membership::seal::{has_all_entries, is_sealed, unsealed};
 use crate::membership::transition::Transition;
 use crate::node::message::Request;
 use crate::node::message::{NodeState, NodeStatus, Nonce};
@@ -50,7 +50,10 @@ impl Transition {
 
     /// Records that the [watch](Self::set_clock_monitored_since) of a node's clock began with a step.
     pub fn on_clock_step(&mut self, name: &str) {
-        self.observations.entry(name.into()).or_default().was_stepped = true;
+        self.observations
+            .entry(name.into())
+            .or_default()
+            .was_stepped = true;
     }
 
     /// Cancels the seals of these members at once, instead of after `max_ttl` (M10).
@@ -86,7 +89,9 @@ impl Transition {
             let (_, since) = self.observations.get(name)?.quarantined.as_ref()?;
             match self.next_return_step(node)? {
                 ReadmissionStep::Admit(Some(due)) => Some((name, due)),
-                ReadmissionStep::Exclude | ReadmissionStep::Admit(None) => Some((name, self.after_exclusion(*since))),
+                ReadmissionStep::Exclude | ReadmissionStep::Admit(None) => {
+                    Some((name, self.after_exclusion(*since)))
+                }
             }
         })
     }
@@ -198,7 +203,9 @@ impl Transition {
             return quarantine(status, fresh);
         };
         match &status.nonce {
-            Some(own) if status.serving.is_none() && has_all_entries(own, self.view.nonce(node)) => {
+            Some(own)
+                if status.serving.is_none() && has_all_entries(own, self.view.nonce(node)) =>
+            {
                 quarantine(status, unsealed(own, &fresh))
             }
             _ => {

@@ -270,7 +270,10 @@ mod tests {
         let mut entry = Entry::new(&reader(2), at(5));
         assert!(entry.try_acquire(at(0), &reader(1), at(9)));
         assert_eq!(holders(&entry, at(0)), [(1, at(9)), (2, at(5))]);
-        assert!(entry.try_acquire(at(0), &reader(1), at(3)), "it is one already");
+        assert!(
+            entry.try_acquire(at(0), &reader(1), at(3)),
+            "it is one already"
+        );
         assert_eq!(holders(&entry, at(5)), [(1, at(9))]);
         let holder = entry.current_holder(at(6));
         assert_eq!(holder.remaining, Some(Duration::from_secs(3)));
@@ -293,7 +296,10 @@ mod tests {
         let mut entry = Entry::new(&writer, at(9));
         assert!(!entry.try_acquire(at(0), &reader(1), at(9)));
         assert!(!entry.is_open(at(8)) && entry.is_open(at(9)));
-        assert_eq!(entry.extend(&reader(1), at(9), true), ExtendResult::Excluded);
+        assert_eq!(
+            entry.extend(&reader(1), at(9), true),
+            ExtendResult::Excluded
+        );
         assert_eq!(entry.release(&reader(1)), (Reply::Foreign, false));
         assert_eq!(holders(&entry, at(0)), [(7, at(9))]);
     }

@@ -9,7 +9,9 @@ impl LockTable {
     /// share one increment per batch.
     pub(super) fn swap(&mut self, now: Instant, swap: &Swap) -> Reply {
         match (self.entry(now, &swap.key), swap.if_missing) {
-            (Some(entry), _) if !entry.is_held_by(&swap.from) => Reply::Lost(Some(entry.current_holder(now))),
+            (Some(entry), _) if !entry.is_held_by(&swap.from) => {
+                Reply::Lost(Some(entry.current_holder(now)))
+            }
             (None, IfMissing::Report) => Reply::Lost(None),
             _ => {
                 self.insert(now, &swap.key, &swap.token, swap.ttl);

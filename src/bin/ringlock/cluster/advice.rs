@@ -129,7 +129,8 @@ impl ClusterSnapshot<'_> {
                 continue;
             };
             let name = shell_quote(&report.name);
-            let is_expired = |seen: &Inspection<'_>| seen.quarantined_for > Some(view.longest_ttl());
+            let is_expired =
+                |seen: &Inspection<'_>| seen.quarantined_for > Some(view.longest_ttl());
             match state {
                 _ if self.address_in_view(report).is_some() => {}
                 State::Sealed if is_expired(seen) => {

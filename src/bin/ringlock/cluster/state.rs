@@ -92,8 +92,8 @@ impl ClusterSnapshot<'_> {
             .server_reports
             .iter()
             .enumerate()
-            .map(
-                |(index, server_report)| match (&server_report.seen, self.earlier_duplicate(index)) {
+            .map(|(index, server_report)| {
+                match (&server_report.seen, self.earlier_duplicate(index)) {
                     (_, Some(twin)) => {
                         let reason = format!(
                             "it is the same server as node {}: give each node its own server",
@@ -139,8 +139,8 @@ impl ClusterSnapshot<'_> {
                         };
                         (state, Some(format!("{error}{advice}")))
                     }
-                },
-            );
+                }
+            });
         states.collect()
     }
 

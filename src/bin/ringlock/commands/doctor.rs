@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use ringlock::{Config, ConfigError, NodeError, NodeErrorKind, OnDataLoss};
 
-use crate::checklist::{Report, CheckStatus};
+use crate::checklist::{CheckStatus, Report};
 use crate::cluster::{Cluster, ClusterSnapshot};
 use crate::config_source::{ConfigSource, SourceOptions};
 use crate::init_policy;

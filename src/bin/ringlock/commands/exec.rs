@@ -252,7 +252,9 @@ async fn attempt(
         router.shutdown().await;
         return match turn? {
             RoundOutcome::Signalled(signal) => Ok(ExitCode::from(killed_by(signal.as_raw()))),
-            RoundOutcome::Over { granted, end, lost } => report(options, granted, end, lost, output),
+            RoundOutcome::Over { granted, end, lost } => {
+                report(options, granted, end, lost, output)
+            }
         };
     }
 }

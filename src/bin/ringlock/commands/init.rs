@@ -155,7 +155,9 @@ async fn served(config: &Config) -> Result<Option<InitReport>, Failure> {
 fn report(reporter: &mut ProgressReporter, progress: &ConnectProgress) {
     const WAIT_MESSAGE: &str = "waiting until all earlier locks have expired";
     match progress {
-        ConnectProgress::FirstStart { .. } => reporter.introduce(&progress.to_string(), WAIT_MESSAGE),
+        ConnectProgress::FirstStart { .. } => {
+            reporter.introduce(&progress.to_string(), WAIT_MESSAGE)
+        }
         ConnectProgress::Waiting { remaining } => reporter.report(WAIT_MESSAGE, Some(*remaining)),
         other => reporter.report(&other.to_string(), None),
     }

@@ -223,7 +223,11 @@ async fn scan(
 }
 
 /// Runs `search`, and prints a notice on a terminal if it is slow.
-async fn with_slow_notice<T>(search: impl Future<Output = T>, longest: Duration, output: Output) -> T {
+async fn with_slow_notice<T>(
+    search: impl Future<Output = T>,
+    longest: Duration,
+    output: Output,
+) -> T {
     let mut search = pin!(search);
     if let Ok(found) = tokio::time::timeout(SCAN_NOTICE_DELAY, &mut search).await {
         return found;

@@ -192,7 +192,10 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
 }
 
 /// Returns a snapshot of only the named nodes.
-async fn snapshot_nodes<'a>(cluster: &'a Cluster, names: &[String]) -> Result<ClusterSnapshot<'a>, Failure> {
+async fn snapshot_nodes<'a>(
+    cluster: &'a Cluster,
+    names: &[String],
+) -> Result<ClusterSnapshot<'a>, Failure> {
     let mut snapshot = cluster.snapshot().await?;
     snapshot.check_any()?;
     let is_unknown = |name: &&String| !snapshot.is_member(name);
@@ -254,7 +257,11 @@ fn ends_within(lock: &LockView, within: Duration) -> bool {
 
 /// Waits until these locks have ended or been extended beyond `within`. The wait is bounded,
 /// because a lock with a short TTL can be renewed forever without reaching that point.
-async fn wait_for_expiring(snapshot: &mut ClusterSnapshot<'_>, mut ending: Vec<LockView>, within: Duration) {
+async fn wait_for_expiring(
+    snapshot: &mut ClusterSnapshot<'_>,
+    mut ending: Vec<LockView>,
+    within: Duration,
+) {
     let until = Instant::now() + within + POLL_INTERVAL;
     while !ending.is_empty() && Instant::now() < until {
         tokio::time::sleep(POLL_INTERVAL).await;

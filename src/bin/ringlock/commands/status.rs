@@ -10,9 +10,10 @@ use ringlock::proto::membership::view::View;
 use ringlock::{Config, OnDataLoss, parse_duration};
 use serde::Serialize;
 
-use self::outage::{Outage, Availability};
+use self::outage::{Availability, Outage};
 use crate::cluster::{
-    Advice, DATA_LOSS_WARNING, Cluster, ClusterSnapshot, Inspection, State, ViewState, epoch_ahead_text, format_address,
+    Advice, Cluster, ClusterSnapshot, DATA_LOSS_WARNING, Inspection, State, ViewState,
+    epoch_ahead_text, format_address,
 };
 use crate::config_source::ConfigSource;
 use crate::output::{Exit, Failure, Output, millis, or_dash};

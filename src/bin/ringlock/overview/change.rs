@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlock::proto::membership::transition::{Goal, Action, Transition, WaitReason};
+use ringlock::proto::membership::transition::{Action, Goal, Transition, WaitReason};
 use ringlock::proto::membership::view::View;
 use ringlock::proto::time::Instant;
 use ringlock::rebalancer::Phase;

@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 
 use crate::node::redis::codec::command_group::{CommandGroup, GroupKind};
 use crate::node::redis::codec::key_replies::{
-    acquired, acquired_any, asked, extended, blocked_by_readers, released,
+    acquired, acquired_any, asked, blocked_by_readers, extended, released,
 };
 use crate::node::redis::codec::request::PendingRequest;
 use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply, unexpected};

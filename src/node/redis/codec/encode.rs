@@ -1,7 +1,7 @@
 //! Encodes requests as RESP commands.
 
 use crate::node::redis::codec::capabilities::{DeleteIf, Dialect};
-use crate::node::redis::codec::command_group::{CommandGroup, GroupKind, CounterIncrements};
+use crate::node::redis::codec::command_group::{CommandGroup, CounterIncrements, GroupKind};
 use crate::node::redis::codec::request::PendingRequest;
 use crate::node::redis::codec::scripts::{Script, call_with_source};
 use crate::node::redis::codec::stamp;

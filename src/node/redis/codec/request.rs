@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use crate::clock::stall;
 use crate::node::ReplyTo;
 use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Request};
 use crate::proto::time::Instant;
-use crate::clock::stall;
 
 const NO_ANSWER: &str = "no answer within the node timeout";
 
@@ -48,7 +48,9 @@ impl PendingRequest {
     pub(crate) fn await_check(&mut self, sent_at: Instant, now: Instant) {
         let again = now + self.deadline.saturating_since(sent_at);
         let limit = self.reply.limit().unwrap_or(Instant::MAX);
-        self.deadline = self.deadline.max(again.min(limit.max(now + MIN_CHECK_TIMEOUT)));
+        self.deadline = self
+            .deadline
+            .max(again.min(limit.max(now + MIN_CHECK_TIMEOUT)));
     }
 
     /// Returns the latest time at which the answer is still useful.

@@ -165,7 +165,10 @@ impl Address {
 
     /// Returns true if the server is found through Sentinel or Redis Cluster.
     pub(crate) fn is_located(&self) -> bool {
-        matches!(self.target, ConnectTarget::Service(_) | ConnectTarget::Slot(_))
+        matches!(
+            self.target,
+            ConnectTarget::Service(_) | ConnectTarget::Slot(_)
+        )
     }
 
     /// The hash tag that all names of the node begin with.
@@ -183,7 +186,9 @@ impl Address {
             | node_url::ServerLocation::Slot { seeds: at, .. } => {
                 at.iter().map(|server| server.host.clone()).collect()
             }
-            node_url::ServerLocation::Host { .. } | node_url::ServerLocation::Socket(_) => Vec::new(),
+            node_url::ServerLocation::Host { .. } | node_url::ServerLocation::Socket(_) => {
+                Vec::new()
+            }
         };
         let target = match url.location {
             node_url::ServerLocation::Host { at, is_tls } => ConnectTarget::at(at, is_tls),

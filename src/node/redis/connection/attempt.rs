@@ -71,7 +71,9 @@ impl Attempt {
 
 /// How long an attempt may take.
 pub(crate) fn limit(connect_timeout: Duration) -> Duration {
-    (connect_timeout / 10).saturating_mul(9).max(MIN_ATTEMPT_TIMEOUT)
+    (connect_timeout / 10)
+        .saturating_mul(9)
+        .max(MIN_ATTEMPT_TIMEOUT)
 }
 
 /// Starts each of `ways` as soon as those before have failed, or some time

@@ -25,7 +25,7 @@ use crate::clock;
 use crate::node::redis::resp::error_reply::unexpected;
 use crate::node::redis::resp::parser::{Replies, read_text};
 use crate::proto::node::message::{NodeError, NodeErrorKind};
-use crate::proto::time::{Instant, with_drift_margin, server_drift};
+use crate::proto::time::{Instant, server_drift, with_drift_margin};
 
 /// How old the last reading may be when a lock is requested: the resolution at
 /// which entries expire. Under load, one reading serves dozens of locks.
@@ -116,10 +116,7 @@ impl ClockMonitor {
         let silence = known.map_or(Duration::ZERO, |known| read_at.saturating_since(known.at));
         let gained = gain_over(silence.min(longest_ttl));
         let max = new.most + gain_over(read_at.saturating_since(sent_at));
-        let expected = self
-            .expected
-            .replace(max)
-            .map_or(max, |last| last + gained);
+        let expected = self.expected.replace(max).map_or(max, |last| last + gained);
         // M9: a younger process may have missed the step, and readmit the node at once.
         let expected = (step_in_restart.filter(|_| self.keeps_entries)).unwrap_or(expected);
         if new.least > expected + nanos(server_drift(Duration::ZERO)) {
@@ -223,7 +220,7 @@ pub(crate) fn time(reply: &[u8]) -> Result<Duration, NodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::time::{with_slew_margin, valid_until};
+    use crate::proto::time::{valid_until, with_slew_margin};
 
     const TTL: Duration = Duration::from_secs(3);
 

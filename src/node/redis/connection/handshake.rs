@@ -197,7 +197,10 @@ fn decode_probe(reply: &[u8]) -> Result<Option<Capabilities>, NodeError> {
 
 impl Address {
     /// Asks where the primary is now. `None` if the address names its server itself.
-    pub(crate) async fn locate(&self, attempt: &Attempt) -> Result<Option<ConnectTarget>, NodeError> {
+    pub(crate) async fn locate(
+        &self,
+        attempt: &Attempt,
+    ) -> Result<Option<ConnectTarget>, NodeError> {
         match &self.target {
             ConnectTarget::Service(service) => service.primary(attempt).await.map(Some),
             ConnectTarget::Slot(slot) => slot.primary(self, attempt).await.map(Some),
@@ -210,7 +213,12 @@ impl<'a> Exchange<'a> {
     /// Opens a stream to `address` and logs in.
     pub(crate) async fn open(address: &'a Address, attempt: &Attempt) -> Result<Self, NodeError> {
         let primary = address.locate(attempt).await?;
-        Self::open_at(address, primary.as_ref().unwrap_or(&address.target), attempt).await
+        Self::open_at(
+            address,
+            primary.as_ref().unwrap_or(&address.target),
+            attempt,
+        )
+        .await
     }
 
     /// Uploads all scripts, with the probe last.

@@ -5,7 +5,7 @@
 use std::fmt;
 use std::sync::atomic::Ordering;
 
-use crate::node::redis::connection::address::{Locators, ConnectTarget};
+use crate::node::redis::connection::address::{ConnectTarget, Locators};
 use crate::node::redis::connection::attempt::{Attempt, staggered};
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 
@@ -31,7 +31,9 @@ impl<T: fmt::Display> Locators<T> {
             let locator = all[index];
             let answer = attempt.limit(ask(locator));
             async move {
-                let place = answer.await.unwrap_or_else(|| Err(timeout_error(locator)))?;
+                let place = answer
+                    .await
+                    .unwrap_or_else(|| Err(timeout_error(locator)))?;
                 Ok((index, place))
             }
         });

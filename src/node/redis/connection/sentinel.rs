@@ -49,7 +49,9 @@ impl Service {
                 let mut text = || Some(String::from_utf8_lossy(values.bulk()?).into_owned());
                 let (host, port) = (text(), text().and_then(|port| port.parse().ok()));
                 match (host, port) {
-                    (Some(host), Some(port)) => Ok(ConnectTarget::at(Endpoint { host, port }, self.is_tls)),
+                    (Some(host), Some(port)) => {
+                        Ok(ConnectTarget::at(Endpoint { host, port }, self.is_tls))
+                    }
                     _ => Err(malformed_reply("SENTINEL")),
                 }
             }

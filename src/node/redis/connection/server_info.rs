@@ -62,7 +62,8 @@ impl Identity {
             let colon = line.iter().position(|&byte| byte == b':')?;
             Some((&line[..colon], line[colon + 1..].trim_ascii()))
         });
-        let facts = lines.map(|(name, value)| (for_display(name, MAX_FACT), for_display(value, MAX_FACT)));
+        let facts =
+            lines.map(|(name, value)| (for_display(name, MAX_FACT), for_display(value, MAX_FACT)));
         self.facts.extend(facts.take(MAX_FACTS));
     }
 
@@ -313,7 +314,10 @@ impl Exchange<'_> {
         let mut len = 0;
         for _ in ahead {
             let next = reply_len(&answers[len..]);
-            len += next.ok().flatten().ok_or_else(|| malformed_reply("HELLO"))?;
+            len += next
+                .ok()
+                .flatten()
+                .ok_or_else(|| malformed_reply("HELLO"))?;
         }
         let mut identity = Identity {
             tag: self.address.tag().map(Into::into),

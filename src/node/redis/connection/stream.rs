@@ -44,7 +44,9 @@ impl Stream {
         #[cfg(not(feature = "tls-no-provider"))]
         let _ = address;
         match target {
-            ConnectTarget::Tcp { host, port } => Ok(Self::Tcp(open_tcp(host, *port, attempt).await?)),
+            ConnectTarget::Tcp { host, port } => {
+                Ok(Self::Tcp(open_tcp(host, *port, attempt).await?))
+            }
             #[cfg(unix)]
             ConnectTarget::Unix(path) => {
                 attempt.set_step("the server does not accept connections");
@@ -56,7 +58,9 @@ impl Stream {
             ConnectTarget::Tls { host, port } => open_tls(host, *port, address, attempt).await,
             #[cfg(not(feature = "tls-no-provider"))]
             ConnectTarget::Tls { .. } => Err(io::Error::other("needs the feature `tls`")),
-            ConnectTarget::Service(_) | ConnectTarget::Slot(_) => Err(io::Error::other("its primary is not known")),
+            ConnectTarget::Service(_) | ConnectTarget::Slot(_) => {
+                Err(io::Error::other("its primary is not known"))
+            }
         }
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::config::RouterConfig;
 use crate::node::ReplyTo;
 use crate::node::redis::codec::capabilities::{Capabilities, DeleteIf, Dialect};
-use crate::node::redis::codec::command_group::{CommandGroup, GroupKind, CounterIncrements};
+use crate::node::redis::codec::command_group::{CommandGroup, CounterIncrements, GroupKind};
 use crate::node::redis::codec::request::PendingRequest;
 use crate::node::redis::codec::scripts::{Script, Scripts};
 use crate::node::redis::options::permit_names;

@@ -66,7 +66,9 @@ pub(super) fn time(values: &mut Replies<'_>) -> Option<u64> {
 pub(super) fn found(values: &mut Replies<'_>, now: u64) -> Option<Found> {
     let len = match values.next()? {
         Value::List(len) => len,
-        Value::Error(line) if ErrorReply::parse(line).is_wrong_type() => return Some(Found::NoLock),
+        Value::Error(line) if ErrorReply::parse(line).is_wrong_type() => {
+            return Some(Found::NoLock);
+        }
         _ => return None,
     };
     let pairs = (0..len / 2).map(|_| Some((values.bulk()?, score(values.bulk()?)?)));

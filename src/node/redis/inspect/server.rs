@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::{REPLY_TIMEOUT, Inspector};
+use super::{Inspector, REPLY_TIMEOUT};
 use crate::config::{Config, ConfigError, NodeConfig, Password, substitute};
 use crate::node::redis::connection::address::Address;
 use crate::node::redis::connection::attempt::Attempt;

@@ -6,7 +6,7 @@ use smallvec::{SmallVec, smallvec};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::node::redis::codec::capabilities::Capabilities;
-use crate::node::redis::codec::command_group::{CommandGroup, GroupKind, CounterIncrements};
+use crate::node::redis::codec::command_group::{CommandGroup, CounterIncrements, GroupKind};
 use crate::node::redis::codec::request::Completions;
 use crate::node::redis::pipeline::congestion::RoundTrip;
 use crate::node::redis::pipeline::queue::{MAX_BATCH, Queue};
@@ -99,7 +99,8 @@ impl InFlight {
     /// Records that a batch of `requests` requests was sent.
     pub(crate) fn begin(&mut self, requests: usize, set_keys: SetKeys, now: Instant) {
         self.together += usize::from(set_keys.are_together);
-        self.batches.push_back((set_keys, requests, RoundTrip::new(now)));
+        self.batches
+            .push_back((set_keys, requests, RoundTrip::new(now)));
         self.requests += requests;
     }
 

@@ -129,7 +129,9 @@ impl Window {
         // The server kept working during a stall, so a discounted time would understate the
         // minimum.
         self.base_rtt = self.base_rtt.min(whole);
-        let took = whole.saturating_sub(round_trip.own_delay).max(self.base_rtt);
+        let took = whole
+            .saturating_sub(round_trip.own_delay)
+            .max(self.base_rtt);
         self.expected = (self.expected * 3 + whole) / 4;
         self.server_latency = (self.server_latency * 3 + took) / 4;
         if round_trip.sent_at < self.shrunk_at {
@@ -182,7 +184,10 @@ mod tests {
             Duration::from_micros(700),
             500,
         );
-        assert!(window.has_room(MAX_NEARBY_BATCHES as usize - 1) && !window.has_room(MAX_NEARBY_BATCHES as usize));
+        assert!(
+            window.has_room(MAX_NEARBY_BATCHES as usize - 1)
+                && !window.has_room(MAX_NEARBY_BATCHES as usize)
+        );
     }
 
     #[test]
@@ -246,9 +251,15 @@ mod tests {
                 trip.discount_stall(sent_at + HEARTBEAT_INTERVAL, now);
             }
             window.answered(trip, now);
-            assert!(window.has_room(MAX_NEARBY_BATCHES as usize - 1), "{window:?}");
+            assert!(
+                window.has_room(MAX_NEARBY_BATCHES as usize - 1),
+                "{window:?}"
+            );
         }
-        assert!(window.server_latency() < round_trip + JITTER_MARGIN, "{window:?}");
+        assert!(
+            window.server_latency() < round_trip + JITTER_MARGIN,
+            "{window:?}"
+        );
         assert!(window.expected() > stall / 2, "{window:?}");
     }
 }

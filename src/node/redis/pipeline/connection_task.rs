@@ -168,10 +168,9 @@ impl ConnectionTask {
         let max_wait = self.options.connect_timeout / 2;
         let max_wait = max_wait.clamp(MIN_CONNECT_WAIT, MAX_CONNECT_WAIT);
         let mut report_at = Some(clock::now() + max_wait);
-        let connecting =
-            attempt::hedged(attempt::limit(self.options.connect_timeout), || {
-                connect(&self.address, &self.options, &attempt)
-            });
+        let connecting = attempt::hedged(attempt::limit(self.options.connect_timeout), || {
+            connect(&self.address, &self.options, &attempt)
+        });
         let connecting = attempt.limit(connecting);
         tokio::pin!(connecting);
         loop {
@@ -213,7 +212,10 @@ impl ConnectionTask {
 /// Refuses a server that serves the same view as the previous one, but as another member (C10).
 /// This happens when an address is reassigned. The server would grant keys that the real node has
 /// granted too.
-fn check_same_member(connection: Connection, known: Option<&NodeStatus>) -> Result<Connection, NodeError> {
+fn check_same_member(
+    connection: Connection,
+    known: Option<&NodeStatus>,
+) -> Result<Connection, NodeError> {
     let status = &connection.status;
     let is_other = known.is_some_and(|known| {
         known.serving.is_some() && known.serving == status.serving && known.nonce != status.nonce

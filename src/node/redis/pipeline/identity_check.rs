@@ -195,7 +195,8 @@ impl ReplyTrust {
     /// Returns true if a check should be in flight. Without held replies this is rate limited,
     /// because a server may be flushed continuously.
     pub(crate) fn wants_check(&mut self, now: Instant) -> bool {
-        let wants = !self.held.is_empty() || self.is_unverified && now >= self.asked_at + CHECK_INTERVAL;
+        let wants =
+            !self.held.is_empty() || self.is_unverified && now >= self.asked_at + CHECK_INTERVAL;
         if wants {
             self.asked_at = now;
         }

@@ -108,7 +108,9 @@ impl Queue {
         match request {
             _ if self.is_literal || request.acquirer().is_some() => Line::Ordinary,
             // C8: in the faster line, this release would overtake its acquire.
-            Request::Release { token, .. } if self.acquires_by_token.contains_key(&token.random()) => {
+            Request::Release { token, .. }
+                if self.acquires_by_token.contains_key(&token.random()) =>
+            {
                 Line::Ordinary
             }
             Request::Release { .. } => Line::Releases,
@@ -172,7 +174,11 @@ impl Queue {
                 has_entry: matches!(request, Request::Swap(_)),
             };
             // The token is queued twice. Withdrawing this acquire would not stop the other.
-            if self.acquires_by_token.insert(token.random(), place).is_some() {
+            if self
+                .acquires_by_token
+                .insert(token.random(), place)
+                .is_some()
+            {
                 let has_entry = true;
                 self.acquires_by_token
                     .insert(token.random(), QueuePosition { has_entry, ..place });

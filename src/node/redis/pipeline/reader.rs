@@ -39,7 +39,7 @@ use crate::node::redis::codec::command_group::{CommandGroup, GroupKind};
 use crate::node::redis::codec::request::{Completions, closed, deliver};
 use crate::node::redis::connection::address::Address;
 use crate::node::redis::connection::clock_monitor;
-use crate::node::redis::connection::clock_monitor::{ClockMonitor, ClockCheck};
+use crate::node::redis::connection::clock_monitor::{ClockCheck, ClockMonitor};
 use crate::node::redis::connection::error::{broken, no_reply, replaced};
 use crate::node::redis::connection::handshake::Connection;
 use crate::node::redis::connection::stream::{Receiver, Sender};
@@ -364,7 +364,9 @@ impl<'a> ConnectionReader<'a> {
             match self.inbox.next(settled, self.in_flight.front_mut()) {
                 Ok(Next::More) => break Ok(()),
                 // B13: no key is tracked, so a push means that the data was flushed or replaced.
-                Ok(Next::Push) => self.trust.mark_unverified(self.in_flight.front(), self.inbox.scanned),
+                Ok(Next::Push) => self
+                    .trust
+                    .mark_unverified(self.in_flight.front(), self.inbox.scanned),
                 Err(Malformed) => break Err(no_reply(self.address)),
                 Ok(Next::Replies(len)) => {
                     let replies = settled..settled + len;

@@ -36,6 +36,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::clock;
+use crate::clock::stall;
 use crate::config::RouterConfig;
 use crate::config::node_url::Endpoint;
 use crate::node::redis::codec::command_group::CommandGroup;
@@ -49,7 +50,6 @@ use crate::node::redis::pipeline::script_reload::without_released;
 use crate::node::redis::pipeline::writer::Writer;
 use crate::proto::node::message::{NodeError, Reply, Request};
 use crate::proto::time::Instant;
-use crate::clock::stall;
 use crate::runtime::fork::ProcessOrigin;
 use crate::telemetry::metrics::PipelineMeter;
 

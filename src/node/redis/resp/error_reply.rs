@@ -45,7 +45,12 @@ struct Rule {
     fate: ConnectionFate,
 }
 
-const fn rule(sign: Pattern, kind: NodeErrorKind, fate: ConnectionFate, advice: &'static str) -> Rule {
+const fn rule(
+    sign: Pattern,
+    kind: NodeErrorKind,
+    fate: ConnectionFate,
+    advice: &'static str,
+) -> Rule {
     Rule {
         sign,
         kind,
@@ -442,8 +447,10 @@ mod tests {
             assert!(state.to_string().contains("ringlock's metadata"), "{state}");
         }
         assert!(
-            ErrorReply::parse(b"ERR Error running script (call to f_49): @user_script:1: WRONGTYPE x")
-                .is_wrong_type()
+            ErrorReply::parse(
+                b"ERR Error running script (call to f_49): @user_script:1: WRONGTYPE x"
+            )
+            .is_wrong_type()
         );
     }
 

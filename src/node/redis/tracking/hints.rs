@@ -100,7 +100,9 @@ impl MarkerCache {
     /// Records whether the server has a marker for `key`. `None` means that the read failed.
     pub(super) fn answered(&mut self, key: Key, is_there: Option<bool>, now: Instant) {
         match is_there {
-            Some(true) => self.known.insert(key, Marker::Present(now + WAITER_HINT_TTL / 2)),
+            Some(true) => self
+                .known
+                .insert(key, Marker::Present(now + WAITER_HINT_TTL / 2)),
             Some(false) => self.known.insert(key, Marker::Absent),
             None => self.known.remove(&key),
         };
@@ -150,7 +152,11 @@ impl Hints {
     /// Handles an invalidation of `key`. Returns true if waiters should be notified. After a futile
     /// read the invalidation may be spurious, so this schedules a reread instead.
     pub(crate) fn changed(&mut self, key: &Key, now: Instant) -> bool {
-        let Some(look) = self.last_reads.get_mut(key).filter(|look| look.futile_reads > 0) else {
+        let Some(look) = self
+            .last_reads
+            .get_mut(key)
+            .filter(|look| look.futile_reads > 0)
+        else {
             return true;
         };
         if !look.is_due {
@@ -172,7 +178,11 @@ impl Hints {
     }
 
     /// Removes and returns a batch of keys that are due for a reread and still have a waiter.
-    pub(crate) fn take_due_rereads(&mut self, now: Instant, is_watched: impl Fn(&Key) -> bool) -> Vec<Key> {
+    pub(crate) fn take_due_rereads(
+        &mut self,
+        now: Instant,
+        is_watched: impl Fn(&Key) -> bool,
+    ) -> Vec<Key> {
         let mut keys = Vec::new();
         while keys.len() < MAX_REREAD_BATCH && self.next_reread_at().is_some_and(|at| at <= now) {
             let Some((_, key)) = self.due.pop_first() else {
@@ -249,7 +259,11 @@ mod tests {
         for number in 0..10_000 {
             hints.should_write_hint(&key(&number.to_string()), at(1000 * number));
         }
-        assert!(hints.left.len() <= 2 * MIN_PURGE_SIZE, "{}", hints.left.len());
+        assert!(
+            hints.left.len() <= 2 * MIN_PURGE_SIZE,
+            "{}",
+            hints.left.len()
+        );
     }
 
     #[test]
@@ -265,11 +279,17 @@ mod tests {
         assert!(!hints.changed(&k, at(3)));
         assert!(!hints.changed(&k, at(3)), "it is due once");
         assert_eq!(hints.take_due_rereads(at(2), |_| true), []);
-        assert_eq!(hints.take_due_rereads(at(10), |_| true), std::slice::from_ref(&k));
+        assert_eq!(
+            hints.take_due_rereads(at(10), |_| true),
+            std::slice::from_ref(&k)
+        );
         // After a quiet period, the next invalidation causes an immediate read.
         hints.held(&k, b"two", at(10));
         assert!(!hints.changed(&k, at(3000)));
-        assert_eq!(hints.take_due_rereads(at(3000), |_| true), std::slice::from_ref(&k));
+        assert_eq!(
+            hints.take_due_rereads(at(3000), |_| true),
+            std::slice::from_ref(&k)
+        );
         hints.free(&k);
         assert!(hints.changed(&k, at(3001)));
     }

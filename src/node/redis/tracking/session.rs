@@ -18,7 +18,9 @@ use crate::node::redis::resp::parser::{MAX_REPLY, Replies, Value, reply_len};
 use crate::node::redis::tracking::hints::WAITER_HINT_TTL;
 use crate::node::redis::tracking::queues::QueueCommand;
 use crate::node::redis::tracking::recalls::channel;
-use crate::node::redis::tracking::tracker::{REPLY_TIMEOUT, TrackingCommand, IDLE_TIMEOUT, Tracker};
+use crate::node::redis::tracking::tracker::{
+    IDLE_TIMEOUT, REPLY_TIMEOUT, Tracker, TrackingCommand,
+};
 use crate::proto::lease::{Holder, Key, RecallId};
 use crate::proto::node::message::NodeError;
 use crate::proto::time::Instant;
@@ -111,7 +113,9 @@ impl<'a> TrackingConnection<'a> {
         let wanted = {
             let mut state = self.tracker.state.lock();
             let looks = state.hints.take_due_rereads(now, is_watched);
-            let again = looks.into_iter().map(|key| TrackingCommand::Watch(key, true));
+            let again = looks
+                .into_iter()
+                .map(|key| TrackingCommand::Watch(key, true));
             // Joins go first, so a waiter learns its position before it reads the key.
             let queued = std::mem::take(&mut state.queues.outbox);
             let mut wanted: Vec<_> = queued.into_iter().map(TrackingCommand::Queue).collect();
@@ -174,7 +178,9 @@ impl<'a> TrackingConnection<'a> {
             }
             TrackingCommand::Queue(request) => {
                 let state = self.tracker.state.lock();
-                state.queues.encode(request, &self.tracker.waiter_hint_prefix, out);
+                state
+                    .queues
+                    .encode(request, &self.tracker.waiter_hint_prefix, out);
             }
             TrackingCommand::Recall(owner, key) => {
                 let channel = channel(&self.tracker.recall_prefix, *owner);
@@ -213,7 +219,10 @@ impl<'a> TrackingConnection<'a> {
         if let Some(Value::Push(_)) = first {
             return self.handle_push(reply);
         }
-        let (ask, _) = self.asked.pop_front().ok_or_else(|| malformed_reply("nothing"))?;
+        let (ask, _) = self
+            .asked
+            .pop_front()
+            .ok_or_else(|| malformed_reply("nothing"))?;
         let (watchlist, state) = (&self.tracker.watchlist, &self.tracker.state);
         match (ask, first) {
             (TrackingCommand::Queue(request), _) => return self.on_queue_reply(request, whole),
@@ -237,7 +246,9 @@ impl<'a> TrackingConnection<'a> {
                     state.unsent.push(TrackingCommand::Recall(owner, key));
                 }
             }
-            (TrackingCommand::Watch(key, _), Some(Value::Error(line))) if ErrorReply::parse(line).is_wrong_type() => {
+            (TrackingCommand::Watch(key, _), Some(Value::Error(line)))
+                if ErrorReply::parse(line).is_wrong_type() =>
+            {
                 state.lock().unsent.push(TrackingCommand::Reserved(key));
             }
             (ask @ (TrackingCommand::Reserved(_) | TrackingCommand::Readers(_)), reply) => {
@@ -253,7 +264,10 @@ impl<'a> TrackingConnection<'a> {
                     events::not_recallable(&self.tracker.address, &error);
                 }
             }
-            (TrackingCommand::Interest(key), Some(reply @ (Value::Nil | Value::Bulk(_) | Value::Error(_)))) => {
+            (
+                TrackingCommand::Interest(key),
+                Some(reply @ (Value::Nil | Value::Bulk(_) | Value::Error(_))),
+            ) => {
                 let mut state = state.lock();
                 if is_there(reply) == Some(true) {
                     state.queues.mark_contended(&key);
@@ -263,7 +277,10 @@ impl<'a> TrackingConnection<'a> {
                     .waiter_hints
                     .answered(key, is_there(reply), clock::now());
             }
-            (TrackingCommand::Intent(key), Some(reply @ (Value::Nil | Value::Int(_) | Value::Error(_)))) => {
+            (
+                TrackingCommand::Intent(key),
+                Some(reply @ (Value::Nil | Value::Int(_) | Value::Error(_))),
+            ) => {
                 let mut state = state.lock();
                 let is_there = is_there(reply);
                 state.hints.intents.answered(key, is_there, clock::now());
@@ -289,7 +306,11 @@ impl<'a> TrackingConnection<'a> {
     }
 
     /// Handles what the server reports about a key that readers hold.
-    fn handle_readers_reply(&self, ask: TrackingCommand, reply: Option<Value<'_>>) -> Result<(), NodeError> {
+    fn handle_readers_reply(
+        &self,
+        ask: TrackingCommand,
+        reply: Option<Value<'_>>,
+    ) -> Result<(), NodeError> {
         let (watchlist, state) = (&self.tracker.watchlist, &self.tracker.state);
         match (ask, reply) {
             // W9: there is no intent, so a reader can join and a writer must set its intent.
@@ -313,7 +334,10 @@ impl<'a> TrackingConnection<'a> {
                 watchlist.notify(&key, WatchEvent::Changed);
             }
             // A writer may hold the key by now, or the value is not a lock.
-            (TrackingCommand::Reserved(key) | TrackingCommand::Readers(key), Some(Value::Error(_))) => {
+            (
+                TrackingCommand::Reserved(key) | TrackingCommand::Readers(key),
+                Some(Value::Error(_)),
+            ) => {
                 watchlist.notify(&key, WatchEvent::Lost);
             }
             (TrackingCommand::Reserved(_), other) => return Err(unexpected(other, "ZRANK")),

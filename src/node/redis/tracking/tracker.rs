@@ -172,7 +172,9 @@ impl Tracker {
         }
         let (watch, is_first) = self.watchlist.add(key)?;
         if is_first {
-            state.unsent.push(TrackingCommand::Watch(key.clone(), false));
+            state
+                .unsent
+                .push(TrackingCommand::Watch(key.clone(), false));
         }
         if wants_it && state.write_waiter_hint(key) || is_first {
             drop(state);
@@ -192,7 +194,11 @@ impl Tracker {
 
     /// See [`Node::interest`](crate::node::Node::interest).
     pub(crate) fn interest(&self, key: &Key) -> Interest {
-        self.sign(key, |hints| &mut hints.waiter_hints, TrackingCommand::Interest)
+        self.sign(
+            key,
+            |hints| &mut hints.waiter_hints,
+            TrackingCommand::Interest,
+        )
     }
 
     /// See [`Node::intent`](crate::node::Node::intent).
@@ -201,7 +207,12 @@ impl Tracker {
     }
 
     /// Returns the cached waiter hint or intent of `key`, and queues a read on a cache miss.
-    fn sign(&self, key: &Key, kind: fn(&mut Hints) -> &mut MarkerCache, ask: fn(Key) -> TrackingCommand) -> Interest {
+    fn sign(
+        &self,
+        key: &Key,
+        kind: fn(&mut Hints) -> &mut MarkerCache,
+        ask: fn(Key) -> TrackingCommand,
+    ) -> Interest {
         let mut state = self.state.lock();
         if state.is_unavailable() {
             return Interest::Unknown;
@@ -219,7 +230,9 @@ impl Tracker {
     pub(crate) fn recall(&self, owner: RecallId, key: &Key) {
         let mut state = self.state.lock();
         if !state.is_unavailable() {
-            state.unsent.push(TrackingCommand::Recall(owner, key.clone()));
+            state
+                .unsent
+                .push(TrackingCommand::Recall(owner, key.clone()));
             drop(state);
             self.changed.notify_one();
         }

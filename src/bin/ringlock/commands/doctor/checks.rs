@@ -70,7 +70,10 @@ pub(crate) async fn check_scheduling_latency(report: &mut Report) {
     for _ in 0..LATENCY_SAMPLES {
         tokio::time::sleep(LATENCY_SAMPLE_INTERVAL).await;
     }
-    let delay = begun.elapsed().saturating_sub(LATENCY_SAMPLES * LATENCY_SAMPLE_INTERVAL) / LATENCY_SAMPLES;
+    let delay = begun
+        .elapsed()
+        .saturating_sub(LATENCY_SAMPLES * LATENCY_SAMPLE_INTERVAL)
+        / LATENCY_SAMPLES;
     let detail = format!("scheduling latency {delay:.0?}");
     if delay <= MAX_SCHEDULING_DELAY {
         return report.ok("processor", None, detail);

@@ -4,7 +4,7 @@ use ringlock::node::redis::inspect::{EVICTION_CHOICES, Facts};
 use ringlock::{Config, Init, OnDataLoss};
 
 use crate::checklist::Report;
-use crate::cluster::{DATA_LOSS_WARNING, ClusterSnapshot};
+use crate::cluster::{ClusterSnapshot, DATA_LOSS_WARNING};
 
 /// Shows the cluster's setting, or that of a cluster which `config` would create. `configured` is
 /// the process's own setting: `config` may have the cluster's.

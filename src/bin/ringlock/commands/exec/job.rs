@@ -20,7 +20,7 @@ use super::held::Held;
 use super::program::refuse;
 use super::signals::Signals;
 use super::supervisor::{SUPERVISOR, this_program};
-use super::wire::{Frame, send_with_fd, queue};
+use super::wire::{Frame, queue, send_with_fd};
 use crate::output::{Exit, Failure, Output};
 
 /// The maximum and minimum interval between lease deadline updates to the supervisor.

@@ -89,7 +89,8 @@ impl Signals {
         std::future::poll_fn(|context| {
             for (name, stream) in &mut self.streams {
                 if stream.poll_recv(context).is_ready() {
-                    self.exit_requested |= matches!(*name, Signal::TERM | Signal::INT | Signal::QUIT);
+                    self.exit_requested |=
+                        matches!(*name, Signal::TERM | Signal::INT | Signal::QUIT);
                     return std::task::Poll::Ready(*name);
                 }
             }

@@ -29,7 +29,7 @@ use tokio::sync::mpsc;
 
 use super::signals::Signals;
 use super::tree::descendants;
-use super::wire::{Frame, send_with_fd, inherited_socket, queue, recv_with_fd};
+use super::wire::{Frame, inherited_socket, queue, recv_with_fd, send_with_fd};
 
 /// The hidden subcommand that runs a supervisor.
 pub(crate) const SUPERVISOR: &str = "exec-supervisor";

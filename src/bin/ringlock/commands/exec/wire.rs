@@ -100,7 +100,11 @@ pub(super) fn inherited_socket() -> std::io::Result<UnixStream> {
 }
 
 /// Sends `frame` together with an open file.
-pub(super) fn send_with_fd(socket: &UnixStream, frame: Frame, file: impl AsFd) -> std::io::Result<()> {
+pub(super) fn send_with_fd(
+    socket: &UnixStream,
+    frame: Frame,
+    file: impl AsFd,
+) -> std::io::Result<()> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut beside = SendAncillaryBuffer::new(&mut space);
     let files = [file.as_fd()];

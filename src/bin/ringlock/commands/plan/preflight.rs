@@ -33,7 +33,10 @@ pub(super) async fn check_joining_nodes(
         let (name, Ok(seen)) = (&*server_report.name, &server_report.seen) else {
             continue;
         };
-        if let Some(twin) = snapshot.earlier_duplicate(index).or(members.same_server(server_report)) {
+        if let Some(twin) = snapshot
+            .earlier_duplicate(index)
+            .or(members.same_server(server_report))
+        {
             let detail = format!("it is the same server as node {}", twin.name);
             let remedy = "give each node its own server: one server would vote twice";
             report.fail("own server", Some(name), detail, remedy);

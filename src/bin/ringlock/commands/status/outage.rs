@@ -31,7 +31,11 @@ impl Availability {
         let summary = match blocked {
             _ if lost == 0 => "all keys can be locked".into(),
             None => format!("all keys can be locked; {why}"),
-            Some(_) if outages.iter().all(|outage| outage.blocked > FULL_SHARE_THRESHOLD) => {
+            Some(_)
+                if outages
+                    .iter()
+                    .all(|outage| outage.blocked > FULL_SHARE_THRESHOLD) =>
+            {
                 format!("no key can be locked: {why}")
             }
             Some(some) if some.prefix.is_empty() => {
@@ -49,7 +53,10 @@ impl Availability {
     /// Formats the summary and any details that it does not cover.
     pub(super) fn human(&self) -> String {
         let mut text = self.summary.clone();
-        let is_stopped = self.outages.iter().all(|outage| outage.blocked > FULL_SHARE_THRESHOLD);
+        let is_stopped = self
+            .outages
+            .iter()
+            .all(|outage| outage.blocked > FULL_SHARE_THRESHOLD);
         for outage in self.outages.iter().filter(|_| !is_stopped) {
             if !outage.prefix.is_empty() || outage.weakened > 0.0 {
                 let _ = write!(text, "\n{}", human(outage));
