@@ -338,9 +338,10 @@ fn leaves_alone(stage: &Stage, runtime: Runtime, drops_runtime: bool) {
                 drop((set, kept));
                 assert!(!runtime_runs(&own, router.clone().shutdown()));
                 drop(router);
-                match drops_runtime {
-                    true => drop(runtime),
-                    false => std::mem::forget(runtime),
+                if drops_runtime {
+                    drop(runtime)
+                } else {
+                    std::mem::forget(runtime)
                 }
                 runtime_runs(&own, works_by_itself(stage));
                 std::process::exit(0);

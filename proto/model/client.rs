@@ -357,9 +357,10 @@ impl Client {
             return at(op.t0);
         }
         let confirmations = op.confirmations.as_ref().unwrap_or(&self.confirmations);
-        match context.model.scenario.is(Mutant::FewConfirm) {
-            true => mutations::confirmed_by_few(&op.view, confirmations),
-            false => confirmations.for_operation(&op.view, at(op.t0)),
+        if context.model.scenario.is(Mutant::FewConfirm) {
+            mutations::confirmed_by_few(&op.view, confirmations)
+        } else {
+            confirmations.for_operation(&op.view, at(op.t0))
         }
     }
 

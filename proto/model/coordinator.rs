@@ -283,9 +283,10 @@ impl Explored {
         coordinator.round += 1;
         let ballot = Ballot {
             round: coordinator.round,
-            proposer: match self.scenario.is(Mutant::ForkedBallots) {
-                true => 0,
-                false => who as u64,
+            proposer: if self.scenario.is(Mutant::ForkedBallots) {
+                0
+            } else {
+                who as u64
             },
         };
         let view = Arc::clone(coordinator.transition.view());

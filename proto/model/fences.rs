@@ -26,9 +26,10 @@ impl Fences {
 
     /// Keeps a fence, alone if the highest one represents all.
     pub(crate) fn record(&mut self, fence: u64, is_shared: bool, is_alone: bool) {
-        let fences = match is_shared {
-            true => &mut self.shared,
-            false => &mut self.exclusive,
+        let fences = if is_shared {
+            &mut self.shared
+        } else {
+            &mut self.exclusive
         };
         fences.push(fence);
         fences.sort_unstable();

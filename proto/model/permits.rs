@@ -177,9 +177,10 @@ impl Explored {
             limit = self.crowd.limit;
         }
         let placement = view.place(&key());
-        let permit = match self.crowd.is(PermitMutant::ChosenApart) {
-            true => Permit::Any,
-            false => PermitAttempt::permit(&placement, first),
+        let permit = if self.crowd.is(PermitMutant::ChosenApart) {
+            Permit::Any
+        } else {
+            PermitAttempt::permit(&placement, first)
         };
         caller.attempts += 1;
         let params = AcquireParams {
@@ -228,9 +229,10 @@ impl Explored {
             let Request::AcquireAny(any) = attempt.request(Step::Main, voter) else {
                 panic!("an attempt asks for permits")
             };
-            let key = match self.crowd.is(PermitMutant::ReleaseOfFirst) {
-                true => key().permit(Permit::Number(any.first)),
-                false => any.key,
+            let key = if self.crowd.is(PermitMutant::ReleaseOfFirst) {
+                key().permit(Permit::Number(any.first))
+            } else {
+                any.key
             };
             let token = any.token;
             let request = Request::Release { key, token };
@@ -241,9 +243,10 @@ impl Explored {
             None => world.callers[who].running = Some(attempt),
             Some(Ok(granted)) => self.granted(world, who, &granted),
             Some(Err(PermitsDenied { free, .. })) => {
-                self.see(match free.is_empty() {
-                    true => Coverage::Full,
-                    false => Coverage::Refused,
+                self.see(if free.is_empty() {
+                    Coverage::Full
+                } else {
+                    Coverage::Refused
                 });
                 world.callers[who].free = Some(free);
             }

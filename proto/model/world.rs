@@ -203,9 +203,10 @@ impl Model for Explored {
                 Some(Loss::Planned | Loss::Stepped) => vec![None; scenario.nodes + scenario.spares],
                 _ => Vec::new(),
             },
-            memories: match scenario.has_data_ages {
-                true => vec![Memory::default(); scenario.nodes + scenario.spares],
-                false => Vec::new(),
+            memories: if scenario.has_data_ages {
+                vec![Memory::default(); scenario.nodes + scenario.spares]
+            } else {
+                Vec::new()
             },
             replaced: None,
             forced: 0,

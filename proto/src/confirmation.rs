@@ -77,9 +77,10 @@ impl Confirmations {
     #[inline]
     pub fn probes(&self, view: &View, placement: &Placement, t0: Instant) -> Vec<NodeIndex> {
         let fresh_since = t0 - view.view_lease() / 2;
-        match self.confirmed_at(view, fresh_since) >= fresh_since {
-            true => Vec::new(),
-            false => self.unseen_since(fresh_since, placement),
+        if self.confirmed_at(view, fresh_since) >= fresh_since {
+            Vec::new()
+        } else {
+            self.unseen_since(fresh_since, placement)
         }
     }
 

@@ -28,9 +28,10 @@ pub fn for_display(text: &[u8], max: usize) -> String {
 /// Returns `text` as a single shell word, quoted if necessary.
 pub fn shell_quote(text: &str) -> String {
     let is_plain = |char: char| char.is_ascii_alphanumeric() || "/:._-@,+%=".contains(char);
-    match !text.is_empty() && text.chars().all(is_plain) {
-        true => text.into(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
+    if !text.is_empty() && text.chars().all(is_plain) {
+        text.into()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
     }
 }
 

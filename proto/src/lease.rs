@@ -499,10 +499,12 @@ impl Holder {
 
 impl fmt::Display for Holder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.foreign {
-            _ if self.shared => f.write_str("readers"),
-            true => f.write_str("a client other than ringlock"),
-            false => self.text.fmt(f),
+        if self.shared {
+            f.write_str("readers")
+        } else if self.foreign {
+            f.write_str("a client other than ringlock")
+        } else {
+            self.text.fmt(f)
         }
     }
 }

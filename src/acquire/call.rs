@@ -83,9 +83,10 @@ impl Acquire {
         coop::consume_budget().await;
         let mut metrics = CallMetrics::begin(self.leases.counters());
         let _active = self.leases.active_calls.enter();
-        let locked = match self.is_shared() {
-            true => Box::pin(self.read(&mut metrics)).await,
-            false => self.write(&mut metrics).await,
+        let locked = if self.is_shared() {
+            Box::pin(self.read(&mut metrics)).await
+        } else {
+            self.write(&mut metrics).await
         };
         locked.map_err(|error| metrics.failed(error))
     }
@@ -125,9 +126,10 @@ impl AcquireCall<'_> {
     /// Joins the key's local queue. A single attempt or an adoption only takes a free turn.
     pub(super) fn join(&self) -> Admission<Lease> {
         let queues = &self.call.leases.queues;
-        match self.bypasses_queue() {
-            true => Admission::Settled(queues.try_enter(self.key, clock::now())),
-            false => queues.join(self.key, self.limits.deadline, clock::now()),
+        if self.bypasses_queue() {
+            Admission::Settled(queues.try_enter(self.key, clock::now()))
+        } else {
+            queues.join(self.key, self.limits.deadline, clock::now())
         }
     }
 
@@ -307,16 +309,14 @@ impl AcquireCall<'_> {
         let instead_of = self.call.rare().previous_token.as_ref();
         let is_guest = self.call.leases.lifecycle().is_on_other_runtime();
         let attempt = PendingAttempt::start(&lease, instead_of, self.answer_by(is_guest, now));
-        let outcome = match is_guest {
-            false => attempt.await,
-            true => {
-                // Node timeouts fire on the router's runtime. If that runtime has stopped, a caller
-                // on another one would wait forever without its own timer.
-                let limit =
-                    now + MAX_ATTEMPT_ROUNDS * lease.view_nodes.node_timeout(self.limits.ttl);
-                let attempt = Box::pin(clock::within(Some(limit), attempt));
-                attempt.await.flatten()
-            }
+        let outcome = if is_guest {
+            // Node timeouts fire on the router's runtime. If that runtime has stopped, a caller
+            // on another one would wait forever without its own timer.
+            let limit = now + MAX_ATTEMPT_ROUNDS * lease.view_nodes.node_timeout(self.limits.ttl);
+            let attempt = Box::pin(clock::within(Some(limit), attempt));
+            attempt.await.flatten()
+        } else {
+            attempt.await
         };
         match outcome {
             Some(outcome) => record_outcome(lease, outcome),

@@ -32,9 +32,10 @@ impl Acquire {
     fn token(&self, random: u128, recall: Option<RecallId>) -> Token {
         let rare = self.rare();
         let has_own_text = rare.label.is_some() || rare.note.is_some();
-        match recall.is_some() || has_own_text {
-            false => Token::labelled(random, Arc::clone(self.leases.token_label.local())),
-            true => Token::recallable(random, self.holder_text().into_owned(), recall),
+        if recall.is_some() || has_own_text {
+            Token::recallable(random, self.holder_text().into_owned(), recall)
+        } else {
+            Token::labelled(random, Arc::clone(self.leases.token_label.local()))
         }
     }
 }
@@ -52,9 +53,10 @@ impl AcquireCall<'_> {
         let mode = self.mode(waits_for_readers, now);
         let reserve = rare.has_reserve();
         // W8: a shared lease is never retained. Further readers join it instead.
-        let retain = match mode.is_shared() || reserve {
-            true => Duration::ZERO,
-            false => (rare.retain).unwrap_or_else(|| leases.defaults.retain.time(key)),
+        let retain = if mode.is_shared() || reserve {
+            Duration::ZERO
+        } else {
+            (rare.retain).unwrap_or_else(|| leases.defaults.retain.time(key))
         };
         let idle = (!retain.is_zero()).then_some(&leases.idle);
         let retained = idle.and_then(|idle| idle.plan(key, (ttl, retain), &view_nodes, now));
@@ -100,9 +102,10 @@ impl AcquireCall<'_> {
 
     /// Returns the extra TTL of a shared lease, during which other readers can join it.
     pub(super) fn time_to_join(&self) -> Duration {
-        match self.call.is_shared() {
-            true => self.limits.ttl.get() / JOIN_WINDOW_DIVISOR,
-            false => Duration::ZERO,
+        if self.call.is_shared() {
+            self.limits.ttl.get() / JOIN_WINDOW_DIVISOR
+        } else {
+            Duration::ZERO
         }
     }
 

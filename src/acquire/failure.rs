@@ -50,9 +50,10 @@ impl FailedAttempt {
         let conflict = Conflict::from_refusals(&placement, denied.granted, refusals);
         let is_contended = is_contended(&placement, &denied);
         count(lease, is_contended);
-        let error = match is_contended {
-            true => contended(lease, &denied),
-            false => reason(lease, &placement, denied),
+        let error = if is_contended {
+            contended(lease, &denied)
+        } else {
+            reason(lease, &placement, denied)
         };
         Self {
             view_nodes: Arc::clone(view_nodes),

@@ -89,9 +89,10 @@ impl Leases {
     fn with_callers(&self, key: &Key, held: HeldKey) -> HeldKey {
         let callers = self.queues.callers(key);
         let is_own = held.holder.recall_id() == Some(self.idle.id());
-        let is_idle = match held.holder.may_be_idle() {
-            false => Some(false),
-            true => is_own.then_some(callers.is_idle),
+        let is_idle = if held.holder.may_be_idle() {
+            is_own.then_some(callers.is_idle)
+        } else {
+            Some(false)
         };
         HeldKey {
             is_idle,
@@ -141,9 +142,10 @@ impl Answers {
             .iter()
             .max_by_key(|held| (has_quorum(is_of(&held.1)), lasts(held)));
         let Some((_, strongest)) = strongest.filter(|_| placement.is_blocked_by(all)) else {
-            return match placement.has_quorum(self.free) {
-                true => Ok(None),
-                false => Err(view_nodes.no_quorum(key, self.free.len(), &placement, self.refusals)),
+            return if placement.has_quorum(self.free) {
+                Ok(None)
+            } else {
+                Err(view_nodes.no_quorum(key, self.free.len(), &placement, self.refusals))
             };
         };
         let on = is_of(strongest);

@@ -49,9 +49,10 @@ impl Acquire {
 
     /// Fails unless the cluster's view allows shared leases (W7).
     pub(super) fn check_shared(&self, key: &Key) -> Result<(), Error> {
-        match self.leases.nodes().view.has_shared_leases() {
-            true => Ok(()),
-            false => Err(Error::NotShared { key: key.clone() }),
+        if self.leases.nodes().view.has_shared_leases() {
+            Ok(())
+        } else {
+            Err(Error::NotShared { key: key.clone() })
         }
     }
 
@@ -64,15 +65,14 @@ impl Acquire {
             return Ok(guard);
         }
         // One reader of this process queues with its writers. The others join its lease.
-        let (_first, inherited) = match self.retry.is_one_try() {
-            true => (None, None),
-            false => {
-                let (first, inherited) = acquire_call.become_first(&place).await?;
-                if let Some(guard) = acquire_call.join_readers(&place, metrics) {
-                    return Ok(guard);
-                }
-                (Some(first), inherited)
+        let (_first, inherited) = if self.retry.is_one_try() {
+            (None, None)
+        } else {
+            let (first, inherited) = acquire_call.become_first(&place).await?;
+            if let Some(guard) = acquire_call.join_readers(&place, metrics) {
+                return Ok(guard);
             }
+            (Some(first), inherited)
         };
         if !acquire_call.is_wanted() {
             place.open();

@@ -68,9 +68,12 @@ const MIN_POLL_DELAY: Duration = Duration::from_millis(1);
 /// for longer than the reported TTL (N18), so a retry at that TTL would be too early.
 fn free_in(holder: &CurrentHolder) -> Option<Duration> {
     let is_foreign = holder.holder.as_ref().is_some_and(Holder::is_foreign);
-    holder.remaining.map(|left| match is_foreign {
-        true => left,
-        false => with_slew_margin(left),
+    holder.remaining.map(|left| {
+        if is_foreign {
+            left
+        } else {
+            with_slew_margin(left)
+        }
     })
 }
 
@@ -504,10 +507,12 @@ impl RetryPacer {
         deadline: Option<Instant>,
     ) -> Option<WatchEvent> {
         let began = clock::now();
-        let longest = match conflict.may_be_idle() {
-            _ if conflict.is_shared => INTENT_RENEWAL_INTERVAL,
-            true => RECALL_RETRY_INTERVAL,
-            false => WATCH_RETRY_INTERVAL,
+        let longest = if conflict.is_shared {
+            INTENT_RENEWAL_INTERVAL
+        } else if conflict.may_be_idle() {
+            RECALL_RETRY_INTERVAL
+        } else {
+            WATCH_RETRY_INTERVAL
         };
         let retry_at = began + with_jitter(longest);
         let until = [free_at, deadline].into_iter().flatten();

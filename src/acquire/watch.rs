@@ -119,9 +119,10 @@ impl KeyWatch {
             .collect();
         let changed = poll_fn(|context| {
             let mut watches = watches.iter_mut();
-            match watches.any(|watch| Pin::new(watch).poll(context).is_ready()) {
-                true => Poll::Ready(()),
-                false => Poll::Pending,
+            if watches.any(|watch| Pin::new(watch).poll(context).is_ready()) {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
             }
         });
         clock::within(Some(now + POLL_INTERVAL), changed).await;

@@ -54,9 +54,10 @@ impl Drop for RealTime {
 /// Returns the current runtime's simulated time, or `None` if the runtime uses real time.
 #[inline]
 pub(super) fn now() -> Option<Instant> {
-    match can_pause() && HAS_MEMORY_NODES.load(Ordering::Relaxed) {
-        true => shifted(),
-        false => None,
+    if can_pause() && HAS_MEMORY_NODES.load(Ordering::Relaxed) {
+        shifted()
+    } else {
+        None
     }
 }
 

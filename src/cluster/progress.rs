@@ -99,9 +99,10 @@ impl Listener {
         if wait.is_zero() || self.is_reported.swap(true, Ordering::Relaxed) {
             return;
         }
-        let progress = match is_first {
-            true => ConnectProgress::FirstStart { wait },
-            false => ConnectProgress::Waiting { remaining: wait },
+        let progress = if is_first {
+            ConnectProgress::FirstStart { wait }
+        } else {
+            ConnectProgress::Waiting { remaining: wait }
         };
         events::first_start_waits(wait, &progress);
         match &self.callback {

@@ -216,9 +216,10 @@ impl Reconciler {
             let is_fruitful = next_step.made_progress || next_step.newer.is_some();
             // Back off while requested checks achieve nothing. Otherwise, during an outage, failing
             // calls would make every router poll every node at the maximum rate.
-            fruitless = match is_wanted && !is_fruitful {
-                true => MAX_BACKOFF_EXPONENT.min(fruitless + 1),
-                false => 0,
+            fruitless = if is_wanted && !is_fruitful {
+                MAX_BACKOFF_EXPONENT.min(fruitless + 1)
+            } else {
+                0
             };
             // Switch views before waking the callers, or they would retry under the stale view.
             if let Some((view, handles)) = next_step.newer {

@@ -127,9 +127,10 @@ fn take_on_data_loss(url: &str, setting: &mut Option<OnDataLoss>) -> Result<Stri
 fn name(url: &str) -> Result<String, String> {
     let url = substitute(url, |name| std::env::var(name).ok())?;
     #[cfg(feature = "redis")]
-    let url = match url.starts_with("memory://") {
-        true => url,
-        false => super::node_url::NodeUrl::parse(&url)?.to_string(),
+    let url = if url.starts_with("memory://") {
+        url
+    } else {
+        super::node_url::NodeUrl::parse(&url)?.to_string()
     };
     let name = url.split_once("://").map(|(_, place)| place.to_owned());
     name.ok_or_else(|| "has no scheme".into())

@@ -62,9 +62,10 @@ impl Part {
         let (place, query) = rest.split_at(rest.find('?').unwrap_or(rest.len()));
         if let Some(at) = at.checked_sub(place.len()) {
             let field = query[..at].rsplit(['?', '&']).next();
-            return match field.is_some_and(|field| field.contains('=')) {
-                true => Self::Field,
-                false => Self::Other,
+            return if field.is_some_and(|field| field.contains('=')) {
+                Self::Field
+            } else {
+                Self::Other
             };
         }
         let authority = place.split('/').next().unwrap_or_default();

@@ -328,9 +328,10 @@ fn no_scheme(text: &str) -> String {
 fn parts(rest: &str) -> Result<[&str; 3], String> {
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
-    match path.contains('@') {
-        true => Err(UNESCAPED.into()),
-        false => Ok([authority, path, query]),
+    if path.contains('@') {
+        Err(UNESCAPED.into())
+    } else {
+        Ok([authority, path, query])
     }
 }
 

@@ -17,9 +17,10 @@ const FIELDS: [(&str, bool); 7] = [
 /// Returns `url` with each password replaced by [`HIDDEN`]. References to environment variables are
 /// kept. A malformed URL is redacted entirely, because any part of it may be the password.
 pub(super) fn without_passwords(url: &str) -> String {
-    let shown = match is_reference(url) {
-        true => Some(url.into()),
-        false => hide(url),
+    let shown = if is_reference(url) {
+        Some(url.into())
+    } else {
+        hide(url)
     };
     shown.unwrap_or_else(|| HIDDEN.into())
 }
@@ -59,9 +60,10 @@ fn hide_field(field: &str) -> Option<String> {
 }
 
 fn hidden(secret: &str) -> &str {
-    match secret.is_empty() || is_reference(secret) {
-        true => secret,
-        false => HIDDEN,
+    if secret.is_empty() || is_reference(secret) {
+        secret
+    } else {
+        HIDDEN
     }
 }
 

@@ -41,9 +41,10 @@ pub(crate) fn decode(mut bytes: Vec<u8>) -> Result<String, String> {
         }
     }?;
     // Convert classic Mac OS line endings (CR only).
-    Ok(match text.contains('\r') && !text.contains('\n') {
-        true => text.replace('\r', "\n"),
-        false => text,
+    Ok(if text.contains('\r') && !text.contains('\n') {
+        text.replace('\r', "\n")
+    } else {
+        text
     })
 }
 

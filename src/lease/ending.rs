@@ -194,9 +194,10 @@ impl Expires for Lease {
     fn end_idle(self: &Arc<Self>) {
         let counters = &self.context.counters;
         let retained = self.retained.as_ref();
-        match retained.is_some_and(|retained| retained.is_recalled()) {
-            true => counters.recalled.increment(),
-            false => counters.idle_released.increment(),
+        if retained.is_some_and(|retained| retained.is_recalled()) {
+            counters.recalled.increment()
+        } else {
+            counters.idle_released.increment()
         }
         self.release(clock::now());
     }

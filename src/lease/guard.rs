@@ -165,9 +165,10 @@ impl Guard {
     /// change, it differs from [`Router::view`](crate::Router::view) until the next extend.
     pub fn view(&self) -> ViewId {
         let granted = &self.lease.view_nodes;
-        let later = match self.is_forked_child() {
-            true => None,
-            false => self.lease.later_view(),
+        let later = if self.is_forked_child() {
+            None
+        } else {
+            self.lease.later_view()
         };
         later.as_ref().unwrap_or(granted).view.id()
     }
@@ -176,9 +177,10 @@ impl Guard {
     /// from before the first request. With keep-alive, `max_hold` caps the result. For timers, use
     /// [`deadline`](Self::deadline).
     pub fn valid_until(&self) -> Instant {
-        match self.is_forked_child() {
-            true => Instant::default(),
-            false => self.lease.read(LeaseState::valid_until),
+        if self.is_forked_child() {
+            Instant::default()
+        } else {
+            self.lease.read(LeaseState::valid_until)
         }
     }
 
@@ -221,9 +223,10 @@ impl Guard {
 
     /// Returns why the lease has ended, or `None` while it is valid.
     pub fn loss(&self) -> Option<Loss> {
-        match self.is_forked_child() {
-            true => Some(Loss::Forked),
-            false => self.lease.check(clock::now()),
+        if self.is_forked_child() {
+            Some(Loss::Forked)
+        } else {
+            self.lease.check(clock::now())
         }
     }
 

@@ -126,9 +126,10 @@ impl SharedKey {
             let has_waited = terms.called_at <= granted_at;
             // A lease capped at `max_ttl` has no extra time for joining, so readers that waited for
             // the grant accept a shorter TTL.
-            let min = match has_waited {
-                true => terms.ttl.get() - terms.ttl.get() / JOIN_WINDOW_DIVISOR,
-                false => terms.ttl.get(),
+            let min = if has_waited {
+                terms.ttl.get() - terms.ttl.get() / JOIN_WINDOW_DIVISOR
+            } else {
+                terms.ttl.get()
             };
             let lasts = match (terms.kept_until, keep_alive) {
                 (Some(until), Some(kept)) => kept.until >= until,

@@ -190,9 +190,10 @@ impl Lease {
     /// Returns the token for new requests, which is in shared mode after a downgrade.
     #[inline]
     pub(crate) fn current_token(&self) -> Token {
-        match self.sharing.is_shared() && !self.token.mode().is_shared() {
-            true => self.token.in_mode(Mode::Shared),
-            false => self.token.clone(),
+        if self.sharing.is_shared() && !self.token.mode().is_shared() {
+            self.token.in_mode(Mode::Shared)
+        } else {
+            self.token.clone()
         }
     }
 

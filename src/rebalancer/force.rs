@@ -309,8 +309,9 @@ fn check_all_replied(
         .filter(|handle| snapshot.status(&handle.name).is_none())
         .map(|handle| (handle.name.to_string(), Obstacle::Silent))
         .collect();
-    match nodes.is_empty() {
-        true => Ok(()),
-        false => Err(RebalanceError::Blocked { nodes }),
+    if nodes.is_empty() {
+        Ok(())
+    } else {
+        Err(RebalanceError::Blocked { nodes })
     }
 }

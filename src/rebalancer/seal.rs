@@ -191,9 +191,10 @@ impl Rebalancer {
     fn sealed(&self, view: &View, targets: &[NodeIndex], age: Duration) -> Sealed {
         let budget = restart_budget(self.leases.defaults.ttl.get().min(view.max_ttl()));
         let is_clustered = |&node| view.member(node).address.contains("+cluster://");
-        let budget = match targets.iter().any(is_clustered) {
-            true => budget.saturating_sub(CLUSTER_START_DELAY),
-            false => budget,
+        let budget = if targets.iter().any(is_clustered) {
+            budget.saturating_sub(CLUSTER_START_DELAY)
+        } else {
+            budget
         };
         let name = |&node| view.member(node).name.clone();
         Sealed {

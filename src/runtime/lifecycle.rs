@@ -62,9 +62,10 @@ impl Lifecycle {
 
     /// Fails in a forked child of the process that created the router.
     pub(crate) fn check_origin(&self) -> Result<(), Error> {
-        match self.origin.is_forked_child() {
-            true => Err(Error::Forked),
-            false => Ok(()),
+        if self.origin.is_forked_child() {
+            Err(Error::Forked)
+        } else {
+            Ok(())
         }
     }
 

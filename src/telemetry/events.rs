@@ -415,11 +415,13 @@ struct Escaping<'a, 'f>(&'a mut fmt::Formatter<'f>);
 
 impl Write for Escaping<'_, '_> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        text.chars().try_for_each(|char| match char.is_control() {
-            true => char
-                .escape_default()
-                .try_for_each(|part| self.0.write_char(part)),
-            false => self.0.write_char(char),
+        text.chars().try_for_each(|char| {
+            if char.is_control() {
+                char.escape_default()
+                    .try_for_each(|part| self.0.write_char(part))
+            } else {
+                self.0.write_char(char)
+            }
         })
     }
 }

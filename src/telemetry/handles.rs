@@ -128,9 +128,10 @@ macro_rules! version {
                 with_recorder(|recorder| {
                     for metric in ALL {
                         let (name, text) = (metric.name.into(), metric.text.into());
-                        let unit = match metric.is_in_seconds() {
-                            true => Unit::Seconds,
-                            false => Unit::Count,
+                        let unit = if metric.is_in_seconds() {
+                            Unit::Seconds
+                        } else {
+                            Unit::Count
                         };
                         match metric.kind {
                             Kind::Counter => recorder.describe_counter(name, Some(unit), text),

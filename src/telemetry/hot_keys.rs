@@ -94,9 +94,10 @@ impl Windows {
         }
         let last = std::mem::take(&mut self.now);
         // Discard a window that ended more than one window length ago.
-        self.before = match now < self.ends + ROTATION_INTERVAL {
-            true => last,
-            false => Sketch::default(),
+        self.before = if now < self.ends + ROTATION_INTERVAL {
+            last
+        } else {
+            Sketch::default()
         };
         self.ends = now + ROTATION_INTERVAL;
     }

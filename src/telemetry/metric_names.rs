@@ -123,9 +123,12 @@ const REQUESTS: &[f64] = &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0];
 #[cfg(feature = "metrics")]
 pub fn histogram_buckets() -> impl Iterator<Item = (&'static str, &'static [f64])> {
     let histograms = ALL.iter().filter(|metric| metric.kind == Kind::Histogram);
-    histograms.map(|metric| match metric.is_in_seconds() {
-        true => (metric.name, SECONDS),
-        false => (metric.name, REQUESTS),
+    histograms.map(|metric| {
+        if metric.is_in_seconds() {
+            (metric.name, SECONDS)
+        } else {
+            (metric.name, REQUESTS)
+        }
     })
 }
 
@@ -147,9 +150,10 @@ mod tests {
         let kind = format!("{:?}", metric.kind).to_lowercase();
         let labels = metric.labels.iter().map(|(name, values)| {
             let values: Vec<String> = values.iter().map(|value| format!("`{value}`")).collect();
-            match values.is_empty() {
-                true => format!("`{name}`"),
-                false => format!("`{name}`: {}", values.join(", ")),
+            if values.is_empty() {
+                format!("`{name}`")
+            } else {
+                format!("`{name}`: {}", values.join(", "))
             }
         });
         let labels = labels.collect::<Vec<_>>().join("; ");

@@ -202,9 +202,10 @@ async fn a_child() {
                     granted,
                     ended: now().min(guard.valid_until().as_nanos()),
                 });
-                match random.random_ratio(1, 2) {
-                    true => drop(guard),
-                    false => drop(guard.release().await.unwrap()),
+                if random.random_ratio(1, 2) {
+                    drop(guard);
+                } else {
+                    let _ = guard.release().await.unwrap();
                 }
             }
             leases

@@ -151,9 +151,10 @@ async fn the_loss_is_signaled_in_time_with_all_nodes_down() {
             let mut watched = Vec::new();
             for key in 0..20 {
                 let acquire = router.acquire(format!("{KEY}/{key}")).ttl(ms(250));
-                let guard = match is_kept {
-                    true => acquire.keep_alive().await.unwrap(),
-                    false => acquire.await.unwrap(),
+                let guard = if is_kept {
+                    acquire.keep_alive().await.unwrap()
+                } else {
+                    acquire.await.unwrap()
                 };
                 watched.push((tokio::spawn(timed(guard.lost())), guard));
             }
@@ -199,9 +200,10 @@ async fn a_lease_that_another_took_over_is_lost_at_the_next_extend() {
                 let router = cluster.router(replicas).await;
                 let other = cluster.router(replicas).await;
                 let acquire = router.acquire(KEY);
-                let guard = match is_kept {
-                    true => acquire.keep_alive_every(ms(20)).await.unwrap(),
-                    false => acquire.await.unwrap(),
+                let guard = if is_kept {
+                    acquire.keep_alive_every(ms(20)).await.unwrap()
+                } else {
+                    acquire.await.unwrap()
                 };
                 let watching = tokio::spawn(guard.lost());
                 // An operator deletes the entry, and another router takes the
@@ -386,9 +388,10 @@ async fn the_last_handle_ends_the_tasks_and_still_releases() {
             let router = cluster.router(3).await;
             let guard = router.acquire(KEY).keep_alive().await.unwrap();
             let clone = router.clone();
-            let (last, first): (Box<dyn Send>, Box<dyn Send>) = match is_router_first {
-                true => (Box::new(guard), Box::new(router)),
-                false => (Box::new(router), Box::new(guard)),
+            let (last, first): (Box<dyn Send>, Box<dyn Send>) = if is_router_first {
+                (Box::new(guard), Box::new(router))
+            } else {
+                (Box::new(router), Box::new(guard))
             };
             drop(first);
             drop(clone);
@@ -740,9 +743,10 @@ async fn a_holder_that_is_forced_out_learns_of_it_within_a_third_of_the_ttl() {
             let guard = acquire.await.unwrap();
             cluster.nodes.iter().for_each(|node| node.delete(KEY));
             let forced_at = now();
-            let next = match is_rival {
-                true => Some(other.try_acquire(KEY).await.unwrap()),
-                false => None,
+            let next = if is_rival {
+                Some(other.try_acquire(KEY).await.unwrap())
+            } else {
+                None
             };
             let lost = timed(guard.lost());
             let (loss, at) = timeout(TEST_TIMEOUT, lost).await.expect("the end");

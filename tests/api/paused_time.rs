@@ -212,9 +212,10 @@ async fn a_lease_that_becomes_shared_is_kept_alive() {
         for is_writer in [true, false] {
             drop(take().await.unwrap());
             let reused = router.stats().reused;
-            let guard = match is_writer {
-                true => take().keep_alive().await.unwrap(),
-                false => take().shared().keep_alive().await.unwrap(),
+            let guard = if is_writer {
+                take().keep_alive().await.unwrap()
+            } else {
+                take().shared().keep_alive().await.unwrap()
             };
             assert!(router.stats().reused > reused, "n={replicas} {is_writer}");
             guard.downgrade().await.unwrap();

@@ -88,9 +88,10 @@ async fn requests_a_call(routers: usize, writes: f64, retain: Duration) -> f64 {
             callers.spawn(async move {
                 for _ in 0..CALLS {
                     let acquire = router.acquire(KEY);
-                    let guard = match rand::random::<f64>() < writes {
-                        true => acquire.await,
-                        false => acquire.shared().await,
+                    let guard = if rand::random::<f64>() < writes {
+                        acquire.await
+                    } else {
+                        acquire.shared().await
                     };
                     pause(MAX_READ).await;
                     drop(guard.unwrap());

@@ -198,9 +198,10 @@ const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(3);
 async fn waiting(cluster: &Cluster, replicas: usize, is_reader: bool) -> (Guard, Waiter) {
     let held = cluster.router(replicas).await.acquire(KEY).await.unwrap();
     let router = cluster.router(replicas).await;
-    let acquire = match is_reader {
-        true => router.acquire(KEY).shared(),
-        false => router.acquire(KEY),
+    let acquire = if is_reader {
+        router.acquire(KEY).shared()
+    } else {
+        router.acquire(KEY)
     };
     let waiter = tokio::spawn(acquire.into_future());
     let begun = Instant::now();

@@ -167,9 +167,10 @@ fn commands(block: &str) -> Result<Vec<Line>, String> {
         let text = command.trim_end().to_owned();
         commands.push(Line { text, code });
     }
-    match text.is_empty() {
-        true => Ok(commands),
-        false => Err(format!("a shell does not understand `{}`", text.trim_end())),
+    if text.is_empty() {
+        Ok(commands)
+    } else {
+        Err(format!("a shell does not understand `{}`", text.trim_end()))
     }
 }
 

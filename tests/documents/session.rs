@@ -190,9 +190,10 @@ impl Session {
             }
             problems += &differences(block, &printed, at);
         }
-        match problems.is_empty() {
-            true => Ok(()),
-            false => Err(problems),
+        if problems.is_empty() {
+            Ok(())
+        } else {
+            Err(problems)
         }
     }
 }

@@ -104,9 +104,10 @@ impl Recorder {
     /// The label of a call for `keys`, whose asks are counted from `first`. A caller takes
     /// over only a lease that has its own label.
     pub(crate) fn label(&self, first: Ask, keys: &[String]) -> String {
-        match retains(self.number) {
-            true => format!("{:x}", any_of(self.number)),
-            false => observer::label(first, keys),
+        if retains(self.number) {
+            format!("{:x}", any_of(self.number))
+        } else {
+            observer::label(first, keys)
         }
     }
 

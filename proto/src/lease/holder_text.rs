@@ -91,9 +91,12 @@ fn truncate(text: Arc<str>) -> Option<Arc<str>> {
     }
     // A part is dropped if its limit falls inside a character. This is only a fallback, because
     // callers truncate their own text.
-    let part = |part: &str, max: usize| match part.len() <= max {
-        true => Some(part.to_owned()),
-        false => part.get(..max).map(Into::into),
+    let part = |part: &str, max: usize| {
+        if part.len() <= max {
+            Some(part.to_owned())
+        } else {
+            part.get(..max).map(Into::into)
+        }
     };
     let note = part(note, MAX_NOTE_BYTES).unwrap_or_default();
     with_note(part(label, MAX_LABEL_BYTES).as_deref(), &note)

@@ -95,9 +95,10 @@ impl Ttl {
     /// corrections (N18).
     #[inline]
     pub fn kept_millis(self) -> u64 {
-        let corrected = match self.outlasts {
-            true => 0,
-            false => self.millis.div_ceil(MAX_SLEW_DIVISOR),
+        let corrected = if self.outlasts {
+            0
+        } else {
+            self.millis.div_ceil(MAX_SLEW_DIVISOR)
         };
         u64::from(self.millis) + u64::from(corrected)
     }

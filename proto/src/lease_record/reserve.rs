@@ -48,9 +48,10 @@ impl Reserve {
         let entries = Ttl::new(whole, max).unwrap_or(ttl);
         // N18: an entry that already outlasts its lease by the margin for clock corrections needs
         // no further margin, which would only lengthen the minimum hold time.
-        match whole >= with_slew_margin(relied_upon) {
-            true => entries.outlasting(),
-            false => entries,
+        if whole >= with_slew_margin(relied_upon) {
+            entries.outlasting()
+        } else {
+            entries
         }
     }
 

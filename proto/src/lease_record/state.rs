@@ -380,9 +380,10 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
             }
             ExtendOutcome::Lost { refusals } => {
                 let is_rival = |(_, refusal): &(_, Refusal)| matches!(refusal, Refusal::Busy(_));
-                return Some(match refusals.iter().any(is_rival) {
-                    true => Loss::TakenOver,
-                    false => Loss::Gone,
+                return Some(if refusals.iter().any(is_rival) {
+                    Loss::TakenOver
+                } else {
+                    Loss::Gone
                 });
             }
         }

@@ -110,9 +110,10 @@ pub fn vote_outlook<'s>(
         .filter(|name| status(name).is_none())
         .map(Into::into)
         .collect();
-    match silent.is_empty() {
-        true => VoteOutlook::NeedsBootstrap,
-        false => VoteOutlook::Awaits(silent),
+    if silent.is_empty() {
+        VoteOutlook::NeedsBootstrap
+    } else {
+        VoteOutlook::Awaits(silent)
     }
 }
 

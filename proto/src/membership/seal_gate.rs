@@ -112,10 +112,12 @@ pub fn next_seal_step(
                 ..
             }) if status.served() == Some(view.id()) && status.nonce.as_ref() == Some(listed) => {
                 round.add(node, status, is_target);
-                let watch_left = match is_target {
-                    true => time_to_renew(view, listed, *age).max(*watch_left),
-                    false if view.has_quorums() => *watch_left,
-                    false => Duration::ZERO,
+                let watch_left = if is_target {
+                    time_to_renew(view, listed, *age).max(*watch_left)
+                } else if view.has_quorums() {
+                    *watch_left
+                } else {
+                    Duration::ZERO
                 };
                 if !watch_left.is_zero() {
                     let name = view.member(node).name.clone();

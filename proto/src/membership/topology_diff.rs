@@ -113,15 +113,19 @@ impl Sides {
         // A label stored in the cluster may have surrounding whitespace. A configured one never
         // does.
         let label = |label: &Option<String>| {
-            let label = match self.with_addresses {
-                true => label.clone(),
-                false => trimmed(label.as_deref()),
+            let label = if self.with_addresses {
+                label.clone()
+            } else {
+                trimmed(label.as_deref())
             };
             label.unwrap_or_else(|| "none".into())
         };
-        let address = |node: &Node| match self.with_addresses {
-            true => node.address.clone(),
-            false => String::new(),
+        let address = |node: &Node| {
+            if self.with_addresses {
+                node.address.clone()
+            } else {
+                String::new()
+            }
         };
         // A node may be reached at different addresses, but not in another database
         // of its server, which has none of the locks.

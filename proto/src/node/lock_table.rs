@@ -251,10 +251,13 @@ impl LockTable {
     ) -> Reply {
         let counter = self.advance_counter(slot, floor, count);
         match self.entry(now, key) {
-            Some(entry) => match entry.try_acquire(now, token, now + ttl.get()) {
-                true => Reply::Granted { counter },
-                false => Reply::Busy(entry.current_holder(now)),
-            },
+            Some(entry) => {
+                if entry.try_acquire(now, token, now + ttl.get()) {
+                    Reply::Granted { counter }
+                } else {
+                    Reply::Busy(entry.current_holder(now))
+                }
+            }
             None => {
                 self.insert(now, key, token, ttl);
                 Reply::Granted { counter }

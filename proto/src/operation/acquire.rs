@@ -334,9 +334,10 @@ impl Attempt {
     /// carried over to it yet.
     fn if_missing_at(&self, to: Voter) -> IfMissing {
         let old = self.params.placement.groups().next().unwrap_or_default();
-        match old.contains(to) {
-            true => IfMissing::Report,
-            false => IfMissing::Recreate,
+        if old.contains(to) {
+            IfMissing::Report
+        } else {
+            IfMissing::Recreate
         }
     }
 

@@ -851,9 +851,10 @@ mod tests {
                 assert_eq!(script.kept(node), None);
             }
             let outcome = script.kept(2);
-            match is_extended {
-                true => assert_eq!(outcome, extended()),
-                false => assert!(is_unchanged(outcome, 0)),
+            if is_extended {
+                assert_eq!(outcome, extended())
+            } else {
+                assert!(is_unchanged(outcome, 0))
             }
         }
     }

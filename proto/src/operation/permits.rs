@@ -129,9 +129,10 @@ impl PermitAttempt {
             let held_at = self.refused.iter().filter(holds).map(|(voter, _)| *voter);
             !self.placement().is_blocked_by(held_at.collect())
         };
-        match self.refused.is_empty() {
-            true => Vec::new(),
-            false => (0..self.choice.limit).filter(is_free).collect(),
+        if self.refused.is_empty() {
+            Vec::new()
+        } else {
+            (0..self.choice.limit).filter(is_free).collect()
         }
     }
 }

@@ -41,9 +41,10 @@ fn placement(random: &mut StdRng) -> Placement {
         nodes[..size].to_vec()
     };
     let (old, new) = (group(), group());
-    match random.random_bool(0.3) {
-        true => Placement::stable(FenceCounterId::SINGLE, &old),
-        false => Placement::joint(FenceCounterId::SINGLE, &old, &new),
+    if random.random_bool(0.3) {
+        Placement::stable(FenceCounterId::SINGLE, &old)
+    } else {
+        Placement::joint(FenceCounterId::SINGLE, &old, &new)
     }
 }
 

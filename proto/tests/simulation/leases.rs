@@ -84,12 +84,13 @@ impl Client {
         let owner = base.at.server(base.placement.nodes()[0]);
         core.tasks.push(Task::Granted(owner));
         let plan = lease.plan;
-        let due = match plan.keeps_alive {
-            true => lease
+        let due = if plan.keeps_alive {
+            lease
                 .lease_state
-                .first_wake(now, node_timeout(lease.lease_state.terms().ttl)),
+                .first_wake(now, node_timeout(lease.lease_state.terms().ttl))
+        } else {
             // Its user waits for the loss.
-            false => lease.lease_state.valid_until(),
+            lease.lease_state.valid_until()
         };
         core.wake(self.host, due, Alarm::Tend(id));
         if plan.fidgets {

@@ -59,9 +59,10 @@ impl AcquireAllCall {
 
     /// Returns the single-key call for `key`.
     fn call_for<'a>(&'a self, key: &'a Key) -> AcquireCall<'a> {
-        let call = match self.is_shared(key) {
-            true => &self.reader,
-            false => &self.each,
+        let call = if self.is_shared(key) {
+            &self.reader
+        } else {
+            &self.each
         };
         let limits = self.limits;
         AcquireCall { call, key, limits }

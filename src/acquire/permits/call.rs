@@ -72,9 +72,10 @@ impl AcquirePermit {
 
 impl AcquirePermitCall {
     async fn win(&self) -> Result<Vec<Guard>, Error> {
-        let mut turn = match self.has_local_waiters() {
-            true => self.turn().await?.0,
-            false => None,
+        let mut turn = if self.has_local_waiters() {
+            self.turn().await?.0
+        } else {
+            None
         };
         let mut pacer = RetryPacer::default();
         let (mut attempts, mut restarts, mut picks) = (0, 0, 0);

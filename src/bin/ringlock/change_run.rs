@@ -144,13 +144,12 @@ fn human(reported: &ChangeReport) -> String {
     let mut text = format!("view {} is active after {elapsed}", reported.to);
     for retired in &reported.retired {
         let name = &retired.node;
-        text += &match retired.may_be_switched_off {
-            true => format!(
-                "\nnode {name} was removed and has recorded its removal: it can be shut down"
-            ),
-            false => format!(
+        text += &if retired.may_be_switched_off {
+            format!("\nnode {name} was removed and has recorded its removal: it can be shut down")
+        } else {
+            format!(
                 "\nnode {name} was removed but has not recorded its removal: empty it before any other use"
-            ),
+            )
         };
     }
     if !reported.differences.is_empty() {

@@ -202,9 +202,12 @@ fn summarize_check(entries: &[&Check]) -> String {
     let mut entries = entries.to_vec();
     entries.sort_by_key(|check| Reverse(check.verdict));
     let is_ok = entries.iter().all(|check| check.verdict == CheckStatus::Ok);
-    let finding = |check: &&Check| match is_ok {
-        true => check.detail.clone(),
-        false => check.verdict.as_str().to_owned(),
+    let finding = |check: &&Check| {
+        if is_ok {
+            check.detail.clone()
+        } else {
+            check.verdict.as_str().to_owned()
+        }
     };
     let nodes = |wanted: &str| {
         let entries = entries.iter().filter(|check| finding(check) == wanted);

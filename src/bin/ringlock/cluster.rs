@@ -450,9 +450,10 @@ impl ClusterSnapshot<'_> {
         }
         let silent = self.server_reports.iter().filter(|s| s.seen.is_err());
         let silent: Vec<String> = silent.map(|s| s.name.clone()).collect();
-        match silent.is_empty() {
-            true => ViewState::None,
-            false => ViewState::Unknown { silent },
+        if silent.is_empty() {
+            ViewState::None
+        } else {
+            ViewState::Unknown { silent }
         }
     }
 

@@ -136,9 +136,10 @@ fn run(command: Command, source: &SourceOptions, output: Output) -> Result<ExitC
             _ => false,
         };
         let is_file = matches!(source, ConfigSource::File { .. });
-        let config = match is_offline {
-            true => source.checked()?,
-            false => source.load().await?,
+        let config = if is_offline {
+            source.checked()?
+        } else {
+            source.load().await?
         };
         match command {
             Command::Init(options) => init::run(&options, config, output).await,
@@ -180,9 +181,10 @@ fn report_usage_error(error: &clap::Error) -> ExitCode {
     }
     // There is nowhere left to report this failure.
     let _ = error.print();
-    match error.use_stderr() {
-        true => Exit::Usage.into(),
-        false => ExitCode::SUCCESS,
+    if error.use_stderr() {
+        Exit::Usage.into()
+    } else {
+        ExitCode::SUCCESS
     }
 }
 

@@ -45,9 +45,10 @@ pub(crate) struct PollOptions {
 
 fn parse_interval(text: &str) -> Result<Duration, String> {
     let pause = parse_duration(text)?;
-    match (MIN_POLL_INTERVAL..=MAX_POLL_INTERVAL).contains(&pause) {
-        true => Ok(pause),
-        false => Err("must be between 500ms and 1m".into()),
+    if (MIN_POLL_INTERVAL..=MAX_POLL_INTERVAL).contains(&pause) {
+        Ok(pause)
+    } else {
+        Err("must be between 500ms and 1m".into())
     }
 }
 

@@ -77,9 +77,10 @@ impl ProgressReporter {
             Some(bar) => {
                 bar.set_length(millis(self.whole));
                 bar.set_position(millis(self.whole - left));
-                bar.set_message(match left.is_zero() {
-                    true => what.to_owned(),
-                    false => format!("{left:.1?} left: {what}"),
+                bar.set_message(if left.is_zero() {
+                    what.to_owned()
+                } else {
+                    format!("{left:.1?} left: {what}")
                 });
             }
             None if is_new && left.is_zero() => self.output.note(what),

@@ -225,14 +225,13 @@ impl<'t> ErrorLine<'t> {
             );
         }
         let all: Vec<&str> = settings.map(|(known, _)| &**known).collect();
-        match all.is_empty() {
-            true => {
-                format!("`{name}` is outside any section: write a line such as [router] above it")
-            }
-            false => format!(
+        if all.is_empty() {
+            format!("`{name}` is outside any section: write a line such as [router] above it")
+        } else {
+            format!(
                 "{place} has no `{name}`; its settings are {}",
                 all.join(", ")
-            ),
+            )
         }
     }
 

@@ -23,9 +23,10 @@ pub(super) struct Section {
 impl Section {
     /// Returns the section's header line.
     pub(super) fn header(&self) -> String {
-        match self.is_list {
-            true => format!("[[{}]]", self.name),
-            false => format!("[{}]", self.name),
+        if self.is_list {
+            format!("[[{}]]", self.name)
+        } else {
+            format!("[{}]", self.name)
         }
     }
 }

@@ -33,9 +33,10 @@ impl fmt::Debug for Login {
 
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.host.contains(':') {
-            true => write!(f, "[{}]:{}", self.host.replace('%', "%25"), self.port),
-            false => write!(f, "{}:{}", self.host, self.port),
+        if self.host.contains(':') {
+            write!(f, "[{}]:{}", self.host.replace('%', "%25"), self.port)
+        } else {
+            write!(f, "{}:{}", self.host, self.port)
         }
     }
 }

@@ -214,9 +214,10 @@ impl Inspector<'_> {
             for name in &names {
                 let found = found(&mut values);
                 let found = found.ok_or_else(|| unexpected_reply(&answers, "GETRANGE and PTTL"))?;
-                all.push(match self.server.is_state(name) {
-                    true => Found::State,
-                    false => found,
+                all.push(if self.server.is_state(name) {
+                    Found::State
+                } else {
+                    found
                 });
             }
         }
@@ -278,20 +279,17 @@ impl Inspector<'_> {
         }
         let mark = MARK.to_string();
         let (id, counters) = (self.server.state("id"), self.server.state("c"));
-        let write: Vec<&[u8]> = match found.is_shared {
-            false => {
-                let script = Script::Release.source().as_bytes();
-                vec![b"EVAL", script, b"1", &name, &found.value, mark.as_bytes()]
-            }
-            true => {
-                let script = Script::Ask.source().as_bytes();
-                let mut write = vec![&b"EVAL"[..], script, b"3", &id, &counters, &name];
-                write.extend([&b""[..], b"release", &found.value]);
-                // The TTL, counter, floor, count and intent arguments are unused in a release.
-                write.extend([&b"0"[..]; 5]);
-                write.push(mark.as_bytes());
-                write
-            }
+        let write: Vec<&[u8]> = if found.is_shared {
+            let script = Script::Ask.source().as_bytes();
+            let mut write = vec![&b"EVAL"[..], script, b"3", &id, &counters, &name];
+            write.extend([&b""[..], b"release", &found.value]);
+            // The TTL, counter, floor, count and intent arguments are unused in a release.
+            write.extend([&b"0"[..]; 5]);
+            write.push(mark.as_bytes());
+            write
+        } else {
+            let script = Script::Release.source().as_bytes();
+            vec![b"EVAL", script, b"1", &name, &found.value, mark.as_bytes()]
         };
         if let Some(owner) = found.holder().recall_id() {
             self.recall(owner, key, found).await?;

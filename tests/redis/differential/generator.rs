@@ -139,9 +139,10 @@ impl Dice {
         let semaphore = Key::new([b'p', b'#', 0xfe, index]).unwrap();
         let number = self.rng.random_range(0..PERMITS + 1);
         let is_any = self.slot_per_key || self.rng.random_bool(0.7);
-        let permit = match is_any {
-            true => Permit::Any,
-            false => Permit::Number(number),
+        let permit = if is_any {
+            Permit::Any
+        } else {
+            Permit::Number(number)
         };
         let (key, token) = (semaphore.permit(permit), self.token());
         let slot = FenceCounterId {

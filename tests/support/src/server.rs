@@ -147,9 +147,10 @@ impl RedisServer {
 
     fn url_as(&self, user: &str, password: &str) -> String {
         let url = url_of(&self.socket());
-        match self.has_least_user {
-            true => format!("{url}?user={user}&pass={password}"),
-            false => url,
+        if self.has_least_user {
+            format!("{url}?user={user}&pass={password}")
+        } else {
+            url
         }
     }
 

@@ -64,9 +64,10 @@ impl fmt::Display for State {
         let words: Vec<String> = some
             .map(|(count, kind)| format!("{count} {kind}"))
             .collect();
-        match words.is_empty() {
-            true => f.write_str("all well"),
-            false => f.write_str(&words.join(", ")),
+        if words.is_empty() {
+            f.write_str("all well")
+        } else {
+            f.write_str(&words.join(", "))
         }
     }
 }
@@ -230,9 +231,10 @@ fn refused(timeline: &Timeline<'_>, verdicts: &mut Verdicts, place: usize, is_al
         && refusal != Refusal::Contended
     {
         let key = timeline.keys.name(call.key);
-        let beside = match is_alone {
-            true => "and nobody else asked",
-            false => "and others asked as well",
+        let beside = if is_alone {
+            "and nobody else asked"
+        } else {
+            "and others asked as well"
         };
         let text = format!("{key:?} refused ({refusal:?}): most of its nodes were well, {beside}");
         verdicts.broken(Claim::Availability, call.done, &[place], text);

@@ -51,9 +51,10 @@ fn agreement(timeline: &Timeline<'_>, verdicts: &mut Verdicts, grants: &[usize],
     verdicts.examined(Claim::Agreement, 1);
     if linearizability::is_lock(&leases) != is_lock {
         let key = timeline.keys.name(last.key);
-        let text = match is_lock {
-            true => format!("only the other checker finds the leases of {key:?} out of order"),
-            false => format!("the other checker finds the leases of {key:?} in order"),
+        let text = if is_lock {
+            format!("only the other checker finds the leases of {key:?} out of order")
+        } else {
+            format!("the other checker finds the leases of {key:?} in order")
         };
         verdicts.broken(Claim::Agreement, last.done, &[], text);
     }
@@ -81,9 +82,10 @@ impl Overlaps {
                 } else {
                     self.longest = self.longest.max(overlap);
                     let key = timeline.keys.name(call.key);
-                    let why = match is_stepped {
-                        true => "; the clock of one of its nodes was stepped",
-                        false => "",
+                    let why = if is_stepped {
+                        "; the clock of one of its nodes was stepped"
+                    } else {
+                        ""
                     };
                     let text = format!("two leases of {key:?} at once for {}{why}", show(overlap));
                     verdicts.broken(Claim::Exclusion, call.done, &[rival, place], text);

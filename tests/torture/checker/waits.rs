@@ -84,9 +84,10 @@ fn hand_offs(timeline: &Timeline<'_>) -> (Figures, Figures) {
                 continue;
             }
             let idle = pair[1].done - end;
-            match pair[0].ended == Some(end) {
-                true => released.push(idle),
-                false => lapsed.push(idle),
+            if pair[0].ended == Some(end) {
+                released.push(idle)
+            } else {
+                lapsed.push(idle)
             }
         }
     }

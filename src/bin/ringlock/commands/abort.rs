@@ -33,9 +33,12 @@ pub(crate) async fn run(
         config,
         output,
         options.change_options,
-        async |rebalancer, watch| match options.outdate_plans {
-            true => rebalancer.outdate_plans(watch).await,
-            false => rebalancer.abort(watch).await,
+        async |rebalancer, watch| {
+            if options.outdate_plans {
+                rebalancer.outdate_plans(watch).await
+            } else {
+                rebalancer.abort(watch).await
+            }
         },
     )
     .await

@@ -44,12 +44,13 @@ fn read(path: &Path) -> Result<Plan, Failure> {
         let message = format!("{}: {}", path.display(), failure.message);
         Failure { message, ..failure }
     };
-    let read = match path.as_os_str() == "-" {
-        true => Plan::read(io::stdin()),
-        false => Plan::read(File::open(path).map_err(|error| {
+    let read = if path.as_os_str() == "-" {
+        Plan::read(io::stdin())
+    } else {
+        Plan::read(File::open(path).map_err(|error| {
             let failure = Failure::new(Exit::Usage, error.to_string());
             named(failure.next("make a plan with `ringlock plan … --out plan.json`"))
-        })?),
+        })?)
     };
     read.map_err(|error| named(error.into()))
 }

@@ -359,16 +359,18 @@ async fn lock(options: &Options, router: &Router) -> Result<Held, Error> {
     let wait = options.wait.filter(|_| !is_single);
     if options.permits.is_some() {
         let permits = router.permits(key);
-        let call = match is_single {
-            true => permits.try_acquire(),
-            false => permits.acquire(),
+        let call = if is_single {
+            permits.try_acquire()
+        } else {
+            permits.acquire()
         };
         let permit = with_options!(call, options, wait).await?;
         return Ok(Held::Permit(permit));
     }
-    let mut call = match is_single {
-        true => router.try_acquire(key),
-        false => router.acquire(key),
+    let mut call = if is_single {
+        router.try_acquire(key)
+    } else {
+        router.acquire(key)
     };
     if options.shared {
         call = call.shared();

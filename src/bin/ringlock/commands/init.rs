@@ -88,10 +88,7 @@ pub(crate) async fn run(
         })?;
         return Ok(ExitCode::SUCCESS);
     }
-    config.router.init = match options.now {
-        true => Init::Now,
-        false => Init::Wait,
-    };
+    config.router.init = if options.now { Init::Now } else { Init::Wait };
     start(config, output).await
 }
 

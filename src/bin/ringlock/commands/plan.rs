@@ -154,9 +154,10 @@ pub(crate) async fn run(
     if let Some(path) = out {
         save(&plan, path)?;
     }
-    let moving = match output.is_structured() {
-        true => String::new(),
-        false => preflight::count_moving_locks(&mut members, &plan).await?,
+    let moving = if output.is_structured() {
+        String::new()
+    } else {
+        preflight::count_moving_locks(&mut members, &plan).await?
     };
     let path = out.as_deref().unwrap_or(Path::new("plan.json"));
     let apply = format!(

@@ -89,9 +89,10 @@ pub(crate) async fn run(
         |reported| reported.out.iter().map(|out| out.node.as_bytes()).collect(),
         human,
     )?;
-    Ok(match reported.out.is_empty() {
-        true => ExitCode::SUCCESS,
-        false => Exit::Degraded.into(),
+    Ok(if reported.out.is_empty() {
+        ExitCode::SUCCESS
+    } else {
+        Exit::Degraded.into()
     })
 }
 

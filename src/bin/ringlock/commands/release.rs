@@ -308,8 +308,9 @@ fn human(released: &Released) -> String {
     {
         rows.add_row([node, outcome.as_str(), &or_dash(reason.as_ref())]);
     }
-    match released.held.is_empty() {
-        true => format!("{} was not held\n{rows}", released.key),
-        false => format!("{}\n{rows}", locks::rows(&released.held)),
+    if released.held.is_empty() {
+        format!("{} was not held\n{rows}", released.key)
+    } else {
+        format!("{}\n{rows}", locks::rows(&released.held))
     }
 }

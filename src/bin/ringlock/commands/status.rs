@@ -47,9 +47,10 @@ pub(crate) struct Options {
 
 fn parse_sample_time(text: &str) -> Result<Duration, String> {
     let time = parse_duration(text)?;
-    match (MIN_SAMPLE_TIME..=MAX_SAMPLE_TIME).contains(&time) {
-        true => Ok(time),
-        false => Err("must be between 200ms and 1m".into()),
+    if (MIN_SAMPLE_TIME..=MAX_SAMPLE_TIME).contains(&time) {
+        Ok(time)
+    } else {
+        Err("must be between 200ms and 1m".into())
     }
 }
 
@@ -186,9 +187,10 @@ pub(crate) async fn run(
         *command = source.qualify(command);
     }
     let permits = permits::in_use(&mut snapshot).await;
-    let hot = match options.hot {
-        true => Some(hot::observe(&mut snapshot, options.time).await),
-        false => None,
+    let hot = if options.hot {
+        Some(hot::observe(&mut snapshot, options.time).await)
+    } else {
+        None
     };
     let status = Status {
         summary: service.summary,
@@ -221,9 +223,10 @@ pub(crate) async fn run(
         },
         |status| source.qualify(&human(status, meaning, &steps)),
     )?;
-    Ok(match status.is_degraded {
-        true => Exit::Degraded.into(),
-        false => ExitCode::SUCCESS,
+    Ok(if status.is_degraded {
+        Exit::Degraded.into()
+    } else {
+        ExitCode::SUCCESS
     })
 }
 

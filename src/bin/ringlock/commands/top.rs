@@ -52,9 +52,10 @@ pub(crate) async fn run(
     let mut quit = signal(SignalKind::quit())?;
     let (sender, overviews) = watch::channel(None);
     let shown = async {
-        match output.is_structured() {
-            true => documents(overviews, output).await,
-            false => show(overviews).await,
+        if output.is_structured() {
+            documents(overviews, output).await
+        } else {
+            show(overviews).await
         }
     };
     let exit = tokio::select! {

@@ -137,10 +137,11 @@ pub(crate) fn held(holder: Holder, left: i64) -> CurrentHolder {
 
 /// Converts the remaining time of an entry to that of its lease, which is shorter (N18).
 pub(crate) fn lease_remaining(holder: &Holder, kept: Duration) -> Duration {
-    match holder.is_foreign() {
+    if holder.is_foreign() {
         // Other clients add no margin to their ttl.
-        true => kept,
-        false => without_slew_margin(kept),
+        kept
+    } else {
+        without_slew_margin(kept)
     }
 }
 

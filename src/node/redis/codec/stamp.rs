@@ -58,9 +58,10 @@ pub(crate) fn known_as(own: &str, stamped: Option<&str>, allowed: AllowedEvictio
         None if stamped == Some(data) => own,
         None => data,
     };
-    match parts(stamp).1.unwrap_or(0) == evicted {
-        true => stamp.into(),
-        false => format!("{stamp}#{evicted}"),
+    if parts(stamp).1.unwrap_or(0) == evicted {
+        stamp.into()
+    } else {
+        format!("{stamp}#{evicted}")
     }
 }
 

@@ -246,9 +246,10 @@ impl Address {
 
 impl ConnectTarget {
     pub(crate) fn at(Endpoint { host, port }: Endpoint, is_tls: bool) -> Self {
-        match is_tls {
-            true => Self::Tls { host, port },
-            false => Self::Tcp { host, port },
+        if is_tls {
+            Self::Tls { host, port }
+        } else {
+            Self::Tcp { host, port }
         }
     }
 

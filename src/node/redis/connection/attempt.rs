@@ -168,12 +168,7 @@ mod tests {
             let result = hedged(Duration::from_millis(60), || {
                 count.set(count.get() + 1);
                 let own = count.get();
-                async move {
-                    match own == answers {
-                        true => own,
-                        false => pending().await,
-                    }
-                }
+                async move { if own == answers { own } else { pending().await } }
             });
             assert_eq!(result.await, answers);
             assert_eq!(count.get(), opened);

@@ -40,12 +40,15 @@ impl<'a> Exchange<'a> {
         attempt: &Attempt,
     ) -> Result<Self, NodeError> {
         let stream = Stream::open(target, address, attempt).await;
-        let stream = stream.map_err(|error| match address.is_located() {
-            true => failed(
-                format!("cannot reach {address} at {target}: {error}"),
-                &error,
-            ),
-            false => unreachable(address, &error),
+        let stream = stream.map_err(|error| {
+            if address.is_located() {
+                failed(
+                    format!("cannot reach {address} at {target}: {error}"),
+                    &error,
+                )
+            } else {
+                unreachable(address, &error)
+            }
         })?;
         let mut exchange = Self {
             stream,

@@ -259,13 +259,15 @@ impl Identity {
         let (run, _) = before.split_once('/').unwrap_or_default();
         let now = format!("{run}/{now}");
         let ((data, evicted), (same, more)) = (stamp::parts(&before), stamp::parts(&now));
-        match data == same {
-            true if ignores_evictions || more.unwrap_or(0) == evicted.unwrap_or(0) => Ok(()),
-            true => Err(lost_data("the server has evicted keys, possibly locks")),
-            false => Err(NodeError::new(
+        if data != same {
+            Err(NodeError::new(
                 NodeErrorKind::LostData,
                 "the server's replication ID has changed: if it was a replica in the meantime, it grants nothing until it is readmitted, after max_ttl + view_lease; if it only got its first replica, it keeps serving",
-            )),
+            ))
+        } else if ignores_evictions || more.unwrap_or(0) == evicted.unwrap_or(0) {
+            Ok(())
+        } else {
+            Err(lost_data("the server has evicted keys, possibly locks"))
         }
     }
 }

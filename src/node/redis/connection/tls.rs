@@ -184,9 +184,10 @@ impl ServerCertVerifier for Verifier {
         let verify = |name| self.verify(end_entity, intermediates, name, ocsp, now);
         verify(name).or_else(|error| {
             let mut others = self.others.iter();
-            match is_for_another_name(&error) {
-                true => others.find_map(|other| verify(other).ok()).ok_or(error),
-                false => Err(error),
+            if is_for_another_name(&error) {
+                others.find_map(|other| verify(other).ok()).ok_or(error)
+            } else {
+                Err(error)
             }
         })
     }

@@ -77,9 +77,10 @@ impl Inspector<'_> {
             let mut values = Replies::new(&answers);
             let (stats, cpu) = (text(&mut values)??, text(&mut values)??);
             let keyspace = text(&mut values)??;
-            let counters = match are_few {
-                true => Some(parse_counters(&mut values)?),
-                false => None,
+            let counters = if are_few {
+                Some(parse_counters(&mut values)?)
+            } else {
+                None
             };
             let is_served = text(&mut values)?.as_deref() == Some(&*view.to_string());
             let (user, system) = (fact(&cpu, "used_cpu_user"), fact(&cpu, "used_cpu_sys"));

@@ -66,9 +66,10 @@ impl Inspector<'_> {
         let own = self.server.key_prefix();
         // Any key under the key prefix is a lock or blocks one, so skip the type filter. Each type
         // would need its own pass, at about a second per million keys.
-        let types: &[&[u8]] = match own.is_empty() {
-            true => &[LOCKS, READERS],
-            false => &[ANY],
+        let types: &[&[u8]] = if own.is_empty() {
+            &[LOCKS, READERS]
+        } else {
+            &[ANY]
         };
         self.scan_names(pattern(own, prefix), types, max).await
     }

@@ -60,9 +60,10 @@ impl Supervisor {
         output: Output,
     ) -> Result<Self, Failure> {
         let (socket, other) = UnixStream::pair()?;
-        let group = match is_group {
-            true => 0,
-            false => getpgrp().as_raw_nonzero().get(),
+        let group = if is_group {
+            0
+        } else {
+            getpgrp().as_raw_nonzero().get()
         };
         let grace = u64::try_from(options.grace.as_millis()).unwrap_or(u64::MAX);
         let mut command = Command::from(this_program()?);
@@ -186,12 +187,13 @@ impl Job {
             // The command may be a child of this process now.
             let _ = rustix::process::waitpid(Some(pid), WaitOptions::NOHANG);
             // On Linux the kernel killed the command when the supervisor died.
-            let (killed, found) = match self.supervisor.is_group {
-                true => (
+            let (killed, found) = if self.supervisor.is_group {
+                (
                     kill_process_group(pid, Signal::KILL),
                     test_kill_process_group(pid),
-                ),
-                false => (kill_process(pid, Signal::KILL), test_kill_process(pid)),
+                )
+            } else {
+                (kill_process(pid, Signal::KILL), test_kill_process(pid))
             };
             if killed.and(found).is_err() || held.loss().is_some() {
                 break;

@@ -29,9 +29,10 @@ pub(super) fn check(program: &OsStr) -> Result<(), Failure> {
     let mut exit = Exit::NotFound;
     for folder in std::env::split_paths(&path) {
         // An empty entry is the current directory.
-        let folder = match folder.as_os_str().is_empty() {
-            true => PathBuf::from("."),
-            false => folder,
+        let folder = if folder.as_os_str().is_empty() {
+            PathBuf::from(".")
+        } else {
+            folder
         };
         match fault(&folder.join(program)) {
             None => return Ok(()),

@@ -86,9 +86,10 @@ pub(crate) struct CommandOptions {
 
 /// Returns a command that runs the current executable, even if its file has been replaced.
 pub(super) fn this_program() -> std::io::Result<Command> {
-    let mut command = match cfg!(target_os = "linux") {
-        true => Command::new("/proc/self/exe"),
-        false => Command::new(std::env::current_exe()?),
+    let mut command = if cfg!(target_os = "linux") {
+        Command::new("/proc/self/exe")
+    } else {
+        Command::new(std::env::current_exe()?)
     };
     command.arg0("ringlock");
     Ok(command)
@@ -303,9 +304,10 @@ impl SupervisedCommand {
     fn end(&mut self, signal: Signal) {
         self.forward_signal(signal);
         for process in descendants(getpid()) {
-            let is_reported = match self.is_group {
-                true => process.group == Some(self.pid),
-                false => process.pid == self.pid,
+            let is_reported = if self.is_group {
+                process.group == Some(self.pid)
+            } else {
+                process.pid == self.pid
             };
             if !is_reported {
                 let _ = kill_process(process.pid, signal);
@@ -317,9 +319,10 @@ impl SupervisedCommand {
     /// Signals the command, or its process group if it leads one. Does nothing if the process has
     /// already exited.
     fn forward_signal(&self, signal: Signal) {
-        let _ = match self.is_group {
-            true => kill_process_group(self.pid, signal),
-            false => kill_process(self.pid, signal),
+        let _ = if self.is_group {
+            kill_process_group(self.pid, signal)
+        } else {
+            kill_process(self.pid, signal)
         };
     }
 
@@ -369,9 +372,10 @@ impl SupervisedCommand {
     }
 
     fn has_descendants(&self) -> bool {
-        match cfg!(target_os = "linux") {
-            true => !descendants(getpid()).is_empty(),
-            false => self.is_group && test_kill_process_group(self.pid).is_ok(),
+        if cfg!(target_os = "linux") {
+            !descendants(getpid()).is_empty()
+        } else {
+            self.is_group && test_kill_process_group(self.pid).is_ok()
         }
     }
 }

@@ -116,9 +116,10 @@ pub(super) fn send_with_fd(
         &mut beside,
         SendFlags::empty(),
     )?;
-    match sent == LENGTH {
-        true => Ok(()),
-        false => Err(std::io::ErrorKind::WriteZero.into()),
+    if sent == LENGTH {
+        Ok(())
+    } else {
+        Err(std::io::ErrorKind::WriteZero.into())
     }
 }
 

@@ -133,14 +133,15 @@ fn shared_hosts(
         let host = host.map_or_else(|| place.clone(), |(_, host)| (*host).to_owned());
         Some((report.name.clone(), host))
     };
-    match known.is_empty() {
-        true => Hosts::new(),
-        false => joining
+    if known.is_empty() {
+        Hosts::new()
+    } else {
+        joining
             .server_reports
             .iter()
             .filter(is_tag)
             .filter_map(host)
-            .collect(),
+            .collect()
     }
 }
 

@@ -87,9 +87,10 @@ impl Content {
 
 fn main(overview: &Overview, ring: &Markup) -> Markup {
     let (is_well, summary) = (overview.is_healthy(), &overview.summary);
-    let title = match is_well {
-        true => "ringlock".into(),
-        false => format!("⚠ {summary} – ringlock"),
+    let title = if is_well {
+        "ringlock".into()
+    } else {
+        format!("⚠ {summary} – ringlock")
     };
     html! {
         main data-title=(title) {

@@ -123,9 +123,10 @@ const fn number<T>(head: &'static str, width: u16, text: fn(&T) -> String) -> Co
 impl<T> Column<T> {
     fn cell(&self, text: String) -> Cell<'static> {
         let line = Line::from(text);
-        match self.is_number {
-            true => line.right_aligned().into(),
-            false => line.into(),
+        if self.is_number {
+            line.right_aligned().into()
+        } else {
+            line.into()
         }
     }
 }
@@ -271,9 +272,10 @@ fn styled(text: &str, style: Style, width: u16) -> Vec<Line<'static>> {
 
 /// Renders lock availability, the totals and the view.
 fn summary(overview: &Overview, width: u16) -> Vec<Line<'static>> {
-    let color = match overview.is_healthy() {
-        true => Color::Green,
-        false => Color::Red,
+    let color = if overview.is_healthy() {
+        Color::Green
+    } else {
+        Color::Red
     };
     let totals = overview
         .totals()
