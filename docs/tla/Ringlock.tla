@@ -34,7 +34,7 @@ ConfirmsView       == "ConfirmsView"       \notin Without
 WaitsOutTtl        == "WaitsOutTtl"        \notin Without
 ChecksNonce        == "ChecksNonce"        \notin Without
 HasJointView       == "HasJointView"       \notin Without
-WaitsOutPassage    == "WaitsOutPassage"    \notin Without
+WaitsOutJointPhase == "WaitsOutJointPhase" \notin Without
 
 VARIABLES
   now,
@@ -105,7 +105,7 @@ BeginChange ==
 EndChange ==
   /\ Cardinality(Current.groups) = 2
   /\ Current.reached # Never
-  /\ WaitsOutPassage => now >= Current.reached + Ttl + ViewLease
+  /\ WaitsOutJointPhase => now >= Current.reached + Ttl + ViewLease
   /\ Decide([Current EXCEPT !.groups = {NextGroup}])
 
 -----------------------------------------------------------------------------

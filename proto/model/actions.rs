@@ -211,7 +211,7 @@ impl Client {
         }
     }
 
-    /// Takes the lease from the client. An extend under way goes on where holders are hasty.
+    /// Takes the lease from the client. With `ends_mid_extend`, an extend in flight continues.
     fn let_go(&mut self, context: &Context<'_>) -> Option<Lease> {
         let lease = self.lease.take()?;
         match self

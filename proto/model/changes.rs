@@ -289,7 +289,7 @@ pub(crate) const ALLIES: Scenario = Scenario {
 
 /// The transition is taken back, and its coordinator does not begin it again.
 pub(crate) const ABORT: Scenario = Scenario {
-    name: "passage taken back",
+    name: "joint phase rolled back",
     attempts: [1, 1],
     coordinators: &[&[Aim::Reach(A, B)], &[Aim::Abort]],
     ballots: &[3, 1],
@@ -326,9 +326,9 @@ pub(crate) const NEW_OWNER_WIPED: Scenario = Scenario {
     ..HANDOVER
 };
 
-/// The passage is taken back and begins again, after the new owner has forgotten the first one.
+/// The joint phase is rolled back and begins again, after the new owner has forgotten the first one.
 pub(crate) const FORGOTTEN_JOINT_PHASE: Scenario = Scenario {
-    name: "new owner wiped between two passages",
+    name: "new owner wiped between two joint phases",
     joint: Some(B),
     coordinators: &[&[Aim::Abort, Aim::Reach(A, B)]],
     coverage: &[
@@ -475,7 +475,7 @@ pub(crate) const ABORT_VOTE: Scenario = Scenario {
 /// The same where no node joins: a joining node would still serve the transition,
 /// which alone would prevent a second start.
 pub(crate) const ABORT_AGAIN: Scenario = Scenario {
-    name: "passage of the same nodes taken back",
+    name: "joint phase of the same nodes rolled back",
     spares: 0,
     coordinators: &[&[Aim::Reach(A, longer(A))], &[Aim::Abort]],
     coverage: &[
@@ -490,7 +490,7 @@ pub(crate) const ABORT_AGAIN: Scenario = Scenario {
 /// Two coordinators lead to one goal, a third takes that back: one of the two may
 /// not have seen that the transition began.
 pub(crate) const ABORT_UNSEEN: Scenario = Scenario {
-    name: "passage taken back unseen",
+    name: "joint phase rolled back unseen",
     spares: 0,
     attempts: [0, 0],
     horizon: 1,
@@ -507,7 +507,7 @@ pub(crate) const ABORT_UNSEEN: Scenario = Scenario {
 
 /// Two coordinators take back the transition that a third leads.
 pub(crate) const ABORT_TWICE: Scenario = Scenario {
-    name: "passage taken back by two",
+    name: "joint phase rolled back by two",
     attempts: [0, 0],
     horizon: 1,
     coordinators: &[&[Aim::Reach(A, longer(A))], &[Aim::Abort], &[Aim::Abort]],

@@ -32,7 +32,7 @@ pub(crate) struct Lease {
     pub(crate) is_shared: bool,
 }
 
-/// A tenure as part of a state. When it was asked for and granted has no effect in any world,
+/// A `LeaseState` as part of a state. When it was asked for and granted has no effect in any world,
 /// and would multiply the states.
 #[derive(Clone, Debug)]
 pub(crate) struct Hashed(pub(crate) LeaseState<Arc<View>>);

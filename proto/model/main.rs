@@ -10,10 +10,10 @@
 //! * `client`, `actions`, `outcomes`: a process around the driver
 //! * `cluster`, `lease`: nodes and views, and what a lease is based on in each
 //! * `coordinator`: the driver around the machines that change views
-//! * `starter`: the driver around a bootstrap
+//! * `bootstrap`: the driver around a bootstrap
 //! * `deployments`: failovers, outdated configurations, wrong clocks and durable restarts
 //! * `shared_servers`: evictions, and clusters that continue after a data loss
-//! * `memory`, `forgotten`: what nodes show of their past to processes that remember no
+//! * `data_age`, `forgotten`: what nodes show of their past to processes that remember no
 //!   cluster, and their worlds
 //! * `recovery`: whether a cluster can be brought to a stable state
 //! * `fences`: what later grants are compared with
@@ -30,8 +30,8 @@
 //! * `sealed`: nodes that are sealed before that
 //! * `sealers`: callers that seal nodes at the same time, a world of their own
 //! * `wait_queue`: the order of waiting processes, a model of its own
-//! * `graced`: worlds in which nobody gets the key for a while after a lapse
-//! * `hasty`: worlds in which a lease ends amid an extend
+//! * `grace`: worlds in which nobody gets the key for a while after a lapse
+//! * `mid_extend`: worlds in which a lease ends amid an extend
 //! * `wider`: the same within wider bounds, on demand
 //! * `mutants`: the same worlds with one safeguard removed; each must break a claim
 

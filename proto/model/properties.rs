@@ -289,7 +289,7 @@ coverage! {
     GrantedLast: "granted in the last view",
     Carried: "carried over to another view",
     Readmitted: "readmitted",
-    Aborted: "passage taken back",
+    Aborted: "joint phase rolled back",
     Stopped: "coordinator stopped by an abort",
     Outdated: "plans outdated",
     Overtaken: "coordinator overtaken",

@@ -42,7 +42,7 @@ const RIVALS_WIDE: Scenario = Scenario {
 };
 
 const ABORT_WIDE: Scenario = Scenario {
-    name: "passage taken back, two attempts",
+    name: "joint phase rolled back, two attempts",
     attempts: [1, 2],
     ..ABORT
 };

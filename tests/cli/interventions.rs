@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use crate::membership::{JOINT, SHORT, states};
 use crate::testbed::{Testbed, names};
 
-/// A passage that lasts for five seconds: long enough to take it back on a busy
+/// A joint phase that lasts for five seconds: long enough to take it back on a busy
 /// machine.
 const UNHURRIED: &str = "max_ttl = \"4s\"\nview_lease = \"1s\"";
 

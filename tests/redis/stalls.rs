@@ -33,7 +33,7 @@ async fn interrupted<T>(server: &RedisServer, call: impl Future<Output = T>) -> 
     call.await
 }
 
-/// A router that waits for `server` for less than a standstill.
+/// A router that waits for `server` for less than a stall.
 fn builder(server: &RedisServer) -> RouterBuilder {
     let builder = Router::builder().init(Init::Now).node("a", server.url());
     builder.configure(|config| config.router.connect_timeout = ms(3_000))
@@ -186,7 +186,7 @@ async fn an_answer_that_has_arrived_counts() {
     }
 }
 
-/// Behind large batches a request waits for the node's task, which sends it after the standstill.
+/// Behind large batches a request waits for the node's task, which sends it after the stall.
 #[tokio::test]
 async fn a_server_is_not_silent_before_it_is_asked() {
     let server = RedisServer::start();
@@ -232,7 +232,7 @@ async fn a_stall_does_not_make_a_server_slow() {
     assert_eq!(router.stats().attempts, FLOOD as u64);
 }
 
-/// The standstill begins while the node's task, woken by an earlier timer, waits for last
+/// The stall begins while the node's task, woken by an earlier timer, waits for last
 /// replies.
 #[tokio::test]
 async fn a_process_that_is_late_says_so() {

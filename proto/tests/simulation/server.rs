@@ -245,7 +245,7 @@ impl Core {
         nodes.iter().filter(is_whole).count() >= majority(nodes.len())
     }
 
-    /// Whether a node may lose its memory: a majority of the deciders must keep
+    /// Whether a node may lose its memory: a majority of the acceptors must keep
     /// theirs, and a majority of those that may soon decide.
     pub(crate) fn may_lose(&self, node: usize) -> bool {
         let is_voting =

@@ -44,7 +44,7 @@ async fn idle_leases_are_released_when_the_membership_changes() {
         };
         let plan = rebalancer.plan([change]).await.unwrap();
         let before = epoch(&router);
-        // The passage takes longer than the test.
+        // The joint phase takes longer than the test.
         let applying = tokio::spawn(async move { rebalancer.apply(&plan, |_| {}).await });
         eventually(TEST_TIMEOUT, "the view changes", || epoch(&router) > before).await;
         eventually(TEST_TIMEOUT, "they are released", || {

@@ -116,7 +116,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Observa
     gathering.end(timeline)
 }
 
-/// Sights under construction.
+/// `Observations` under construction.
 struct Gathering {
     held: Vec<Vec<(Time, Time)>>,
     looked: Vec<Vec<Time>>,

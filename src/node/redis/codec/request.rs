@@ -146,7 +146,7 @@ mod tests {
         for (what, is_limited, read_at, expected) in [
             ("an early answer", true, 120, 420),
             ("a late one", true, 280, 500),
-            ("after a standstill", true, 900, 950),
+            ("after a stall", true, 900, 950),
             ("the same without a limit", false, 900, 1_200),
         ] {
             let reply_timeout = ReplyTimeout::new(Duration::from_millis(300), at(500), is_limited);
