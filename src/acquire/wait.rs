@@ -68,13 +68,11 @@ const MIN_POLL_DELAY: Duration = Duration::from_millis(1);
 /// for longer than the reported TTL (N18), so a retry at that TTL would be too early.
 fn free_in(holder: &CurrentHolder) -> Option<Duration> {
     let is_foreign = holder.holder.as_ref().is_some_and(Holder::is_foreign);
-    holder.remaining.map(|left| {
-        if is_foreign {
-            left
-        } else {
-            with_slew_margin(left)
-        }
-    })
+    if is_foreign {
+        holder.remaining
+    } else {
+        holder.remaining.map(with_slew_margin)
+    }
 }
 
 /// Returns how long a waiter that hears nothing waits for its next attempt.
@@ -192,10 +190,8 @@ impl Conflict {
 
     /// Watches for any one of `keys` to become free. Returns `None` if none can be watched.
     fn watch(&self, view_nodes: &ViewNodes, keys: &[Key]) -> Option<AnyWatch> {
-        let watches = keys
-            .iter()
-            .filter_map(|key| self.watch_one(view_nodes, key));
-        let watches: Vec<_> = watches.collect();
+        let watch = |key| self.watch_one(view_nodes, key);
+        let watches: Vec<_> = keys.iter().filter_map(watch).collect();
         (!watches.is_empty()).then_some(AnyWatch(watches))
     }
 

@@ -264,10 +264,7 @@ async fn join(
             handle.node.set_on_data_loss(known.on_data_loss());
         }
         let members;
-        let snapshot = match first_round
-            .take()
-            .filter(|seeds| seeds.covers_exactly(&handles))
-        {
+        let snapshot = match first_round.take().filter(|it| it.covers_exactly(&handles)) {
             Some(seeds) => seeds,
             None => {
                 members = ClusterSnapshot::poll_for_successor(&handles, &known).await;

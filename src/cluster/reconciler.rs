@@ -63,15 +63,10 @@ use tokio::task::{JoinError, JoinSet};
 
 use crate::clock;
 use crate::cluster::bootstrap::{Audience, Outcome};
-use crate::cluster::connect;
-use crate::cluster::driver;
-use crate::cluster::locked_out;
 use crate::cluster::membership::Membership;
 use crate::cluster::nodes::{NodeHandle, Outlook, ViewNodes};
-use crate::cluster::observations;
 use crate::cluster::options::ConnectOptions;
 use crate::cluster::progress::{ConnectProgress, Listener};
-use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
 use crate::cluster::recheck::{Found, ask_other_nodes, before_quarantine, check_members};
 use crate::cluster::refresh::RefreshSignal;
@@ -81,6 +76,7 @@ use crate::cluster::timing::{
     MAX_BACKOFF_EXPONENT, MIN_POLL_INTERVAL, ProposalTimer, any_reconnects, idle_until,
     proposal_jitter,
 };
+use crate::cluster::{connect, driver, locked_out, observations, proposer};
 use crate::config::Init;
 use crate::error::{Cause, Error, KeptOut};
 use crate::proto::membership::loss_waits::waits_after_loss;
@@ -229,10 +225,8 @@ impl Reconciler {
                 return;
             };
             has_next_step = next_step.due.is_some();
-            due = next_step
-                .due
-                .unwrap_or(Instant::MAX)
-                .min(idle_until(&view_nodes));
+            let step_due = next_step.due.unwrap_or(Instant::MAX);
+            due = step_due.min(idle_until(&view_nodes));
             self.refresh.finish(next_step.made_progress, error);
             let sealed = (view_nodes.handles().iter()).filter(|it| transition.is_sealed(&it.name));
             let node_returns = any_reconnects(sealed, &transition, polled_at);
@@ -306,9 +300,7 @@ impl Reconciler {
     }
 
     fn view_nodes(&self) -> Option<Arc<ViewNodes>> {
-        self.membership
-            .upgrade()
-            .map(|membership| membership.current())
+        Some(self.membership.upgrade()?.current())
     }
 
     /// Runs one check.
@@ -394,10 +386,8 @@ impl Reconciler {
         let mut next_step = NextStep::default();
         if !waits_after_loss(view) {
             let started = clock::within(Some(clock::now() + STEP_TIMEOUT), self.start.join_next());
-            next_step.made_progress = started
-                .await
-                .flatten()
-                .is_some_and(|it| self.on_bootstrap_end(it));
+            let ended = started.await.flatten();
+            next_step.made_progress = ended.is_some_and(|it| self.on_bootstrap_end(it));
             next_step.due = next_step.made_progress.then(clock::now);
         }
         next_step
@@ -514,9 +504,8 @@ impl Reconciler {
             Some(Action::Propose(view)) => {
                 // M2: all routers reach this step at about the same time. Without jitter, their
                 // ballots would keep preempting each other.
-                next_step.due = self
-                    .proposal_timer
-                    .pending_until(now, proposal_jitter(&view_nodes.view, &view));
+                let jitter = proposal_jitter(&view_nodes.view, &view);
+                next_step.due = self.proposal_timer.pending_until(now, jitter);
                 if next_step.due.is_none() {
                     return self.propose(view_nodes, *view).await;
                 }
@@ -536,10 +525,8 @@ impl Reconciler {
             other.id().epoch <= known.epoch,
             "V5: a higher view is followed"
         );
-        if let Some(due) = self
-            .proposal_timer
-            .pending_until(clock::now(), proposal_jitter(&other, &other))
-        {
+        let jitter = proposal_jitter(&other, &other);
+        if let Some(due) = self.proposal_timer.pending_until(clock::now(), jitter) {
             return Ok(NextStep {
                 due: Some(due),
                 ..NextStep::default()

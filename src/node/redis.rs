@@ -279,15 +279,18 @@ impl Node for RedisNode {
     }
 
     fn wall_clock(&self) -> Option<Duration> {
-        self.pipeline.wall_clock()
+        self.pipeline.server_clock.wall_clock()
     }
 
     fn clock_watched_since(&self) -> Option<Instant> {
-        self.pipeline.clock_watched_since()
+        self.pipeline.server_clock.watched_since()
     }
 
     fn was_clock_stepped(&self) -> bool {
-        self.pipeline.was_clock_stepped.load(Ordering::Relaxed)
+        self.pipeline
+            .server_clock
+            .was_stepped
+            .load(Ordering::Relaxed)
     }
 
     fn address(&self) -> String {

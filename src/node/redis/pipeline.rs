@@ -7,6 +7,7 @@
 //!
 //! Labels such as B13 refer to the rules in `docs/PROTOCOL.md`.
 
+mod backlog;
 pub(crate) mod batch;
 pub(crate) mod completion;
 pub(crate) mod congestion;
@@ -17,5 +18,6 @@ pub(crate) mod identity_check;
 pub(crate) mod queue;
 pub(crate) mod reader;
 pub(crate) mod script_reload;
+mod server_clock;
 pub(crate) mod state;
 pub(crate) mod writer;

@@ -126,11 +126,8 @@ pub(crate) async fn run(
     members.remove_retired();
     let (mut findings, hosts) = preflight::check_joining_nodes(&newcomers, &members, &view).await?;
     let other_logins = preflight::logins(&config, &introduced, &view, &mut findings).await?;
-    if let Some(check) = findings
-        .checks
-        .iter()
-        .find(|c| c.verdict == CheckStatus::Fail)
-    {
+    let mut checks = findings.checks.iter();
+    if let Some(check) = checks.find(|c| c.verdict == CheckStatus::Fail) {
         let node = check.node.as_deref().unwrap_or_default();
         let message = format!("node {node} cannot join: {}: {}", check.check, check.detail);
         let failure = Failure::new(Exit::Failed, message);

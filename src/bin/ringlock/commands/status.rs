@@ -215,11 +215,8 @@ pub(crate) async fn run(
     output.list(
         &status,
         |status| {
-            status
-                .nodes
-                .iter()
-                .map(|node| node.node.as_bytes())
-                .collect()
+            let nodes = status.nodes.iter();
+            nodes.map(|node| node.node.as_bytes()).collect()
         },
         |status| source.qualify(&human(status, meaning, &steps)),
     )?;

@@ -36,6 +36,7 @@ use crate::node::redis::pipeline::identity_check::Count;
 use crate::node::redis::pipeline::script_reload::{is_released, makes_entries, overtaken};
 use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply};
 use crate::node::redis::resp::parser::{Replies, Value};
+use crate::proto::lease::Holder;
 use crate::proto::node::message::{
     Answer, CurrentHolder, IfMissing, Incarnation, NodeError, NodeErrorKind, NodeStatus, Reply,
     Request, ViewId,
@@ -261,12 +262,7 @@ fn batch(
             }
             ReplyAction::Answer(answer) => without_grant(answer, refusal.as_ref()),
             // A recall frees an idle lease sooner than PTTL would be answered.
-            ReplyAction::AskRemaining(holder) if holder.may_be_idle() => {
-                Ok(Reply::Busy(CurrentHolder {
-                    holder: Some(holder),
-                    remaining: None,
-                }))
-            }
+            ReplyAction::AskRemaining(holder) if holder.may_be_idle() => busy(holder),
             ReplyAction::AskRemaining(holder) => {
                 holders.push(holder);
                 held.push(std::mem::take(pending));
@@ -304,6 +300,15 @@ fn batch(
         completion.ask(GroupKind::Remaining(holders), held);
     }
     Ok(())
+}
+
+/// Returns a BUSY reply without a remaining time.
+#[inline]
+fn busy(holder: Holder) -> Answer {
+    Ok(Reply::Busy(CurrentHolder {
+        holder: Some(holder),
+        remaining: None,
+    }))
 }
 
 /// Turns a grant into `refusal`, for a request that was sent before a clock step was detected

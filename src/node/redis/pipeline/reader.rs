@@ -43,6 +43,7 @@ use crate::node::redis::connection::clock_monitor::{ClockCheck, ClockMonitor};
 use crate::node::redis::connection::error::{broken, no_reply, replaced};
 use crate::node::redis::connection::handshake::Connection;
 use crate::node::redis::connection::stream::{Receiver, Sender};
+use crate::node::redis::pipeline::backlog::Backlog;
 use crate::node::redis::pipeline::completion::{Completion, Server, complete};
 use crate::node::redis::pipeline::identity_check;
 use crate::node::redis::pipeline::identity_check::{Checks, Count, ReplyTrust};
@@ -136,14 +137,6 @@ impl Inbox {
     }
 }
 
-/// Bytes that a caller could not write, and how many of them have been written.
-#[derive(Default)]
-struct Backlog {
-    bytes: Vec<u8>,
-    written: usize,
-    is_pending: bool,
-}
-
 impl<'a> ConnectionReader<'a> {
     /// Serves the pipeline until the connection breaks or the pipeline is
     /// closed and empty. Returns why it ended, and the last known status of the
@@ -198,10 +191,10 @@ impl<'a> ConnectionReader<'a> {
         let keeps_entries = reader.status.nonce.is_some();
         (reader.clock_monitor).belongs_to(&reader.dialect.incarnation, keeps_entries);
         reader.read_clock(asked_at, time);
-        pipeline.set_wall_clock(asked_at, time);
+        pipeline.server_clock.set_wall_clock(asked_at, time);
         // C9: a durable server would serve at once without a seal, so it does with one.
         let watched_since = reader.clock_monitor.watched_since();
-        pipeline.set_clock_watched_since(
+        pipeline.server_clock.set_watched_since(
             (is_durable && reader.clock_monitor.hold().is_none())
                 .then_some(ALWAYS)
                 .or(watched_since),
@@ -463,9 +456,9 @@ impl<'a> ConnectionReader<'a> {
         {
             ClockCheck::Steady => {}
             ClockCheck::Ahead(step) => {
-                (self.pipeline.was_clock_stepped).store(true, Ordering::Relaxed);
+                (self.pipeline.server_clock.was_stepped).store(true, Ordering::Relaxed);
                 let since = self.clock_monitor.watched_since();
-                self.pipeline.set_clock_watched_since(since);
+                self.pipeline.server_clock.set_watched_since(since);
                 events::clock_stepped(node, step, with_drift_margin(longest_ttl));
             }
             ClockCheck::Back(step) => events::clock_stepped_back(node, step),
@@ -484,26 +477,5 @@ fn move_timer(timer: Pin<&mut Sleep>, at: &mut Option<Instant>, wanted: Option<I
     {
         let left = wanted.saturating_since(clock::now());
         timer.reset(tokio::time::Instant::now() + left);
-    }
-}
-
-impl Backlog {
-    fn new(bytes: Vec<u8>) -> Self {
-        Self {
-            bytes,
-            written: 0,
-            is_pending: true,
-        }
-    }
-
-    /// Writes once, or flushes. Cancel safe.
-    async fn write(&mut self, sender: &mut Sender) -> io::Result<()> {
-        if self.written < self.bytes.len() {
-            self.written += sender.write(&self.bytes[self.written..]).await?;
-        } else {
-            sender.flush().await?;
-            *self = Self::default();
-        }
-        Ok(())
     }
 }

@@ -29,7 +29,7 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -47,6 +47,7 @@ use crate::node::redis::pipeline::completion::Completion;
 use crate::node::redis::pipeline::evictions::Evictions;
 use crate::node::redis::pipeline::queue::Queue;
 use crate::node::redis::pipeline::script_reload::without_released;
+use crate::node::redis::pipeline::server_clock::ServerClock;
 use crate::node::redis::pipeline::writer::Writer;
 use crate::proto::node::message::{NodeError, Reply, Request};
 use crate::proto::time::Instant;
@@ -67,13 +68,7 @@ pub(crate) struct Pipeline {
     reconnects: Notify,
     /// The longest ttl of any lock, in milliseconds. 0 selects the default.
     longest_ttl: AtomicU64,
-    /// The server's wall clock at zero of the local clock, in seconds. 0 until it is first read.
-    wall_origin: AtomicU64,
-    /// The local time since which no forward step of the server's clock was seen, in nanoseconds. 0
-    /// until that clock is first read.
-    clock_watched_since: AtomicU64,
-    /// Whether a step of the server's clock was ever seen.
-    pub(crate) was_clock_stepped: AtomicBool,
+    pub(crate) server_clock: ServerClock,
     pub(crate) evictions: Evictions,
     meter: PipelineMeter,
     origin: ProcessOrigin,
@@ -253,34 +248,6 @@ impl Pipeline {
             0 => RouterConfig::default().max_ttl,
             millis => Duration::from_millis(millis),
         }
-    }
-
-    /// Records that the server's wall clock showed `time` at the local time `at`.
-    pub(crate) fn set_wall_clock(&self, at: Instant, time: Duration) {
-        let origin = time.saturating_sub(Duration::from_nanos(at.as_nanos()));
-        self.wall_origin.store(origin.as_secs(), Ordering::Relaxed);
-    }
-
-    /// Returns the server's wall clock, accurate to a few seconds, once it has been read.
-    pub(crate) fn wall_clock(&self) -> Option<Duration> {
-        match self.wall_origin.load(Ordering::Relaxed) {
-            0 => None,
-            origin => {
-                Some(Duration::from_secs(origin) + Duration::from_nanos(clock::now().as_nanos()))
-            }
-        }
-    }
-
-    /// Records since when no forward step of the server's clock was seen.
-    pub(crate) fn set_clock_watched_since(&self, since: Option<Instant>) {
-        let nanos = since.map_or(0, Instant::as_nanos);
-        self.clock_watched_since.store(nanos, Ordering::Relaxed);
-    }
-
-    /// Returns since when no forward step was seen, or `None` before the first reading.
-    pub(crate) fn clock_watched_since(&self) -> Option<Instant> {
-        let nanos = self.clock_watched_since.load(Ordering::Relaxed);
-        (nanos > 0).then(|| Instant::from_nanos(nanos))
     }
 
     /// Sends the requests that callers have left to the node's task.

@@ -219,10 +219,8 @@ impl<'a> TrackingConnection<'a> {
         if let Some(Value::Push(_)) = first {
             return self.handle_push(reply);
         }
-        let (ask, _) = self
-            .asked
-            .pop_front()
-            .ok_or_else(|| malformed_reply("nothing"))?;
+        let oldest = self.asked.pop_front();
+        let (ask, _) = oldest.ok_or_else(|| malformed_reply("nothing"))?;
         let (watchlist, state) = (&self.tracker.watchlist, &self.tracker.state);
         match (ask, first) {
             (TrackingCommand::Queue(request), _) => return self.on_queue_reply(request, whole),
@@ -272,18 +270,15 @@ impl<'a> TrackingConnection<'a> {
                 if is_there(reply) == Some(true) {
                     state.queues.mark_contended(&key);
                 }
-                state
-                    .hints
-                    .waiter_hints
-                    .answered(key, is_there(reply), clock::now());
+                let hints = &mut state.hints.waiter_hints;
+                hints.answered(key, is_there(reply), clock::now());
             }
             (
                 TrackingCommand::Intent(key),
                 Some(reply @ (Value::Nil | Value::Int(_) | Value::Error(_))),
             ) => {
-                let mut state = state.lock();
-                let is_there = is_there(reply);
-                state.hints.intents.answered(key, is_there, clock::now());
+                let intents = &mut state.lock().hints.intents;
+                intents.answered(key, is_there(reply), clock::now());
             }
             (TrackingCommand::Intent(_), other) => return Err(unexpected(other, "ZRANK")),
             (TrackingCommand::Note(_), other) => return Err(unexpected(other, "SET")),
