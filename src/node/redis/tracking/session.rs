@@ -166,7 +166,7 @@ impl<'a> TrackingConnection<'a> {
                 let name = name(&self.tracker.key_prefix, key);
                 command(out, &[b"ZRANK", &name, INTENT]);
             }
-            TrackingCommand::Note(key) => {
+            TrackingCommand::Hint(key) => {
                 let name = name(&self.tracker.waiter_hint_prefix, key);
                 let ttl = WAITER_HINT_TTL.as_millis().to_string();
                 // U6: `1` suspends the queue, and `q` must not replace it.
@@ -253,7 +253,7 @@ impl<'a> TrackingConnection<'a> {
                 return self.handle_readers_reply(ask, reply);
             }
             // Errors are ignored: a user without permission for hints simply works without them.
-            (TrackingCommand::Note(_), Some(Value::Status(_) | Value::Nil | Value::Error(_))) => {}
+            (TrackingCommand::Hint(_), Some(Value::Status(_) | Value::Nil | Value::Error(_))) => {}
             (TrackingCommand::Recall(..), Some(Value::Int(_) | Value::Error(_))) => {}
             (TrackingCommand::Subscribe(_), Some(Value::Error(line))) => {
                 self.subscribed = None;
@@ -281,7 +281,7 @@ impl<'a> TrackingConnection<'a> {
                 intents.answered(key, is_there(reply), clock::now());
             }
             (TrackingCommand::Intent(_), other) => return Err(unexpected(other, "ZRANK")),
-            (TrackingCommand::Note(_), other) => return Err(unexpected(other, "SET")),
+            (TrackingCommand::Hint(_), other) => return Err(unexpected(other, "SET")),
             (TrackingCommand::Recall(..), other) => return Err(unexpected(other, "PUBLISH")),
             (TrackingCommand::Subscribe(_), other) => return Err(unexpected(other, "SUBSCRIBE")),
             (_, other) => return Err(unexpected(other, "GET")),

@@ -86,7 +86,7 @@ pub(super) enum TrackingCommand {
     /// Reads whether a writer waits for the readers of a key.
     Intent(Key),
     /// Announces that a caller waits for a key.
-    Note(Key),
+    Hint(Key),
     /// Asks the router with this ID to release a key.
     Recall(RecallId, Key),
     /// Subscribes to the recalls for this ID. Repeated as a heartbeat.
@@ -138,7 +138,7 @@ impl State {
         // A hint asks a process to yield a key, which is unnecessary for permits.
         let is_due = key.as_permit().is_none() && self.hints.should_write_hint(key, clock::now());
         if is_due {
-            self.unsent.push(TrackingCommand::Note(key.clone()));
+            self.unsent.push(TrackingCommand::Hint(key.clone()));
         }
         is_due
     }
