@@ -1,8 +1,8 @@
 //! The settings of an acquire, before any node is contacted.
 
 pub(crate) mod acquiring;
+mod call;
 mod candidate;
-mod contest;
 pub(crate) mod election;
 pub(crate) mod failure;
 mod fifo;
@@ -22,11 +22,11 @@ use tokio::sync::Semaphore;
 
 pub use crate::acquire::acquiring::Acquiring;
 use crate::acquire::retry::{Limits, RetryPolicy};
-use crate::config::LEAST_HOLD;
+use crate::config::MIN_HOLD;
 use crate::error::{Error, Loss};
 use crate::lease::guard::{Granted, Guard};
 use crate::lease::leases::Leases;
-use crate::lease::scoped::{Fallible, WithError, flatten, settle};
+use crate::lease::scoped::{Fallible, WithError, flatten, flatten_fallible};
 use crate::proto::lease::{HandedOver, IntoKey, Key, MAX_LABEL_BYTES, MAX_NOTE_BYTES, Token, Ttl};
 use crate::proto::lease_record::reserve::Reserve;
 use crate::proto::time::Instant;
@@ -83,7 +83,7 @@ pub struct Acquire {
     /// Boxed to keep the future small: there may be very many waiters.
     pub(crate) key: Result<Key, Box<Error>>,
     pub(crate) ttl: Option<Duration>,
-    pub(crate) patience: RetryPolicy,
+    pub(crate) retry: RetryPolicy,
     /// `Some` if keep-alive is on; the inner value is the interval, if one was set.
     pub(crate) keep_alive: Option<Option<Duration>>,
     /// Boxed, because few calls have any: an acquire is moved several times.
@@ -100,18 +100,18 @@ struct RareSettings {
     label: Option<Option<Arc<str>>>,
     note: Option<Arc<str>>,
     /// The token of the lease to adopt.
-    instead_of: Option<Token>,
+    previous_token: Option<Token>,
     /// The minimum hold time, counted from the grant. `grace` counts from the lease's expiry.
     at_least: Duration,
     grace: Duration,
     /// When the wait started, if that was before this key's turn.
     started: Option<Instant>,
     /// Each attempt takes a permit of this semaphore.
-    pace: Option<Arc<Semaphore>>,
+    attempt_limiter: Option<Arc<Semaphore>>,
     is_shared: bool,
 }
 
-static PLAIN: RareSettings = RareSettings::DEFAULTS;
+static DEFAULT_RARE_SETTINGS: RareSettings = RareSettings::DEFAULTS;
 
 impl RareSettings {
     const DEFAULTS: Self = Self {
@@ -119,11 +119,11 @@ impl RareSettings {
         retain: None,
         label: None,
         note: None,
-        instead_of: None,
+        previous_token: None,
         at_least: Duration::ZERO,
         grace: Duration::ZERO,
         started: None,
-        pace: None,
+        attempt_limiter: None,
         is_shared: false,
     };
 
@@ -135,7 +135,7 @@ impl RareSettings {
 
 impl Acquire {
     pub(crate) fn new(leases: Arc<Leases>, key: impl IntoKey, is_single: bool) -> Self {
-        let patience = RetryPolicy {
+        let retry = RetryPolicy {
             wait: (!is_single).then_some(leases.defaults.wait),
             attempts: is_single.then_some(1),
             retry_delay: None,
@@ -148,7 +148,7 @@ impl Acquire {
             leases,
             key,
             ttl: None,
-            patience,
+            retry,
             keep_alive: None,
             rare: None,
         }
@@ -161,7 +161,7 @@ impl Acquire {
         match lease {
             Ok(HandedOver { key, token }) => {
                 acquire.key = Ok(key);
-                acquire.rare_mut().instead_of = Some(token);
+                acquire.rare_mut().previous_token = Some(token);
             }
             Err(error) => acquire.key = Err(Box::new(error.into())),
         }
@@ -169,7 +169,7 @@ impl Acquire {
     }
 
     fn rare(&self) -> &RareSettings {
-        self.rare.as_deref().unwrap_or(&PLAIN)
+        self.rare.as_deref().unwrap_or(&DEFAULT_RARE_SETTINGS)
     }
 
     fn rare_mut(&mut self) -> &mut RareSettings {
@@ -193,14 +193,14 @@ impl Acquire {
             }
             Ok::<_, Error>((ttl, nodes.node_timeout(ttl)))
         })?;
-        if let Some(max_hold) = rare.max_hold.filter(|&max_hold| max_hold < LEAST_HOLD) {
+        if let Some(max_hold) = rare.max_hold.filter(|&max_hold| max_hold < MIN_HOLD) {
             return Err(Error::MaxHold { max_hold });
         }
         Ok(Limits {
             ttl,
             started,
-            deadline: self.patience.deadline(started, node_timeout),
-            is_single: self.patience.is_single,
+            deadline: self.retry.deadline(started, node_timeout),
+            is_single: self.retry.is_single,
         })
     }
 
@@ -210,7 +210,7 @@ impl Acquire {
     }
 
     /// Creates the settings for a multi-key call. The key is set later.
-    pub(crate) fn of_many(leases: Arc<Leases>) -> Self {
+    pub(crate) fn for_many_keys(leases: Arc<Leases>) -> Self {
         Self::new(leases, "", false)
     }
 
@@ -220,8 +220,8 @@ impl Acquire {
         let mut one = self.clone();
         one.key = Ok(key);
         let rare = one.rare_mut();
-        rare.started = self.patience.wait.map(|_| started);
-        rare.pace = Some(Arc::clone(pace));
+        rare.started = self.retry.wait.map(|_| started);
+        rare.attempt_limiter = Some(Arc::clone(pace));
         one
     }
 
@@ -235,11 +235,11 @@ impl Acquire {
     /// single attempt, like [`Router::try_acquire`](crate::Router::try_acquire). The first attempt
     /// gets 50 ms for its replies, even if the wait is shorter.
     pub fn wait(mut self, wait: Duration) -> Self {
-        if self.patience.is_single {
-            self.patience.attempts = None;
+        if self.retry.is_single {
+            self.retry.attempts = None;
         }
-        self.patience.is_single = false;
-        self.patience.wait = Some(wait);
+        self.retry.is_single = false;
+        self.retry.wait = Some(wait);
         self
     }
 
@@ -248,9 +248,9 @@ impl Acquire {
     /// queue of waiting processes. Each pause is a random fraction of a limit that doubles from 8
     /// to 256 ms, unless [`retry_delay`](Self::retry_delay) sets it.
     pub fn attempts(mut self, attempts: u32) -> Self {
-        self.patience.attempts = Some(attempts.max(1));
-        self.patience.is_single = false;
-        self.patience.wait = None;
+        self.retry.attempts = Some(attempts.max(1));
+        self.retry.is_single = false;
+        self.retry.wait = None;
         self
     }
 
@@ -258,7 +258,7 @@ impl Acquire {
     /// pause between attempts is a random fraction of `delay`, and at least 1 ms. A `delay` below 5
     /// ms counts as 5 ms.
     pub fn retry_delay(mut self, delay: Duration) -> Self {
-        self.patience.retry_delay = Some(delay);
+        self.retry.retry_delay = Some(delay);
         self
     }
 
@@ -427,7 +427,7 @@ impl Acquire {
         let output = work(&guard).await;
         let key = guard.key().clone();
         // If the nodes do not reply, the local clock decides and the scheduler retries the release.
-        let ended = guard.give_back().await;
+        let ended = guard.release_with_loss().await;
         let loss = ended.map_or(Some(Loss::Forked), |(_, loss)| loss);
         WithError::unless_lost(output, loss.map(|reason| (key, reason)))
     }
@@ -441,7 +441,7 @@ impl Acquire {
     /// # Cancel safety
     /// Like [`with`](Self::with).
     pub async fn run<T>(self, work: impl AsyncFnOnce(&Guard) -> Fallible<T>) -> Result<T, Error> {
-        settle(self.with(work).await)
+        flatten_fallible(self.with(work).await)
     }
 }
 
@@ -463,16 +463,16 @@ impl IntoFuture for Acquire {
 /// Strips control characters from a label and truncates it. Returns `None` if nothing is left.
 pub(crate) fn clean_label(label: &str) -> Option<Arc<str>> {
     let clean = label.chars().filter(|char| !char.is_control()).collect();
-    cut(clean, MAX_LABEL_BYTES)
+    truncate(clean, MAX_LABEL_BYTES)
 }
 
 /// Replaces a note's control characters with spaces and truncates it. Returns `None` if empty.
 fn clean_note(note: &str) -> Option<Arc<str>> {
-    cut(note.replace(char::is_control, " "), MAX_NOTE_BYTES)
+    truncate(note.replace(char::is_control, " "), MAX_NOTE_BYTES)
 }
 
-fn cut(mut text: String, most: usize) -> Option<Arc<str>> {
-    while text.len() > most {
+fn truncate(mut text: String, max: usize) -> Option<Arc<str>> {
+    while text.len() > max {
         text.pop();
     }
     (!text.is_empty()).then(|| text.into())

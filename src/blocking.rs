@@ -30,8 +30,8 @@
 
 mod acquire;
 mod guard;
-mod home;
 mod permits;
+mod runtime;
 
 use std::fmt;
 use std::sync::Arc;
@@ -39,12 +39,12 @@ use std::time::Duration;
 
 pub use self::acquire::{Acquire, AcquireAll, AcquireMany, Outcomes};
 pub use self::guard::{Guard, GuardSet};
-use self::home::Home;
 pub use self::permits::{AcquirePermit, PermitGuard, Permits};
+use self::runtime::BackgroundRuntime;
 use crate::acquire::inspect::HeldKey;
 use crate::config::IntoConfig;
 use crate::error::Error;
-use crate::lease::scoped::{Fallible, WithError, settle};
+use crate::lease::scoped::{Fallible, WithError, flatten_fallible};
 use crate::lease::shutdown::ShutdownReport;
 use crate::proto::lease::IntoKey;
 use crate::router::{Route, RouterBuilder};
@@ -56,7 +56,7 @@ use crate::telemetry::stats::Stats;
 /// up to two seconds until pending releases complete, so that an exiting program leaves no key
 /// locked.
 #[derive(Clone)]
-pub struct Router(Arc<Home>);
+pub struct Router(Arc<BackgroundRuntime>);
 
 impl Router {
     /// Connects to a cluster, given a [`Config`](crate::Config) or server URLs.
@@ -74,7 +74,7 @@ impl Router {
     /// Like [`ringlock::Router::in_memory`](crate::Router::in_memory); and
     /// [`Error::Thread`].
     pub fn in_memory(nodes: usize) -> Result<Self, Error> {
-        Home::start(crate::Router::in_memory(nodes)).map(Self::at)
+        BackgroundRuntime::start(crate::Router::in_memory(nodes)).map(Self::from_runtime)
     }
 
     /// Connects to a cluster with the settings of `builder`.
@@ -82,10 +82,10 @@ impl Router {
     /// # Errors
     /// Like [`connect`](Self::connect).
     pub fn build(builder: RouterBuilder) -> Result<Self, Error> {
-        Home::start(builder.connect()).map(Self::at)
+        BackgroundRuntime::start(builder.connect()).map(Self::from_runtime)
     }
 
-    fn at(home: Home) -> Self {
+    fn from_runtime(home: BackgroundRuntime) -> Self {
         Self(Arc::new(home))
     }
 
@@ -141,7 +141,7 @@ impl Router {
         key: impl IntoKey,
         work: impl FnOnce(&Guard) -> Fallible<T>,
     ) -> Result<T, Error> {
-        settle(self.with(key, work))
+        flatten_fallible(self.with(key, work))
     }
 
     /// Locks each of `keys` independently. Iterate over the returned builder to get one result per

@@ -1,9 +1,10 @@
 //! The only module that reads the clock.
 
-mod allowance;
 #[cfg(any(target_os = "linux", target_os = "android"))]
 mod corrections;
 pub(crate) mod paused;
+pub(crate) mod stall;
+mod timeout;
 
 use std::time::Duration;
 
@@ -12,11 +13,11 @@ use rustix::time::{ClockId, Timespec, clock_gettime};
 
 use crate::proto::time::Instant;
 
-pub(crate) use allowance::Allowance;
+pub(crate) use timeout::StallAwareTimeout;
 
 /// The longest time that a timer sleeps before the clock is read again: the
 /// runtime's timers stop while the machine is suspended.
-const LONGEST_SLEEP: Duration = Duration::from_secs(1);
+const MAX_SLEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the current time of the monotonic clock that measures leases.
 pub(crate) fn now() -> Instant {
@@ -30,15 +31,15 @@ fn real() -> Instant {
     static CORRECTIONS: corrections::Corrections = corrections::Corrections::new();
 
     let now = nanos(clock_gettime(ClockId::Boottime));
-    Instant::from_nanos(CORRECTIONS.less_withheld(now, corrected_by))
+    Instant::from_nanos(CORRECTIONS.adjust(now, total_slew))
 }
 
 /// Returns the total clock slew since boot in nanoseconds: `CLOCK_MONOTONIC` minus
 /// `CLOCK_MONOTONIC_RAW`.
 #[cfg(any(target_os = "linux", target_os = "android"))]
-fn corrected_by() -> i64 {
+fn total_slew() -> i64 {
     /// The maximum time for three uninterrupted clock reads, in nanoseconds.
-    const QUICK: u64 = 2_000;
+    const MAX_READ_NANOS: u64 = 2_000;
     const TRIES: usize = 8;
 
     let read = |clock| nanos(clock_gettime(clock));
@@ -52,7 +53,7 @@ fn corrected_by() -> i64 {
             shortest = took;
             sum = corrected.cast_signed() - (before + took / 2).cast_signed();
         }
-        if took < QUICK {
+        if took < MAX_READ_NANOS {
             break;
         }
         before = after;
@@ -105,7 +106,7 @@ pub(crate) async fn sleep_until(deadline: Instant) {
         if left.is_zero() {
             return;
         }
-        tokio::time::sleep(left.min(LONGEST_SLEEP)).await;
+        tokio::time::sleep(left.min(MAX_SLEEP_INTERVAL)).await;
     }
 }
 

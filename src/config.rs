@@ -9,10 +9,10 @@ use std::time::Duration;
 use ringlock_ring::{DEFAULT_VNODES, Format};
 use serde::{Deserialize, Serialize, Serializer};
 
+use crate::proto::confusables::trimmed;
 use crate::proto::lease::{Ttl, TtlError};
-use crate::proto::look::trimmed;
 use crate::proto::membership::topology::{
-    LONGEST_SPAN, Node, Override, PermitLimit, Topology, TopologyError,
+    MAX_DURATION, Node, Override, PermitLimit, Topology, TopologyError,
 };
 use crate::proto::membership::view::View;
 
@@ -213,10 +213,10 @@ impl Default for RouterConfig {
 const MAX_LOCAL_HANDOFFS: u32 = 16;
 
 /// The minimum `max_hold`. A shorter lease would end before its caller could use it.
-pub(crate) const LEAST_HOLD: Duration = Duration::from_millis(10);
+pub(crate) const MIN_HOLD: Duration = Duration::from_millis(10);
 
 /// The shortest node timeout.
-const LEAST_NODE_TIMEOUT: Duration = Duration::from_millis(1);
+const MIN_NODE_TIMEOUT: Duration = Duration::from_millis(1);
 
 impl RouterConfig {
     /// Returns the lower of `max_local_handoffs` and its deprecated alias. If either is out of
@@ -225,20 +225,20 @@ impl RouterConfig {
     pub(crate) fn local_handoffs(&self) -> u32 {
         let (own, former) = (self.max_local_handoffs, self.hand_overs);
         match own.max(former) {
-            most if most > MAX_LOCAL_HANDOFFS => most,
+            max if max > MAX_LOCAL_HANDOFFS => max,
             _ => own.min(former),
         }
     }
 
     /// Returns the prefix of ringlock's internal Redis keys.
-    fn own_state(&self) -> String {
+    fn state_prefix(&self) -> String {
         format!("{}!", self.namespace)
     }
 
     /// Returns the prefix of the lock keys that would collide with ringlock's internal keys, or
     /// `None` if `key_prefix` makes a collision impossible.
     pub(crate) fn reserved_keys(&self) -> Option<String> {
-        let own = self.own_state();
+        let own = self.state_prefix();
         own.strip_prefix(&self.key_prefix).map(Into::into)
     }
 }
@@ -431,10 +431,10 @@ impl Config {
             namespace,
             ..
         } = &self.router;
-        bounded("router.max_ttl", *max_ttl)?;
-        bounded("router.view_lease", *view_lease)?;
+        check_duration_range("router.max_ttl", *max_ttl)?;
+        check_duration_range("router.view_lease", *view_lease)?;
         Ttl::new(*ttl, *max_ttl).map_err(ConfigError::Ttl)?;
-        RetainRules::of(self)?;
+        RetainRules::from_config(self)?;
         if self.router.local_handoffs() > MAX_LOCAL_HANDOFFS {
             return Err(ConfigError::Setting {
                 setting: "router.max_local_handoffs",
@@ -442,14 +442,14 @@ impl Config {
                 remedy: "must be at most 16: other processes wait for that many handoffs",
             });
         }
-        if self.router.max_hold < LEAST_HOLD {
+        if self.router.max_hold < MIN_HOLD {
             return Err(ConfigError::Setting {
                 setting: "router.max_hold",
                 value: format!("{:?}", self.router.max_hold),
                 remedy: "must be at least 10ms: a shorter one ends a lease before it can be used",
             });
         }
-        let node_timeouts = LEAST_NODE_TIMEOUT..=*ttl / 2;
+        let node_timeouts = MIN_NODE_TIMEOUT..=*ttl / 2;
         if let Some(value) = self.router.node_timeout
             && !node_timeouts.contains(&value)
         {
@@ -473,7 +473,11 @@ impl Config {
                 remedy: "must be a word without spaces: it is the prefix of ringlock's metadata keys",
             });
         }
-        if self.router.key_prefix.starts_with(&self.router.own_state()) {
+        if self
+            .router
+            .key_prefix
+            .starts_with(&self.router.state_prefix())
+        {
             return Err(ConfigError::Setting {
                 setting: "router.key_prefix",
                 value: format!("{:?}", self.router.key_prefix),
@@ -496,8 +500,11 @@ impl Config {
 }
 
 /// Checks that a `max_ttl` or `view_lease` is between 100 ms and 24 hours.
-pub(crate) fn bounded(setting: &'static str, value: Duration) -> Result<(), ConfigError> {
-    if (Duration::from_millis(100)..=LONGEST_SPAN).contains(&value) {
+pub(crate) fn check_duration_range(
+    setting: &'static str,
+    value: Duration,
+) -> Result<(), ConfigError> {
+    if (Duration::from_millis(100)..=MAX_DURATION).contains(&value) {
         return Ok(());
     }
     Err(ConfigError::Setting {

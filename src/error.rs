@@ -13,7 +13,9 @@ use crate::config::source_text::append_source;
 pub(crate) use crate::error::node_cause::Causes;
 pub use crate::error::node_cause::{Cause, KeptOut, NodeCause};
 pub(crate) use crate::error::phrases::whole_millis;
-use crate::error::phrases::{Effort, FirstEnd, For, Named, Needed, Reached};
+use crate::error::phrases::{
+    AttemptSummary, FirstExpiry, HolderName, Needed, Reached, RemainingTime,
+};
 #[doc(inline)]
 pub use crate::proto::lease::Loss;
 use crate::proto::lease::{HandedOverError, Holder, Key, KeyError, TtlError};
@@ -41,7 +43,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 pub enum Error {
     /// Another client holds the key. A call that waits returns this inside
     /// [`TimedOut`](Self::TimedOut).
-    #[error("{key} is held by {}{}", Named(holder.as_ref()), For(*remaining, holder.as_ref()))]
+    #[error("{key} is held by {}{}", HolderName(holder.as_ref()), RemainingTime(*remaining, holder.as_ref()))]
     Contended {
         /// The key to lock.
         key: Key,
@@ -70,8 +72,8 @@ pub enum Error {
     /// Other clients hold too many permits of the semaphore. Wait, or give up.
     #[error(
         "{key}: too few of its {permits} permits are free; {} has one{}",
-        Named(holder.as_ref()),
-        FirstEnd(*remaining)
+        HolderName(holder.as_ref()),
+        FirstExpiry(*remaining)
     )]
     Exhausted {
         /// The semaphore.
@@ -334,7 +336,7 @@ impl Error {
             | Self::Unconfirmed { .. }
             | Self::TooSlow { .. }
             | Self::Unreachable { .. } => true,
-            Self::InitRefused(cause) => cause.may_pass(),
+            Self::InitRefused(cause) => cause.is_transient(),
             Self::TimedOut { last, .. } => last.is_transient(),
             _ => false,
         }
@@ -347,7 +349,7 @@ fn gave_up(
     last: &Error,
     f: &mut fmt::Formatter<'_>,
 ) -> fmt::Result {
-    write!(f, "gave up after {}", Effort(*attempts, *waited))?;
+    write!(f, "gave up after {}", AttemptSummary(*attempts, *waited))?;
     append_source(f, last)
 }
 
@@ -634,7 +636,7 @@ mod tests {
     }
 
     #[test]
-    fn what_timed_out_reports_why_when_asked_for_all() {
+    fn a_timeout_reports_why_when_asked_for_all() {
         let timed_out = all()
             .into_iter()
             .find(|(error, _)| matches!(error, Error::TimedOut { .. }));

@@ -40,7 +40,7 @@ pub use crate::proto::membership::transition::Obstacle;
 pub use crate::proto::membership::view::View;
 pub use crate::proto::node::message::ViewId;
 
-use crate::clock::{self, Allowance};
+use crate::clock::{self, StallAwareTimeout};
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::cluster::snapshot::{ClusterSnapshot, STEP_TIMEOUT};
 use crate::lease::leases::Leases;
@@ -52,13 +52,13 @@ use crate::rebalancer::error::obstacles;
 use crate::rebalancer::executor::Executor;
 
 /// How long nodes may block a change before the call gives up.
-const DEFAULT_PATIENCE: Duration = Duration::from_secs(30);
+const DEFAULT_BLOCKED_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Plans and applies membership changes; see the [module documentation](self).
 #[derive(Clone, Debug)]
 pub struct Rebalancer {
     leases: Arc<Leases>,
-    patience: Option<Duration>,
+    blocked_timeout: Option<Duration>,
     fenced: BTreeSet<String>,
     risks: force::Risks,
 }
@@ -118,7 +118,7 @@ impl Rebalancer {
     pub(crate) fn new(leases: Arc<Leases>) -> Self {
         Self {
             leases,
-            patience: None,
+            blocked_timeout: None,
             fenced: BTreeSet::new(),
             risks: force::Risks::default(),
         }
@@ -126,8 +126,8 @@ impl Rebalancer {
 
     /// Sets how long nodes may block a change before the call fails. The default is 30 seconds.
     #[must_use]
-    pub fn patience(mut self, patience: Duration) -> Self {
-        self.patience = Some(patience);
+    pub fn patience(mut self, blocked_timeout: Duration) -> Self {
+        self.blocked_timeout = Some(blocked_timeout);
         self
     }
 
@@ -208,7 +208,7 @@ impl Rebalancer {
                 "its address leads to another server, or the server lost its data: replace the node".into(),
             );
         }
-        let snapshot = ClusterSnapshot::of_most(view_nodes.handles()).await;
+        let snapshot = ClusterSnapshot::poll_majority(view_nodes.handles()).await;
         let introduced = known.iter().map(|(handle, status)| (*handle, status));
         let twin = snapshot
             .answers()
@@ -332,7 +332,7 @@ impl Rebalancer {
             let view = view_nodes.view.id();
             return Err(RebalanceError::NothingUnderWay { view });
         }
-        let _note = abort_note::Note::leave(&self.leases).await;
+        let _note = abort_note::Note::write(&self.leases).await;
         Executor::new(
             self,
             &view_nodes,
@@ -363,7 +363,7 @@ impl Rebalancer {
         progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
         let view_nodes = self.refreshed().await?;
-        let _note = abort_note::Note::leave(&self.leases).await;
+        let _note = abort_note::Note::write(&self.leases).await;
         Executor::new(
             self,
             &view_nodes,
@@ -380,8 +380,11 @@ impl Rebalancer {
     async fn refreshed(&self) -> Result<Arc<ViewNodes>, RebalanceError> {
         self.leases.lifecycle().check()?;
         let view_nodes = self.leases.nodes();
-        let look = view_nodes.refresh.look(None);
-        let look = Allowance::of(2 * STEP_TIMEOUT).limit(look).await.flatten();
+        let look = view_nodes.refresh.poll(None);
+        let look = StallAwareTimeout::new(2 * STEP_TIMEOUT)
+            .limit(look)
+            .await
+            .flatten();
         if let Some(error) = look.and_then(|look| look.error) {
             return Err(error.into());
         }

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use ringlock_proto::driver::{Action, Driver, Moment};
+use ringlock_proto::driver::{Action, Driver, EventContext};
 use ringlock_proto::lease::{Loss, Token};
-use ringlock_proto::lease_record::tenure::{Afterwards, Ending, Timed};
+use ringlock_proto::lease_record::state::{Cleanup, Ending, TimerAction};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::{Answer, Request};
 use ringlock_proto::operation::machine::{Event, Step};
-use ringlock_proto::operation::release::{OwedRelease, ReleaseOutcome, ReleaseVotes};
+use ringlock_proto::operation::release::{ReleaseOutcome, ReleaseRetry, ReleaseVotes};
 use ringlock_proto::operation::running::Outcome;
 use ringlock_proto::time::Instant;
 
@@ -33,12 +33,12 @@ struct Driven {
 fn drive(
     context: &Context<'_>,
     (driver, at): (&mut Driver, &Arc<View>),
-    (Hashed(tenure), token): (&mut Hashed, &Token),
+    (Hashed(lease_state), token): (&mut Hashed, &Token),
     confirmed_at: Instant,
     event: Event,
 ) -> Driven {
     let (scenario, now) = (&context.model.scenario, context.now());
-    let moment = Moment {
+    let moment = EventContext {
         at,
         now,
         confirmed_at,
@@ -46,10 +46,10 @@ fn drive(
         random: 0.0,
     };
     let mut driven = Driven {
-        outcome: driver.on(tenure, &moment, event),
+        outcome: driver.on(lease_state, &moment, event),
         ..Driven::default()
     };
-    mutations::believe(scenario, tenure, now);
+    mutations::believe(scenario, lease_state, now);
     while let Some(action) = driver.poll() {
         match action {
             Action::Ask(node, step, request) => {
@@ -58,7 +58,7 @@ fn drive(
             }
             Action::Release(node, undo) => {
                 let undo = undo.map(|undo| transfer::undone(scenario, undo));
-                let request = OwedRelease::new(at, undo, now).request(key(), token.clone());
+                let request = ReleaseRetry::new(at, undo, now).request(key(), token.clone());
                 driven
                     .requests
                     .push((home(at, node), Kind::ReleaseOutcome, request));
@@ -93,8 +93,8 @@ impl Client {
             Event::Answered { step, .. } => Some(step),
             Event::Start { .. } | Event::Abandoned => None,
         };
-        let held = self.lease.as_mut().map(|lease| &mut lease.tenure);
-        let lease = op.tenure.as_mut().or(held).zip(self.token.as_ref());
+        let held = self.lease.as_mut().map(|lease| &mut lease.lease_state);
+        let lease = op.lease_state.as_mut().or(held).zip(self.token.as_ref());
         let lease = lease.expect("an operation has a lease");
         let driven = drive(context, (driver, &op.view), lease, confirmed_at, event);
         for (to, kind, request) in driven.requests {
@@ -139,11 +139,11 @@ impl Client {
             return;
         };
         let (serial, event) = (*serial, Event::Answered { from, step, answer });
-        let held = (&mut lease.tenure, &lease.token);
+        let held = (&mut lease.lease_state, &lease.token);
         let driven = drive(context, (driver, view), held, context.now(), event);
         assert!(driven.outcome.is_none(), "an outcome is given once");
         if self.op.is_some() && context.model.scenario.is(Mutant::LateGrantVouches) {
-            mutations::vouch_for_seen(&mut lease.tenure.0, context.now());
+            mutations::vouch_for_seen(&mut lease.lease_state.0, context.now());
         }
         if lease.record().newest().known.seen.len() > known.seen.len() {
             context.model.see(Seen::LateAcknowledged);
@@ -169,7 +169,7 @@ impl Client {
         self.end(context, None);
         let Some(lease) = &mut self.lease else { return };
         let is_due = match lease.idle_since {
-            None => lease.tenure.0.take_due(now, span(1)) == Some(Timed::Release),
+            None => lease.lease_state.0.take_due(now, span(1)) == Some(TimerAction::Release),
             Some(_) if scenario.sleeps => false,
             Some(_) if scenario.is(Mutant::RetainedTooLong) => now >= lease.record().valid_until(),
             Some(_) => !lease.is_of_use(context.ttl(), now),
@@ -183,7 +183,7 @@ impl Client {
     /// Ends the lease because its time is over, or else because of `why`.
     pub(crate) fn end(&mut self, context: &mut Context<'_>, why: Option<Loss>) {
         let lease = self.lease.as_mut();
-        let ending = lease.and_then(|lease| lease.tenure.0.end(why, context.now()));
+        let ending = lease.and_then(|lease| lease.lease_state.0.end(why, context.now()));
         self.settle(context, ending);
     }
 
@@ -193,31 +193,33 @@ impl Client {
     }
 
     fn settle(&mut self, context: &mut Context<'_>, ending: Option<Ending>) {
-        let Some(Ending { loss, afterwards }) = ending else {
+        let Some(Ending { loss, cleanup }) = ending else {
             return;
         };
         let has_lapsed = loss == Loss::Expired;
         if has_lapsed {
             context.model.see(Seen::Lapsed);
         }
-        match (afterwards, context.model.scenario.mutant) {
-            (Afterwards::Released, Some(Mutant::LapseUnreleased)) if has_lapsed => {
+        match (cleanup, context.model.scenario.mutant) {
+            (Cleanup::Released, Some(Mutant::LapseUnreleased)) if has_lapsed => {
                 drop(self.let_go(context))
             }
-            (Afterwards::Released, _) => self.release(context),
-            (Afterwards::KeptUntil(_), Some(Mutant::ReleasedInGrace)) => {
-                self.release_entries(context)
-            }
-            (Afterwards::KeptUntil(_), _) => {}
-            (Afterwards::HandedOver, _) => drop(self.let_go(context)),
+            (Cleanup::Released, _) => self.release(context),
+            (Cleanup::KeptUntil(_), Some(Mutant::ReleasedInGrace)) => self.release_entries(context),
+            (Cleanup::KeptUntil(_), _) => {}
+            (Cleanup::HandedOver, _) => drop(self.let_go(context)),
         }
     }
 
-    /// Takes the lease from the client. An extend under way goes on where holders are hasty.
+    /// Takes the lease from the client. With `ends_mid_extend`, an extend in flight continues.
     fn let_go(&mut self, context: &Context<'_>) -> Option<Lease> {
         let lease = self.lease.take()?;
-        match self.op.as_mut().filter(|_| context.model.scenario.is_hasty) {
-            Some(op) => op.tenure = Some(lease.tenure.clone()),
+        match self
+            .op
+            .as_mut()
+            .filter(|_| context.model.scenario.ends_mid_extend)
+        {
+            Some(op) => op.lease_state = Some(lease.lease_state.clone()),
             None => (self.op, self.token) = (None, None),
         }
         Some(lease)
@@ -244,7 +246,7 @@ impl Client {
             op.waits.extend(here.clone().map(|to| (to, kind)));
             self.op = Some(op);
         }
-        let elsewhere = record.elsewhere(context.now(), |at, node| home(at, node));
+        let elsewhere = record.other_nodes_with_entries(context.now(), |at, node| home(at, node));
         let elsewhere = elsewhere
             .iter()
             .map(|(at, node)| (home(at, *node), Kind::ReleaseOutcome));

@@ -57,7 +57,7 @@ pub(crate) const HANDOVER: Scenario = Scenario {
     is_prepared: true,
     is_eager: false,
     claims: Claim::CHANGE,
-    sights: PASSED,
+    coverage: PASSED,
     ..BASE
 };
 
@@ -109,7 +109,7 @@ pub(crate) const CARRY: Scenario = Scenario {
     attempts: [1, 1],
     extends: [2, 0],
     coordinators: &[&[Aim::Reach(longer(A), longer(B))]],
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Contended,
@@ -128,7 +128,7 @@ pub(crate) const CARRY_VANISH: Scenario = Scenario {
     horizon: 0,
     loss: Some(Loss::Vanish),
     claims: &[Claim::Continuity, Claim::OneDocument],
-    sights: &[Seen::Granted, Seen::Extended, Seen::Carried, Seen::Lost],
+    coverage: &[Seen::Granted, Seen::Extended, Seen::Carried, Seen::Lost],
     ..CARRY
 };
 
@@ -147,7 +147,7 @@ pub(crate) const OWNER_WIPED: Scenario = Scenario {
     ballots: &[2],
     prompt: &[1, 2],
     claims: Claim::CHANGE,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Contended,
@@ -215,7 +215,7 @@ pub(crate) const REPLACE_CARRY: Scenario = Scenario {
     name: "extends over a replacement",
     extends: [1, 0],
     horizon: 0,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Extended,
         Seen::Carried,
@@ -232,7 +232,7 @@ pub(crate) const REPLACE_CARRY_WIPED: Scenario = Scenario {
     loss: Some(Loss::Wipe),
     losses: 1,
     losable: &[1],
-    sights: &[Seen::Granted, Seen::Extended, Seen::GrantedJoint],
+    coverage: &[Seen::Granted, Seen::Extended, Seen::GrantedJoint],
     ..REPLACE_CARRY
 };
 
@@ -247,7 +247,7 @@ pub(crate) const OVERLAP: Scenario = Scenario {
     joint: Some(longer(quorum(plan(1, 4)))),
     coordinators: &[],
     slow: 1,
-    sights: &[Seen::GrantedJoint, Seen::WroteBack],
+    coverage: &[Seen::GrantedJoint, Seen::WroteBack],
     ..REPLACE
 };
 
@@ -282,19 +282,19 @@ pub(crate) const ALLIES: Scenario = Scenario {
     coordinators: &[&[Aim::Reach(A, B)], &[Aim::Reach(A, B)]],
     ballots: &[1, 1],
     is_prepared: false,
-    sights: &[Seen::Granted, Seen::GrantedJoint, Seen::GrantedLast],
+    coverage: &[Seen::Granted, Seen::GrantedJoint, Seen::GrantedLast],
     is_eager: true,
     ..HANDOVER
 };
 
 /// The transition is taken back, and its coordinator does not begin it again.
 pub(crate) const ABORT: Scenario = Scenario {
-    name: "passage taken back",
+    name: "joint phase rolled back",
     attempts: [1, 1],
     coordinators: &[&[Aim::Reach(A, B)], &[Aim::Abort]],
     ballots: &[3, 1],
     claims: Claim::ABORT,
-    sights: &[
+    coverage: &[
         Seen::Stopped,
         Seen::Granted,
         Seen::Again,
@@ -308,14 +308,14 @@ pub(crate) const ABORT: Scenario = Scenario {
 };
 
 /// The new owner is lost before it is the only owner.
-pub(crate) const HEIR_WIPED: Scenario = Scenario {
+pub(crate) const NEW_OWNER_WIPED: Scenario = Scenario {
     name: "new owner wiped in the joint phase",
     attempts: [1, 1],
     ballots: &[4],
     loss: Some(Loss::Wipe),
     losses: 1,
     losable: &[1],
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::GrantedJoint,
@@ -326,19 +326,19 @@ pub(crate) const HEIR_WIPED: Scenario = Scenario {
     ..HANDOVER
 };
 
-/// The passage is taken back and begins again, after the new owner has forgotten the first one.
-pub(crate) const FORGOTTEN_PASSAGE: Scenario = Scenario {
-    name: "new owner wiped between two passages",
+/// The joint phase is rolled back and begins again, after the new owner has forgotten the first one.
+pub(crate) const FORGOTTEN_JOINT_PHASE: Scenario = Scenario {
+    name: "new owner wiped between two joint phases",
     joint: Some(B),
     coordinators: &[&[Aim::Abort, Aim::Reach(A, B)]],
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::GrantedJoint,
         Seen::GrantedLast,
         Seen::Aborted,
     ],
-    ..HEIR_WIPED
+    ..NEW_OWNER_WIPED
 };
 
 /// The old owner comes back at once after it was retired.
@@ -363,7 +363,7 @@ pub(crate) const OUT_OF_REACH: Scenario = Scenario {
     coordinators: &[&[Aim::Reach(confirmed(ABC), confirmed(plan(1, 3)))]],
     prompt: &[1, 2],
     hidden: &[0],
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Unconfirmed,
@@ -384,7 +384,7 @@ pub(crate) const OUT_OF_REACH_OF_FOUR: Scenario = Scenario {
     name: "owner change out of reach, four members",
     nodes: 4,
     attempts: [1, 1],
-    sights: &[Seen::Granted, Seen::Unconfirmed, Seen::GrantedLast],
+    coverage: &[Seen::Granted, Seen::Unconfirmed, Seen::GrantedLast],
     coordinators: &[&[Aim::Reach(confirmed(plan(0, 4)), confirmed(plan(1, 4)))]],
     prompt: &[1, 2, 3],
     ..OUT_OF_REACH
@@ -397,7 +397,7 @@ pub(crate) const TWO_MEMBERS: Scenario = Scenario {
     coordinators: &[&[Aim::Reach(confirmed(plan(0, 2)), confirmed(plan(1, 2)))]],
     prompt: &[1],
     hidden: &[],
-    sights: &[Seen::Granted, Seen::Again, Seen::GrantedLast],
+    coverage: &[Seen::Granted, Seen::Again, Seen::GrantedLast],
     ..OUT_OF_REACH
 };
 
@@ -422,7 +422,7 @@ pub(crate) const PAXOS: Scenario = Scenario {
     ballots: &[1, 1],
     is_vote_brief: false,
     claims: Claim::VOTES,
-    sights: &[Seen::Preempted, Seen::Forced],
+    coverage: &[Seen::Preempted, Seen::Forced],
     is_eager: true,
     is_spread: false,
     ..HANDOVER
@@ -436,7 +436,7 @@ pub(crate) const PAXOS_WIPE: Scenario = Scenario {
     loss: Some(Loss::Wipe),
     losses: 1,
     losable: &[0],
-    sights: &[Seen::Preempted, Seen::Forced],
+    coverage: &[Seen::Preempted, Seen::Forced],
     ..PAXOS
 };
 
@@ -448,7 +448,7 @@ pub(crate) const PAXOS_RESYNC: Scenario = Scenario {
     loss: Some(Loss::Resync),
     losses: 1,
     losable: &[0],
-    sights: &[Seen::Preempted, Seen::Forced],
+    coverage: &[Seen::Preempted, Seen::Forced],
     ..PAXOS
 };
 
@@ -461,7 +461,7 @@ pub(crate) const ABORT_VOTE: Scenario = Scenario {
     coordinators: &[&[Aim::Reach(A, B)], &[Aim::Abort]],
     ballots: &[2, 2],
     claims: Claim::ABORT_VOTES,
-    sights: &[
+    coverage: &[
         Seen::Preempted,
         Seen::Forced,
         Seen::Overtaken,
@@ -475,10 +475,10 @@ pub(crate) const ABORT_VOTE: Scenario = Scenario {
 /// The same where no node joins: a joining node would still serve the transition,
 /// which alone would prevent a second start.
 pub(crate) const ABORT_AGAIN: Scenario = Scenario {
-    name: "passage of the same nodes taken back",
+    name: "joint phase of the same nodes rolled back",
     spares: 0,
     coordinators: &[&[Aim::Reach(A, longer(A))], &[Aim::Abort]],
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::GrantedJoint,
         Seen::Aborted,
@@ -490,7 +490,7 @@ pub(crate) const ABORT_AGAIN: Scenario = Scenario {
 /// Two coordinators lead to one goal, a third takes that back: one of the two may
 /// not have seen that the transition began.
 pub(crate) const ABORT_UNSEEN: Scenario = Scenario {
-    name: "passage taken back unseen",
+    name: "joint phase rolled back unseen",
     spares: 0,
     attempts: [0, 0],
     horizon: 1,
@@ -501,13 +501,13 @@ pub(crate) const ABORT_UNSEEN: Scenario = Scenario {
     ],
     ballots: &[2, 2, 1],
     claims: Claim::ABORT_VOTES,
-    sights: &[Seen::Aborted, Seen::Stopped],
+    coverage: &[Seen::Aborted, Seen::Stopped],
     ..ABORT
 };
 
 /// Two coordinators take back the transition that a third leads.
 pub(crate) const ABORT_TWICE: Scenario = Scenario {
-    name: "passage taken back by two",
+    name: "joint phase rolled back by two",
     attempts: [0, 0],
     horizon: 1,
     coordinators: &[&[Aim::Reach(A, longer(A))], &[Aim::Abort], &[Aim::Abort]],
@@ -524,7 +524,7 @@ pub(crate) const OUTDATE: Scenario = Scenario {
     coordinators: &[&[Aim::Reach(A, B)], &[Aim::Outdate]],
     ballots: &[2, 2],
     is_prepared: false,
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::GrantedJoint,
         Seen::Aborted,
@@ -546,7 +546,7 @@ pub(crate) const RENEWED: Scenario = Scenario {
     horizon: 2,
     coordinators: &[&[Aim::Outdate]],
     ballots: &[2],
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Again,
         Seen::Contended,
@@ -576,7 +576,7 @@ pub(crate) const RENEWED_OF_THREE: Scenario = Scenario {
     attempts: [1, 1],
     horizon: 1,
     prompt: &[2],
-    sights: &[
+    coverage: &[
         Seen::Granted,
         Seen::Contended,
         Seen::Extended,
@@ -599,9 +599,9 @@ each_holds! {
     a_shorter_ttl_breaks_no_claim: SHRINK,
     a_change_after_a_shorter_ttl_breaks_no_claim: SHRUNK,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
-    an_owner_out_of_reach_breaks_no_claim: OUT_OF_REACH,
+    an_owner_unreachable_breaks_no_claim: OUT_OF_REACH,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
-    one_of_four_out_of_reach_breaks_no_claim: OUT_OF_REACH_OF_FOUR,
+    one_of_four_unreachable_breaks_no_claim: OUT_OF_REACH_OF_FOUR,
     #[ignore = "long: scripts/model.sh"]
     an_owner_that_leaves_another_breaks_no_claim: TWO_MEMBERS,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
@@ -621,15 +621,15 @@ each_holds! {
     #[ignore = "long: scripts/model.sh"]
     coordinators_with_one_goal_break_no_claim: ALLIES,
     #[ignore = "long: scripts/model.sh"]
-    a_passage_taken_back_breaks_no_claim: ABORT,
-    a_passage_of_the_same_nodes_taken_back_breaks_no_claim: ABORT_AGAIN,
-    a_passage_taken_back_unseen_breaks_no_claim: ABORT_UNSEEN,
-    a_passage_taken_back_by_two_breaks_no_claim: ABORT_TWICE,
+    a_joint_phase_rolled_back_breaks_no_claim: ABORT,
+    a_joint_phase_of_the_same_nodes_rolled_back_breaks_no_claim: ABORT_AGAIN,
+    a_joint_phase_rolled_back_unseen_breaks_no_claim: ABORT_UNSEEN,
+    a_joint_phase_rolled_back_by_two_breaks_no_claim: ABORT_TWICE,
     a_plan_outdated_breaks_no_claim: OUTDATE,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
-    a_new_owner_lost_breaks_no_claim: HEIR_WIPED,
+    a_new_owner_lost_breaks_no_claim: NEW_OWNER_WIPED,
     #[ignore = "long: scripts/model.sh"]
-    a_new_owner_that_forgot_a_passage_breaks_no_claim: FORGOTTEN_PASSAGE,
+    a_new_owner_that_forgot_a_joint_phase_breaks_no_claim: FORGOTTEN_JOINT_PHASE,
     #[ignore = "long: scripts/model.sh"]
     an_owner_that_comes_back_breaks_no_claim: BACK,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]

@@ -6,12 +6,12 @@ use ringlock_proto::confirmation::Confirmations;
 use ringlock_proto::driver::Driver;
 use ringlock_proto::lease::Token;
 use ringlock_proto::lease_record::reserve::Reserve;
-use ringlock_proto::lease_record::tenure::{Tenure, Terms};
+use ringlock_proto::lease_record::state::{LeaseState, Terms};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::{Answer, NodeError, NodeErrorKind, Reply, Request};
 use ringlock_proto::operation::acquire::{AcquireParams, Attempt};
 use ringlock_proto::operation::extend::Extend;
-use ringlock_proto::operation::machine::{Event, Machine, Step, vouches_for};
+use ringlock_proto::operation::machine::{Event, Machine, Step, confirms_view};
 use ringlock_proto::operation::release::ReleaseVotes;
 use ringlock_proto::operation::running::Running;
 use ringlock_proto::quorum::Placement;
@@ -50,7 +50,7 @@ pub(crate) struct Op {
     pub(crate) serial: u8,
     pub(crate) work: Work,
     /// That of its lease while the client does not hold it: before the grant, and after the end.
-    pub(crate) tenure: Option<Hashed>,
+    pub(crate) lease_state: Option<Hashed>,
     pub(crate) view: Arc<View>,
     pub(crate) t0: u8,
     pub(crate) waits: Vec<(usize, Kind)>,
@@ -87,7 +87,7 @@ impl Op {
 
     /// Whether it is an extend that goes on after the end of its lease.
     pub(crate) fn is_left_over(&self) -> bool {
-        self.tenure.is_some() && matches!(self.machine(), Some(Running::Extend(_)))
+        self.lease_state.is_some() && matches!(self.machine(), Some(Running::Extend(_)))
     }
 
     /// The placement of an operation whose votes alone do not confirm its view.
@@ -113,8 +113,8 @@ impl Client {
 
     /// Records that every member has answered under the client's view at tick 0.
     pub(crate) fn confirm_view(&mut self) {
-        for node in self.view.deciders() {
-            self.confirmations.saw(node, at(0));
+        for node in self.view.acceptors() {
+            self.confirmations.record(node, at(0));
         }
     }
 
@@ -124,7 +124,7 @@ impl Client {
 
     /// Starts an attempt, which takes the place of a lease that was handed over, if one is
     /// given.
-    pub(crate) fn attempt(&mut self, context: &mut Context<'_>, instead_of: Option<Token>) {
+    pub(crate) fn attempt(&mut self, context: &mut Context<'_>, previous_token: Option<Token>) {
         let scenario = &context.model.scenario;
         self.attempts += 1;
         let fresh = if scenario.is(Mutant::TokenPerClient) {
@@ -148,13 +148,17 @@ impl Client {
             reserve: (scenario.grace > 0).then(reserve),
         };
         let placement = mutations::placement(scenario, &self.view);
-        let tenure = Tenure::new(Arc::clone(&self.view), placement, context.now(), terms);
+        let lease_state = LeaseState::new(Arc::clone(&self.view), placement, context.now(), terms);
         let attempt = Attempt::new(AcquireParams {
-            instead_of,
+            previous_token,
             fences: scenario.fences,
-            ..tenure.attempt(key(), token)
+            ..lease_state.attempt(key(), token)
         });
-        self.begin(context, Running::Attempt(attempt), Some(Hashed(tenure)));
+        self.begin(
+            context,
+            Running::Attempt(attempt),
+            Some(Hashed(lease_state)),
+        );
     }
 
     pub(crate) fn extend(&mut self, context: &mut Context<'_>, ticks: u8) {
@@ -170,8 +174,8 @@ impl Client {
             scenario.is(Mutant::ExtendedRetained) || scenario.is(Mutant::SharedRetained);
         lease.is_last |= scenario.retain > 0 && !is_kept_anyway;
         let ttl = ttl(ticks, mutations::max_ttl(scenario, &self.view));
-        let (tenure, newest) = (&mut lease.tenure.0, Some(Arc::clone(&self.view)));
-        let params = tenure.extend(newest, (&key(), &lease.token), ttl, context.now());
+        let (lease_state, newest) = (&mut lease.lease_state.0, Some(Arc::clone(&self.view)));
+        let params = lease_state.extend(newest, (&key(), &lease.token), ttl, context.now());
         let mut params = params.expect("it is granted");
         params.valid_until = params.valid_until + late;
         if scenario.is(Mutant::LongerTtlGranted) {
@@ -211,13 +215,13 @@ impl Client {
             Some(op) if (self.attempts, op.serial) == (address.attempt, address.serial) => {
                 op.waits.retain(|wait| *wait != (from, address.kind));
                 if op.unconfirmed().is_some()
-                    && vouches_for(&answer, op.view.id())
+                    && confirms_view(&answer, op.view.id())
                     && let Some(node) = member(&op.view, from)
                 {
                     let confirmations = op.confirmations.as_ref();
                     confirmations
                         .unwrap_or(&self.confirmations)
-                        .saw(node, at(op.t0));
+                        .record(node, at(op.t0));
                 }
                 if context.model.scenario.is(Mutant::DoubleVote)
                     && matches!(reply, Reply::Granted { .. })
@@ -296,10 +300,10 @@ impl Client {
         }
     }
 
-    fn begin(&mut self, context: &mut Context<'_>, running: Running, tenure: Option<Hashed>) {
+    fn begin(&mut self, context: &mut Context<'_>, running: Running, lease_state: Option<Hashed>) {
         let work = Work::Driven(Driver::new(running));
         let mut op = self.next_op(context, work, Arc::clone(&self.view));
-        op.tenure = tenure;
+        op.lease_state = lease_state;
         let probes = |placement| self.confirmations.probes(&op.view, placement, at(op.t0));
         let probes = op.unconfirmed().map(probes).unwrap_or_default();
         self.feed(context, op, Event::Start { probes });
@@ -318,7 +322,7 @@ impl Client {
         let op = Op {
             serial: self.serial,
             work,
-            tenure: None,
+            lease_state: None,
             view,
             t0: context.tick,
             waits: Vec::new(),
@@ -353,9 +357,10 @@ impl Client {
             return at(op.t0);
         }
         let confirmations = op.confirmations.as_ref().unwrap_or(&self.confirmations);
-        match context.model.scenario.is(Mutant::FewConfirm) {
-            true => mutations::confirmed_by_few(&op.view, confirmations),
-            false => confirmations.for_operation(&op.view, at(op.t0)),
+        if context.model.scenario.is(Mutant::FewConfirm) {
+            mutations::confirmed_by_few(&op.view, confirmations)
+        } else {
+            confirmations.for_operation(&op.view, at(op.t0))
         }
     }
 

@@ -1,4 +1,4 @@
-//! Coordinators: the driver around [`Transition`] and [`BallotRun`].
+//! Coordinators: the driver around [`Transition`] and [`Proposer`].
 //!
 //! An observation is one atomic reading of every node; the resulting step may follow
 //! at any later time. Votes and quarantines are messages that arrive late or never,
@@ -8,8 +8,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlock_proto::membership::paxos::{BallotOutcome, BallotRun, Outgoing, Proposal};
-use ringlock_proto::membership::transition::{Goal, Move, Transition};
+use ringlock_proto::membership::paxos::{BallotOutcome, Outgoing, Proposal, Proposer};
+use ringlock_proto::membership::transition::{Action, Goal, Transition};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{
@@ -46,7 +46,7 @@ pub(crate) struct Coordinator {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Vote {
-    decision: BallotRun,
+    decision: Proposer,
     /// The view in force.
     view: Arc<View>,
     /// The view that was proposed.
@@ -134,7 +134,7 @@ fn transition(
         let long_ago = mutations::coordinator_clock(0) - LONG_AGO;
         for spare in model.scenario.nodes..world.nodes.len() {
             let status = faults::status(&world.nodes[spare]);
-            transition.saw(long_ago, name(spare), Some(status));
+            transition.on_status(long_ago, name(spare), Some(status));
         }
     }
     transition
@@ -157,8 +157,8 @@ impl Explored {
     /// taken back.
     fn hear(&self, world: &World, (who, coordinator): (usize, &mut Coordinator), view: Arc<View>) {
         let was_joint = coordinator.transition.view().next().is_some();
-        coordinator.transition.moved(Arc::clone(&view));
-        let is_stopped = coordinator.transition.taken_back().is_some();
+        coordinator.transition.on_view_decided(Arc::clone(&view));
+        let is_stopped = coordinator.transition.rolled_back_by().is_some();
         if is_stopped && mutations::ignores_abort(&self.scenario, was_joint) {
             coordinator.transition = transition(self, world, (who, coordinator.reached), &view);
         }
@@ -170,8 +170,8 @@ impl Explored {
         let mut coordinator = (*world.coordinators[who]).clone();
         let mut everybody: Vec<usize> = Vec::new();
         // A newer view may have more nodes.
-        while everybody.len() < coordinator.transition.everybody().len() {
-            let names = coordinator.transition.everybody();
+        while everybody.len() < coordinator.transition.nodes_to_poll().len() {
+            let names = coordinator.transition.nodes_to_poll();
             everybody = names.iter().map(|n| home_of(n)).collect();
             for &node in &everybody {
                 if let Some(status) = self.status(world, node)
@@ -188,7 +188,7 @@ impl Explored {
             if let Some(status) = &mut status {
                 self.assume_served(coordinator.transition.view(), node, status);
             }
-            coordinator.transition.saw(now, name(node), status);
+            coordinator.transition.on_status(now, name(node), status);
             sealed::watch(&self.scenario, &mut coordinator.transition, name(node), now);
         }
         coordinator.has_looked = !self.scenario.is_eager;
@@ -207,7 +207,7 @@ impl Explored {
             format!("nonce-{who}-{nonces}").into()
         });
         match next.unwrap() {
-            Move::Send(requests) => {
+            Action::Send(requests) => {
                 let view = coordinator.transition.view();
                 let orders = requests.into_iter().filter_map(|(name, request)| {
                     let to = home_of(&name);
@@ -240,7 +240,7 @@ impl Explored {
                     self.hold(world, who);
                 }
             }
-            Move::Propose(view) if coordinator.ballots < scenario.ballots[who] => {
+            Action::Propose(view) if coordinator.ballots < scenario.ballots[who] => {
                 let view = self.without_exclusion(world, *view)?;
                 let motion = Arc::new(mutations::motion(scenario, view));
                 self.library.shelve(&motion);
@@ -250,14 +250,14 @@ impl Explored {
                     self.quit(world, who);
                 }
             }
-            Move::Done if coordinator.reached + 1 < scenario.coordinators[who].len() => {
+            Action::Done if coordinator.reached + 1 < scenario.coordinators[who].len() => {
                 coordinator.reached += 1;
                 let view = Arc::clone(coordinator.transition.view());
                 coordinator.transition = transition(self, world, (who, coordinator.reached), &view);
                 world.coordinators[who] = Shared::new(coordinator);
             }
-            Move::Superseded => {
-                if coordinator.transition.taken_back().is_some() {
+            Action::Superseded => {
+                if coordinator.transition.rolled_back_by().is_some() {
                     self.see(Seen::Stopped);
                 }
                 return None;
@@ -283,9 +283,10 @@ impl Explored {
         coordinator.round += 1;
         let ballot = Ballot {
             round: coordinator.round,
-            proposer: match self.scenario.is(Mutant::ForkedBallots) {
-                true => 0,
-                false => who as u64,
+            proposer: if self.scenario.is(Mutant::ForkedBallots) {
+                0
+            } else {
+                who as u64
             },
         };
         let view = Arc::clone(coordinator.transition.view());
@@ -293,10 +294,10 @@ impl Explored {
             view: motion.id(),
             document: Arc::clone(motion.document()),
         };
-        let mut decision = BallotRun::new(view.id(), view.deciders(), ballot, paper);
+        let mut decision = Proposer::new(view.id(), view.acceptors(), ballot, paper);
         let mut call = decision.start();
         if self.scenario.is(Mutant::NoPrepare) {
-            for node in view.deciders() {
+            for node in view.acceptors() {
                 let Outgoing { ask, .. } = decision.on(node, Ok(Reply::Promised(None)));
                 call.ask = ask.or(call.ask);
             }
@@ -326,8 +327,8 @@ impl Explored {
     ) {
         let serial = coordinator.ballots;
         if let (Some(request), Some(vote)) = (call.ask, &mut coordinator.vote) {
-            let deciders = vote.view.deciders().map(|node| home(&vote.view, node));
-            vote.waits = deciders.collect();
+            let acceptors = vote.view.acceptors().map(|node| home(&vote.view, node));
+            vote.waits = acceptors.collect();
             let kind = match request {
                 Request::Prepare { .. } => OrderKind::Prepare(serial),
                 _ => OrderKind::Accept(serial),
@@ -340,7 +341,7 @@ impl Explored {
                     .push((Order { from, kind, to }, request.clone()));
             }
         }
-        if let Some(ruling) = call.ruling {
+        if let Some(ruling) = call.outcome {
             self.rule(world, (who, &mut coordinator), ruling);
         }
         world.coordinators[who] = Shared::new(coordinator);

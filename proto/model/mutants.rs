@@ -13,10 +13,11 @@ use std::time::Instant;
 use stateright::{Checker, HasDiscoveries, Model};
 
 use crate::changes::{
-    ABORT_AGAIN, ABORT_TWICE, ABORT_UNSEEN, ABORT_VOTE, CARRY, CARRY_VANISH, FORGOTTEN_PASSAGE,
-    GROW, HANDOVER, HEIR_WIPED, OUT_OF_REACH, OUT_OF_REACH_BRIEFLY, OUT_OF_REACH_OF_FOUR, OUTDATE,
-    OVERLAP, OWNER_RESYNCED, OWNER_WIPED, OWNER_WIPED_LONGER, PAXOS, PAXOS_RESYNC, PAXOS_WIPE,
-    RAISED, RENEWED, REPLACE, REPLACE_CARRY, REPLICA_WIPED, RIVALS, SHRINK, SHRUNK, WIPED_TWICE,
+    ABORT_AGAIN, ABORT_TWICE, ABORT_UNSEEN, ABORT_VOTE, CARRY, CARRY_VANISH, FORGOTTEN_JOINT_PHASE,
+    GROW, HANDOVER, NEW_OWNER_WIPED, OUT_OF_REACH, OUT_OF_REACH_BRIEFLY, OUT_OF_REACH_OF_FOUR,
+    OUTDATE, OVERLAP, OWNER_RESYNCED, OWNER_WIPED, OWNER_WIPED_LONGER, PAXOS, PAXOS_RESYNC,
+    PAXOS_WIPE, RAISED, RENEWED, REPLACE, REPLACE_CARRY, REPLICA_WIPED, RIVALS, SHRINK, SHRUNK,
+    WIPED_TWICE,
 };
 use crate::deployments::{
     DURABLE, FAILBACK, FAILOVER, FAILOVER_AND_LOSS, FAILOVER_CONFIRMED, FAILOVER_OF_ONE,
@@ -24,12 +25,12 @@ use crate::deployments::{
     RETIRED_URL, SLOW_CLOCK, SLOW_CLOCKS, STALE_FILE, STALE_FILE_ALONE, STOPPED_LATE,
 };
 use crate::forgotten::{APART, CONFIGURED, FLUSHED, PROMOTED, RIVAL_NEWCOMERS};
-use crate::graced::{GRACE, GRACE_OF_THREE};
-use crate::hasty::{HASTY, HASTY_RETAINED};
+use crate::grace::{GRACE, GRACE_OF_THREE};
 use crate::losses::{
     LOST_AFTER_CHANGE, LOST_IN_CHANGE, NEVER_STUCK, OWNER_LAST, OWNER_LEFT, OWNER_LOST,
     REPLICAS_LOST, RIVAL_STARTS, RIVAL_VIEWS,
 };
+use crate::mid_extend::{MID_EXTEND, MID_EXTEND_RETAINED};
 use crate::pipelined::{PARTS, PARTS_VIEWS};
 use crate::restarts::RESTARTS;
 use crate::retained::{
@@ -38,7 +39,7 @@ use crate::retained::{
 use crate::scenario::{Mutant, Scenario};
 use crate::scenarios::{
     CUT_OFF, EXTENDS, FORCED, FORCED_LATE_GRANT, FORCED_SLOW, LATE, LENGTHS, OVERTAKING, QUORUM,
-    REINITIALISE, REINITIALISE_THREE, RESTART, RESYNC, RESYNC_THREE, SINGLE, VANISH, VIEWS, WIPE,
+    REINITIALIZE, REINITIALIZE_THREE, RESTART, RESYNC, RESYNC_THREE, SINGLE, VANISH, VIEWS, WIPE,
 };
 use crate::sealed::{SEALED, SEALED_RIVALS, STEPPED};
 use crate::shared::{DOWNGRADE, READ_EXTENDS_OF_THREE, READ_WRITE, READ_WRITE_OF_THREE, READERS};
@@ -93,7 +94,7 @@ each_is_caught! { Mutant;
     without_confirmation: NoConfirmation in CUT_OFF,
     without_write_back: NoWriteBack in QUORUM,
     with_write_back_under_any_token: WriteBackAnyToken in VANISH,
-    without_epoch_in_the_fence: NoEpochInFence in REINITIALISE,
+    without_epoch_in_the_fence: NoEpochInFence in REINITIALIZE,
     with_an_extend_after_the_lapse: ExtendAfterLapse in SINGLE,
     with_an_extend_after_the_lapse_of_a_quorum: ExtendAfterLapse in EXTENDS,
     with_an_extend_that_shortens: ExtendShortens in LENGTHS,
@@ -103,11 +104,11 @@ each_is_caught! { Mutant;
     with_ballots_that_two_proposers_draw: ForkedBallots in PAXOS,
     with_a_release_that_overtakes: ReleaseOvertakes in LATE,
     with_silent_nodes_that_are_not_released: SilentForgotten in LATE,
-    with_an_entry_that_is_made_behind_its_release: LateEntryStays in HASTY,
-    with_a_lapsed_lease_that_is_not_released: LapseUnreleased in HASTY,
-    with_a_lease_retained_amid_its_extend: ExtendedRetained in HASTY_RETAINED,
+    with_an_entry_that_is_made_behind_its_release: LateEntryStays in MID_EXTEND,
+    with_a_lapsed_lease_that_is_not_released: LapseUnreleased in MID_EXTEND,
+    with_a_lease_retained_during_its_extend: ExtendedRetained in MID_EXTEND_RETAINED,
     with_an_attempt_that_asks_nobody_else: RestUnasked in OVERLAP,
-    with_a_second_life_one_tick_early: ShortWait in REINITIALISE,
+    with_a_recreated_cluster_one_tick_early: ShortWait in REINITIALIZE,
     #[ignore = "long: scripts/model.sh; the same safeguard is removed from a smaller world"]
     with_a_cut_off_owner_one_tick_early: ShortWait in CUT_OFF,
     with_a_stamp_that_survives_a_restart: StampSurvives in RESTART,
@@ -117,27 +118,27 @@ each_is_caught! { Mutant;
     continuing_without_the_bootstrap: StampSurvives in CONTINUED,
     continuing_without_the_readmission: NoQuarantine in CONTINUED_BY_VOTE,
     continuing_without_the_epoch_in_the_fence: NoEpochInFence in CONTINUED_FROM_SNAPSHOT,
-    without_a_second_look_at_an_owner: IdentityOnce in RESYNC,
+    without_a_recheck_at_an_owner: IdentityOnce in RESYNC,
     #[ignore = "long: scripts/model.sh; the same safeguard is removed from a smaller world"]
-    without_a_second_look_at_a_replica: IdentityOnce in RESYNC_THREE,
-    without_a_second_look_in_a_change: IdentityOnce in OWNER_RESYNCED,
+    without_a_recheck_at_a_replica: IdentityOnce in RESYNC_THREE,
+    without_a_recheck_in_a_change: IdentityOnce in OWNER_RESYNCED,
     #[ignore = "long: scripts/model.sh; the same safeguard is removed from a smaller world"]
-    without_a_second_look_at_a_voter: IdentityOnce in PAXOS_RESYNC,
+    without_a_recheck_at_a_voter: IdentityOnce in PAXOS_RESYNC,
     #[ignore = "long: scripts/model.sh; the same safeguard is removed from a smaller world"]
     with_a_resynced_owner_back_at_once: NoQuarantineWait in OWNER_RESYNCED,
     with_a_grant_that_counts_twice: DoubleVote in QUORUM,
     without_view_check_in_a_change: NoViewCheck in HANDOVER,
     without_view_check_in_a_renewed_epoch: NoViewCheck in RENEWED,
     without_view_check_in_a_raised_epoch: NoViewCheck in RAISED,
-    without_view_check_in_a_second_life: NoViewCheck in REINITIALISE_THREE,
+    without_view_check_in_a_recreated_cluster: NoViewCheck in REINITIALIZE_THREE,
     without_a_joint_phase: NoJointPhase in HANDOVER,
     without_a_joint_phase_of_three: NoJointPhase in REPLACE,
     without_a_joint_phase_under_extends: NoJointPhase in REPLACE_CARRY,
     with_groups_counted_together: GroupsCountedTogether in GROW,
-    without_a_wait_in_the_passage: NoPassageWait in HANDOVER,
+    without_a_wait_in_the_joint_phase: NoJointPhaseWait in HANDOVER,
     #[ignore = "long: scripts/model.sh; the same safeguard is removed from a smaller world"]
-    without_a_wait_for_what_a_new_owner_forgot: NoPassageWait in FORGOTTEN_PASSAGE,
-    with_a_passage_one_tick_early: ShortPassageWait in SHRINK,
+    without_a_wait_for_what_a_new_owner_forgot: NoJointPhaseWait in FORGOTTEN_JOINT_PHASE,
+    with_a_joint_phase_one_tick_early: ShortJointPhaseWait in SHRINK,
     without_the_view_lease_in_the_wait: NoViewLeaseWait in OUT_OF_REACH_BRIEFLY,
     without_confirmation_in_a_change: NoConfirmation in OUT_OF_REACH,
     with_a_third_that_confirms: FewConfirm in OUT_OF_REACH,
@@ -152,7 +153,7 @@ each_is_caught! { Mutant;
     without_quarantine: NoQuarantine in OWNER_WIPED,
     without_quarantine_after_a_second_loss: NoQuarantine in WIPED_TWICE,
     without_quarantine_of_a_replica: NoQuarantine in REPLICA_WIPED,
-    without_quarantine_of_a_new_owner: NoQuarantine in HEIR_WIPED,
+    without_quarantine_of_a_new_owner: NoQuarantine in NEW_OWNER_WIPED,
     #[ignore = "long: scripts/model.sh; the same safeguard is removed from a smaller world"]
     without_a_nonce_in_adopt: NonceUnchecked in WIPED_TWICE,
     with_compare_and_set: CompareAndSet in RIVALS,
@@ -173,21 +174,21 @@ each_is_caught! { Mutant;
     with_an_entry_that_vouches_once_seen: SeenVouches in FORCED,
     with_a_late_grant_that_vouches_whatever_its_count: LateGrantVouches in FORCED_LATE_GRANT,
     with_the_new_group_first: NewGroupFirst in CARRY,
-    with_a_new_start_one_tick_early: ShortNewStartWait in OWNER_LOST,
+    with_a_bootstrap_one_tick_early: ShortBootstrapWait in OWNER_LOST,
     #[ignore = "long: scripts/model.sh; the same safeguard is removed from a smaller world"]
-    with_a_new_start_of_replicas_one_tick_early: ShortNewStartWait in REPLICAS_LOST,
+    with_a_bootstrap_of_replicas_one_tick_early: ShortBootstrapWait in REPLICAS_LOST,
     #[ignore = "minutes: scripts/model.sh"]
     with_the_longest_time_in_quarantine: LongestQuarantineCounts in OWNER_LAST,
-    with_the_longest_memory_of_all: LongestMemoryCounts in APART,
-    with_the_memory_of_nodes_that_have_served: MemoryOfServed in CONFIGURED,
-    with_the_memory_of_a_node_that_was_flushed: FlushIgnored in FLUSHED,
-    with_the_memory_of_a_node_that_was_a_replica: ReplicaIgnored in PROMOTED,
-    with_the_memory_of_a_time_before_the_quarantine: ShownBefore in RIVAL_NEWCOMERS,
-    with_a_new_start_that_forgets_the_epochs: NewStartBelow in OWNER_LOST,
-    with_a_new_start_below_the_owner_s_epoch: NewStartBelow in OWNER_LEFT,
-    with_two_new_starts_below_the_epochs: NewStartBelow in RIVAL_STARTS,
-    with_new_starts_without_a_nonce_in_adopt: NonceUnchecked in RIVAL_VIEWS,
-    without_a_new_start: NoNewStart in NEVER_STUCK,
+    with_the_highest_data_age_of_all: LongestMemoryCounts in APART,
+    with_the_data_age_of_nodes_that_have_served: MemoryOfServed in CONFIGURED,
+    with_the_data_age_of_a_node_that_was_flushed: FlushIgnored in FLUSHED,
+    with_the_data_age_of_a_node_that_was_a_replica: ReplicaIgnored in PROMOTED,
+    with_the_data_age_of_a_time_before_the_quarantine: ShownBefore in RIVAL_NEWCOMERS,
+    with_a_bootstrap_that_forgets_the_epochs: BootstrapBelow in OWNER_LOST,
+    with_a_bootstrap_below_the_owner_s_epoch: BootstrapBelow in OWNER_LEFT,
+    with_two_bootstraps_below_the_epochs: BootstrapBelow in RIVAL_STARTS,
+    with_bootstraps_without_a_nonce_in_adopt: NonceUnchecked in RIVAL_VIEWS,
+    without_a_bootstrap: NoBootstrap in NEVER_STUCK,
     with_parts_whose_view_was_not_read_ahead: NoReadAhead in PARTS_VIEWS,
     with_parts_whose_view_is_not_read_behind: NoReadBehind in PARTS_VIEWS,
     with_a_count_before_the_entry: CountBeforeSet in PARTS,

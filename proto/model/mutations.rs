@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use ringlock_proto::confirmation::Confirmations;
 use ringlock_proto::lease::{Fence, Ttl};
-use ringlock_proto::lease_record::tenure::Tenure;
-use ringlock_proto::membership::new_start::START_LEAP;
+use ringlock_proto::lease_record::state::LeaseState;
+use ringlock_proto::membership::recovery::BOOTSTRAP_EPOCH_GAP;
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{Reply, Request};
 use ringlock_proto::operation::known::Known;
 use ringlock_proto::operation::machine::Step;
-use ringlock_proto::quorum::{Placement, VoterSet, blocking};
-use ringlock_proto::time::{Instant, outwait, valid_until};
+use ringlock_proto::quorum::{Placement, VoterSet, blocking_set_size};
+use ringlock_proto::time::{Instant, valid_until, with_drift_margin};
 use ringlock_ring::NodeIndex;
 
 use crate::client::Op;
@@ -24,17 +24,17 @@ use crate::scenario::{Mutant, Scenario, at, span, ttl};
 use crate::sealed;
 
 /// Adds what is assumed of the entries to what is known.
-pub(crate) fn believe(scenario: &Scenario, tenure: &mut Tenure<Arc<View>>, now: Instant) {
+pub(crate) fn believe(scenario: &Scenario, lease_state: &mut LeaseState<Arc<View>>, now: Instant) {
     if scenario.is(Mutant::SeenVouches) {
-        vouch_for_seen(tenure, now);
+        vouch_for_seen(lease_state, now);
     }
 }
 
 /// Lets every entry vouch that was seen.
-pub(crate) fn vouch_for_seen(tenure: &mut Tenure<Arc<View>>, now: Instant) {
-    let newest = tenure.record().newest().clone();
+pub(crate) fn vouch_for_seen(lease_state: &mut LeaseState<Arc<View>>, now: Instant) {
+    let newest = lease_state.record().newest().clone();
     let assumed = (Known::vouched(newest.known.seen), VoterSet::NONE);
-    tenure.acknowledge(&newest.at, &newest.placement, assumed, now);
+    lease_state.acknowledge(&newest.at, &newest.placement, assumed, now);
 }
 
 /// Whether a request of `op` is left out, which follows an answer to the step `after`.
@@ -88,11 +88,11 @@ pub(crate) fn placement(scenario: &Scenario, view: &View) -> Placement {
 /// When one member fewer than half last confirmed a stable view.
 pub(crate) fn confirmed_by_few(view: &View, confirmations: &Confirmations) -> Instant {
     let mut seen: Vec<Instant> = view
-        .deciders()
+        .acceptors()
         .map(|it| confirmations.seen_at(it))
         .collect();
     seen.sort_unstable();
-    seen[seen.len() - (blocking(seen.len()) - 1).max(1)]
+    seen[seen.len() - (blocking_set_size(seen.len()) - 1).max(1)]
 }
 
 /// The request that is sent in place of `request`.
@@ -113,14 +113,14 @@ pub(crate) fn pass_on(
     in_force: &View,
     (ttl, now): (Ttl, Instant),
 ) -> Option<Fence> {
-    let tenure = &mut lease.tenure.0;
-    let before = tenure.fence();
+    let lease_state = &mut lease.lease_state.0;
+    let before = lease_state.fence();
     let lasts_until = if scenario.is(Mutant::HandOverLate) {
         valid_until(now, ttl.get())
     } else {
         lease.lasts_until
     };
-    let fence = tenure.pass_on(lasts_until, (ttl, true), None, now, 0.0)?;
+    let fence = lease_state.reuse(lasts_until, (ttl, true), None, now, 0.0)?;
     match scenario.mutant {
         Some(Mutant::FenceTwice) => before,
         Some(Mutant::RetainedOverView) => Fence::new(in_force.id().epoch, fence.counter()),
@@ -140,11 +140,11 @@ pub(crate) fn clock(scenario: &Scenario, view: &View, tick: u8) -> Instant {
     let tick = Duration::from_millis(1024);
     let is_joint = view.next().is_some();
     let ahead = match scenario.mutant {
-        Some(Mutant::NoPassageWait) if is_joint => span(100),
-        Some(Mutant::ShortPassageWait) if is_joint => tick,
+        Some(Mutant::NoJointPhaseWait) if is_joint => span(100),
+        Some(Mutant::ShortJointPhaseWait) if is_joint => tick,
         Some(Mutant::NoViewLeaseWait) if is_joint => view.longest_view_lease() + tick / 10,
         Some(Mutant::ShorterTtlWaited) if is_joint => {
-            outwait(view.longest_ttl()) - outwait(view.max_ttl())
+            with_drift_margin(view.longest_ttl()) - with_drift_margin(view.max_ttl())
         }
         Some(Mutant::NoViewLeaseAfterExclusion) => view.longest_view_lease() + tick / 10,
         Some(Mutant::NoQuarantineWait) => span(100),
@@ -163,7 +163,7 @@ pub(crate) fn motion(scenario: &Scenario, view: View) -> View {
             View::stable(view.id().epoch, next.clone(), &nonces).unwrap()
         }
         None if scenario.raises => {
-            let epoch = view.id().epoch + START_LEAP;
+            let epoch = view.id().epoch + BOOTSTRAP_EPOCH_GAP;
             View::stable(epoch, view.topology().clone(), &view.nonces()).unwrap()
         }
         _ => view,

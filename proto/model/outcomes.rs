@@ -61,14 +61,14 @@ impl Client {
     ) {
         match result {
             Ok(grant) => {
-                let (Work::Driven(driver), Some(tenure)) = (op.work, op.tenure) else {
+                let (Work::Driven(driver), Some(lease_state)) = (op.work, op.lease_state) else {
                     return;
                 };
                 let Running::Attempt(machine) = driver.machine() else {
                     return;
                 };
                 let is_shared = machine.params().token.mode().is_shared();
-                if machine.params().instead_of.is_some() {
+                if machine.params().previous_token.is_some() {
                     self.check_adoption(context);
                 }
                 let fence = grant.fences.current();
@@ -87,7 +87,7 @@ impl Client {
                 let is_extendable = context.model.scenario.extends[context.who] > 0;
                 self.lease = Some(Lease {
                     token: machine.params().token.clone(),
-                    tenure,
+                    lease_state,
                     has_gap: false,
                     tail: is_extendable.then_some((op.serial, driver, op.view)),
                     lasts_until: grant.valid_until,

@@ -42,7 +42,7 @@ pub(crate) struct Crowd {
     pub(crate) is_prompt: bool,
     /// The last tick. A permit lasts for one.
     pub(crate) horizon: u8,
-    pub(crate) sights: &'static [Sight],
+    pub(crate) coverage: &'static [Coverage],
     pub(crate) mutant: Option<PermitMutant>,
 }
 
@@ -62,7 +62,7 @@ pub(crate) enum PermitMutant {
 
 /// What a world must encounter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Sight {
+pub(crate) enum Coverage {
     Granted,
     Refused,
     /// All permits are in use.
@@ -161,12 +161,12 @@ impl Explored {
         }
     }
 
-    fn see(&self, sight: Sight) {
-        self.seen.fetch_or(1 << sight as u64, Ordering::Relaxed);
+    fn see(&self, case: Coverage) {
+        self.seen.fetch_or(1 << case as u64, Ordering::Relaxed);
     }
 
-    fn has_seen(&self, sight: Sight) -> bool {
-        self.seen.load(Ordering::Relaxed) & 1 << sight as u64 != 0
+    fn has_seen(&self, case: Coverage) -> bool {
+        self.seen.load(Ordering::Relaxed) & 1 << case as u64 != 0
     }
 
     fn acquire(&self, world: &mut World, who: usize, first: u16) {
@@ -177,9 +177,10 @@ impl Explored {
             limit = self.crowd.limit;
         }
         let placement = view.place(&key());
-        let permit = match self.crowd.is(PermitMutant::ChosenApart) {
-            true => Permit::Any,
-            false => PermitAttempt::permit(&placement, first),
+        let permit = if self.crowd.is(PermitMutant::ChosenApart) {
+            Permit::Any
+        } else {
+            PermitAttempt::permit(&placement, first)
         };
         caller.attempts += 1;
         let params = AcquireParams {
@@ -187,7 +188,7 @@ impl Explored {
             view_lease: view.view_lease(),
             key: key().permit(permit),
             token: self.crowd.token(who, caller.attempts),
-            instead_of: None,
+            previous_token: None,
             ttl: ttl(1, span(2)),
             fences: 1,
             placement,
@@ -228,9 +229,10 @@ impl Explored {
             let Request::AcquireAny(any) = attempt.request(Step::Main, voter) else {
                 panic!("an attempt asks for permits")
             };
-            let key = match self.crowd.is(PermitMutant::ReleaseOfFirst) {
-                true => key().permit(Permit::Number(any.first)),
-                false => any.key,
+            let key = if self.crowd.is(PermitMutant::ReleaseOfFirst) {
+                key().permit(Permit::Number(any.first))
+            } else {
+                any.key
             };
             let token = any.token;
             let request = Request::Release { key, token };
@@ -241,9 +243,10 @@ impl Explored {
             None => world.callers[who].running = Some(attempt),
             Some(Ok(granted)) => self.granted(world, who, &granted),
             Some(Err(PermitsDenied { free, .. })) => {
-                self.see(match free.is_empty() {
-                    true => Sight::Full,
-                    false => Sight::Refused,
+                self.see(if free.is_empty() {
+                    Coverage::Full
+                } else {
+                    Coverage::Refused
                 });
                 world.callers[who].free = Some(free);
             }
@@ -251,10 +254,10 @@ impl Explored {
     }
 
     fn granted(&self, world: &mut World, who: usize, granted: &PermitGrant) {
-        self.see(Sight::Granted);
+        self.see(Coverage::Granted);
         let caller = &mut world.callers[who];
         if caller.free.take().is_some() {
-            self.see(Sight::GrantedNext);
+            self.see(Coverage::GrantedNext);
         }
         let grant = &granted.grant;
         caller.held = Some((granted.numbers.to_vec(), grant.valid_until, caller.is_new));
@@ -488,7 +491,7 @@ impl Model for Explored {
         }
         let is_mixed = next.in_use(|is_new| is_new) > 0 && next.in_use(|is_new| !is_new) > 0;
         if is_mixed {
-            self.see(Sight::OfBothViews);
+            self.see(Coverage::OfBothViews);
         }
         next.forget();
         while self.crowd.is_prompt
@@ -517,22 +520,22 @@ impl Model for Explored {
                 !world.has_orphan(&model.crowd)
             }),
         ];
-        let sights = self.crowd.sights.iter();
-        properties.extend(sights.map(|sight| match sight {
-            Sight::Granted => {
-                Property::sometimes("granted", |model: &Self, _| model.has_seen(Sight::Granted))
-            }
-            Sight::Refused => {
-                Property::sometimes("refused", |model: &Self, _| model.has_seen(Sight::Refused))
-            }
-            Sight::Full => {
-                Property::sometimes("all in use", |model: &Self, _| model.has_seen(Sight::Full))
-            }
-            Sight::GrantedNext => Property::sometimes("granted next", |model: &Self, _| {
-                model.has_seen(Sight::GrantedNext)
+        let coverage = self.crowd.coverage.iter();
+        properties.extend(coverage.map(|case| match case {
+            Coverage::Granted => Property::sometimes("granted", |model: &Self, _| {
+                model.has_seen(Coverage::Granted)
             }),
-            Sight::OfBothViews => Property::sometimes("of both views", |model: &Self, _| {
-                model.has_seen(Sight::OfBothViews)
+            Coverage::Refused => Property::sometimes("refused", |model: &Self, _| {
+                model.has_seen(Coverage::Refused)
+            }),
+            Coverage::Full => Property::sometimes("all in use", |model: &Self, _| {
+                model.has_seen(Coverage::Full)
+            }),
+            Coverage::GrantedNext => Property::sometimes("granted next", |model: &Self, _| {
+                model.has_seen(Coverage::GrantedNext)
+            }),
+            Coverage::OfBothViews => Property::sometimes("of both views", |model: &Self, _| {
+                model.has_seen(Coverage::OfBothViews)
             }),
         }));
         properties
@@ -549,7 +552,7 @@ pub(crate) const PERMITS: Crowd = Crowd {
     next_limit: None,
     is_prompt: false,
     horizon: 1,
-    sights: &[Sight::Granted, Sight::Full],
+    coverage: &[Coverage::Granted, Coverage::Full],
     mutant: None,
 };
 
@@ -558,7 +561,7 @@ pub(crate) const PERMITS_AGAIN: Crowd = Crowd {
     name: "permits of one node, asked for again",
     weights: &[1, 2],
     attempts: 2,
-    sights: &[Sight::Granted, Sight::Refused, Sight::GrantedNext],
+    coverage: &[Coverage::Granted, Coverage::Refused, Coverage::GrantedNext],
     ..PERMITS
 };
 
@@ -569,7 +572,7 @@ pub(crate) const PERMITS_OF_THREE: Crowd = Crowd {
     weights: &[1, 1, 1],
     is_prompt: true,
     horizon: 0,
-    sights: &[Sight::Granted, Sight::Refused, Sight::Full],
+    coverage: &[Coverage::Granted, Coverage::Refused, Coverage::Full],
     ..PERMITS
 };
 
@@ -578,7 +581,7 @@ pub(crate) const PERMITS_AGAIN_OF_THREE: Crowd = Crowd {
     name: "permits of a quorum, asked for again",
     weights: &[1, 1],
     attempts: 2,
-    sights: &[Sight::Granted, Sight::Refused, Sight::GrantedNext],
+    coverage: &[Coverage::Granted, Coverage::Refused, Coverage::GrantedNext],
     ..PERMITS_OF_THREE
 };
 
@@ -588,7 +591,7 @@ pub(crate) const PERMITS_FEWER: Crowd = Crowd {
     weights: &[1, 1],
     attempts: 2,
     next_limit: Some(1),
-    sights: &[Sight::Granted, Sight::Full, Sight::OfBothViews],
+    coverage: &[Coverage::Granted, Coverage::Full, Coverage::OfBothViews],
     ..PERMITS
 };
 
@@ -606,7 +609,7 @@ pub(crate) const PERMITS_FEWER_OF_THREE: Crowd = Crowd {
     name: "fewer permits of a quorum",
     weights: &[1, 1],
     next_limit: Some(1),
-    sights: &[Sight::Granted],
+    coverage: &[Coverage::Granted],
     ..PERMITS_OF_THREE
 };
 

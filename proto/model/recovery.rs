@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringlock_proto::membership::bootstrap::{self, Bootstrap, History, Report, Step};
-use ringlock_proto::membership::new_start::{VoteOutlook, vote_outlook};
-use ringlock_proto::membership::paxos::{BallotOutcome, BallotRun, Proposal};
-use ringlock_proto::membership::transition::{Goal, Move, Transition};
+use ringlock_proto::membership::paxos::{BallotOutcome, Proposal, Proposer};
+use ringlock_proto::membership::recovery::{VoteOutlook, vote_outlook};
+use ringlock_proto::membership::transition::{Action, Goal, Transition};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{Ballot, NodeStatus};
@@ -19,7 +19,7 @@ use crate::scenario::{Mutant, at};
 use crate::world::{Explored, World};
 
 /// Steps within which an undisturbed coordinator must reach that state.
-const PATIENCE: usize = 40;
+const MAX_RECOVERY_STEPS: usize = 40;
 
 impl Explored {
     /// Whether an undisturbed coordinator that reaches every node fails to readmit
@@ -76,10 +76,10 @@ impl<'a> Recovery<'a> {
     fn succeeds(mut self) -> bool {
         self.start_again();
         let mut now = mutations::coordinator_clock(0);
-        for _ in 0..PATIENCE {
-            for name in self.transition.everybody() {
+        for _ in 0..MAX_RECOVERY_STEPS {
+            for name in self.transition.nodes_to_poll() {
                 let status = faults::status(&self.nodes[home_of(&name)]);
-                self.transition.saw(now, &name, Some(status));
+                self.transition.on_status(now, &name, Some(status));
             }
             let nonces = &mut self.nonces;
             let next = self.transition.next(now, || {
@@ -87,21 +87,21 @@ impl<'a> Recovery<'a> {
                 format!("nonce-rescue-{nonces}").into()
             });
             match next.unwrap() {
-                Move::Send(requests) => {
+                Action::Send(requests) => {
                     for (name, request) in requests {
                         let _ = self.nodes[home_of(&name)].apply(at(0), &request);
                     }
                 }
-                Move::Propose(view) => self.vote(*view),
-                Move::Wait { until, .. } => now = until,
-                Move::Done => {
+                Action::Propose(view) => self.vote(*view),
+                Action::Wait { until, .. } => now = until,
+                Action::Done => {
                     let view = Arc::clone(self.transition.view());
                     if view.next().is_none() {
                         return self.is_served(&view);
                     }
                     self.transition = Transition::new(goal(&view, self.way), view);
                 }
-                Move::Blocked(_) | Move::Superseded => return false,
+                Action::Blocked(_) | Action::Superseded => return false,
             }
             now = now + Duration::from_millis(1);
         }
@@ -115,7 +115,9 @@ impl<'a> Recovery<'a> {
             |nodes: &[LockTable]| -> Vec<NodeStatus> { nodes.iter().map(faults::status).collect() };
         let seen = statuses(&self.nodes);
         let vote_outlook = vote_outlook(&view, |name| Some(&seen[home_of(name)]));
-        if vote_outlook != VoteOutlook::StartsAnew || self.model.scenario.is(Mutant::NoNewStart) {
+        if vote_outlook != VoteOutlook::NeedsBootstrap
+            || self.model.scenario.is(Mutant::NoBootstrap)
+        {
             return;
         }
         let homes: Vec<usize> = view.members().map(|node| home_of(&node.name)).collect();
@@ -139,7 +141,7 @@ impl<'a> Recovery<'a> {
     /// Runs an undisturbed bootstrap, and returns its view.
     fn bootstrap(&mut self, mut bootstrap: Bootstrap, homes: &[usize]) -> Option<View> {
         let mut now = at(0);
-        for step in 0..PATIENCE {
+        for step in 0..MAX_RECOVERY_STEPS {
             match bootstrap
                 .next(|| format!("nonce-rescue-start-{step}").into())
                 .unwrap()
@@ -178,17 +180,17 @@ impl<'a> Recovery<'a> {
             document: Arc::clone(motion.document()),
         };
         let view = Arc::clone(self.transition.view());
-        let mut decision = BallotRun::new(view.id(), view.deciders(), ballot, paper);
+        let mut decision = Proposer::new(view.id(), view.acceptors(), ballot, paper);
         let mut call = decision.start();
         while let Some(request) = call.ask.take() {
-            for node in view.deciders() {
+            for node in view.acceptors() {
                 let table = &mut self.nodes[home(&view, node)];
                 let step = decision.on(node, Ok(table.apply(at(0), &request)));
                 call.ask = call.ask.or(step.ask);
-                call.ruling = call.ruling.or(step.ruling);
+                call.outcome = call.outcome.or(step.outcome);
             }
         }
-        match call.ruling {
+        match call.outcome {
             Some(BallotOutcome::Decided(motion)) => {
                 let view = self.model.library.read(motion.view, &motion.document);
                 self.move_to(view);
@@ -201,7 +203,7 @@ impl<'a> Recovery<'a> {
 
     /// The decided view may be another coordinator's proposal, for another goal.
     fn move_to(&mut self, view: Arc<View>) {
-        self.transition.moved(Arc::clone(&view));
+        self.transition.on_view_decided(Arc::clone(&view));
         if matches!(self.way, Way::On) {
             self.transition = Transition::new(goal(&view, self.way), view);
         }

@@ -169,7 +169,7 @@ pub(crate) struct Scenario {
     /// Whether a client waits for the answers to its RELEASE.
     pub(crate) awaits_release: bool,
     /// Whether a holder may end its lease amid an extend, which goes on.
-    pub(crate) is_hasty: bool,
+    pub(crate) ends_mid_extend: bool,
     /// Whether attempts may be abandoned.
     pub(crate) abandons: bool,
     pub(crate) loss: Option<Loss>,
@@ -223,7 +223,7 @@ pub(crate) struct Scenario {
     /// 0 has extended its lease twice since.
     pub(crate) is_patient: bool,
     pub(crate) claims: &'static [Claim],
-    pub(crate) sights: &'static [Seen],
+    pub(crate) coverage: &'static [Seen],
     pub(crate) mutant: Option<Mutant>,
 }
 
@@ -327,9 +327,9 @@ pub(crate) enum Mutant {
     /// A grant in a joint view needs a majority of all its nodes.
     GroupsCountedTogether,
     /// A joint view ends without a wait.
-    NoPassageWait,
+    NoJointPhaseWait,
     /// It ends one tick early.
-    ShortPassageWait,
+    ShortJointPhaseWait,
     /// Its end does not wait for clients that rely on the view before it.
     NoViewLeaseWait,
     /// Its end waits for the shorter ttl of both topologies.
@@ -361,7 +361,7 @@ pub(crate) enum Mutant {
     /// An attempt in a joint view asks the new group first.
     NewGroupFirst,
     /// A cluster is started again one tick before `max_ttl` has passed.
-    ShortNewStartWait,
+    ShortBootstrapWait,
     /// The longest time in quarantine counts for all members.
     LongestQuarantineCounts,
     /// The longest time for which a member has forgotten nothing counts for all.
@@ -375,9 +375,9 @@ pub(crate) enum Mutant {
     /// What members show before they are quarantined counts.
     ShownBefore,
     /// A new start ignores the epochs before it.
-    NewStartBelow,
+    BootstrapBelow,
     /// Where most members lost their data, nothing is done.
-    NoNewStart,
+    NoBootstrap,
     /// An extend creates the entry wherever it is absent, whatever other nodes hold.
     HealsAtOnce,
     /// An entry vouches as soon as it is seen.

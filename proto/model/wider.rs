@@ -2,8 +2,8 @@
 //! demand, by `scripts/model.sh`.
 
 use crate::changes::{
-    ABORT, CARRY, HANDOVER, HEIR_WIPED, OWNER_WIPED_LONGER, PAXOS, REPLACE, REPLICA_WIPED, RIVALS,
-    WHOLE,
+    ABORT, CARRY, HANDOVER, NEW_OWNER_WIPED, OWNER_WIPED_LONGER, PAXOS, REPLACE, REPLICA_WIPED,
+    RIVALS, WHOLE,
 };
 use crate::scenario::Scenario;
 use crate::scenarios::each_holds;
@@ -42,16 +42,16 @@ const RIVALS_WIDE: Scenario = Scenario {
 };
 
 const ABORT_WIDE: Scenario = Scenario {
-    name: "passage taken back, two attempts",
+    name: "joint phase rolled back, two attempts",
     attempts: [1, 2],
     ..ABORT
 };
 
-const HEIR_WIPED_WIDE: Scenario = Scenario {
+const NEW_OWNER_WIPED_WIDE: Scenario = Scenario {
     name: "new owner wiped twice",
     losses: 2,
     horizon: 3,
-    ..HEIR_WIPED
+    ..NEW_OWNER_WIPED
 };
 
 const CARRY_WIDE: Scenario = Scenario {
@@ -81,9 +81,9 @@ each_holds! {
     #[ignore = "minutes: scripts/model.sh"]
     coordinators_with_stale_observations_break_no_claim: RIVALS_WIDE,
     #[ignore = "minutes: scripts/model.sh"]
-    a_passage_taken_back_breaks_no_claim: ABORT_WIDE,
+    a_joint_phase_rolled_back_breaks_no_claim: ABORT_WIDE,
     #[ignore = "minutes: scripts/model.sh"]
-    a_new_owner_lost_breaks_no_claim: HEIR_WIPED_WIDE,
+    a_new_owner_lost_breaks_no_claim: NEW_OWNER_WIPED_WIDE,
     #[ignore = "minutes: scripts/model.sh"]
     extends_over_a_change_break_no_claim: CARRY_WIDE,
     #[ignore = "minutes: scripts/model.sh"]

@@ -12,17 +12,17 @@ use ringlock_proto::operation::running::Running;
 use ringlock_proto::quorum::Placement;
 use stateright::{Model, Property};
 
+use crate::bootstrap::Starter;
 use crate::client::{Client, is_confirmed_by_votes};
 use crate::cluster::{Library, given, home, key};
 use crate::coordinator::{Coordinator, Order};
 use crate::cow::Shared;
+use crate::data_age::Memory;
 use crate::faults;
 use crate::fences::Fences;
-use crate::memory::Memory;
 use crate::network::{Address, Kind, Message};
 use crate::properties::Claim;
 use crate::scenario::{Aim, Change, Loss, Mutant, Scenario, at, span, ttl};
-use crate::starter::Starter;
 use crate::transfer::Transfer;
 
 /// A scenario under the checker.
@@ -203,9 +203,10 @@ impl Model for Explored {
                 Some(Loss::Planned | Loss::Stepped) => vec![None; scenario.nodes + scenario.spares],
                 _ => Vec::new(),
             },
-            memories: match scenario.has_data_ages {
-                true => vec![Memory::default(); scenario.nodes + scenario.spares],
-                false => Vec::new(),
+            memories: if scenario.has_data_ages {
+                vec![Memory::default(); scenario.nodes + scenario.spares]
+            } else {
+                Vec::new()
             },
             replaced: None,
             forced: 0,
@@ -326,7 +327,7 @@ impl Explored {
             if scenario.abandons && matches!(op.machine(), Some(Running::Attempt(_))) {
                 acts.push(Act::Abandon(who));
             }
-            if scenario.is_hasty && client.is_holder() {
+            if scenario.ends_mid_extend && client.is_holder() {
                 acts.push(Act::Release(who));
                 acts.extend(
                     scenario

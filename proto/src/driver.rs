@@ -1,5 +1,5 @@
 //! Connects an operation to its lease. The driver passes each event to the operation's state
-//! machine, records the result in the [`Tenure`], and queues the requests and timers that follow.
+//! machine, records the result in the [`LeaseState`], and queues the requests and timers that follow.
 //!
 //! The router, the simulation and the model checker all run this driver. They differ only in how
 //! they execute an [`Action`].
@@ -7,8 +7,8 @@
 use ringlock_ring::NodeIndex;
 
 use crate::lease::{Holder, Loss};
-use crate::lease_record::position::InView;
-use crate::lease_record::tenure::{Ending, Tenure};
+use crate::lease_record::position::ViewHandle;
+use crate::lease_record::state::{Ending, LeaseState};
 use crate::node::message::{Answer, NodeError, NodeErrorKind, Reply, Request};
 use crate::operation::known::Known;
 use crate::operation::machine::{Effects, Event, Machine, Step};
@@ -26,7 +26,7 @@ pub struct Driver {
 
 /// The context in which an event is processed.
 #[derive(Debug)]
-pub struct Moment<'a, V> {
+pub struct EventContext<'a, V> {
     /// The view in which the operation runs.
     pub at: &'a V,
     /// The current time.
@@ -44,12 +44,12 @@ pub struct Moment<'a, V> {
 pub enum Action {
     /// Send the request, and report its reply or error to the driver with this step.
     Ask(NodeIndex, Step, Request),
-    /// Send the node a [release with retries](crate::operation::release::OwedRelease), preceded by
+    /// Send the node a [release with retries](crate::operation::release::ReleaseRetry), preceded by
     /// this request if there is one.
     Release(NodeIndex, Option<Request>),
     /// Wake the lease at this time, although it is not kept alive.
     Wake(Instant),
-    /// Call [`Tenure::take_confirmation`] at this time, and extend the lease by its result.
+    /// Call [`LeaseState::take_confirmation`] at this time, and extend the lease by its result.
     Confirm(Instant),
     /// The lease is over.
     End(Ending),
@@ -95,10 +95,10 @@ impl Driver {
     /// Processes one event, and queues the resulting actions for [`Self::poll`]. Returns the
     /// outcome once, after recording it in `lease`.
     #[inline]
-    pub fn on<V: InView + Clone>(
+    pub fn on<V: ViewHandle + Clone>(
         &mut self,
-        lease: &mut Tenure<V>,
-        moment: &Moment<'_, V>,
+        lease: &mut LeaseState<V>,
+        moment: &EventContext<'_, V>,
         mut event: Event,
     ) -> Option<Outcome> {
         let mut reached = None;
@@ -106,11 +106,11 @@ impl Driver {
             // Before the grant, the attempt releases its own entries.
             Event::Answered { from, step, answer } if lease.fence().is_some() => {
                 self.end(lease, None, moment.now);
-                self.look_after(lease, (*from, *step, answer), moment.now);
+                self.clean_up_late_entry(lease, (*from, *step, answer), moment.now);
                 if let Running::Extend(extend) = &mut self.machine {
                     extend.add_vouching(lease.record().vouching_in(moment.at));
                     if moment.is_shared {
-                        excuse_readers(answer);
+                        ignore_loss_after_downgrade(answer);
                     }
                 } else if !answer.as_ref().is_err_and(NodeError::is_unsent) {
                     reached = self.machine.placement().voter(*from);
@@ -166,16 +166,21 @@ impl Driver {
         }
     }
 
-    fn end<V: InView + Clone>(&mut self, lease: &mut Tenure<V>, why: Option<Loss>, now: Instant) {
+    fn end<V: ViewHandle + Clone>(
+        &mut self,
+        lease: &mut LeaseState<V>,
+        why: Option<Loss>,
+        now: Instant,
+    ) {
         if let Some(ending) = lease.end(why, now) {
             self.outbox.end = Some(ending);
         }
     }
 
     /// Schedules the release of an entry that would otherwise outlive its lease (B5, B12).
-    fn look_after<V: InView + Clone>(
+    fn clean_up_late_entry<V: ViewHandle + Clone>(
         &mut self,
-        lease: &Tenure<V>,
+        lease: &LeaseState<V>,
         (from, step, answer): (NodeIndex, Step, &Answer),
         now: Instant,
     ) {
@@ -201,13 +206,13 @@ impl Driver {
     /// Records the effects in the lease, whether or not a caller is waiting. Returns true if they
     /// reveal an entry that does not vouch yet.
     #[inline]
-    fn record<V: InView + Clone>(
+    fn record<V: ViewHandle + Clone>(
         &mut self,
-        lease: &mut Tenure<V>,
-        moment: &Moment<'_, V>,
+        lease: &mut LeaseState<V>,
+        moment: &EventContext<'_, V>,
         effects: &Effects<Outcome>,
     ) -> bool {
-        let &Moment {
+        let &EventContext {
             at, now, random, ..
         } = moment;
         let placement = self.machine.placement();
@@ -221,7 +226,7 @@ impl Driver {
             }
             (outcome, _) => {
                 let (seen, vouching) = (effects.acknowledged, effects.vouching);
-                let news = (Known { seen, vouching }, effects.disowned);
+                let news = (Known { seen, vouching }, effects.missing);
                 let is_unconfirmed = lease.acknowledge(at, placement, news, now);
                 if let Some(Outcome::Extend(outcome)) = outcome {
                     let lost = lease.extended(at, placement, outcome, now, random);
@@ -252,9 +257,9 @@ impl Outbox {
 
 /// Converts LOST to a transient error if the key is held by readers. An exclusive EXTEND can arrive
 /// after its lease was downgraded (W5). The lease is then one of those readers, and is not lost.
-fn excuse_readers(answer: &mut Answer) {
-    if let Ok(Reply::Lost(Some(rival))) = answer
-        && rival.holder.as_ref().is_some_and(Holder::is_shared)
+fn ignore_loss_after_downgrade(answer: &mut Answer) {
+    if let Ok(Reply::Lost(Some(holder))) = answer
+        && holder.holder.as_ref().is_some_and(Holder::is_shared)
     {
         let message = "the lease was downgraded to a shared lease during the extend";
         *answer = Err(NodeError::new(NodeErrorKind::NotReady, message));
@@ -279,14 +284,14 @@ mod tests {
     /// An operation at three nodes.
     struct Run {
         driver: Driver,
-        lease: Tenure<Arc<View>>,
+        lease: LeaseState<Arc<View>>,
         now: Instant,
         is_shared: bool,
     }
 
     impl Run {
         /// Extends `lease` if it is granted, and else asks for it.
-        fn of(mut lease: Tenure<Arc<View>>) -> Self {
+        fn new(mut lease: LeaseState<Arc<View>>) -> Self {
             let token = Token::new(1, None);
             let machine = match lease.extend(None, (&key(0), &token), terms().ttl, T0) {
                 Some(params) => Running::Extend(Extend::new(params)),
@@ -303,7 +308,7 @@ mod tests {
         }
 
         fn on(&mut self, event: Event) -> Vec<Action> {
-            let moment = Moment {
+            let moment = EventContext {
                 at: &Arc::clone(&self.lease.base().at),
                 now: self.now,
                 confirmed_at: T0,
@@ -323,7 +328,7 @@ mod tests {
     #[test]
     fn a_late_grant_has_the_lease_woken_at_its_lapse_or_ends_it() {
         let third_after = |delay| {
-            let mut run = Run::of(asked(terms()));
+            let mut run = Run::new(asked(terms()));
             run.hears(0, GRANTED);
             run.hears(1, GRANTED);
             run.now = T0 + delay;
@@ -344,10 +349,10 @@ mod tests {
     #[test]
     fn a_grant_that_arrives_during_an_extend_vouches_by_its_count() {
         for (counter, is_extended) in [(1, true), (2, false)] {
-            let mut attempt = Run::of(asked(terms()));
+            let mut attempt = Run::new(asked(terms()));
             attempt.hears(0, GRANTED);
             attempt.hears(1, GRANTED);
-            let mut extend = Run::of(attempt.lease.clone());
+            let mut extend = Run::new(attempt.lease.clone());
             attempt.hears(2, Reply::Granted { counter });
             extend.lease = attempt.lease;
             extend.hears(0, Reply::Lost(None));
@@ -364,7 +369,7 @@ mod tests {
         let busy = Reply::Busy(CurrentHolder::new(Holder::readers(), None));
         for odd in [Reply::Granted { counter: 2 }, busy] {
             for position in 0..3 {
-                let mut run = Run::of(asked(terms()));
+                let mut run = Run::new(asked(terms()));
                 let reply = |node| {
                     if node == position {
                         odd.clone()
@@ -391,7 +396,7 @@ mod tests {
     #[test]
     fn a_lease_that_was_handed_over_is_not_healed() {
         for (end, heals) in [(None, 1), (Some(Loss::HandedOver), 0)] {
-            let mut run = Run::of(held(terms()));
+            let mut run = Run::new(held(terms()));
             run.lease.end(end, T0);
             assert_eq!(run.hears(0, KEPT), []);
             assert_eq!(run.hears(1, KEPT), []);
@@ -402,7 +407,7 @@ mod tests {
     #[test]
     fn a_lease_that_has_become_a_reader_s_is_not_lost_to_readers() {
         for (is_shared, end) in [(true, None), (false, Some(Loss::TakenOver))] {
-            let mut run = Run::of(held(terms()));
+            let mut run = Run::new(held(terms()));
             run.is_shared = is_shared;
             for node in 0..3 {
                 let readers = CurrentHolder::new(Holder::readers(), None);

@@ -2,16 +2,16 @@
 
 use std::fmt::Write;
 
-/// Returns `text` for display, truncated with an ellipsis once the output reaches `most` bytes.
+/// Returns `text` for display, truncated with an ellipsis once the output reaches `max` bytes.
 ///
 /// Escapes the characters that a terminal or log would interpret: control characters, escape
 /// sequences and bidirectional marks.
-pub fn shown(text: &[u8], most: usize) -> String {
+pub fn for_display(text: &[u8], max: usize) -> String {
     // Each input byte that is shown produces at least one byte of output.
-    let cut = &text[..text.len().min(most.saturating_add(1))];
+    let cut = &text[..text.len().min(max.saturating_add(1))];
     let mut out = String::new();
     for char in String::from_utf8_lossy(cut).chars() {
-        if out.len() >= most {
+        if out.len() >= max {
             out.push('…');
             break;
         }
@@ -26,11 +26,12 @@ pub fn shown(text: &[u8], most: usize) -> String {
 }
 
 /// Returns `text` as a single shell word, quoted if necessary.
-pub fn shell_word(text: &str) -> String {
+pub fn shell_quote(text: &str) -> String {
     let is_plain = |char: char| char.is_ascii_alphanumeric() || "/:._-@,+%=".contains(char);
-    match !text.is_empty() && text.chars().all(is_plain) {
-        true => text.into(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
+    if !text.is_empty() && text.chars().all(is_plain) {
+        text.into()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
     }
 }
 
@@ -39,34 +40,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_terminal_would_obey_is_escaped() {
+    fn control_characters_are_escaped() {
         assert_eq!(
-            shown(b"a\x1b[31m\r\nb\x07", 99),
+            for_display(b"a\x1b[31m\r\nb\x07", 99),
             "a\\u{1b}[31m\\r\\nb\\u{7}"
         );
         assert_eq!(
-            shown("x\u{202e}y\u{9b}".as_bytes(), 99),
+            for_display("x\u{202e}y\u{9b}".as_bytes(), 99),
             "x\\u{202e}y\\u{9b}"
         );
-        assert_eq!(shown(b"\xff!", 99), "\u{fffd}!");
+        assert_eq!(for_display(b"\xff!", 99), "\u{fffd}!");
         for plain in ["web-1:42", "b\u{fc}ro \"7\" o'clock \\o/", ""] {
-            assert_eq!(shown(plain.as_bytes(), 99), plain);
+            assert_eq!(for_display(plain.as_bytes(), 99), plain);
         }
     }
 
     #[test]
     fn a_word_stays_one_word_in_a_shell() {
-        assert_eq!(shell_word("redis://a:1/2"), "redis://a:1/2");
-        assert_eq!(shell_word("unix:///s?db=2"), "'unix:///s?db=2'");
-        assert_eq!(shell_word(""), "''");
-        assert_eq!(shell_word("it's"), r"'it'\''s'");
+        assert_eq!(shell_quote("redis://a:1/2"), "redis://a:1/2");
+        assert_eq!(shell_quote("unix:///s?db=2"), "'unix:///s?db=2'");
+        assert_eq!(shell_quote(""), "''");
+        assert_eq!(shell_quote("it's"), r"'it'\''s'");
     }
 
     #[test]
-    fn what_is_long_is_cut() {
-        assert_eq!(shown(b"abcdef", 6), "abcdef");
-        assert_eq!(shown(b"abcdefg", 6), "abcdef…");
-        assert!(shown(&[0x1b; 1 << 20], 100).len() < 120);
-        assert!(shown("\u{fc}".repeat(100).as_bytes(), 10).len() < 20);
+    fn long_text_is_truncated() {
+        assert_eq!(for_display(b"abcdef", 6), "abcdef");
+        assert_eq!(for_display(b"abcdefg", 6), "abcdef…");
+        assert!(for_display(&[0x1b; 1 << 20], 100).len() < 120);
+        assert!(for_display("\u{fc}".repeat(100).as_bytes(), 10).len() < 20);
     }
 }

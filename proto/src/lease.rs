@@ -21,7 +21,8 @@ use std::sync::Arc;
 use serde::{Serialize, Serializer};
 
 pub use self::fence::{
-    COUNTER_BITS, COUNTER_LIMIT, EPOCH_LIMIT, Fence, FenceBlock, FenceError, MAX_BLOCK, RENEWED_AT,
+    COUNTER_BITS, COUNTER_LIMIT, EPOCH_LIMIT, EPOCH_RENEWAL_THRESHOLD, Fence, FenceBlock,
+    FenceError, MAX_BLOCK,
 };
 pub use self::handed_over::{HandedOver, HandedOverError};
 use self::holder_text::HolderText;
@@ -40,7 +41,7 @@ pub const MAX_KEY_BYTES: usize = 1024;
 
 /// The number of epochs that a forced view adds to the highest known epoch, to cover views that
 /// unreachable nodes may have decided (F2).
-pub const EPOCH_LEAP: u32 = 1024;
+pub const FORCE_EPOCH_GAP: u32 = 1024;
 
 /// The name of a resource to lock: 1 to 1,024 arbitrary bytes.
 ///
@@ -185,12 +186,18 @@ pub struct RecallId(NonZeroU32);
 const RECALL_DIGITS: usize = 8;
 
 /// Separates the recall ID from the holder's label and note, which contain no tabs.
-const RECALL_MARK: u8 = b'\t';
+const RECALL_SEPARATOR: u8 = b'\t';
 
 impl RecallId {
     /// Creates an ID from random bits.
-    pub fn of_random(random: u64) -> Self {
+    pub fn from_random(random: u64) -> Self {
         Self(NonZeroU32::new(random as u32).unwrap_or(NonZeroU32::MIN))
+    }
+
+    /// The former name of [`Self::from_random`].
+    #[doc(hidden)]
+    pub fn of_random(random: u64) -> Self {
+        Self::from_random(random)
     }
 
     fn digits(self) -> [u8; RECALL_DIGITS] {
@@ -206,7 +213,7 @@ impl RecallId {
             let number = u32::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?;
             let id = Self(NonZeroU32::new(number)?);
             // Accept only the canonical spelling, because the ID is part of a Pub/Sub channel name.
-            (*mark == RECALL_MARK && id.digits() == *digits).then_some((label, Some(id)))
+            (*mark == RECALL_SEPARATOR && id.digits() == *digits).then_some((label, Some(id)))
         };
         read().unwrap_or((label, None))
     }
@@ -257,7 +264,7 @@ impl Hash for Token {
     /// Hashes the random bits, which identify the holder, and the mode.
     #[inline]
     fn hash<H: Hasher>(&self, state: &mut H) {
-        state.write_u128(self.random() ^ self.mode().mark());
+        state.write_u128(self.random() ^ self.mode().hash_bits());
     }
 }
 
@@ -268,13 +275,19 @@ impl Token {
         RANDOM_LEN + 1 + MAX_LABEL_BYTES + 1 + MAX_NOTE_BYTES + 1 + RECALL_DIGITS;
 
     /// Parses a stored token. Returns `None` if the value is not in ringlock's format.
-    pub fn of_stored(stored: &[u8]) -> Option<Self> {
+    pub fn from_stored(stored: &[u8]) -> Option<Self> {
         let (random, rest) = stored.split_at_checked(RANDOM_LEN)?;
         let random = u128::from_str_radix(std::str::from_utf8(random).ok()?, 16).ok()?;
         let (text, recall) = RecallId::split(rest.strip_prefix(b" ").unwrap_or(rest));
         let text = std::str::from_utf8(text).ok()?;
         let token = Self::recallable(random, Some(text.into()), recall);
         (token.stored() == stored).then_some(token)
+    }
+
+    /// The former name of [`Self::from_stored`].
+    #[doc(hidden)]
+    pub fn of_stored(stored: &[u8]) -> Option<Self> {
+        Self::from_stored(stored)
     }
 
     /// Returns the random bits that identify the token.
@@ -345,7 +358,7 @@ impl Token {
             out.extend_from_slice(self.text().unwrap_or_default().as_bytes());
         }
         if let Some(recall) = recall {
-            out.push(RECALL_MARK);
+            out.push(RECALL_SEPARATOR);
             out.extend_from_slice(&recall.digits());
         }
     }
@@ -367,7 +380,7 @@ impl Token {
 
     /// Returns the holder that other clients read from this token.
     pub fn holder(&self) -> Holder {
-        Holder::of_stored(&self.stored())
+        Holder::from_stored(&self.stored())
     }
 }
 
@@ -398,7 +411,7 @@ pub struct Holder {
 
 impl Holder {
     /// Reads the holder from the value found under a key.
-    pub fn of_stored(value: &[u8]) -> Self {
+    pub fn from_stored(value: &[u8]) -> Self {
         let (head, tail) = value.split_at(value.len().min(RANDOM_LEN));
         let is_ours = head.len() == RANDOM_LEN
             && head.iter().all(u8::is_ascii_hexdigit)
@@ -410,12 +423,18 @@ impl Holder {
         };
         let (text, recall) = RecallId::split(text);
         Self {
-            text: HolderText::of_stored(text),
+            text: HolderText::from_stored(text),
             recall,
             foreign: !is_ours,
             endless: false,
             shared: false,
         }
+    }
+
+    /// The former name of [`Self::from_stored`].
+    #[doc(hidden)]
+    pub fn of_stored(value: &[u8]) -> Self {
+        Self::from_stored(value)
     }
 
     /// Creates a holder that represents all readers of a key. It has no label.
@@ -480,10 +499,12 @@ impl Holder {
 
 impl fmt::Display for Holder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.foreign {
-            _ if self.shared => f.write_str("readers"),
-            true => f.write_str("a client other than ringlock"),
-            false => self.text.fmt(f),
+        if self.shared {
+            f.write_str("readers")
+        } else if self.foreign {
+            f.write_str("a client other than ringlock")
+        } else {
+            self.text.fmt(f)
         }
     }
 }
@@ -507,7 +528,7 @@ mod tests {
 
     #[test]
     fn a_token_names_the_router_that_it_is_recalled_from() {
-        let id = RecallId::of_random(0xab);
+        let id = RecallId::from_random(0xab);
         assert_eq!(id.to_string(), "000000ab");
         for (label, stored) in [(Some("web:1"), " web:1\t000000ab"), (None, " \t000000ab")] {
             let token = Token::recallable(7, label.map(Into::into), Some(id));
@@ -538,9 +559,9 @@ mod tests {
             b"00000000-0000-0000-0000-0000000000ab",
             b"zz\xff",
         ] {
-            assert!(Holder::of_stored(value).is_foreign(), "{value:?}");
+            assert!(Holder::from_stored(value).is_foreign(), "{value:?}");
         }
-        assert!(!Holder::of_stored(&[b'f'; 32]).is_foreign());
+        assert!(!Holder::from_stored(&[b'f'; 32]).is_foreign());
     }
 
     #[test]

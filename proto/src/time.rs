@@ -59,44 +59,44 @@ fn nanos(span: Duration) -> u64 {
 
 /// The fixed part of [`drift`]: 1 ms for the granularity of server expiry, and 1 ms for the
 /// caller's timer.
-const DRIFT_FLOOR: Duration = Duration::from_millis(2);
+const MIN_DRIFT: Duration = Duration::from_millis(2);
 
 /// Returns how far two clocks may diverge over `span`: 1% plus 2 ms, the customary Redlock
 /// allowance.
 #[inline]
 pub fn drift(span: Duration) -> Duration {
-    span / 100 + DRIFT_FLOOR
+    span / 100 + MIN_DRIFT
 }
 
 /// The reciprocal of the maximum rate at which a time service slews a server's clock. Linux allows
 /// at most 10%, and chrony's default is 8.3%.
-pub(crate) const MOST_CORRECTED: u32 = 10;
+pub(crate) const MAX_SLEW_DIVISOR: u32 = 10;
 
 /// Returns the server-side expiry for a lease of `ttl`. The extra 10% lets the entries outlast the
 /// lease even while the server's clock is being slewed (N18).
 #[inline]
-pub fn kept_for(ttl: Duration) -> Duration {
-    ttl.saturating_add(ttl / MOST_CORRECTED)
+pub fn with_slew_margin(ttl: Duration) -> Duration {
+    ttl.saturating_add(ttl / MAX_SLEW_DIVISOR)
 }
 
 /// Converts an entry's remaining server-side expiry to the remaining TTL, by removing the slew
 /// margin.
 #[inline]
-pub fn left_of_ttl(kept: Duration) -> Duration {
-    kept - kept / (MOST_CORRECTED + 1)
+pub fn without_slew_margin(kept: Duration) -> Duration {
+    kept - kept / (MAX_SLEW_DIVISOR + 1)
 }
 
 /// Returns how much a server's clock may gain on a client's over `span` before entries could expire
 /// earlier than their lease.
 #[inline]
 pub fn server_drift(span: Duration) -> Duration {
-    span / MOST_CORRECTED + drift(span)
+    span / MAX_SLEW_DIVISOR + drift(span)
 }
 
 /// Returns the minimum time that has passed on every client's clock when a server has measured
 /// `span`.
 pub fn certainly_passed(span: Duration) -> Duration {
-    let uncorrected = left_of_ttl(span);
+    let uncorrected = without_slew_margin(span);
     uncorrected.saturating_sub(drift(uncorrected))
 }
 
@@ -110,13 +110,13 @@ pub fn valid_until(t0: Instant, ttl: Duration) -> Instant {
 
 /// Returns the expiry of a lease whose entries are valid until `end` and include `grace` in their
 /// TTL. Only 99% of `grace` is subtracted, because `end` already allows for its drift.
-pub fn less_grace(end: Instant, grace: Duration) -> Instant {
+pub fn subtract_grace(end: Instant, grace: Duration) -> Instant {
     end - (grace - grace / 100)
 }
 
 /// Returns how long to wait on the local clock so that `span` has passed on every clock: `span`
 /// plus twice its drift allowance, which includes a margin for timers.
-pub fn outwait(span: Duration) -> Duration {
+pub fn with_drift_margin(span: Duration) -> Duration {
     span.saturating_add(2 * drift(span))
 }
 
@@ -142,7 +142,7 @@ mod tests {
         let t0 = Instant::from_nanos(1_000_000_000_000);
         for (ttl, grace) in [(13, 1), (999, 29_001), (10_000, 0), (30_000, 30_000)] {
             let [ttl, grace] = [ttl, grace].map(Duration::from_millis);
-            let end = less_grace(valid_until(t0, ttl + grace), grace);
+            let end = subtract_grace(valid_until(t0, ttl + grace), grace);
             let exact = valid_until(t0, ttl);
             let rounded = Duration::from_nanos(2);
             assert!(end <= exact && end + rounded >= exact, "{ttl:?} {grace:?}");
@@ -155,15 +155,18 @@ mod tests {
         for millis in [13, 100, 3_000, 10_000, 3_600_000] {
             let ttl = Duration::from_millis(millis);
             let lease = valid_until(Instant::default(), ttl).saturating_since(Instant::default());
-            assert!(lease + server_drift(lease) <= kept_for(ttl), "{ttl:?}");
-            assert_eq!(left_of_ttl(kept_for(ttl)), ttl);
+            assert!(
+                lease + server_drift(lease) <= with_slew_margin(ttl),
+                "{ttl:?}"
+            );
+            assert_eq!(without_slew_margin(with_slew_margin(ttl)), ttl);
         }
     }
 
     #[test]
-    fn what_has_passed_by_a_corrected_clock_has_passed_by_every_one() {
+    fn time_elapsed_on_a_slewed_clock_has_elapsed_on_all() {
         let hour = Duration::from_secs(3_600);
-        let passed = certainly_passed(kept_for(hour));
+        let passed = certainly_passed(with_slew_margin(hour));
         assert_eq!(passed, hour - drift(hour));
         assert_eq!(certainly_passed(Duration::from_millis(1)), Duration::ZERO);
     }
@@ -182,7 +185,7 @@ mod tests {
         assert_eq!(Instant::MAX - Duration::MAX, Instant::default());
         let since = Instant::default().saturating_since(Instant::MAX);
         assert_eq!(since, Duration::ZERO);
-        assert_eq!(outwait(Duration::MAX), Duration::MAX);
+        assert_eq!(with_drift_margin(Duration::MAX), Duration::MAX);
         assert_eq!(
             valid_until(Instant::from_nanos(1), Duration::MAX),
             Instant::MAX

@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::acquire::Acquire;
-use crate::acquire::contest::Contest;
+use crate::acquire::call::AcquireCall;
 use crate::cluster::nodes::ViewNodes;
-use crate::lease::readers::JOINED_FOR;
+use crate::lease::readers::JOIN_WINDOW_DIVISOR;
 use crate::lease::state::Lease;
 use crate::proto::lease::{Mode, RecallId, Token, Ttl, with_note};
 use crate::proto::lease_record::reserve::Reserve;
-use crate::proto::lease_record::tenure::{KeepAlive, Terms};
+use crate::proto::lease_record::state::{KeepAlive, Terms};
 use crate::proto::time::Instant;
 
 /// The maximum lifetime of a waiting writer's intent, which keeps new readers out (W2).
-const INTENT: Duration = Duration::from_secs(1);
+const MAX_INTENT_TTL: Duration = Duration::from_secs(1);
 
 impl Acquire {
     /// Returns the holder's label, followed by its note if it has one.
@@ -32,14 +32,15 @@ impl Acquire {
     fn token(&self, random: u128, recall: Option<RecallId>) -> Token {
         let rare = self.rare();
         let has_own_text = rare.label.is_some() || rare.note.is_some();
-        match recall.is_some() || has_own_text {
-            false => Token::labelled(random, Arc::clone(self.leases.token_label.own())),
-            true => Token::recallable(random, self.holder_text().into_owned(), recall),
+        if recall.is_some() || has_own_text {
+            Token::recallable(random, self.holder_text().into_owned(), recall)
+        } else {
+            Token::labelled(random, Arc::clone(self.leases.token_label.local()))
         }
     }
 }
 
-impl Contest<'_> {
+impl AcquireCall<'_> {
     /// Creates the lease that an attempt requests.
     pub(super) fn candidate(
         &self,
@@ -52,9 +53,10 @@ impl Contest<'_> {
         let mode = self.mode(waits_for_readers, now);
         let reserve = rare.has_reserve();
         // W8: a shared lease is never retained. Further readers join it instead.
-        let retain = match mode.is_shared() || reserve {
-            true => Duration::ZERO,
-            false => (rare.retain).unwrap_or_else(|| leases.defaults.retain.time(key)),
+        let retain = if mode.is_shared() || reserve {
+            Duration::ZERO
+        } else {
+            (rare.retain).unwrap_or_else(|| leases.defaults.retain.time(key))
         };
         let idle = (!retain.is_zero()).then_some(&leases.idle);
         let retained = idle.and_then(|idle| idle.plan(key, (ttl, retain), &view_nodes, now));
@@ -65,7 +67,7 @@ impl Contest<'_> {
             Mode::Exclusive => token,
             _ => token.in_mode(mode),
         };
-        context.counters.attempts.add_one();
+        context.counters.attempts.increment();
         let reserve = reserve.then(|| Box::new(Reserve::new(rare.at_least, rare.grace)));
         let ttl = Ttl::new(ttl.get() + self.time_to_join(), Duration::MAX).unwrap_or(ttl);
         let terms = Terms {
@@ -94,15 +96,16 @@ impl Contest<'_> {
             return Mode::Exclusive;
         }
         let rest = self.limits.deadline.map(|end| end.saturating_since(now));
-        let life = rest.map_or(INTENT, |rest| rest.min(INTENT));
-        Ttl::new(life, INTENT).map_or(Mode::Exclusive, Mode::Intent)
+        let life = rest.map_or(MAX_INTENT_TTL, |rest| rest.min(MAX_INTENT_TTL));
+        Ttl::new(life, MAX_INTENT_TTL).map_or(Mode::Exclusive, Mode::Intent)
     }
 
     /// Returns the extra TTL of a shared lease, during which other readers can join it.
     pub(super) fn time_to_join(&self) -> Duration {
-        match self.call.is_shared() {
-            true => self.limits.ttl.get() / JOINED_FOR,
-            false => Duration::ZERO,
+        if self.call.is_shared() {
+            self.limits.ttl.get() / JOIN_WINDOW_DIVISOR
+        } else {
+            Duration::ZERO
         }
     }
 

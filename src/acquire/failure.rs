@@ -10,7 +10,7 @@ use crate::cluster::nodes::ViewNodes;
 use crate::error::{Cause, Error, Loss, NodeCause};
 use crate::lease::state::Lease;
 use crate::proto::lease::Holder;
-use crate::proto::lease_record::tenure::Tenure;
+use crate::proto::lease_record::state::LeaseState;
 use crate::proto::node::message::{CurrentHolder, NodeErrorKind};
 use crate::proto::operation::acquire::{Denied, DenyReason};
 use crate::proto::operation::machine::Refusal;
@@ -28,7 +28,7 @@ pub(crate) struct FailedAttempt {
     /// Whether nodes reported another view, or none, so that the router's view may be outdated.
     pub(crate) is_outdated: bool,
     /// Whether timeouts may be the cause: the definite failures alone do not explain the denial.
-    is_silence: bool,
+    is_caused_by_timeouts: bool,
 }
 
 impl FailedAttempt {
@@ -39,41 +39,46 @@ impl FailedAttempt {
 
     /// Creates the failure of an attempt that the nodes denied.
     #[cold]
-    pub(crate) fn of(lease: &Lease, denied: Denied) -> Self {
+    pub(crate) fn from_denied(lease: &Lease, denied: Denied) -> Self {
         let view_nodes = &lease.view_nodes;
         let refusals = &denied.refusals;
         let is_outdated = refusals.iter().any(|(node, refusal)| {
-            matches!(refusal, Refusal::Stale(serving) if view_nodes.is_news(*node, *serving))
+            matches!(refusal, Refusal::Stale(serving) if view_nodes.needs_refresh(*node, *serving))
         });
-        let placement = lease.read(|tenure| tenure.base().placement);
-        let is_silence = is_silence(lease, &placement, &denied);
-        let conflict = Conflict::of(&placement, denied.granted, refusals);
+        let placement = lease.read(|lease_state| lease_state.base().placement);
+        let is_caused_by_timeouts = is_caused_by_timeouts(lease, &placement, &denied);
+        let conflict = Conflict::from_refusals(&placement, denied.granted, refusals);
         let is_contended = is_contended(&placement, &denied);
         count(lease, is_contended);
-        let error = match is_contended {
-            true => contended(lease, &denied),
-            false => reason(lease, &placement, denied),
+        let error = if is_contended {
+            contended(lease, &denied)
+        } else {
+            reason(lease, &placement, denied)
         };
         Self {
             view_nodes: Arc::clone(view_nodes),
-            began: lease.read(Tenure::began),
+            began: lease.read(LeaseState::began),
             error,
             conflict,
             is_outdated,
-            is_silence,
+            is_caused_by_timeouts,
         }
     }
 
     /// Creates the failure of an attempt that gets no reply, because the router's tasks stopped.
-    pub(crate) fn deserted(lease: &Lease) -> Self {
+    pub(crate) fn runtime_stopped(lease: &Lease) -> Self {
         count(lease, false);
         Self {
             view_nodes: Arc::clone(&lease.view_nodes),
-            began: lease.read(Tenure::began),
+            began: lease.read(LeaseState::began),
             error: Error::Closed,
-            conflict: Conflict::of(&lease.read(|tenure| tenure.base().placement), 0, &[]),
+            conflict: Conflict::from_refusals(
+                &lease.read(|lease_state| lease_state.base().placement),
+                0,
+                &[],
+            ),
             is_outdated: false,
-            is_silence: false,
+            is_caused_by_timeouts: false,
         }
     }
 
@@ -84,7 +89,7 @@ impl FailedAttempt {
         let is_cut_short = limits
             .answer_by()
             .is_some_and(|answer_by| self.began + needed > answer_by);
-        is_cut_short && self.is_silence && !self.error.is_contention()
+        is_cut_short && self.is_caused_by_timeouts && !self.error.is_contention()
     }
 }
 
@@ -92,7 +97,7 @@ impl FailedAttempt {
 fn conflict(denied: &Denied) -> impl Iterator<Item = Option<&CurrentHolder>> {
     let refusals = denied.refusals.iter();
     refusals.filter_map(|(_, refusal)| match refusal {
-        Refusal::Busy(rival) => Some(rival.as_ref()),
+        Refusal::Busy(holder) => Some(holder.as_ref()),
         _ => None,
     })
 }
@@ -111,10 +116,10 @@ fn is_contended(placement: &Placement, denied: &Denied) -> bool {
 fn count(lease: &Lease, is_contended: bool) {
     let counters = &lease.context.counters;
     if is_contended {
-        counters.hot.note(&lease.key);
-        counters.contended.add_one();
+        counters.hot.record(&lease.key);
+        counters.contended.increment();
     } else {
-        counters.failed.add_one();
+        counters.failed.increment();
     }
 }
 
@@ -157,7 +162,7 @@ fn reason(lease: &Lease, placement: &Placement, denied: Denied) -> Error {
 
 /// Returns true if the attempt might have succeeded with more time: the definite failures leave a
 /// quorum, or enough nodes to confirm the view.
-fn is_silence(lease: &Lease, placement: &Placement, denied: &Denied) -> bool {
+fn is_caused_by_timeouts(lease: &Lease, placement: &Placement, denied: &Denied) -> bool {
     let refusals = denied.refusals.iter();
     let mut definite = refusals
         .filter(|(_, refusal)| !is_unanswered(refusal))
@@ -191,7 +196,7 @@ fn is_unanswered(refusal: &Refusal) -> bool {
 }
 
 /// Translates the `error` of an adoption: the lease is lost if the key has another holder or none.
-pub(crate) fn of_adoption(error: Error) -> Error {
+pub(crate) fn to_adoption_error(error: Error) -> Error {
     let is_lost = |node: &&NodeCause| matches!(node.cause, Cause::Held(_) | Cause::Gone);
     let (key, reason) = match error {
         Error::Contended { key, .. } => (key, Loss::TakenOver),

@@ -11,7 +11,7 @@ use crate::proto::time::Instant;
 
 /// The minimum time for the first attempt, from the start of the call, even if the
 /// wait is shorter: with less time no node could answer.
-const LEAST_ATTEMPT: Duration = Duration::from_millis(50);
+const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The limits of all attempts of a call that has started.
 #[derive(Clone, Copy, Debug)]
@@ -27,8 +27,8 @@ pub(crate) struct Limits {
 impl Limits {
     /// Returns when to stop waiting for nodes, unless the node timeout comes first.
     pub(crate) fn answer_by(&self) -> Option<Instant> {
-        let least = self.started + LEAST_ATTEMPT;
-        self.deadline.map(|deadline| deadline.max(least))
+        let min = self.started + MIN_ATTEMPT_TIMEOUT;
+        self.deadline.map(|deadline| deadline.max(min))
     }
 
     /// Returns the call's final error, given the number of attempts and the `last` error.
@@ -62,7 +62,7 @@ impl RetryPolicy {
     }
 
     /// Returns the maximum number of attempts, or `None` if only the wait limits them.
-    pub(crate) fn most_attempts(&self) -> Option<u32> {
+    pub(crate) fn max_attempts(&self) -> Option<u32> {
         if self.is_one_try() {
             Some(1)
         } else {
@@ -102,7 +102,7 @@ impl RetryPolicy {
 
 /// Sleeps for `pause` so that other processes can take a key, as the fallback for the FIFO queue.
 /// Skips the pause if it would reach `deadline`.
-pub(crate) async fn give_way(pause: Duration, deadline: Option<Instant>) {
+pub(crate) async fn yield_key(pause: Duration, deadline: Option<Instant>) {
     let until = clock::now() + pause;
     if deadline.is_none_or(|deadline| until < deadline) {
         clock::sleep_until(until).await;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::MutexGuard;
 
 use crate::acquire::Acquire;
-use crate::acquire::contest::Contest;
+use crate::acquire::call::AcquireCall;
 use crate::clock;
 use crate::error::Error;
 use crate::lease::guard::{Granted, Guard};
@@ -14,7 +14,7 @@ use crate::lease::local_queue::QueueHistory;
 use crate::lease::readers::{ReadTerms, SharedKey};
 use crate::lease::state::Lease;
 use crate::proto::lease::Key;
-use crate::proto::lease_record::tenure::Tenure;
+use crate::proto::lease_record::state::LeaseState;
 use crate::telemetry::stats::CallMetrics;
 
 impl Acquire {
@@ -44,44 +44,44 @@ impl Acquire {
 
     pub(super) fn is_shared(&self) -> bool {
         let rare = self.rare();
-        rare.is_shared && rare.instead_of.is_none()
+        rare.is_shared && rare.previous_token.is_none()
     }
 
     /// Fails unless the cluster's view allows shared leases (W7).
     pub(super) fn check_shared(&self, key: &Key) -> Result<(), Error> {
-        match self.leases.nodes().view.has_shared_leases() {
-            true => Ok(()),
-            false => Err(Error::NotShared { key: key.clone() }),
+        if self.leases.nodes().view.has_shared_leases() {
+            Ok(())
+        } else {
+            Err(Error::NotShared { key: key.clone() })
         }
     }
 
     /// Runs a reader's call: joins a lease of this process, or acquires one that others can join.
     pub(super) async fn read(&self, metrics: &mut CallMetrics) -> Result<Guard, Error> {
-        let contest = self.contest()?;
-        self.check_shared(contest.key)?;
-        let place = self.leases.shared_keys.place(contest.key);
-        if let Some(guard) = contest.join_readers(&place, metrics) {
+        let acquire_call = self.acquire_call()?;
+        self.check_shared(acquire_call.key)?;
+        let place = self.leases.shared_keys.get_or_insert(acquire_call.key);
+        if let Some(guard) = acquire_call.join_readers(&place, metrics) {
             return Ok(guard);
         }
         // One reader of this process queues with its writers. The others join its lease.
-        let (_first, inherited) = match self.patience.is_one_try() {
-            true => (None, None),
-            false => {
-                let (first, inherited) = contest.become_first(&place).await?;
-                if let Some(guard) = contest.join_readers(&place, metrics) {
-                    return Ok(guard);
-                }
-                (Some(first), inherited)
+        let (_first, inherited) = if self.retry.is_one_try() {
+            (None, None)
+        } else {
+            let (first, inherited) = acquire_call.become_first(&place).await?;
+            if let Some(guard) = acquire_call.join_readers(&place, metrics) {
+                return Ok(guard);
             }
+            (Some(first), inherited)
         };
-        if !contest.is_wanted() {
+        if !acquire_call.is_wanted() {
             place.open();
         }
-        let mut turn = contest.turn().await?;
-        if let Some(kept) = contest.take_over(&mut turn) {
+        let mut turn = acquire_call.turn().await?;
+        if let Some(kept) = acquire_call.take_over(&mut turn) {
             // W8: the lease stays exclusive on the nodes until others want the key. The next local
             // writer waits for its turn, and can then also reuse the lease without a request.
-            let guard = contest.begin(kept, turn, metrics)?;
+            let guard = acquire_call.begin(kept, turn, metrics)?;
             place.offer(guard.lease());
             if !guard.lease().may_be_idle() {
                 // Retention has ended in the meantime, for example by a recall.
@@ -92,22 +92,22 @@ impl Acquire {
         if let Some((ticket, obstacle)) = turn.as_mut().zip(inherited) {
             ticket.failed(&obstacle);
         }
-        let competed = contest.compete(&mut turn).await;
+        let competed = acquire_call.compete(&mut turn).await;
         let obstacle = competed.as_ref().err();
-        *place.obstacle.lock() =
-            obstacle.and_then(|_| self.leases.queues.last_failure(contest.key));
+        *place.last_error.lock() =
+            obstacle.and_then(|_| self.leases.queues.last_failure(acquire_call.key));
         let guard = competed?;
         place.offer(guard.lease());
         // Pass the turn on, so that the next local writer competes with all readers on the nodes.
         drop(turn);
-        contest.begin(guard, None, metrics)
+        acquire_call.begin(guard, None, metrics)
     }
 }
 
-impl Contest<'_> {
+impl AcquireCall<'_> {
     /// Returns true if a local caller waits for the key or holds it exclusively.
     fn is_wanted(&self) -> bool {
-        let are_readers = |holder: &Lease| holder.sharing.is_lent();
+        let are_readers = |holder: &Lease| holder.sharing.is_locally_shared();
         self.call.leases.queues.is_wanted(self.key, are_readers)
     }
 
@@ -118,14 +118,14 @@ impl Contest<'_> {
         place: &'p SharedKey,
     ) -> Result<(MutexGuard<'p, ()>, Option<Arc<Error>>), Error> {
         if let Ok(first) = place.turn.try_lock() {
-            *place.obstacle.lock() = None;
+            *place.last_error.lock() = None;
             return Ok((first, None));
         }
         let leases = &self.call.leases;
         let _waiting = leases.counters().waiting.enter();
         let first = clock::within(self.limits.deadline, place.turn.lock());
         let first = leases.suspended(first).await?;
-        let inherited = place.obstacle.lock().clone();
+        let inherited = place.last_error.lock().clone();
         if let Some(first) = first {
             return Ok((first, inherited));
         }
@@ -133,11 +133,11 @@ impl Contest<'_> {
         let met = match leases.queues.last_failure(self.key).or(inherited) {
             Some(error) => QueueHistory::Failed(error),
             None => {
-                self.entered(leases.queues.try_enter(self.key, clock::now()))?;
+                self.turn_from_admission(leases.queues.try_enter(self.key, clock::now()))?;
                 QueueHistory::Held
             }
         };
-        Err(self.give_up(0, self.error_of(&met)))
+        Err(self.give_up(0, self.queue_error(&met)))
     }
 
     /// Joins the readers of this process.
@@ -158,8 +158,8 @@ impl Contest<'_> {
             max_local_handoffs: call.leases.defaults.max_local_handoffs,
         };
         let lease = place.join(terms, now)?;
-        call.leases.counters().reused.add_one();
-        let fence = lease.read(Tenure::fence)?;
+        call.leases.counters().reused.increment();
+        let fence = lease.read(LeaseState::fence)?;
         let won = Granted { lease, fence };
         metrics.granted(|| now.saturating_since(limits.started));
         won.announce();

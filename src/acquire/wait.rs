@@ -32,51 +32,52 @@ use ringlock_ring::NodeIndex;
 
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
-use crate::lease::streak::MOST_LOOKS;
+use crate::lease::fairness::MAX_FREE_READS;
 use crate::node::{Watch, WatchEvent};
 use crate::proto::backoff::Backoff;
 use crate::proto::lease::{Holder, Key, RecallId};
 use crate::proto::node::message::{CurrentHolder, NodeErrorKind};
 use crate::proto::operation::machine::Refusal;
 use crate::proto::quorum::{Placement, Voter, VoterSet};
-use crate::proto::time::{Instant, kept_for};
+use crate::proto::time::{Instant, with_slew_margin};
 use crate::runtime::lifecycle::Lifecycle;
 
 /// The maximum time between attempts while watching, because a watch may fail silently. Jitter
 /// shortens it by up to a quarter, so that waiters do not all retry at once.
-const LONGEST_WATCH: Duration = Duration::from_secs(5);
+const WATCH_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The maximum time between attempts if the lease may be idle. A recall can be lost, so each retry
 /// repeats it (I4).
-const LONGEST_RECALL: Duration = Duration::from_secs(1);
+const RECALL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The maximum time between attempts while readers hold the key. A writer's intent, which keeps new
 /// readers out, lasts one second and is renewed after half of that (W2).
-const RENEW_INTENT: Duration = Duration::from_millis(333);
+const INTENT_RENEWAL_INTERVAL: Duration = Duration::from_millis(333);
 
 /// A server reports the remaining time in whole milliseconds. The entry is gone
 /// when the next millisecond has begun.
-const TICK: Duration = Duration::from_millis(1);
+const EXPIRY_MARGIN: Duration = Duration::from_millis(1);
 
 /// The shortest `retry_delay`: a shorter one would only load the nodes.
-const LEAST_RETRY_DELAY: Duration = Duration::from_millis(5);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// The shortest pause between two attempts that no notification triggered.
-const LEAST_PAUSE: Duration = Duration::from_millis(1);
+const MIN_POLL_DELAY: Duration = Duration::from_millis(1);
 
 /// Returns the time until the server expires this holder's entry. Servers keep ringlock's entries
 /// for longer than the reported TTL (N18), so a retry at that TTL would be too early.
-fn free_in(rival: &CurrentHolder) -> Option<Duration> {
-    let is_foreign = rival.holder.as_ref().is_some_and(Holder::is_foreign);
-    rival.remaining.map(|left| match is_foreign {
-        true => left,
-        false => kept_for(left),
-    })
+fn free_in(holder: &CurrentHolder) -> Option<Duration> {
+    let is_foreign = holder.holder.as_ref().is_some_and(Holder::is_foreign);
+    if is_foreign {
+        holder.remaining
+    } else {
+        holder.remaining.map(with_slew_margin)
+    }
 }
 
 /// Returns how long a waiter that hears nothing waits for its next attempt.
 pub(super) fn unprompted_retry_delay() -> Duration {
-    with_jitter(LONGEST_WATCH)
+    with_jitter(WATCH_RETRY_INTERVAL)
 }
 
 fn with_jitter(longest: Duration) -> Duration {
@@ -88,7 +89,7 @@ fn is_overload(refusal: &Refusal) -> bool {
 }
 
 /// Returns true if the node serves no view. Only a new view changes that, and wakes every waiter.
-fn is_out(refusal: &Refusal) -> bool {
+fn serves_no_view(refusal: &Refusal) -> bool {
     matches!(refusal, Refusal::Stale(None))
 }
 
@@ -102,7 +103,7 @@ pub(crate) struct Conflict {
     busy: VoterSet,
     /// Blocked voters that would help if they became free. Voters that failed, or
     /// that serve another view, do not count.
-    in_reach: VoterSet,
+    reachable: VoterSet,
     /// An upper bound on the time until the first blocking entry expires.
     free_in: Option<Duration>,
     /// The routers whose lease may be idle, each with the voter that reported it.
@@ -111,14 +112,14 @@ pub(crate) struct Conflict {
     was_split: bool,
     /// Whether to back off for longer: nodes were overloaded, or nobody holds the key and nodes
     /// serve no view. Fast retries would only add load.
-    is_patient: bool,
+    needs_long_backoff: bool,
     /// Whether readers, or the intent of a writer that waits for them, block the key.
     is_shared: bool,
 }
 
 impl Conflict {
     /// Creates the conflict from an attempt's `refusals` and the number of nodes that `granted` it.
-    pub(crate) fn of(
+    pub(crate) fn from_refusals(
         placement: &Placement,
         granted: usize,
         refusals: &[(NodeIndex, Refusal)],
@@ -142,20 +143,22 @@ impl Conflict {
             placement: *placement,
             blocked,
             busy,
-            in_reach: blocked.minus(refused.minus(busy)),
+            reachable: blocked.minus(refused.minus(busy)),
             free_in: refusals
                 .iter()
                 .filter_map(|(_, refusal)| match refusal {
-                    Refusal::Busy(rival) => free_in(rival.as_ref()?),
+                    Refusal::Busy(holder) => free_in(holder.as_ref()?),
                     _ => None,
                 })
                 .min(),
             owners: owners(placement, refusals),
             was_split: granted > 0,
-            is_patient: refusals
+            needs_long_backoff: refusals.iter().any(|(_, refusal)| {
+                is_overload(refusal) || busy.is_empty() && serves_no_view(refusal)
+            }),
+            is_shared: refusals
                 .iter()
-                .any(|(_, refusal)| is_overload(refusal) || busy.is_empty() && is_out(refusal)),
-            is_shared: refusals.iter().any(|(_, refusal)| is_of_readers(refusal)),
+                .any(|(_, refusal)| is_blocked_by_readers(refusal)),
         }
     }
 
@@ -163,13 +166,13 @@ impl Conflict {
     pub(super) fn busy_everywhere(placement: &Placement) -> Self {
         Self {
             busy: placement.voters(),
-            ..Self::of(placement, 0, &[])
+            ..Self::from_refusals(placement, 0, &[])
         }
     }
 
     /// Returns true if other holders, and not an outage, have blocked the attempt.
     pub(super) fn is_contention(&self) -> bool {
-        let out_of_reach = self.blocked.minus(self.in_reach);
+        let out_of_reach = self.blocked.minus(self.reachable);
         !self.busy.is_empty() && !self.placement.is_blocked_by(out_of_reach)
     }
 
@@ -187,10 +190,8 @@ impl Conflict {
 
     /// Watches for any one of `keys` to become free. Returns `None` if none can be watched.
     fn watch(&self, view_nodes: &ViewNodes, keys: &[Key]) -> Option<AnyWatch> {
-        let watches = keys
-            .iter()
-            .filter_map(|key| self.watch_one(view_nodes, key));
-        let watches: Vec<_> = watches.collect();
+        let watch = |key| self.watch_one(view_nodes, key);
+        let watches: Vec<_> = keys.iter().filter_map(watch).collect();
         (!watches.is_empty()).then_some(AnyWatch(watches))
     }
 
@@ -198,7 +199,7 @@ impl Conflict {
     /// enough, because a node may keep an orphaned entry. Returns `None` if too few nodes can be
     /// watched.
     fn watch_one(&self, view_nodes: &ViewNodes, key: &Key) -> Option<QuorumWatch> {
-        debug_assert!(self.in_reach.minus(self.blocked).is_empty());
+        debug_assert!(self.reachable.minus(self.blocked).is_empty());
         // Overloaded or unreachable nodes get no further requests.
         if !self.is_contention() {
             return None;
@@ -210,7 +211,7 @@ impl Conflict {
             has_changed: false,
         };
         let mut rest = self.blocked;
-        for voter in self.in_reach.iter() {
+        for voter in self.reachable.iter() {
             let node = &view_nodes.handle(self.placement.node(voter)).node;
             if let Some(watch) = node.watch(key) {
                 watching.watches.push((voter, watch));
@@ -240,7 +241,7 @@ impl Conflict {
     }
 
     /// Writes waiter hints (O10), so that holders also learn of a waiter that polls.
-    fn leave_notes(&self, view_nodes: &ViewNodes, keys: &[Key]) {
+    fn write_waiter_hints(&self, view_nodes: &ViewNodes, keys: &[Key]) {
         for voter in self.busy.iter() {
             let node = &view_nodes.handle(self.placement.node(voter)).node;
             keys.iter().for_each(|key| node.want(key));
@@ -287,20 +288,20 @@ fn is_busy(refusal: &Refusal) -> bool {
     matches!(refusal, Refusal::Busy(_))
 }
 
-fn is_of_readers(refusal: &Refusal) -> bool {
-    let Refusal::Busy(Some(rival)) = refusal else {
+fn is_blocked_by_readers(refusal: &Refusal) -> bool {
+    let Refusal::Busy(Some(holder)) = refusal else {
         return false;
     };
-    rival.holder.as_ref().is_some_and(Holder::is_shared)
+    holder.holder.as_ref().is_some_and(Holder::is_shared)
 }
 
 /// Returns the routers to recall the key from, each with the voter that reported it.
 fn owners(placement: &Placement, refusals: &[(NodeIndex, Refusal)]) -> Vec<(Voter, RecallId)> {
     let owner = |(node, refusal): &(NodeIndex, Refusal)| {
-        let Refusal::Busy(Some(rival)) = refusal else {
+        let Refusal::Busy(Some(holder)) = refusal else {
             return None;
         };
-        let owner = rival.holder.as_ref().and_then(Holder::recall_id)?;
+        let owner = holder.holder.as_ref().and_then(Holder::recall_id)?;
         Some((placement.voter(*node)?, owner))
     };
     refusals.iter().filter_map(owner).collect()
@@ -383,13 +384,13 @@ pub(crate) struct RetryPacer {
     /// Whether the caller limited the number of attempts. Disables watching.
     is_counted: bool,
     /// Consecutive attempts that no notification triggered.
-    unreported: u32,
+    polled_attempts: u32,
     /// Consecutive attempts that failed although the key looked free.
-    in_vain: u32,
+    futile_attempts: u32,
     /// The event that triggered the last attempt.
     next_event: Option<WatchEvent>,
     /// Whether to reread the key before an attempt, because this waiter has lost a race for it.
-    looks_first: bool,
+    reads_first: bool,
 }
 
 impl RetryPacer {
@@ -413,21 +414,25 @@ impl RetryPacer {
     ) -> bool {
         // A newer view may move the key to other nodes. Register before checking, or a view change
         // or shutdown between the two steps would be missed.
-        let mut left = std::pin::pin!(view_nodes.left.notified());
+        let mut left = std::pin::pin!(view_nodes.view_changed.notified());
         left.as_mut().enable();
         if view_nodes.newest().is_some() || life.check().is_err() {
             return true;
         }
         let free_at = conflict
             .free_in
-            .map(|free_in| clock::now() + free_in + TICK);
+            .map(|free_in| clock::now() + free_in + EXPIRY_MARGIN);
         let is_watched = self.retry_delay.is_none() && !self.is_counted;
         if is_watched && let Some(watching) = conflict.watch(view_nodes, keys) {
             // I4: recall only after starting the watch, so that the watch sees the release.
             conflict.recall(view_nodes, keys);
             // W9: do not reread. A key that is reserved by a writer's intent still exists, although
             // that writer can acquire it.
-            let looks = if conflict.is_shared { 0 } else { self.looks() };
+            let looks = if conflict.is_shared {
+                0
+            } else {
+                self.required_free_reads()
+            };
             let freed = async {
                 tokio::select! {
                     biased;
@@ -442,21 +447,21 @@ impl RetryPacer {
         }
         // Fall back to polling. Without a hint (O10), a process that keeps reacquiring the key
         // would see no reason to yield.
-        conflict.leave_notes(view_nodes, keys);
+        conflict.write_waiter_hints(view_nodes, keys);
         conflict.recall(view_nodes, keys);
-        self.unreported += 1;
-        let retry_delay = self.retry_delay.map(|delay| delay.max(LEAST_RETRY_DELAY));
+        self.polled_attempts += 1;
+        let retry_delay = self.retry_delay.map(|delay| delay.max(MIN_RETRY_DELAY));
         let bounds = match retry_delay {
             Some(delay) => Backoff {
                 base: delay,
                 cap: delay,
             },
-            None if conflict.is_patient => Backoff::OVERLOAD,
+            None if conflict.needs_long_backoff => Backoff::OVERLOAD,
             None => Backoff::CONTENTION,
         };
         let pause = bounds
-            .wait(self.unreported, rand::random())
-            .max(LEAST_PAUSE);
+            .wait(self.polled_attempts, rand::random())
+            .max(MIN_POLL_DELAY);
         let resume = clock::now() + pause;
         let resume = free_at.map_or(resume, |free_at| resume.min(free_at));
         if deadline.is_some_and(|deadline| resume >= deadline) {
@@ -473,16 +478,16 @@ impl RetryPacer {
     /// Makes the next attempt follow its notification at once. The head of a queue has no other
     /// waiters to leave a chance to.
     pub(super) fn stop_reading_first(&mut self) {
-        self.looks_first = false;
+        self.reads_first = false;
         self.next_event
             .take_if(|event| *event == WatchEvent::Changed);
     }
 
     /// Returns how many consecutive reads must find the key free before the next attempt.
-    fn looks(&mut self) -> u32 {
-        self.looks_first |= self.next_event == Some(WatchEvent::Changed);
-        if self.looks_first {
-            rand::random_range(1..=MOST_LOOKS)
+    fn required_free_reads(&mut self) -> u32 {
+        self.reads_first |= self.next_event == Some(WatchEvent::Changed);
+        if self.reads_first {
+            rand::random_range(1..=MAX_FREE_READS)
         } else {
             0
         }
@@ -498,26 +503,32 @@ impl RetryPacer {
         deadline: Option<Instant>,
     ) -> Option<WatchEvent> {
         let began = clock::now();
-        let longest = match conflict.may_be_idle() {
-            _ if conflict.is_shared => RENEW_INTENT,
-            true => LONGEST_RECALL,
-            false => LONGEST_WATCH,
+        let longest = if conflict.is_shared {
+            INTENT_RENEWAL_INTERVAL
+        } else if conflict.may_be_idle() {
+            RECALL_RETRY_INTERVAL
+        } else {
+            WATCH_RETRY_INTERVAL
         };
-        let looks_again = began + with_jitter(longest);
+        let retry_at = began + with_jitter(longest);
         let until = [free_at, deadline].into_iter().flatten();
-        let until = until.fold(looks_again, Instant::min);
+        let until = until.fold(retry_at, Instant::min);
         // G9: back off at random. After a split vote, all contenders are notified at once and would
         // collide again. A client that reads from another server than it writes to always finds the
         // key free, and would spin.
         let is_in_vain = conflict.was_split || self.next_event == Some(WatchEvent::Free);
-        self.in_vain = if is_in_vain { self.in_vain + 1 } else { 0 };
-        let not_before = match self.in_vain {
+        self.futile_attempts = if is_in_vain {
+            self.futile_attempts + 1
+        } else {
+            0
+        };
+        let not_before = match self.futile_attempts {
             0 => began,
             in_vain => began + Backoff::SPLIT.wait(in_vain, rand::random()),
         };
         self.next_event = clock::within(Some(until), freed).await;
         if self.next_event != Some(WatchEvent::Lost) {
-            self.unreported = 0;
+            self.polled_attempts = 0;
             clock::sleep_until(not_before.min(until)).await;
         }
         self.next_event
@@ -535,11 +546,11 @@ mod tests {
     use crate::proto::node::message::{FenceCounterId, NodeError};
 
     fn busy(node: u16) -> (NodeIndex, Refusal) {
-        let rival = CurrentHolder {
+        let holder = CurrentHolder {
             holder: None,
             remaining: Some(Duration::from_millis(u64::from(node) + 5)),
         };
-        (NodeIndex::new(node), Refusal::Busy(Some(rival)))
+        (NodeIndex::new(node), Refusal::Busy(Some(holder)))
     }
 
     fn down(node: u16) -> (NodeIndex, Refusal) {
@@ -558,7 +569,7 @@ mod tests {
         fn open(nodes: u16, granted: usize, refusals: &[(NodeIndex, Refusal)]) -> Self {
             let nodes: Vec<NodeIndex> = (0..nodes).map(NodeIndex::new).collect();
             let placement = Placement::stable(FenceCounterId::SINGLE, &nodes);
-            let conflict = Conflict::of(&placement, granted, refusals);
+            let conflict = Conflict::from_refusals(&placement, granted, refusals);
             let key = Key::new("k").unwrap();
             let mut watched = Self {
                 lists: Vec::new(),
@@ -570,7 +581,7 @@ mod tests {
                 },
                 key,
             };
-            for voter in conflict.in_reach.iter() {
+            for voter in conflict.reachable.iter() {
                 let list = Arc::new(Watchers::default());
                 let (watch, is_first) = list.add(&watched.key).unwrap();
                 assert!(is_first);
@@ -584,10 +595,10 @@ mod tests {
         fn notify(&mut self, node: usize, event: WatchEvent) -> Poll<WatchEvent> {
             let list = self.lists.iter().find(|(voter, _)| voter.get() == node);
             list.unwrap().1.notify(&self.key, event);
-            self.look()
+            self.poll_once()
         }
 
-        fn look(&mut self) -> Poll<WatchEvent> {
+        fn poll_once(&mut self) -> Poll<WatchEvent> {
             let mut context = Context::from_waker(std::task::Waker::noop());
             Pin::new(&mut self.watching).poll(&mut context)
         }
@@ -597,7 +608,7 @@ mod tests {
     fn a_single_node_is_enough_for_itself() {
         for event in [WatchEvent::Free, WatchEvent::Changed, WatchEvent::Lost] {
             let mut watched = WatchedNodes::open(1, 0, &[busy(0)]);
-            assert!(watched.look().is_pending());
+            assert!(watched.poll_once().is_pending());
             assert_eq!(watched.notify(0, event), Poll::Ready(event));
         }
     }
@@ -676,8 +687,11 @@ mod tests {
     #[test]
     fn the_first_entry_to_expire_counts() {
         let placement = Placement::stable(FenceCounterId::SINGLE, &[1, 2, 3].map(NodeIndex::new));
-        let conflict = Conflict::of(&placement, 0, &[busy(3), busy(2), down(1)]);
-        assert_eq!(conflict.free_in, Some(kept_for(Duration::from_millis(7))));
+        let conflict = Conflict::from_refusals(&placement, 0, &[busy(3), busy(2), down(1)]);
+        assert_eq!(
+            conflict.free_in,
+            Some(with_slew_margin(Duration::from_millis(7)))
+        );
     }
 
     #[test]

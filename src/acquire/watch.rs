@@ -18,10 +18,10 @@ use crate::runtime::task::{Boxed, SameProcess};
 
 /// The polling interval for a key that is free, or whose nodes cannot notify. A watched key is
 /// polled too, because a watch may fail silently.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The minimum time between two polls. A key may change hands thousands of times per second.
-const LEAST_PAUSE: Duration = Duration::from_millis(50);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A stream of a key's holders; see [`Router::watch`](crate::Router::watch).
 #[must_use = "a stream does nothing until it is polled"]
@@ -101,12 +101,12 @@ impl KeyWatch {
                 self.last = now;
                 return (found, Some(self));
             }
-            self.change_of(&key, found.ok().flatten()).await;
+            self.wait_for_change(&key, found.ok().flatten()).await;
         }
     }
 
     /// Waits until the key may have another holder than the one that was `found`.
-    async fn change_of(&self, key: &Key, found: Option<HeldKey>) {
+    async fn wait_for_change(&self, key: &Key, found: Option<HeldKey>) {
         let now = clock::now();
         let view_nodes = self.leases.nodes();
         // W9: a watch reports a key that readers hold as available at once, so poll instead.
@@ -119,13 +119,14 @@ impl KeyWatch {
             .collect();
         let changed = poll_fn(|context| {
             let mut watches = watches.iter_mut();
-            match watches.any(|watch| Pin::new(watch).poll(context).is_ready()) {
-                true => Poll::Ready(()),
-                false => Poll::Pending,
+            if watches.any(|watch| Pin::new(watch).poll(context).is_ready()) {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
             }
         });
-        clock::within(Some(now + LOOK_EVERY), changed).await;
-        clock::sleep_until(now + LEAST_PAUSE).await;
+        clock::within(Some(now + POLL_INTERVAL), changed).await;
+        clock::sleep_until(now + MIN_POLL_INTERVAL).await;
     }
 }
 

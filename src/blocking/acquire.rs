@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use crate::acquire::settings::settings;
 use crate::blocking::guard::{Guard, GuardSet};
-use crate::blocking::home::Home;
 use crate::blocking::permits::AcquirePermit;
+use crate::blocking::runtime::BackgroundRuntime;
 use crate::error::Error;
-use crate::lease::scoped::{Fallible, WithError, flatten, settle};
+use crate::lease::scoped::{Fallible, WithError, flatten, flatten_fallible};
 use crate::proto::lease::IntoKey;
 
 /// A builder for a blocking acquire. Set any options, then call [`lock`](Self::lock).
@@ -17,7 +17,7 @@ use crate::proto::lease::IntoKey;
 #[derive(Debug)]
 pub struct Acquire {
     call: crate::Acquire,
-    home: Arc<Home>,
+    home: Arc<BackgroundRuntime>,
 }
 
 /// A builder for a blocking, all-or-nothing acquire of several keys. Set any options, then call
@@ -26,7 +26,7 @@ pub struct Acquire {
 #[derive(Debug)]
 pub struct AcquireAll {
     call: crate::AcquireAll,
-    home: Arc<Home>,
+    home: Arc<BackgroundRuntime>,
 }
 
 /// A builder for a blocking acquire of several independent keys. Set any options, then iterate over
@@ -35,14 +35,14 @@ pub struct AcquireAll {
 #[derive(Debug)]
 pub struct AcquireMany<K> {
     call: crate::AcquireMany<K>,
-    home: Arc<Home>,
+    home: Arc<BackgroundRuntime>,
 }
 
 /// Defines the constructor of each builder.
 macro_rules! calls {
     ($([$($generic:ident)?] $owner:ident;)*) => {$(
         impl$(<$generic>)? $owner$(<$generic>)? {
-            pub(super) fn new(home: &Arc<Home>, call: crate::$owner$(<$generic>)?) -> Self {
+            pub(super) fn new(home: &Arc<BackgroundRuntime>, call: crate::$owner$(<$generic>)?) -> Self {
                 let home = Arc::clone(home);
                 Self { call, home }
             }
@@ -140,7 +140,7 @@ impl Acquire {
         self.call = self.call.kept_alive();
         let guard = self.lock().map_err(WithError::NotRun)?;
         let output = work(&guard);
-        WithError::unless_lost(output, guard.give_back())
+        WithError::unless_lost(output, guard.release_and_check())
     }
 
     /// Like [`with`](Self::with), for work that can fail; see
@@ -149,7 +149,7 @@ impl Acquire {
     /// # Errors
     /// Like [`ringlock::Router::run`](crate::Router::run).
     pub fn run<T>(self, work: impl FnOnce(&Guard) -> Fallible<T>) -> Result<T, Error> {
-        settle(self.with(work))
+        flatten_fallible(self.with(work))
     }
 }
 
@@ -183,7 +183,7 @@ impl AcquireAll {
         self.call = self.call.kept_alive();
         let guards = self.lock().map_err(WithError::NotRun)?;
         let output = work(&guards);
-        WithError::unless_lost(output, guards.give_back())
+        WithError::unless_lost(output, guards.release_and_check())
     }
 
     /// Like [`with`](Self::with), for work that can fail; see
@@ -192,7 +192,7 @@ impl AcquireAll {
     /// # Errors
     /// Like [`ringlock::Router::run`](crate::Router::run).
     pub fn run<T>(self, work: impl FnOnce(&GuardSet) -> Fallible<T>) -> Result<T, Error> {
-        settle(self.with(work))
+        flatten_fallible(self.with(work))
     }
 }
 
@@ -216,7 +216,7 @@ impl<K: IntoKey + Clone + Send + 'static> IntoIterator for AcquireMany<K> {
 pub struct Outcomes<K> {
     /// `None` once the router is closed.
     outcomes: Option<crate::Outcomes<K>>,
-    home: Arc<Home>,
+    home: Arc<BackgroundRuntime>,
 }
 
 impl<K: Send + 'static> Iterator for Outcomes<K> {

@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::blocking::home::Home;
+use crate::blocking::runtime::BackgroundRuntime;
 use crate::error::{Error, Loss};
 use crate::lease::guard::Released;
 use crate::proto::lease::{Fence, Key};
@@ -15,7 +15,7 @@ use crate::proto::lease::{Fence, Key};
 ///
 /// Dropping the guard releases the lease in the background.
 #[must_use = "dropping a guard releases its lease"]
-pub struct Guard(Held<crate::Guard>);
+pub struct Guard(SharedGuard<crate::Guard>);
 
 /// Leases on several keys, held together. Derefs to the async
 /// [`ringlock::GuardSet`](crate::GuardSet) for the non-blocking methods, such as `fence` and
@@ -23,17 +23,17 @@ pub struct Guard(Held<crate::Guard>);
 ///
 /// Dropping the set releases all leases in the background.
 #[must_use = "dropping a guard set releases its leases"]
-pub struct GuardSet(Held<crate::GuardSet>);
+pub struct GuardSet(SharedGuard<crate::GuardSet>);
 
 /// An async guard, shared with any call that is running on the background thread.
-pub(super) struct Held<G> {
+pub(super) struct SharedGuard<G> {
     /// Must be dropped first: dropping the last `home` waits for the release that this starts.
     pub(super) guard: Arc<G>,
-    pub(super) home: Arc<Home>,
+    pub(super) home: Arc<BackgroundRuntime>,
 }
 
-impl<G> Held<G> {
-    pub(super) fn new(home: &Arc<Home>, guard: G) -> Self {
+impl<G> SharedGuard<G> {
+    pub(super) fn new(home: &Arc<BackgroundRuntime>, guard: G) -> Self {
         Self {
             guard: Arc::new(guard),
             home: Arc::clone(home),
@@ -61,8 +61,8 @@ impl<G> Held<G> {
 }
 
 impl Guard {
-    pub(super) fn new(home: &Arc<Home>, guard: crate::Guard) -> Self {
-        Self(Held::new(home, guard))
+    pub(super) fn new(home: &Arc<BackgroundRuntime>, guard: crate::Guard) -> Self {
+        Self(SharedGuard::new(home, guard))
     }
 
     /// Blocks until the lease ends, and returns the reason; see
@@ -115,17 +115,20 @@ impl Guard {
     }
 
     /// Releases the lease. Returns its key and the reason if the lease was already lost.
-    pub(super) fn give_back(self) -> Option<(Key, Loss)> {
+    pub(super) fn release_and_check(self) -> Option<(Key, Loss)> {
         let key = self.key().clone();
-        let ended = self.0.end(crate::Guard::give_back).and_then(|ended| ended);
+        let ended = self
+            .0
+            .end(crate::Guard::release_with_loss)
+            .and_then(|ended| ended);
         let loss = ended.map_or(Some(Loss::Forked), |(_, loss)| loss);
         loss.map(|loss| (key, loss))
     }
 }
 
 impl GuardSet {
-    pub(super) fn new(home: &Arc<Home>, guards: crate::GuardSet) -> Self {
-        Self(Held::new(home, guards))
+    pub(super) fn new(home: &Arc<BackgroundRuntime>, guards: crate::GuardSet) -> Self {
+        Self(SharedGuard::new(home, guards))
     }
 
     /// Blocks until one of the leases ends, and returns its key and the reason; see
@@ -154,7 +157,7 @@ impl GuardSet {
     }
 
     /// Releases all leases. If any was already lost, returns the key and the reason for one.
-    pub(super) fn give_back(self) -> Option<(Key, Loss)> {
+    pub(super) fn release_and_check(self) -> Option<(Key, Loss)> {
         let key = self.keys().next().cloned();
         match self.0.end(crate::GuardSet::give_back) {
             Ok((_, lost)) => lost,

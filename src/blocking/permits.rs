@@ -4,18 +4,18 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use crate::blocking::guard::Held;
-use crate::blocking::home::Home;
+use crate::blocking::guard::SharedGuard;
+use crate::blocking::runtime::BackgroundRuntime;
 use crate::error::{Error, Loss};
 use crate::lease::guard::Released;
-use crate::lease::scoped::{Fallible, WithError, flatten, settle};
+use crate::lease::scoped::{Fallible, WithError, flatten, flatten_fallible};
 use crate::proto::lease::{Fence, Key};
 
 /// A semaphore; see [`ringlock::Permits`](crate::Permits).
 #[derive(Clone, Debug)]
 pub struct Permits {
     permits: crate::Permits,
-    home: Arc<Home>,
+    home: Arc<BackgroundRuntime>,
 }
 
 /// A builder for a blocking acquire of a permit. Set any options, then call [`lock`](Self::lock).
@@ -23,7 +23,7 @@ pub struct Permits {
 #[derive(Debug)]
 pub struct AcquirePermit {
     pub(super) call: crate::AcquirePermit,
-    pub(super) home: Arc<Home>,
+    pub(super) home: Arc<BackgroundRuntime>,
 }
 
 /// A held permit. It derefs to the async [`ringlock::PermitGuard`](crate::PermitGuard),
@@ -31,10 +31,10 @@ pub struct AcquirePermit {
 ///
 /// Dropping it releases the permit in the background.
 #[must_use = "dropping a permit releases it"]
-pub struct PermitGuard(Held<crate::PermitGuard>);
+pub struct PermitGuard(SharedGuard<crate::PermitGuard>);
 
 impl Permits {
-    pub(super) fn new(home: &Arc<Home>, permits: crate::Permits) -> Self {
+    pub(super) fn new(home: &Arc<BackgroundRuntime>, permits: crate::Permits) -> Self {
         let home = Arc::clone(home);
         Self { permits, home }
     }
@@ -84,7 +84,7 @@ impl Permits {
     /// # Errors
     /// Like [`ringlock::Router::run`](crate::Router::run).
     pub fn run<T>(&self, work: impl FnOnce(&PermitGuard) -> Fallible<T>) -> Result<T, Error> {
-        settle(self.with(work))
+        flatten_fallible(self.with(work))
     }
 }
 
@@ -95,7 +95,7 @@ impl AcquirePermit {
     /// Like [`ringlock::AcquirePermit`](crate::AcquirePermit).
     pub fn lock(self) -> Result<PermitGuard, Error> {
         let permit = self.home.run(self.call.into_future())??;
-        Ok(PermitGuard(Held::new(&self.home, permit)))
+        Ok(PermitGuard(SharedGuard::new(&self.home, permit)))
     }
 
     /// Acquires the permit, runs `work` on the calling thread while the permit is renewed, and
@@ -118,7 +118,7 @@ impl AcquirePermit {
         self.call = self.call.kept_alive();
         let permit = self.lock().map_err(WithError::NotRun)?;
         let output = work(&permit);
-        WithError::unless_lost(output, permit.give_back())
+        WithError::unless_lost(output, permit.release_and_check())
     }
 
     /// Like [`with`](Self::with), for work that can fail; see
@@ -127,7 +127,7 @@ impl AcquirePermit {
     /// # Errors
     /// Like [`ringlock::Router::run`](crate::Router::run).
     pub fn run<T>(self, work: impl FnOnce(&PermitGuard) -> Fallible<T>) -> Result<T, Error> {
-        settle(self.with(work))
+        flatten_fallible(self.with(work))
     }
 }
 
@@ -156,7 +156,7 @@ impl PermitGuard {
     }
 
     /// Releases the permit. Returns its key and the reason if the permit was already lost.
-    fn give_back(self) -> Option<(Key, Loss)> {
+    fn release_and_check(self) -> Option<(Key, Loss)> {
         let key = self.key().clone();
         let ended = self.0.end(crate::PermitGuard::give_back);
         ended.unwrap_or(Some((key, Loss::Forked)))

@@ -12,10 +12,10 @@ use parking_lot::Mutex;
 
 /// The interval between slew measurements, in nanoseconds. The slew within one interval is
 /// negligible, so only `CLOCK_BOOTTIME` is read in between.
-const READ_EVERY: u64 = 1_000_000;
+const READ_INTERVAL: u64 = 1_000_000;
 
 /// The divisor for the maximum slew rate: 1/200, or half the allowed drift of 1%.
-const FOLLOWED: u64 = 200;
+const SLEW_DIVISOR: u64 = 200;
 
 /// The slew that has not been applied to the lease clock yet. Times are in nanoseconds.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ impl Corrections {
     /// Converts the `CLOCK_BOOTTIME` reading `now` to the lease clock. `sum` returns the total slew
     /// since boot.
     #[inline]
-    pub(super) fn less_withheld(&self, now: u64, sum: impl FnOnce() -> i64) -> u64 {
+    pub(super) fn adjust(&self, now: u64, sum: impl FnOnce() -> i64) -> u64 {
         if now >= self.read_again_at.load(Ordering::Relaxed) {
             self.read(now, sum);
         }
@@ -59,14 +59,14 @@ impl Corrections {
         };
         let sum = sum();
         let followed = last.map_or(sum, |last| {
-            let most = (now.saturating_sub(last.at) / FOLLOWED).cast_signed();
-            sum.clamp(last.followed - most, last.followed + most)
+            let max = (now.saturating_sub(last.at) / SLEW_DIVISOR).cast_signed();
+            sum.clamp(last.followed - max, last.followed + max)
         });
         *last = Some(Reading { at: now, followed });
         let withheld = (sum - followed).cast_unsigned();
         self.withheld.store(withheld, Ordering::Relaxed);
         self.read_again_at
-            .store(now + READ_EVERY, Ordering::Relaxed);
+            .store(now + READ_INTERVAL, Ordering::Relaxed);
     }
 }
 
@@ -88,7 +88,7 @@ mod tests {
         let gained = |passed: u64| sum + passed.cast_signed() / 1_000_000 * ppm;
         for passed in (0..=length).step_by(5 * MS as usize) {
             let system = (since + passed).wrapping_add_signed(gained(passed));
-            check(passed, system, own.less_withheld(system, || gained(passed)));
+            check(passed, system, own.adjust(system, || gained(passed)));
         }
         gained(length)
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use crate::clock::{self, Allowance};
+use crate::clock::{self, StallAwareTimeout};
 use crate::cluster::failover::{Stop, stop_former_primaries};
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::progress::Listener;
@@ -18,7 +18,7 @@ use crate::error::{Cause, Error, NodeCause};
 use crate::node;
 use crate::proto::membership::bootstrap::{Bootstrap, Goal, History, Report, Step, StopReason};
 use crate::proto::membership::identity::stored_view;
-use crate::proto::membership::new_start::RestartObstacle;
+use crate::proto::membership::recovery::RestartObstacle;
 use crate::proto::membership::topology::Node;
 use crate::proto::membership::transition::adopt;
 use crate::proto::membership::view::View;
@@ -118,7 +118,7 @@ pub(crate) async fn run(
                 {
                     return Ok(Outcome::Interrupted);
                 }
-                return hand_out(*view, servers, &bootstrap).await;
+                return distribute(*view, servers, &bootstrap).await;
             }
             Step::Stop(reason) => return stopped(reason, servers),
         };
@@ -162,17 +162,17 @@ async fn send(
 /// Reports the remaining wait to `listener` and returns it. Returns `None` if no wait remains.
 fn announce_wait(bootstrap: &Bootstrap, listener: &Listener, now: Instant) -> Option<Duration> {
     let remaining = bootstrap
-        .due()
+        .wait_deadline()
         .filter(|due| now < *due)?
         .saturating_since(now);
-    listener.begins(remaining, bootstrap.is_first());
-    listener.waits(remaining);
+    listener.report_wait_start(remaining, bootstrap.is_first());
+    listener.report_remaining(remaining);
     Some(remaining)
 }
 
 /// Returns when to check the servers again during a wait.
 fn next_poll(bootstrap: &Bootstrap, audience: &Audience<'_>, now: Instant) -> Instant {
-    let due = bootstrap.due().filter(|due| now < *due);
+    let due = bootstrap.wait_deadline().filter(|due| now < *due);
     match due {
         _ if bootstrap.is_leader() => now + POLL_INTERVAL,
         // The leader is about to send the view.
@@ -193,7 +193,10 @@ async fn observe(bootstrap: &mut Bootstrap, servers: &[NodeHandle]) -> Result<()
         let ages = servers.iter().zip(incarnations);
         let ages = ages.map(async |(server, incarnation)| {
             let age = server.node.remembers(incarnation?);
-            Allowance::of(LOOKUP_TIMEOUT).limit(age).await.flatten()
+            StallAwareTimeout::new(LOOKUP_TIMEOUT)
+                .limit(age)
+                .await
+                .flatten()
         });
         let answers = answers.into_iter().zip(join_all(ages).await);
         for (index, (answer, data_age)) in answers.enumerate() {
@@ -208,7 +211,7 @@ async fn observe(bootstrap: &mut Bootstrap, servers: &[NodeHandle]) -> Result<()
             return Err(Outcome::Refused(refusal(&servers[index], error)));
         }
     }
-    let snapshot = ClusterSnapshot::of(servers).await;
+    let snapshot = ClusterSnapshot::poll_all(servers).await;
     let evicting = snapshot.silent().iter().find(|cause| cause.is_evicting());
     let incomplete = evicting
         .cloned()
@@ -299,7 +302,7 @@ async fn adopts(view: &View, name: &str, servers: &[NodeHandle]) -> bool {
 }
 
 /// Sends the new view to its members.
-async fn hand_out(
+async fn distribute(
     view: View,
     servers: &[NodeHandle],
     bootstrap: &Bootstrap,

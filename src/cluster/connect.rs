@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::clock::{self, Allowance};
+use crate::clock::{self, StallAwareTimeout};
 use crate::cluster::bootstrap::{self, Audience, Outcome, RETRY_DELAY};
 use crate::cluster::config_check;
 use crate::cluster::driver;
@@ -18,8 +18,8 @@ use crate::config::{ConfigError, Init};
 use crate::error::{Cause, Error, NodeCause};
 use crate::proto::membership::bootstrap::Goal;
 use crate::proto::membership::identity::{keeps_address, vouches_for};
-use crate::proto::membership::new_start::{RestartObstacle, VoteOutlook, vote_outlook};
 use crate::proto::membership::quarantine_record::QuarantineRecord;
+use crate::proto::membership::recovery::{RestartObstacle, VoteOutlook, vote_outlook};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{NodeErrorKind, NodeStatus};
 use crate::proto::time::Instant;
@@ -110,7 +110,7 @@ pub(crate) async fn establish(
                 Some(Error::Unreachable { answered, causes })
             }
         };
-        if let Some(error) = error.filter(|_| tolerance.left.is_spent()) {
+        if let Some(error) = error.filter(|_| tolerance.left.is_expired()) {
             return Err(error);
         }
         let pause = clock::sleep_until(clock::now() + RETRY_DELAY);
@@ -120,7 +120,7 @@ pub(crate) async fn establish(
 
 async fn round(options: &mut ConnectOptions, registry: &NodeRegistry) -> Result<Round, Error> {
     let seeds = registry.seeds();
-    let snapshot = ClusterSnapshot::of_seeds(&seeds).await;
+    let snapshot = ClusterSnapshot::poll_seeds(&seeds).await;
     let is_served = snapshot.newest().is_some();
     let known = if is_served {
         snapshot.newest_view().await?
@@ -208,7 +208,7 @@ async fn restart_as_configured(
     let Some(goal) = configured_goal(options, stored, &seeds) else {
         return Ok(None);
     };
-    let snapshot = ClusterSnapshot::of(&seeds).await;
+    let snapshot = ClusterSnapshot::poll_all(&seeds).await;
     let is_unchanged =
         snapshot.check()?.newest().is_none() && snapshot.later_view(stored).await?.is_none();
     Ok(Some(match snapshot.complete().filter(|_| is_unchanged) {
@@ -264,10 +264,10 @@ async fn join(
             handle.node.set_on_data_loss(known.on_data_loss());
         }
         let members;
-        let snapshot = match first_round.take().filter(|seeds| seeds.is_of(&handles)) {
+        let snapshot = match first_round.take().filter(|it| it.covers_exactly(&handles)) {
             Some(seeds) => seeds,
             None => {
-                members = ClusterSnapshot::since(&handles, &known).await;
+                members = ClusterSnapshot::poll_for_successor(&handles, &known).await;
                 &members
             }
         };
@@ -280,16 +280,16 @@ async fn join(
             continue;
         }
         let must_restart =
-            vote_outlook(&known, |name| snapshot.status(name)) == VoteOutlook::StartsAnew;
+            vote_outlook(&known, |name| snapshot.status(name)) == VoteOutlook::NeedsBootstrap;
         if (seeds.newest().is_none() || must_restart)
-            && let Some(served) = snapshot.started_apart(&known).await
+            && let Some(served) = snapshot.recreated_view(&known).await
         {
             // The view of a stopped or retired server is of a cluster that has been recreated since.
             known = served;
             continue;
         }
-        snapshot.check_form(Some(known.id()))?;
-        snapshot.recognise(&known)?;
+        snapshot.check_format_version(Some(known.id()))?;
+        snapshot.check_identities(&known)?;
         if registry.verify_aliases(&known, snapshot).await? {
             continue;
         }
@@ -364,13 +364,13 @@ pub(crate) async fn restart(
     registry: &NodeRegistry,
     audience: Audience<'_>,
 ) -> Result<Outcome, Error> {
-    let snapshot = ClusterSnapshot::of(handles).await;
-    let is_lost = vote_outlook(view, |name| snapshot.status(name)) == VoteOutlook::StartsAnew
+    let snapshot = ClusterSnapshot::poll_all(handles).await;
+    let is_lost = vote_outlook(view, |name| snapshot.status(name)) == VoteOutlook::NeedsBootstrap
         && snapshot
             .newest()
             .is_none_or(|newest| newest.epoch <= view.id().epoch)
         && snapshot.later_view(view).await?.is_none()
-        && snapshot.started_apart(view).await.is_none();
+        && snapshot.recreated_view(view).await.is_none();
     let Some(statuses) = snapshot.check()?.complete().filter(|_| is_lost) else {
         return Ok(Outcome::Interrupted);
     };
@@ -392,7 +392,7 @@ fn is_permanent(cause: &NodeCause) -> bool {
 
 /// How much longer a connect waits for nodes, and when it last reported them.
 struct Tolerance {
-    left: Allowance,
+    left: StallAwareTimeout,
     reported_at: Option<Instant>,
     /// When to log a warning.
     warn_at: Option<Instant>,
@@ -401,7 +401,7 @@ struct Tolerance {
 impl Tolerance {
     fn new(options: &ConnectOptions) -> Self {
         Self {
-            left: Allowance::of(options.tolerance),
+            left: StallAwareTimeout::new(options.connect_timeout),
             reported_at: None,
             warn_at: None,
         }
@@ -410,9 +410,9 @@ impl Tolerance {
     fn report(&mut self, causes: &[NodeCause], listener: &Listener) {
         let now = clock::now();
         let warn_at = *self.warn_at.get_or_insert(now + WARNING_DELAY);
-        if now >= warn_at && !self.left.is_spent() {
+        if now >= warn_at && !self.left.is_expired() {
             self.warn_at = Some(Instant::MAX);
-            listener.awaits(causes);
+            listener.report_unreachable(causes);
         } else if self
             .reported_at
             .is_some_and(|at| now < at + REPORT_INTERVAL)

@@ -14,9 +14,9 @@ use crate::cluster::nodes::NodeHandle;
 use crate::cluster::snapshot::{ClusterSnapshot, STEP_TIMEOUT, send_all};
 use crate::node::ReplyTo;
 use crate::proto::membership::placeholder::is_exclusion;
-use crate::proto::membership::seal::is_unbroken;
+use crate::proto::membership::seal::same_lineage;
 use crate::proto::membership::topology::TopologyError;
-use crate::proto::membership::transition::{Move, Transition, adopt, adopt_under};
+use crate::proto::membership::transition::{Action, Transition, adopt, adopt_under};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{NodeError, Nonce, Reply, Request};
 use crate::runtime::random::fresh_nonce;
@@ -27,7 +27,7 @@ use crate::telemetry::events;
 pub(crate) struct Stepped {
     /// The move that is left to the caller. `None` if a node has changed, so that all must be
     /// observed again.
-    pub(crate) next: Option<Move>,
+    pub(crate) next: Option<Action>,
     /// The step made a node adopt the view.
     pub(crate) is_adopted: bool,
     /// The nodes whose requests failed, by their index in `handles`.
@@ -45,10 +45,10 @@ pub(crate) fn observe(
 ) {
     let now = clock::now();
     for (handle, status) in handles.iter().zip(&snapshot.statuses) {
-        transition.saw(now, &handle.name, status.clone());
-        transition.watched(&handle.name, handle.node.clock_watched_since());
+        transition.on_status(now, &handle.name, status.clone());
+        transition.set_clock_monitored_since(&handle.name, handle.node.clock_watched_since());
         if handle.node.was_clock_stepped() {
-            transition.saw_clock_step(&handle.name);
+            transition.on_clock_step(&handle.name);
         }
     }
 }
@@ -57,12 +57,12 @@ pub(crate) fn observe(
 pub(crate) async fn step(
     transition: &mut Transition,
     handles: &[NodeHandle],
-    announce: impl FnOnce(&Move),
+    announce: impl FnOnce(&Action),
 ) -> Result<Stepped, TopologyError> {
     let mut stepped = Stepped::default();
     let next = transition.next(clock::now(), fresh_nonce)?;
     announce(&next);
-    let Move::Send(requests) = next else {
+    let Action::Send(requests) = next else {
         stepped.next = Some(next);
         return Ok(stepped);
     };
@@ -78,7 +78,7 @@ pub(crate) async fn step(
     for (answer, (place, is_adoption)) in answers.into_iter().zip(sent) {
         stepped.is_adopted |= is_adoption && answer == Ok(Reply::Done);
         if let Err(error) = answer {
-            transition.refused(&handles[place].name);
+            transition.on_refusal(&handles[place].name);
             stepped.failed.push((NodeIndex::new(place as u16), error));
         }
     }
@@ -90,12 +90,12 @@ pub(crate) async fn step(
 }
 
 /// Logs the requests that members of `view` are about to receive.
-pub(crate) fn log(view: &View, next: &Move) {
-    let Move::Send(requests) = next else { return };
+pub(crate) fn log(view: &View, next: &Action) {
+    let Action::Send(requests) = next else { return };
     for (name, request) in requests {
         let is_whole = |nonce| {
             view.index_of(name)
-                .is_some_and(|node| is_unbroken(nonce, view.nonce(node)))
+                .is_some_and(|node| same_lineage(nonce, view.nonce(node)))
         };
         match request {
             Request::Quarantine { nonce, .. } if is_whole(nonce) => events::whole(name),
@@ -119,7 +119,7 @@ pub(crate) fn log_decided(before: &View, view: &View) {
 }
 
 /// Returns the members of `before` that are not in `view`.
-pub(crate) fn left_out(before: &View, handles: &[NodeHandle], view: &View) -> Vec<Former> {
+pub(crate) fn removed_members(before: &View, handles: &[NodeHandle], view: &View) -> Vec<Former> {
     let former = |handle: &NodeHandle| {
         let nonce = before.nonce(before.index_of(&handle.name)?);
         Some((handle.clone(), Arc::clone(nonce)))
@@ -136,7 +136,7 @@ pub(crate) fn referrals(view: &View, former: &[Former]) -> Vec<(NodeHandle, Requ
 
 /// Gives a decided view to its members and to former ones. Nodes that it does not reach get it
 /// from the next client that contacts them.
-pub(crate) fn spread(view: &View, members: &[NodeHandle], former: &[Former]) {
+pub(crate) fn broadcast_view(view: &View, members: &[NodeHandle], former: &[Former]) {
     let members = members.iter().cloned().zip(0..);
     let adoptions = members.map(|(handle, index)| (handle, adopt(view, NodeIndex::new(index))));
     let deadline = clock::now() + STEP_TIMEOUT;

@@ -7,7 +7,7 @@ use crate::cluster::nodes::ViewNodes;
 use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
 use crate::error::Error;
-use crate::proto::membership::transition::{Goal, Move, Transition};
+use crate::proto::membership::transition::{Action, Goal, Transition};
 use crate::proto::membership::view::View;
 use crate::runtime::random;
 use crate::telemetry::events;
@@ -17,12 +17,12 @@ use crate::telemetry::events;
 ///
 /// The router's leases could not move to that node and would be lost. Any process may roll back a
 /// change at any time.
-pub(crate) async fn take_back(view_nodes: &ViewNodes) -> Result<Option<View>, Error> {
+pub(crate) async fn roll_back(view_nodes: &ViewNodes) -> Result<Option<View>, Error> {
     let Some(cause) = view_nodes.locked_out_by.get() else {
         return Ok(None);
     };
     let abort = Transition::new(Goal::Abort, Arc::clone(&view_nodes.view));
-    let Move::Propose(stable) = abort.next(clock::now(), random::fresh_nonce)? else {
+    let Action::Propose(stable) = abort.next(clock::now(), random::fresh_nonce)? else {
         return Ok(None);
     };
     match proposer::decide(&view_nodes.view, view_nodes.handles(), &stable).await? {

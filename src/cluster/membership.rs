@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::cluster::registry::NodeRegistry;
 use crate::proto::membership::view::View;
-use crate::runtime::origin::ProcessOrigin;
+use crate::runtime::fork::ProcessOrigin;
 use crate::telemetry::events;
 use crate::telemetry::stats::Counters;
 
@@ -49,7 +49,7 @@ impl Membership {
             counters,
             on_change: Box::new(on_change),
             reconciler: Mutex::default(),
-            origin: ProcessOrigin::here(),
+            origin: ProcessOrigin::current(),
         })
     }
 
@@ -72,12 +72,12 @@ impl Membership {
     }
 
     /// Takes ownership of the reconciler task, in order to abort it on drop.
-    pub(crate) fn own(&self, reconciler: JoinHandle<()>) {
+    pub(crate) fn set_reconciler(&self, reconciler: JoinHandle<()>) {
         *self.reconciler.lock() = Some(reconciler);
     }
 
     /// Switches to `view`, whose members are `handles`, if it is newer.
-    pub(crate) fn move_up(&self, view: View, handles: Vec<NodeHandle>) {
+    pub(crate) fn advance_to(&self, view: View, handles: Vec<NodeHandle>) {
         let switching = self.switching.lock();
         let nodes = self.current.load_full();
         if nodes.view.id().epoch >= view.id().epoch {
@@ -90,7 +90,7 @@ impl Membership {
         self.current
             .store(nodes.followed_by(Arc::new(view), handles));
         // Notify after the store, so that the woken waiters see the new view.
-        nodes.left.notify_waiters();
+        nodes.view_changed.notify_waiters();
         drop(switching);
         (self.on_change)();
     }
@@ -99,7 +99,7 @@ impl Membership {
 impl Drop for Membership {
     fn drop(&mut self) {
         let task = self.reconciler.get_mut().take();
-        if self.origin.is_elsewhere() {
+        if self.origin.is_forked_child() {
             // In a forked child, leak everything: the task and the sockets belong to the parent.
             let nodes = self.current.load_full();
             std::mem::forget((Arc::clone(&self.registry), nodes, task));

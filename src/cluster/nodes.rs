@@ -11,19 +11,19 @@ use tokio::sync::Notify;
 use crate::clock;
 use crate::cluster::refresh::RefreshSignal;
 use crate::error::{Cause, Error, KeptOut, NodeCause};
-use crate::node::{Node, Patience, ReplyTo};
+use crate::node::{Node, ReplyTimeout, ReplyTo};
 use crate::proto::confirmation::Confirmations;
-use crate::proto::lease::{Key, RENEWED_AT, Ttl};
-use crate::proto::lease_record::position::InView;
+use crate::proto::lease::{EPOCH_RENEWAL_THRESHOLD, Key, Ttl};
+use crate::proto::lease_record::position::ViewHandle;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Reply, Request, ViewId};
-use crate::proto::operation::machine::{Refusal, vouches_for};
+use crate::proto::operation::machine::{Refusal, confirms_view};
 use crate::proto::quorum::{Placement, majority};
 use crate::proto::time::Instant;
 use crate::telemetry::metrics::NodeMeter;
 
 /// The timeout for a refresh of the cluster state, long enough for the slowest refresh.
-const LOOK_LIMIT: Duration = Duration::from_secs(2);
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node with its name and metrics.
 #[derive(Clone, Debug)]
@@ -37,7 +37,7 @@ impl NodeHandle {
     /// Sends a lock request, and counts it in the node's metrics.
     #[inline]
     pub(crate) fn ask(&self, request: Request, deadline: Instant, reply: ReplyTo) {
-        self.meter.asked(&request);
+        self.meter.on_request(&request);
         self.node.submit(request, deadline, reply);
     }
 }
@@ -59,7 +59,7 @@ pub(crate) struct ViewNodes {
     /// The nodes of the next view, once there is one.
     next: OnceLock<Arc<Self>>,
     /// Wakes the waiters of all keys under this view when there is a next view.
-    pub(crate) left: Notify,
+    pub(crate) view_changed: Notify,
     pub(crate) refresh: Arc<RefreshSignal>,
     /// The configured node timeout, or `None` to derive it from the TTL.
     node_timeout: Option<Duration>,
@@ -87,7 +87,7 @@ impl ViewNodes {
             refusing: Mutex::default(),
             locked_out_by: OnceLock::new(),
             next: OnceLock::new(),
-            left: Notify::new(),
+            view_changed: Notify::new(),
             refresh,
             node_timeout: None,
         }
@@ -131,12 +131,12 @@ impl ViewNodes {
         if self.newest().is_some() {
             return Ok(true);
         }
-        let limit = clock::now() + LOOK_LIMIT;
+        let limit = clock::now() + REFRESH_TIMEOUT;
         let deadline = deadline.map_or(limit, |deadline| deadline.min(limit));
-        let look = self.refresh.look(Some(deadline)).await.unwrap_or_default();
+        let look = self.refresh.poll(Some(deadline)).await.unwrap_or_default();
         match look.error {
             Some(error) if self.newest().is_none() => Err(error),
-            _ => Ok(look.has_helped || self.newest().is_some()),
+            _ => Ok(look.made_progress || self.newest().is_some()),
         }
     }
 
@@ -149,13 +149,13 @@ impl ViewNodes {
     }
 
     /// Records why a vote cannot readmit nodes.
-    pub(crate) fn expect(&self, outlook: Option<Outlook>) {
+    pub(crate) fn set_outlook(&self, outlook: Option<Outlook>) {
         *self.outlook.lock() = outlook;
     }
 
     /// Records that `node` rejected a request needed for recovery. Ignores requests that were not
     /// sent or got no reply.
-    pub(crate) fn refuses(&self, node: NodeIndex, error: NodeError) {
+    pub(crate) fn record_refusal(&self, node: NodeIndex, error: NodeError) {
         if !error.kind().is_refusal() || error.is_unsent() {
             return;
         }
@@ -166,7 +166,7 @@ impl ViewNodes {
 
     /// Records which nodes await readmission, and until when. Clears their recorded rejections,
     /// because they get no recovery requests until then.
-    pub(crate) fn expect_back(&self, returning: Vec<Returning>) {
+    pub(crate) fn set_returning(&self, returning: Vec<Returning>) {
         let is_back = |node| returning.iter().any(|back| back.node == node);
         self.refusing.lock().retain(|(node, _)| !is_back(*node));
         *self.returning.lock() = returning;
@@ -184,7 +184,7 @@ impl ViewNodes {
 
     /// Updates the view confirmations and metrics from a reply of `from`, and wakes the reconciler
     /// if needed. `t0` is the start of the operation, and `took` the round-trip time, if known.
-    pub(crate) fn heard(
+    pub(crate) fn on_reply(
         &self,
         from: NodeIndex,
         answer: &Answer,
@@ -192,19 +192,19 @@ impl ViewNodes {
         took: Option<Duration>,
     ) {
         let own = self.view.id();
-        if vouches_for(answer, own) {
-            self.confirmations.saw(from, t0);
+        if confirms_view(answer, own) {
+            self.confirmations.record(from, t0);
         }
         match answer {
             Ok(Reply::Stale(serving))
-                if !self.is_past(*serving) && self.is_news(from, *serving) =>
+                if !self.is_past(*serving) && self.needs_refresh(from, *serving) =>
             {
                 self.refresh.wake();
             }
             Ok(Reply::Granted { counter } | Reply::Permits { counter, .. })
-                if *counter > RENEWED_AT =>
+                if *counter > EPOCH_RENEWAL_THRESHOLD =>
             {
-                self.refresh.renew(own.epoch);
+                self.refresh.mark_fences_exhausted(own.epoch);
             }
             Err(error) if error.kind() == NodeErrorKind::Denied && self.joins(from) => {
                 let cause = NodeCause {
@@ -217,12 +217,12 @@ impl ViewNodes {
             }
             _ => {}
         }
-        self.handle(from).meter.answered(answer, took);
+        self.handle(from).meter.on_reply(answer, took);
     }
 
     /// Returns true if `node` is joining: it is only in the new topology of a joint view.
     fn joins(&self, node: NodeIndex) -> bool {
-        node.get() >= self.view.deciders().len()
+        node.get() >= self.view.acceptors().len()
     }
 
     /// Returns true if the router has moved on to a view at least as new as `serving`. No refresh
@@ -236,7 +236,7 @@ impl ViewNodes {
 
     /// Returns true if a STALE reply from `node` warrants a refresh: the node serves a newer view,
     /// or is not yet known to await readmission.
-    pub(crate) fn is_news(&self, node: NodeIndex, serving: Option<ViewId>) -> bool {
+    pub(crate) fn needs_refresh(&self, node: NodeIndex, serving: Option<ViewId>) -> bool {
         serving.is_some_and(|view| view.epoch > self.view.id().epoch)
             || self.returning.lock().iter().all(|other| other.node != node)
     }
@@ -265,10 +265,15 @@ impl ViewNodes {
     /// A busy node has until `limit`, or twice the node timeout if the caller does not want to
     /// wait. Both are capped at half the TTL, because a later grant is of little use.
     #[inline]
-    pub(crate) fn patience(&self, ttl: Ttl, now: Instant, limit: Option<Instant>) -> Patience {
+    pub(crate) fn reply_timeout(
+        &self,
+        ttl: Ttl,
+        now: Instant,
+        limit: Option<Instant>,
+    ) -> ReplyTimeout {
         let silence = self.node_timeout(ttl);
         let latest = limit.unwrap_or_else(|| now + 2 * silence);
-        Patience::new(silence, latest.min(now + half(ttl)), limit.is_some())
+        ReplyTimeout::new(silence, latest.min(now + half(ttl)), limit.is_some())
     }
 
     pub(crate) fn causes(&self, refusals: Vec<(NodeIndex, Refusal)>) -> Vec<NodeCause> {
@@ -369,7 +374,7 @@ impl Outlook {
     }
 }
 
-impl InView for ViewNodes {
+impl ViewHandle for ViewNodes {
     fn view(&self) -> &View {
         &self.view
     }

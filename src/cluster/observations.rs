@@ -5,8 +5,8 @@ use ringlock_ring::NodeIndex;
 use crate::clock;
 use crate::cluster::driver;
 use crate::cluster::nodes::{Returning, ViewNodes};
-use crate::cluster::pace::STAND_BY;
 use crate::cluster::snapshot::ClusterSnapshot;
+use crate::cluster::timing::MAX_PROPOSAL_DELAY;
 use crate::proto::membership::loss_waits::waits_after_loss;
 use crate::proto::membership::transition::Transition;
 use crate::telemetry::events;
@@ -30,30 +30,30 @@ pub(crate) fn record(
     driver::observe(transition, handles, snapshot);
     for ((handle, status), node) in handles.iter().zip(&snapshot.statuses).zip(0..) {
         if status.as_ref().and_then(|status| status.served()) == Some(view.id()) {
-            (view_nodes.confirmations).saw(NodeIndex::new(node), snapshot.asked_at);
+            (view_nodes.confirmations).record(NodeIndex::new(node), snapshot.asked_at);
         }
-        handle.meter.seen(status.as_ref(), view.id());
+        handle.meter.on_status(status.as_ref(), view.id());
     }
     // Omit readmissions without a quarantine wait, so that calls wait for them instead of failing.
     let is_delayed =
         |(name, _): &(&str, _)| waits_after_loss(view) || transition.keeps_entries(name);
     let returning = transition
-        .returning()
+        .pending_readmissions()
         .filter(is_delayed)
         .filter_map(|(name, at)| {
             Some(Returning {
                 node: view.index_of(name)?,
-                due: at + STAND_BY,
+                due: at + MAX_PROPOSAL_DELAY,
                 is_sealed: transition.keeps_entries(name),
             })
         });
-    view_nodes.expect_back(returning.collect());
+    view_nodes.set_returning(returning.collect());
 }
 
 /// Logs the readmission wait of each member that is not in `announced`, and updates that list.
 pub(crate) fn announce_waits(transition: &Transition, announced: &mut Vec<String>) {
     let (now, known) = (clock::now(), std::mem::take(announced));
-    for (name, at) in transition.returning() {
+    for (name, at) in transition.pending_readmissions() {
         announced.push(name.to_owned());
         let wait = at.saturating_since(now);
         if wait.is_zero() || known.iter().any(|known| known == name) {

@@ -61,61 +61,62 @@ type ProgressCallback = dyn Fn(&ConnectProgress) + Send + Sync;
 /// Forwards the progress of a connect or bootstrap to the callback, the log or standard error.
 #[derive(Clone, Default)]
 pub(crate) struct Listener {
-    hear: Option<Arc<ProgressCallback>>,
+    callback: Option<Arc<ProgressCallback>>,
     /// Whether the start of the wait has been reported, so that retries do not report it again.
-    is_told: Arc<AtomicBool>,
+    is_reported: Arc<AtomicBool>,
 }
 
 impl Listener {
     pub(crate) fn new(hear: impl Fn(&ConnectProgress) + Send + Sync + 'static) -> Self {
         Self {
-            hear: Some(Arc::new(hear)),
-            is_told: Arc::default(),
+            callback: Some(Arc::new(hear)),
+            is_reported: Arc::default(),
         }
     }
 
     /// Creates a listener that neither logs nor prints anything.
     pub(crate) fn silent() -> Self {
         Self {
-            hear: None,
-            is_told: Arc::new(AtomicBool::new(true)),
+            callback: None,
+            is_reported: Arc::new(AtomicBool::new(true)),
         }
     }
 
     pub(crate) fn report(&self, progress: &ConnectProgress) {
-        if let Some(hear) = &self.hear {
+        if let Some(hear) = &self.callback {
             hear(progress);
         }
     }
 
     /// Reports the remaining wait.
-    pub(crate) fn waits(&self, remaining: Duration) {
+    pub(crate) fn report_remaining(&self, remaining: Duration) {
         self.report(&ConnectProgress::Waiting { remaining });
     }
 
     /// Reports the start of a wait, once. `is_first` is true for a new cluster, and false for one
     /// in which a majority lost its data.
-    pub(crate) fn begins(&self, wait: Duration, is_first: bool) {
-        if wait.is_zero() || self.is_told.swap(true, Ordering::Relaxed) {
+    pub(crate) fn report_wait_start(&self, wait: Duration, is_first: bool) {
+        if wait.is_zero() || self.is_reported.swap(true, Ordering::Relaxed) {
             return;
         }
-        let progress = match is_first {
-            true => ConnectProgress::FirstStart { wait },
-            false => ConnectProgress::Waiting { remaining: wait },
+        let progress = if is_first {
+            ConnectProgress::FirstStart { wait }
+        } else {
+            ConnectProgress::Waiting { remaining: wait }
         };
         events::first_start_waits(wait, &progress);
-        match &self.hear {
+        match &self.callback {
             Some(hear) => hear(&progress),
-            None => notice::of_wait(wait, &progress),
+            None => notice::print_wait(wait, &progress),
         }
     }
 
     /// Logs that connecting is held up by unreachable nodes.
-    pub(crate) fn awaits(&self, causes: &[NodeCause]) {
+    pub(crate) fn report_unreachable(&self, causes: &[NodeCause]) {
         let causes = Causes(causes);
         events::nodes_awaited(&causes);
-        if self.hear.is_none() {
-            notice::unless_heard(&Plain(format_args!("waiting for nodes: {causes}")));
+        if self.callback.is_none() {
+            notice::print_without_subscriber(&Plain(format_args!("waiting for nodes: {causes}")));
         }
     }
 }
@@ -123,7 +124,7 @@ impl Listener {
 impl fmt::Debug for Listener {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Listener")
-            .field(&self.hear.is_some())
+            .field(&self.callback.is_some())
             .finish()
     }
 }

@@ -13,7 +13,7 @@ use crate::cluster::snapshot::STEP_TIMEOUT;
 use crate::error::Error;
 use crate::node;
 use crate::proto::backoff::Backoff;
-use crate::proto::membership::paxos::{BallotOutcome, BallotRun, Proposal};
+use crate::proto::membership::paxos::{BallotOutcome, Proposal, Proposer};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::Ballot;
 use crate::proto::operation::machine::Refusal;
@@ -24,7 +24,7 @@ use crate::runtime::random;
 const MAX_BALLOTS: u32 = 32;
 
 /// The backoff after a preempted ballot, which lets one of the competing proposers finish.
-const OUTBID: Backoff = Backoff {
+const PREEMPTED_DELAY: Backoff = Backoff {
     base: Duration::from_millis(10),
     cap: Duration::from_millis(500),
 };
@@ -60,8 +60,8 @@ pub(crate) async fn decide(
             round,
             proposer: random::unique_id(),
         };
-        let decision = BallotRun::new(view.id(), view.deciders(), ballot, motion.clone());
-        match poll(decision, handles).await {
+        let decision = Proposer::new(view.id(), view.acceptors(), ballot, motion.clone());
+        match run_ballot(decision, handles).await {
             BallotOutcome::Decided(motion) => {
                 let decided = View::read(motion.view, &motion.document)?;
                 return Ok(Vote::Decided(Box::new(decided)));
@@ -72,7 +72,7 @@ pub(crate) async fn decide(
             }
             BallotOutcome::Preempted(higher) => {
                 round = higher.round.saturating_add(1);
-                let wait = OUTBID.wait(ballots, rand::random());
+                let wait = PREEMPTED_DELAY.wait(ballots, rand::random());
                 clock::sleep_until(clock::now() + wait).await;
             }
         }
@@ -81,19 +81,19 @@ pub(crate) async fn decide(
 }
 
 /// Runs the prepare and accept phases of one ballot.
-async fn poll(mut decision: BallotRun, handles: &[NodeHandle]) -> BallotOutcome {
+async fn run_ballot(mut decision: Proposer, handles: &[NodeHandle]) -> BallotOutcome {
     let mut call = decision.start();
     while let Some(request) = call.ask.take() {
         let deadline = clock::now() + STEP_TIMEOUT;
-        let deciders: Vec<NodeIndex> = decision.deciders().collect();
+        let acceptors: Vec<NodeIndex> = decision.acceptors().collect();
         let ask = |from: NodeIndex| {
             let (node, request) = (Arc::clone(&handles[from.get()].node), request.clone());
             async move { (from, node::call(&*node, request, deadline).await) }
         };
-        let mut answers: FuturesUnordered<_> = deciders.into_iter().map(ask).collect();
+        let mut answers: FuturesUnordered<_> = acceptors.into_iter().map(ask).collect();
         while let Some((from, answer)) = answers.next().await {
             call = decision.on(from, answer);
-            if let Some(ruling) = call.ruling.take() {
+            if let Some(ruling) = call.outcome.take() {
                 return ruling;
             }
             if call.ask.is_some() {

@@ -63,26 +63,27 @@ use tokio::task::{JoinError, JoinSet};
 
 use crate::clock;
 use crate::cluster::bootstrap::{Audience, Outcome};
-use crate::cluster::connect;
-use crate::cluster::driver;
-use crate::cluster::locked_out;
 use crate::cluster::membership::Membership;
 use crate::cluster::nodes::{NodeHandle, Outlook, ViewNodes};
-use crate::cluster::observations;
 use crate::cluster::options::ConnectOptions;
-use crate::cluster::pace::{PACE, SLOWEST, Turn, any_returns, idle_until, stand_by};
 use crate::cluster::progress::{ConnectProgress, Listener};
-use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
 use crate::cluster::recheck::{Found, ask_other_nodes, before_quarantine, check_members};
 use crate::cluster::refresh::RefreshSignal;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::{ClusterSnapshot, STEP_TIMEOUT};
+use crate::cluster::timing::{
+    MAX_BACKOFF_EXPONENT, MIN_POLL_INTERVAL, ProposalTimer, any_reconnects, idle_until,
+    proposal_jitter,
+};
+use crate::cluster::{connect, driver, locked_out, observations, proposer};
 use crate::config::Init;
 use crate::error::{Cause, Error, KeptOut};
 use crate::proto::membership::loss_waits::waits_after_loss;
-use crate::proto::membership::new_start::{RestartObstacle, START_LEAP, VoteOutlook, vote_outlook};
-use crate::proto::membership::transition::{Goal, Move, Transition};
+use crate::proto::membership::recovery::{
+    BOOTSTRAP_EPOCH_GAP, RestartObstacle, VoteOutlook, vote_outlook,
+};
+use crate::proto::membership::transition::{Action, Goal, Transition};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::ViewId;
 use crate::proto::operation::machine::Refusal;
@@ -93,7 +94,7 @@ use crate::telemetry::events;
 
 /// The minimum delay before a failed bootstrap is retried. The retry needs a check, so it happens
 /// this soon only if a caller requests one.
-const START_AGAIN: Duration = Duration::from_secs(2);
+const BOOTSTRAP_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// How long a single check keeps driving a readmission that has no quarantine wait (A1).
 const READMISSION_TIMEOUT: Duration = Duration::from_millis(500);
@@ -105,14 +106,14 @@ struct Reconciler {
     options: ConnectOptions,
     membership: Weak<Membership>,
     /// The random delay before a proposal, which lets another router propose first.
-    turn: Turn,
+    proposal_timer: ProposalTimer,
     /// The running bootstrap, if any, after a majority of the members lost their data.
     start: JoinSet<Result<Outcome, Error>>,
     /// The earliest time for the next bootstrap, set when one fails.
     start_at: Instant,
     /// A view that must not be bootstrapped because its cluster may still run elsewhere (T6), and
     /// the reason.
-    doubtful: Option<(ViewId, RestartObstacle)>,
+    bootstrap_obstacle: Option<(ViewId, RestartObstacle)>,
     /// When the bootstrap's wait is expected to end. Written by the bootstrap task, and used only
     /// in error reports.
     due: Arc<Mutex<Option<Instant>>>,
@@ -125,14 +126,14 @@ pub(crate) fn start(membership: &Arc<Membership>, options: ConnectOptions) {
     let reconciler = Reconciler::new(membership, options);
     let refresh = Arc::clone(&reconciler.refresh);
     // However the task ends, close the signal so that no caller waits for a check forever.
-    membership.own(task::spawn(reconciler.run(), move || refresh.close()));
+    membership.set_reconciler(task::spawn(reconciler.run(), move || refresh.close()));
 }
 
 /// The result of a check.
 #[derive(Default)]
 struct NextStep {
     /// Whether a node adopted the view or a bootstrap ended, so that a retry may now succeed.
-    has_helped: bool,
+    made_progress: bool,
     /// A newer view to switch to, and its members.
     newer: Option<(View, Vec<NodeHandle>)>,
     /// When to check again, if that is sooner than usual.
@@ -146,10 +147,10 @@ impl Reconciler {
             registry: Arc::clone(membership.registry()),
             options,
             membership: Arc::downgrade(membership),
-            turn: Turn::default(),
+            proposal_timer: ProposalTimer::default(),
             start: JoinSet::new(),
             start_at: Instant::default(),
-            doubtful: None,
+            bootstrap_obstacle: None,
             due: Arc::default(),
             announced: Vec::new(),
         }
@@ -164,20 +165,20 @@ impl Reconciler {
         // observation (V4), so recreating it would restart them.
         let mut transition = Transition::new(Goal::Keep, Arc::clone(&view_nodes.view));
         let mut due = idle_until(&view_nodes);
-        let (mut fruitless, mut looked_at, mut has_next_step) = (0, clock::now(), false);
+        let (mut fruitless, mut polled_at, mut has_next_step) = (0, clock::now(), false);
         drop(view_nodes);
         loop {
             let Some(view_nodes) = self.view_nodes() else {
                 return;
             };
-            let node_returns = any_returns(view_nodes.handles(), &transition, looked_at);
+            let node_returns = any_reconnects(view_nodes.handles(), &transition, polled_at);
             drop(view_nodes);
             let is_wanted = tokio::select! {
                 Some(started) = self.start.join_next() => {
-                    if !self.has_news(started) {
+                    if !self.on_bootstrap_end(started) {
                         // Ignore the reconnects that the failed bootstrap caused, which would
                         // otherwise trigger another check immediately.
-                        looked_at = clock::now();
+                        polled_at = clock::now();
                         continue;
                     }
                     true
@@ -194,47 +195,46 @@ impl Reconciler {
                 due = idle_until(&view_nodes);
                 continue;
             }
-            transition.moved(Arc::clone(&view_nodes.view));
+            transition.on_view_decided(Arc::clone(&view_nodes.view));
             // B16: a counter that reaches 2^44 no longer fits in a fencing token, and acquires
             // would fail. A new epoch resets the counters.
-            transition.renew(self.refresh.worn_epoch());
+            transition.renew(self.refresh.exhausted_epoch());
             // Number the check before polling. A caller that requests a refresh after this point
             // must wait for the next check, because these replies may predate its request.
             self.refresh.begin();
-            looked_at = clock::now();
+            polled_at = clock::now();
             let checked = self.check(&view_nodes, &mut transition).await;
             // Callers request no refresh for a node that is listed as awaiting readmission. Clear
             // the list on an error, or they would never see that error.
-            let checked = checked.inspect_err(|_| view_nodes.expect_back(Vec::new()));
+            let checked = checked.inspect_err(|_| view_nodes.set_returning(Vec::new()));
             let error = checked.as_ref().err().cloned();
             let next_step = checked.unwrap_or_default();
-            let is_fruitful = next_step.has_helped || next_step.newer.is_some();
+            let is_fruitful = next_step.made_progress || next_step.newer.is_some();
             // Back off while requested checks achieve nothing. Otherwise, during an outage, failing
             // calls would make every router poll every node at the maximum rate.
-            fruitless = match is_wanted && !is_fruitful {
-                true => SLOWEST.min(fruitless + 1),
-                false => 0,
+            fruitless = if is_wanted && !is_fruitful {
+                MAX_BACKOFF_EXPONENT.min(fruitless + 1)
+            } else {
+                0
             };
             // Switch views before waking the callers, or they would retry under the stale view.
             if let Some((view, handles)) = next_step.newer {
-                self.move_up(view, handles);
+                self.advance_to(view, handles);
             }
             let Some(view_nodes) = self.view_nodes() else {
                 return;
             };
             has_next_step = next_step.due.is_some();
-            due = next_step
-                .due
-                .unwrap_or(Instant::MAX)
-                .min(idle_until(&view_nodes));
-            self.refresh.finish(next_step.has_helped, error);
+            let step_due = next_step.due.unwrap_or(Instant::MAX);
+            due = step_due.min(idle_until(&view_nodes));
+            self.refresh.finish(next_step.made_progress, error);
             let sealed = (view_nodes.handles().iter()).filter(|it| transition.is_sealed(&it.name));
-            let node_returns = any_returns(sealed, &transition, looked_at);
+            let node_returns = any_reconnects(sealed, &transition, polled_at);
             drop(view_nodes);
-            clock::sleep_until(looked_at + PACE).await;
+            clock::sleep_until(polled_at + MIN_POLL_INTERVAL).await;
             // Cut the backoff short when a step is due or a sealed node reconnects. A sealed node
             // extends no lease until it is readmitted (M7), so a delay could cost leases.
-            let next = due.min(looked_at + PACE * (1 << fruitless));
+            let next = due.min(polled_at + MIN_POLL_INTERVAL * (1 << fruitless));
             clock::within(Some(next), node_returns).await;
         }
     }
@@ -249,7 +249,7 @@ impl Reconciler {
         // G6: grants need a recently confirmed view, and replies to lock requests confirm it too.
         // Require every member, or a data loss on a node without traffic would go unnoticed.
         let since = clock::now() - view_nodes.view.view_lease() / 2;
-        let is_healthy = self.refresh.worn_epoch() != view_nodes.view.id().epoch
+        let is_healthy = self.refresh.exhausted_epoch() != view_nodes.view.id().epoch
             && view_nodes.confirmations.has_all(since)
             && view_nodes.returning.lock().is_empty();
         if is_healthy {
@@ -261,20 +261,21 @@ impl Reconciler {
 
     /// Handles the result of a bootstrap. Returns true if the cluster should be checked again
     /// immediately, or false if the bootstrap failed.
-    fn has_news(&mut self, started: Result<Result<Outcome, Error>, JoinError>) -> bool {
+    fn on_bootstrap_end(&mut self, started: Result<Result<Outcome, Error>, JoinError>) -> bool {
         match started {
             Ok(Ok(Outcome::Started(view))) => {
                 if let Ok(handles) = self.registry.members(&view) {
-                    self.move_up(*view, handles);
+                    self.advance_to(*view, handles);
                 }
             }
             Ok(Ok(Outcome::Refused(cause))) => {
-                return self.has_news(Ok(Err(Error::InitRefused(cause))));
+                return self.on_bootstrap_end(Ok(Err(Error::InitRefused(cause))));
             }
             Ok(Ok(Outcome::NeedsOperator(obstacle))) => {
                 // T6: a bootstrap could create a second cluster that grants the same keys. Remember
                 // the obstacle, so that later checks of this view do not try again.
-                self.doubtful = self.view_nodes().map(|nodes| (nodes.view.id(), obstacle));
+                self.bootstrap_obstacle =
+                    self.view_nodes().map(|nodes| (nodes.view.id(), obstacle));
             }
             Ok(Err(error)) => {
                 events::first_start_failed(&error);
@@ -282,9 +283,9 @@ impl Reconciler {
                     && let (Some(node), Cause::Failed(error)) =
                         (view_nodes.view.index_of(&cause.node), &cause.cause)
                 {
-                    view_nodes.refuses(node, error.clone());
+                    view_nodes.record_refusal(node, error.clone());
                 }
-                self.start_at = clock::now() + START_AGAIN;
+                self.start_at = clock::now() + BOOTSTRAP_RETRY_DELAY;
                 return false;
             }
             Ok(Ok(Outcome::Interrupted)) | Err(_) => {}
@@ -292,16 +293,14 @@ impl Reconciler {
         true
     }
 
-    fn move_up(&self, view: View, handles: Vec<NodeHandle>) {
+    fn advance_to(&self, view: View, handles: Vec<NodeHandle>) {
         if let Some(membership) = self.membership.upgrade() {
-            membership.move_up(view, handles);
+            membership.advance_to(view, handles);
         }
     }
 
     fn view_nodes(&self) -> Option<Arc<ViewNodes>> {
-        self.membership
-            .upgrade()
-            .map(|membership| membership.current())
+        Some(self.membership.upgrade()?.current())
     }
 
     /// Runs one check.
@@ -316,8 +315,8 @@ impl Reconciler {
     ) -> Result<NextStep, Error> {
         let deadline = clock::now() + READMISSION_TIMEOUT;
         loop {
-            let next_step = self.look(view_nodes, transition).await?;
-            let has_news = next_step.has_helped || next_step.newer.is_some();
+            let next_step = self.poll(view_nodes, transition).await?;
+            let has_news = next_step.made_progress || next_step.newer.is_some();
             let due = next_step.due.filter(|due| *due < deadline);
             match due.filter(|_| !has_news && !waits_after_loss(&view_nodes.view)) {
                 Some(due) => clock::sleep_until(due).await,
@@ -327,7 +326,7 @@ impl Reconciler {
     }
 
     /// Polls the members once, and takes the action for the cluster's state (see the module docs).
-    async fn look(
+    async fn poll(
         &mut self,
         view_nodes: &ViewNodes,
         transition: &mut Transition,
@@ -341,10 +340,10 @@ impl Reconciler {
         };
         // O3: a newer view exists in a format that this version cannot read. Fail instead of
         // repairing the cluster according to an outdated view.
-        snapshot.check_form(Some(known))?;
+        snapshot.check_format_version(Some(known))?;
         // V5: following this view would make fencing tokens decrease, and ignoring it would leave
         // this router unable to lock.
-        if let Some(other) = snapshot.started_apart(&view_nodes.view).await {
+        if let Some(other) = snapshot.recreated_view(&view_nodes.view).await {
             return self.raise(other, known).await;
         }
         // D12: every member of this router's view may have been retired since. Look for a newer
@@ -355,14 +354,14 @@ impl Reconciler {
         observations::record(view_nodes, transition, &snapshot);
         // P5: this router's leases cannot move to a joining node that denies its user, and would be
         // lost if the change completed.
-        if let Some(view) = locked_out::take_back(view_nodes).await? {
-            return self.hand_out(view_nodes, view);
+        if let Some(view) = locked_out::roll_back(view_nodes).await? {
+            return self.distribute(view_nodes, view);
         }
-        match self.consider(view_nodes, &snapshot) {
+        match self.assess_recovery(view_nodes, &snapshot) {
             // T1: the bootstrap needs its own nonce on every member. Quarantining a member here
             // could replace that nonce and make the bootstrap repeat its work.
-            VoteOutlook::StartsAnew if self.options.init != Init::Never => {
-                Ok(self.await_brief_start(&view_nodes.view).await)
+            VoteOutlook::NeedsBootstrap if self.options.init != Init::Never => {
+                Ok(self.await_quick_bootstrap(&view_nodes.view).await)
             }
             // T5: no node serves this view, so it may come from an old snapshot. A quarantine would
             // record the view on the server (T2), and other processes would then trust it.
@@ -376,19 +375,20 @@ impl Reconciler {
                     return self.follow(later);
                 }
                 observations::announce_waits(transition, &mut self.announced);
-                self.attend(view_nodes, transition).await
+                self.step_transition(view_nodes, transition).await
             }
         }
     }
 
     /// Waits briefly for a bootstrap that has no quarantine wait (A1), so that even a
     /// single-attempt acquire finds the new view. Otherwise returns immediately.
-    async fn await_brief_start(&mut self, view: &View) -> NextStep {
+    async fn await_quick_bootstrap(&mut self, view: &View) -> NextStep {
         let mut next_step = NextStep::default();
         if !waits_after_loss(view) {
             let started = clock::within(Some(clock::now() + STEP_TIMEOUT), self.start.join_next());
-            next_step.has_helped = started.await.flatten().is_some_and(|it| self.has_news(it));
-            next_step.due = next_step.has_helped.then(clock::now);
+            let ended = started.await.flatten();
+            next_step.made_progress = ended.is_some_and(|it| self.on_bootstrap_end(it));
+            next_step.due = next_step.made_progress.then(clock::now);
         }
         next_step
     }
@@ -405,19 +405,23 @@ impl Reconciler {
 
     /// Sends a view that this router's vote has decided to the nodes (V3), and returns the step
     /// that switches to it.
-    fn hand_out(&self, view_nodes: &ViewNodes, view: View) -> Result<NextStep, Error> {
+    fn distribute(&self, view_nodes: &ViewNodes, view: View) -> Result<NextStep, Error> {
         let next_step = self.follow(view)?;
         if let Some((view, handles)) = &next_step.newer {
             // P10: removed nodes get the view too, so that they can redirect outdated clients.
-            let former = driver::left_out(&view_nodes.view, view_nodes.handles(), view);
-            driver::spread(view, handles, &former);
+            let former = driver::removed_members(&view_nodes.view, view_nodes.handles(), view);
+            driver::broadcast_view(view, handles, &former);
         }
         Ok(next_step)
     }
 
     /// Returns whether the cluster can recover by a vote. If it cannot vote, records the reason for
     /// callers' errors, and starts a bootstrap if one is needed and allowed.
-    fn consider(&mut self, view_nodes: &ViewNodes, snapshot: &ClusterSnapshot<'_>) -> VoteOutlook {
+    fn assess_recovery(
+        &mut self,
+        view_nodes: &ViewNodes,
+        snapshot: &ClusterSnapshot<'_>,
+    ) -> VoteOutlook {
         let vote_outlook = vote_outlook(&view_nodes.view, |name| snapshot.status(name));
         let why = match &vote_outlook {
             VoteOutlook::Votes if snapshot.can_vote(&view_nodes.view) => None,
@@ -428,19 +432,19 @@ impl Reconciler {
                 nodes: nodes.clone(),
             }),
             VoteOutlook::NeedsForce(doubt) => Some(KeptOut::needs_force(doubt)),
-            VoteOutlook::StartsAnew if self.options.init == Init::Never => {
+            VoteOutlook::NeedsBootstrap if self.options.init == Init::Never => {
                 Some(KeptOut::needs_init())
             }
-            VoteOutlook::StartsAnew => Some(match &self.doubtful {
+            VoteOutlook::NeedsBootstrap => Some(match &self.bootstrap_obstacle {
                 Some((view, why)) if *view == view_nodes.view.id() => KeptOut::needs_force(why),
                 _ => {
-                    self.start_again(view_nodes);
+                    self.spawn_bootstrap(view_nodes);
                     KeptOut::StartsAnew { remaining: None }
                 }
             }),
         };
         let due = *self.due.lock();
-        view_nodes.expect(why.map(|why| Outlook { why, due }));
+        view_nodes.set_outlook(why.map(|why| Outlook { why, due }));
         vote_outlook
     }
 
@@ -448,7 +452,7 @@ impl Reconciler {
     ///
     /// Called when a majority lost its data and all members respond (B8). The new epoch is above
     /// this router's, so that fencing tokens keep increasing (T4).
-    fn start_again(&mut self, view_nodes: &ViewNodes) {
+    fn spawn_bootstrap(&mut self, view_nodes: &ViewNodes) {
         debug_assert!(self.start.len() <= 1, "one bootstrap at a time");
         if !self.start.is_empty() || clock::now() < self.start_at {
             return;
@@ -476,36 +480,37 @@ impl Reconciler {
 
     /// Executes the transition's next step: quarantines a node, sends the view to a lagging node,
     /// waits, or proposes the next view.
-    async fn attend(
+    async fn step_transition(
         &mut self,
         view_nodes: &ViewNodes,
         transition: &mut Transition,
     ) -> Result<NextStep, Error> {
-        let announce = |next: &Move| driver::log(&view_nodes.view, next);
+        let announce = |next: &Action| driver::log(&view_nodes.view, next);
         let stepped = driver::step(transition, view_nodes.handles(), announce).await?;
         for (node, error) in stepped.failed {
-            view_nodes.refuses(node, error);
+            view_nodes.record_refusal(node, error);
         }
         // Another router may have made the proposal. Reset the timer, or the next proposal would
         // find it expired and skip its jitter.
-        if !matches!(stepped.next, Some(Move::Propose(_))) {
-            self.turn.pass();
+        if !matches!(stepped.next, Some(Action::Propose(_))) {
+            self.proposal_timer.reset();
         }
         let (mut next_step, now) = (NextStep::default(), clock::now());
-        next_step.has_helped = stepped.is_adopted;
+        next_step.made_progress = stepped.is_adopted;
         match stepped.next {
             // A request changed a node's state, so poll again before choosing the next step.
-            None => next_step.due = Some(now + PACE),
-            Some(Move::Wait { until, .. }) => next_step.due = Some(until),
-            Some(Move::Propose(view)) => {
+            None => next_step.due = Some(now + MIN_POLL_INTERVAL),
+            Some(Action::Wait { until, .. }) => next_step.due = Some(until),
+            Some(Action::Propose(view)) => {
                 // M2: all routers reach this step at about the same time. Without jitter, their
                 // ballots would keep preempting each other.
-                next_step.due = self.turn.stands_by(now, stand_by(&view_nodes.view, &view));
+                let jitter = proposal_jitter(&view_nodes.view, &view);
+                next_step.due = self.proposal_timer.pending_until(now, jitter);
                 if next_step.due.is_none() {
                     return self.propose(view_nodes, *view).await;
                 }
             }
-            Some(Move::Send(_) | Move::Blocked(_) | Move::Done | Move::Superseded) => {}
+            Some(Action::Send(_) | Action::Blocked(_) | Action::Done | Action::Superseded) => {}
         }
         Ok(next_step)
     }
@@ -520,7 +525,8 @@ impl Reconciler {
             other.id().epoch <= known.epoch,
             "V5: a higher view is followed"
         );
-        if let Some(due) = self.turn.stands_by(clock::now(), stand_by(&other, &other)) {
+        let jitter = proposal_jitter(&other, &other);
+        if let Some(due) = self.proposal_timer.pending_until(clock::now(), jitter) {
             return Ok(NextStep {
                 due: Some(due),
                 ..NextStep::default()
@@ -536,7 +542,7 @@ impl Reconciler {
                 known,
             });
         }
-        let (epoch, topology) = (known.epoch + START_LEAP, other.topology().clone());
+        let (epoch, topology) = (known.epoch + BOOTSTRAP_EPOCH_GAP, other.topology().clone());
         let raised = View::stable(epoch, topology, &other.nonces())?;
         // V1: the nodes vote under the view that they serve. The router never locks under `other`.
         let other = ViewNodes::new(Arc::new(other), members, Arc::clone(&self.refresh));
@@ -552,20 +558,20 @@ impl Reconciler {
                 // V2: the decided view may be another proposer's. Sending this router's proposal
                 // instead would create two views with the same epoch (S3).
                 driver::log_decided(before, &view);
-                self.hand_out(view_nodes, *view)
+                self.distribute(view_nodes, *view)
             }
             Vote::Overtaken => Ok(NextStep {
-                due: Some(clock::now() + PACE),
+                due: Some(clock::now() + MIN_POLL_INTERVAL),
                 ..NextStep::default()
             }),
             Vote::TooFew { voted, refusals } => {
                 for (node, refusal) in refusals {
                     if let Refusal::Failed(error) = refusal {
-                        view_nodes.refuses(node, error);
+                        view_nodes.record_refusal(node, error);
                     }
                 }
                 if view.nonces() != before.nonces() {
-                    events::not_readmitted(voted, majority(before.deciders().len()));
+                    events::not_readmitted(voted, majority(before.acceptors().len()));
                 }
                 Ok(NextStep::default())
             }

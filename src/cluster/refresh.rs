@@ -15,8 +15,8 @@ pub(crate) struct RefreshSignal {
     wanted: Notify,
     begun: AtomicU64,
     /// The highest epoch whose fence counters are known to be nearly exhausted.
-    worn: AtomicU32,
-    over: watch::Sender<RefreshOutcome>,
+    exhausted: AtomicU32,
+    outcome: watch::Sender<RefreshOutcome>,
 }
 
 /// The result of a refresh.
@@ -24,7 +24,7 @@ pub(crate) struct RefreshSignal {
 pub(crate) struct RefreshOutcome {
     number: u64,
     /// Whether a lagging node adopted the view, and may now grant a request that it rejected.
-    pub(crate) has_helped: bool,
+    pub(crate) made_progress: bool,
     /// The error that keeps the router from following the cluster, if any.
     pub(crate) error: Option<Error>,
 }
@@ -34,8 +34,8 @@ impl Default for RefreshSignal {
         Self {
             wanted: Notify::new(),
             begun: AtomicU64::new(0),
-            worn: AtomicU32::new(0),
-            over: watch::Sender::default(),
+            exhausted: AtomicU32::new(0),
+            outcome: watch::Sender::default(),
         }
     }
 }
@@ -48,22 +48,22 @@ impl RefreshSignal {
 
     /// Records that the fence counters of `epoch` are nearly exhausted, and wakes the reconciler to
     /// start the next epoch (B16).
-    pub(crate) fn renew(&self, epoch: u32) {
-        if self.worn.fetch_max(epoch, Ordering::Relaxed) < epoch {
+    pub(crate) fn mark_fences_exhausted(&self, epoch: u32) {
+        if self.exhausted.fetch_max(epoch, Ordering::Relaxed) < epoch {
             self.wake();
         }
     }
 
     /// Returns the highest epoch whose fence counters are nearly exhausted, or 0 if none.
-    pub(crate) fn worn_epoch(&self) -> u32 {
-        self.worn.load(Ordering::Relaxed)
+    pub(crate) fn exhausted_epoch(&self) -> u32 {
+        self.exhausted.load(Ordering::Relaxed)
     }
 
     /// Requests a refresh that starts after this call, and waits for it up to
     /// `deadline`.
-    pub(crate) async fn look(&self, deadline: Option<Instant>) -> Option<RefreshOutcome> {
+    pub(crate) async fn poll(&self, deadline: Option<Instant>) -> Option<RefreshOutcome> {
         let needed = self.begun.load(Ordering::Acquire) + 1;
-        let mut over = self.over.subscribe();
+        let mut over = self.outcome.subscribe();
         self.wake();
         let done = over.wait_for(|look| look.number >= needed);
         let look = clock::within(deadline, done).await?.ok()?;
@@ -83,18 +83,18 @@ impl RefreshSignal {
 
     /// Closes the signal. Current and future waiters get [`Error::Closed`].
     pub(crate) fn close(&self) {
-        self.over.send_replace(RefreshOutcome {
+        self.outcome.send_replace(RefreshOutcome {
             number: u64::MAX,
-            has_helped: false,
+            made_progress: false,
             error: Some(Error::Closed),
         });
     }
 
     /// Publishes the result of the current refresh, and wakes its waiters.
-    pub(crate) fn finish(&self, has_helped: bool, error: Option<Error>) {
-        self.over.send_replace(RefreshOutcome {
+    pub(crate) fn finish(&self, made_progress: bool, error: Option<Error>) {
+        self.outcome.send_replace(RefreshOutcome {
             number: self.begun.load(Ordering::Acquire),
-            has_helped,
+            made_progress,
             error,
         });
     }

@@ -8,12 +8,12 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use ringlock_ring::NodeIndex;
 
-use crate::clock::{self, Allowance};
+use crate::clock::{self, StallAwareTimeout};
 use crate::cluster::nodes::NodeHandle;
 use crate::error::{Cause, Error, NodeCause};
 use crate::node;
 use crate::proto::membership::identity::{identify, is_listed, stored_view, supersedes};
-use crate::proto::membership::new_start::{VoteOutlook, vote_outlook};
+use crate::proto::membership::recovery::{VoteOutlook, vote_outlook};
 use crate::proto::membership::topology::TopologyError;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{
@@ -28,7 +28,7 @@ pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long to wait for the remaining nodes once a majority has replied. This keeps a hung node
 /// from delaying the check of a working cluster.
-const GRACE: Duration = Duration::from_millis(250);
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Sends `request(index)` to every node, in parallel.
 pub(crate) async fn ask_all(
@@ -62,14 +62,14 @@ async fn gather(
             (index, node::call(&*handle.node, request, deadline).await)
         })
         .collect();
-    let mut allowance = Allowance::until(deadline);
+    let mut timeout = StallAwareTimeout::until(deadline);
     let (mut answered, mut left) = (0, STEP_TIMEOUT);
-    while let Some(Some((index, answer))) = allowance.limit(calls.next()).await {
+    while let Some(Some((index, answer))) = timeout.limit(calls.next()).await {
         answered += usize::from(answer.is_ok());
         left = left.min(grace(&answer));
         answers[index] = answer;
         if answered >= enough {
-            allowance.cut_to(left);
+            timeout.shorten_to(left);
         }
     }
     answers
@@ -96,20 +96,20 @@ pub(crate) struct ClusterSnapshot<'p> {
 
 impl<'p> ClusterSnapshot<'p> {
     /// Polls all nodes, and waits the full timeout for each.
-    pub(crate) async fn of(handles: &'p [NodeHandle]) -> Self {
+    pub(crate) async fn poll_all(handles: &'p [NodeHandle]) -> Self {
         Self::within(handles, |_| STEP_TIMEOUT).await
     }
 
     /// Polls all nodes, but waits only briefly once a majority has replied.
-    pub(crate) async fn of_most(handles: &'p [NodeHandle]) -> Self {
-        Self::within(handles, |_| GRACE).await
+    pub(crate) async fn poll_majority(handles: &'p [NodeHandle]) -> Self {
+        Self::within(handles, |_| STRAGGLER_TIMEOUT).await
     }
 
     /// Polls all nodes. If any serves a view, a majority of replies suffices, because only a
     /// bootstrap needs every node.
-    pub(crate) async fn of_seeds(handles: &'p [NodeHandle]) -> Self {
+    pub(crate) async fn poll_seeds(handles: &'p [NodeHandle]) -> Self {
         Self::within(handles, |answer| match served(answer) {
-            Some(_) => GRACE,
+            Some(_) => STRAGGLER_TIMEOUT,
             None => STEP_TIMEOUT,
         })
         .await
@@ -118,11 +118,11 @@ impl<'p> ClusterSnapshot<'p> {
     /// Polls all nodes for a [successor](Self::successor) of `known`. Returns as soon as a majority
     /// has replied and any node serves a newer view, because leases that must be extended in that
     /// view may be about to expire.
-    pub(crate) async fn since(handles: &'p [NodeHandle], known: &View) -> Self {
+    pub(crate) async fn poll_for_successor(handles: &'p [NodeHandle], known: &View) -> Self {
         let epoch = known.id().epoch;
         Self::within(handles, |answer| match served(answer) {
             Some(view) if view.epoch > epoch => Duration::ZERO,
-            _ => GRACE,
+            _ => STRAGGLER_TIMEOUT,
         })
         .await
     }
@@ -186,7 +186,7 @@ impl<'p> ClusterSnapshot<'p> {
 
     /// Fails if a server serves `view` as a different member than expected. It could grant a key
     /// that the expected member has already granted (C10).
-    pub(crate) fn recognise(&self, view: &View) -> Result<&Self, Error> {
+    pub(crate) fn check_identities(&self, view: &View) -> Result<&Self, Error> {
         let is_other = |(handle, status): &(&NodeHandle, &NodeStatus)| {
             let listed = view.index_of(&handle.name).map(|node| view.nonce(node));
             status.served() == Some(view.id()) && status.nonce.as_ref() != listed
@@ -207,7 +207,7 @@ impl<'p> ClusterSnapshot<'p> {
     }
 
     /// Returns true if the snapshot polled exactly `nodes`.
-    pub(crate) fn is_of(&self, nodes: &[NodeHandle]) -> bool {
+    pub(crate) fn covers_exactly(&self, nodes: &[NodeHandle]) -> bool {
         let was_asked = |node: &NodeHandle| {
             let mut asked = self.handles.iter();
             asked.any(|asked| Arc::ptr_eq(&asked.node, &node.node))
@@ -246,7 +246,7 @@ impl<'p> ClusterSnapshot<'p> {
 
     /// Returns true if enough acceptors replied to decide the successor of `view`.
     pub(crate) fn can_vote(&self, view: &View) -> bool {
-        self.voters(view) >= majority(view.deciders().len())
+        self.voters(view) >= majority(view.acceptors().len())
     }
 
     /// Returns the number of acceptors that can vote on the successor of `view`: those that replied
@@ -256,7 +256,7 @@ impl<'p> ClusterSnapshot<'p> {
             let status = self.status(&view.member(node).name);
             status.is_some_and(|status| is_listed(view, node, status))
         };
-        view.deciders().filter(can_vote).count()
+        view.acceptors().filter(can_vote).count()
     }
 
     /// Returns the nodes that reported no status, with their errors.
@@ -293,7 +293,7 @@ impl<'p> ClusterSnapshot<'p> {
             let Some(view) = self.fetch(id).await else {
                 continue;
             };
-            if view.cluster() == known.cluster() || self.is_mostly_of(&view, known) {
+            if view.cluster() == known.cluster() || self.majority_belongs_to(&view, known) {
                 return Some(view);
             }
             events::foreign(id);
@@ -367,7 +367,7 @@ impl<'p> ClusterSnapshot<'p> {
     /// Returns a later view that a server has only stored, if `known` would be restarted without
     /// a vote: that view may have more members or a longer `max_ttl`.
     pub(crate) async fn later_stored_view(&self, known: &View) -> Result<Option<View>, Error> {
-        if vote_outlook(known, |name| self.status(name)) != VoteOutlook::StartsAnew {
+        if vote_outlook(known, |name| self.status(name)) != VoteOutlook::NeedsBootstrap {
             return Ok(None);
         }
         let stored = self.stored_view().await?;
@@ -377,7 +377,7 @@ impl<'p> ClusterSnapshot<'p> {
     /// Returns the view of a cluster that was recreated on a majority of the nodes by a process
     /// unaware of `known`. Its epoch, and so its fencing tokens, are not above those of `known`
     /// (V5).
-    pub(crate) async fn started_apart(&self, known: &View) -> Option<View> {
+    pub(crate) async fn recreated_view(&self, known: &View) -> Option<View> {
         for id in self.served() {
             if id == known.id() {
                 return None;
@@ -385,7 +385,7 @@ impl<'p> ClusterSnapshot<'p> {
             if id.epoch <= known.id().epoch
                 && let Some(view) = self.fetch(id).await
                 && view.cluster() != known.cluster()
-                && self.is_mostly_of(&view, known)
+                && self.majority_belongs_to(&view, known)
             {
                 return Some(view);
             }
@@ -412,14 +412,14 @@ impl<'p> ClusterSnapshot<'p> {
 
     /// Returns true if a majority of the nodes serve `view` or are about to. Nodes that are still
     /// joining in `known` do not count, because a bootstrap leaves them out.
-    fn is_mostly_of(&self, view: &View, known: &View) -> bool {
+    fn majority_belongs_to(&self, view: &View, known: &View) -> bool {
         let belongs = |(handle, status): &(&NodeHandle, &NodeStatus)| {
             let node = view.index_of(&handle.name);
             node.is_some_and(|node| is_listed(view, node, status))
         };
         let is_counted = |handle: &NodeHandle| {
             let node = known.index_of(&handle.name);
-            node.is_none_or(|node| node.get() < known.deciders().len())
+            node.is_none_or(|node| node.get() < known.acceptors().len())
         };
         let counted = self.handles.iter().filter(|it| is_counted(it)).count();
         let members = self
@@ -458,13 +458,13 @@ impl<'p> ClusterSnapshot<'p> {
             });
             return Err(Error::TwoClusters { first, second });
         }
-        self.check_form(newest.map(View::id))?;
+        self.check_format_version(newest.map(View::id))?;
         Ok(newest.cloned())
     }
 
     /// Refuses to continue with `known`, or without a view, if a newer view was
     /// found that this version of ringlock cannot read.
-    pub(crate) fn check_form(&self, known: Option<ViewId>) -> Result<(), Error> {
+    pub(crate) fn check_format_version(&self, known: Option<ViewId>) -> Result<(), Error> {
         match &*self.unreadable.lock() {
             Some((view, error)) if known.is_none_or(|known| view.epoch > known.epoch) => {
                 Err(error.clone().into())

@@ -32,8 +32,8 @@ impl Config {
         node.durable = own.is_some_and(|own| own.durable);
         #[cfg(feature = "redis")]
         let _ = match own {
-            Some(own) => log_in(&mut node, own),
-            None => self.nodes.iter().any(|by| log_in(&mut node, by)),
+            Some(own) => copy_credentials(&mut node, own),
+            None => self.nodes.iter().any(|by| copy_credentials(&mut node, by)),
         };
         node
     }
@@ -45,9 +45,9 @@ impl Config {
     /// Returns a handle for reloading the credentials of `name`, if the configuration came from a
     /// file that did not list that node.
     #[cfg(feature = "redis")]
-    pub(crate) fn later_login(&self, name: &str) -> Option<LaterLogin> {
+    pub(crate) fn credentials_file(&self, name: &str) -> Option<CredentialsFile> {
         let file = self.origin.path().filter(|_| self.named(name).is_none())?;
-        Some(LaterLogin {
+        Some(CredentialsFile {
             file: file.into(),
             node: name.into(),
         })
@@ -58,23 +58,23 @@ impl Config {
 /// loaded, so that running processes need no restart.
 #[cfg(feature = "redis")]
 #[derive(Clone, Debug)]
-pub(crate) struct LaterLogin {
+pub(crate) struct CredentialsFile {
     file: PathBuf,
     node: String,
 }
 
 #[cfg(feature = "redis")]
-impl LaterLogin {
+impl CredentialsFile {
     /// Reloads the file and returns the node's entry. An unreadable or invalid file gives `None`,
     /// because it may be in the middle of an update.
-    pub(crate) fn look(&self) -> Option<NodeConfig> {
+    pub(crate) fn reload(&self) -> Option<NodeConfig> {
         let config = self.file.is_file().then(|| Config::load(&self.file));
         config?.ok()?.named(&self.node).cloned()
     }
 }
 
 #[cfg(feature = "redis")]
-impl fmt::Display for LaterLogin {
+impl fmt::Display for CredentialsFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "node {} in {}", self.node, self.file.display())
     }
@@ -83,7 +83,7 @@ impl fmt::Display for LaterLogin {
 /// Copies the credentials of `by` to `node`. Returns true if `by` had any, or if the URL of `node`
 /// already contains credentials.
 #[cfg(feature = "redis")]
-fn log_in(node: &mut NodeConfig, by: &NodeConfig) -> bool {
+fn copy_credentials(node: &mut NodeConfig, by: &NodeConfig) -> bool {
     use crate::config::node_url::NodeUrl;
     use crate::config::substitute;
 
@@ -101,7 +101,7 @@ fn log_in(node: &mut NodeConfig, by: &NodeConfig) -> bool {
         node.url.clone_from(&by.url);
         return true;
     };
-    let is_taken = NodeUrl::parse(&url).is_ok_and(|url| place.log_in_as(&url));
+    let is_taken = NodeUrl::parse(&url).is_ok_and(|url| place.copy_credentials_from(&url));
     if is_taken {
         node.url = place.with_logins();
     }

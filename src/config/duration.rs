@@ -37,7 +37,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         });
     }
     match read {
-        Ok(_) if is_in_pieces(text) => Err(format!(
+        Ok(_) if has_adjacent_numbers(text) => Err(format!(
             "{text:?} has two numbers in a row: write each number with its unit, \"1m 30s\""
         )),
         Ok(duration) => Ok(duration),
@@ -49,7 +49,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 
 /// Returns true if two numbers follow each other without a unit. A space is allowed as a thousands
 /// separator.
-fn is_in_pieces(text: &str) -> bool {
+fn has_adjacent_numbers(text: &str) -> bool {
     let digits = |word: &str| word.bytes().take_while(u8::is_ascii_digit).count();
     let words: Vec<&str> = text.split_whitespace().collect();
     words.windows(2).any(|pair| {
@@ -63,13 +63,13 @@ pub(super) fn serialize<S: Serializer>(span: &Duration, out: S) -> Result<S::Ok,
 }
 
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Duration, D::Error> {
-    input.deserialize_any(Text)
+    input.deserialize_any(DurationVisitor)
 }
 
 /// A visitor for duration strings. It also takes bare numbers, in order to suggest a unit.
-struct Text;
+struct DurationVisitor;
 
-impl Visitor<'_> for Text {
+impl Visitor<'_> for DurationVisitor {
     type Value = Duration;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_two_meanings_is_refused() {
+    fn an_ambiguous_duration_is_refused() {
         for (text, advice) in [
             ("5M", "months: write \"5m\""),
             ("1h 5M", "write \"1h 5m\""),

@@ -62,9 +62,10 @@ impl Part {
         let (place, query) = rest.split_at(rest.find('?').unwrap_or(rest.len()));
         if let Some(at) = at.checked_sub(place.len()) {
             let field = query[..at].rsplit(['?', '&']).next();
-            return match field.is_some_and(|field| field.contains('=')) {
-                true => Self::Field,
-                false => Self::Other,
+            return if field.is_some_and(|field| field.contains('=')) {
+                Self::Field
+            } else {
+                Self::Other
             };
         }
         let authority = place.split('/').next().unwrap_or_default();
@@ -99,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_has_the_meaning_of_its_place() {
+    fn a_value_is_escaped_for_its_url_part() {
         for (url, value, expected) in [
             ("${X}", "redis://me:a%2Fb@h/1", "redis://me:a%2Fb@h/1"),
             (

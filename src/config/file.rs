@@ -27,7 +27,8 @@ impl Config {
     /// [`ConfigError`] with the file, the line and the problem there.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
         let path = path.as_ref();
-        let text = File::open(path).and_then(|file| text_file::read(file, text_file::LONGEST));
+        let text =
+            File::open(path).and_then(|file| text_file::read(file, text_file::MAX_FILE_SIZE));
         let text = text.map_err(|error| ConfigError::File {
             path: path.into(),
             error: Arc::new(error),
@@ -40,7 +41,7 @@ impl Config {
             },
             other => other,
         })?;
-        read.origin = Origin::of(path);
+        read.origin = Origin::from_path(path);
         Ok(read)
     }
 }
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_in_a_setting_is_answered_with_the_right_line() {
+    fn a_typo_in_a_setting_is_answered_with_the_right_line() {
         let cases = [
             ("init = now", "write init = \"now\""),
             ("init = \"Now\"", "expected one of `wait`, `now`"),
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_in_a_section_is_answered_with_the_right_one() {
+    fn a_typo_in_a_section_is_answered_with_the_right_one() {
         let cases = [
             ("ttl = \"3s\"", "line 1: `ttl` is a setting of [router]"),
             (
@@ -236,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_in_a_node_shows_no_password() {
+    fn a_typo_in_a_node_shows_no_password() {
         let cases = [
             (
                 "\n[[node]]\nname = \"a\"",

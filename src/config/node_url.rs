@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 pub(crate) use self::authority::{Endpoint, Login};
 use self::authority::{decoded, endpoint, login, split_login};
-pub(crate) use self::query::foreign_fields;
+pub(crate) use self::query::ignored_fields;
 use self::query::{Fields, check_protocol, is_word};
 
 /// The default port of a server.
@@ -37,14 +37,14 @@ const UNESCAPED: &str = "has a / or a ? in its user or password: write %2F or %3
 /// The parsed URL of a Redis node.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct NodeUrl {
-    pub(crate) place: Place,
+    pub(crate) location: ServerLocation,
     pub(crate) login: Option<Login>,
     pub(crate) database: u64,
 }
 
 /// The location of the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum ServerLocation {
     Host {
         at: Endpoint,
         is_tls: bool,
@@ -124,10 +124,10 @@ impl NodeUrl {
         }
         let (own, host) = split_login(authority);
         let at = endpoint(host, PORT).ok_or_else(|| no_host(host))?;
-        let fields = Fields::of(query, &["protocol"], HELP)?;
+        let fields = Fields::parse(query, &["protocol"], HELP)?;
         check_protocol(&fields)?;
         Ok(Self {
-            place: Place::Host { at, is_tls },
+            location: ServerLocation::Host { at, is_tls },
             login: own.map_or(Ok(None), login)?,
             database: database(path)?,
         })
@@ -137,7 +137,7 @@ impl NodeUrl {
         let rest = rest.strip_prefix("localhost").unwrap_or(rest);
         let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
         let path = socket_path(path)?;
-        let fields = Fields::of(query, &["user", "pass", "db", "protocol"], HELP)?;
+        let fields = Fields::parse(query, &["user", "pass", "db", "protocol"], HELP)?;
         check_protocol(&fields)?;
         // Decoded like form fields, as the crate `redis` does.
         let text = |name| {
@@ -145,8 +145,8 @@ impl NodeUrl {
             value.map(|value| decoded(&value)).transpose()
         };
         Ok(Self {
-            place: Place::Socket(path),
-            login: Login::of(text("user")?, text("pass")?),
+            location: ServerLocation::Socket(path),
+            login: Login::new(text("user")?, text("pass")?),
             database: database(fields.get("db").unwrap_or_default())?,
         })
     }
@@ -161,7 +161,7 @@ impl NodeUrl {
         }
         let sentinels = locators(hosts, SENTINEL_PORT, "sentinels")?;
         let known = ["sentinel_user", "sentinel_password", "protocol"];
-        let fields = Fields::of(query, &known, SENTINEL_HELP)?;
+        let fields = Fields::parse(query, &known, SENTINEL_HELP)?;
         check_protocol(&fields)?;
         let text = |name| fields.get(name).map(decoded).transpose();
         let (user, password) = (text("sentinel_user")?, text("sentinel_password")?);
@@ -169,10 +169,10 @@ impl NodeUrl {
             return Err("has a sentinel_user without its sentinel_password".into());
         }
         Ok(Self {
-            place: Place::Service {
+            location: ServerLocation::Service {
                 name: name.into(),
                 sentinels: sentinels.ok_or_else(malformed)?,
-                login: Login::of(user, password),
+                login: Login::new(user, password),
                 is_tls,
             },
             login: own.map_or(Ok(None), login)?,
@@ -186,7 +186,7 @@ impl NodeUrl {
         let (own, hosts) = split_login(authority);
         let database = database(path)
             .map_err(|_| format!("has a database that is not a number: {CLUSTER_HELP}"))?;
-        let fields = Fields::of(query, &["tag", "protocol"], CLUSTER_HELP)?;
+        let fields = Fields::parse(query, &["tag", "protocol"], CLUSTER_HELP)?;
         check_protocol(&fields)?;
         let tag = fields.get("tag").unwrap_or_default();
         if !is_word(tag) || tag.len() > MAX_TAG {
@@ -195,7 +195,7 @@ impl NodeUrl {
             ));
         }
         Ok(Self {
-            place: Place::Slot {
+            location: ServerLocation::Slot {
                 tag: tag.into(),
                 seeds: locators(hosts, PORT, "servers")?.ok_or_else(malformed)?,
                 is_tls,
@@ -207,7 +207,7 @@ impl NodeUrl {
 
     /// Fills in missing server and Sentinel credentials from `other`. Returns true if any were
     /// copied.
-    pub(crate) fn log_in_as(&mut self, other: &Self) -> bool {
+    pub(crate) fn copy_credentials_from(&mut self, other: &Self) -> bool {
         let mut is_changed = false;
         let mut take = |own: &mut Option<Login>, other: &Option<Login>| {
             if own.is_none() && other.is_some() {
@@ -216,8 +216,10 @@ impl NodeUrl {
             }
         };
         take(&mut self.login, &other.login);
-        if let (Place::Service { login: own, .. }, Place::Service { login: other, .. }) =
-            (&mut self.place, &other.place)
+        if let (
+            ServerLocation::Service { login: own, .. },
+            ServerLocation::Service { login: other, .. },
+        ) = (&mut self.location, &other.location)
         {
             take(own, other);
         }
@@ -233,17 +235,17 @@ impl NodeUrl {
         let login = self.login.as_ref().filter(|_| with_logins);
         let mut text = String::new();
         let mut query = Vec::new();
-        match &self.place {
-            Place::Host { at, is_tls } => {
+        match &self.location {
+            ServerLocation::Host { at, is_tls } => {
                 text.push_str(if *is_tls { "rediss://" } else { "redis://" });
                 text.extend(login.map(Login::in_authority));
                 text.push_str(&at.to_string());
             }
-            Place::Socket(path) => {
+            ServerLocation::Socket(path) => {
                 text.push_str("unix://");
                 text.push_str(&printed(path));
             }
-            Place::Service {
+            ServerLocation::Service {
                 name,
                 sentinels,
                 login: at_sentinels,
@@ -259,7 +261,7 @@ impl NodeUrl {
                 let names = ["sentinel_user", "sentinel_password"];
                 query.extend(at_sentinels.map(|login| login.in_query(names)));
             }
-            Place::Slot { tag, seeds, is_tls } => {
+            ServerLocation::Slot { tag, seeds, is_tls } => {
                 let scheme = if *is_tls { "rediss" } else { "redis" };
                 text = format!("{scheme}+cluster://");
                 text.extend(login.map(Login::in_authority));
@@ -267,8 +269,8 @@ impl NodeUrl {
                 query.push(format!("tag={tag}"));
             }
         }
-        match &self.place {
-            Place::Socket(_) => {
+        match &self.location {
+            ServerLocation::Socket(_) => {
                 let number = (self.database != 0).then(|| format!("db={}", self.database));
                 query.extend(number);
                 query.extend(login.map(|login| login.in_query(["user", "pass"])));
@@ -326,9 +328,10 @@ fn no_scheme(text: &str) -> String {
 fn parts(rest: &str) -> Result<[&str; 3], String> {
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
-    match path.contains('@') {
-        true => Err(UNESCAPED.into()),
-        false => Ok([authority, path, query]),
+    if path.contains('@') {
+        Err(UNESCAPED.into())
+    } else {
+        Ok([authority, path, query])
     }
 }
 
@@ -515,8 +518,8 @@ mod tests {
             assert!(parse(&parse(url).with_logins()).login == expected, "{url}");
         }
         let at_sentinels =
-            |query: &str| match parse(&format!("redis+sentinel://h,i/m?{query}")).place {
-                Place::Service { login, .. } => login,
+            |query: &str| match parse(&format!("redis+sentinel://h,i/m?{query}")).location {
+                ServerLocation::Service { login, .. } => login,
                 _ => panic!("{query}"),
             };
         let you = at_sentinels("sentinel_user=you&sentinel_password=a@b+c");
@@ -530,14 +533,14 @@ mod tests {
     fn fields_for_other_clients_are_left_out() {
         let url = "redis://h:1/2?timeout=5s&protocol=3&ssl_cert_reqs=none&x";
         assert_eq!(parse(url).to_string(), "redis://h:1/2");
-        assert_eq!(foreign_fields(url), ["timeout", "ssl_cert_reqs"]);
+        assert_eq!(ignored_fields(url), ["timeout", "ssl_cert_reqs"]);
         let url = "unix:///s?db=5&timeout=5s&timeout=6s";
         assert_eq!(parse(url).to_string(), "unix:///s?db=5");
         // Ignoring these parameters would select the wrong data or user.
         for field in ["tag=a", "db=5", "database=5", "Auth=x", "username=me"] {
             let url = format!("redis://h?{field}");
             assert!(NodeUrl::parse(&url).is_err(), "{field}");
-            assert!(foreign_fields(&url).is_empty(), "{field}");
+            assert!(ignored_fields(&url).is_empty(), "{field}");
         }
     }
 
@@ -620,7 +623,7 @@ mod tests {
         ] {
             let parsed = parse(url);
             let path = PathBuf::from(OsString::from_vec(path.to_vec()));
-            assert!(parsed.place == Place::Socket(path));
+            assert!(parsed.location == ServerLocation::Socket(path));
             assert_eq!(parsed.to_string(), url);
         }
     }
@@ -642,23 +645,24 @@ mod tests {
             proptest::option::of(any::<String>()),
             proptest::option::of(any::<String>()),
         );
-        parts.prop_map(|(user, password)| Login::of(user, password))
+        parts.prop_map(|(user, password)| Login::new(user, password))
     }
 
-    fn places() -> impl Strategy<Value = Place> {
+    fn places() -> impl Strategy<Value = ServerLocation> {
         let is_tls = any::<bool>().prop_map(|is_tls| is_tls && cfg!(feature = "tls-no-provider"));
         let path = proptest::collection::vec(1_u8.., 0..30)
             .prop_map(|name| PathBuf::from(OsString::from_vec([b"/", &*name].concat())));
         prop_oneof![
-            (endpoints(), is_tls.clone()).prop_map(|(at, is_tls)| Place::Host { at, is_tls }),
-            path.prop_map(Place::Socket),
+            (endpoints(), is_tls.clone())
+                .prop_map(|(at, is_tls)| ServerLocation::Host { at, is_tls }),
+            path.prop_map(ServerLocation::Socket),
             (
                 "[a-zA-Z0-9._-]{1,12}",
                 proptest::collection::vec(endpoints(), 1..=MAX_LOCATORS),
                 logins(),
                 is_tls.clone()
             )
-                .prop_map(|(name, sentinels, login, is_tls)| Place::Service {
+                .prop_map(|(name, sentinels, login, is_tls)| ServerLocation::Service {
                     name,
                     sentinels,
                     login,
@@ -669,7 +673,11 @@ mod tests {
                 proptest::collection::vec(endpoints(), 1..=MAX_LOCATORS),
                 is_tls
             )
-                .prop_map(|(tag, seeds, is_tls)| Place::Slot { tag, seeds, is_tls }),
+                .prop_map(|(tag, seeds, is_tls)| ServerLocation::Slot {
+                    tag,
+                    seeds,
+                    is_tls
+                }),
         ]
     }
 
@@ -698,12 +706,12 @@ mod tests {
         }
 
         #[test]
-        fn what_is_printed_parses_to_the_same(
+        fn a_printed_url_round_trips(
             place in places(),
             login in logins(),
             database in prop_oneof![Just(0), any::<u64>()],
         ) {
-            let url = NodeUrl { place, login, database };
+            let url = NodeUrl { location: place, login, database };
             let whole = url.with_logins();
             prop_assert!(!whole.contains("${"), "{}", whole);
             prop_assert!(NodeUrl::parse(&whole) == Ok(url.clone()), "{}", whole);
@@ -711,7 +719,7 @@ mod tests {
             prop_assert!(address.login.is_none());
             prop_assert_eq!(address.to_string(), url.to_string());
             let mut again = address;
-            let had_login = again.log_in_as(&url);
+            let had_login = again.copy_credentials_from(&url);
             prop_assert!(again == url);
             prop_assert_eq!(had_login, whole != url.to_string());
         }

@@ -4,7 +4,7 @@
 use std::io::{self, ErrorKind, Read};
 
 /// The maximum size of a configuration or plan file, enough for tens of thousands of nodes.
-pub(crate) const LONGEST: u64 = 16 << 20;
+pub(crate) const MAX_FILE_SIZE: u64 = 16 << 20;
 
 /// Reads all of `source`, which may have at most `longest` bytes.
 pub(crate) fn read(source: impl Read, longest: u64) -> io::Result<String> {
@@ -24,11 +24,11 @@ pub(crate) fn read(source: impl Read, longest: u64) -> io::Result<String> {
 /// Detects the encoding of `bytes` and decodes them.
 pub(crate) fn decode(mut bytes: Vec<u8>) -> Result<String, String> {
     let text = match bytes[..] {
-        [0xff, 0xfe, ..] => wide(&bytes[2..], u16::from_le_bytes),
-        [0xfe, 0xff, ..] => wide(&bytes[2..], u16::from_be_bytes),
+        [0xff, 0xfe, ..] => decode_utf16(&bytes[2..], u16::from_le_bytes),
+        [0xfe, 0xff, ..] => decode_utf16(&bytes[2..], u16::from_be_bytes),
         // UTF-16 without a BOM: the first character is ASCII, and UTF-8 text has no NUL bytes.
-        [1..=255, 0, ..] => wide(&bytes, u16::from_le_bytes),
-        [0, 1..=255, ..] => wide(&bytes, u16::from_be_bytes),
+        [1..=255, 0, ..] => decode_utf16(&bytes, u16::from_le_bytes),
+        [0, 1..=255, ..] => decode_utf16(&bytes, u16::from_be_bytes),
         _ => {
             if bytes.starts_with(b"\xef\xbb\xbf") {
                 bytes.drain(..3);
@@ -41,13 +41,14 @@ pub(crate) fn decode(mut bytes: Vec<u8>) -> Result<String, String> {
         }
     }?;
     // Convert classic Mac OS line endings (CR only).
-    Ok(match text.contains('\r') && !text.contains('\n') {
-        true => text.replace('\r', "\n"),
-        false => text,
+    Ok(if text.contains('\r') && !text.contains('\n') {
+        text.replace('\r', "\n")
+    } else {
+        text
     })
 }
 
-fn wide(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
+fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
     let (pairs, rest) = bytes.as_chunks();
     let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
     match (String::from_utf16(&units), rest) {
@@ -87,14 +88,14 @@ pub(crate) mod tests {
     fn one_text_however_it_is_saved() {
         let text = "# J\u{fc}rgen \u{1f980}\nreplicas = 3\n";
         for (how, bytes) in saved(text) {
-            let read = read(&*bytes, LONGEST).unwrap();
+            let read = read(&*bytes, MAX_FILE_SIZE).unwrap();
             assert_eq!(read.replace("\r\n", "\n"), text, "{how}");
         }
         assert_eq!(read(&b""[..], 0).unwrap(), "");
     }
 
     #[test]
-    fn what_is_no_text_is_named() {
+    fn a_binary_file_is_reported() {
         for (bytes, longest, problem) in [
             (&b"a\nM\xfcller"[..], 99, "line 2 is neither UTF-8"),
             (b"\xff\xfea", 99, "malformed"),

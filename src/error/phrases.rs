@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use crate::proto::lease::Holder;
 
-pub(super) struct Named<'a>(pub(super) Option<&'a Holder>);
+pub(super) struct HolderName<'a>(pub(super) Option<&'a Holder>);
 
-impl fmt::Display for Named<'_> {
+impl fmt::Display for HolderName<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Some(holder) => holder.fmt(f),
@@ -16,9 +16,9 @@ impl fmt::Display for Named<'_> {
     }
 }
 
-pub(super) struct For<'a>(pub(super) Option<Duration>, pub(super) Option<&'a Holder>);
+pub(super) struct RemainingTime<'a>(pub(super) Option<Duration>, pub(super) Option<&'a Holder>);
 
-impl fmt::Display for For<'_> {
+impl fmt::Display for RemainingTime<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.1.is_some_and(Holder::never_expires) {
             return f.write_str(
@@ -31,9 +31,9 @@ impl fmt::Display for For<'_> {
     }
 }
 
-pub(super) struct FirstEnd(pub(super) Option<Duration>);
+pub(super) struct FirstExpiry(pub(super) Option<Duration>);
 
-impl fmt::Display for FirstEnd {
+impl fmt::Display for FirstExpiry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.map_or(Ok(()), |span| {
             write!(f, ", and the first expires within {:?}", whole_millis(span))
@@ -68,9 +68,9 @@ impl fmt::Display for Reached {
 }
 
 /// The number of attempts and the time that a call spent before it gave up.
-pub(super) struct Effort(pub(super) u32, pub(super) Duration);
+pub(super) struct AttemptSummary(pub(super) u32, pub(super) Duration);
 
-impl fmt::Display for Effort {
+impl fmt::Display for AttemptSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let waited = whole_millis(self.1);
         match self.0 {

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use crate::lease::scheduler::Due;
 use crate::lease::state::Lease;
-use crate::proto::lease_record::tenure::CONFIRMATION_DELAY;
+use crate::proto::lease_record::state::CONFIRMATION_DELAY;
 use crate::proto::time::Instant;
 
 /// The maximum number of pending confirmations per router.
@@ -46,7 +46,7 @@ impl Due for Confirmation {
         if let Some(retained) = lease.retained.as_ref().filter(|it| !it.is_over()) {
             return (now < retained.until).then(|| retained.until + CONFIRMATION_DELAY);
         }
-        let ttl = lease.update(|tenure| tenure.take_confirmation(now))?;
+        let ttl = lease.update(|lease_state| lease_state.take_confirmation(now))?;
         // The lease records the outcome.
         drop(lease.renew(ttl));
         None

@@ -30,17 +30,17 @@ use tokio::sync::Notify;
 
 use crate::clock;
 use crate::error::Loss;
+use crate::lease::fairness::Streak;
 use crate::lease::local_queue::Expires;
 use crate::lease::local_queue::ticket::HeldTurn;
 use crate::lease::scheduler::{Due, Outstanding};
 use crate::lease::state::Lease;
-use crate::lease::streak::Streak;
-use crate::proto::lease_record::tenure::{Afterwards, Ending, Tenure};
+use crate::proto::lease_record::state::{Cleanup, Ending, LeaseState};
 use crate::proto::time::Instant;
 use crate::telemetry::events;
 
 /// The maximum number of expiry timers per router for leases without keep-alive (B12).
-const MAX_LAPSE_WATCHES: usize = 65_536;
+const MAX_LAPSE_TIMERS: usize = 65_536;
 
 impl Lease {
     /// Returns why the lease has ended, or `None` if it is valid. Ends and releases an expired
@@ -55,10 +55,11 @@ impl Lease {
         // Count the release before the lease stops counting as held. Otherwise a shutdown could see
         // neither, and finish before the release is sent.
         let is_awaited = why.is_some() && self.context.lifecycle.is_shut();
-        let _release = is_awaited.then(|| Outstanding::by(&self.context.scheduler));
-        let (ending, loss) = self.update(|tenure| (tenure.end(why, now), tenure.ended()));
+        let _release = is_awaited.then(|| Outstanding::new(&self.context.scheduler));
+        let (ending, loss) =
+            self.update(|lease_state| (lease_state.end(why, now), lease_state.ended()));
         let Some(ending) = ending else { return loss };
-        self.settle(ending, now);
+        self.finish(ending, now);
         loss.filter(|_| loss != why)
     }
 
@@ -69,43 +70,46 @@ impl Lease {
         }
         let counters = &self.context.counters;
         match self.end(Some(Loss::Released), now) {
-            None => counters.released_in_time.add_one(),
-            Some(_) => counters.released_too_late.add_one(),
+            None => counters.released_in_time.increment(),
+            Some(_) => counters.released_too_late.increment(),
         }
     }
 
     /// Cleans up an ended lease: records metrics, disposes of the entries and passes the turn on.
-    pub(super) fn settle(self: &Arc<Self>, Ending { loss, afterwards }: Ending, now: Instant) {
-        debug_assert!(self.read(Tenure::ended).is_some(), "R3: the lease is over");
+    pub(super) fn finish(self: &Arc<Self>, Ending { loss, cleanup }: Ending, now: Instant) {
+        debug_assert!(
+            self.read(LeaseState::ended).is_some(),
+            "R3: the lease is over"
+        );
         let counters = &self.context.counters;
         if !matches!(loss, Loss::Released | Loss::HandedOver) {
             counters.lost(loss);
             // Unlock the state before emitting the event, because a subscriber may read the lease.
-            let fence = self.read(Tenure::fence);
+            let fence = self.read(LeaseState::fence);
             events::lease_lost(&self.key, fence, loss);
         }
         let mut state = self.state.lock();
-        let (mut turn, granted_at) = (state.take_turn(), state.tenure.granted_at());
+        let (mut turn, granted_at) = (state.take_turn(), state.lease_state.granted_at());
         drop(state);
         let held = now.saturating_since(granted_at);
-        counters.meter.hold.note_span(held);
+        counters.meter.hold.record_duration(held);
         if let Some(turn) = &mut turn {
             turn.record_hold(held);
         }
-        match afterwards {
-            Afterwards::Released => {
+        match cleanup {
+            Cleanup::Released => {
                 // I1: a lost lease must not be reused, because another client may hold the key. A
                 // lease without a turn has no queue to be stored in.
-                let stays = loss == Loss::Released && self.may_stay(now);
+                let stays = loss == Loss::Released && self.may_become_idle(now);
                 match turn.take_if(|_| stays) {
                     Some(turn) => turn.leave(Arc::clone(self), now),
                     None => self.release(now),
                 }
             }
             // R5: releasing now would cut the minimum hold time or grace period short.
-            Afterwards::KeptUntil(until) => LapseWatch::start(self, until),
+            Cleanup::KeptUntil(until) => LapseTimer::start(self, until),
             // H1: a release would let a third client take the key before the adopter.
-            Afterwards::HandedOver => {
+            Cleanup::HandedOver => {
                 if let Some(retained) = &self.retained {
                     retained.end();
                 }
@@ -115,20 +119,20 @@ impl Lease {
     }
 
     /// Returns true if the lease may become idle, for the next local caller to take over.
-    fn may_stay(&self, now: Instant) -> bool {
+    fn may_become_idle(&self, now: Instant) -> bool {
         let Some(retained) = &self.retained else {
             return false;
         };
         // W8: other processes may be reading a shared key, so a local writer that reused the lease
         // would break mutual exclusion. I3 limits the time, and a closed router has no next caller.
-        if !retained.lasts(now) || self.sharing.is_on() || self.context.lifecycle.is_shut() {
+        if !retained.lasts(now) || self.sharing.is_shared() || self.context.lifecycle.is_shut() {
             return false;
         }
         // I1: each caller needs its own fencing token from the lease's block. A token beyond the
         // block could also be issued to another client.
-        let has_fence = self.read(|tenure| tenure.record().has_spare_fence());
+        let has_fence = self.read(|lease_state| lease_state.record().has_spare_fence());
         if !has_fence {
-            retained.wear_out();
+            retained.expire_retention();
         }
         has_fence
     }
@@ -139,7 +143,7 @@ impl Lease {
     pub(super) fn pass(&self, turn: Option<HeldTurn<Self>>, now: Instant) {
         let Some(mut turn) = turn else { return };
         let retained = self.retained.as_ref();
-        if let Some(yields_as) = retained.and_then(|retained| retained.yields_as()) {
+        if let Some(yields_as) = retained.and_then(|retained| retained.streak_after_reuse()) {
             turn.give_way(yields_as);
         }
         turn.pass(now);
@@ -161,7 +165,7 @@ impl Lease {
             if let Some(loss) = self.check(clock::now()) {
                 return loss;
             }
-            let until = self.read(Tenure::valid_until);
+            let until = self.read(LeaseState::valid_until);
             clock::within(Some(until), notified).await;
         }
     }
@@ -169,7 +173,7 @@ impl Lease {
 
 impl Expires for Lease {
     fn valid_until(&self) -> Instant {
-        self.read(Tenure::valid_until)
+        self.read(LeaseState::valid_until)
     }
 
     fn is_over(self: &Arc<Self>, now: Instant) -> bool {
@@ -184,22 +188,23 @@ impl Expires for Lease {
     fn recall(&self) -> Option<Streak> {
         let retained = self.retained.as_ref()?;
         retained.recall();
-        retained.yields_as()
+        retained.streak_after_reuse()
     }
 
     fn end_idle(self: &Arc<Self>) {
         let counters = &self.context.counters;
         let retained = self.retained.as_ref();
-        match retained.is_some_and(|retained| retained.is_recalled()) {
-            true => counters.recalled.add_one(),
-            false => counters.idle_released.add_one(),
+        if retained.is_some_and(|retained| retained.is_recalled()) {
+            counters.recalled.increment()
+        } else {
+            counters.idle_released.increment()
         }
         self.release(clock::now());
     }
 
     fn open(self: &Arc<Self>) {
         // Join as a temporary holder, so that the last reader's release cannot overtake the extend.
-        if !self.sharing.is_lent() || !self.sharing.join() {
+        if !self.sharing.is_locally_shared() || !self.sharing.join() {
             return;
         }
         // W8: the extend makes the entries shared. The lease records the outcome.
@@ -212,13 +217,13 @@ impl Expires for Lease {
 /// A timer that releases a lease which is not being kept alive: at its expiry, if an entry would
 /// long outlive it (B12), or after its minimum hold time or grace period (R5).
 #[derive(Debug)]
-pub(super) struct LapseWatch(Arc<Lease>);
+pub(super) struct LapseTimer(Arc<Lease>);
 
-impl LapseWatch {
-    /// Schedules the timer. Beyond [`MAX_LAPSE_WATCHES`] timers, the entry's TTL frees the key.
+impl LapseTimer {
+    /// Schedules the timer. Beyond [`MAX_LAPSE_TIMERS`] timers, the entry's TTL frees the key.
     pub(super) fn start(lease: &Arc<Lease>, due: Instant) {
         let watches = &lease.context.lapse_watches;
-        let is_full = watches.fetch_add(1, Ordering::Relaxed) >= MAX_LAPSE_WATCHES;
+        let is_full = watches.fetch_add(1, Ordering::Relaxed) >= MAX_LAPSE_TIMERS;
         let watch = Self(Arc::clone(lease));
         if !is_full {
             let scheduler = &lease.context.scheduler;
@@ -227,14 +232,14 @@ impl LapseWatch {
     }
 }
 
-impl Drop for LapseWatch {
+impl Drop for LapseTimer {
     fn drop(&mut self) {
         let watches = &self.0.context.lapse_watches;
         watches.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-impl Due for LapseWatch {
+impl Due for LapseTimer {
     fn run(self: Arc<Self>, now: Instant) -> Option<Instant> {
         Arc::clone(&self.0).run(now)
     }

@@ -14,7 +14,7 @@ use crate::lease::local_queue::ticket::Ticket;
 use crate::lease::renewal::Renewals;
 use crate::lease::state::Lease;
 use crate::proto::lease::{Fence, HandedOver, Key, Ttl};
-use crate::proto::lease_record::tenure::Tenure;
+use crate::proto::lease_record::state::LeaseState;
 use crate::proto::node::message::ViewId;
 use crate::proto::operation::extend::ExtendOutcome;
 use crate::proto::operation::machine::Refusal;
@@ -69,7 +69,7 @@ impl From<&Guard> for Fence {
 }
 
 /// The maximum number of times that an extend restarts under a newer view.
-const EXTEND_RESTARTS: u32 = 4;
+const MAX_EXTEND_RESTARTS: u32 = 4;
 
 /// The result of a release. No variant is an error: the work under the lease is
 /// done.
@@ -119,7 +119,7 @@ impl Guard {
         if !is_queued || self.is_shared() {
             self.leases.add_unqueued(&self.lease);
         }
-        self.lease.keep();
+        self.lease.start_keep_alive();
     }
 
     pub(crate) fn lease(&self) -> &Arc<Lease> {
@@ -135,7 +135,7 @@ impl Guard {
     /// Returns the time from `started` to the grant.
     pub(crate) fn waited_since(&self, started: Instant) -> Duration {
         self.lease
-            .read(Tenure::granted_at)
+            .read(LeaseState::granted_at)
             .saturating_since(started)
     }
 
@@ -165,9 +165,10 @@ impl Guard {
     /// change, it differs from [`Router::view`](crate::Router::view) until the next extend.
     pub fn view(&self) -> ViewId {
         let granted = &self.lease.view_nodes;
-        let later = match self.is_elsewhere() {
-            true => None,
-            false => self.lease.later_view(),
+        let later = if self.is_forked_child() {
+            None
+        } else {
+            self.lease.later_view()
         };
         later.as_ref().unwrap_or(granted).view.id()
     }
@@ -176,26 +177,31 @@ impl Guard {
     /// from before the first request. With keep-alive, `max_hold` caps the result. For timers, use
     /// [`deadline`](Self::deadline).
     pub fn valid_until(&self) -> Instant {
-        match self.is_elsewhere() {
-            true => Instant::default(),
-            false => self.lease.read(Tenure::valid_until),
+        if self.is_forked_child() {
+            Instant::default()
+        } else {
+            self.lease.read(LeaseState::valid_until)
         }
     }
 
     /// Returns the expiry time without regard to `max_hold`, which may end the lease earlier.
     pub(crate) fn extended_until(&self) -> Instant {
-        self.lease.read(|tenure| tenure.record().valid_until())
+        self.lease
+            .read(|lease_state| lease_state.record().valid_until())
     }
 
     /// Returns the time left on the lease, or zero once it has ended for any reason.
     pub fn remaining(&self) -> Duration {
-        if self.is_elsewhere() {
+        if self.is_forked_child() {
             return Duration::ZERO;
         }
         let now = clock::now();
         match self.lease.check(now) {
             Some(_) => Duration::ZERO,
-            None => self.lease.read(Tenure::valid_until).saturating_since(now),
+            None => self
+                .lease
+                .read(LeaseState::valid_until)
+                .saturating_since(now),
         }
     }
 
@@ -217,18 +223,19 @@ impl Guard {
 
     /// Returns why the lease has ended, or `None` while it is valid.
     pub fn loss(&self) -> Option<Loss> {
-        match self.is_elsewhere() {
-            true => Some(Loss::Forked),
-            false => self.lease.check(clock::now()),
+        if self.is_forked_child() {
+            Some(Loss::Forked)
+        } else {
+            self.lease.check(clock::now())
         }
     }
 
     /// Returns true in a forked child of the process that owns the lease.
-    fn is_elsewhere(&self) -> bool {
-        self.life().origin.is_elsewhere()
+    fn is_forked_child(&self) -> bool {
+        self.lifecycle().origin.is_forked_child()
     }
 
-    fn life(&self) -> &Lifecycle {
+    fn lifecycle(&self) -> &Lifecycle {
         &self.lease.context.lifecycle
     }
 
@@ -247,7 +254,7 @@ impl Guard {
     pub fn lost(&self) -> impl Future<Output = Loss> + Send + 'static {
         let lease = Arc::clone(&self.lease);
         let ended = Box::pin(async move { lease.ended().await });
-        SameProcess::new(&self.life().origin, ended, || Loss::Forked)
+        SameProcess::new(&self.lifecycle().origin, ended, || Loss::Forked)
     }
 
     /// Returns a stream of the new deadlines after future extends, whether manual or by
@@ -296,7 +303,7 @@ impl Guard {
     /// # Cancel safety
     /// Like [`extend`](Self::extend).
     pub async fn extend_to(&self, ttl: Duration) -> Result<(), Error> {
-        self.life().check_tasks()?;
+        self.lifecycle().check_tasks()?;
         let lease = &self.lease;
         let lost = |reason| {
             let key = lease.key.clone();
@@ -308,16 +315,16 @@ impl Guard {
         loop {
             let extend = lease.renew(ttl)?;
             let (view_nodes, placement) = extend.place();
-            let valid_until = lease.read(Tenure::valid_until);
+            let valid_until = lease.read(LeaseState::valid_until);
             let limit = valid_until + lease.view_nodes.node_timeout(lease.ttl);
             let Some(Outcome::Extend(extended)) = extend.by(limit).await else {
-                self.life().check_tasks()?;
+                self.lifecycle().check_tasks()?;
                 return Err(Error::Closed);
             };
             // The tasks may have stopped in between.
             let is_extended = matches!(extended, ExtendOutcome::Extended(_));
             if !is_extended {
-                self.life().check_tasks()?;
+                self.lifecycle().check_tasks()?;
             }
             let (kept, refusals) = match extended {
                 // By now another extend may have found that the lease is lost.
@@ -334,7 +341,7 @@ impl Guard {
             }
             let is_stale = |(_, refusal): &(_, Refusal)| refusal.is_stale();
             restarts += 1;
-            let is_behind = refusals.iter().any(is_stale) && restarts <= EXTEND_RESTARTS;
+            let is_behind = refusals.iter().any(is_stale) && restarts <= MAX_EXTEND_RESTARTS;
             if !(is_behind && view_nodes.catch_up(Some(valid_until)).await?) {
                 return Err(view_nodes.no_quorum(&lease.key, kept, &placement, refusals));
             }
@@ -354,9 +361,9 @@ impl Guard {
     /// # Cancel safety
     /// Like [`extend`](Self::extend).
     pub async fn downgrade(&self) -> Result<(), Error> {
-        self.life().check_tasks()?;
+        self.lifecycle().check_tasks()?;
         self.leases.add_unqueued(&self.lease);
-        self.lease.sharing.begin();
+        self.lease.sharing.downgrade();
         let extended = self.extend().await;
         self.lease.leave_queue();
         extended
@@ -375,7 +382,7 @@ impl Guard {
     /// A dropped call still releases the lease.
     #[doc(alias = "unlock")]
     pub async fn release(self) -> Result<Released, Error> {
-        self.life().check_origin()?;
+        self.lifecycle().check_origin()?;
         let (released, _) = self.end().await;
         Ok(released)
     }
@@ -407,7 +414,7 @@ impl Guard {
     /// [`Error::Lost`]: the lease had already ended. [`Error::Unadoptable`]: the lease is
     /// [shared](Self::is_shared), and is released. [`Error::Forked`]: called in a forked child.
     pub fn hand_over(mut self) -> Result<String, Error> {
-        self.life().check_origin()?;
+        self.lifecycle().check_origin()?;
         let (lease, now) = (Arc::clone(&self.lease), clock::now());
         if self.is_shared() {
             let key = lease.key.clone();
@@ -424,8 +431,8 @@ impl Guard {
     }
 
     /// Like `release`, but also returns the reason if the lease had already ended.
-    pub(crate) async fn give_back(self) -> Result<(Released, Option<Loss>), Error> {
-        self.life().check_origin()?;
+    pub(crate) async fn release_with_loss(self) -> Result<(Released, Option<Loss>), Error> {
+        self.lifecycle().check_origin()?;
         Ok(self.end().await)
     }
 
@@ -446,7 +453,7 @@ impl Guard {
         let loss = self.leave(now);
         let limit = now + 2 * lease.view_nodes.node_timeout(lease.ttl);
         let outcome = poll_fn(|context| lease.poll_released(context));
-        let outcome = match self.life().answered(outcome, limit).await {
+        let outcome = match self.lifecycle().await_tasks(outcome, limit).await {
             // No release was sent: the entries are kept, or other readers still hold them.
             Some(None) => None,
             Some(outcome) => outcome,
@@ -459,7 +466,7 @@ impl Guard {
         match outcome {
             None | Some(ReleaseOutcome::Released) => (Released::InTime, None),
             Some(ReleaseOutcome::TooLate { is_taken }) => {
-                lease.context.counters.gone.add_one();
+                lease.context.counters.gone.increment();
                 events::released_too_late(&lease.key, self.fence);
                 let loss = if is_taken {
                     Loss::TakenOver
@@ -480,7 +487,7 @@ impl Guard {
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        if self.is_elsewhere() {
+        if self.is_forked_child() {
             // The lease and its router belong to the parent process; this is a
             // copy.
             std::mem::forget((Arc::clone(&self.lease), Arc::clone(&self.leases)));

@@ -74,7 +74,9 @@ impl Leases {
             active_calls: ActiveCalls::default(),
             unqueued: Unqueued::default(),
             context: Arc::clone(&context),
-            token_label: Striped::of(|| Arc::new(TokenLabel::new(defaults.label.clone(), None))),
+            token_label: Striped::from_fn(|| {
+                Arc::new(TokenLabel::new(defaults.label.clone(), None))
+            }),
             defaults,
             reserved,
         });
@@ -146,7 +148,7 @@ impl Leases {
     /// Wakes every waiting call: the router is closed.
     fn wake_all(&self) {
         self.queues.close();
-        self.nodes().left.notify_waiters();
+        self.nodes().view_changed.notify_waiters();
     }
 }
 
@@ -165,7 +167,7 @@ impl Due for Sweep {
 
 impl Drop for Leases {
     fn drop(&mut self) {
-        if self.lifecycle().origin.is_elsewhere() {
+        if self.lifecycle().origin.is_forked_child() {
             // A forked child must not clean up its copies of the parent's state.
             std::mem::forget((Arc::clone(&self.queues), Arc::clone(&self.context)));
             return;

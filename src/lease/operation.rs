@@ -14,11 +14,11 @@ use ringlock_ring::NodeIndex;
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
 use crate::lease::confirmation::Confirmation;
-use crate::lease::ending::LapseWatch;
+use crate::lease::ending::LapseTimer;
 use crate::lease::scheduler::Outstanding;
 use crate::lease::state::Lease;
 use crate::node::{ReplyTo, Sink};
-use crate::proto::driver::{Action, Driver, Moment};
+use crate::proto::driver::{Action, Driver, EventContext};
 use crate::proto::lease::Token;
 use crate::proto::node::message::{Answer, Request};
 use crate::proto::operation::acquire::Attempt;
@@ -51,7 +51,7 @@ struct Core {
 }
 
 impl Operation {
-    /// Starts an attempt to acquire `lease`, waiting for no node past `limit`. With `instead_of`,
+    /// Starts an attempt to acquire `lease`, waiting for no node past `limit`. With `previous_token`,
     /// the attempt adopts that token's entries (H2).
     // Inlined, like its callees, so that the state machine is built in place and not moved.
     #[inline]
@@ -61,7 +61,7 @@ impl Operation {
         limit: Option<Instant>,
     ) -> OperationFuture {
         let mut params = lease.params();
-        params.instead_of = instead_of.cloned();
+        params.previous_token = instead_of.cloned();
         let attempt = Running::Attempt(Attempt::new(params));
         Self::start(attempt, lease, Arc::clone(&lease.view_nodes), limit)
     }
@@ -89,7 +89,7 @@ impl Operation {
                 outcome: None,
                 waker: None,
             }),
-            _outstanding: is_extend.then(|| Outstanding::by(&lease.context.scheduler)),
+            _outstanding: is_extend.then(|| Outstanding::new(&lease.context.scheduler)),
         });
         // The operation starts at `t0`.
         operation.feed(t0, Event::Start { probes });
@@ -99,21 +99,23 @@ impl Operation {
         }
     }
 
-    fn life(&self) -> &Lifecycle {
+    fn lifecycle(&self) -> &Lifecycle {
         &self.lease.context.lifecycle
     }
 
     fn feed(self: &Arc<Self>, now: Instant, event: Event) {
         let Self { lease, at, .. } = &**self;
-        let moment = Moment {
+        let moment = EventContext {
             at,
             now,
             confirmed_at: at.confirmations.for_operation(&at.view, self.t0),
-            is_shared: lease.sharing.is_on(),
+            is_shared: lease.sharing.is_shared(),
             random: rand::random(),
         };
         let mut core = self.core.lock();
-        if let Some(outcome) = lease.update(|tenure| core.driver.on(tenure, &moment, event)) {
+        if let Some(outcome) =
+            lease.update(|lease_state| core.driver.on(lease_state, &moment, event))
+        {
             if let Outcome::Extend(outcome) = &outcome {
                 self.count(outcome);
             }
@@ -127,9 +129,9 @@ impl Operation {
             MutexGuard::unlocked(&mut core, || match action {
                 Action::Ask(node, step, request) => self.ask(node, step, request, now),
                 Action::Release(node, undo) => lease.release_at(at, node, undo),
-                Action::Wake(due) => LapseWatch::start(lease, due),
+                Action::Wake(due) => LapseTimer::start(lease, due),
                 Action::Confirm(due) => Confirmation::schedule(lease, due),
-                Action::End(ending) => lease.settle(ending, now),
+                Action::End(ending) => lease.finish(ending, now),
             });
         }
         core.is_sending = false;
@@ -145,21 +147,21 @@ impl Operation {
     fn count(&self, outcome: &ExtendOutcome) {
         let counters = &self.lease.context.counters;
         match outcome {
-            ExtendOutcome::Extended(_) => counters.extended.add_one(),
+            ExtendOutcome::Extended(_) => counters.extended.increment(),
             ExtendOutcome::Unchanged { refusals, .. } => {
                 events::extend_failed(&self.lease.key, refusals.len());
-                counters.extend_unchanged.add_one();
+                counters.extend_unchanged.increment();
             }
-            ExtendOutcome::Lost { .. } => counters.extend_lost.add_one(),
+            ExtendOutcome::Lost { .. } => counters.extend_lost.increment(),
         }
     }
 
     fn ask(self: &Arc<Self>, node: NodeIndex, step: Step, request: Request, now: Instant) {
         let (at, ttl) = (&self.at, self.lease.ttl);
         let deadline = at.deadline(ttl, now, self.limit);
-        let patience = at.patience(ttl, now, self.limit);
+        let reply_timeout = at.reply_timeout(ttl, now, self.limit);
         let sink = Arc::clone(self) as Arc<dyn Sink>;
-        let reply = ReplyTo::new(sink, ticket(node, step, now > self.t0)).with(patience);
+        let reply = ReplyTo::new(sink, ticket(node, step, now > self.t0)).with(reply_timeout);
         at.handle(node).ask(request, deadline, reply);
     }
 }
@@ -171,7 +173,7 @@ impl Sink for Operation {
         // The send time of later requests is not kept.
         let was_first = ticket & LATER == 0;
         let took = was_first.then(|| now.saturating_since(self.t0));
-        self.at.heard(from, &answer, self.t0, took);
+        self.at.on_reply(from, &answer, self.t0, took);
         self.feed(now, Event::Answered { from, step, answer });
     }
 }
@@ -206,10 +208,14 @@ impl OperationFuture {
     }
 
     /// Waits for the outcome. Returns `None` if the router's tasks have stopped; see
-    /// [`Lifecycle::answered`].
+    /// [`Lifecycle::await_tasks`].
     pub(crate) async fn by(self, limit: Instant) -> Option<Outcome> {
         let operation = Arc::clone(&self.operation);
-        operation.life().answered(self, limit).await.flatten()
+        operation
+            .lifecycle()
+            .await_tasks(self, limit)
+            .await
+            .flatten()
     }
 }
 
@@ -218,7 +224,7 @@ impl Future for OperationFuture {
     type Output = Option<Outcome>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        if self.operation.life().origin.is_elsewhere() {
+        if self.operation.lifecycle().origin.is_forked_child() {
             return Poll::Ready(None);
         }
         let mut core = self.operation.core.lock();
@@ -237,7 +243,7 @@ impl Future for OperationFuture {
 impl Drop for OperationFuture {
     fn drop(&mut self) {
         let operation = &self.operation;
-        if operation.life().origin.is_elsewhere() {
+        if operation.lifecycle().origin.is_forked_child() {
             std::mem::forget(Arc::clone(operation));
         } else if !self.is_over {
             operation.feed(clock::now(), Event::Abandoned);

@@ -10,12 +10,12 @@ use ringlock_ring::NodeIndex;
 
 use crate::clock;
 use crate::lease::operation::{Operation, OperationFuture};
-use crate::lease::state::{Lease, Phase, Verdict};
+use crate::lease::state::{AttemptProgress, Lease, Phase};
 use crate::node::{ReplyTo, Sink};
 use crate::proto::lease::Token;
-use crate::proto::lease_record::tenure::Tenure;
+use crate::proto::lease_record::state::LeaseState;
 use crate::proto::node::message::{Answer, Request};
-use crate::proto::operation::acquire::{Denied, Grant, has_made_nothing};
+use crate::proto::operation::acquire::{Denied, Grant, created_no_entry};
 use crate::proto::operation::owner_attempt::OwnerAttempt;
 use crate::proto::operation::running::Outcome;
 use crate::proto::time::Instant;
@@ -35,7 +35,7 @@ pub(crate) enum PendingAttempt {
 }
 
 impl PendingAttempt {
-    /// Starts an attempt to acquire `lease`, waiting for no node past `limit`. With `instead_of`,
+    /// Starts an attempt to acquire `lease`, waiting for no node past `limit`. With `previous_token`,
     /// the attempt adopts that token's entries (H2).
     pub(crate) fn start(
         lease: &Arc<Lease>,
@@ -79,7 +79,7 @@ impl Future for OwnerFuture {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let Self { lease, is_over } = self.get_mut();
-        if lease.context.lifecycle.origin.is_elsewhere() {
+        if lease.context.lifecycle.origin.is_forked_child() {
             return Poll::Ready(None);
         }
         let mut state = lease.state.lock();
@@ -99,7 +99,7 @@ impl Future for OwnerFuture {
 impl Drop for OwnerFuture {
     fn drop(&mut self) {
         let lease = &self.lease;
-        if lease.context.lifecycle.origin.is_elsewhere() {
+        if lease.context.lifecycle.origin.is_forked_child() {
             std::mem::forget(Arc::clone(lease));
         } else if !self.is_over {
             abandon(lease, clock::now());
@@ -111,7 +111,8 @@ impl Drop for OwnerFuture {
 /// sending if the key has several nodes, or other nodes must confirm the view (G3).
 fn ask_owner(lease: &Arc<Lease>, limit: Option<Instant>) -> bool {
     let at = &lease.view_nodes;
-    let (placement, t0) = lease.read(|tenure| (tenure.base().placement, tenure.began()));
+    let (placement, t0) =
+        lease.read(|lease_state| (lease_state.base().placement, lease_state.began()));
     let &[owner] = placement.nodes() else {
         return false;
     };
@@ -120,8 +121,8 @@ fn ask_owner(lease: &Arc<Lease>, limit: Option<Instant>) -> bool {
         return false;
     }
     let mut state = lease.state.lock();
-    state.phase = Phase::Asked(Verdict::default());
-    let (ttl, count) = lease.asks_for(&state.tenure);
+    state.phase = Phase::Asked(AttemptProgress::default());
+    let (ttl, count) = lease.requested_ttl_and_fences(&state.lease_state);
     drop(state);
     let request = Request::Acquire {
         view: at.view.id(),
@@ -133,9 +134,9 @@ fn ask_owner(lease: &Arc<Lease>, limit: Option<Instant>) -> bool {
         count,
     };
     let deadline = at.deadline(lease.ttl, t0, limit);
-    let patience = at.patience(lease.ttl, t0, limit);
+    let reply_timeout = at.reply_timeout(lease.ttl, t0, limit);
     let sink = Arc::clone(lease) as Arc<dyn Sink>;
-    let reply = ReplyTo::new(sink, ATTEMPT | owner.get() as u32).with(patience);
+    let reply = ReplyTo::new(sink, ATTEMPT | owner.get() as u32).with(reply_timeout);
     at.handle(owner).ask(request, deadline, reply);
     true
 }
@@ -143,10 +144,15 @@ fn ask_owner(lease: &Arc<Lease>, limit: Option<Instant>) -> bool {
 /// Handles the owner's reply, which may arrive after the caller has given up.
 pub(super) fn answered(lease: &Arc<Lease>, owner: NodeIndex, answer: Answer) {
     let (at, now) = (&lease.view_nodes, clock::now());
-    let (t0, (ttl, fences)) = lease.read(|tenure| (tenure.began(), lease.asks_for(tenure)));
-    at.heard(owner, &answer, t0, Some(now.saturating_since(t0)));
+    let (t0, (ttl, fences)) = lease.read(|lease_state| {
+        (
+            lease_state.began(),
+            lease.requested_ttl_and_fences(lease_state),
+        )
+    });
+    at.on_reply(owner, &answer, t0, Some(now.saturating_since(t0)));
     let confirmed_at = at.confirmations.for_operation(&at.view, t0);
-    let is_untouched = has_made_nothing(&answer);
+    let is_untouched = created_no_entry(&answer);
     let attempt = OwnerAttempt {
         view: at.view.id(),
         view_lease: at.view.view_lease(),
@@ -169,8 +175,8 @@ pub(super) fn answered(lease: &Arc<Lease>, owner: NodeIndex, answer: Answer) {
     verdict.outcome = Some(outcome);
     if let Some(grant) = grant {
         let counters = &lease.context.counters;
-        state.update(counters, |tenure| {
-            tenure.granted(&grant, now, rand::random())
+        state.update(counters, |lease_state| {
+            lease_state.granted(&grant, now, rand::random())
         });
     }
     drop(state);
@@ -180,7 +186,7 @@ pub(super) fn answered(lease: &Arc<Lease>, owner: NodeIndex, answer: Answer) {
 /// Abandons the attempt, and releases the entry that the owner may have created.
 fn abandon(lease: &Arc<Lease>, now: Instant) {
     let mut state = lease.state.lock();
-    state.update(&lease.context.counters, Tenure::abandon);
+    state.update(&lease.context.counters, LeaseState::abandon);
     let Phase::Asked(verdict) = &state.phase else {
         return;
     };

@@ -7,23 +7,23 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 
 use crate::error::Error;
+use crate::lease::fairness::interest;
 use crate::lease::local_queue::Expires;
 use crate::lease::state::Lease;
-use crate::lease::streak::interest;
 use crate::node::{Interest, Node};
 use crate::proto::lease::{Key, Ttl};
 use crate::proto::time::{Instant, valid_until as end_of};
 use crate::runtime::shrink::shrink_if_sparse;
 
 /// The headroom by which the table may grow before keys without readers are purged.
-const LEAST_KEPT: usize = 64;
+const MIN_PURGE_SIZE: usize = 64;
 
 /// A shared lease lasts longer than requested by its TTL divided by this number. Readers that join
 /// within the extra time still get their full TTL.
-pub(crate) const JOINED_FOR: u32 = 4;
+pub(crate) const JOIN_WINDOW_DIVISOR: u32 = 4;
 
 /// The keys that one router's callers read. The table holds at most twice as many keys as had
-/// readers at the last purge, plus [`LEAST_KEPT`].
+/// readers at the last purge, plus [`MIN_PURGE_SIZE`].
 #[derive(Debug, Default)]
 pub(crate) struct SharedKeys {
     keys: Mutex<Keys>,
@@ -41,7 +41,7 @@ impl Keys {
     fn purge(&mut self) {
         self.keys
             .retain(|_, known| Arc::strong_count(known) > 1 || known.is_read());
-        self.purge_at = 2 * self.keys.len() + LEAST_KEPT;
+        self.purge_at = 2 * self.keys.len() + MIN_PURGE_SIZE;
         shrink_if_sparse(&mut self.keys);
     }
 }
@@ -52,7 +52,7 @@ pub(crate) struct SharedKey {
     /// One caller at a time asks the nodes. The others wait, and join its lease.
     pub(crate) turn: tokio::sync::Mutex<()>,
     /// The error of the last reader that held `turn`, if it gave up. The next reader inherits it.
-    pub(crate) obstacle: Mutex<Option<Arc<Error>>>,
+    pub(crate) last_error: Mutex<Option<Arc<Error>>>,
     /// The latest lease without keep-alive (index 0) and with keep-alive (index 1).
     leases: Mutex<[Offer; 2]>,
 }
@@ -66,7 +66,7 @@ struct Offer {
 }
 
 impl SharedKeys {
-    pub(crate) fn place(&self, key: &Key) -> Arc<SharedKey> {
+    pub(crate) fn get_or_insert(&self, key: &Key) -> Arc<SharedKey> {
         self.is_used.store(true, Ordering::Relaxed);
         let mut table = self.keys.lock();
         if let Some(known) = table.keys.get(key) {
@@ -116,23 +116,24 @@ impl SharedKey {
             let leases = self.leases.lock();
             let offer = &leases[usize::from(terms.kept_until.is_some())];
             let lease = offer.lease.upgrade()?;
-            let (granted_at, valid_until, keep_alive) = lease.read(|tenure| {
+            let (granted_at, valid_until, keep_alive) = lease.read(|lease_state| {
                 (
-                    tenure.granted_at(),
-                    tenure.valid_until(),
-                    tenure.terms().keep_alive,
+                    lease_state.granted_at(),
+                    lease_state.valid_until(),
+                    lease_state.terms().keep_alive,
                 )
             });
             let has_waited = terms.called_at <= granted_at;
             // A lease capped at `max_ttl` has no extra time for joining, so readers that waited for
             // the grant accept a shorter TTL.
-            let least = match has_waited {
-                true => terms.ttl.get() - terms.ttl.get() / JOINED_FOR,
-                false => terms.ttl.get(),
+            let min = if has_waited {
+                terms.ttl.get() - terms.ttl.get() / JOIN_WINDOW_DIVISOR
+            } else {
+                terms.ttl.get()
             };
             let lasts = match (terms.kept_until, keep_alive) {
                 (Some(until), Some(kept)) => kept.until >= until,
-                (None, None) => valid_until >= end_of(now, least),
+                (None, None) => valid_until >= end_of(now, min),
                 _ => false,
             };
             let is_open =
@@ -170,7 +171,11 @@ impl SharedKey {
             lease: Arc::downgrade(lease),
             joined: AtomicU32::new(0),
         };
-        let kind = usize::from(lease.read(|tenure| tenure.terms().keep_alive).is_some());
+        let kind = usize::from(
+            lease
+                .read(|lease_state| lease_state.terms().keep_alive)
+                .is_some(),
+        );
         let before = std::mem::replace(&mut self.leases.lock()[kind], offer);
         drop(before);
     }
@@ -179,15 +184,15 @@ impl SharedKey {
 impl Offer {
     /// Returns true if another reader may join: no writer of another process is known to wait. If
     /// the nodes cannot tell, only a limited number of readers may join.
-    fn is_open(&self, lease: &Lease, most: u32) -> bool {
-        if lease.sharing.is_lent() {
+    fn is_open(&self, lease: &Lease, max: u32) -> bool {
+        if lease.sharing.is_locally_shared() {
             // The lease is still exclusive, so a waiting process would have recalled it.
             return lease.may_be_idle();
         }
         match interest(&lease.view_nodes, &lease.key, <dyn Node>::intent) {
             Interest::Nobody => true,
             Interest::Somebody => false,
-            Interest::Unknown => self.joined.fetch_add(1, Ordering::Relaxed) < most.max(1),
+            Interest::Unknown => self.joined.fetch_add(1, Ordering::Relaxed) < max.max(1),
         }
     }
 }

@@ -14,9 +14,9 @@ use crate::lease::scheduler::{Due, Outstanding};
 use crate::lease::state::{Lease, Phase, ReleaseProgress};
 use crate::node::{ReplyTo, Sink};
 use crate::proto::node::message::{Answer, Request};
-use crate::proto::operation::release::{Owed, OwedRelease, ReleaseOutcome, ReleaseVotes};
+use crate::proto::operation::release::{ReleaseOutcome, ReleaseRetry, ReleaseStep, ReleaseVotes};
 use crate::proto::quorum::Placement;
-use crate::proto::time::{Instant, kept_for};
+use crate::proto::time::{Instant, with_slew_margin};
 use crate::runtime::task::keep_waker;
 use crate::telemetry::{events, handles};
 
@@ -35,18 +35,19 @@ impl Lease {
             sent_at: now,
             votes: ReleaseVotes::default(),
             waker: None,
-            outstanding: Some(Outstanding::by(&self.context.scheduler)),
+            outstanding: Some(Outstanding::new(&self.context.scheduler)),
         });
-        let record = state.tenure.record();
+        let record = state.lease_state.record();
         let placement = record.base().placement;
-        let elsewhere = record.elsewhere(now, |at, node| Arc::as_ptr(&at.handle(node).node).addr());
+        let elsewhere = record
+            .other_nodes_with_entries(now, |at, node| Arc::as_ptr(&at.handle(node).node).addr());
         drop(state);
         let deadline = last.deadline(self.ttl, now, None);
-        let patience = last.patience(self.ttl, now, Some(now + self.ttl.get()));
+        let reply_timeout = last.reply_timeout(self.ttl, now, Some(now + self.ttl.get()));
         for &node in placement.nodes() {
-            let (key, token) = (self.key.clone(), self.present_token());
+            let (key, token) = (self.key.clone(), self.current_token());
             let sink = Arc::clone(self) as Arc<dyn Sink>;
-            let reply = ReplyTo::new(sink, node.get() as u32).with(patience);
+            let reply = ReplyTo::new(sink, node.get() as u32).with(reply_timeout);
             last.handle(node)
                 .ask(Request::Release { key, token }, deadline, reply);
         }
@@ -57,7 +58,7 @@ impl Lease {
 
     /// Polls the release's outcome. Yields `None` if no release was sent, because the entries stay.
     pub(crate) fn poll_released(&self, context: &Context<'_>) -> Poll<Option<ReleaseOutcome>> {
-        if self.context.lifecycle.origin.is_elsewhere() {
+        if self.context.lifecycle.origin.is_forked_child() {
             return Poll::Ready(Some(ReleaseOutcome::UNANSWERED));
         }
         let polled = self.on_release(|release, placement| {
@@ -75,7 +76,7 @@ impl Lease {
     fn on_release<T>(&self, act: impl FnOnce(&mut ReleaseProgress, &Placement) -> T) -> Option<T> {
         let state = &mut *self.state.lock();
         match &mut state.phase {
-            Phase::Released(release) => Some(act(release, &state.tenure.base().placement)),
+            Phase::Released(release) => Some(act(release, &state.lease_state.base().placement)),
             Phase::Asked(_) | Phase::Held(_) => None,
         }
     }
@@ -91,7 +92,7 @@ impl Lease {
                     .take_if(|_| votes.outcome(placement).is_some()),
                 release
                     .outstanding
-                    .take_if(|_| votes.are_settled(placement)),
+                    .take_if(|_| votes.is_safe_to_exit(placement)),
             )
         });
         // Outside the lock: both the waker and dropping `outstanding` wake other tasks.
@@ -108,21 +109,21 @@ impl Lease {
         node: NodeIndex,
         undo: Option<Request>,
     ) {
-        let shutdown = OwedTo::Shutdown(Outstanding::by(&self.context.scheduler));
+        let shutdown = OwedTo::Shutdown(Outstanding::new(&self.context.scheduler));
         PendingRelease::new(self, (at, node), undo, shutdown).send();
     }
 }
 
 /// Handles a node's reply to the release of `lease`, and schedules a retry after an error.
 pub(super) fn answered(lease: &Arc<Lease>, from: NodeIndex, answer: Answer) {
-    if handles::ARE_ON || answer.is_err() {
+    if handles::METRICS_ENABLED || answer.is_err() {
         let sent_at = lease.on_release(|release, _| release.sent_at);
         let took = sent_at.map(|sent_at| clock::now().saturating_since(sent_at));
         let later = lease.later_view();
         let at = later.as_ref().unwrap_or(&lease.view_nodes);
-        at.handle(from).meter.answered(&answer, took);
+        at.handle(from).meter.on_reply(&answer, took);
         if answer.is_err() {
-            PendingRelease::new(lease, (at, from), None, OwedTo::Release).go_on(&answer);
+            PendingRelease::new(lease, (at, from), None, OwedTo::Release).on_reply(&answer);
         }
     }
     lease.count_released(from, answer);
@@ -144,7 +145,7 @@ struct PendingRelease {
     lease: Arc<Lease>,
     at: Arc<ViewNodes>,
     node: NodeIndex,
-    owed: Mutex<OwedRelease>,
+    owed: Mutex<ReleaseRetry>,
 }
 
 impl PendingRelease {
@@ -161,7 +162,7 @@ impl PendingRelease {
             lease: Arc::clone(lease),
             at: Arc::clone(at),
             node,
-            owed: Mutex::new(OwedRelease::new(&at.view, undo, clock::now())),
+            owed: Mutex::new(ReleaseRetry::new(&at.view, undo, clock::now())),
         })
     }
 
@@ -169,23 +170,23 @@ impl PendingRelease {
     fn send(self: &Arc<Self>) {
         let (lease, at, now) = (&self.lease, &self.at, clock::now());
         let owed = self.owed.lock();
-        let request = owed.request(lease.key.clone(), lease.present_token());
-        let patience = at.patience(lease.ttl, now, Some(owed.until()));
+        let request = owed.request(lease.key.clone(), lease.current_token());
+        let reply_timeout = at.reply_timeout(lease.ttl, now, Some(owed.until()));
         drop(owed);
-        let reply = ReplyTo::new(Arc::clone(self) as Arc<dyn Sink>, 0).with(patience);
+        let reply = ReplyTo::new(Arc::clone(self) as Arc<dyn Sink>, 0).with(reply_timeout);
         at.handle(self.node)
             .ask(request, at.deadline(lease.ttl, now, None), reply);
     }
 
     /// Finishes, retries or gives up, depending on `answer`.
-    fn go_on(self: &Arc<Self>, answer: &Answer) {
+    fn on_reply(self: &Arc<Self>, answer: &Answer) {
         let context = &self.lease.context;
         let has_room = || context.pending_releases.load(Ordering::Relaxed) <= MAX_DEFERRED;
         let owed = self.owed.lock().on(answer, clock::now(), rand::random());
         match owed {
-            Owed::Nothing => {}
-            Owed::Now => self.send(),
-            Owed::At(due) if has_room() => {
+            ReleaseStep::Nothing => {}
+            ReleaseStep::Now => self.send(),
+            ReleaseStep::At(due) if has_room() => {
                 if !context
                     .scheduler
                     .schedule(Arc::clone(self) as Arc<dyn Due>, due)
@@ -193,8 +194,8 @@ impl PendingRelease {
                     self.give_up();
                 }
             }
-            Owed::At(_) => self.give_up(),
-            Owed::TooLate => self.count_failure(),
+            ReleaseStep::At(_) => self.give_up(),
+            ReleaseStep::TooLate => self.count_failure(),
         }
     }
 
@@ -205,7 +206,7 @@ impl PendingRelease {
                 .on_release(|release, _| release.outstanding.take()),
         );
         events::release_given_up(&self.lease.key);
-        self.lease.context.counters.release_failures.add_one();
+        self.lease.context.counters.release_failures.increment();
     }
 }
 
@@ -217,7 +218,7 @@ impl Due for PendingRelease {
 
     /// Abandons the release, and records until when the key may stay locked.
     fn give_up(&self) {
-        let expires_by = clock::now() + kept_for(self.at.view.longest_ttl());
+        let expires_by = clock::now() + with_slew_margin(self.at.view.longest_ttl());
         self.lease.context.scheduler.record_unreleased(expires_by);
         self.count_failure();
     }
@@ -225,8 +226,8 @@ impl Due for PendingRelease {
 
 impl Sink for PendingRelease {
     fn accept(self: Arc<Self>, _: u32, answer: Answer) {
-        self.at.handle(self.node).meter.answered(&answer, None);
-        self.go_on(&answer);
+        self.at.handle(self.node).meter.on_reply(&answer, None);
+        self.on_reply(&answer);
         if let (OwedTo::Release, Ok(_)) = (&self.owed_to, &answer) {
             self.lease.count_released(self.node, answer);
         }

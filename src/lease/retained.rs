@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::lease::local_queue::Place;
-use crate::lease::retained::reuse_history::{ReuseHistory, WORTH_A_RECALL};
-use crate::lease::streak::Streak;
+use crate::lease::fairness::Streak;
+use crate::lease::local_queue::QueueId;
+use crate::lease::retained::reuse_history::{MIN_HOLDERS_PER_RECALL, ReuseHistory};
 use crate::proto::lease::{COUNTER_LIMIT, Fence, RecallId, Ttl};
 use crate::proto::membership::view::View;
 use crate::proto::time::{Instant, drift, valid_until};
@@ -20,15 +20,15 @@ use crate::runtime::random;
 const MAX_RETAINED: usize = 65_536;
 
 /// The minimum retention time that is worthwhile.
-const LEAST_RETAIN: Duration = Duration::from_millis(1);
+const MIN_RETENTION: Duration = Duration::from_millis(1);
 
 /// The number of fencing tokens that a retained lease reserves, one per caller. At a million such
 /// leases per second, a counter lasts over half a day, and the epoch is renewed earlier (B16).
-pub(crate) const BLOCK: u16 = 256;
+pub(crate) const FENCE_BLOCK_SIZE: u16 = 256;
 
 /// The counter value above which no more blocks are reserved, so that blocks use at most half of an
 /// epoch's fencing tokens.
-const LAST_BLOCK: u64 = COUNTER_LIMIT / 2;
+const MAX_BLOCK_COUNTER: u64 = COUNTER_LIMIT / 2;
 
 /// The state that all retained leases of one router share.
 #[derive(Debug)]
@@ -38,17 +38,17 @@ pub(crate) struct Retention {
     history: ReuseHistory,
     /// The number of leases that are idle or may become idle.
     open: AtomicUsize,
-    /// The last epoch in which a fence counter exceeded [`LAST_BLOCK`].
-    worn_epoch: AtomicU32,
+    /// The last epoch in which a fence counter exceeded [`MAX_BLOCK_COUNTER`].
+    exhausted_epoch: AtomicU32,
 }
 
 impl Default for Retention {
     fn default() -> Self {
         Self {
-            id: RecallId::of_random(random::unique_id()),
+            id: RecallId::from_random(random::unique_id()),
             history: ReuseHistory::default(),
             open: AtomicUsize::new(0),
-            worn_epoch: AtomicU32::new(0),
+            exhausted_epoch: AtomicU32::new(0),
         }
     }
 }
@@ -58,14 +58,17 @@ impl Retention {
     /// not be retained. Each caller gets `ttl`, so `retain` is capped at `max_ttl` minus `ttl`.
     pub(crate) fn plan(
         self: &Arc<Self>,
-        place: Place,
+        queue_id: QueueId,
         (ttl, retain): (Ttl, Duration),
         view: &View,
         now: Instant,
     ) -> Option<Arc<Retained>> {
         let retain = retain.min(view.max_ttl().saturating_sub(ttl.get()));
-        let is_worn = self.worn_epoch.load(Ordering::Relaxed) == view.id().epoch;
-        if retain < LEAST_RETAIN || is_worn || !self.history.is_next_retained(place.short()) {
+        let is_exhausted = self.exhausted_epoch.load(Ordering::Relaxed) == view.id().epoch;
+        if retain < MIN_RETENTION
+            || is_exhausted
+            || !self.history.is_next_retained(queue_id.short())
+        {
             return None;
         }
         if self.open.fetch_add(1, Ordering::Relaxed) >= MAX_RETAINED {
@@ -79,12 +82,12 @@ impl Retention {
             .mul_f64(1.0 - rand::random::<f64>() / 2.0);
         Some(Arc::new(Retained {
             retention: Arc::clone(self),
-            place,
+            place: queue_id,
             ttl,
             lasts_until: valid_until(now, ttl.get()),
             until: now + kept,
             holders: AtomicU32::new(0),
-            trip: AtomicU32::new(0),
+            rtt: AtomicU32::new(0),
             pauses: AtomicU8::new(0),
             stage: AtomicU8::new(OPEN),
         }))
@@ -96,7 +99,7 @@ impl Retention {
 pub(crate) struct Retained {
     retention: Arc<Retention>,
     /// The hash that identifies the key's local queue.
-    pub(crate) place: Place,
+    pub(crate) place: QueueId,
     /// The TTL of the entries: the caller's TTL plus the retention time.
     pub(crate) ttl: Ttl,
     /// Until when the entries are valid.
@@ -105,7 +108,7 @@ pub(crate) struct Retained {
     pub(crate) until: Instant,
     holders: AtomicU32,
     /// The round-trip time of the grant, in microseconds.
-    trip: AtomicU32,
+    rtt: AtomicU32,
     /// The number of fallback pauses before the grant that no other process used.
     pauses: AtomicU8,
     /// [`OPEN`] or a later stage. Never decreases.
@@ -129,10 +132,10 @@ impl Retained {
     /// Ends retention, so that the lease is released when its holder finishes. Returns false if
     /// retention had already ended.
     pub(crate) fn end(&self) -> bool {
-        self.move_on(OVER)
+        self.advance_stage(OVER)
     }
 
-    fn move_on(&self, stage: u8) -> bool {
+    fn advance_stage(&self, stage: u8) -> bool {
         let is_news = self.stage.fetch_max(stage, Ordering::AcqRel) == OPEN;
         if is_news {
             self.retention.open.fetch_sub(1, Ordering::Relaxed);
@@ -151,30 +154,34 @@ impl Retained {
     /// Counts a new holder; returns whether it is the first.
     pub(crate) fn count_holder(&self, fence: Fence) -> bool {
         let is_first = self.holders.fetch_add(1, Ordering::Relaxed) == 0;
-        if is_first && fence.counter() > LAST_BLOCK {
-            let worn_epoch = &self.retention.worn_epoch;
-            worn_epoch.store(fence.epoch(), Ordering::Relaxed);
+        if is_first && fence.counter() > MAX_BLOCK_COUNTER {
+            let exhausted_epoch = &self.retention.exhausted_epoch;
+            exhausted_epoch.store(fence.epoch(), Ordering::Relaxed);
         }
         is_first
     }
 
     /// Records the grant's round-trip time, and the number of unused pauses before it.
-    pub(crate) fn took(&self, trip: Duration, pauses: u8) {
+    pub(crate) fn record_grant(&self, rtt: Duration, pauses: u8) {
         self.pauses.store(pauses, Ordering::Relaxed);
-        let trip = u32::try_from(trip.as_micros()).unwrap_or(u32::MAX);
-        self.trip.store(trip, Ordering::Relaxed);
+        let rtt = u32::try_from(rtt.as_micros()).unwrap_or(u32::MAX);
+        self.rtt.store(rtt, Ordering::Relaxed);
     }
 
     /// Returns the streak that makes the next caller yield to other processes (I4). This applies
     /// even without a recall, because a waiter may have seen a token that named no router. Returns
     /// `None` if the lease had one caller, or so few before a recall that the next leases are not
     /// retained.
-    pub(crate) fn yields_as(&self) -> Option<Streak> {
+    pub(crate) fn streak_after_reuse(&self) -> Option<Streak> {
         let is_recalled = self.is_recalled();
-        let least = if is_recalled { WORTH_A_RECALL } else { 2 };
-        let is_due = self.holders.load(Ordering::Relaxed) >= least;
-        let trip = Duration::from_micros(self.trip.load(Ordering::Relaxed).into());
-        is_due.then(|| Streak::retained(trip, self.pauses.load(Ordering::Relaxed), is_recalled))
+        let min = if is_recalled {
+            MIN_HOLDERS_PER_RECALL
+        } else {
+            2
+        };
+        let is_due = self.holders.load(Ordering::Relaxed) >= min;
+        let rtt = Duration::from_micros(self.rtt.load(Ordering::Relaxed).into());
+        is_due.then(|| Streak::retained(rtt, self.pauses.load(Ordering::Relaxed), is_recalled))
     }
 
     /// Returns true if the next caller may take the lease over at `now`. The lease must have had a
@@ -184,7 +191,7 @@ impl Retained {
     }
 
     /// Ends retention because its time or its fencing tokens have run out.
-    pub(crate) fn wear_out(&self) {
+    pub(crate) fn expire_retention(&self) {
         if self.end() {
             self.retention.history.ended(self.place.short(), true);
         }
@@ -192,8 +199,8 @@ impl Retained {
 
     /// Ends retention because another process waits for the key.
     pub(crate) fn recall(&self) {
-        if self.move_on(RECALLED) {
-            let was_worth_it = self.holders.load(Ordering::Relaxed) >= WORTH_A_RECALL;
+        if self.advance_stage(RECALLED) {
+            let was_worth_it = self.holders.load(Ordering::Relaxed) >= MIN_HOLDERS_PER_RECALL;
             let history = &self.retention.history;
             history.ended(self.place.short(), was_worth_it);
         }

@@ -42,7 +42,7 @@ struct Inbox {
     /// New items, which the task takes in one batch: one per lease timer and per release retry.
     arrived: Vec<Entry>,
     /// There is a newer view: leases that failed under the old one need not wait.
-    has_moved: bool,
+    has_new_view: bool,
     is_closed: bool,
 }
 
@@ -61,8 +61,8 @@ impl Scheduler {
     }
 
     /// Signals a newer view: items that wait for one run at once.
-    pub(crate) fn hurry(&self) {
-        self.inbox.lock().has_moved = true;
+    pub(crate) fn on_view_change(&self) {
+        self.inbox.lock().has_new_view = true;
         self.wake.notify_one();
     }
 
@@ -106,19 +106,19 @@ impl Scheduler {
 
     /// Runs each item when it is due, until the scheduler is closed.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut agenda = Agenda::default();
+        let mut agenda = TimerQueue::default();
         loop {
             let Inbox {
                 arrived,
-                has_moved,
+                has_new_view,
                 is_closed,
             } = self.inbox.lock().take();
             if is_closed {
                 return;
             }
             let now = clock::now();
-            if has_moved {
-                agenda.hurry(now);
+            if has_new_view {
+                agenda.on_view_change(now);
             }
             for Entry { due, item } in arrived {
                 agenda.add(due, item);
@@ -138,9 +138,9 @@ impl Scheduler {
 /// Items grouped by due time. Renewal times are rounded, so that many items share one. With a
 /// million leases, popping from a heap would cost more than the extend itself.
 #[derive(Default)]
-struct Agenda(BTreeMap<Instant, Vec<Arc<dyn Due>>>);
+struct TimerQueue(BTreeMap<Instant, Vec<Arc<dyn Due>>>);
 
-impl Agenda {
+impl TimerQueue {
     fn add(&mut self, due: Instant, item: Arc<dyn Due>) {
         self.0.entry(due).or_default().push(item);
     }
@@ -157,7 +157,7 @@ impl Agenda {
     }
 
     /// Reschedules the items that wait for a newer view to `now`.
-    fn hurry(&mut self, now: Instant) {
+    fn on_view_change(&mut self, now: Instant) {
         for (due, items) in std::mem::take(&mut self.0) {
             for item in items {
                 let waits = item.view_changed(now);
@@ -167,7 +167,7 @@ impl Agenda {
     }
 }
 
-impl Drop for Agenda {
+impl Drop for TimerQueue {
     /// Runs when the task is dropped, or its router is gone.
     fn drop(&mut self) {
         self.0.values().flatten().for_each(|item| item.give_up());
@@ -197,7 +197,7 @@ pub(crate) struct Outstanding(Arc<Scheduler>);
 
 impl Outstanding {
     /// Starts an operation that a shutdown waits for.
-    pub(crate) fn by(scheduler: &Arc<Scheduler>) -> Self {
+    pub(crate) fn new(scheduler: &Arc<Scheduler>) -> Self {
         scheduler.outstanding.fetch_add(1, Ordering::AcqRel);
         Self(Arc::clone(scheduler))
     }

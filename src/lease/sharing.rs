@@ -14,14 +14,14 @@ pub(crate) struct Sharing(AtomicU32);
 const SHARED: u32 = 1 << 31;
 
 /// Set while local readers hold a lease that is stored as exclusive on the nodes (W8).
-const LENT: u32 = 1 << 30;
+const LOCAL_READERS: u32 = 1 << 30;
 
 /// The other bits count the guards of readers.
-const GUARDS: u32 = LENT - 1;
+const GUARDS: u32 = LOCAL_READERS - 1;
 
 impl Sharing {
     /// Creates the state of a lease that is requested in `mode`.
-    pub(crate) fn of(mode: Mode) -> Self {
+    pub(crate) fn from_mode(mode: Mode) -> Self {
         Self(AtomicU32::new(if mode.is_shared() {
             SHARED | 1
         } else {
@@ -31,11 +31,15 @@ impl Sharing {
 
     /// Creates the state of an idle lease that a local reader or writer takes over.
     pub(crate) fn taken_over(is_reader: bool) -> Self {
-        Self(AtomicU32::new(if is_reader { LENT | 1 } else { 0 }))
+        Self(AtomicU32::new(if is_reader {
+            LOCAL_READERS | 1
+        } else {
+            0
+        }))
     }
 
     /// Downgrades an exclusive lease to a shared one (W5).
-    pub(super) fn begin(&self) {
+    pub(super) fn downgrade(&self) {
         let first = SHARED | 1;
         let begun = self
             .0
@@ -49,8 +53,8 @@ impl Sharing {
     /// already shared or has no readers.
     pub(super) fn open(&self) -> bool {
         let opened = |now: u32| {
-            let is_lent = now & LENT != 0 && now & GUARDS > 0;
-            is_lent.then_some(now ^ (LENT | SHARED))
+            let is_lent = now & LOCAL_READERS != 0 && now & GUARDS > 0;
+            is_lent.then_some(now ^ (LOCAL_READERS | SHARED))
         };
         let opened = self
             .0
@@ -60,14 +64,14 @@ impl Sharing {
 
     /// Returns true if other processes may hold shared leases of the key.
     #[inline]
-    pub(super) fn is_on(&self) -> bool {
+    pub(super) fn is_shared(&self) -> bool {
         self.0.load(Ordering::Acquire) & SHARED != 0
     }
 
     /// Returns true if local readers hold a lease that is exclusive on the nodes.
-    pub(crate) fn is_lent(&self) -> bool {
+    pub(crate) fn is_locally_shared(&self) -> bool {
         let now = self.0.load(Ordering::Acquire);
-        now & LENT != 0 && now & GUARDS > 0
+        now & LOCAL_READERS != 0 && now & GUARDS > 0
     }
 
     /// Returns true if the holders are readers.
@@ -97,13 +101,13 @@ mod tests {
 
     #[test]
     fn the_last_reader_ends_the_lease() {
-        for readers in [Sharing::of(Mode::Shared), Sharing::taken_over(true)] {
+        for readers in [Sharing::from_mode(Mode::Shared), Sharing::taken_over(true)] {
             assert!(readers.join() && readers.has_readers());
             assert!(!readers.leave());
             assert!(readers.leave() && !readers.has_readers());
             assert!(!readers.join() && !readers.open());
         }
-        let writer = Sharing::of(Mode::Exclusive);
+        let writer = Sharing::from_mode(Mode::Exclusive);
         assert!(!writer.join() && !writer.open() && !writer.has_readers());
         assert!(writer.leave());
     }
@@ -111,12 +115,12 @@ mod tests {
     #[test]
     fn readers_have_the_key_for_themselves_until_it_is_opened() {
         let readers = Sharing::taken_over(true);
-        assert!(readers.join() && readers.is_lent() && !readers.is_on());
+        assert!(readers.join() && readers.is_locally_shared() && !readers.is_shared());
         assert!(readers.open() && !readers.open());
-        assert!(readers.is_on() && !readers.is_lent() && readers.has_readers());
+        assert!(readers.is_shared() && !readers.is_locally_shared() && readers.has_readers());
         assert!(!readers.leave() && readers.leave());
         let writer = Sharing::taken_over(false);
-        writer.begin();
-        assert!(writer.is_on() && writer.join());
+        writer.downgrade();
+        assert!(writer.is_shared() && writer.join());
     }
 }

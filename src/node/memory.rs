@@ -25,10 +25,10 @@ use crate::proto::time::Instant;
 use crate::runtime::random;
 
 /// The TTL of a waiter hint.
-const NOTE_LIFE: Duration = Duration::from_secs(1);
+const WAITER_HINT_TTL: Duration = Duration::from_secs(1);
 
 /// The minimum number of waiter hints before expired ones are purged.
-const LEAST_NOTES: usize = 64;
+const MIN_PURGE_SIZE: usize = 64;
 
 /// A lock node in memory, for embedding, for experiments, and for tests of your
 /// own code: it can be stopped, wiped, slowed down and hung.
@@ -50,8 +50,8 @@ struct State {
     /// When the node last began to serve, or was quarantined.
     state_since: Instant,
     /// The expiry time of each key's waiter hint. Purging bounds the table to about twice the
-    /// number of keys announced within [`NOTE_LIFE`].
-    notes: HashMap<Key, Instant>,
+    /// number of keys announced within [`WAITER_HINT_TTL`].
+    waiter_hints: HashMap<Key, Instant>,
     purge_at: usize,
     /// The recall subscription of each live router that retains leases.
     recalls: Vec<(RecallId, Weak<dyn RecallSink>)>,
@@ -74,12 +74,12 @@ impl State {
         reply
     }
 
-    fn note(&mut self, key: &Key, now: Instant) {
-        if self.notes.len() >= self.purge_at {
-            self.notes.retain(|_, until| *until > now);
-            self.purge_at = 2 * self.notes.len() + LEAST_NOTES;
+    fn record_waiter_hint(&mut self, key: &Key, now: Instant) {
+        if self.waiter_hints.len() >= self.purge_at {
+            self.waiter_hints.retain(|_, until| *until > now);
+            self.purge_at = 2 * self.waiter_hints.len() + MIN_PURGE_SIZE;
         }
-        self.notes.insert(key.clone(), now + NOTE_LIFE);
+        self.waiter_hints.insert(key.clone(), now + WAITER_HINT_TTL);
     }
 }
 
@@ -100,8 +100,8 @@ impl MemoryNode {
             delay: Duration::ZERO,
             requests: 0,
             state_since: clock::now(),
-            notes: HashMap::new(),
-            purge_at: LEAST_NOTES,
+            waiter_hints: HashMap::new(),
+            purge_at: MIN_PURGE_SIZE,
             recalls: Vec::new(),
         };
         Self {
@@ -280,16 +280,16 @@ impl Node for MemoryNode {
     }
 
     fn want(&self, key: &Key) {
-        self.state.lock().note(key, clock::now());
+        self.state.lock().record_waiter_hint(key, clock::now());
     }
 
     fn interest(&self, key: &Key) -> Interest {
         let mut state = self.state.lock();
-        match state.notes.get(key) {
+        match state.waiter_hints.get(key) {
             _ if state.condition != Condition::Up => Interest::Unknown,
             Some(&until) if clock::now() < until => Interest::Somebody,
             Some(_) => {
-                state.notes.remove(key);
+                state.waiter_hints.remove(key);
                 Interest::Nobody
             }
             None => Interest::Nobody,

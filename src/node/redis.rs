@@ -30,7 +30,7 @@ use self::tracking::Tracker;
 use super::{Interest, Node, RecallSink, ReplyTo, Watch};
 use crate::clock;
 use crate::clock::paused::RealTime;
-use crate::config::node_url::foreign_fields;
+use crate::config::node_url::ignored_fields;
 use crate::config::{Config, NodeConfig, OnDataLoss};
 use crate::node::wait_queue::WaitQueues;
 use crate::proto::lease::{Key, RecallId};
@@ -56,7 +56,7 @@ pub use self::options::{Encoding, RedisOptions};
 const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The timeout of a query on a dedicated connection.
-const QUESTION_TIMEOUT: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A Redis or Valkey server as a lock node.
 pub struct RedisNode {
@@ -80,7 +80,7 @@ impl RedisNode {
     /// Returns a sentence fragment that says what is wrong with the URL. It omits the URL, which
     /// may contain a password.
     pub fn new(url: &str, options: RedisOptions) -> Result<Self, String> {
-        let address = reached_at(url, &options)?;
+        let address = parse_address(url, &options)?;
         let name = address.to_string();
         Ok(Self::start(&name, address, options))
     }
@@ -89,7 +89,7 @@ impl RedisNode {
     fn start(name: &str, address: Arc<Address>, options: RedisOptions) -> Self {
         let given = options.clone();
         let options = options.named_at(&address);
-        let pipeline = Arc::new(Pipeline::new(PipelineMeter::of(name), options.literal));
+        let pipeline = Arc::new(Pipeline::new(PipelineMeter::new(name), options.literal));
         (pipeline.evictions).set_ignored(options.on_data_loss == OnDataLoss::Continue);
         let tracker = Tracker::new(Arc::clone(&address), &options);
         let tracking = Arc::clone(&tracker);
@@ -118,7 +118,7 @@ impl RedisNode {
         url: &str,
     ) -> Result<Self, String> {
         let options = RedisOptions::from_config(config, node);
-        let address = reached_at(url, &options)?;
+        let address = parse_address(url, &options)?;
         Ok(Self::start(&node.name, address, options))
     }
 
@@ -127,10 +127,10 @@ impl RedisNode {
         &self,
         question: impl AsyncFnOnce(&mut Exchange<'_>) -> Result<T, NodeError>,
     ) -> Result<T, NodeError> {
-        let attempt = Attempt::until(clock::now() + QUESTION_TIMEOUT);
+        let attempt = Attempt::until(clock::now() + QUERY_TIMEOUT);
         let answer = async { question(&mut Exchange::open(&self.address, &attempt).await?).await };
         let answer = attempt.limit(answer).await;
-        answer.unwrap_or_else(|| Err(attempt.late(&self.address)))
+        answer.unwrap_or_else(|| Err(attempt.timeout_error(&self.address)))
     }
 
     /// Replaces the connection as soon as the address leads to another server. A former primary
@@ -138,10 +138,7 @@ impl RedisNode {
     async fn follow_failovers(&self) {
         while self.address.is_located() {
             clock::sleep_until(clock::now() + FAILOVER_POLL_INTERVAL).await;
-            let (asked_at, attempt) = (
-                clock::now(),
-                Attempt::until(clock::now() + QUESTION_TIMEOUT),
-            );
+            let (asked_at, attempt) = (clock::now(), Attempt::until(clock::now() + QUERY_TIMEOUT));
             let found = attempt.limit(self.address.locate(&attempt)).await;
             let server = self.pipeline.server();
             if matches!(found, Some(Ok(Some(primary))) if primary.endpoint() != server) {
@@ -153,9 +150,9 @@ impl RedisNode {
 }
 
 /// Parses the URL of a node that will be connected to.
-fn reached_at(url: &str, options: &RedisOptions) -> Result<Arc<Address>, String> {
-    let address = Arc::new(Address::of_node(url, options)?);
-    let ignored = foreign_fields(url);
+fn parse_address(url: &str, options: &RedisOptions) -> Result<Arc<Address>, String> {
+    let address = Arc::new(Address::from_node(url, options)?);
+    let ignored = ignored_fields(url);
     if !ignored.is_empty() {
         events::fields_ignored(&address, &ignored.join(", "));
     }
@@ -223,7 +220,7 @@ impl Node for RedisNode {
         &'a self,
         incarnation: &'a str,
     ) -> Pin<Box<dyn Future<Output = Option<Duration>> + Send + 'a>> {
-        Box::pin(data_age::remembered(&self.address, incarnation))
+        Box::pin(data_age::query(&self.address, incarnation))
     }
 
     fn other_primaries(&self) -> BoxFuture<'_, Vec<Arc<dyn Node>>> {
@@ -282,15 +279,18 @@ impl Node for RedisNode {
     }
 
     fn wall_clock(&self) -> Option<Duration> {
-        self.pipeline.wall_clock()
+        self.pipeline.server_clock.wall_clock()
     }
 
     fn clock_watched_since(&self) -> Option<Instant> {
-        self.pipeline.clock_watched_since()
+        self.pipeline.server_clock.watched_since()
     }
 
     fn was_clock_stepped(&self) -> bool {
-        self.pipeline.was_clock_stepped.load(Ordering::Relaxed)
+        self.pipeline
+            .server_clock
+            .was_stepped
+            .load(Ordering::Relaxed)
     }
 
     fn address(&self) -> String {

@@ -13,21 +13,21 @@ use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
 use crate::cluster::snapshot::{ClusterSnapshot, send_all};
 use crate::error::NodeCause;
-use crate::proto::membership::transition::{Goal, Move, Obstacle, Transition, Waiting};
+use crate::proto::membership::transition::{Action, Goal, Obstacle, Transition, WaitReason};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{Reply, ViewId};
 use crate::proto::operation::machine::Refusal;
 use crate::proto::quorum::majority;
 use crate::proto::time::Instant;
 use crate::rebalancer::{
-    DEFAULT_PATIENCE, Phase, Progress, RebalanceError, Rebalancer, Report, abort_note,
+    DEFAULT_BLOCKED_TIMEOUT, Phase, Progress, RebalanceError, Rebalancer, Report, abort_note,
 };
 
 /// The poll interval while the change is waiting or blocked.
-pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(500);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The poll interval while a node is expected to catch up immediately.
-const LOOK_SOON: Duration = Duration::from_millis(20);
+const FAST_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A change in progress.
 pub(crate) struct Executor<'a> {
@@ -98,8 +98,8 @@ impl<'a> Executor<'a> {
     ) -> Result<Report, RebalanceError> {
         loop {
             self.rebalancer.leases.lifecycle().check()?;
-            let (view, handles) = (Arc::clone(self.transition.view()), self.everybody()?);
-            let snapshot = ClusterSnapshot::since(&handles, &view).await;
+            let (view, handles) = (Arc::clone(self.transition.view()), self.all_handles()?);
+            let snapshot = ClusterSnapshot::poll_for_successor(&handles, &view).await;
             if let Some(newer) = snapshot.successor(&view).await {
                 self.follow(newer, &handles)?;
                 continue;
@@ -109,30 +109,32 @@ impl<'a> Executor<'a> {
                 return Err(self.stopped().await);
             }
             let start = (self.from.id(), self.begun);
-            let announce = |next: &Move| progress(&progress_at(start, &view, next));
+            let announce = |next: &Action| progress(&progress_at(start, &view, next));
             let stepped = driver::step(&mut self.transition, &handles, announce).await?;
             let pause = match stepped.next {
-                None => LOOK_SOON,
-                Some(Move::Send(requests)) => {
+                None => FAST_POLL_INTERVAL,
+                Some(Action::Send(requests)) => {
                     let behind = |(name, _): (String, _)| (name, Obstacle::Behind);
                     let nodes = requests.into_iter().map(behind).collect();
-                    self.persist(RebalanceError::Blocked { nodes })?
+                    self.retry_delay(RebalanceError::Blocked { nodes })?
                 }
                 // Another node's seal or quarantine is no reason to wait.
-                Some(Move::Wait { .. }) if self.is_unsealing && self.missing().is_empty() => {
+                Some(Action::Wait { .. }) if self.is_unsealing && self.missing().is_empty() => {
                     return Ok(self.report().await);
                 }
-                Some(Move::Wait { until, .. }) => {
+                Some(Action::Wait { until, .. }) => {
                     self.blocked_since = None;
-                    until.saturating_since(clock::now()).min(LOOK_AGAIN)
+                    until.saturating_since(clock::now()).min(POLL_INTERVAL)
                 }
-                Some(Move::Propose(proposal)) => self.propose(&proposal, &handles).await?,
-                Some(Move::Blocked(nodes)) => self.persist(RebalanceError::Blocked { nodes })?,
-                Some(Move::Done) => match self.missing() {
+                Some(Action::Propose(proposal)) => self.propose(&proposal, &handles).await?,
+                Some(Action::Blocked(nodes)) => {
+                    self.retry_delay(RebalanceError::Blocked { nodes })?
+                }
+                Some(Action::Done) => match self.missing() {
                     nodes if nodes.is_empty() => return Ok(self.report().await),
-                    nodes => self.persist(RebalanceError::Blocked { nodes })?,
+                    nodes => self.retry_delay(RebalanceError::Blocked { nodes })?,
                 },
-                Some(Move::Superseded) => return Err(self.stopped().await),
+                Some(Action::Superseded) => return Err(self.stopped().await),
             };
             clock::sleep_until(clock::now() + pause).await;
         }
@@ -153,7 +155,7 @@ impl<'a> Executor<'a> {
 
     /// Returns the error for a change that was rolled back or superseded.
     async fn stopped(&self) -> RebalanceError {
-        match self.transition.taken_back() {
+        match self.transition.rolled_back_by() {
             Some(view) => RebalanceError::Aborted {
                 view,
                 by: abort_note::author(&self.rebalancer.leases).await,
@@ -165,7 +167,7 @@ impl<'a> Executor<'a> {
     }
 
     /// Returns handles for the current members and for the nodes that are joining.
-    fn everybody(&self) -> Result<Vec<NodeHandle>, RebalanceError> {
+    fn all_handles(&self) -> Result<Vec<NodeHandle>, RebalanceError> {
         let registry = self.rebalancer.leases.membership.registry();
         let view = Arc::clone(self.transition.view());
         let goal = match &self.goal {
@@ -186,13 +188,16 @@ impl<'a> Executor<'a> {
         let membership = &self.rebalancer.leases.membership;
         self.former
             .retain(|(handle, _)| view.index_of(&handle.name).is_none());
-        self.former
-            .extend(driver::left_out(self.transition.view(), before, &view));
+        self.former.extend(driver::removed_members(
+            self.transition.view(),
+            before,
+            &view,
+        ));
         self.former.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
         let handles = membership.registry().members(&view)?;
-        driver::spread(&view, &handles, &self.former);
-        self.transition.moved(Arc::new(view.clone()));
-        membership.move_up(view, handles);
+        driver::broadcast_view(&view, &handles, &self.former);
+        self.transition.on_view_decided(Arc::new(view.clone()));
+        membership.advance_to(view, handles);
         Ok(())
     }
 
@@ -207,11 +212,11 @@ impl<'a> Executor<'a> {
             Vote::Decided(view) => {
                 self.blocked_since = None;
                 self.follow(*view, handles)?;
-                Ok(LOOK_SOON)
+                Ok(FAST_POLL_INTERVAL)
             }
-            Vote::Overtaken => Ok(LOOK_SOON),
+            Vote::Overtaken => Ok(FAST_POLL_INTERVAL),
             Vote::TooFew { voted, refusals } => {
-                self.persist(too_few_votes(&view, handles, voted, refusals))
+                self.retry_delay(too_few_votes(&view, handles, voted, refusals))
             }
         }
     }
@@ -221,17 +226,23 @@ impl<'a> Executor<'a> {
         if self.awaited.is_empty() {
             return Vec::new();
         }
-        let mut missing = self.transition.out();
+        let mut missing = self.transition.members_not_serving();
         missing.retain(|(name, _)| self.awaited.contains(name));
         missing
     }
 
     /// Returns the delay before retrying a blocked step, or `error` once the change has been
     /// blocked for longer than its timeout.
-    fn persist(&mut self, error: RebalanceError) -> Result<Duration, RebalanceError> {
+    fn retry_delay(&mut self, error: RebalanceError) -> Result<Duration, RebalanceError> {
         let now = clock::now();
         let since = *self.blocked_since.get_or_insert(now);
-        if now >= since + self.rebalancer.patience.unwrap_or(DEFAULT_PATIENCE) {
+        if now
+            >= since
+                + self
+                    .rebalancer
+                    .blocked_timeout
+                    .unwrap_or(DEFAULT_BLOCKED_TIMEOUT)
+        {
             return Err(error);
         }
         let is_behind = |(_, obstacle): &(String, Obstacle)| {
@@ -239,7 +250,11 @@ impl<'a> Executor<'a> {
         };
         let is_soon =
             matches!(&error, RebalanceError::Blocked { nodes } if nodes.iter().all(is_behind));
-        Ok(if is_soon { LOOK_SOON } else { LOOK_AGAIN })
+        Ok(if is_soon {
+            FAST_POLL_INTERVAL
+        } else {
+            POLL_INTERVAL
+        })
     }
 
     /// Sends the final view to the removed nodes, and reports which of them acknowledged it.
@@ -262,17 +277,17 @@ impl<'a> Executor<'a> {
 
 /// Returns the progress of a change that started at `begun` in view `from`, and is about to execute
 /// `step` in `view`.
-fn progress_at((from, begun): (ViewId, Instant), view: &View, step: &Move) -> Progress {
+fn progress_at((from, begun): (ViewId, Instant), view: &View, step: &Action) -> Progress {
     let now = clock::now();
     let (phase, remaining) = match step {
-        Move::Wait { until, reason } => {
+        Action::Wait { until, reason } => {
             let phase = match reason {
-                Waiting::Quarantine => Phase::Quarantine,
-                Waiting::Leases => Phase::Joint,
+                WaitReason::Quarantine => Phase::Quarantine,
+                WaitReason::Leases => Phase::Joint,
             };
             (phase, Some(until.saturating_since(now)))
         }
-        Move::Blocked(nodes) => (Phase::Blocked(nodes.clone()), None),
+        Action::Blocked(nodes) => (Phase::Blocked(nodes.clone()), None),
         _ if view.next().is_some() => (Phase::Joint, None),
         _ if view.id() == from => (Phase::Beginning, None),
         _ => (Phase::Settling, None),
@@ -298,7 +313,7 @@ pub(super) fn too_few_votes(
     });
     RebalanceError::TooFewVotes {
         voted,
-        needed: majority(view.deciders().len()),
+        needed: majority(view.acceptors().len()),
         causes: causes.collect(),
     }
 }

@@ -17,7 +17,7 @@ use crate::proto::membership::transition::{Obstacle, quarantine};
 use crate::proto::membership::view::{Nonces, View};
 use crate::proto::node::message::{NodeStatus, ViewId};
 use crate::proto::quorum::majority;
-use crate::proto::time::outwait;
+use crate::proto::time::with_drift_margin;
 use crate::runtime::random::fresh_nonce;
 use crate::telemetry::events;
 
@@ -99,7 +99,7 @@ impl Rebalancer {
             view: before.id(),
             stopped: left.iter().map(|handle| handle.name.to_string()).collect(),
             moves: plan::moves(from, &goal.topology)?,
-            wait: outwait(goal.requirements.wait),
+            wait: with_drift_margin(goal.requirements.wait),
             abandoned: assessment.abandoned.into_iter().collect(),
         })
     }
@@ -144,8 +144,8 @@ impl Rebalancer {
             answering,
             abandoned,
         } = self.assessment(abandoned, changes).await?;
-        let snapshot = ClusterSnapshot::of(&left).await;
-        check_heard(&left, &snapshot)?;
+        let snapshot = ClusterSnapshot::poll_all(&left).await;
+        check_all_replied(&left, &snapshot)?;
         if let Some(view) = snapshot
             .newest()
             .filter(|view| view.epoch > before.id().epoch)
@@ -175,12 +175,12 @@ impl Rebalancer {
                 return Err(RebalanceError::Blocked { nodes });
             }
             Outcome::Interrupted | Outcome::NeedsOperator(_) => {
-                check_heard(&left, &ClusterSnapshot::of(&left).await)?;
+                check_all_replied(&left, &ClusterSnapshot::poll_all(&left).await)?;
                 return Err(RebalanceError::Superseded { view: before.id() });
             }
         };
         let (to, members) = (view.id(), registry.members(&view)?);
-        membership.move_up(view, members);
+        membership.advance_to(view, members);
         Ok(Report {
             from: before.id(),
             to,
@@ -200,8 +200,8 @@ impl Rebalancer {
         let view_nodes = self.leases.nodes();
         let before = Arc::clone(&view_nodes.view);
         let abandoned: BTreeSet<String> = abandoned.into_iter().collect();
-        let topology = remainder(&before, &abandoned, changes)?;
-        let snapshot = ClusterSnapshot::of(view_nodes.handles()).await;
+        let topology = remaining_topology(&before, &abandoned, changes)?;
+        let snapshot = ClusterSnapshot::poll_all(view_nodes.handles()).await;
         let answering = snapshot.answers().map(|(handle, _)| handle);
         let answering: Vec<NodeHandle> = answering
             .filter(|handle| abandoned.contains(&*handle.name))
@@ -213,7 +213,7 @@ impl Rebalancer {
                 nodes: nodes.collect(),
             });
         }
-        let (voters, needed) = (snapshot.voters(&before), majority(before.deciders().len()));
+        let (voters, needed) = (snapshot.voters(&before), majority(before.acceptors().len()));
         if voters >= needed && !self.risks.vote {
             return Err(RebalanceError::VotePossible { voters, needed });
         }
@@ -226,7 +226,7 @@ impl Rebalancer {
             .collect();
         // Every process quarantines the servers in the same order.
         left.sort_by(|a, b| a.name.cmp(&b.name));
-        check_heard(&left, &snapshot)?;
+        check_all_replied(&left, &snapshot)?;
         Ok(Assessment {
             goal: Goal::force(&before, topology),
             before,
@@ -239,7 +239,7 @@ impl Rebalancer {
 
 /// Tries to quarantine the abandoned nodes that still respond.
 async fn stop_abandoned(answering: &[NodeHandle]) {
-    let snapshot = ClusterSnapshot::of(answering).await;
+    let snapshot = ClusterSnapshot::poll_all(answering).await;
     let stop = |(handle, status): (&NodeHandle, &NodeStatus)| {
         (handle.clone(), quarantine(status, fresh_nonce()))
     };
@@ -252,7 +252,7 @@ async fn stop_abandoned(answering: &[NodeHandle]) {
 /// During a membership change, the result is based on the new topology. If that result is invalid,
 /// the old topology is used instead, provided that none of the old topology's nodes or all of the
 /// new topology's nodes are abandoned.
-fn remainder(
+fn remaining_topology(
     before: &View,
     abandoned: &BTreeSet<String>,
     changes: impl IntoIterator<Item = Change>,
@@ -300,14 +300,18 @@ fn sets_default_replicas(change: &Change) -> bool {
 }
 
 /// Fails unless every remaining node in `left` has responded.
-fn check_heard(left: &[NodeHandle], snapshot: &ClusterSnapshot<'_>) -> Result<(), RebalanceError> {
+fn check_all_replied(
+    left: &[NodeHandle],
+    snapshot: &ClusterSnapshot<'_>,
+) -> Result<(), RebalanceError> {
     let nodes: Vec<_> = left
         .iter()
         .filter(|handle| snapshot.status(&handle.name).is_none())
         .map(|handle| (handle.name.to_string(), Obstacle::Silent))
         .collect();
-    match nodes.is_empty() {
-        true => Ok(()),
-        false => Err(RebalanceError::Blocked { nodes }),
+    if nodes.is_empty() {
+        Ok(())
+    } else {
+        Err(RebalanceError::Blocked { nodes })
     }
 }

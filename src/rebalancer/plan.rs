@@ -9,25 +9,25 @@ use ringlock_ring::{ReplicaSets, RingDiff, fraction};
 use serde::{Deserialize, Serialize};
 
 use super::RebalanceError;
-use crate::config::{ConfigError, OnDataLoss, bounded, text_file};
-use crate::proto::escape::shown;
+use crate::config::{ConfigError, OnDataLoss, check_duration_range, text_file};
+use crate::proto::escape::for_display;
 use crate::proto::lease::Key;
 use crate::proto::membership::topology::{Node, PermitLimit, Topology, TopologyError};
-use crate::proto::membership::view::{DOCUMENT_FORM, Nonces, View};
+use crate::proto::membership::view::{DOCUMENT_VERSION, Nonces, View};
 use crate::proto::node::message::ViewId;
 use crate::proto::quorum::majority;
-use crate::proto::time::outwait;
+use crate::proto::time::with_drift_margin;
 
 /// The newest supported format version of a plan. A plan has the same format version as the view
 /// documents that it produces.
-const PLAN_FORM: u32 = DOCUMENT_FORM;
+const PLAN_FORMAT_VERSION: u32 = DOCUMENT_VERSION;
 
 /// The maximum length of a displayed parse error, in bytes. The error may quote the plan.
 const MAX_DETAIL: usize = 300;
 
 /// The version field, which plans of every format version have.
 #[derive(Deserialize)]
-struct Form {
+struct FormatVersion {
     ringlock_plan: u32,
 }
 
@@ -97,7 +97,7 @@ impl Plan {
         Ok(Self {
             ringlock_plan: from.form().max(to.form()),
             parent: view.id(),
-            moves: consequences(&from, &to)?,
+            moves: validated_moves(&from, &to)?,
             from,
             to,
             fenced: BTreeSet::new(),
@@ -118,7 +118,7 @@ impl Plan {
     /// # Errors
     /// As [`from_json`](Self::from_json), also if `source` cannot be read.
     pub fn read(source: impl io::Read) -> Result<Self, RebalanceError> {
-        let text = text_file::read(source, text_file::LONGEST);
+        let text = text_file::read(source, text_file::MAX_FILE_SIZE);
         let text = text.map_err(|error| RebalanceError::Unreadable {
             detail: error.to_string(),
         })?;
@@ -133,23 +133,24 @@ impl Plan {
     pub fn from_json(text: &str) -> Result<Self, RebalanceError> {
         let text = text.trim_start_matches('\u{feff}');
         let unreadable = |detail: String| RebalanceError::Unreadable { detail };
-        let quoted =
-            |error: serde_json::Error| unreadable(shown(error.to_string().as_bytes(), MAX_DETAIL));
+        let quoted = |error: serde_json::Error| {
+            unreadable(for_display(error.to_string().as_bytes(), MAX_DETAIL))
+        };
         if !text.trim_start().starts_with('{') {
             let remedy = "it is not JSON: save a plan with `--out`, or print it with `--json`";
             return Err(unreadable(remedy.into()));
         }
         // Check the version first, so that a newer format is not reported as an unknown field.
-        let Form {
+        let FormatVersion {
             ringlock_plan: form,
         } = serde_json::from_str(text).map_err(quoted)?;
-        if !(1..=PLAN_FORM).contains(&form) {
+        if !(1..=PLAN_FORMAT_VERSION).contains(&form) {
             return Err(unreadable(format!(
-                "it has format version {form}, but this version of ringlock reads format version {PLAN_FORM}: make a new plan with this version"
+                "it has format version {form}, but this version of ringlock reads format version {PLAN_FORMAT_VERSION}: make a new plan with this version"
             )));
         }
         let plan: Self = serde_json::from_str(text).map_err(quoted)?;
-        let consequences = consequences(&plan.from, &plan.to);
+        let consequences = validated_moves(&plan.from, &plan.to);
         if consequences.map_err(|error| unreadable(error.to_string()))? != plan.moves {
             return Err(unreadable(
                 "it was modified: its key movements do not match its topologies; make a new plan"
@@ -186,7 +187,7 @@ impl Plan {
     pub fn duration(&self) -> (Duration, Duration) {
         let ttl = self.from.max_ttl().max(self.to.max_ttl());
         let lease = self.from.view_lease().max(self.to.view_lease());
-        (outwait(ttl), outwait(ttl + lease))
+        (with_drift_margin(ttl), with_drift_margin(ttl + lease))
     }
 
     /// Returns the old and new replicas of `key`, or `None` if the key does not move.
@@ -218,9 +219,9 @@ fn only_in<'t>(one: &'t Topology, other: &'t Topology) -> impl Iterator<Item = &
 }
 
 /// Validates the new topology, and returns the keys that move.
-fn consequences(from: &Topology, to: &Topology) -> Result<Vec<Moves>, ConfigError> {
-    bounded("router.max_ttl", to.max_ttl())?;
-    bounded("router.view_lease", to.view_lease())?;
+fn validated_moves(from: &Topology, to: &Topology) -> Result<Vec<Moves>, ConfigError> {
+    check_duration_range("router.max_ttl", to.max_ttl())?;
+    check_duration_range("router.view_lease", to.view_lease())?;
     // The rest is checked when the view takes effect.
     View::stable(1, to.clone(), &nonces(to))?;
     Ok(moves(from, to)?)
@@ -280,7 +281,7 @@ impl fmt::Display for Plan {
             [] => "none".to_owned(),
             names => names.join(", "),
         };
-        let (least, most) = self.duration();
+        let (min, max) = self.duration();
         writeln!(f, "from view  {}", self.parent)?;
         writeln!(f, "joining    {}", list(self.newcomers().collect()))?;
         writeln!(f, "leaving    {}", list(self.leavers().collect()))?;
@@ -336,7 +337,7 @@ impl fmt::Display for Plan {
             self.needs(),
             self.from.nodes.len()
         )?;
-        write!(f, "takes      {least:.1?} to {most:.1?}")
+        write!(f, "takes      {min:.1?} to {max:.1?}")
     }
 }
 

@@ -47,7 +47,12 @@ impl Rebalancer {
         let from = view_nodes.view.id();
         while let Some(raised) = raised_view(&view_nodes, above, limit)? {
             if let Err(error) = self.decide_raise(&view_nodes, &raised).await? {
-                if clock::now() >= started_at + self.patience.unwrap_or(super::DEFAULT_PATIENCE) {
+                if clock::now()
+                    >= started_at
+                        + self
+                            .blocked_timeout
+                            .unwrap_or(super::DEFAULT_BLOCKED_TIMEOUT)
+                {
                     return Err(error);
                 }
                 clock::sleep_until(clock::now() + RETRY_DELAY).await;
@@ -85,8 +90,8 @@ impl Rebalancer {
         Ok(match proposer::decide(view, handles, raised).await? {
             Vote::Decided(decided) => {
                 let members = self.leases.membership.registry().members(&decided)?;
-                driver::spread(&decided, &members, &[]);
-                self.leases.membership.move_up(*decided, members);
+                driver::broadcast_view(&decided, &members, &[]);
+                self.leases.membership.advance_to(*decided, members);
                 Ok(())
             }
             Vote::Overtaken => Err(RebalanceError::Superseded { view: view.id() }),

@@ -8,7 +8,7 @@ use crate::clock;
 use crate::proto::membership::placeholder::excluded_at;
 use crate::proto::membership::transition::Goal;
 use crate::proto::membership::view::View;
-use crate::rebalancer::executor::{Executor, LOOK_AGAIN};
+use crate::rebalancer::executor::{Executor, POLL_INTERVAL};
 
 impl Rebalancer {
     /// Readmits the members that lost their data, after waiting out their quarantine.
@@ -47,14 +47,14 @@ impl Rebalancer {
             .run(&mut progress)
             .await?;
         let view = self.leases.membership.read(|nodes| Arc::clone(&nodes.view));
-        if are_back(&view_nodes.view, &view) {
-            self.renewed(&view, &mut report, progress).await?;
+        if has_readmissions(&view_nodes.view, &view) {
+            self.wait_for_renewals(&view, &mut report, progress).await?;
         }
         Ok(report)
     }
 
     /// Waits `max_ttl`, so that keep-alive restores held leases on the readmitted nodes (M6).
-    async fn renewed(
+    async fn wait_for_renewals(
         &self,
         view: &View,
         report: &mut Report,
@@ -75,14 +75,14 @@ impl Rebalancer {
                 elapsed: report.elapsed,
                 remaining: Some(until.saturating_since(now)),
             });
-            clock::sleep_until(until.min(now + LOOK_AGAIN)).await;
+            clock::sleep_until(until.min(now + POLL_INTERVAL)).await;
         }
     }
 }
 
 /// Returns true if members were readmitted since `before`, and quorum leases must be restored on
 /// them. If every nonce has changed, the cluster was bootstrapped and no earlier lease survives.
-fn are_back(before: &View, view: &View) -> bool {
+fn has_readmissions(before: &View, view: &View) -> bool {
     let (old, new) = (before.nonces(), view.nonces());
     let stayed = new
         .iter()

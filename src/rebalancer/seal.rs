@@ -24,7 +24,7 @@ use crate::proto::membership::transition::{Goal, Obstacle};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{Ballot, NodeStatus, Reply, ViewId};
 use crate::proto::quorum::majority;
-use crate::proto::time::{Instant, outwait};
+use crate::proto::time::{Instant, with_drift_margin};
 use crate::rebalancer::evictions::refuse_evicting;
 use crate::rebalancer::executor::Executor;
 use crate::runtime::random;
@@ -36,7 +36,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const CLUSTER_START_DELAY: Duration = Duration::from_secs(2);
 
 /// The pause after a round that another caller has preempted.
-const PREEMPTED: Backoff = Backoff {
+const PREEMPTED_DELAY: Backoff = Backoff {
     base: Duration::from_millis(20),
     cap: Duration::from_millis(500),
 };
@@ -70,7 +70,7 @@ impl Rebalancer {
         progress: impl FnMut(&Progress),
     ) -> Result<(), RebalanceError> {
         let nodes = nodes.into_iter().collect();
-        self.take_turn(nodes, None, progress).await.map(drop)
+        self.wait_and_seal(nodes, None, progress).await.map(drop)
     }
 
     /// Seals nodes for a planned restart. Returns once their server can restart or fail over
@@ -117,22 +117,22 @@ impl Rebalancer {
         if named.is_empty() {
             return Err(RebalanceError::NoNodes);
         }
-        self.take_turn(named, timeout, progress).await
+        self.wait_and_seal(named, timeout, progress).await
     }
 
-    async fn take_turn(
+    async fn wait_and_seal(
         &self,
         named: BTreeSet<String>,
         timeout: Option<Duration>,
         mut progress: impl FnMut(&Progress),
     ) -> Result<Sealed, RebalanceError> {
         let mut watch = AnswerWatch::default();
-        let mut wait = SealWait::new(timeout, self.patience);
+        let mut wait = SealWait::new(timeout, self.blocked_timeout);
         let (mut round, mut failed_rounds) = (1, 0);
         loop {
             let view_nodes = self.with_members(&named).await?;
             let view = &*view_nodes.view;
-            let snapshot = ClusterSnapshot::of(view_nodes.handles()).await;
+            let snapshot = ClusterSnapshot::poll_all(view_nodes.handles()).await;
             let names = with_cohosted(&named, &snapshot);
             let targets = targets(view, &names)?;
             // M8: the restart would hide an eviction after the seal.
@@ -164,7 +164,7 @@ impl Rebalancer {
                         };
                         failed_rounds += 1;
                         wait.check(view, vec![(node, SealBlocker::Refuses)], true)?;
-                        let pause = PREEMPTED.wait(failed_rounds, rand::random());
+                        let pause = PREEMPTED_DELAY.wait(failed_rounds, rand::random());
                         clock::sleep_until(clock::now() + pause).await;
                         continue;
                     }
@@ -191,9 +191,10 @@ impl Rebalancer {
     fn sealed(&self, view: &View, targets: &[NodeIndex], age: Duration) -> Sealed {
         let budget = restart_budget(self.leases.defaults.ttl.get().min(view.max_ttl()));
         let is_clustered = |&node| view.member(node).address.contains("+cluster://");
-        let budget = match targets.iter().any(is_clustered) {
-            true => budget.saturating_sub(CLUSTER_START_DELAY),
-            false => budget,
+        let budget = if targets.iter().any(is_clustered) {
+            budget.saturating_sub(CLUSTER_START_DELAY)
+        } else {
+            budget
         };
         let name = |&node| view.member(node).name.clone();
         Sealed {
@@ -222,12 +223,12 @@ impl Rebalancer {
     ) -> Result<Report, RebalanceError> {
         let nodes: BTreeSet<String> = nodes.into_iter().collect();
         let view_nodes = self.with_members(&nodes).await?;
-        let snapshot = ClusterSnapshot::of(view_nodes.handles()).await;
+        let snapshot = ClusterSnapshot::poll_all(view_nodes.handles()).await;
         let (view, causes) = (&view_nodes.view, snapshot.silent().to_vec());
         if !snapshot.can_vote(view) && !causes.is_empty() {
             return Err(RebalanceError::TooFewVotes {
                 voted: snapshot.voters(view),
-                needed: majority(view.deciders().len()),
+                needed: majority(view.acceptors().len()),
                 causes,
             });
         }
@@ -364,7 +365,7 @@ async fn run_round(
 struct SealWait {
     began: Instant,
     deadline: Option<Instant>,
-    patience: Option<Duration>,
+    blocked_timeout: Option<Duration>,
     /// When the wait became stuck, meaning that it is not expected to end by itself.
     stuck_since: Option<Instant>,
     /// The latest view, and when this call first saw it.
@@ -374,12 +375,13 @@ struct SealWait {
 impl SealWait {
     /// Starts the wait. An explicit timeout disables the default limit on being stuck, because
     /// another caller's server may be down for a long time.
-    fn new(timeout: Option<Duration>, patience: Option<Duration>) -> Self {
+    fn new(timeout: Option<Duration>, blocked_timeout: Option<Duration>) -> Self {
         let began = clock::now();
         Self {
             began,
             deadline: timeout.map(|timeout| began + timeout),
-            patience: patience.or(timeout.is_none().then_some(super::DEFAULT_PATIENCE)),
+            blocked_timeout: blocked_timeout
+                .or(timeout.is_none().then_some(super::DEFAULT_BLOCKED_TIMEOUT)),
             stuck_since: None,
             view: None,
         }
@@ -401,7 +403,7 @@ impl SealWait {
         let (_, view_since) = *self.view.insert(known.unwrap_or((view.id(), now)));
         // By this time, every quarantine or seal should have ended or produced a new view.
         let is_overdue =
-            now >= view_since + outwait(view.longest_ttl() + view.longest_view_lease());
+            now >= view_since + with_drift_margin(view.longest_ttl() + view.longest_view_lease());
         let is_out = |(_, why): &(_, SealBlocker)| {
             matches!(why, SealBlocker::NotServing | SealBlocker::Sealed)
         };
@@ -410,10 +412,12 @@ impl SealWait {
             || (nodes.iter())
                 .any(|(_, why)| matches!(why, SealBlocker::Silent | SealBlocker::Refuses));
         self.stuck_since = is_stuck.then(|| self.stuck_since.unwrap_or(now));
-        match self.stuck_since.zip(self.patience) {
-            Some((since, patience)) if now >= since + patience => Err(RebalanceError::Blocked {
-                nodes: obstacles(&nodes),
-            }),
+        match self.stuck_since.zip(self.blocked_timeout) {
+            Some((since, blocked_timeout)) if now >= since + blocked_timeout => {
+                Err(RebalanceError::Blocked {
+                    nodes: obstacles(&nodes),
+                })
+            }
             _ => Ok(()),
         }
     }

@@ -213,7 +213,7 @@ impl RouterBuilder {
             topology: config.topology(address),
             init: config.router.init,
             on_mismatch: (!config.only_seeds).then_some(config.router.on_mismatch),
-            tolerance: config.router.connect_timeout,
+            connect_timeout: config.router.connect_timeout,
             listener,
             has_adopted_prefix: false,
             accepts_stored_view: config.accepts_stored_view,
@@ -229,7 +229,7 @@ async fn establish(
     registry: Arc<NodeRegistry>,
 ) -> Result<Router, Error> {
     // Close the nodes if this future fails or is dropped before a router owns them.
-    let closing = Closing(Some(Arc::clone(&registry)));
+    let closing = CloseOnDrop(Some(Arc::clone(&registry)));
     let (view, handles) = connect::establish(&mut options, &registry).await?;
     let reserved = config
         .router
@@ -243,16 +243,18 @@ async fn establish(
         Some(label) => clean_label(label),
         None => clean_label(&host_and_pid()),
     };
-    closing.keep();
+    closing.disarm();
     let scheduler = Arc::clone(&context.scheduler);
     let counters = Arc::clone(&context.counters);
-    let membership = Membership::new(nodes, registry, counters, move || scheduler.hurry());
+    let membership = Membership::new(nodes, registry, counters, move || {
+        scheduler.on_view_change()
+    });
     let defaults = Defaults {
         ttl: Ttl::new(config.router.ttl, config.router.max_ttl).map_err(ConfigError::Ttl)?,
         wait: config.router.wait,
         max_hold: config.router.max_hold,
         max_local_handoffs: config.router.local_handoffs(),
-        retain: RetainRules::of(config)?,
+        retain: RetainRules::from_config(config)?,
         label,
     };
     let leases = Leases::start(Arc::clone(&membership), context, defaults, reserved);
@@ -261,15 +263,15 @@ async fn establish(
 }
 
 /// Closes the nodes if no router takes ownership.
-struct Closing(Option<Arc<NodeRegistry>>);
+struct CloseOnDrop(Option<Arc<NodeRegistry>>);
 
-impl Closing {
-    fn keep(mut self) {
+impl CloseOnDrop {
+    fn disarm(mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for Closing {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         if let Some(registry) = &self.0 {
             registry.close();

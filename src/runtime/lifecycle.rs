@@ -8,7 +8,7 @@ use tokio::runtime::{Handle, Id};
 use crate::clock;
 use crate::error::Error;
 use crate::proto::time::Instant;
-use crate::runtime::origin::ProcessOrigin;
+use crate::runtime::fork::ProcessOrigin;
 
 /// The router is open.
 const OPEN: u8 = 0;
@@ -33,7 +33,7 @@ impl Default for Lifecycle {
     /// Creates an open lifecycle that is bound to the current process and runtime.
     fn default() -> Self {
         Self {
-            origin: ProcessOrigin::here(),
+            origin: ProcessOrigin::current(),
             runtime: Handle::try_current().ok().map(|runtime| runtime.id()),
             state: AtomicU8::new(OPEN),
         }
@@ -62,9 +62,10 @@ impl Lifecycle {
 
     /// Fails in a forked child of the process that created the router.
     pub(crate) fn check_origin(&self) -> Result<(), Error> {
-        match self.origin.is_elsewhere() {
-            true => Err(Error::Forked),
-            false => Ok(()),
+        if self.origin.is_forked_child() {
+            Err(Error::Forked)
+        } else {
+            Ok(())
         }
     }
 
@@ -86,14 +87,18 @@ impl Lifecycle {
 
     /// Returns true if the caller is on a different runtime than the router's tasks. Their runtime
     /// may have stopped, so such a caller needs its own timeout.
-    pub(crate) fn is_guest(&self) -> bool {
+    pub(crate) fn is_on_other_runtime(&self) -> bool {
         Handle::try_current().is_ok_and(|runtime| Some(runtime.id()) != self.runtime)
     }
 
     /// Awaits `work`, which depends on the router's tasks. On a different runtime, gives up at
     /// `limit` and returns `None`.
-    pub(crate) async fn answered<F: Future>(&self, work: F, limit: Instant) -> Option<F::Output> {
-        if self.is_guest() {
+    pub(crate) async fn await_tasks<F: Future>(
+        &self,
+        work: F,
+        limit: Instant,
+    ) -> Option<F::Output> {
+        if self.is_on_other_runtime() {
             // Boxed to keep the future small, because most callers need no timer.
             Box::pin(clock::within(Some(limit), work)).await
         } else {

@@ -38,28 +38,28 @@ fn draw<const N: usize>() -> [u128; N] {
     let mut numbers = [[0; 16]; N];
     match SysRng.try_fill_bytes(numbers.as_flattened_mut()) {
         Ok(()) => numbers.map(u128::from_ne_bytes),
-        Err(_) => std::array::from_fn(|_| distinguished(rand::random())),
+        Err(_) => std::array::from_fn(|_| mix_with_pid_and_time(rand::random())),
     }
 }
 
 /// The number of tokens per system call. The kernel returns up to 256 bytes without interruption.
-const SUPPLY: usize = 16;
+const TOKENS_PER_BATCH: usize = 16;
 
 /// The maximum age of buffered random bits.
 ///
 /// Two copies of a snapshot share the buffered bits, just as they share every attempt in flight.
 /// The buffer adds at most one millisecond of attempts, whose requests go to connections that at
 /// least one copy has lost.
-const FRESH: Duration = Duration::from_millis(1);
+const BUFFER_TTL: Duration = Duration::from_millis(1);
 
 /// A buffer of random bits for one router's tokens. A forked child never uses its copy, because the
 /// router rejects all calls there.
 #[derive(Debug, Default)]
-pub(crate) struct TokenBits(Striped<Mutex<Supply>>);
+pub(crate) struct TokenBits(Striped<Mutex<TokenBuffer>>);
 
 #[derive(Debug, Default)]
-struct Supply {
-    numbers: [u128; SUPPLY],
+struct TokenBuffer {
+    numbers: [u128; TOKENS_PER_BATCH],
     left: usize,
     drawn_at: Instant,
 }
@@ -67,14 +67,14 @@ struct Supply {
 impl TokenBits {
     /// Returns 128 unused random bits for a token that is created at `now`.
     pub(crate) fn next(&self, now: Instant) -> u128 {
-        self.0.own().lock().next(now, draw)
+        self.0.local().lock().next(now, draw)
     }
 }
 
-impl Supply {
-    fn next(&mut self, now: Instant, draw: impl FnOnce() -> [u128; SUPPLY]) -> u128 {
-        if self.left == 0 || now > self.drawn_at + FRESH {
-            (self.numbers, self.left, self.drawn_at) = (draw(), SUPPLY, now);
+impl TokenBuffer {
+    fn next(&mut self, now: Instant, draw: impl FnOnce() -> [u128; TOKENS_PER_BATCH]) -> u128 {
+        if self.left == 0 || now > self.drawn_at + BUFFER_TTL {
+            (self.numbers, self.left, self.drawn_at) = (draw(), TOKENS_PER_BATCH, now);
         }
         self.left -= 1;
         std::mem::take(&mut self.numbers[self.left])
@@ -88,7 +88,7 @@ pub(crate) fn unique_id() -> u64 {
 
 /// Mixes a user-space random value with the PID and the time, which differ between copies of a
 /// process. This is the fallback if the system call fails, for example in a sandbox.
-fn distinguished(drawn: u128) -> u128 {
+fn mix_with_pid_and_time(drawn: u128) -> u128 {
     let mut text = drawn.to_ne_bytes().to_vec();
     text.extend(std::process::id().to_ne_bytes());
     text.extend(clock::now().as_nanos().to_ne_bytes());
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn tokens_take_fresh_bits_and_each_of_them_once() {
-        let (mut supply, mut draws) = (Supply::default(), 0);
+        let (mut supply, mut draws) = (TokenBuffer::default(), 0);
         let mut next = |micros| {
             let now = Instant::default() + Duration::from_micros(micros);
             let number = supply.next(now, || {
@@ -120,8 +120,8 @@ mod tests {
             });
             (number / 100, number % 100)
         };
-        let first: HashSet<_> = (0..SUPPLY as u64).map(|at| next(at).1).collect();
-        assert_eq!(first.len(), SUPPLY);
+        let first: HashSet<_> = (0..TOKENS_PER_BATCH as u64).map(|at| next(at).1).collect();
+        assert_eq!(first.len(), TOKENS_PER_BATCH);
         // The next token refills the buffer, which is then valid for a millisecond.
         for (micros, draw) in [(20, 2), (1020, 2), (1021, 3), (5000, 4)] {
             assert_eq!(next(micros).0, draw, "at {micros}");
@@ -143,9 +143,9 @@ mod tests {
 
     #[test]
     fn without_the_kernel_two_draws_of_one_generator_differ_by_the_time() {
-        let first = distinguished(7);
+        let first = mix_with_pid_and_time(7);
         let second = loop {
-            let next = distinguished(7);
+            let next = mix_with_pid_and_time(7);
             if next != first {
                 break next;
             }

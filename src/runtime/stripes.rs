@@ -16,12 +16,12 @@ struct Stripe<T>(T);
 
 impl<T> Striped<T> {
     /// Creates each stripe by calling `part`.
-    pub(crate) fn of(mut part: impl FnMut() -> T) -> Self {
+    pub(crate) fn from_fn(mut part: impl FnMut() -> T) -> Self {
         Self(std::array::from_fn(|_| Stripe(part())))
     }
 
     /// Returns the current thread's stripe. Threads are assigned round-robin.
-    pub(crate) fn own(&self) -> &T {
+    pub(crate) fn local(&self) -> &T {
         static THREADS: AtomicUsize = AtomicUsize::new(0);
         thread_local! {
             static STRIPE: usize = THREADS.fetch_add(1, Ordering::Relaxed) % STRIPES;

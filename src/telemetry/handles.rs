@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::telemetry::metric_names::Metric;
 
 /// Whether metrics are compiled in. If not, measurements that only metrics need are skipped.
-pub(crate) const ARE_ON: bool = true;
+pub(crate) const METRICS_ENABLED: bool = true;
 
 macro_rules! handle {
     ($(#[$doc:meta])* $handle:ident, $inner:ident, $register:ident) => {
@@ -24,7 +24,7 @@ macro_rules! handle {
 
         impl $handle {
             /// Registers a handle under `metric` with these labels.
-            pub(crate) fn of(metric: &Metric, labels: &[(&'static str, &str)]) -> Self {
+            pub(crate) fn new(metric: &Metric, labels: &[(&'static str, &str)]) -> Self {
                 Self {
                     newest: newest::register(metric, labels, |recorder, key, metadata| {
                         recorder.$register(key, metadata)
@@ -55,49 +55,49 @@ macro_rules! handle {
 
 handle!(
     /// A counter.
-    Count, Counter, register_counter
+    CounterHandle, Counter, register_counter
 );
 handle!(
     /// A gauge.
-    Level, Gauge, register_gauge
+    GaugeHandle, Gauge, register_gauge
 );
 handle!(
     /// A histogram.
-    Spread, Histogram, register_histogram
+    HistogramHandle, Histogram, register_histogram
 );
 
-impl Count {
-    pub(crate) fn add_one(&self) {
+impl CounterHandle {
+    pub(crate) fn increment(&self) {
         self.newest.increment(1);
         self.previous.increment(1);
     }
 }
 
-impl Level {
+impl GaugeHandle {
     pub(crate) fn set(&self, value: u32) {
         self.newest.set(value);
         self.previous.set(value);
     }
 
-    pub(crate) fn add_one(&self) {
+    pub(crate) fn increment(&self) {
         self.newest.increment(1);
         self.previous.increment(1);
     }
 
-    pub(crate) fn take_one(&self) {
+    pub(crate) fn decrement(&self) {
         self.newest.decrement(1);
         self.previous.decrement(1);
     }
 }
 
-impl Spread {
+impl HistogramHandle {
     #[cfg(feature = "redis")]
-    pub(crate) fn note(&self, value: u32) {
+    pub(crate) fn record(&self, value: u32) {
         self.newest.record(value);
         self.previous.record(value);
     }
 
-    pub(crate) fn note_span(&self, span: Duration) {
+    pub(crate) fn record_duration(&self, span: Duration) {
         self.newest.record(span);
         self.previous.record(span);
     }
@@ -128,9 +128,10 @@ macro_rules! version {
                 with_recorder(|recorder| {
                     for metric in ALL {
                         let (name, text) = (metric.name.into(), metric.text.into());
-                        let unit = match metric.is_in_seconds() {
-                            true => Unit::Seconds,
-                            false => Unit::Count,
+                        let unit = if metric.is_in_seconds() {
+                            Unit::Seconds
+                        } else {
+                            Unit::Count
                         };
                         match metric.kind {
                             Kind::Counter => recorder.describe_counter(name, Some(unit), text),

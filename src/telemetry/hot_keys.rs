@@ -13,10 +13,10 @@ use crate::proto::time::Instant;
 
 /// The capacity of a sketch. Any key with more than 1/128 of the recorded events is guaranteed to
 /// be tracked. With keys of maximum length, the two sketches use 256 KiB.
-const KEYS: usize = 128;
+const MAX_KEYS: usize = 128;
 
 /// The length of a counting window. The previous window is kept too.
-const SPAN: Duration = Duration::from_secs(60);
+const ROTATION_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A key that callers of this router contended for; see
 /// [`Router::hot_keys`](crate::Router::hot_keys).
@@ -35,10 +35,10 @@ pub struct HotKey {
 
 /// The contention counts of the current and the previous window.
 #[derive(Debug, Default)]
-pub(crate) struct HotKeys(Mutex<Spans>);
+pub(crate) struct HotKeys(Mutex<Windows>);
 
 #[derive(Debug, Default)]
-struct Spans {
+struct Windows {
     now: Sketch,
     before: Sketch,
     ends: Instant,
@@ -55,18 +55,18 @@ struct Tally {
 
 impl HotKeys {
     /// Records that a call found `key` locked.
-    pub(crate) fn note(&self, key: &Key) {
+    pub(crate) fn record(&self, key: &Key) {
         let now = clock::now();
         let mut spans = self.0.lock();
-        spans.turn(now);
-        spans.now.note(key);
+        spans.rotate(now);
+        spans.now.record(key);
     }
 
     /// Returns the tracked keys, most contended first.
     pub(crate) fn list(&self) -> Vec<HotKey> {
         let now = clock::now();
         let mut spans = self.0.lock();
-        spans.turn(now);
+        spans.rotate(now);
         let mut sum = spans.before.0.clone();
         for (key, tally) in &spans.now.0 {
             let all = sum.entry(key.clone()).or_default();
@@ -81,39 +81,40 @@ impl HotKeys {
         });
         let mut keys: Vec<HotKey> = keys.collect();
         keys.sort_by(|a, b| b.times.cmp(&a.times).then_with(|| a.key.cmp(&b.key)));
-        keys.truncate(KEYS);
+        keys.truncate(MAX_KEYS);
         keys
     }
 }
 
-impl Spans {
+impl Windows {
     /// Starts a new window if the current one has ended.
-    fn turn(&mut self, now: Instant) {
+    fn rotate(&mut self, now: Instant) {
         if now < self.ends {
             return;
         }
         let last = std::mem::take(&mut self.now);
         // Discard a window that ended more than one window length ago.
-        self.before = match now < self.ends + SPAN {
-            true => last,
-            false => Sketch::default(),
+        self.before = if now < self.ends + ROTATION_INTERVAL {
+            last
+        } else {
+            Sketch::default()
         };
-        self.ends = now + SPAN;
+        self.ends = now + ROTATION_INTERVAL;
     }
 }
 
 impl Sketch {
-    fn note(&mut self, key: &Key) {
+    fn record(&mut self, key: &Key) {
         if let Some(tally) = self.0.get_mut(key) {
             tally.times += 1;
             return;
         }
         let mut excess = 0;
-        if self.0.len() >= KEYS {
-            let least = self.0.iter().min_by_key(|(_, tally)| tally.times);
-            let least = least.map(|(key, tally)| (key.clone(), tally.times));
-            if let Some((least, times)) = least {
-                self.0.remove(&least);
+        if self.0.len() >= MAX_KEYS {
+            let min = self.0.iter().min_by_key(|(_, tally)| tally.times);
+            let min = min.map(|(key, tally)| (key.clone(), tally.times));
+            if let Some((min, times)) = min {
+                self.0.remove(&min);
                 excess = times;
             }
         }
@@ -136,38 +137,38 @@ mod tests {
         let mut total = 0;
         for round in 0..100 {
             for other in 0..1000 {
-                sketch.note(&key(format!("{round}/{other}")));
+                sketch.record(&key(format!("{round}/{other}")));
                 total += 1;
             }
             // Slightly more than 1/128 of all events.
             for _ in 0..10 {
-                sketch.note(&key("hot"));
+                sketch.record(&key("hot"));
                 total += 1;
             }
         }
-        assert_eq!(sketch.0.len(), KEYS);
+        assert_eq!(sketch.0.len(), MAX_KEYS);
         let hot = sketch.0[&key("hot")];
         assert!(
             hot.times >= 1000 && hot.times - hot.excess <= 1000,
             "{hot:?}"
         );
-        assert!(hot.excess <= total / KEYS as u64, "{hot:?}");
+        assert!(hot.excess <= total / MAX_KEYS as u64, "{hot:?}");
         let sum: u64 = sketch.0.values().map(|tally| tally.times).sum();
         assert_eq!(sum, total, "each occasion is counted once");
     }
 
     #[test]
     fn old_keys_are_forgotten() {
-        let mut spans = Spans::default();
-        let at = |span: u32| Instant::from_nanos(1) + SPAN * span;
-        spans.turn(at(1));
-        spans.now.note(&key("k"));
-        spans.turn(at(1) + SPAN / 2);
+        let mut spans = Windows::default();
+        let at = |span: u32| Instant::from_nanos(1) + ROTATION_INTERVAL * span;
+        spans.rotate(at(1));
+        spans.now.record(&key("k"));
+        spans.rotate(at(1) + ROTATION_INTERVAL / 2);
         assert_eq!(spans.now.0.len(), 1);
-        spans.turn(at(2));
+        spans.rotate(at(2));
         assert_eq!((spans.now.0.len(), spans.before.0.len()), (0, 1));
-        spans.now.note(&key("l"));
-        spans.turn(at(9));
+        spans.now.record(&key("l"));
+        spans.rotate(at(9));
         assert_eq!((spans.now.0.len(), spans.before.0.len()), (0, 0));
     }
 
@@ -175,7 +176,7 @@ mod tests {
     fn the_hottest_come_first() {
         let hot = HotKeys::default();
         for name in ["a", "b", "b", "c", "b", "c"] {
-            hot.note(&key(name));
+            hot.record(&key(name));
         }
         let list = hot.list();
         let reported: Vec<_> = list

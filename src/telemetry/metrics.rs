@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use crate::error::Error;
 use crate::proto::node::message::{Answer, NodeState, NodeStatus, Request, ViewId};
-use crate::telemetry::handles::{ARE_ON, Count, Level, Spread, describe};
+use crate::telemetry::handles::{
+    CounterHandle, GaugeHandle, HistogramHandle, METRICS_ENABLED, describe,
+};
 use crate::telemetry::metric_names::{self, Metric};
 
 /// Registers one handle for each value of the last label of `metric`. `node` is the value of the
@@ -15,35 +17,35 @@ use crate::telemetry::metric_names::{self, Metric};
 fn each<T: fmt::Debug, const N: usize>(
     metric: &Metric,
     node: Option<&str>,
-    of: impl Fn(&Metric, &[(&'static str, &str)]) -> T,
+    new: impl Fn(&Metric, &[(&'static str, &str)]) -> T,
 ) -> [T; N] {
     let (name, values) = metric.labels.last().copied().unwrap_or_default();
     std::array::from_fn(|at| {
         let mut labels: Vec<(&str, &str)> = node.map(|node| ("node", node)).into_iter().collect();
         labels.extend(values.get(at).map(|value| (name, *value)));
-        of(metric, &labels)
+        new(metric, &labels)
     })
 }
 
 /// The router metrics that have no counterpart in `Stats`.
 #[derive(Debug)]
 pub(crate) struct RouterMeter {
-    acquires: [Count; 6],
-    wait: Spread,
-    pub(crate) hold: Spread,
-    epoch: Level,
-    joint: Level,
+    acquires: [CounterHandle; 6],
+    wait: HistogramHandle,
+    pub(crate) hold: HistogramHandle,
+    epoch: GaugeHandle,
+    joint: GaugeHandle,
 }
 
 impl Default for RouterMeter {
     fn default() -> Self {
         describe();
         Self {
-            acquires: each(&metric_names::ACQUIRES, None, Count::of),
-            wait: Spread::of(&metric_names::ACQUIRE_WAIT, &[]),
-            hold: Spread::of(&metric_names::HOLD, &[]),
-            epoch: Level::of(&metric_names::EPOCH, &[]),
-            joint: Level::of(&metric_names::VIEW_JOINT, &[]),
+            acquires: each(&metric_names::ACQUIRES, None, CounterHandle::new),
+            wait: HistogramHandle::new(&metric_names::ACQUIRE_WAIT, &[]),
+            hold: HistogramHandle::new(&metric_names::HOLD, &[]),
+            epoch: GaugeHandle::new(&metric_names::EPOCH, &[]),
+            joint: GaugeHandle::new(&metric_names::VIEW_JOINT, &[]),
         }
     }
 }
@@ -57,12 +59,12 @@ impl RouterMeter {
 
     /// Records the outcome of an acquire call.
     pub(crate) fn ended(&self, outcome: Outcome) {
-        self.acquires[outcome as usize].add_one();
+        self.acquires[outcome as usize].increment();
     }
 
     /// Records how long a successful call waited.
     pub(crate) fn waited(&self, span: Duration) {
-        self.wait.note_span(span);
+        self.wait.record_duration(span);
     }
 }
 
@@ -79,14 +81,14 @@ pub(crate) enum Outcome {
 
 impl Outcome {
     /// Returns the outcome's label value.
-    pub(crate) fn word(self) -> &'static str {
+    pub(crate) fn label(self) -> &'static str {
         let (_, words) = metric_names::ACQUIRES.labels[0];
         words[self as usize]
     }
 
     /// Classifies a failed call. An outage never counts as contention, however long the call
     /// waited.
-    pub(crate) fn of(error: &Error) -> Self {
+    pub(crate) fn from_error(error: &Error) -> Self {
         match error {
             Error::Contended { .. } | Error::Exhausted { .. } => Self::Contended,
             _ if error.is_contention() => Self::TimedOut,
@@ -104,34 +106,38 @@ pub(crate) struct NodeMeter {
 
 #[derive(Debug)]
 struct NodeParts {
-    states: [Level; 5],
-    requests: [Count; 3],
-    errors: [Count; 12],
-    round_trip: Spread,
+    states: [GaugeHandle; 5],
+    requests: [CounterHandle; 3],
+    errors: [CounterHandle; 12],
+    round_trip: HistogramHandle,
 }
 
 impl NodeMeter {
     /// Registers the metrics of the named node.
-    pub(crate) fn of(node: &str) -> Self {
+    pub(crate) fn new(node: &str) -> Self {
         let parts = || {
             Arc::new(NodeParts {
-                states: each(&metric_names::NODE_STATE, Some(node), Level::of),
-                requests: each(&metric_names::NODE_REQUESTS, Some(node), Count::of),
-                errors: each(&metric_names::NODE_ERRORS, Some(node), Count::of),
-                round_trip: Spread::of(&metric_names::ROUND_TRIP, &[("node", node)]),
+                states: each(&metric_names::NODE_STATE, Some(node), GaugeHandle::new),
+                requests: each(&metric_names::NODE_REQUESTS, Some(node), CounterHandle::new),
+                errors: each(&metric_names::NODE_ERRORS, Some(node), CounterHandle::new),
+                round_trip: HistogramHandle::new(&metric_names::ROUND_TRIP, &[("node", node)]),
             })
         };
         Self {
-            parts: ARE_ON.then(parts),
+            parts: METRICS_ENABLED.then(parts),
         }
     }
 
     fn parts(&self) -> Option<&NodeParts> {
-        if ARE_ON { self.parts.as_deref() } else { None }
+        if METRICS_ENABLED {
+            self.parts.as_deref()
+        } else {
+            None
+        }
     }
 
     /// Counts a lock request that is submitted to the node.
-    pub(crate) fn asked(&self, request: &Request) {
+    pub(crate) fn on_request(&self, request: &Request) {
         let Some(parts) = self.parts() else { return };
         let at = match request {
             Request::Acquire { .. } | Request::AcquireAny(_) | Request::Swap(_) => 0,
@@ -139,25 +145,25 @@ impl NodeMeter {
             Request::Release { .. } => 2,
             _ => return,
         };
-        parts.requests[at].add_one();
+        parts.requests[at].increment();
     }
 
     /// Records the round-trip time of a reply, if known, or counts an error.
-    pub(crate) fn answered(&self, answer: &Answer, took: Option<Duration>) {
+    pub(crate) fn on_reply(&self, answer: &Answer, took: Option<Duration>) {
         let Some(parts) = self.parts() else { return };
         match answer {
             Ok(_) => {
                 if let Some(took) = took {
-                    parts.round_trip.note_span(took);
+                    parts.round_trip.record_duration(took);
                 }
             }
-            Err(error) => parts.errors[error.kind().metric_index()].add_one(),
+            Err(error) => parts.errors[error.kind().metric_index()].increment(),
         }
     }
 
     /// Sets the node's state gauge from a status poll. `None` means that the node did not reply.
-    pub(crate) fn seen(&self, status: Option<&NodeStatus>, view: ViewId) {
-        self.is_in(match status.map(NodeStatus::standing) {
+    pub(crate) fn on_status(&self, status: Option<&NodeStatus>, view: ViewId) {
+        self.set_state(match status.map(NodeStatus::standing) {
             Some(NodeState::Serving(served)) if served == view => Some(0),
             Some(NodeState::Serving(_)) => Some(1),
             Some(NodeState::Quarantined) => Some(2),
@@ -168,15 +174,15 @@ impl NodeMeter {
 
     /// Marks the node as serving, because it recently replied under the router's view.
     pub(crate) fn serves(&self) {
-        self.is_in(Some(0));
+        self.set_state(Some(0));
     }
 
     /// Clears the state gauge of a node that is no longer a member.
     pub(crate) fn left(&self) {
-        self.is_in(None);
+        self.set_state(None);
     }
 
-    fn is_in(&self, state: Option<usize>) {
+    fn set_state(&self, state: Option<usize>) {
         let Some(parts) = self.parts() else { return };
         for (at, level) in parts.states.iter().enumerate() {
             level.set(u32::from(state == Some(at)));
@@ -194,24 +200,24 @@ impl fmt::Debug for NodeMeter {
 #[cfg(feature = "redis")]
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PipelineMeter {
-    pub(crate) connected: Level,
-    pub(crate) lost: Count,
-    pub(crate) batch: Spread,
-    pub(crate) queue: Level,
-    pub(crate) delay: Spread,
+    pub(crate) connected: GaugeHandle,
+    pub(crate) lost: CounterHandle,
+    pub(crate) batch: HistogramHandle,
+    pub(crate) queue: GaugeHandle,
+    pub(crate) delay: HistogramHandle,
 }
 
 #[cfg(feature = "redis")]
 impl PipelineMeter {
     /// Registers the connection metrics of the named node.
-    pub(crate) fn of(node: &str) -> Self {
+    pub(crate) fn new(node: &str) -> Self {
         let labels = [("node", node)];
         Self {
-            connected: Level::of(&metric_names::NODE_CONNECTED, &labels),
-            lost: Count::of(&metric_names::CONNECTIONS_LOST, &labels),
-            batch: Spread::of(&metric_names::BATCH_SIZE, &labels),
-            queue: Level::of(&metric_names::QUEUE, &labels),
-            delay: Spread::of(&metric_names::DELAY, &[]),
+            connected: GaugeHandle::new(&metric_names::NODE_CONNECTED, &labels),
+            lost: CounterHandle::new(&metric_names::CONNECTIONS_LOST, &labels),
+            batch: HistogramHandle::new(&metric_names::BATCH_SIZE, &labels),
+            queue: GaugeHandle::new(&metric_names::QUEUE, &labels),
+            delay: HistogramHandle::new(&metric_names::DELAY, &[]),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::telemetry::metric_names::Metric;
 
 /// Whether metrics are compiled in.
-pub(crate) const ARE_ON: bool = false;
+pub(crate) const METRICS_ENABLED: bool = false;
 
 macro_rules! handle {
     ($handle:ident) => {
@@ -13,34 +13,34 @@ macro_rules! handle {
         pub(crate) struct $handle;
 
         impl $handle {
-            pub(crate) fn of(_: &Metric, _: &[(&'static str, &str)]) -> Self {
+            pub(crate) fn new(_: &Metric, _: &[(&'static str, &str)]) -> Self {
                 Self
             }
         }
     };
 }
 
-handle!(Count);
-handle!(Level);
-handle!(Spread);
+handle!(CounterHandle);
+handle!(GaugeHandle);
+handle!(HistogramHandle);
 
-impl Count {
-    pub(crate) fn add_one(&self) {}
+impl CounterHandle {
+    pub(crate) fn increment(&self) {}
 }
 
-impl Level {
+impl GaugeHandle {
     pub(crate) fn set(&self, _: u32) {}
 
-    pub(crate) fn add_one(&self) {}
+    pub(crate) fn increment(&self) {}
 
-    pub(crate) fn take_one(&self) {}
+    pub(crate) fn decrement(&self) {}
 }
 
-impl Spread {
+impl HistogramHandle {
     #[cfg(feature = "redis")]
-    pub(crate) fn note(&self, _: u32) {}
+    pub(crate) fn record(&self, _: u32) {}
 
-    pub(crate) fn note_span(&self, _: Duration) {}
+    pub(crate) fn record_duration(&self, _: Duration) {}
 }
 
 pub(crate) fn describe() {}

@@ -9,7 +9,7 @@ use tracing::subscriber::NoSubscriber;
 
 /// Writes `notice` to standard error if there is no `tracing` subscriber. A subscriber receives the
 /// corresponding event instead, and may deliberately filter it out.
-pub(crate) fn unless_heard(notice: &impl fmt::Display) {
+pub(crate) fn print_without_subscriber(notice: &impl fmt::Display) {
     if dispatcher::get_default(|subscriber| subscriber.is::<NoSubscriber>()) {
         // There is nowhere left to report this failure.
         let _ = writeln!(io::stderr(), "ringlock: {}", notice);
@@ -17,11 +17,11 @@ pub(crate) fn unless_heard(notice: &impl fmt::Display) {
 }
 
 /// The shortest wait that gets a notice.
-const MOMENT: Duration = Duration::from_secs(1);
+const MIN_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 /// Prints the notice for a wait of at least a second, if there is no `tracing` subscriber.
-pub(crate) fn of_wait(wait: Duration, notice: &impl fmt::Display) {
-    if wait >= MOMENT {
-        unless_heard(notice);
+pub(crate) fn print_wait(wait: Duration, notice: &impl fmt::Display) {
+    if wait >= MIN_NOTICE_DELAY {
+        print_without_subscriber(notice);
     }
 }

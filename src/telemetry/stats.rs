@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use crate::clock::stall;
 use crate::error::{Error, Loss};
-use crate::runtime::lateness;
 use crate::runtime::stripes::Striped;
-use crate::telemetry::handles::{ARE_ON, Count, Level};
+use crate::telemetry::handles::{CounterHandle, GaugeHandle, METRICS_ENABLED};
 use crate::telemetry::hot_keys::HotKeys;
 use crate::telemetry::metric_names;
 use crate::telemetry::metric_names::Metric;
@@ -87,17 +87,17 @@ pub(crate) struct Counters {
 impl Default for Counters {
     fn default() -> Self {
         let meter = RouterMeter::default();
-        let attempts = |outcome| Counter::of(&metric_names::ATTEMPTS, &[("outcome", outcome)]);
-        let extends = |outcome| Counter::of(&metric_names::EXTENDS, &[("outcome", outcome)]);
-        let losses = |reason| Counter::of(&metric_names::LOST, &[("reason", reason)]);
-        let retained = |end| Counter::of(&metric_names::RETAINED, &[("end", end)]);
-        let releases = |outcome| Counter::of(&metric_names::RELEASES, &[("outcome", outcome)]);
+        let attempts = |outcome| Counter::new(&metric_names::ATTEMPTS, &[("outcome", outcome)]);
+        let extends = |outcome| Counter::new(&metric_names::EXTENDS, &[("outcome", outcome)]);
+        let losses = |reason| Counter::new(&metric_names::LOST, &[("reason", reason)]);
+        let retained = |end| Counter::new(&metric_names::RETAINED, &[("end", end)]);
+        let releases = |outcome| Counter::new(&metric_names::RELEASES, &[("outcome", outcome)]);
         Self {
             attempts: Counter::default(),
             granted: attempts("granted"),
             contended: attempts("contended"),
             failed: attempts("failed"),
-            write_backs: Counter::of(&metric_names::WRITE_BACKS, &[]),
+            write_backs: Counter::new(&metric_names::WRITE_BACKS, &[]),
             reused: retained("reused"),
             recalled: retained("recalled"),
             idle_released: retained("released"),
@@ -110,10 +110,10 @@ impl Default for Counters {
             max_hold: losses("max_hold"),
             released_in_time: releases("in_time"),
             released_too_late: releases("too_late"),
-            gone: Counter::of(&metric_names::GONE, &[]),
-            release_failures: Counter::of(&metric_names::GIVEN_UP, &[]),
-            held: LiveCount::of(&metric_names::HELD),
-            waiting: LiveCount::of(&metric_names::WAITING),
+            gone: Counter::new(&metric_names::GONE, &[]),
+            release_failures: Counter::new(&metric_names::GIVEN_UP, &[]),
+            held: LiveCount::new(&metric_names::HELD),
+            waiting: LiveCount::new(&metric_names::WAITING),
             hot: HotKeys::default(),
             meter,
         }
@@ -124,10 +124,10 @@ impl Counters {
     /// Counts a lease that was lost while held.
     pub(crate) fn lost(&self, loss: Loss) {
         match loss {
-            Loss::Expired => self.expired.add_one(),
-            Loss::TakenOver => self.taken_over.add_one(),
-            Loss::Gone => self.vanished.add_one(),
-            Loss::MaxHold => self.max_hold.add_one(),
+            Loss::Expired => self.expired.increment(),
+            Loss::TakenOver => self.taken_over.increment(),
+            Loss::Gone => self.vanished.increment(),
+            Loss::MaxHold => self.max_hold.increment(),
             _ => {}
         }
     }
@@ -156,7 +156,7 @@ impl Counters {
             release_failures: self.release_failures.sum(),
             held: self.held.level(),
             waiting: self.waiting.level(),
-            late_ms: u64::try_from(lateness::recent().as_millis()).unwrap_or(u64::MAX),
+            late_ms: u64::try_from(stall::recent().as_millis()).unwrap_or(u64::MAX),
         }
     }
 }
@@ -172,7 +172,7 @@ pub(crate) struct CallMetrics {
 impl CallMetrics {
     pub(crate) fn begin(counters: &Arc<Counters>) -> Self {
         Self {
-            call: ARE_ON.then(|| (Arc::clone(counters), Outcome::Abandoned)),
+            call: METRICS_ENABLED.then(|| (Arc::clone(counters), Outcome::Abandoned)),
         }
     }
 
@@ -188,7 +188,7 @@ impl CallMetrics {
     #[cold]
     pub(crate) fn failed(&mut self, error: Error) -> Error {
         if let Some((_, outcome)) = &mut self.call {
-            *outcome = Outcome::of(&error);
+            *outcome = Outcome::from_error(&error);
         }
         error
     }
@@ -206,20 +206,20 @@ impl Drop for CallMetrics {
 #[derive(Debug, Default)]
 pub(crate) struct Counter {
     stripes: Striped<AtomicU64>,
-    metric: Count,
+    metric: CounterHandle,
 }
 
 impl Counter {
-    fn of(metric: &Metric, labels: &[(&'static str, &str)]) -> Self {
+    fn new(metric: &Metric, labels: &[(&'static str, &str)]) -> Self {
         Self {
             stripes: Striped::default(),
-            metric: Count::of(metric, labels),
+            metric: CounterHandle::new(metric, labels),
         }
     }
 
-    pub(crate) fn add_one(&self) {
-        self.stripes.own().fetch_add(1, Ordering::Relaxed);
-        self.metric.add_one();
+    pub(crate) fn increment(&self) {
+        self.stripes.local().fetch_add(1, Ordering::Relaxed);
+        self.metric.increment();
     }
 
     fn sum(&self) -> u64 {
@@ -233,39 +233,39 @@ impl Counter {
 /// A gauge, computed as the difference between a count of increments and a count of decrements.
 #[derive(Debug, Default)]
 pub(crate) struct LiveCount {
-    came: Counter,
-    went: Counter,
-    metric: Level,
+    increments: Counter,
+    decrements: Counter,
+    metric: GaugeHandle,
 }
 
 impl LiveCount {
-    fn of(metric: &Metric) -> Self {
+    fn new(metric: &Metric) -> Self {
         Self {
-            metric: Level::of(metric, &[]),
+            metric: GaugeHandle::new(metric, &[]),
             ..Self::default()
         }
     }
 
-    pub(crate) fn came(&self) {
-        self.came.add_one();
-        self.metric.add_one();
+    pub(crate) fn increment(&self) {
+        self.increments.increment();
+        self.metric.increment();
     }
 
-    pub(crate) fn went(&self) {
-        self.went.add_one();
-        self.metric.take_one();
+    pub(crate) fn decrement(&self) {
+        self.decrements.increment();
+        self.metric.decrement();
     }
 
     /// Increments the gauge until the returned guard is dropped.
     pub(crate) fn enter(&self) -> LiveGuard<'_> {
-        self.came();
+        self.increment();
         LiveGuard(self)
     }
 
     pub(crate) fn level(&self) -> u64 {
         // Read the decrements first, so that none is seen without its earlier increment.
-        let went = self.went.sum();
-        self.came.sum().saturating_sub(went)
+        let decrements = self.decrements.sum();
+        self.increments.sum().saturating_sub(decrements)
     }
 }
 
@@ -275,6 +275,6 @@ pub(crate) struct LiveGuard<'a>(&'a LiveCount);
 
 impl Drop for LiveGuard<'_> {
     fn drop(&mut self) {
-        self.0.went();
+        self.0.decrement();
     }
 }

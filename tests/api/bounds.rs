@@ -13,7 +13,7 @@ use ringlock::{
 };
 use ringlock_test_support::node::{Inbox, now};
 use ringlock_test_support::{
-    ARMS, Arm, BRIEF_HOLD, Cluster, KEY, MARGIN, PROMPTLY, TestNode, amount, eventually, ms,
+    ARMS, Arm, BRIEF_TTL, Cluster, KEY, MARGIN, TEST_TIMEOUT, TestNode, amount, eventually, ms,
 };
 use tokio::time::timeout;
 
@@ -132,22 +132,22 @@ async fn calls(router: &Router, setting: &Setting, value: Duration) -> [(Outcome
 }
 
 /// The shortest time that nodes have to answer.
-const LEAST_ATTEMPT: Duration = Duration::from_millis(50);
+const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Whether the outcome is as expected. On a busy machine, a server that takes
 /// longer than it was given is accepted as an outage.
 fn is_as_expected(arm: Arm, expected: Outcome, got: (Outcome, Duration)) -> bool {
-    let was_late = arm == Arm::Redis && got.1 >= LEAST_ATTEMPT;
+    let was_late = arm == Arm::Redis && got.1 >= MIN_ATTEMPT_TIMEOUT;
     got.0 == expected || was_late && got.0 == Outcome::Outage
 }
 
 async fn in_time<F: IntoFuture>(what: impl Debug, future: F) -> F::Output {
-    let limited = timeout(2 * PROMPTLY, future.into_future()).await;
+    let limited = timeout(2 * TEST_TIMEOUT, future.into_future()).await;
     limited.unwrap_or_else(|_| panic!("{what:?} hangs"))
 }
 
 #[tokio::test]
-async fn every_setting_of_a_call_at_its_ends() {
+async fn every_setting_of_a_call_at_its_bounds() {
     for arm in ARMS {
         for replicas in [1, 3] {
             let cluster = Cluster::start(arm, 3);
@@ -176,7 +176,7 @@ async fn every_setting_of_a_call_at_its_ends() {
                     // A release waits for a majority. An entry at the third node would be
                     // contention to a call that one more node is late for.
                     let are_free = || cluster.locked().is_empty();
-                    eventually(PROMPTLY, "no node has an entry", are_free).await;
+                    eventually(TEST_TIMEOUT, "no node has an entry", are_free).await;
                 }
             }
             assert!(in_time("shutdown", router.shutdown()).await);
@@ -192,7 +192,12 @@ async fn no_wait_is_a_single_try() {
         for replicas in [1, 3] {
             let cluster = Cluster::start(arm, 3);
             // Longer than any step may take.
-            let connect = || cluster.builder().replicas(replicas).node_timeout(PROMPTLY);
+            let connect = || {
+                cluster
+                    .builder()
+                    .replicas(replicas)
+                    .node_timeout(TEST_TIMEOUT)
+            };
             let router = connect().connect().await.unwrap();
             let other = connect().connect().await.unwrap();
             let times = |wait| (0..amount(15, 50)).map(move |number| (wait, number));
@@ -204,7 +209,7 @@ async fn no_wait_is_a_single_try() {
                 let took = started.elapsed();
                 assert_eq!(router.stats().attempts - before, 1);
                 // Without a wait, a node has its whole timeout to answer.
-                let is_late = wait == NANO && took >= LEAST_ATTEMPT;
+                let is_late = wait == NANO && took >= MIN_ATTEMPT_TIMEOUT;
                 let Ok(_guard) = guard else {
                     assert!(is_late, "{arm:?} n={replicas} {wait:?}: {guard:?}");
                     continue;
@@ -220,7 +225,7 @@ async fn no_wait_is_a_single_try() {
                         all.await.unwrap_err(),
                         many.await.remove(0).1.unwrap_err(),
                     ];
-                    let is_late = wait == NANO && started.elapsed() >= LEAST_ATTEMPT;
+                    let is_late = wait == NANO && started.elapsed() >= MIN_ATTEMPT_TIMEOUT;
                     for error in errors {
                         let reported = outcome::<()>(Err(error.clone()));
                         let fits = reported == Outcome::Contended || is_late;
@@ -241,7 +246,7 @@ async fn no_wait_is_a_single_try() {
 /// Without a wait the call waits for nobody; with one a single try becomes a
 /// wait.
 #[tokio::test]
-async fn the_last_word_on_waiting_counts() {
+async fn the_last_wait_setting_wins() {
     let router = Router::in_memory(1).await.unwrap();
     let guard = router.acquire(KEY).await.unwrap();
     let started = Instant::now();
@@ -270,13 +275,13 @@ async fn counted_attempts_with_any_pause_come_to_an_end() {
                 drop(in_time(what, many.retry_delay(delay).into_future()).await);
             }
             // Even the longest pause ends with the rival's lease.
-            let guard = other.acquire(KEY).ttl(BRIEF_HOLD).await.unwrap();
+            let guard = other.acquire(KEY).ttl(BRIEF_TTL).await.unwrap();
             std::mem::forget(guard);
             let acquire = router.acquire(KEY).attempts(2).retry_delay(delay);
             let granted = in_time((arm, delay), acquire.into_future()).await;
             let expected = delay == Duration::MAX;
             assert_eq!(granted.is_ok(), expected, "{arm:?} {delay:?}: {granted:?}");
-            tokio::time::sleep(BRIEF_HOLD + ms(100)).await;
+            tokio::time::sleep(BRIEF_TTL + ms(100)).await;
         }
         // Where no lease will end, the pause ends at once.
         if let TestNode::Memory(node) = &cluster.nodes[0] {
@@ -307,7 +312,7 @@ async fn no_pause_is_so_short_that_nodes_are_hammered() {
 }
 
 #[tokio::test]
-async fn extends_at_the_ends_are_refused() {
+async fn extends_at_the_bounds_are_refused() {
     let router = Router::in_memory(3).await.unwrap();
     let guard = router.acquire(KEY).await.unwrap();
     for ttl in ENDS {
@@ -369,7 +374,7 @@ fn one_node() -> RouterBuilder {
 }
 
 #[tokio::test]
-async fn every_span_of_the_configuration_at_its_ends() {
+async fn every_duration_of_the_configuration_at_its_bounds() {
     let longest = format!("{}s", u64::MAX);
     for (name, change, fits) in SPANS {
         for ((value, text), fits) in ENDS.into_iter().zip(["0s", "1ns", &longest]).zip(fits) {
@@ -396,7 +401,7 @@ async fn every_span_of_the_configuration_at_its_ends() {
 
 /// Every count of the configuration, at its limits.
 #[tokio::test]
-async fn every_count_of_the_configuration_at_its_ends() {
+async fn every_count_of_the_configuration_at_its_bounds() {
     type Count = (&'static str, fn(&mut Config, u32), [bool; 2]);
     let counts: [Count; 5] = [
         (
@@ -451,7 +456,7 @@ async fn every_count_of_the_configuration_at_its_ends() {
 }
 
 #[tokio::test]
-async fn changes_of_membership_at_the_ends_are_refused() {
+async fn changes_of_membership_at_the_bounds_are_refused() {
     let router = one_node().connect().await.unwrap();
     let weight = |weight| Change::Reweight {
         node: "a".into(),

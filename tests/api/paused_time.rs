@@ -17,7 +17,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// How late a timer may be by its own clock.
-const TICK: Duration = Duration::from_millis(2);
+const TIMER_MARGIN: Duration = Duration::from_millis(2);
 
 /// Two routers of one cluster.
 async fn routers(replicas: usize) -> (Router, Router) {
@@ -79,7 +79,7 @@ async fn a_lease_is_kept_alive_up_to_max_hold() {
     assert_eq!(guard.lost().await, Loss::MaxHold);
     let held = begun.elapsed();
     assert!(
-        held >= 10 * MINUTE && held <= 10 * MINUTE + TICK,
+        held >= 10 * MINUTE && held <= 10 * MINUTE + TIMER_MARGIN,
         "{held:?}"
     );
     // Several extends between two polls are one.
@@ -94,7 +94,10 @@ async fn a_wait_ends_in_time() {
     let begun = Instant::now();
     let error = other.acquire(KEY).wait(2 * SECOND).await.unwrap_err();
     let took = begun.elapsed();
-    assert!(took >= 2 * SECOND && took <= 2 * SECOND + TICK, "{took:?}");
+    assert!(
+        took >= 2 * SECOND && took <= 2 * SECOND + TIMER_MARGIN,
+        "{took:?}"
+    );
     let Error::TimedOut { waited, last, .. } = error else {
         panic!("{error:?}");
     };
@@ -209,9 +212,10 @@ async fn a_lease_that_becomes_shared_is_kept_alive() {
         for is_writer in [true, false] {
             drop(take().await.unwrap());
             let reused = router.stats().reused;
-            let guard = match is_writer {
-                true => take().keep_alive().await.unwrap(),
-                false => take().shared().keep_alive().await.unwrap(),
+            let guard = if is_writer {
+                take().keep_alive().await.unwrap()
+            } else {
+                take().shared().keep_alive().await.unwrap()
             };
             assert!(router.stats().reused > reused, "n={replicas} {is_writer}");
             guard.downgrade().await.unwrap();
@@ -235,7 +239,10 @@ async fn nodes_have_a_twentieth_of_the_ttl_to_answer() {
         let silent = router.try_acquire(KEY).ttl(ms(ttl)).await.unwrap_err();
         let took = begun.elapsed();
         assert!(!silent.is_contention(), "{silent}");
-        assert!(took >= limit && took <= limit + TICK, "{ttl}: {took:?}");
+        assert!(
+            took >= limit && took <= limit + TIMER_MARGIN,
+            "{ttl}: {took:?}"
+        );
     }
 }
 
@@ -313,7 +320,7 @@ async fn a_long_node_timeout_costs_no_renewal() {
         node.stop();
         sleep(ttl * 3 / 4).await;
         node.start();
-        let renewed = timeout(ttl / 10 + TICK, renewals.next()).await;
+        let renewed = timeout(ttl / 10 + TIMER_MARGIN, renewals.next()).await;
         assert!(matches!(renewed, Ok(Some(_))), "{node_timeout:?}");
     }
 }
@@ -374,7 +381,7 @@ async fn an_acquire_is_as_slow_as_the_last_node_of_its_majority() {
         let guard = router.acquire(KEY).await.unwrap();
         let took = begun.elapsed();
         assert!(
-            took >= slowest && took <= slowest + TICK,
+            took >= slowest && took <= slowest + TIMER_MARGIN,
             "n={replicas}: {took:?}"
         );
         drop(guard);
@@ -391,7 +398,7 @@ async fn idle_leases_end_in_the_second_half_of_their_time() {
     for key in 0..KEYS {
         drop(router.acquire(key).await.unwrap());
     }
-    assert!(begun.elapsed() <= TICK);
+    assert!(begun.elapsed() <= TIMER_MARGIN);
     // The nodes would keep it for as long if the process died.
     let kept = router.inspect(0).await.unwrap().unwrap().remaining;
     assert!(kept > Some(14 * SECOND), "{kept:?}");
@@ -408,18 +415,18 @@ async fn idle_leases_end_in_the_second_half_of_their_time() {
 /// Further ones are released by their callers.
 #[tokio::test(start_paused = true)]
 #[ignore = "long: scripts/nightly.sh"]
-async fn so_many_idle_leases_are_kept_and_no_more() {
-    const MOST: usize = 65_536;
+async fn idle_leases_are_limited() {
+    const MAX_IDLE: usize = 65_536;
     const AT_ONCE: usize = 16_384;
     let node = MemoryNode::new("a");
     let builder = Router::builder().memory_node(node.clone());
     let router = builder.retain(10 * SECOND).connect().await.unwrap();
-    for first in (0..=MOST).step_by(AT_ONCE) {
+    for first in (0..=MAX_IDLE).step_by(AT_ONCE) {
         let taken = router.acquire_many(first..first + AT_ONCE).await;
         assert!(taken.iter().all(|(_, result)| result.is_ok()));
     }
     assert!(router.drained().await);
-    assert_eq!(node.locked().len(), MOST);
+    assert_eq!(node.locked().len(), MAX_IDLE);
 }
 
 /// In memory. On a server the request to the owner takes one more.
@@ -440,7 +447,10 @@ async fn a_key_that_another_process_keeps_takes_two_round_trips_more() {
         drop(other.acquire(key).await.unwrap());
         took.push(begun.elapsed());
     }
-    assert!(took[1] <= took[0] + 2 * ROUND_TRIP + TICK, "{took:?}");
+    assert!(
+        took[1] <= took[0] + 2 * ROUND_TRIP + TIMER_MARGIN,
+        "{took:?}"
+    );
 }
 
 /// Nobody takes back what it left with the readers.
@@ -467,7 +477,7 @@ async fn a_writer_that_is_gone_keeps_readers_out_for_a_second_at_most() {
         };
         let took = begun.elapsed();
         assert!(
-            took > ms(500) && took <= SECOND + TICK,
+            took > ms(500) && took <= SECOND + TIMER_MARGIN,
             "n={replicas}: {took:?}"
         );
         assert_eq!((read.loss(), late.loss()), (None, None));
@@ -476,7 +486,7 @@ async fn a_writer_that_is_gone_keeps_readers_out_for_a_second_at_most() {
 
 /// One who waits may not know whom to recall it from: it has seen a lease that was not kept.
 #[tokio::test(start_paused = true)]
-async fn a_key_that_is_kept_again_and_again_is_left_to_who_waits() {
+async fn a_key_that_is_kept_repeatedly_is_left_to_a_waiter() {
     /// More than a lease has fences.
     const CALLERS: u64 = 300;
     for is_wanted in [false, true] {
@@ -494,7 +504,7 @@ async fn a_key_that_is_kept_again_and_again_is_left_to_who_waits() {
         }
         let (took, leases) = (begun.elapsed(), router.stats().granted);
         assert_eq!((leases, router.stats().reused), (2, CALLERS - 2));
-        assert_eq!(took > 2 * TICK, is_wanted, "{took:?}");
+        assert_eq!(took > 2 * TIMER_MARGIN, is_wanted, "{took:?}");
     }
 }
 
@@ -518,7 +528,7 @@ async fn a_set_is_given_up_in_time_while_a_node_hangs() {
     let acquire = router.acquire_all([early, late]).ttl(TTL).wait(WAIT);
     let began = Instant::now();
     let acquiring = tokio::spawn(acquire.into_future());
-    sleep(TICK).await;
+    sleep(TIMER_MARGIN).await;
     assert!(cluster.locked().contains(early));
     cluster.memory(0).hang();
     // By then a third of the ttl has passed.
@@ -526,7 +536,7 @@ async fn a_set_is_given_up_in_time_while_a_node_hangs() {
     theirs.release().await.unwrap();
     let error = acquiring.await.unwrap().unwrap_err();
     let took = began.elapsed();
-    assert!(took <= WAIT + TICK, "{took:?}");
+    assert!(took <= WAIT + TIMER_MARGIN, "{took:?}");
     assert!(matches!(error, Error::TimedOut { .. }), "{error}");
     assert!(!error.is_contention(), "{error}");
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use ringlock::{Change, Error, Guard, Loss, MemoryNode, Released, Router, blocking};
-use ringlock_test_support::{ARMS, Arm, Cluster, KEY, PROMPTLY, ms};
+use ringlock_test_support::{ARMS, Arm, Cluster, KEY, TEST_TIMEOUT, ms};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
@@ -77,7 +77,7 @@ async fn a_writer_is_not_starved_by_readers() {
                 readers.spawn(read_on(routers[index % 2].clone(), Arc::clone(&stop)));
             }
             tokio::time::sleep(ms(30)).await;
-            let written = timeout(PROMPTLY, writer.acquire(KEY).wait(PROMPTLY)).await;
+            let written = timeout(TEST_TIMEOUT, writer.acquire(KEY).wait(TEST_TIMEOUT)).await;
             let written = written.unwrap_or_else(|_| panic!("{what}: starved"));
             stop.store(true, Ordering::Relaxed);
             drop(written.unwrap());
@@ -124,7 +124,7 @@ async fn readers_of_one_process_need_one_lease() {
 }
 
 #[tokio::test]
-async fn a_writer_goes_on_as_a_reader() {
+async fn a_writer_downgrades_to_a_reader() {
     everywhere(async |cluster, replicas, what| {
         let router = cluster.router(replicas).await;
         let other = cluster.router(replicas).await;
@@ -150,7 +150,7 @@ async fn a_writer_goes_on_as_a_reader() {
 
 /// An extend that is under way asks for the writer's entry, which is a reader's by then.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn no_extend_under_way_loses_a_lease_that_becomes_shared() {
+async fn no_extend_in_flight_loses_a_lease_that_becomes_shared() {
     for replicas in [1, 3] {
         let cluster = Cluster::start(Arm::Memory, 3);
         let router = cluster.router(replicas).await;
@@ -191,21 +191,22 @@ async fn a_reader_gets_what_its_process_keeps() {
 }
 
 /// Less than after a notification that never comes.
-const NOTIFIED: Duration = Duration::from_secs(3);
+const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A caller that has waited for an exclusive holder for five seconds, and then asked again:
 /// only what it reads of the key makes it ask once more.
 async fn waiting(cluster: &Cluster, replicas: usize, is_reader: bool) -> (Guard, Waiter) {
     let held = cluster.router(replicas).await.acquire(KEY).await.unwrap();
     let router = cluster.router(replicas).await;
-    let acquire = match is_reader {
-        true => router.acquire(KEY).shared(),
-        false => router.acquire(KEY),
+    let acquire = if is_reader {
+        router.acquire(KEY).shared()
+    } else {
+        router.acquire(KEY)
     };
     let waiter = tokio::spawn(acquire.into_future());
     let begun = Instant::now();
     while router.stats().attempts < 3 {
-        assert!(begun.elapsed() < 2 * PROMPTLY, "it does not ask again");
+        assert!(begun.elapsed() < 2 * TEST_TIMEOUT, "it does not ask again");
         held.extend().await.unwrap();
         tokio::time::sleep(ms(10)).await;
     }
@@ -218,7 +219,9 @@ async fn a_reader_joins_readers(replicas: usize) {
     let cluster = Cluster::start(Arm::Redis, replicas);
     let (held, reader) = waiting(&cluster, replicas, true).await;
     held.downgrade().await.unwrap();
-    let read = timeout(NOTIFIED, reader).await.expect("it is let in");
+    let read = timeout(NOTIFICATION_TIMEOUT, reader)
+        .await
+        .expect("it is let in");
     drop((read.unwrap().unwrap(), held));
 }
 
@@ -228,16 +231,25 @@ async fn a_writer_tells_readers(replicas: usize) {
     held.downgrade().await.unwrap();
     let (begun, other) = (Instant::now(), cluster.router(replicas).await);
     while other.try_acquire(KEY).shared().await.is_ok() {
-        assert!(begun.elapsed() < NOTIFIED, "no reader hears of the writer");
+        assert!(
+            begun.elapsed() < NOTIFICATION_TIMEOUT,
+            "no reader hears of the writer"
+        );
     }
     drop(held);
-    drop(timeout(PROMPTLY, writer).await.unwrap().unwrap().unwrap());
+    drop(
+        timeout(TEST_TIMEOUT, writer)
+            .await
+            .unwrap()
+            .unwrap()
+            .unwrap(),
+    );
 }
 
 /// Readers that follow each other leave no moment in which the key is free. All at once:
 /// they mostly wait.
 #[tokio::test]
-async fn who_waits_learns_that_the_holder_reads() {
+async fn a_waiter_learns_that_the_holder_reads() {
     tokio::join!(
         a_reader_joins_readers(1),
         a_reader_joins_readers(3),
@@ -248,7 +260,7 @@ async fn who_waits_learns_that_the_holder_reads() {
 
 /// Only one holder at a time can hand a lease over, and go on with it.
 #[tokio::test]
-async fn what_is_read_is_shown_and_not_handed_over() {
+async fn a_shared_lease_is_shown_and_not_handed_over() {
     everywhere(async |cluster, replicas, what| {
         let router = cluster.router(replicas).await;
         let other = cluster.router(replicas).await;
@@ -285,7 +297,7 @@ async fn a_writer_that_gives_up_lets_readers_in_again() {
         let read = router.acquire(KEY).shared().await.unwrap();
         let refused = other.acquire(KEY).wait(ms(100)).await.unwrap_err();
         assert!(refused.is_contention(), "{what}: {refused}");
-        let late = timeout(PROMPTLY, other.acquire(KEY).shared()).await;
+        let late = timeout(TEST_TIMEOUT, other.acquire(KEY).shared()).await;
         drop(late.unwrap().unwrap());
         drop(read);
     })

@@ -12,7 +12,7 @@ use ringlock_test_support::RedisServer;
 fn members_that_are_not_configured_are_logged_in_to() {
     let servers = [0; 2].map(|_| RedisServer::start_on_tcp(&["--requirepass", "s3cret"]));
     let url = |user: &str, node: usize| format!("redis://{user}127.0.0.1:{}", servers[node].1);
-    let testbed = Testbed::of(Vec::new(), 1);
+    let testbed = Testbed::from_servers(Vec::new(), 1);
     testbed.configure(&[url(":s3cret@", 0)], 1, SHORT);
     assert_eq!(testbed.run(&["init", "--now"]).code, 0);
     let file = testbed.plan(&["add", "b", "--url", &url("", 1)]);
@@ -159,7 +159,7 @@ fn the_configuration_after_a_change_is_printed_whole() {
 
 /// Nobody could start with the configuration that the change asks for.
 #[test]
-fn no_longest_ttl_is_planned_below_the_configured_ttl() {
+fn no_max_ttl_is_planned_below_the_configured_ttl() {
     let testbed = Testbed::short(1, 1, 1);
     let run = testbed.run(&["plan", "max-ttl", "900ms"]);
     assert_eq!((run.code, &*run.stdout), (2, ""), "{run:?}");
@@ -174,7 +174,7 @@ fn no_longest_ttl_is_planned_below_the_configured_ttl() {
 }
 
 #[test]
-fn what_cannot_be_planned_is_refused() {
+fn an_invalid_change_is_refused() {
     let testbed = Testbed::short(3, 3, 3);
     for (arguments, code) in [
         (&["remove", "x"][..], 2),

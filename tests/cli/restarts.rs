@@ -16,7 +16,7 @@ const WITH_SNAPSHOTS: &[&str] = &["--save", "900 1"];
 const WITH_A_LOG: &[&str] = &["--appendonly", "yes", "--appendfsync", "always"];
 
 /// A restart takes three times the `max_ttl`, and the machine may be busy.
-const RESTART: Duration = Duration::from_secs(60);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Servers, of which the first three are a cluster, and leases that are kept alive.
 struct Scene {
@@ -30,7 +30,7 @@ struct Scene {
 impl Scene {
     fn new(servers: usize, replicas: usize, arguments: &[&str], is_durable: bool) -> Self {
         let servers = (0..servers).map(|_| RedisServer::start_with(arguments));
-        let testbed = Testbed::of(servers.collect(), replicas);
+        let testbed = Testbed::from_servers(servers.collect(), replicas);
         testbed.configure(&testbed.urls()[..3], replicas, "");
         let text = std::fs::read_to_string(testbed.file()).unwrap();
         // A single owner must be back before its leases end.
@@ -72,7 +72,7 @@ impl Scene {
         self.testbed.servers[server].restart();
         let begun = Instant::now();
         while self.testbed.run(&["status"]).code != 0 {
-            assert!(begun.elapsed() < RESTART, "{}", name(server));
+            assert!(begun.elapsed() < RESTART_TIMEOUT, "{}", name(server));
             // Each look is a process, and five scenes look at once.
             std::thread::sleep(ms(500));
         }
@@ -132,7 +132,7 @@ fn single_owners_that_are_drained() {
 
 /// What a change of the nodes has put on new ones counts when it ends.
 #[test]
-fn right_behind_a_change() {
+fn right_after_a_change() {
     let mut scene = Scene::new(4, 3, IN_MEMORY, false);
     let urls = scene.testbed.urls();
     let add = ["add", "d", "--url", &urls[3]];

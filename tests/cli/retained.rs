@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use ringlock::{Init, Router};
 use ringlock_test_support::{
-    KEY, PROMPTLY, RedisServer, least_user, operators_rights, retention_rights,
+    KEY, RedisServer, TEST_TIMEOUT, least_user, operators_rights, retention_rights,
 };
 
 use crate::testbed::Testbed;
@@ -22,7 +22,7 @@ async fn router(testbed: &Testbed) -> Router {
 async fn retain(owner: &Router, testbed: &Testbed) {
     let begun = Instant::now();
     while testbed.get(0, KEY).is_none() {
-        assert!(begun.elapsed() < PROMPTLY, "no lease is retained");
+        assert!(begun.elapsed() < TEST_TIMEOUT, "no lease is retained");
         owner.acquire(KEY).await.unwrap().release().await.unwrap();
     }
 }
@@ -64,7 +64,7 @@ async fn they_stay_where_the_process_cannot_be_asked() {
     let user = least_user("s3cret");
     let arguments: Vec<&str> = user.iter().map(String::as_str).collect();
     let (server, port) = RedisServer::start_on_tcp(&arguments);
-    let testbed = Testbed::of(vec![server], 1);
+    let testbed = Testbed::from_servers(vec![server], 1);
     let owner = router(&testbed).await;
     retain(&owner, &testbed).await;
     let rights = operators_rights();

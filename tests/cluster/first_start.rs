@@ -7,8 +7,8 @@ use ringlock::proto::node::message::Nonce;
 use ringlock::{ConnectProgress, Init, Router, RouterBuilder};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{
-    ARMS, Arm, Cluster, KEY, PROMPTLY, RedisCluster, RedisServer, TestNode, least_user, ms, name,
-    node,
+    ARMS, Arm, Cluster, KEY, RedisCluster, RedisServer, TEST_TIMEOUT, TestNode, least_user, ms,
+    name, node,
 };
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -79,16 +79,16 @@ fn carry_out(server: &RedisServer, commands: &[&[&str]]) {
 #[tokio::test]
 async fn servers_that_have_forgotten_nothing_start_at_once() {
     let servers = Edition::ALL.map(|edition| {
-        let forgetful = FORGETS.map(|commands| {
+        let flushed = FORGETS.map(|commands| {
             let server = RedisServer::start_edition(edition, &[]);
             carry_out(&server, commands);
             server
         });
-        (edition, RedisServer::start_edition(edition, &[]), forgetful)
+        (edition, RedisServer::start_edition(edition, &[]), flushed)
     });
-    for (edition, sound, forgetful) in &servers {
+    for (edition, sound, flushed) in &servers {
         up_for(sound, 2).await;
-        for (server, commands) in forgetful.iter().zip(FORGETS) {
+        for (server, commands) in flushed.iter().zip(FORGETS) {
             up_for(server, 2).await;
             let waits = wait(builder(&[sound, server], ms(300))).await;
             assert!(waits.is_some(), "{edition:?} {commands:?}");
@@ -99,7 +99,7 @@ async fn servers_that_have_forgotten_nothing_start_at_once() {
 
 /// The user that the guide recommends needs no further right for it, and asks for none.
 #[tokio::test]
-async fn the_least_rights_are_enough_to_start_at_once() {
+async fn minimal_permissions_are_enough_to_start_at_once() {
     let user = least_user("s3cret");
     let user: Vec<&str> = user.iter().map(String::as_str).collect();
     let (server, port) = RedisServer::start_on_tcp(&user);
@@ -141,15 +141,15 @@ async fn a_redis_cluster_does_not_start_at_once() {
 
 /// The operator's word also ends a wait that has begun, here or in another process.
 #[tokio::test]
-async fn the_operators_word_ends_the_wait_of_others() {
+async fn operator_override_ends_the_wait_of_others() {
     let cluster = Cluster::start(Arm::Redis, 3);
     cluster.forget();
     let first = cluster.builder().init(Init::Wait).connect();
     let first = tokio::spawn(first);
     while nonce(&cluster.nodes[2]).await.is_none() {}
-    let second = timeout(PROMPTLY, cluster.builder().init(Init::Now).connect());
+    let second = timeout(TEST_TIMEOUT, cluster.builder().init(Init::Now).connect());
     let second = second.await.expect("no wait").unwrap();
-    let first = timeout(PROMPTLY, first).await.expect("no wait");
+    let first = timeout(TEST_TIMEOUT, first).await.expect("no wait");
     let first = first.unwrap().unwrap();
     assert_eq!(first.route(KEY).unwrap(), second.route(KEY).unwrap());
 }
@@ -165,7 +165,7 @@ async fn a_process_that_knows_the_cluster_is_not_overtaken() {
             short.connect()
         };
         let knowing = connect().await.unwrap();
-        let newcomer = connect();
+        let joining_node = connect();
         drop(knowing.acquire(KEY).await.unwrap());
         let lost = nonce(&cluster.nodes[0]).await;
         cluster.nodes[0].wipe();
@@ -174,7 +174,7 @@ async fn a_process_that_knows_the_cluster_is_not_overtaken() {
             while [None, lost.clone()].contains(&nonce(&cluster.nodes[0]).await) {
                 tokio::time::sleep(ms(1)).await;
             }
-            newcomer.await.unwrap().route(KEY).unwrap().view
+            joining_node.await.unwrap().route(KEY).unwrap().view
         };
         let (guard, view) = tokio::join!(knowing.acquire(KEY).wait(LONG), starts);
         assert!(view.epoch > 1_000, "{arm:?}: {view}");

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ringlock::Router;
-use ringlock::proto::time::outwait;
+use ringlock::proto::time::with_drift_margin;
 use ringlock_test_support::{Arm, Cluster, RedisServer, TestNode, ms};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -14,7 +14,7 @@ const ROUTERS: usize = 50;
 const SPAN: Duration = Duration::from_secs(30);
 
 /// How much more than usual the routers may ask in trouble.
-const MOST: u64 = 3;
+const MAX_LOAD_FACTOR: u64 = 3;
 
 /// How many requests have reached the nodes.
 fn asked(cluster: &Cluster) -> u64 {
@@ -43,7 +43,7 @@ async fn routers(cluster: &Cluster) -> Vec<Router> {
 /// Nodes that are lost at once, of so many.
 #[tokio::test(start_paused = true)]
 #[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
-async fn they_ask_little_more_where_nodes_are_lost() {
+async fn idle_traffic_stays_low_when_nodes_are_lost() {
     for (nodes, lost) in [(1, 1), (2, 1), (3, 1), (3, 2), (3, 3), (5, 1)] {
         for is_back in [true, false] {
             let mut cluster = Cluster::start(Arm::Memory, nodes);
@@ -55,7 +55,10 @@ async fn they_ask_little_more_where_nodes_are_lost() {
             let asked = requests(&cluster).await;
             let what = format!("{lost} of {nodes}, back without data: {is_back}");
             println!("{what}: {asked} requests, usually {usual}");
-            assert!(asked <= MOST * usual, "{what}: {asked}, usually {usual}");
+            assert!(
+                asked <= MAX_LOAD_FACTOR * usual,
+                "{what}: {asked}, usually {usual}"
+            );
             drop(routers);
         }
     }
@@ -64,7 +67,7 @@ async fn they_ask_little_more_where_nodes_are_lost() {
 /// Little is asked, and yet callers need not wait for the next question of their router.
 #[tokio::test(start_paused = true)]
 #[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
-async fn who_waits_is_served_once_the_locks_of_before_have_expired() {
+async fn a_waiter_is_served_once_earlier_locks_have_expired() {
     for (nodes, lost) in [(1, 1), (3, 1), (3, 3)] {
         let mut cluster = Cluster::start(Arm::Memory, nodes);
         let routers = routers(&cluster).await;
@@ -88,7 +91,7 @@ async fn who_waits_is_served_once_the_locks_of_before_have_expired() {
         // Only other nodes can confirm a view to the clients of a replaced server.
         let view_lease = routers[0].view().view_lease() * u32::from(nodes > 1);
         assert!(
-            took <= outwait(SPAN + view_lease) + 3 * ms(1_000),
+            took <= with_drift_margin(SPAN + view_lease) + 3 * ms(1_000),
             "{lost} of {nodes}: {took:?}"
         );
     }
@@ -103,7 +106,7 @@ fn commands(server: &RedisServer) -> u64 {
 /// A server that came back empty and accepts no writes, as after a fail-over without further
 /// replicas: nobody can start the cluster again.
 #[tokio::test]
-async fn they_ask_little_more_where_a_server_refuses_writes() {
+async fn idle_traffic_stays_low_when_a_server_refuses_writes() {
     let cluster = Cluster::start(Arm::Redis, 1);
     let [TestNode::Redis(server)] = &*cluster.nodes else {
         unreachable!("the arm has servers only")
@@ -127,5 +130,5 @@ async fn they_ask_little_more_where_a_server_refuses_writes() {
     config.arg(&refuse).exec(&mut server.client()).unwrap();
     let asked = asked().await;
     println!("{asked} commands, usually {usual}");
-    assert!(asked <= MOST * usual, "{asked}, usually {usual}");
+    assert!(asked <= MAX_LOAD_FACTOR * usual, "{asked}, usually {usual}");
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ringlock::{Cause, Error, Init, NodeErrorKind, Router};
 use ringlock_test_support::node::now;
 use ringlock_test_support::shim::{self, Shim};
-use ringlock_test_support::{KEY, PROMPTLY, RedisServer, eventually, ms, name};
+use ringlock_test_support::{KEY, RedisServer, TEST_TIMEOUT, eventually, ms, name};
 use tempfile::TempDir;
 
 /// Long enough for a busy machine, and short enough that tests can wait for it.
@@ -66,7 +66,7 @@ fn stepped(error: &Error) -> usize {
 
 /// Tries other keys until `nodes` nodes are benched.
 async fn until_benched(router: &Router, nodes: usize) -> Error {
-    let deadline = now() + PROMPTLY;
+    let deadline = now() + TEST_TIMEOUT;
     for attempt in 0_u32.. {
         let key = format!("other-{attempt}");
         match router.try_acquire(&key).await {
@@ -173,13 +173,13 @@ async fn a_clock_that_is_corrected_gives_no_lock_away_and_keeps_no_key() {
     not(target_os = "linux"),
     ignore = "the library that steps a server's clock is made for Linux"
 )]
-async fn one_step_of_three_goes_unfelt_and_two_stop_all() {
+async fn one_step_of_three_is_tolerated_and_two_stop_all() {
     let mut servers: Vec<_> = (0..3).map(|_| Clockwork::start()).collect();
     let router = router(&servers, 3).await;
 
     let held = router.acquire(KEY).await.unwrap();
     // A grant needs two replies. A third entry that was written after the step would survive it.
-    eventually(PROMPTLY, "every server has the entry", || {
+    eventually(TEST_TIMEOUT, "every server has the entry", || {
         servers.iter().all(|clockwork| {
             let mut exists = redis::cmd("EXISTS");
             let exists = exists.arg(format!("ringlock:{KEY}"));
@@ -244,7 +244,7 @@ async fn a_step_of_a_sealed_server_delays_its_return() {
         .exec(&mut servers[0].server.client())
         .unwrap();
     servers[0].server.restart();
-    let newcomer = router(&servers, 1).await;
-    drop(newcomer.acquire(&key).wait(MAX_TTL * 3).await.unwrap());
+    let joining_node = router(&servers, 1).await;
+    drop(joining_node.acquire(&key).wait(MAX_TTL * 3).await.unwrap());
     assert!(now() > guard.valid_until(), "two holders");
 }

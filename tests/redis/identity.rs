@@ -10,19 +10,19 @@ use ringlock::node::redis::{Encoding, RedisNode, RedisOptions};
 use ringlock::proto::node::message::{Answer, Ballot, NodeErrorKind, NodeState, Reply, Request};
 use ringlock::{Init, Router};
 use ringlock_test_support::edition::Edition;
-use ringlock_test_support::node::{GRACE, VIEW, acquire, ask, now, release, serving};
+use ringlock_test_support::node::{DEADLINE_MARGIN, VIEW, acquire, ask, now, release, serving};
 use ringlock_test_support::proxy::{Mode, Proxy};
 use ringlock_test_support::{KEY, MARGIN, RedisServer, eventually, ms, name};
 
 /// The longest time that a change without a push may go unnoticed, and a little
 /// more.
-const UNSEEN: Duration = Duration::from_millis(110);
+const MAX_DETECTION_DELAY: Duration = Duration::from_millis(110);
 
 const LONG: Duration = Duration::from_secs(60);
 
 /// What happens to the server.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Upset {
+enum Disruption {
     /// A full resync from a former replica, and promotion: streamed.
     Resync,
     /// The same through a file on disk.
@@ -39,9 +39,9 @@ enum Upset {
     Evicted(&'static str),
 }
 
-use Upset::{Evicted, PartialResync, Resync, ResyncFromDisk, ResyncSwapped, RoleOnly};
+use Disruption::{Evicted, PartialResync, Resync, ResyncFromDisk, ResyncSwapped, RoleOnly};
 
-impl Upset {
+impl Disruption {
     const ALL: [Self; 8] = [
         Resync,
         ResyncFromDisk,
@@ -100,8 +100,8 @@ struct Pair {
 }
 
 impl Pair {
-    async fn start(edition: Edition, upset: Upset) -> Self {
-        let (ours, theirs) = upset.arguments();
+    async fn start(edition: Edition, disruption: Disruption) -> Self {
+        let (ours, theirs) = disruption.arguments();
         let (primary, port) = RedisServer::start_edition_on_tcp(edition, ours);
         let (replica, replica_port) = RedisServer::start_edition_on_tcp(edition, theirs);
         let pair = Self {
@@ -131,8 +131,8 @@ impl Pair {
     }
 
     /// Performs `upset`.
-    async fn upset(&self, upset: Upset) {
-        match upset {
+    async fn upset(&self, disruption: Disruption) {
+        match disruption {
             Resync | ResyncFromDisk | ResyncSwapped => self.back_and_forth().await,
             PartialResync => {
                 run(&self.replica, &["DEL", &format!("ringlock:{KEY}")]);
@@ -265,16 +265,16 @@ fn prepare() -> Request {
 
 /// A held lock is not granted again, to any caller and however often it is
 /// requested, and the node finds that the server has lost its data.
-async fn nobody_gains(edition: Edition, upset: Upset, reported: Reported, is_busy: bool) {
-    let tag = format!("{edition:?} {upset:?} {reported:?} busy {is_busy}");
-    let pair = Pair::start(edition, upset).await;
+async fn nobody_gains(edition: Edition, disruption: Disruption, reported: Reported, is_busy: bool) {
+    let tag = format!("{edition:?} {disruption:?} {reported:?} busy {is_busy}");
+    let pair = Pair::start(edition, disruption).await;
     let server = &pair.primary;
     if reported == Reported::Denied {
         run(server, &["ACL", "SETUSER", "default", "-client"]);
     }
     drop(serving(&server.url(), RedisOptions::default()).await);
     let holders = nodes(&server.url()).await;
-    if upset == PartialResync {
+    if disruption == PartialResync {
         let answer = ask(&*holders[0], acquire(KEY, 1), LONG).await;
         assert!(is_granted(&answer), "{tag}: {answer:?}");
         pair.part().await;
@@ -285,14 +285,14 @@ async fn nobody_gains(edition: Edition, upset: Upset, reported: Reported, is_bus
     }
     // The hammer's writes would rule out a partial resync.
     let hammer = is_busy.then(|| Hammer::on(&holders, &tag));
-    pair.upset(upset).await;
+    pair.upset(disruption).await;
     match hammer {
         Some(hammer) => hammer.end().await,
-        None if holder(server).is_some() != (upset == RoleOnly) => panic!("{tag}: no upset"),
-        None if upset.is_pushed() || reported == Reported::Denied => {}
-        None => tokio::time::sleep(UNSEEN).await,
+        None if holder(server).is_some() != (disruption == RoleOnly) => panic!("{tag}: no upset"),
+        None if disruption.is_pushed() || reported == Reported::Denied => {}
+        None => tokio::time::sleep(MAX_DETECTION_DELAY).await,
     }
-    let deadline = now() + GRACE;
+    let deadline = now() + DEADLINE_MARGIN;
     for (index, node) in holders.iter().enumerate() {
         let vote = ask(&**node, prepare(), LONG).await;
         assert!(!matches!(vote, Ok(Reply::Promised(_))), "{tag}: {vote:?}");
@@ -321,8 +321,8 @@ async fn nobody_gains(edition: Edition, upset: Upset, reported: Reported, is_bus
 #[tokio::test]
 async fn a_server_that_became_another_grants_nothing_to_idle_connections() {
     let each = Edition::ALL.map(async |edition| {
-        for upset in Upset::ALL {
-            nobody_gains(edition, upset, Reported::Yes, false).await;
+        for disruption in Disruption::ALL {
+            nobody_gains(edition, disruption, Reported::Yes, false).await;
         }
     });
     join_all(each).await;
@@ -332,8 +332,11 @@ async fn a_server_that_became_another_grants_nothing_to_idle_connections() {
 #[tokio::test]
 async fn replaced_data_is_noticed_ahead_of_the_next_grant() {
     let each = Edition::ALL.map(async |edition| {
-        for upset in Upset::ALL.into_iter().filter(|upset| upset.is_pushed()) {
-            nobody_gains(edition, upset, Reported::Yes, true).await;
+        for disruption in Disruption::ALL
+            .into_iter()
+            .filter(|disruption| disruption.is_pushed())
+        {
+            nobody_gains(edition, disruption, Reported::Yes, true).await;
         }
     });
     join_all(each).await;
@@ -348,10 +351,10 @@ async fn a_user_who_learns_nothing_gets_no_more() {
         .as_flattened()
         .iter()
         .map(async |&(edition, is_busy)| {
-            for upset in Upset::ALL {
+            for disruption in Disruption::ALL {
                 // A connection that writes rules out a partial resync.
-                if !(is_busy && upset == PartialResync) {
-                    nobody_gains(edition, upset, Reported::Denied, is_busy).await;
+                if !(is_busy && disruption == PartialResync) {
+                    nobody_gains(edition, disruption, Reported::Denied, is_busy).await;
                 }
             }
         });
@@ -413,7 +416,7 @@ async fn a_first_replica_is_no_loss_of_data() {
         assert!(is_granted(&ask(&node, acquire("a", 1), LONG).await));
         let (replica, _) = RedisServer::start_edition_on_tcp(edition, &[]);
         follow(&replica, port).await;
-        tokio::time::sleep(UNSEEN).await;
+        tokio::time::sleep(MAX_DETECTION_DELAY).await;
         let error = ask(&node, acquire("b", 1), LONG).await.unwrap_err();
         assert_eq!(
             error.kind(),
@@ -478,7 +481,7 @@ async fn a_policy_or_role_that_changes_is_reported_with_what_to_do() {
             run(&server, &["CONFIG", "SET", "maxmemory", "256mb"]);
             for policy in ["allkeys-random", "allkeys-lru"] {
                 run(&server, &["CONFIG", "SET", "maxmemory-policy", policy]);
-                tokio::time::sleep(UNSEEN).await;
+                tokio::time::sleep(MAX_DETECTION_DELAY).await;
                 let error = ask(&*node, acquire("b", 1), LONG).await.unwrap_err();
                 assert_eq!(error.kind(), NodeErrorKind::Unsuitable, "{error}");
                 let text = error.to_string();
@@ -494,7 +497,7 @@ async fn a_policy_or_role_that_changes_is_reported_with_what_to_do() {
                 granted_again(&node, "b").await;
             }
             run(&server, &["REPLICAOF", "127.0.0.1", "1"]);
-            tokio::time::sleep(UNSEEN).await;
+            tokio::time::sleep(MAX_DETECTION_DELAY).await;
             let error = ask(&*node, acquire("c", 1), LONG).await.unwrap_err();
             assert_eq!(error.kind(), NodeErrorKind::Unsuitable, "{error}");
             assert!(error.to_string().contains("replica"), "{error}");
@@ -508,7 +511,7 @@ async fn a_policy_or_role_that_changes_is_reported_with_what_to_do() {
 
 /// Waits for a grant of the reconnected node, and releases it.
 async fn granted_again(node: &RedisNode, key: &str) {
-    let deadline = now() + GRACE;
+    let deadline = now() + DEADLINE_MARGIN;
     loop {
         match ask(node, acquire(key, 1), LONG).await {
             Ok(Reply::Granted { .. }) => break,
@@ -524,8 +527,8 @@ async fn granted_again(node: &RedisNode, key: &str) {
 /// or evicted keys.
 #[tokio::test]
 async fn durable_servers_are_no_exception() {
-    for upset in [Resync, RoleOnly, Evicted("volatile-ttl")] {
-        let pair = Pair::start(Edition::System, upset).await;
+    for disruption in [Resync, RoleOnly, Evicted("volatile-ttl")] {
+        let pair = Pair::start(Edition::System, disruption).await;
         let server = &pair.primary;
         run(server, &["CONFIG", "SET", "appendonly", "yes"]);
         run(server, &["CONFIG", "SET", "appendfsync", "always"]);
@@ -534,16 +537,16 @@ async fn durable_servers_are_no_exception() {
         pair.part().await;
         let node = RedisNode::new(&server.url(), durable()).unwrap();
         assert!(is_granted(&ask(&node, acquire(KEY, 1), LONG).await));
-        pair.upset(upset).await;
-        tokio::time::sleep(UNSEEN).await;
-        let deadline = now() + GRACE;
+        pair.upset(disruption).await;
+        tokio::time::sleep(MAX_DETECTION_DELAY).await;
+        let deadline = now() + DEADLINE_MARGIN;
         loop {
             let answer = ask(&node, acquire(KEY, 2), LONG).await;
-            assert!(!is_granted(&answer), "{upset:?}: {answer:?}");
+            assert!(!is_granted(&answer), "{disruption:?}: {answer:?}");
             if answer == Ok(Reply::Stale(None)) {
                 break;
             }
-            assert!(now() < deadline, "{upset:?}: {answer:?}");
+            assert!(now() < deadline, "{disruption:?}: {answer:?}");
             tokio::time::sleep(ms(1)).await;
         }
     }
@@ -563,7 +566,7 @@ fn calls(server: &RedisServer, command: &str) -> u64 {
 /// A check is three commands. With pushes there is at most one every 50 ms;
 /// without, two commands, or three, follow each batch.
 #[tokio::test]
-async fn what_checks_cost() {
+async fn identity_check_cost_is_bounded() {
     for reported in [Reported::Yes, Reported::Denied] {
         let server = RedisServer::start();
         if reported == Reported::Denied {

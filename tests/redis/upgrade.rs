@@ -15,7 +15,7 @@ use ringlock::proto::membership::topology::{Node, Override, PermitLimit, Topolog
 use ringlock::proto::membership::view::{Nonces, View};
 use ringlock::proto::node::message::{Ballot, FenceCounterId, Reply, Request, ViewId};
 use ringlock::{Change, Config, Error, Fence, Format, Init, NodeConfig, OnMismatch, Plan, Router};
-use ringlock_test_support::node::{GRACE, ask};
+use ringlock_test_support::node::{DEADLINE_MARGIN, ask};
 use ringlock_test_support::{RedisServer, ms, pause_since};
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_128;
@@ -193,7 +193,7 @@ fn values() {
     let text = |name: &str| recorded[name].as_str().unwrap().to_owned();
     assert_eq!(text("view").parse(), Ok(view.id()));
     assert_eq!(text("ballot").parse(), Ok(BALLOT));
-    let holder = ringlock::Holder::of_stored(text("token").as_bytes());
+    let holder = ringlock::Holder::from_stored(text("token").as_bytes());
     assert_eq!(holder.label(), Some("web-1:42"));
 }
 
@@ -293,7 +293,7 @@ fn rebuild(server: &RedisServer, state: &Value) {
 }
 
 async fn done(node: &RedisNode, request: Request) {
-    assert_eq!(ask(node, request, GRACE).await, Ok(Reply::Done));
+    assert_eq!(ask(node, request, DEADLINE_MARGIN).await, Ok(Reply::Done));
 }
 
 async fn initialised(server: &RedisServer, name: &str) -> RedisNode {
@@ -326,7 +326,10 @@ async fn counted(node: &RedisNode, key: &str, slot: FenceCounterId, counter: u64
         key,
         token: token(),
     };
-    assert_eq!(ask(node, release, GRACE).await, Ok(Reply::Released));
+    assert_eq!(
+        ask(node, release, DEADLINE_MARGIN).await,
+        Ok(Reply::Released)
+    );
 }
 
 async fn taken(node: &RedisNode, key: &Key, slot: FenceCounterId, counter: u64) {
@@ -341,7 +344,7 @@ async fn taken(node: &RedisNode, key: &Key, slot: FenceCounterId, counter: u64) 
         count: 1,
     };
     assert_eq!(
-        ask(node, acquire, GRACE).await,
+        ask(node, acquire, DEADLINE_MARGIN).await,
         Ok(Reply::Granted { counter })
     );
 }
@@ -374,7 +377,10 @@ async fn state() {
         view: view.id(),
         ballot: BALLOT,
     };
-    assert_eq!(ask(&voter, prepare, GRACE).await, Ok(Reply::Promised(None)));
+    assert_eq!(
+        ask(&voter, prepare, DEADLINE_MARGIN).await,
+        Ok(Reply::Promised(None))
+    );
     let accept = Request::Accept {
         view: view.id(),
         ballot: BALLOT,
@@ -426,7 +432,7 @@ async fn a_vote_is_remembered() {
             view,
             ballot: lower,
         },
-        GRACE,
+        DEADLINE_MARGIN,
     )
     .await;
     assert_eq!(outbid, Ok(Reply::Preempted(BALLOT)));
@@ -437,7 +443,7 @@ async fn a_vote_is_remembered() {
             view,
             ballot: higher,
         },
-        GRACE,
+        DEADLINE_MARGIN,
     )
     .await;
     let Ok(Reply::Promised(Some(accepted))) = promised else {
@@ -522,7 +528,7 @@ fn upgrade(servers: &[RedisServer]) -> ViewId {
 }
 
 #[tokio::test]
-async fn a_view_of_a_later_version_is_reported_by_its_form() {
+async fn a_view_of_a_later_version_is_reported_by_its_format_version() {
     let servers = rebuilt();
     let router = connect(&servers).await.unwrap();
     let guard = router.acquire("held").await.unwrap();
@@ -540,7 +546,7 @@ async fn a_view_of_a_later_version_is_reported_by_its_form() {
             assert!(format!("{error:#}").contains("upgrade"), "{error}");
             break;
         }
-        assert!(begun.elapsed() < GRACE, "{error}");
+        assert!(begun.elapsed() < DEADLINE_MARGIN, "{error}");
         tokio::time::sleep(pause_since(begun)).await;
     }
     assert_eq!(router.route("k").unwrap().view, stable().id());
@@ -566,7 +572,7 @@ async fn a_view_of_a_later_version_is_reported_by_its_form() {
 }
 
 #[test]
-fn a_plan_of_a_later_version_is_reported_by_its_form() {
+fn a_plan_of_a_later_version_is_reported_by_its_format_version() {
     let text =
         recorded("plan.json").replacen("\"ringlock_plan\": 1", "\"ringlock_plan\": 4, \"x\": 1", 1);
     let error = Plan::from_json(&text).unwrap_err().to_string();

@@ -15,10 +15,10 @@ use crate::process::Reported;
 use crate::settings::{PERMITS, SEMAPHORE};
 
 /// How long nodes may block a change: as long as faults last.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const BLOCKED_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The fewest members, so that one absent member is a minority.
-const FEWEST: usize = 5;
+const MIN_MEMBERS: usize = 5;
 
 pub(crate) async fn change(reported: Reported, log: Arc<Log>, is_over: Arc<AtomicBool>) {
     let mut random = StdRng::seed_from_u64(reported.seed);
@@ -41,7 +41,7 @@ async fn once(
     log: &Log,
     random: &mut StdRng,
 ) -> (String, Result<(), RebalanceError>) {
-    let rebalancer = router.rebalancer().patience(PATIENCE);
+    let rebalancer = router.rebalancer().patience(BLOCKED_TIMEOUT);
     if router.view().next().is_some() {
         if random.random_bool(0.8) {
             let result = rebalancer.resume(|_| {}).await;
@@ -102,7 +102,7 @@ fn draw(router: &Router, reported: &Reported, random: &mut StdRng) -> Change {
             by: reported.node(name, url),
         },
         (5..7, Some((name, url))) => Change::Add(reported.node(name, url)),
-        (5..8, _) if members.len() > FEWEST => Change::Remove {
+        (5..8, _) if members.len() > MIN_MEMBERS => Change::Remove {
             node: member.clone(),
         },
         _ => Change::Reweight {

@@ -13,22 +13,22 @@ use crate::history::{Action, Back, Fault};
 use crate::log::Log;
 use crate::processes::Processes;
 use crate::server::Server;
-use crate::testbed::{Place, Testbed};
+use crate::testbed::{ServerSite, Testbed};
 use ringlock_test_support::proxy::Mode;
 use ringlock_test_support::wait_until;
 
 /// How long a fault is delayed until few enough nodes are in trouble; then it
 /// is left out.
-const PATIENCE: Duration = Duration::from_secs(3);
+const MAX_FAULT_DELAY: Duration = Duration::from_secs(3);
 
 /// Longer than any planned fault lasts, including the restart of its server.
 const MAX_FAULT_DURATION: Duration = Duration::from_secs(60);
 
 /// The longest lag of a replica.
-const MOST_LAG: Duration = Duration::from_secs(1);
+const MAX_LAG: Duration = Duration::from_secs(1);
 
 /// The most bytes that are cut off a log.
-const MOST_CUT: u64 = 4_000;
+const MAX_CUT: u64 = 4_000;
 
 /// Injects faults into the testbed and the processes.
 pub(crate) struct FaultInjector {
@@ -116,14 +116,14 @@ impl FaultInjector {
 
     /// Runs a deployment event at `node`, once no planned fault is active there. Planned faults
     /// continue at the other nodes and at the workers.
-    pub(crate) fn with_node<T>(&self, node: &str, event: impl FnOnce(&Place) -> T) -> T {
+    pub(crate) fn with_node<T>(&self, node: &str, event: impl FnOnce(&ServerSite) -> T) -> T {
         wait_until(MAX_FAULT_DURATION, "the node has no fault", || {
             self.active.lock().insert(node.into())
         });
         *self.reserved.lock() = Some(node.into());
         let place = &self.testbed.places[node];
         let result = event(place);
-        place.sight.forget();
+        place.observation.forget();
         *self.reserved.lock() = None;
         self.active.lock().remove(node);
         result
@@ -177,7 +177,7 @@ impl FaultInjector {
                     let _withdrawn = fault.erases().then(|| self.testbed.anchors.withdraw(node));
                     let place = &self.testbed.places[node];
                     self.strike(place, planned);
-                    place.sight.forget();
+                    place.observation.forget();
                     self.active.lock().remove(node);
                 } else {
                     self.skip();
@@ -202,7 +202,7 @@ impl FaultInjector {
 
     /// Waits until a node may be struck, so that a majority stays well.
     fn admit(&self, node: &str, planned: &Planned) -> bool {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + MAX_FAULT_DELAY;
         loop {
             {
                 let mut active = self.active.lock();
@@ -238,7 +238,7 @@ impl FaultInjector {
         (others == 1 || 2 * others < voters) && (!planned.fault.erases() || troubled.len() < voters)
     }
 
-    fn strike(&self, place: &Place, planned: &Planned) {
+    fn strike(&self, place: &ServerSite, planned: &Planned) {
         let (fault, span) = (planned.fault.clone(), planned.span);
         let is_odd = planned.chance.is_multiple_of(2);
         let either = |one, other| if is_odd { one } else { other };
@@ -267,7 +267,7 @@ impl FaultInjector {
             }
             Fault::Promoted { .. } => {
                 let mut id = 0;
-                let lag = span.min(MOST_LAG);
+                let lag = span.min(MAX_LAG);
                 let promoted = place.server.lock().promote(lag, || id = self.struck(fault));
                 if let Err(error) = promoted {
                     println!("no replica to promote: {error}");
@@ -308,7 +308,7 @@ impl FaultInjector {
     /// Changes a server, and undoes it `span` later.
     fn during(
         &self,
-        place: &Place,
+        place: &ServerSite,
         fault: Fault,
         span: Duration,
         begin: impl FnOnce(&mut Server),
@@ -322,7 +322,7 @@ impl FaultInjector {
         self.log.write(Action::Mended { id });
     }
 
-    fn kill(&self, place: &Place, node: &str, back: Back, planned: &Planned) {
+    fn kill(&self, place: &ServerSite, node: &str, back: Back, planned: &Planned) {
         // A node that lost data it promised to keep would be lying.
         let back = match back {
             Back::Truncated if self.testbed.layout.is_durable(node) => Back::Whole,
@@ -333,7 +333,7 @@ impl FaultInjector {
             server.kill();
             match back {
                 Back::Whole => {}
-                Back::Truncated => server.truncate(1 + planned.chance % MOST_CUT),
+                Back::Truncated => server.truncate(1 + planned.chance % MAX_CUT),
                 Back::Empty => server.wipe(),
             }
         };
@@ -341,7 +341,7 @@ impl FaultInjector {
         self.during(place, fault, planned.span, strike, Server::spawn);
     }
 
-    fn network(&self, place: &Place, planned: &Planned, mode: Mode) {
+    fn network(&self, place: &ServerSite, planned: &Planned, mode: Mode) {
         let id = self.struck(planned.fault.clone());
         place.proxy.set(mode);
         std::thread::sleep(planned.span);
@@ -349,7 +349,7 @@ impl FaultInjector {
         self.log.write(Action::Mended { id });
     }
 
-    fn order(&self, place: &Place, fault: Fault, orders: &[Cmd]) {
+    fn order(&self, place: &ServerSite, fault: Fault, orders: &[Cmd]) {
         let server = place.server.lock();
         let id = self.struck(fault);
         for order in orders {

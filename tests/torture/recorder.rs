@@ -20,7 +20,7 @@ use crate::settings::{MAX_TTL, RATE, SEMAPHORE, retains};
 use crate::{fenced_store, redis_store};
 
 /// How often a held lease is inspected.
-const GLANCE: Duration = Duration::from_millis(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(15);
 
 /// How a lease is used.
 #[derive(Clone, Debug)]
@@ -104,9 +104,10 @@ impl Recorder {
     /// The label of a call for `keys`, whose asks are counted from `first`. A caller takes
     /// over only a lease that has its own label.
     pub(crate) fn label(&self, first: Ask, keys: &[String]) -> String {
-        match retains(self.number) {
-            true => format!("{:x}", any_of(self.number)),
-            false => observer::label(first, keys),
+        if retains(self.number) {
+            format!("{:x}", any_of(self.number))
+        } else {
+            observer::label(first, keys)
         }
     }
 
@@ -287,7 +288,7 @@ impl<'a> Eye<'a> {
                 biased;
                 _ = &mut self.lost, if !self.is_lost => (true, None),
                 output = &mut future => (false, Some(output)),
-                () = tokio::time::sleep(GLANCE) => (false, None),
+                () = tokio::time::sleep(POLL_INTERVAL) => (false, None),
             };
             self.glance(is_reported);
             if let Some(output) = output {

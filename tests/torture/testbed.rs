@@ -13,10 +13,10 @@ use ringlock::proto::membership::view::View;
 use ringlock::{Error, Init, Router};
 
 use crate::anchors::Anchors;
-use crate::fault_schedule::RECOVERY;
+use crate::fault_schedule::MIN_READMISSION_DELAY;
 use crate::layout::Layout;
 use crate::log::Log;
-use crate::observer::{self, Sight};
+use crate::observer::{self, LastObservation};
 use crate::process::{Reported, Role, url};
 use crate::sentinel::Sentinel;
 use crate::server::Server;
@@ -26,20 +26,20 @@ use ringlock_test_support::shim::{self, Shim};
 
 /// How long it may take after the last fault until all members serve one view:
 /// votes, and a quarantine or two.
-const HEALING: Duration = Duration::from_secs(30);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One server and its surroundings.
-pub(crate) struct Place {
+pub(crate) struct ServerSite {
     pub(crate) server: Mutex<Server>,
     pub(crate) proxy: Proxy,
-    pub(crate) sight: Arc<Sight>,
+    pub(crate) observation: Arc<LastObservation>,
     /// The socket of the node's current server.
     pub(crate) target: Target,
     /// If the node has a Sentinel, clients use it instead of the proxy.
     pub(crate) sentinel: Option<Sentinel>,
 }
 
-impl Place {
+impl ServerSite {
     /// Returns the URL by which clients reach the node.
     fn url(&self) -> String {
         let sentinel = self.sentinel.as_ref();
@@ -49,7 +49,7 @@ impl Place {
 
 /// All servers.
 pub(crate) struct Testbed {
-    pub(crate) places: BTreeMap<String, Place>,
+    pub(crate) places: BTreeMap<String, ServerSite>,
     pub(crate) layout: Layout,
     pub(crate) anchors: Anchors,
     /// `None` during an outage without routers.
@@ -82,7 +82,7 @@ impl Testbed {
                 .then(|| Sentinel::start(&sockets.join(format!("{name}.sentinel")), &mut server));
             let proxy = Proxy::on(url(sockets, &name), target.clone(), Mode::Pass);
             let (log, ended) = (Arc::clone(log), Arc::clone(&is_over));
-            let (sight, observer) = observer::start(
+            let (observation, observer) = observer::start(
                 name.clone(),
                 layout.key_prefix(),
                 target.clone(),
@@ -93,10 +93,10 @@ impl Testbed {
             let server = Mutex::new(server);
             places.insert(
                 name,
-                Place {
+                ServerSite {
                     server,
                     proxy,
-                    sight,
+                    observation,
                     target,
                     sentinel,
                 },
@@ -183,8 +183,8 @@ impl Testbed {
     pub(crate) fn at_risk(&self) -> BTreeSet<String> {
         let troubled = self.troubled();
         let members = self.members();
-        let is_shaken = |(name, place): &(&String, &Place)| {
-            !members.contains(name) && place.sight.was_struck(RECOVERY)
+        let is_shaken = |(name, place): &(&String, &ServerSite)| {
+            !members.contains(name) && place.observation.was_struck(MIN_READMISSION_DELAY)
         };
         let shaken = self.places.iter().filter(is_shaken);
         let shaken = shaken.map(|(name, _)| name.clone());
@@ -194,7 +194,7 @@ impl Testbed {
     /// Members that were not recently seen to serve the newest view.
     pub(crate) fn troubled(&self) -> Vec<String> {
         let epoch = |view: &str| view.split(':').next()?.parse::<u32>().ok();
-        let serves = |name: &String| epoch(&self.places[name].sight.serves()?);
+        let serves = |name: &String| epoch(&self.places[name].observation.serves()?);
         let newest = self.places.keys().filter_map(serves).max();
         let mut members = self.members();
         members.retain(|name| newest.is_none() || serves(name) != newest);
@@ -203,7 +203,7 @@ impl Testbed {
 
     /// Waits until no member is in trouble; returns those that still are.
     pub(crate) fn heal(&self) -> Vec<String> {
-        let deadline = Instant::now() + HEALING;
+        let deadline = Instant::now() + RECOVERY_TIMEOUT;
         loop {
             let troubled = self.troubled();
             if troubled.is_empty() || Instant::now() > deadline {

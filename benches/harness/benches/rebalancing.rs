@@ -51,19 +51,19 @@ const WORKERS: usize = 2;
 const KEYS: usize = 2_000;
 
 /// The duration of the baseline measurement before each change.
-const CALM: Duration = Duration::from_secs(3);
+const BASELINE_INTERVAL: Duration = Duration::from_secs(3);
 
 /// How long an acquire tries: longer than a lost node stays away.
-const WAIT: Duration = Duration::from_secs(120);
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A node that came back empty must be a member again by then.
-const RETURN: Duration = Duration::from_secs(120);
+const READMISSION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The pause between two tries to take a key that the other process keeps alive.
 const CHALLENGE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How long the control runs. Every challenge in it is an overlap.
-const CONTROL_SPAN: Duration = Duration::from_secs(2);
+const CONTROL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Keys with this prefix have one replica, so a grant shows that their owner serves.
 const PROBE_PREFIX: &str = "probe-";
@@ -96,7 +96,11 @@ impl Plan {
             leases: leases as usize,
             tasks: tasks as usize,
             idle: Duration::from_secs_f64(idle),
-            calm: if is_bench { CALM } else { CALM / 10 },
+            calm: if is_bench {
+                BASELINE_INTERVAL
+            } else {
+                BASELINE_INTERVAL / 10
+            },
         }
     }
 
@@ -243,8 +247,8 @@ async fn work(reported: &str) {
     order("rest").await;
     rest.send_replace(true);
     let mut failures = 0;
-    for (tenures, failed) in tasks.join_all().await {
-        tenures.iter().for_each(|grant| println!("{grant}"));
+    for (held_leases, failed) in tasks.join_all().await {
+        held_leases.iter().for_each(|grant| println!("{grant}"));
         failures += failed;
     }
     println!("> failures {failures}");
@@ -270,16 +274,21 @@ async fn keep(
     mut resting: watch::Receiver<bool>,
     ready: Arc<tokio::sync::Semaphore>,
 ) -> Tally {
-    let mut tenures = Vec::new();
+    let mut held_leases = Vec::new();
     let mut failures = 0;
     while !*resting.borrow_and_update() {
         let asked = now();
-        let Ok(guard) = router.acquire(&key).wait(WAIT).keep_alive().await else {
+        let Ok(guard) = router
+            .acquire(&key)
+            .wait(ACQUIRE_TIMEOUT)
+            .keep_alive()
+            .await
+        else {
             failures += 1;
             continue;
         };
         let from = now();
-        if tenures.is_empty() {
+        if held_leases.is_empty() {
             ready.add_permits(1);
         }
         let loss = tokio::select! {
@@ -287,14 +296,14 @@ async fn keep(
             _ = resting.changed() => guard.loss(),
         };
         let owner = || router.route(&key).unwrap().owner.to_string();
-        tenures.push(Grant {
+        held_leases.push(Grant {
             is_kept: true,
             lost_with: loss.map(|_| owner()),
             ..Grant::new(&guard, asked, from)
         });
         let _ = guard.release().await;
     }
-    (tenures, failures)
+    (held_leases, failures)
 }
 
 fn kept_key(worker: usize, lease: usize) -> String {
@@ -304,21 +313,21 @@ fn kept_key(worker: usize, lease: usize) -> String {
 /// Tries each of `keys` in turn, which another process keeps alive. A refusal is the expected
 /// answer. A grant is an overlap unless that process had lost or released its lease.
 async fn challenge(router: Router, keys: Vec<String>, resting: watch::Receiver<bool>) -> Tally {
-    let mut tenures = Vec::new();
+    let mut held_leases = Vec::new();
     for key in keys.iter().cycle().take_while(|_| !*resting.borrow()) {
         let asked = now();
         if let Ok(guard) = router.try_acquire(key).await {
-            tenures.push(Grant::new(&guard, asked, now()));
+            held_leases.push(Grant::new(&guard, asked, now()));
             let _ = guard.release().await;
         }
         tokio::time::sleep(CHALLENGE_INTERVAL).await;
     }
-    (tenures, 0)
+    (held_leases, 0)
 }
 
 /// Acquires and releases random keys.
 async fn bustle(router: Router, resting: watch::Receiver<bool>) -> Tally {
-    let mut tenures = Vec::new();
+    let mut held_leases = Vec::new();
     let mut failures = 0;
     while !*resting.borrow() {
         let (key, pause, hold) = {
@@ -330,18 +339,18 @@ async fn bustle(router: Router, resting: watch::Receiver<bool>) -> Tally {
             (key, millis(&mut random, 40), millis(&mut random, 8))
         };
         let asked = now();
-        match router.acquire(&key).wait(WAIT).await {
+        match router.acquire(&key).wait(ACQUIRE_TIMEOUT).await {
             Ok(guard) => {
                 let from = now();
                 tokio::time::sleep(hold).await;
-                tenures.push(Grant::new(&guard, asked, from));
+                held_leases.push(Grant::new(&guard, asked, from));
                 let _ = guard.release().await;
             }
             Err(_) => failures += 1,
         }
         tokio::time::sleep(pause).await;
     }
-    (tenures, failures)
+    (held_leases, failures)
 }
 
 /// The parent's handle to a worker.
@@ -436,7 +445,7 @@ fn start_workers(plan: &Plan, urls: &[String], is_control: bool) -> Vec<Worker> 
 fn control_finds_overlaps(plan: &Plan) -> bool {
     let servers = Servers(Server::start_all(MEMBERS).unwrap());
     let workers = start_workers(plan, &servers.urls(), true);
-    std::thread::sleep(CONTROL_SPAN);
+    std::thread::sleep(CONTROL_INTERVAL);
     let mut history = Vec::new();
     for mut worker in workers {
         worker.order("rest");
@@ -539,7 +548,7 @@ async fn lose(plan: &Plan, urls: &[String], servers: &mut Servers, index: usize)
     drop(
         router
             .acquire(key)
-            .wait(RETURN)
+            .wait(READMISSION_TIMEOUT)
             .await
             .expect("the node is readmitted"),
     );

@@ -5,11 +5,11 @@ use std::str::FromStr;
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::confusables::is_invisible;
 use crate::lease::{Key, MAX_KEY_BYTES, Token};
-use crate::look::is_unseen;
 
 /// The prefix of a serialized lease, including the format version.
-const BEGINNING: &str = "ringlock-lease:1:";
+const PREFIX: &str = "ringlock-lease:1:";
 
 /// The maximum length of a serialized lease in bytes. Fits the longest key and token in hex.
 const MAX_TEXT: usize = 4096;
@@ -43,7 +43,7 @@ impl fmt::Display for HandedOver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (key, token) = (hex(self.key.as_bytes()), hex(&self.token.stored()));
         let content = format!("{key}:{token}");
-        write!(f, "{BEGINNING}{content}:{:016x}", check(&content))
+        write!(f, "{PREFIX}{content}:{:016x}", checksum(&content))
     }
 }
 
@@ -53,17 +53,17 @@ impl FromStr for HandedOver {
     fn from_str(text: &str) -> Result<Self, HandedOverError> {
         use HandedOverError::{Form, Malformed};
         // Files and pipes often add a trailing newline.
-        let text = text.trim_matches(is_unseen);
-        let Some(rest) = text.strip_prefix(BEGINNING) else {
+        let text = text.trim_matches(is_invisible);
+        let Some(rest) = text.strip_prefix(PREFIX) else {
             let is_ours = text.starts_with("ringlock-lease:");
             return Err(if is_ours { Form } else { Malformed });
         };
         let read = || {
             let (content, digits) = rest.rsplit_once(':').filter(|_| text.len() <= MAX_TEXT)?;
             let (key, token) = content.split_once(':')?;
-            let is_whole = format!("{:016x}", check(content)) == digits;
+            let is_whole = format!("{:016x}", checksum(content)) == digits;
             let key = Key::new(bytes(key).filter(|_| is_whole)?).ok()?;
-            let token = Token::of_stored(&bytes(token)?)?;
+            let token = Token::from_stored(&bytes(token)?)?;
             Some(Self { key, token })
         };
         read().ok_or(Malformed)
@@ -71,7 +71,7 @@ impl FromStr for HandedOver {
 }
 
 /// Returns the checksum that detects a truncated string.
-fn check(content: &str) -> u64 {
+fn checksum(content: &str) -> u64 {
     xxh3_64(content.as_bytes())
 }
 
@@ -103,7 +103,7 @@ mod tests {
     use crate::lease::{RecallId, with_note};
 
     fn samples() -> Vec<HandedOver> {
-        let id = RecallId::of_random(7);
+        let id = RecallId::from_random(7);
         let tokens = [
             Token::new(7, None),
             Token::new(u128::MAX, Some("web:1".into())),
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn a_serialized_lease_round_trips() {
         for lease in samples() {
             let text = lease.to_string();
             assert!(text.len() <= MAX_TEXT && text.bytes().all(|byte| byte.is_ascii_graphic()));
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_or_altered_is_refused() {
+    fn a_truncated_or_altered_token_is_refused() {
         let text = samples()[1].to_string();
         for end in 0..text.len() {
             assert!(text[..end].parse::<HandedOver>().is_err(), "{end}");
@@ -145,9 +145,6 @@ mod tests {
         assert_eq!(later.parse::<HandedOver>(), Err(HandedOverError::Form));
         let long = "0".repeat(MAX_TEXT);
         let malformed = Err(HandedOverError::Malformed);
-        assert_eq!(
-            format!("{BEGINNING}{long}").parse::<HandedOver>(),
-            malformed
-        );
+        assert_eq!(format!("{PREFIX}{long}").parse::<HandedOver>(), malformed);
     }
 }

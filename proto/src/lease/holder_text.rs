@@ -4,7 +4,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::escape::shown;
+use crate::escape::for_display;
 
 /// The longest holder label, in bytes.
 pub const MAX_LABEL_BYTES: usize = 64;
@@ -19,7 +19,7 @@ const MAX_SHOWN_LABEL: usize = 8 * MAX_LABEL_BYTES;
 const MAX_SHOWN_NOTE: usize = 2 * MAX_NOTE_BYTES;
 
 /// Separates the label from the note. Neither contains control characters.
-const NOTE_MARK: char = '\n';
+const NOTE_SEPARATOR: char = '\n';
 
 /// A label, or a label and a note.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -30,7 +30,7 @@ pub fn with_note(label: Option<&str>, note: &str) -> Option<Arc<str>> {
     let label = label.unwrap_or_default();
     match note {
         "" => (!label.is_empty()).then(|| label.into()),
-        note => Some(format!("{label}{NOTE_MARK}{note}").into()),
+        note => Some(format!("{label}{NOTE_SEPARATOR}{note}").into()),
     }
 }
 
@@ -40,17 +40,17 @@ impl HolderText {
     pub(crate) fn new(text: Option<Arc<str>>) -> Self {
         let text = text.filter(|text| !text.is_empty());
         match text {
-            Some(text) if text.len() > MAX_LABEL_BYTES => Self(cut(text)),
+            Some(text) if text.len() > MAX_LABEL_BYTES => Self(truncate(text)),
             text => Self(text),
         }
     }
 
     /// Parses stored text and escapes it for display.
-    pub(crate) fn of_stored(stored: &[u8]) -> Self {
-        let mut parts = stored.splitn(2, |&byte| byte == NOTE_MARK as u8);
-        let mut part = |most: usize, most_shown| {
+    pub(crate) fn from_stored(stored: &[u8]) -> Self {
+        let mut parts = stored.splitn(2, |&byte| byte == NOTE_SEPARATOR as u8);
+        let mut part = |max: usize, most_shown| {
             let part = parts.next().unwrap_or_default();
-            shown(&part[..part.len().min(most)], most_shown)
+            for_display(&part[..part.len().min(max)], most_shown)
         };
         let label = part(MAX_LABEL_BYTES, MAX_SHOWN_LABEL);
         Self(with_note(
@@ -76,7 +76,7 @@ impl HolderText {
 
     fn parts(&self) -> (&str, Option<&str>) {
         let text = self.0.as_deref().unwrap_or_default();
-        match text.split_once(NOTE_MARK) {
+        match text.split_once(NOTE_SEPARATOR) {
             Some((label, note)) => (label, Some(note)),
             None => (text, None),
         }
@@ -84,16 +84,19 @@ impl HolderText {
 }
 
 /// Truncates the label and the note to their maximum lengths.
-fn cut(text: Arc<str>) -> Option<Arc<str>> {
-    let (label, note) = text.split_once(NOTE_MARK).unwrap_or((&text, ""));
+fn truncate(text: Arc<str>) -> Option<Arc<str>> {
+    let (label, note) = text.split_once(NOTE_SEPARATOR).unwrap_or((&text, ""));
     if label.len() <= MAX_LABEL_BYTES && note.len() <= MAX_NOTE_BYTES {
         return Some(text);
     }
     // A part is dropped if its limit falls inside a character. This is only a fallback, because
     // callers truncate their own text.
-    let part = |part: &str, most: usize| match part.len() <= most {
-        true => Some(part.to_owned()),
-        false => part.get(..most).map(Into::into),
+    let part = |part: &str, max: usize| {
+        if part.len() <= max {
+            Some(part.to_owned())
+        } else {
+            part.get(..max).map(Into::into)
+        }
     };
     let note = part(note, MAX_NOTE_BYTES).unwrap_or_default();
     with_note(part(label, MAX_LABEL_BYTES).as_deref(), &note)
@@ -112,8 +115,8 @@ mod tests {
     use crate::lease::{Holder, RecallId, Token};
 
     #[test]
-    fn a_note_is_stored_behind_the_label() {
-        let id = RecallId::of_random(0xab);
+    fn a_note_is_stored_after_the_label() {
+        let id = RecallId::from_random(0xab);
         for (label, recall, stored) in [
             (Some("web:1"), None, " web:1\njob 17"),
             (None, None, " \njob 17"),
@@ -134,18 +137,18 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_long_is_cut() {
+    fn overlong_text_is_truncated() {
         let (label, note) = ("l".repeat(99), "n".repeat(999));
         let token = Token::new(7, with_note(Some(&label), &note));
         let longest = 32 + 1 + MAX_LABEL_BYTES + 1 + 512;
         assert_eq!(token.stored_len(), longest);
         // Other clients may store anything.
         let stored = format!("{:032x} {label}\n{note}{note}", 7);
-        let holder = Holder::of_stored(stored.as_bytes());
+        let holder = Holder::from_stored(stored.as_bytes());
         assert_eq!(holder.label(), Some(&label[..MAX_LABEL_BYTES]));
         assert_eq!(holder.note(), Some(&note[..MAX_NOTE_BYTES]));
         let hostile = format!("{:032x} x\n{}", 7, "\u{1b}\n".repeat(300));
-        let shown = Holder::of_stored(hostile.as_bytes()).to_string();
+        let shown = Holder::from_stored(hostile.as_bytes()).to_string();
         assert!(shown.len() < MAX_SHOWN_NOTE + 20 && !shown.contains(char::is_control));
     }
 }

@@ -11,7 +11,7 @@ use super::{Key, KeyBytes};
 pub const MAX_PERMITS: u16 = 1024;
 
 /// Separates the key of a semaphore from the number of a permit.
-const MARK: u8 = b'#';
+const PERMIT_SEPARATOR: u8 = b'#';
 
 /// Which permit of a semaphore a key names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -54,17 +54,23 @@ impl Key {
 
     /// Returns the part of this semaphore's permit names that precedes the number.
     pub fn permit_prefix(&self) -> Vec<u8> {
-        [self.route(), &[MARK]].concat()
+        [self.route(), &[PERMIT_SEPARATOR]].concat()
     }
 
     /// Parses the name of a numbered permit. Returns `None` if `name` is not one.
-    pub fn of_permit(name: &[u8]) -> Option<Self> {
-        let mark = name.iter().rposition(|&byte| byte == MARK)?;
+    pub fn from_permit_name(name: &[u8]) -> Option<Self> {
+        let mark = name.iter().rposition(|&byte| byte == PERMIT_SEPARATOR)?;
         let number: u16 = std::str::from_utf8(&name[mark + 1..]).ok()?.parse().ok()?;
         let key = Self::new(&name[..mark]).ok()?;
         let key = key.permit(Permit::Number(number));
         // Accept only the canonical spelling, without a sign or leading zeros.
         (number < MAX_PERMITS && key.as_bytes() == name).then_some(key)
+    }
+
+    /// The former name of [`Self::from_permit_name`].
+    #[doc(hidden)]
+    pub fn of_permit(name: &[u8]) -> Option<Self> {
+        Self::from_permit_name(name)
     }
 
     /// Returns the bytes used for ring placement and prefix overrides. For a permit, these are the
@@ -114,12 +120,12 @@ mod tests {
     fn the_name_of_a_permit_reads_back() {
         for key in [&b"k"[..], b"k#7", b"#", b"\x00\xff"] {
             let permit = Key::new(key).unwrap().permit(Permit::Number(1023));
-            assert_eq!(Key::of_permit(permit.as_bytes()), Some(permit));
+            assert_eq!(Key::from_permit_name(permit.as_bytes()), Some(permit));
         }
         for name in [
             "", "k", "k#", "#1", "k#01", "k#+1", "k#*", "k#1024", "k#99999",
         ] {
-            assert_eq!(Key::of_permit(name.as_bytes()), None, "{name}");
+            assert_eq!(Key::from_permit_name(name.as_bytes()), None, "{name}");
         }
     }
 }

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use crate::time::{Instant, MOST_CORRECTED, drift};
+use crate::time::{Instant, MAX_SLEW_DIVISOR, drift};
 
 /// The minimum validity after subtracting clock drift. A shorter lease would expire before its
 /// caller could use it.
-const LEAST_VALIDITY: Duration = Duration::from_millis(10);
+const MIN_VALIDITY: Duration = Duration::from_millis(10);
 
 /// The time to live of an entry, in whole milliseconds. It must cover its drift allowance plus 10
 /// ms.
@@ -59,7 +59,7 @@ impl Ttl {
     /// [`TtlError::TooShort`] and [`TtlError::TooLong`].
     pub fn new(ttl: Duration, max: Duration) -> Result<Self, TtlError> {
         let drift = drift(ttl);
-        if ttl < drift + LEAST_VALIDITY {
+        if ttl < drift + MIN_VALIDITY {
             return Err(TtlError::TooShort { ttl, drift });
         }
         match u32::try_from(ttl.as_millis()) {
@@ -95,9 +95,10 @@ impl Ttl {
     /// corrections (N18).
     #[inline]
     pub fn kept_millis(self) -> u64 {
-        let corrected = match self.outlasts {
-            true => 0,
-            false => self.millis.div_ceil(MOST_CORRECTED),
+        let corrected = if self.outlasts {
+            0
+        } else {
+            self.millis.div_ceil(MAX_SLEW_DIVISOR)
         };
         u64::from(self.millis) + u64::from(corrected)
     }
@@ -116,7 +117,7 @@ impl Ttl {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::time::{kept_for, valid_until};
+    use crate::time::{valid_until, with_slew_margin};
 
     #[test]
     fn a_ttl_knows_its_validity() {
@@ -157,7 +158,7 @@ mod tests {
         for millis in [13, 999, 10_000, 3_600_000] {
             let ttl = Ttl::new(Duration::from_millis(millis), Duration::MAX).unwrap();
             let kept = Duration::from_millis(ttl.kept_millis());
-            let exact = kept_for(ttl.get());
+            let exact = with_slew_margin(ttl.get());
             assert!(exact <= kept && kept < exact + Duration::from_millis(1));
             assert_eq!(ttl.outlasting().kept_millis(), millis);
         }

@@ -8,31 +8,31 @@ use std::sync::Arc;
 use ringlock_ring::NodeIndex;
 
 use crate::lease::Key;
-use crate::membership::seal::is_unbroken;
+use crate::membership::seal::same_lineage;
 use crate::membership::view::View;
 use crate::operation::known::Known;
 use crate::quorum::{Placement, VoterSet};
 
 /// A handle to a view, of a type chosen by the owner of the lease record.
-pub trait InView {
+pub trait ViewHandle {
     /// Returns the view.
     fn view(&self) -> &View;
 
     /// Returns true if `node` is the same node as `other` in the view `there`, with no data loss in
     /// between. A new nonce makes it a different node, unless the node was sealed (M8).
     fn is_same_node(&self, node: NodeIndex, there: &Self, other: NodeIndex) -> bool {
-        is_unbroken(self.view().nonce(node), there.view().nonce(other))
+        same_lineage(self.view().nonce(node), there.view().nonce(other))
     }
 }
 
 #[doc(hidden)]
-impl InView for View {
+impl ViewHandle for View {
     fn view(&self) -> &View {
         self
     }
 }
 
-impl<V: InView> InView for Arc<V> {
+impl<V: ViewHandle> ViewHandle for Arc<V> {
     fn view(&self) -> &View {
         (**self).view()
     }
@@ -55,7 +55,7 @@ pub struct Position<V> {
     pub known: Known,
 }
 
-impl<V: InView + Clone> Position<V> {
+impl<V: ViewHandle + Clone> Position<V> {
     /// Creates a position in `at` with no established groups and no known entries.
     pub(super) fn new(at: V, placement: Placement) -> Self {
         Self {
@@ -73,7 +73,7 @@ impl<V: InView + Clone> Position<V> {
     pub(super) fn carry(&self, to: V, key: &Key) -> Self {
         let placement = to.view().place(key);
         let mut carried = Self::new(to, placement);
-        carried.established = self.groups_of(&carried);
+        carried.established = self.established_groups_in(&carried);
         carried.known = self.known.map(|voters| self.transfer(voters, &carried));
         carried
     }
@@ -82,7 +82,7 @@ impl<V: InView + Clone> Position<V> {
     ///
     /// The new group of a joint view counts only if this position belongs to the same membership
     /// change. Otherwise its nodes may have left the cluster and rejoined without their data.
-    pub(super) fn groups_of(&self, to: &Self) -> u8 {
+    pub(super) fn established_groups_in(&self, to: &Self) -> u8 {
         let is_same_change = self.at.view().since() == to.at.view().since();
         let is_established = |&(index, group): &(usize, VoterSet)| {
             let names = to.names(group);
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_joint_view_the_old_group_is_established() {
+    fn the_old_group_of_a_joint_view_is_established() {
         let next = joint(&OLD, &NEW);
         assert_eq!(carried(&stable(&OLD), &OLD, &next), (1, "bcd".into()));
         assert_eq!(next.place(&key(0)).groups().count(), 2);

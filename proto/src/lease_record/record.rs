@@ -23,7 +23,7 @@ use std::time::Duration;
 use ringlock_ring::NodeIndex;
 
 use crate::lease::{Fence, FenceBlock, Key, Token, Ttl};
-use crate::lease_record::position::{InView, Position};
+use crate::lease_record::position::{Position, ViewHandle};
 use crate::operation::extend::ExtendParams;
 use crate::operation::known::Known;
 use crate::quorum::{Placement, VoterSet};
@@ -36,27 +36,27 @@ pub struct LeaseRecord<V> {
     valid_until: Instant,
     base: Position<V>,
     /// Boxed: most leases never leave their first view.
-    later: Option<Box<Later<V>>>,
+    later: Option<Box<MigrationState<V>>>,
 }
 
 /// The part of a record that exists once the lease has left its first view.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Later<V> {
+struct MigrationState<V> {
     /// The position in a newer view than the base's.
     trial: Option<Position<V>>,
     /// Former positions, each with the time until which its nodes may have entries. A view change
     /// adds at most one, and removes those that have expired.
-    left: Vec<Left<V>>,
+    left: Vec<FormerPosition<V>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Left<V> {
+struct FormerPosition<V> {
     at: V,
     placement: Placement,
     until: Instant,
 }
 
-impl<V: InView + Clone> LeaseRecord<V> {
+impl<V: ViewHandle + Clone> LeaseRecord<V> {
     /// Creates the record of a lease that is not yet granted. `placement` is the key's placement in
     /// `at`.
     pub fn new(at: V, placement: Placement) -> Self {
@@ -94,7 +94,7 @@ impl<V: InView + Clone> LeaseRecord<V> {
     ///
     /// Returns `None` if the lease must be released instead: it has no fence left, would not last
     /// for `ttl` (I2), or has moved to a newer view (I5).
-    pub fn pass_on(
+    pub fn reuse(
         &mut self,
         lasts_until: Instant,
         (ttl, keeps_alive): (Ttl, bool),
@@ -254,7 +254,7 @@ impl<V: InView + Clone> LeaseRecord<V> {
         };
         succeeded.establish();
         later.trial = trial.map(|trial| Position {
-            established: succeeded.groups_of(&trial),
+            established: succeeded.established_groups_in(&trial),
             ..trial
         });
         later.leave(&self.base, at.view().longest_ttl(), now);
@@ -263,7 +263,7 @@ impl<V: InView + Clone> LeaseRecord<V> {
 
     /// Returns the distinct nodes outside the base's placement that may have an entry (R1).
     /// `connection` must return equal values if two views reach a node through the same connection.
-    pub fn elsewhere<C: PartialEq>(
+    pub fn other_nodes_with_entries<C: PartialEq>(
         &self,
         now: Instant,
         connection: impl Fn(&V, NodeIndex) -> C,
@@ -300,7 +300,7 @@ impl<V: InView + Clone> LeaseRecord<V> {
     }
 }
 
-impl<V> Default for Later<V> {
+impl<V> Default for MigrationState<V> {
     fn default() -> Self {
         Self {
             trial: None,
@@ -309,7 +309,7 @@ impl<V> Default for Later<V> {
     }
 }
 
-impl<V: InView + Clone> Later<V> {
+impl<V: ViewHandle + Clone> MigrationState<V> {
     /// Records that the nodes of `position` may have entries for the longest TTL of its view, or
     /// for `longest_ttl`, that of the newer view, if this is longer.
     fn leave(&mut self, position: &Position<V>, longest_ttl: Duration, now: Instant) {
@@ -318,7 +318,7 @@ impl<V: InView + Clone> Later<V> {
         let mut known = self.left.iter_mut();
         match known.find(|left| left.at.view().id() == view.id()) {
             Some(left) => left.until = left.until.max(until),
-            None => self.left.push(Left {
+            None => self.left.push(FormerPosition {
                 at: position.at.clone(),
                 placement: position.placement,
                 until,
@@ -381,7 +381,7 @@ mod tests {
         let (view, half) = (stable(&OLD), Ttl::new(SECOND / 2, SECOND).unwrap());
         let fence = |counter| Fence::new(view.id().epoch, counter).unwrap();
         let next = |record: &mut Record, keeps_alive, now| {
-            record.pass_on(T0 + SECOND, (half, keeps_alive), now)
+            record.reuse(T0 + SECOND, (half, keeps_alive), now)
         };
         let mut record = granted(&view, &OLD);
         assert_eq!(next(&mut record, false, T0), None, "it has one fence");

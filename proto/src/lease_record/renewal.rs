@@ -12,7 +12,7 @@ use crate::operation::machine::Refusal;
 use crate::time::Instant;
 
 /// Renewals that fall due within this time are sent together.
-const GRID: Duration = Duration::from_millis(10);
+const BATCH_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The renewal schedule of one lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -21,7 +21,7 @@ pub struct RenewalSchedule {
     /// The last extend failed because it needs a newer view.
     awaits_view: bool,
     /// Whether a renewal is in flight.
-    is_under_way: bool,
+    is_in_flight: bool,
     /// Whether replies to the acquire attempt may still arrive.
     is_new: bool,
 }
@@ -33,9 +33,9 @@ impl RenewalSchedule {
     /// second half of the interval. `random` must be uniform in [0, 1).
     pub fn new(interval: Duration, now: Instant, random: f64) -> Self {
         Self {
-            at: on_grid(now, interval.mul_f64(1.0 - random / 2.0)),
+            at: batched_deadline(now, interval.mul_f64(1.0 - random / 2.0)),
             awaits_view: false,
-            is_under_way: false,
+            is_in_flight: false,
             is_new: true,
         }
     }
@@ -45,14 +45,14 @@ impl RenewalSchedule {
     /// started together spread out.
     pub fn extended(&mut self, now: Instant, interval: Duration, max_ttl: Duration, random: f64) {
         let interval = interval.min(max_ttl / 3);
-        self.at = on_grid(now, interval - interval.mul_f64(random / 10.0));
-        (self.awaits_view, self.is_under_way) = (false, false);
+        self.at = batched_deadline(now, interval - interval.mul_f64(random / 10.0));
+        (self.awaits_view, self.is_in_flight) = (false, false);
     }
 
     /// Records an extend that failed with these answers.
     pub fn failed(&mut self, refusals: &[(NodeIndex, Refusal)]) {
         self.awaits_view |= refusals.iter().any(|(_, refusal)| refusal.is_stale());
-        self.is_under_way = false;
+        self.is_in_flight = false;
     }
 
     /// Records that every node has had time to reply to the attempt. If some node does not vouch,
@@ -78,13 +78,13 @@ impl RenewalSchedule {
         if is_due {
             self.at = retry;
         }
-        is_due && !std::mem::replace(&mut self.is_under_way, true)
+        is_due && !std::mem::replace(&mut self.is_in_flight, true)
     }
 
     /// Handles a newer view. If an extend failed on a stale view or is still in flight under the
     /// old view, makes a renewal due at `now` and returns true.
     pub fn view_changed(&mut self, now: Instant) -> bool {
-        let is_due = std::mem::take(&mut self.is_under_way) || self.awaits_view;
+        let is_due = std::mem::take(&mut self.is_in_flight) || self.awaits_view;
         if is_due {
             self.at = now;
         }
@@ -98,8 +98,8 @@ impl RenewalSchedule {
 }
 
 /// Returns `now + interval`, rounded down so that renewals due at nearly the same time are batched.
-pub fn on_grid(now: Instant, interval: Duration) -> Instant {
-    let grid = (interval / 64).min(GRID).as_nanos().max(1) as u64;
+pub fn batched_deadline(now: Instant, interval: Duration) -> Instant {
+    let grid = (interval / 64).min(BATCH_INTERVAL).as_nanos().max(1) as u64;
     Instant::from_nanos((now + interval).as_nanos() / grid * grid)
 }
 
@@ -121,7 +121,10 @@ mod tests {
             assert!((secs(&schedule) - first).abs() <= 0.011, "{schedule:?}");
             schedule.extended(T0, INTERVAL, Duration::from_secs(60), random);
             assert!((secs(&schedule) - later).abs() <= 0.011, "{schedule:?}");
-            assert_eq!(schedule.next().as_nanos() % GRID.as_nanos() as u64, 0);
+            assert_eq!(
+                schedule.next().as_nanos() % BATCH_INTERVAL.as_nanos() as u64,
+                0
+            );
         }
     }
 
@@ -144,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn an_extend_that_is_under_way_is_not_repeated() {
+    fn an_extend_that_is_in_flight_is_not_repeated() {
         let mut schedule = RenewalSchedule::new(INTERVAL, T0, 0.0);
         let take_next = |schedule: &mut RenewalSchedule| {
             let now = schedule.next();

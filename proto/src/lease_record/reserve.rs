@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use crate::lease::{Loss, Ttl, TtlError};
-use crate::time::{Instant, kept_for, less_grace, valid_until};
+use crate::time::{Instant, subtract_grace, valid_until, with_slew_margin};
 
 /// The periods for which a lease's entries remain after the lease ends.
 #[derive(Clone, Debug)]
@@ -48,9 +48,10 @@ impl Reserve {
         let entries = Ttl::new(whole, max).unwrap_or(ttl);
         // N18: an entry that already outlasts its lease by the margin for clock corrections needs
         // no further margin, which would only lengthen the minimum hold time.
-        match whole >= kept_for(relied_upon) {
-            true => entries.outlasting(),
-            false => entries,
+        if whole >= with_slew_margin(relied_upon) {
+            entries.outlasting()
+        } else {
+            entries
         }
     }
 
@@ -64,23 +65,23 @@ impl Reserve {
     /// Returns the expiry of a lease requested for `ttl` at `t0`, whose entries are valid until
     /// `end`.
     pub(super) fn end_of_grant(&self, t0: Instant, ttl: Ttl, end: Instant) -> Instant {
-        less_grace(end, self.grace).min(valid_until(t0, ttl.get()))
+        subtract_grace(end, self.grace).min(valid_until(t0, ttl.get()))
     }
 
     /// Returns the expiry of an extended lease whose entries are valid until `end`.
     pub(super) fn end_of_extend(&self, end: Instant) -> Instant {
-        less_grace(end, self.grace)
+        subtract_grace(end, self.grace)
     }
 
     /// Sets the release time for a lease that was granted at `granted_at` and ended at `now`
     /// because of `loss`.
     pub(super) fn begin(&mut self, granted_at: Instant, loss: Loss, now: Instant) {
-        let least = granted_at + self.at_least;
+        let min = granted_at + self.at_least;
         let until = match loss {
-            Loss::Expired | Loss::MaxHold | Loss::Shutdown => least.max(now + self.grace),
+            Loss::Expired | Loss::MaxHold | Loss::Shutdown => min.max(now + self.grace),
             // The entries now belong to the process that adopts the lease.
             Loss::HandedOver => now,
-            _ => least,
+            _ => min,
         };
         self.until = (now < until).then_some(until);
     }
@@ -115,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_ends_at_the_later_of_both_times() {
+    fn the_reservation_ends_at_the_later_of_both_times() {
         let at = |secs: u64| Instant::from_nanos(secs * 1_000_000_000);
         for (loss, ended_at, until) in [
             (Loss::Released, 8, Some(10)),

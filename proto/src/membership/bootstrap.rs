@@ -17,24 +17,24 @@
 //! servers, a server adopts only a view that lists its nonce, and a quarantine is a
 //! compare-and-set that fails on a server that has adopted a view.
 
-mod calendar;
+mod clock_epoch;
 mod goal;
 mod server;
 
 use std::time::Duration;
 
-use self::calendar::agreed_epoch;
+use self::clock_epoch::agreed_epoch;
 pub use self::goal::{Goal, diverges};
 pub use self::server::{History, Report};
 use self::server::{Server, end_of_wait, idle_start};
-use crate::lease::EPOCH_LEAP;
-use crate::membership::new_start::START_LEAP;
+use crate::lease::FORCE_EPOCH_GAP;
 use crate::membership::quarantine_record::{QuarantineRecord, Requirements};
+use crate::membership::recovery::BOOTSTRAP_EPOCH_GAP;
 use crate::membership::requests::{adopt_under, quarantine, quarantine_with_view};
 use crate::membership::topology::{Node, TopologyError};
 use crate::membership::view::{Nonces, View};
 use crate::node::message::{Ballot, NodeStatus, Nonce, Reply, Request};
-use crate::time::{Instant, certainly_passed, outwait};
+use crate::time::{Instant, certainly_passed, with_drift_margin};
 
 /// How many times longer a process waits before it takes over, if another process knows a later
 /// view. Processes that know that view then go first, and the cluster keeps its topology (T7).
@@ -300,7 +300,7 @@ impl Bootstrap {
             return Ok(Step::Stop(StopReason::Superseded));
         }
         // The history is read after the last quarantine, and confirms all of them (T1).
-        let Some(due) = self.due() else {
+        let Some(due) = self.wait_deadline() else {
             return Ok(Step::Observe);
         };
         if self.observed_at < due {
@@ -340,8 +340,8 @@ impl Bootstrap {
 
     /// Returns when every earlier lease is over. `None` until every server is quarantined and
     /// has reported its history.
-    pub fn due(&self) -> Option<Instant> {
-        let (wait, is_first) = (outwait(self.requirements().wait), self.is_first());
+    pub fn wait_deadline(&self) -> Option<Instant> {
+        let (wait, is_first) = (with_drift_margin(self.requirements().wait), self.is_first());
         let former_primary = self.former_primary_idle.map(|idle| end_of_wait(idle, wait));
         let mut due = former_primary.unwrap_or_default();
         for server in &self.servers {
@@ -446,7 +446,7 @@ impl Bootstrap {
         if self.goal.requirements.epoch < self.requirements().epoch {
             delay *= OUTDATED_DELAY_FACTOR;
         }
-        let due = self.due().unwrap_or_default();
+        let due = self.wait_deadline().unwrap_or_default();
         let overdue = due.max(self.servers[0].unchanged_since) + delay;
         (self.observed_at < overdue).then_some(Step::Wait(overdue))
     }
@@ -469,8 +469,8 @@ impl Bootstrap {
             Requirements { epoch: 0, .. } => 1,
             Requirements {
                 is_forced: true, ..
-            } => EPOCH_LEAP,
-            _ => START_LEAP,
+            } => FORCE_EPOCH_GAP,
+            _ => BOOTSTRAP_EPOCH_GAP,
         };
         let epoch = required.epoch.saturating_add(margin).max(self.calendar.0);
         let topology = self.goal.topology.clone().named(name);

@@ -7,10 +7,10 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::membership::topology::Topology;
 
 /// Separator between a cluster's name and the prefix of its keys.
-const PREFIX_MARK: char = '/';
+const PREFIX_SEPARATOR: char = '/';
 
 /// Maximum recorded length of an escaped prefix; far below `MAX_TEXT`.
-const LONGEST_PREFIX: usize = 256;
+const MAX_PREFIX_LEN: usize = 256;
 
 #[doc(hidden)]
 impl Topology {
@@ -21,7 +21,7 @@ impl Topology {
     /// the cluster was created by an earlier version that did not record the prefix.
     pub fn key_prefix(&self) -> Option<&str> {
         self.cluster
-            .split_once(PREFIX_MARK)
+            .split_once(PREFIX_SEPARATOR)
             .map(|(_, prefix)| prefix)
     }
 
@@ -38,8 +38,12 @@ impl Topology {
     #[must_use]
     pub fn with_key_prefix(mut self, prefix: &str) -> Self {
         let text = encode_key_prefix(prefix);
-        let name = self.cluster.split(PREFIX_MARK).next().unwrap_or_default();
-        self.cluster = format!("{name}{PREFIX_MARK}{text}");
+        let name = self
+            .cluster
+            .split(PREFIX_SEPARATOR)
+            .next()
+            .unwrap_or_default();
+        self.cluster = format!("{name}{PREFIX_SEPARATOR}{text}");
         self
     }
 
@@ -61,7 +65,11 @@ impl Topology {
     }
 
     fn name_range(&self) -> Range<usize> {
-        self.name_offset()..self.cluster.find(PREFIX_MARK).unwrap_or(self.cluster.len())
+        self.name_offset()
+            ..self
+                .cluster
+                .find(PREFIX_SEPARATOR)
+                .unwrap_or(self.cluster.len())
     }
 
     /// Returns true unless both topologies record a key prefix and the prefixes differ.
@@ -76,9 +84,9 @@ impl Topology {
 /// Returns `prefix` as a topology records it: see [`Topology::key_prefix`].
 pub fn encode_key_prefix(prefix: &str) -> String {
     let mut text: String = prefix.escape_default().collect();
-    if text.len() > LONGEST_PREFIX {
+    if text.len() > MAX_PREFIX_LEN {
         // The escaped text is ASCII only.
-        text.truncate(LONGEST_PREFIX);
+        text.truncate(MAX_PREFIX_LEN);
         text += &format!("#{:016x}", xxh3_64(prefix.as_bytes()));
     }
     text

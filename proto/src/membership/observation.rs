@@ -32,7 +32,12 @@ pub(super) struct NodeObservation {
 
 impl NodeObservation {
     /// Records a STATUS reply, or its absence, at `now`. `listed` is the node's nonce in the view.
-    pub(super) fn saw(&mut self, now: Instant, listed: Option<&Nonce>, status: Option<NodeStatus>) {
+    pub(super) fn on_status(
+        &mut self,
+        now: Instant,
+        listed: Option<&Nonce>,
+        status: Option<NodeStatus>,
+    ) {
         if let Some(status) = &status {
             let has_seal = status.nonce.as_deref().is_some_and(is_sealed);
             if has_seal && status.standing() == NodeState::Quarantined {
@@ -57,7 +62,7 @@ impl NodeObservation {
     /// Returns true if the restart of a sealed node has hidden no step of its clock:
     /// its server has not restarted, or this process has watched the clock since before the seal
     /// and has never seen a step (M9).
-    pub(super) fn has_spanned_restart(&self) -> bool {
+    pub(super) fn rules_out_clock_step(&self) -> bool {
         let incarnation = self.status.as_ref().map(|status| &status.incarnation);
         let has_run_on = incarnation.is_some() && incarnation == self.sealed_incarnation.as_ref();
         let watch = self.watched_since.zip(self.served_at);

@@ -8,7 +8,7 @@
 //!
 //! # States
 //!
-//! A [`BallotRun`] runs one ballot, without I/O or locks. The caller sends the requests, retries
+//! A [`Proposer`] runs one ballot, without I/O or locks. The caller sends the requests, retries
 //! with a higher ballot, and distributes the decided view with ADOPT (V3).
 //!
 //! - `Preparing` (phase 1) collects promises. A majority leads to `Accepting`.
@@ -68,22 +68,22 @@ pub struct Outgoing {
     /// The request to send to every acceptor.
     pub ask: Option<Request>,
     /// The outcome; reported once.
-    pub ruling: Option<BallotOutcome>,
+    pub outcome: Option<BallotOutcome>,
 }
 
 /// The proposer's state machine for one ballot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct BallotRun {
+pub struct Proposer {
     view: ViewId,
-    deciders: BTreeSet<NodeIndex>,
+    acceptors: BTreeSet<NodeIndex>,
     ballot: Ballot,
-    motion: Proposal,
+    proposal: Proposal,
     stage: Stage,
     yes: BTreeSet<NodeIndex>,
     no: BTreeSet<NodeIndex>,
     /// The view with the highest accepted ballot among the promises.
-    forced: Option<Accepted>,
-    outbid: Option<Ballot>,
+    highest_accepted: Option<Accepted>,
+    preempted_by: Option<Ballot>,
     overtaken: Option<ViewId>,
     refusals: Vec<(NodeIndex, Refusal)>,
 }
@@ -95,33 +95,33 @@ enum Stage {
     Over,
 }
 
-impl BallotRun {
-    /// Creates a ballot that proposes `motion` as the successor of `view`. Call
+impl Proposer {
+    /// Creates a ballot that proposes `proposal` as the successor of `view`. Call
     /// [`start`](Self::start) next.
     pub fn new(
         view: ViewId,
-        deciders: impl IntoIterator<Item = NodeIndex>,
+        acceptors: impl IntoIterator<Item = NodeIndex>,
         ballot: Ballot,
-        motion: Proposal,
+        proposal: Proposal,
     ) -> Self {
         Self {
             view,
-            deciders: deciders.into_iter().collect(),
+            acceptors: acceptors.into_iter().collect(),
             ballot,
-            motion,
+            proposal,
             stage: Stage::Preparing,
             yes: BTreeSet::new(),
             no: BTreeSet::new(),
-            forced: None,
-            outbid: None,
+            highest_accepted: None,
+            preempted_by: None,
             overtaken: None,
             refusals: Vec::new(),
         }
     }
 
     /// Returns the acceptors.
-    pub fn deciders(&self) -> impl Iterator<Item = NodeIndex> + '_ {
-        self.deciders.iter().copied()
+    pub fn acceptors(&self) -> impl Iterator<Item = NodeIndex> + '_ {
+        self.acceptors.iter().copied()
     }
 
     /// Returns the PREPARE request that starts phase 1.
@@ -131,13 +131,13 @@ impl BallotRun {
                 view: self.view,
                 ballot: self.ballot,
             }),
-            ruling: None,
+            outcome: None,
         }
     }
 
     /// Processes an acceptor's reply.
     pub fn on(&mut self, from: NodeIndex, answer: Answer) -> Outgoing {
-        if self.stage == Stage::Over || !self.deciders.contains(&from) {
+        if self.stage == Stage::Over || !self.acceptors.contains(&from) {
             return Outgoing::default();
         }
         match (self.stage, answer) {
@@ -145,9 +145,9 @@ impl BallotRun {
                 // V2: keep the view with the highest accepted ballot. A view with a lower ballot
                 // may have lost to it. `None` orders below every ballot.
                 if accepted.as_ref().map(|accepted| accepted.ballot)
-                    > self.forced.as_ref().map(|forced| forced.ballot)
+                    > self.highest_accepted.as_ref().map(|forced| forced.ballot)
                 {
-                    self.forced = accepted.map(|accepted| *accepted);
+                    self.highest_accepted = accepted.map(|accepted| *accepted);
                 }
                 self.yes.insert(from);
             }
@@ -159,13 +159,15 @@ impl BallotRun {
             (Stage::Accepting, Ok(Reply::Promised(_))) => return Outgoing::default(),
             (_, refusal) => self.refuse(from, refusal),
         }
-        self.settle()
+        self.decide()
     }
 
     fn refuse(&mut self, from: NodeIndex, answer: Answer) {
         self.no.insert(from);
         match &answer {
-            Ok(Reply::Preempted(ballot)) => self.outbid = self.outbid.max(Some(*ballot)),
+            Ok(Reply::Preempted(ballot)) => {
+                self.preempted_by = self.preempted_by.max(Some(*ballot))
+            }
             Ok(Reply::Refused(status)) => {
                 // Nodes adopt only decided views (N12), so a later epoch means that this instance
                 // is finished. An acceptor that is behind proves nothing.
@@ -182,34 +184,34 @@ impl BallotRun {
                 NodeState::Serving(view) => Some(view),
                 NodeState::Absent | NodeState::Quarantined => None,
             }),
-            other => Refusal::of(other),
+            other => Refusal::from_answer(other),
         };
         self.refusals.push((from, refusal));
     }
 
-    fn settle(&mut self) -> Outgoing {
+    fn decide(&mut self) -> Outgoing {
         debug_assert!(
             self.yes
                 .union(&self.no)
-                .all(|node| self.deciders.contains(node)),
+                .all(|node| self.acceptors.contains(node)),
             "only acceptors vote"
         );
-        let needed = majority(self.deciders.len());
+        let needed = majority(self.acceptors.len());
         if self.yes.len() >= needed {
             return match self.stage {
                 Stage::Preparing => self.propose(),
                 Stage::Accepting | Stage::Over => {
-                    self.close(BallotOutcome::Decided(self.motion.clone()))
+                    self.close(BallotOutcome::Decided(self.proposal.clone()))
                 }
             };
         }
         // A refusal does not end the ballot while the other acceptors can still form a majority.
-        if self.deciders.len() - self.no.len() >= needed {
+        if self.acceptors.len() - self.no.len() >= needed {
             return Outgoing::default();
         }
         // A later view takes precedence: retrying a finished instance with a higher ballot is
         // futile.
-        let ruling = match (self.overtaken, self.outbid) {
+        let ruling = match (self.overtaken, self.preempted_by) {
             (Some(view), _) => BallotOutcome::Overtaken(view),
             (None, Some(ballot)) => BallotOutcome::Preempted(ballot),
             (None, None) => BallotOutcome::TooFew {
@@ -227,23 +229,23 @@ impl BallotRun {
     /// decide two views for one epoch.
     fn propose(&mut self) -> Outgoing {
         debug_assert!(matches!(self.stage, Stage::Preparing));
-        debug_assert!(self.yes.len() >= majority(self.deciders.len()), "V1");
+        debug_assert!(self.yes.len() >= majority(self.acceptors.len()), "V1");
         self.stage = Stage::Accepting;
         // Count from zero: an acceptor that did not promise may still accept.
         self.yes.clear();
         self.no.clear();
         self.refusals.clear();
-        if let Some(Accepted { view, document, .. }) = self.forced.take() {
-            self.motion = Proposal { view, document };
+        if let Some(Accepted { view, document, .. }) = self.highest_accepted.take() {
+            self.proposal = Proposal { view, document };
         }
         Outgoing {
             ask: Some(Request::Accept {
                 view: self.view,
                 ballot: self.ballot,
-                next: self.motion.view,
-                document: Arc::clone(&self.motion.document),
+                next: self.proposal.view,
+                document: Arc::clone(&self.proposal.document),
             }),
-            ruling: None,
+            outcome: None,
         }
     }
 
@@ -251,7 +253,7 @@ impl BallotRun {
         self.stage = Stage::Over;
         Outgoing {
             ask: None,
-            ruling: Some(ruling),
+            outcome: Some(ruling),
         }
     }
 }
@@ -270,7 +272,7 @@ mod tests {
         proposer: 7,
     };
 
-    fn motion(digest: u128) -> Proposal {
+    fn proposal(digest: u128) -> Proposal {
         Proposal {
             view: ViewId { epoch: 6, digest },
             document: format!("document {digest}").into(),
@@ -283,7 +285,7 @@ mod tests {
 
     /// Returns a promise that reports the proposal `digest` as accepted in `round`.
     fn accepted(round: u32, digest: u128) -> Reply {
-        let Proposal { view, document } = motion(digest);
+        let Proposal { view, document } = proposal(digest);
         Reply::Promised(Some(Box::new(Accepted {
             ballot: ballot(round),
             view,
@@ -305,24 +307,24 @@ mod tests {
     }
 
     struct Script {
-        decision: BallotRun,
+        decision: Proposer,
     }
 
     impl Script {
         /// Creates a ballot on proposal 1 with the given number of acceptors.
-        fn of(deciders: u16) -> Self {
-            let deciders: Vec<_> = (0..deciders).map(NodeIndex::new).collect();
-            let decision = BallotRun::new(VIEW, deciders.clone(), BALLOT, motion(1));
-            assert_eq!(decision.deciders().collect::<Vec<_>>(), deciders);
+        fn new(acceptors: u16) -> Self {
+            let acceptors: Vec<_> = (0..acceptors).map(NodeIndex::new).collect();
+            let decision = Proposer::new(VIEW, acceptors.clone(), BALLOT, proposal(1));
+            assert_eq!(decision.acceptors().collect::<Vec<_>>(), acceptors);
             let (view, ballot) = (VIEW, BALLOT);
             let ask = Some(Request::Prepare { view, ballot });
-            assert_eq!(decision.start(), Outgoing { ask, ruling: None });
+            assert_eq!(decision.start(), Outgoing { ask, outcome: None });
             Self { decision }
         }
 
         /// Creates a ballot on proposal 1 that the first `promises` acceptors have promised.
-        fn promised_by(deciders: u16, promises: u16) -> Self {
-            let mut script = Self::of(deciders);
+        fn promised_by(acceptors: u16, promises: u16) -> Self {
+            let mut script = Self::new(acceptors);
             for node in 1..promises {
                 script.waits_on(node, Reply::Promised(None));
             }
@@ -343,7 +345,7 @@ mod tests {
         /// Asserts that the reply starts phase 2 with the proposal `digest`.
         #[track_caller]
         fn proposes(&mut self, digest: u128, from: u16, reply: Reply) {
-            let Proposal { view, document } = motion(digest);
+            let Proposal { view, document } = proposal(digest);
             let ask = Some(Request::Accept {
                 view: VIEW,
                 ballot: BALLOT,
@@ -351,7 +353,7 @@ mod tests {
                 document,
             });
             let call = self.hears(from, Ok(reply));
-            assert_eq!(call, Outgoing { ask, ruling: None });
+            assert_eq!(call, Outgoing { ask, outcome: None });
         }
 
         /// Asserts that the reply ends the ballot, and returns the outcome.
@@ -359,13 +361,13 @@ mod tests {
         fn rules(&mut self, from: u16, answer: Answer) -> BallotOutcome {
             let call = self.hears(from, answer);
             assert_eq!(call.ask, None);
-            call.ruling.expect("a ruling")
+            call.outcome.expect("a ruling")
         }
     }
 
     #[test]
-    fn most_promise_and_then_most_accept() {
-        let mut script = Script::of(5);
+    fn a_majority_promises_and_then_accepts() {
+        let mut script = Script::new(5);
         script.waits_on(4, Reply::Promised(None));
         script.waits_on(1, Reply::Promised(None));
         script.proposes(1, 0, Reply::Promised(None));
@@ -373,32 +375,32 @@ mod tests {
         script.waits_on(2, Reply::Done);
         script.waits_on(3, Reply::Done);
         let ruling = script.rules(0, Ok(Reply::Done));
-        assert_eq!(ruling, BallotOutcome::Decided(motion(1)));
+        assert_eq!(ruling, BallotOutcome::Decided(proposal(1)));
     }
 
     #[test]
     fn a_single_node_decides_alone() {
-        let mut script = Script::of(1);
+        let mut script = Script::new(1);
         script.proposes(1, 0, Reply::Promised(None));
         let ruling = script.rules(0, Ok(Reply::Done));
-        assert_eq!(ruling, BallotOutcome::Decided(motion(1)));
+        assert_eq!(ruling, BallotOutcome::Decided(proposal(1)));
     }
 
     #[test]
     fn half_of_an_even_number_is_no_majority() {
-        let mut script = Script::of(4);
+        let mut script = Script::new(4);
         script.waits_on(0, Reply::Promised(None));
         script.waits_on(1, Reply::Promised(None));
         script.proposes(1, 2, Reply::Promised(None));
         script.waits_on(0, Reply::Done);
         script.waits_on(1, Reply::Done);
         let ruling = script.rules(3, Ok(Reply::Done));
-        assert_eq!(ruling, BallotOutcome::Decided(motion(1)));
+        assert_eq!(ruling, BallotOutcome::Decided(proposal(1)));
     }
 
     #[test]
     fn each_node_votes_once() {
-        let mut script = Script::of(3);
+        let mut script = Script::new(3);
         script.waits_on(1, Reply::Promised(None));
         script.waits_on(1, Reply::Promised(None));
         script.proposes(1, 2, Reply::Promised(None));
@@ -409,19 +411,19 @@ mod tests {
     #[test]
     fn the_last_accepted_view_is_proposed_instead() {
         for (first, second) in [((2, 20), (3, 30)), ((3, 30), (2, 20))] {
-            let mut script = Script::of(5);
+            let mut script = Script::new(5);
             script.waits_on(0, accepted(first.0, first.1));
             script.waits_on(1, Reply::Promised(None));
             script.proposes(30, 2, accepted(second.0, second.1));
             script.waits_on(0, Reply::Done);
             script.waits_on(1, Reply::Done);
             let ruling = script.rules(2, Ok(Reply::Done));
-            assert_eq!(ruling, BallotOutcome::Decided(motion(30)));
+            assert_eq!(ruling, BallotOutcome::Decided(proposal(30)));
         }
     }
 
     #[test]
-    fn of_two_proposers_of_one_round_the_higher_one_counts() {
+    fn the_higher_proposer_of_a_round_wins() {
         let of_proposer = |proposer, digest| match accepted(3, digest) {
             Reply::Promised(Some(accepted)) => Reply::Promised(Some(Box::new(Accepted {
                 ballot: Ballot { round: 3, proposer },
@@ -429,7 +431,7 @@ mod tests {
             }))),
             other => other,
         };
-        let mut script = Script::of(3);
+        let mut script = Script::new(3);
         script.waits_on(0, of_proposer(8, 80));
         script.proposes(80, 1, of_proposer(1, 10));
     }
@@ -442,19 +444,19 @@ mod tests {
         script.waits_on(0, Reply::Done);
         script.waits_on(1, Reply::Done);
         let ruling = script.rules(2, Ok(Reply::Done));
-        assert_eq!(ruling, BallotOutcome::Decided(motion(1)));
+        assert_eq!(ruling, BallotOutcome::Decided(proposal(1)));
     }
 
     #[test]
     fn a_node_that_does_not_promise_may_still_accept() {
-        let mut script = Script::of(3);
+        let mut script = Script::new(3);
         assert_eq!(script.hears(2, silence()), Outgoing::default());
         script.waits_on(1, Reply::Promised(None));
         script.proposes(1, 0, Reply::Promised(None));
         assert_eq!(script.hears(1, silence()), Outgoing::default());
         script.waits_on(2, Reply::Done);
         let ruling = script.rules(0, Ok(Reply::Done));
-        assert_eq!(ruling, BallotOutcome::Decided(motion(1)));
+        assert_eq!(ruling, BallotOutcome::Decided(proposal(1)));
     }
 
     #[test]
@@ -463,7 +465,7 @@ mod tests {
             epoch: 6,
             digest: 66,
         };
-        let mut script = Script::of(5);
+        let mut script = Script::new(5);
         script.waits_on(0, Reply::Preempted(ballot(8)));
         script.waits_on(1, serves(Some(later)));
         script.waits_on(2, Reply::Promised(None));
@@ -474,12 +476,12 @@ mod tests {
         script.waits_on(2, Reply::Done);
         script.waits_on(3, Reply::Done);
         let ruling = script.rules(4, Ok(Reply::Done));
-        assert_eq!(ruling, BallotOutcome::Decided(motion(1)));
+        assert_eq!(ruling, BallotOutcome::Decided(proposal(1)));
     }
 
     #[test]
     fn a_preempted_proposer_learns_the_highest_ballot() {
-        let mut script = Script::of(5);
+        let mut script = Script::new(5);
         script.waits_on(0, Reply::Preempted(ballot(7)));
         script.waits_on(1, Reply::Preempted(ballot(9)));
         let ruling = script.rules(2, Ok(Reply::Preempted(ballot(8))));
@@ -492,9 +494,9 @@ mod tests {
     }
 
     #[test]
-    fn a_later_view_is_news_above_any_ballot() {
+    fn a_later_view_takes_precedence_over_any_ballot() {
         let view = |epoch| ViewId { epoch, digest: 66 };
-        let mut script = Script::of(5);
+        let mut script = Script::new(5);
         script.waits_on(0, serves(Some(view(7))));
         script.waits_on(1, serves(Some(view(6))));
         let ruling = script.rules(2, Ok(Reply::Preempted(ballot(9))));
@@ -516,7 +518,7 @@ mod tests {
             epoch: 5,
             digest: 56,
         };
-        let mut script = Script::of(7);
+        let mut script = Script::new(7);
         script.waits_on(0, Reply::Promised(None));
         // None of these nodes serves a later view.
         script.waits_on(1, serves(Some(earlier)));
@@ -540,7 +542,7 @@ mod tests {
 
     #[test]
     fn only_refusals_of_the_second_phase_are_reported_for_it() {
-        let mut script = Script::of(3);
+        let mut script = Script::new(3);
         assert_eq!(script.hears(2, silence()), Outgoing::default());
         script.waits_on(1, Reply::Promised(None));
         script.proposes(1, 0, Reply::Promised(None));
@@ -566,21 +568,21 @@ mod tests {
             stamped: Some("run-0".into()),
             incarnation: "run-1".into(),
         };
-        let mut script = Script::of(1);
+        let mut script = Script::new(1);
         let ruling = script.rules(0, Ok(Reply::Refused(Box::new(status.clone()))));
         assert!(matches!(ruling, BallotOutcome::TooFew { voted: 0, .. }));
         status.stamped = Some("run-1".into());
-        let ruling = Script::of(1).rules(0, Ok(Reply::Refused(Box::new(status))));
+        let ruling = Script::new(1).rules(0, Ok(Reply::Refused(Box::new(status))));
         assert!(matches!(ruling, BallotOutcome::Overtaken(_)));
     }
 
     #[test]
     fn an_answer_to_another_question_is_no_vote() {
-        let mut script = Script::of(3);
+        let mut script = Script::new(3);
         for node in [0, 1] {
             let call = script.hears(node, Ok(Reply::Done));
             assert_eq!(call.ask, None);
-            assert_eq!(call.ruling.is_some(), node == 1);
+            assert_eq!(call.outcome.is_some(), node == 1);
         }
         let mut script = Script::promised_by(3, 2);
         script.waits_on(0, Reply::Released);
@@ -589,8 +591,8 @@ mod tests {
     }
 
     #[test]
-    fn strangers_have_no_vote() {
-        let mut script = Script::of(3);
+    fn non_members_have_no_vote() {
+        let mut script = Script::new(3);
         script.waits_on(0, Reply::Promised(None));
         script.waits_on(3, accepted(9, 90));
         script.waits_on(4, Reply::Preempted(ballot(9)));
@@ -599,18 +601,18 @@ mod tests {
         script.waits_on(0, Reply::Done);
         script.waits_on(3, Reply::Done);
         let ruling = script.rules(1, Ok(Reply::Done));
-        assert_eq!(ruling, BallotOutcome::Decided(motion(1)));
+        assert_eq!(ruling, BallotOutcome::Decided(proposal(1)));
     }
 
     #[test]
-    fn the_ruling_is_given_once() {
+    fn the_outcome_is_reported_once() {
         let mut script = Script::promised_by(3, 2);
         script.waits_on(0, Reply::Done);
         let _ = script.rules(1, Ok(Reply::Done));
         script.waits_on(2, Reply::Done);
         script.waits_on(2, Reply::Preempted(ballot(9)));
 
-        let mut script = Script::of(3);
+        let mut script = Script::new(3);
         script.waits_on(0, Reply::Preempted(ballot(9)));
         let _ = script.rules(1, silence());
         for node in [0, 1, 2] {

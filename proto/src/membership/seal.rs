@@ -14,27 +14,30 @@
 use crate::node::message::{Ballot, Nonce};
 
 /// Separates the successive nonces of a node, oldest first.
-const THEN: char = '>';
+const LINEAGE_SEPARATOR: char = '>';
 
 /// The suffix of a sealed node's nonce.
 const SEALED: &str = "-sealed";
 
 /// The maximum number of earlier nonces that a nonce embeds. A lease must be extended at least once
 /// within this many planned restarts of a node.
-const EARLIER: usize = 3;
+const MAX_LINEAGE_LEN: usize = 3;
 
 /// Returns the nonce that seals a node whose nonce is `own`. `fresh` must never have been used.
 pub fn sealed(own: &str, fresh: &str) -> Nonce {
-    let mut line: Vec<&str> = own.rsplit(THEN).take(EARLIER).collect();
+    let mut line: Vec<&str> = own
+        .rsplit(LINEAGE_SEPARATOR)
+        .take(MAX_LINEAGE_LEN)
+        .collect();
     line.reverse();
-    format!("{}{THEN}{fresh}{SEALED}", line.join(">")).into()
+    format!("{}{LINEAGE_SEPARATOR}{fresh}{SEALED}", line.join(">")).into()
 }
 
 /// Returns the next nonce for a node that has served nothing under `own` and [has all its
-/// entries](is_whole).
+/// entries](has_all_entries).
 pub fn unsealed(own: &str, fresh: &str) -> Nonce {
-    match own.rsplit_once(THEN) {
-        Some((before, _)) => format!("{before}{THEN}{fresh}").into(),
+    match own.rsplit_once(LINEAGE_SEPARATOR) {
+        Some((before, _)) => format!("{before}{LINEAGE_SEPARATOR}{fresh}").into(),
         None => fresh.into(),
     }
 }
@@ -52,19 +55,19 @@ pub fn seal_ballot(nonce: &str) -> Option<Ballot> {
 
 /// Returns true if the nonce names an earlier one.
 pub fn has_lineage(nonce: &str) -> bool {
-    nonce.contains(THEN)
+    nonce.contains(LINEAGE_SEPARATOR)
 }
 
 /// Returns true if a non-serving node with `nonce` has every entry that it created as a member
 /// under `listed`.
-pub fn is_whole(nonce: &str, listed: &str) -> bool {
-    nonce.rsplit(THEN).nth(1) == Some(latest(listed))
+pub fn has_all_entries(nonce: &str, listed: &str) -> bool {
+    nonce.rsplit(LINEAGE_SEPARATOR).nth(1) == Some(latest(listed))
 }
 
 /// Returns true if a node that was a member under both nonces has kept its entries in between.
-pub fn is_unbroken(one: &str, other: &str) -> bool {
+pub fn same_lineage(one: &str, other: &str) -> bool {
     let follows = |nonce: &str, before: &str| {
-        let mut earlier = nonce.rsplit(THEN).skip(1);
+        let mut earlier = nonce.rsplit(LINEAGE_SEPARATOR).skip(1);
         earlier.any(|earlier| earlier == latest(before))
     };
     one == other || follows(one, other) || follows(other, one)
@@ -72,11 +75,11 @@ pub fn is_unbroken(one: &str, other: &str) -> bool {
 
 /// Returns the earliest nonce that `nonce` names, or `nonce` itself.
 pub(super) fn oldest(nonce: &str) -> &str {
-    nonce.split(THEN).next().unwrap_or(nonce)
+    nonce.split(LINEAGE_SEPARATOR).next().unwrap_or(nonce)
 }
 
 fn latest(nonce: &str) -> &str {
-    nonce.rsplit(THEN).next().unwrap_or(nonce)
+    nonce.rsplit(LINEAGE_SEPARATOR).next().unwrap_or(nonce)
 }
 
 #[cfg(test)]
@@ -84,33 +87,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sealed_copy_is_whole_until_its_node_is_back() {
+    fn a_sealed_copy_has_all_entries_until_its_node_is_back() {
         let sealed = sealed("a", "s");
-        assert!(is_sealed(&sealed) && is_whole(&sealed, "a"));
+        assert!(is_sealed(&sealed) && has_all_entries(&sealed, "a"));
         let back = unsealed(&sealed, "b");
-        assert!(!is_sealed(&back) && is_whole(&back, "a"));
-        assert!(is_unbroken("a", &back) && is_unbroken(&back, "a"));
+        assert!(!is_sealed(&back) && has_all_entries(&back, "a"));
+        assert!(same_lineage("a", &back) && same_lineage(&back, "a"));
         // The view lists `back` now: neither copy counts any more.
         let again = unsealed(&sealed, "c");
         for copy in [&*sealed, &*back, &*again, "a", "x"] {
-            assert!(!is_whole(copy, &back), "{copy}");
+            assert!(!has_all_entries(copy, &back), "{copy}");
         }
-        assert!(!is_unbroken(&again, &back));
+        assert!(!same_lineage(&again, &back));
     }
 
     #[test]
-    fn a_line_of_restarts_is_unbroken_and_short() {
+    fn restarts_keep_a_bounded_lineage() {
         let mut nonce = Nonce::from("0".repeat(32));
         let mut line = vec![Nonce::clone(&nonce)];
         for restart in 1..9 {
             let fresh = format!("{restart:032x}");
             let sealed = sealed(&nonce, &fresh);
             assert!(sealed.len() < 256, "servers' answers are longer");
-            assert!(is_whole(&sealed, &nonce));
+            assert!(has_all_entries(&sealed, &nonce));
             nonce = unsealed(&sealed, &fresh);
             line.push(Nonce::clone(&nonce));
         }
-        let unbroken = |known: &&Nonce| is_unbroken(known, &nonce);
-        assert_eq!(line.iter().filter(unbroken).count(), 1 + EARLIER);
+        let unbroken = |known: &&Nonce| same_lineage(known, &nonce);
+        assert_eq!(line.iter().filter(unbroken).count(), 1 + MAX_LINEAGE_LEN);
     }
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use ringlock_ring::NodeIndex;
 
 use crate::membership::requests::seal;
-use crate::membership::seal::{has_lineage, is_sealed, is_whole};
+use crate::membership::seal::{has_all_entries, has_lineage, is_sealed};
 use crate::membership::settling::time_to_settle;
 use crate::membership::view::View;
 use crate::node::message::{Ballot, NodeState, NodeStatus, Reply, Request};
@@ -112,10 +112,12 @@ pub fn next_seal_step(
                 ..
             }) if status.served() == Some(view.id()) && status.nonce.as_ref() == Some(listed) => {
                 round.add(node, status, is_target);
-                let watch_left = match is_target {
-                    true => time_to_renew(view, listed, *age).max(*watch_left),
-                    false if view.has_quorums() => *watch_left,
-                    false => Duration::ZERO,
+                let watch_left = if is_target {
+                    time_to_renew(view, listed, *age).max(*watch_left)
+                } else if view.has_quorums() {
+                    *watch_left
+                } else {
+                    Duration::ZERO
                 };
                 if !watch_left.is_zero() {
                     let name = view.member(node).name.clone();
@@ -165,7 +167,7 @@ pub fn leaves_time_to_stop(view: &View, age: Duration) -> bool {
 /// Returns true if the server was sealed as the member with the nonce `listed`, and has not
 /// restarted since.
 fn has_seal(status: &NodeStatus, listed: &str) -> bool {
-    let is_seal_of_member = |nonce: &str| is_sealed(nonce) && is_whole(nonce, listed);
+    let is_seal_of_member = |nonce: &str| is_sealed(nonce) && has_all_entries(nonce, listed);
     status.standing() == NodeState::Quarantined
         && status.nonce.as_deref().is_some_and(is_seal_of_member)
 }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use crate::escape::shell_word;
-use crate::look::trimmed;
+use crate::confusables::trimmed;
+use crate::escape::shell_quote;
 use crate::membership::topology::{Node, Topology};
 use crate::quorum::majority;
 
@@ -13,13 +13,13 @@ use crate::quorum::majority;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shortfall {
     /// The deficiencies, each as a sentence without a final period.
-    lacks: Vec<String>,
+    deficiencies: Vec<String>,
     /// The changes that fix them, as arguments of `ringlock plan`.
     changes: Vec<String>,
     /// The configured nodes that those changes add.
     newcomers: Vec<String>,
     /// The subset of `newcomers` that is unreachable.
-    away: Vec<String>,
+    unreachable: Vec<String>,
     /// The settings that would make the configuration match the cluster.
     served: Vec<String>,
 }
@@ -27,26 +27,28 @@ pub struct Shortfall {
 impl Shortfall {
     /// Compares the topologies. Returns `None` if `served` is at least as safe as `configured` for
     /// every key.
-    pub fn of(served: &Topology, configured: &Topology) -> Option<Self> {
+    pub fn between(served: &Topology, configured: &Topology) -> Option<Self> {
         let mut found = Self {
-            lacks: Vec::new(),
+            deficiencies: Vec::new(),
             changes: Vec::new(),
             newcomers: Vec::new(),
-            away: Vec::new(),
+            unreachable: Vec::new(),
             served: Vec::new(),
         };
         found.compare_replicas(served, configured);
         // A key with one replica has nothing that zones and hosts could keep apart.
-        let lacks_replicas = !found.lacks.is_empty();
+        let lacks_replicas = !found.deficiencies.is_empty();
         if configured.has_quorums() {
             found.compare_labels(served, configured);
         }
         // A label that only has another name costs no safety. Where replicas are lacking, the
         // labels are part of the remedy, because they decide where the new replicas go.
-        if !lacks_replicas && !found.lacks.is_empty() {
-            found.lacks.insert(0, find_crowding(served, configured)?);
+        if !lacks_replicas && !found.deficiencies.is_empty() {
+            found
+                .deficiencies
+                .insert(0, find_crowding(served, configured)?);
         }
-        (!found.lacks.is_empty()).then_some(found)
+        (!found.deficiencies.is_empty()).then_some(found)
     }
 
     fn compare_replicas(&mut self, served: &Topology, configured: &Topology) {
@@ -70,11 +72,11 @@ impl Shortfall {
             let (keys, option) = match prefix {
                 Some(prefix) => (
                     format!("keys that begin with {prefix:?}"),
-                    format!(" {}", shell_word(&format!("--prefix={prefix}"))),
+                    format!(" {}", shell_quote(&format!("--prefix={prefix}"))),
                 ),
                 None => ("keys".into(), String::new()),
             };
-            self.lacks
+            self.deficiencies
                 .push(format!("{keys} have {has} of {wants} configured replicas"));
             self.changes.push(format!("replicas {wants}{option}"));
             let of = prefix.map_or_else(String::new, |prefix| format!(" for {prefix:?}"));
@@ -106,13 +108,13 @@ impl Shortfall {
                     Some(served) => format!("{served:?}"),
                     None => "none".into(),
                 };
-                self.lacks.push(format!(
+                self.deficiencies.push(format!(
                     "the {label} of node {name} is {served} in the cluster but {wanted:?} in the configuration"
                 ));
-                options += &format!(" {}", shell_word(&format!("--{label}={wanted}")));
+                options += &format!(" {}", shell_quote(&format!("--{label}={wanted}")));
             }
             if !options.is_empty() {
-                let name = shell_word(&node.name);
+                let name = shell_quote(&node.name);
                 self.changes.push(format!("relabel {name}{options}"));
             }
         }
@@ -120,9 +122,9 @@ impl Shortfall {
 
     /// Records which nodes are unreachable and therefore cannot join.
     #[must_use]
-    pub fn without(mut self, silent: impl Fn(&str) -> bool) -> Self {
+    pub fn with_unreachable(mut self, silent: impl Fn(&str) -> bool) -> Self {
         let away = self.newcomers.iter().filter(|name| silent(name));
-        self.away = away.cloned().collect();
+        self.unreachable = away.cloned().collect();
         self
     }
 
@@ -130,14 +132,14 @@ impl Shortfall {
     /// because the configuration may be the outdated one.
     pub fn remedy(&self) -> String {
         let (changes, served) = (self.changes.join(" --and "), self.served.join(", "));
-        if self.away.is_empty() {
+        if self.unreachable.is_empty() {
             return format!(
                 "run `ringlock plan --out plan.json {changes}`, then `ringlock apply plan.json`; \
                  or, if the configuration is older than the cluster's last change, update it to: \
                  {served}"
             );
         }
-        let away = self.away.join(", ");
+        let away = self.unreachable.join(", ");
         format!(
             "the cluster does not have {away}, which must be reachable to add replicas: start \
              the missing servers; or, if the configuration is older than the cluster's last \
@@ -193,7 +195,7 @@ impl Topology {
 
 impl fmt::Display for Shortfall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.lacks.join("; "))
+        f.write_str(&self.deficiencies.join("; "))
     }
 }
 
@@ -203,9 +205,9 @@ impl Node {
     pub fn addition(&self) -> String {
         let mut words = vec![
             "add".into(),
-            shell_word(&self.name),
+            shell_quote(&self.name),
             "--url".into(),
-            shell_word(&self.address),
+            shell_quote(&self.address),
         ];
         if self.weight != 1 {
             words.push(format!("--weight={}", self.weight));
@@ -215,7 +217,7 @@ impl Node {
         let host = self.host.as_ref();
         let host = host.filter(|_| !self.address.contains("+cluster://"));
         for (label, value) in [("zone", self.zone.as_ref()), ("host", host)] {
-            words.extend(value.map(|value| shell_word(&format!("--{label}={value}"))));
+            words.extend(value.map(|value| shell_quote(&format!("--{label}={value}"))));
         }
         words.join(" ")
     }
@@ -242,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_as_safe_or_safer_lacks_nothing() {
+    fn an_equal_or_safer_topology_has_no_shortfall() {
         let names = ["a", "b", "c"];
         let quorum = with(&names, 3, &[]);
         for (served, configured) in [
@@ -255,12 +257,12 @@ mod tests {
             ),
             (&with(&names, 3, &[]), &with(&names[..1], 1, &[])),
         ] {
-            assert_eq!(Shortfall::of(served, configured), None);
+            assert_eq!(Shortfall::between(served, configured), None);
         }
         // Labels keep replicas apart, and here each key has one.
         let mut labelled = with(&names, 1, &[]);
         labelled.nodes[0].zone = Some("eu-1".into());
-        assert_eq!(Shortfall::of(&with(&names, 1, &[]), &labelled), None);
+        assert_eq!(Shortfall::between(&with(&names, 1, &[]), &labelled), None);
     }
 
     #[test]
@@ -307,7 +309,7 @@ mod tests {
             ),
         ];
         for (served, configured, lacks, changes) in cases {
-            let found = Shortfall::of(&served, &configured).unwrap();
+            let found = Shortfall::between(&served, &configured).unwrap();
             assert_eq!(found.to_string(), lacks);
             let command = format!("`ringlock plan --out plan.json {changes}`");
             assert!(found.remedy().contains(&command), "{}", found.remedy());
@@ -339,21 +341,21 @@ mod tests {
                 ("-----", "11---", true),
             ] {
                 let [has, wants] = [served, configured].map(|it| labeled(3, is_zone, it));
-                let found = Shortfall::of(&has, &wants);
+                let found = Shortfall::between(&has, &wants);
                 assert_eq!(found.is_some(), is_short, "{served} {configured}");
             }
         }
         // Five replicas keep a majority without a zone that has two of them.
         let five = labeled(5, true, "-----");
-        assert_eq!(Shortfall::of(&five, &labeled(3, true, "11223")), None);
-        assert!(Shortfall::of(&five, &labeled(3, true, "11123")).is_some());
+        assert_eq!(Shortfall::between(&five, &labeled(3, true, "11223")), None);
+        assert!(Shortfall::between(&five, &labeled(3, true, "11123")).is_some());
     }
 
     #[test]
-    fn nodes_that_are_away_are_not_to_be_added() {
+    fn unreachable_nodes_are_not_to_be_added() {
         let (served, configured) = (with(&["c"], 1, &[]), with(&["a", "b", "c"], 3, &[]));
-        let found = Shortfall::of(&served, &configured).unwrap();
-        let found = found.without(|name| name != "b");
+        let found = Shortfall::between(&served, &configured).unwrap();
+        let found = found.with_unreachable(|name| name != "b");
         let remedy = found.remedy();
         assert!(!remedy.contains('`'), "no command helps: {remedy}");
         assert!(

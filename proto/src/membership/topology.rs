@@ -7,8 +7,8 @@ use std::time::Duration;
 use ringlock_ring::{Format, Member, NodeIndex, ReplicaSets, Ring, RingError, Segment};
 use serde::{Deserialize, Serialize};
 
+use crate::confusables::trimmed;
 use crate::lease::{Key, MAX_KEY_BYTES, MAX_PERMITS};
-use crate::look::trimmed;
 use crate::membership::data_loss::OnDataLoss;
 use crate::node::message::ViewId;
 use crate::quorum::MAX_REPLICAS;
@@ -99,7 +99,7 @@ const CONTINUE_MARK: &str = "continue!";
 pub const MAX_TEXT: usize = 512;
 
 /// The upper limit for `max_ttl` and `view_lease`, because membership changes wait for both.
-pub const LONGEST_SPAN: Duration = Duration::from_secs(24 * 3600);
+pub const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
 
 /// Why a topology is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -179,7 +179,7 @@ pub enum TopologyError {
         nodes: [String; 2],
     },
     /// `max_ttl` or `view_lease` is too long. Membership changes wait for both.
-    #[error("{what} = {span:?} is more than {LONGEST_SPAN:?}")]
+    #[error("{what} = {span:?} is more than {MAX_DURATION:?}")]
     Span {
         /// The name of the setting.
         what: &'static str,
@@ -368,17 +368,17 @@ impl Layout {
             .overrides
             .iter()
             .map(|exception| &*exception.prefix);
-        if let Some(prefix) = first_bad(prefixes) {
+        if let Some(prefix) = first_invalid_prefix(prefixes) {
             return Err(TopologyError::Prefix { prefix });
         }
         let prefixes = topology.permits.iter().map(|limit| &*limit.prefix);
-        if let Some(prefix) = first_bad(prefixes) {
+        if let Some(prefix) = first_invalid_prefix(prefixes) {
             return Err(TopologyError::PermitPrefix { prefix });
         }
         let is_bad = |limit: &&PermitLimit| !(1..=MAX_PERMITS).contains(&limit.permits);
         if let Some(limit) = topology.permits.iter().find(is_bad) {
             return Err(TopologyError::Permits {
-                prefix: beginning(&limit.prefix),
+                prefix: truncate_for_error(&limit.prefix),
                 permits: limit.permits,
             });
         }
@@ -420,14 +420,16 @@ pub(crate) struct RingPosition {
 }
 
 /// Returns the first prefix that is empty, longer than any key, or the same as one before it.
-fn first_bad<'t>(mut prefixes: impl Iterator<Item = &'t str>) -> Option<String> {
+fn first_invalid_prefix<'t>(mut prefixes: impl Iterator<Item = &'t str>) -> Option<String> {
     let mut known = BTreeSet::new();
     let is_bad = |prefix: &str| prefix.is_empty() || prefix.len() > MAX_KEY_BYTES;
-    prefixes.find_map(|prefix| (is_bad(prefix) || !known.insert(prefix)).then(|| beginning(prefix)))
+    prefixes.find_map(|prefix| {
+        (is_bad(prefix) || !known.insert(prefix)).then(|| truncate_for_error(prefix))
+    })
 }
 
 /// Truncates `text` for quoting in an error.
-fn beginning(text: &str) -> String {
+fn truncate_for_error(text: &str) -> String {
     text.chars().take(64).collect()
 }
 
@@ -458,7 +460,7 @@ fn check_texts(topology: &Topology) -> Result<(), TopologyError> {
     match texts.find(|(_, text)| is_unfit(text)) {
         Some((what, text)) => Err(TopologyError::Text {
             what,
-            text: beginning(&text),
+            text: truncate_for_error(&text),
         }),
         None => Ok(()),
     }
@@ -469,7 +471,7 @@ fn check_spans(topology: &Topology) -> Result<(), TopologyError> {
         ("max_ttl", topology.max_ttl()),
         ("view_lease", topology.view_lease()),
     ];
-    match spans.into_iter().find(|(_, span)| *span > LONGEST_SPAN) {
+    match spans.into_iter().find(|(_, span)| *span > MAX_DURATION) {
         Some((what, span)) => Err(TopologyError::Span { what, span }),
         None => Ok(()),
     }
@@ -537,7 +539,7 @@ mod tests {
     use crate::membership::view::View;
 
     #[test]
-    fn the_prefix_of_keys_is_noted_next_to_the_name() {
+    fn the_key_prefix_is_recorded_next_to_the_name() {
         let sample = || Topology {
             cluster: String::new(),
             ..Topology::sample(&["a"], 1)

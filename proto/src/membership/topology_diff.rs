@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::look::trimmed;
+use crate::confusables::trimmed;
 use crate::membership::topology::{Node, Override, PermitLimit, Topology};
 
 /// The values of a setting by prefix.
@@ -26,7 +26,7 @@ const CONFIGURED: Sides = Sides {
     with_addresses: false,
 };
 
-const PASSAGE: Sides = Sides {
+const CHANGE: Sides = Sides {
     old: "now",
     new: "after the change",
     only_old: "leaves",
@@ -38,7 +38,7 @@ const PASSAGE: Sides = Sides {
 impl Topology {
     /// Describes each change from this topology to `next`, as a sentence without a final period.
     pub fn changes_to(&self, next: &Self) -> Vec<String> {
-        PASSAGE.compare(self, next)
+        CHANGE.compare(self, next)
     }
 }
 
@@ -46,7 +46,7 @@ impl Topology {
 impl Topology {
     /// Describes only the changes to permit limits.
     pub fn permits_to(&self, next: &Self) -> Vec<String> {
-        PASSAGE.permits(self, next)
+        CHANGE.permits(self, next)
     }
 }
 
@@ -113,15 +113,19 @@ impl Sides {
         // A label stored in the cluster may have surrounding whitespace. A configured one never
         // does.
         let label = |label: &Option<String>| {
-            let label = match self.with_addresses {
-                true => label.clone(),
-                false => trimmed(label.as_deref()),
+            let label = if self.with_addresses {
+                label.clone()
+            } else {
+                trimmed(label.as_deref())
             };
             label.unwrap_or_else(|| "none".into())
         };
-        let address = |node: &Node| match self.with_addresses {
-            true => node.address.clone(),
-            false => String::new(),
+        let address = |node: &Node| {
+            if self.with_addresses {
+                node.address.clone()
+            } else {
+                String::new()
+            }
         };
         // A node may be reached at different addresses, but not in another database
         // of its server, which has none of the locks.

@@ -34,22 +34,22 @@
 //!   at any point, and several can run concurrently.
 //! - A coordinator never restarts a change that was rolled back (P7).
 
-mod returns;
+mod readmission;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ringlock_ring::NodeIndex;
 
+use crate::membership::abort::TransitionStop;
 use crate::membership::observation::NodeObservation;
 pub use crate::membership::obstacle::Obstacle;
 pub use crate::membership::requests::{adopt, adopt_under, quarantine, seal};
-use crate::membership::takeback::TransitionStop;
 use crate::membership::topology::{Topology, TopologyError};
 use crate::membership::view::{Nonces, View};
 use crate::node::message::{NodeState, NodeStatus, Nonce, Request, ViewId};
 use crate::quorum::majority;
-use crate::time::{Instant, outwait};
+use crate::time::{Instant, with_drift_margin};
 
 /// A coordinator's goal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -73,7 +73,7 @@ pub enum Goal {
 
 /// A coordinator's next step.
 #[derive(Debug)]
-pub enum Move {
+pub enum Action {
     /// Send these requests, then poll the nodes again.
     Send(Vec<(String, Request)>),
     /// Propose this view through Paxos.
@@ -83,7 +83,7 @@ pub enum Move {
         /// The time at which the next step is due.
         until: Instant,
         /// The reason for the wait.
-        reason: Waiting,
+        reason: WaitReason,
     },
     /// These nodes block the change. Keep polling.
     Blocked(Vec<(String, Obstacle)>),
@@ -96,7 +96,7 @@ pub enum Move {
 
 /// The reason for a wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Waiting {
+pub enum WaitReason {
     /// Leases from the previous server of a node must expire.
     Quarantine,
     /// Leases and view confirmations from before the joint view must expire.
@@ -115,18 +115,18 @@ pub struct Transition {
     retired: BTreeMap<String, ViewId>,
     /// The members whose seals are canceled.
     unsealed: BTreeSet<String>,
-    sights: BTreeMap<String, NodeObservation>,
+    observations: BTreeMap<String, NodeObservation>,
     /// When a majority of the old members was first seen to have reached the joint phase. Starts
     /// the wait of P3.
-    known_at: Option<Instant>,
+    majority_reached_at: Option<Instant>,
     /// When so many old members had reached the joint phase, or were fenced off, that the rest have
-    /// no quorum for any key. Starts the wait of P4. Never set before `known_at`.
+    /// no quorum for any key. Starts the wait of P4. Never set before `majority_reached_at`.
     cut_off_at: Option<Instant>,
     /// The reason why this coordinator must not continue its change (P7). Never cleared.
     stopped: Option<TransitionStop>,
     /// An epoch that must be followed by a view with the same topology, either to invalidate the
     /// plans made for the epoch (P6) or because its fence counters are running out (B16).
-    repeats: Option<u32>,
+    epoch_to_advance: Option<u32>,
 }
 
 impl Transition {
@@ -138,11 +138,11 @@ impl Transition {
             fenced: BTreeSet::new(),
             retired: BTreeMap::new(),
             unsealed: BTreeSet::new(),
-            sights: BTreeMap::new(),
-            known_at: None,
+            observations: BTreeMap::new(),
+            majority_reached_at: None,
             cut_off_at: None,
             stopped: None,
-            repeats: None,
+            epoch_to_advance: None,
         }
     }
 
@@ -165,7 +165,7 @@ impl Transition {
     /// all plans that were made for the current view (P6).
     #[must_use]
     pub fn with_plans_outdated(mut self) -> Self {
-        self.repeats = Some(self.view.id().epoch);
+        self.epoch_to_advance = Some(self.view.id().epoch);
         self
     }
 
@@ -174,13 +174,13 @@ impl Transition {
     /// The next view has the same topology and nonces, and resets the counters. Nothing is proposed
     /// while a change is in progress, because the change leads to a new epoch anyway.
     pub fn renew(&mut self, epoch: u32) {
-        self.repeats = Some(epoch);
+        self.epoch_to_advance = Some(epoch);
     }
 
     /// Returns the view that rolled back this coordinator's change, if any. The coordinator does
     /// not restart the change.
-    pub fn taken_back(&self) -> Option<ViewId> {
-        self.stopped.and_then(TransitionStop::taken_back)
+    pub fn rolled_back_by(&self) -> Option<ViewId> {
+        self.stopped.and_then(TransitionStop::rolled_back_by)
     }
 
     /// Returns the newest view that this coordinator knows to be decided.
@@ -189,39 +189,40 @@ impl Transition {
     }
 
     /// Returns the names of all nodes to poll: the members and the joining nodes.
-    pub fn everybody(&self) -> BTreeSet<String> {
-        let newcomers = self.newcomers().into_iter();
+    pub fn nodes_to_poll(&self) -> BTreeSet<String> {
+        let newcomers = self.joining_nodes().into_iter();
         let members = self.view.members().map(|node| node.name.clone());
         members.chain(newcomers).collect()
     }
 
     /// Records that `view` was decided. Ignores a view that is not newer than the current one.
-    pub fn moved(&mut self, view: Arc<View>) {
+    pub fn on_view_decided(&mut self, view: Arc<View>) {
         if view.id().epoch <= self.view.id().epoch {
             return;
         }
         // P7: after a rollback, the cluster has its original topology again. Unless the coordinator
         // remembers the rollback, it would restart the change and undo the abort.
         if let Goal::Reach { from, to } = &self.goal {
-            let stopped = || TransitionStop::by(from, to, &self.view, &view);
+            let stopped = || TransitionStop::detect(from, to, &self.view, &view);
             self.stopped = self.stopped.or_else(stopped);
         }
         // P3: a readmission continues the same joint phase, so the time already waited counts.
         // Before any other joint phase, the old replicas alone may have granted new leases, so the
         // waits must restart.
-        let is_same_passage = view.next() == self.view.next() && view.since() == self.view.since();
-        if !is_same_passage {
-            (self.known_at, self.cut_off_at) = (None, None);
+        let is_same_joint_phase =
+            view.next() == self.view.next() && view.since() == self.view.since();
+        if !is_same_joint_phase {
+            (self.majority_reached_at, self.cut_off_at) = (None, None);
         }
         self.view = view;
     }
 
     /// Records a node's STATUS reply, received at `now`. `None` means that the node did not reply.
-    pub fn saw(&mut self, now: Instant, name: &str, status: Option<NodeStatus>) {
+    pub fn on_status(&mut self, now: Instant, name: &str, status: Option<NodeStatus>) {
         let listed = self.view.index_of(name).map(|node| self.view.nonce(node));
-        let observation = self.sights.entry(name.into()).or_default();
-        observation.saw(now, listed, status);
-        self.note_change(now);
+        let observation = self.observations.entry(name.into()).or_default();
+        observation.on_status(now, listed, status);
+        self.record_joint_progress(now);
         self.record_exclusions(now);
     }
 
@@ -229,22 +230,22 @@ impl Transition {
     ///
     /// The node gets no further request until it is observed again (M5). Requests take priority
     /// over proposals, so a server that rejects writes would otherwise block every readmission.
-    pub fn refused(&mut self, name: &str) {
-        if let Some(observation) = self.sights.get_mut(name) {
+    pub fn on_refusal(&mut self, name: &str) {
+        if let Some(observation) = self.observations.get_mut(name) {
             observation.has_refused = true;
         }
     }
 
     /// Returns true if `node` was seen to serve `epoch` or a later one as a member.
     fn has_reached(&self, node: NodeIndex, epoch: u32) -> bool {
-        let observation = self.sights.get(&self.view.member(node).name);
+        let observation = self.observations.get(&self.view.member(node).name);
         observation.is_some_and(|observation| observation.reached >= epoch)
     }
 
     /// Returns true if so many acceptors have reached `epoch` that no earlier view can be
     /// confirmed any more (G6).
     fn has_majority_reached(&self, epoch: u32) -> bool {
-        let acceptors = self.view.deciders();
+        let acceptors = self.view.acceptors();
         let needed = majority(acceptors.len());
         acceptors
             .filter(|&node| self.has_reached(node, epoch))
@@ -253,16 +254,16 @@ impl Transition {
     }
 
     /// Starts the waits of P3 and P4 when their conditions first hold.
-    fn note_change(&mut self, now: Instant) {
+    fn record_joint_progress(&mut self, now: Instant) {
         let since = self.view.since();
-        if self.known_at.is_none() && self.has_majority_reached(since) {
-            self.known_at = Some(now);
+        if self.majority_reached_at.is_none() && self.has_majority_reached(since) {
+            self.majority_reached_at = Some(now);
         }
         // Fenced nodes count toward P4, but not toward the majority above: the operator's assertion
         // can shorten the wait, but cannot start it.
         let is_fenced = |node: NodeIndex| self.fenced.contains(&self.view.member(node).name);
         if self.cut_off_at.is_none()
-            && self.known_at.is_some()
+            && self.majority_reached_at.is_some()
             && self
                 .view
                 .is_cut_off(|node| self.has_reached(node, since) || is_fenced(node))
@@ -279,15 +280,15 @@ impl Transition {
         &self,
         now: Instant,
         mut fresh: impl FnMut() -> Nonce,
-    ) -> Result<Move, TopologyError> {
+    ) -> Result<Action, TopologyError> {
         if !self.is_on_track() {
-            return Ok(Move::Superseded);
+            return Ok(Action::Superseded);
         }
         // Update the nodes before proposing: an acceptor votes only while it serves exactly the
         // current view (V1).
         let requests = self.requests(&mut fresh);
         if !requests.is_empty() {
-            return Ok(Move::Send(requests));
+            return Ok(Action::Send(requests));
         }
         // M4: readmissions come before the goal, because the change may be unable to finish without
         // the affected node.
@@ -301,32 +302,34 @@ impl Transition {
             return self.with_nonces(ready).map(propose);
         }
         let is_in_progress = self.view.next().is_some();
-        let is_repeated = self.repeats == Some(self.view.id().epoch);
+        let is_repeated = self.epoch_to_advance == Some(self.view.id().epoch);
         let step = match &self.goal {
             Goal::Keep if is_repeated && !is_in_progress => {
                 self.stable(self.view.topology()).map(propose)
             }
-            Goal::Keep => Ok(Move::Done),
+            Goal::Keep => Ok(Action::Done),
             Goal::Abort if is_in_progress || is_repeated => {
                 self.stable(self.view.topology()).map(propose)
             }
-            Goal::Abort => Ok(self.spread()),
+            Goal::Abort => Ok(self.check_adoption()),
             Goal::Reach { to, .. } => match self.view.next() {
-                Some(next) if next == to => self.complete(now, to),
-                _ if self.view.topology() == to => Ok(self.spread()),
-                _ => self.begin(to),
+                Some(next) if next == to => self.end_joint_phase(now, to),
+                _ if self.view.topology() == to => Ok(self.check_adoption()),
+                _ => self.begin_joint_phase(to),
             },
         }?;
         // A pending readmission is unfinished work, and may unblock the goal. Wake up for it.
         let soonest = changes.values().filter_map(|(_, due)| *due).min();
         Ok(match (soonest, step) {
             // A node is excluded, and too few acceptors serve that view for its wait to begin.
-            (None, Move::Done) if !changes.is_empty() => Move::Blocked(self.out()),
-            (Some(until), Move::Done | Move::Blocked(_)) => Move::Wait {
+            (None, Action::Done) if !changes.is_empty() => {
+                Action::Blocked(self.members_not_serving())
+            }
+            (Some(until), Action::Done | Action::Blocked(_)) => Action::Wait {
                 until,
-                reason: Waiting::Quarantine,
+                reason: WaitReason::Quarantine,
             },
-            (Some(soonest), Move::Wait { until, reason }) => Move::Wait {
+            (Some(soonest), Action::Wait { until, reason }) => Action::Wait {
                 until: until.min(soonest),
                 reason,
             },
@@ -348,7 +351,7 @@ impl Transition {
     }
 
     /// Returns the joining nodes: those in the target topology that are not yet in the view.
-    fn newcomers(&self) -> Vec<String> {
+    fn joining_nodes(&self) -> Vec<String> {
         let Goal::Reach { to, .. } = &self.goal else {
             return Vec::new();
         };
@@ -363,7 +366,7 @@ impl Transition {
     /// needs a new nonce (M1).
     fn requests(&self, fresh: &mut impl FnMut() -> Nonce) -> Vec<(String, Request)> {
         let mut requests = Vec::new();
-        for name in self.everybody() {
+        for name in self.nodes_to_poll() {
             let Some(status) = self.status(&name).filter(|_| !self.has_refused(&name)) else {
                 continue;
             };
@@ -385,11 +388,11 @@ impl Transition {
     }
 
     fn status(&self, name: &str) -> Option<&NodeStatus> {
-        self.sights.get(name)?.status.as_ref()
+        self.observations.get(name)?.status.as_ref()
     }
 
     fn has_refused(&self, name: &str) -> bool {
-        let observation = self.sights.get(name);
+        let observation = self.observations.get(name);
         observation.is_some_and(|observation| observation.has_refused)
     }
 
@@ -414,11 +417,11 @@ impl Transition {
     ///
     /// Joining nodes need not wait in quarantine. Any lease that they have lost expires before the
     /// joint phase ends, and until then every lock also needs a quorum of the old replicas.
-    fn begin(&self, to: &Topology) -> Result<Move, TopologyError> {
+    fn begin_joint_phase(&self, to: &Topology) -> Result<Action, TopologyError> {
         let mut nonces = self.view.nonces();
         let mut obstacles = Vec::new();
-        for name in self.newcomers() {
-            let observation = self.sights.get(&name).cloned().unwrap_or_default();
+        for name in self.joining_nodes() {
+            let observation = self.observations.get(&name).cloned().unwrap_or_default();
             match (
                 observation.status.map(|status| status.standing()),
                 observation.quarantined,
@@ -435,7 +438,7 @@ impl Transition {
             }
         }
         if !obstacles.is_empty() {
-            return Ok(Move::Blocked(obstacles));
+            return Ok(Action::Blocked(obstacles));
         }
         let epoch = self.view.id().epoch + 1;
         let from = self.view.topology().clone();
@@ -444,67 +447,68 @@ impl Transition {
 
     /// Proposes the stable view of `to`, which ends the joint phase, once all earlier leases have
     /// expired or moved and every joining node serves the joint view.
-    fn complete(&self, now: Instant, to: &Topology) -> Result<Move, TopologyError> {
+    fn end_joint_phase(&self, now: Instant, to: &Topology) -> Result<Action, TopologyError> {
         debug_assert!(
             self.view.next().is_some(),
             "only a joint view has a joint phase"
         );
         debug_assert!(
-            self.cut_off_at.is_none() || self.known_at.is_some(),
+            self.cut_off_at.is_none() || self.majority_reached_at.is_some(),
             "P4 needs the majority of P3"
         );
         // B7: holders cannot copy their leases to a joining node that does not serve the joint
         // view. The view lists the joining nodes after the old members.
-        let old = self.view.deciders().len();
+        let old = self.view.acceptors().len();
         let newcomers = (old..self.view.len()).map(|node| NodeIndex::new(node as u16));
         let mut obstacles = self.obstacles(newcomers, self.view.since());
-        if self.known_at.is_none() {
-            obstacles.extend(self.obstacles(self.view.deciders(), self.view.since()));
+        if self.majority_reached_at.is_none() {
+            obstacles.extend(self.obstacles(self.view.acceptors(), self.view.since()));
         }
         if !obstacles.is_empty() {
-            return Ok(Move::Blocked(obstacles));
+            return Ok(Action::Blocked(obstacles));
         }
         let ttl = self.view.longest_ttl();
         let lease = self.view.longest_view_lease();
-        let after = |at: Option<Instant>, span| at.map_or(Instant::MAX, |at| at + outwait(span));
+        let after =
+            |at: Option<Instant>, span| at.map_or(Instant::MAX, |at| at + with_drift_margin(span));
         // P3: a client may reach old replicas that this coordinator cannot. The client can use the
         // old view for another `view_lease` (G6), and its last lease lasts up to `max_ttl`. Ending
         // the joint phase sooner would let the new replicas grant that key again.
         //
         // P4: once the remaining old replicas have no quorum for any key, nothing more is granted
         // under the old view, so `max_ttl` is enough.
-        let until = after(self.known_at, ttl + lease).min(after(self.cut_off_at, ttl));
+        let until = after(self.majority_reached_at, ttl + lease).min(after(self.cut_off_at, ttl));
         if now < until {
-            let reason = Waiting::Leases;
-            return Ok(Move::Wait { until, reason });
+            let reason = WaitReason::Leases;
+            return Ok(Action::Wait { until, reason });
         }
         // B7: the new members become the acceptors. Unless a majority of them can vote, the cluster
         // could not decide another view.
-        let heirs = to.nodes.iter();
-        let heirs = heirs.filter_map(|node| self.view.index_of(&node.name));
-        let unable = self.obstacles(heirs, self.view.since());
+        let new_members = to.nodes.iter();
+        let new_members = new_members.filter_map(|node| self.view.index_of(&node.name));
+        let unable = self.obstacles(new_members, self.view.since());
         if unable.len() > to.nodes.len() - majority(to.nodes.len()) {
-            return Ok(Move::Blocked(unable));
+            return Ok(Action::Blocked(unable));
         }
         self.stable(to).map(propose)
     }
 
     /// Returns the members that do not serve the view, each with the reason.
-    pub fn out(&self) -> Vec<(String, Obstacle)> {
+    pub fn members_not_serving(&self) -> Vec<(String, Obstacle)> {
         let members = self.view.indices();
         self.obstacles(members, self.view.id().epoch)
     }
 
     /// Returns `Done` if a majority of the members, and every member that replies, serve the view
     /// (P9). Returns `Blocked` otherwise.
-    fn spread(&self) -> Move {
-        let obstacles = self.out();
+    fn check_adoption(&self) -> Action {
+        let obstacles = self.members_not_serving();
         let is_behind = |(_, obstacle): &(String, Obstacle)| *obstacle != Obstacle::Silent;
         let serves = self.view.len() - obstacles.len();
         if obstacles.iter().any(is_behind) || serves < majority(self.view.len()) {
-            Move::Blocked(obstacles)
+            Action::Blocked(obstacles)
         } else {
-            Move::Done
+            Action::Done
         }
     }
 
@@ -535,8 +539,8 @@ impl Transition {
     }
 }
 
-fn propose(view: View) -> Move {
-    Move::Propose(Box::new(view))
+fn propose(view: View) -> Action {
+    Action::Propose(Box::new(view))
 }
 
 #[cfg(test)]
@@ -635,7 +639,7 @@ mod tests {
     }
 
     impl Script {
-        fn of(goal: Goal, view: View) -> Self {
+        fn new(goal: Goal, view: View) -> Self {
             Self::with(Transition::new(goal, Arc::new(view)))
         }
 
@@ -645,11 +649,11 @@ mod tests {
         }
 
         fn sees(&mut self, name: &str, status: NodeStatus) {
-            self.coordinator.saw(self.now, name, Some(status));
+            self.coordinator.on_status(self.now, name, Some(status));
         }
 
         fn misses(&mut self, name: &str) {
-            self.coordinator.saw(self.now, name, None);
+            self.coordinator.on_status(self.now, name, None);
         }
 
         /// Reports that the node serves this epoch under the nonce that the view lists.
@@ -671,10 +675,10 @@ mod tests {
         }
 
         fn moves_to(&mut self, view: View) {
-            self.coordinator.moved(Arc::new(view));
+            self.coordinator.on_view_decided(Arc::new(view));
         }
 
-        fn next(&self) -> Move {
+        fn next(&self) -> Action {
             let mut drawn = 0;
             let fresh = || {
                 drawn += 1;
@@ -686,7 +690,7 @@ mod tests {
         #[track_caller]
         fn reports(&self) -> Vec<(String, Request)> {
             match self.next() {
-                Move::Send(requests) => requests,
+                Action::Send(requests) => requests,
                 other => panic!("{other:?}"),
             }
         }
@@ -694,7 +698,7 @@ mod tests {
         #[track_caller]
         fn proposes(&self) -> View {
             match self.next() {
-                Move::Propose(view) => *view,
+                Action::Propose(view) => *view,
                 other => panic!("{other:?}"),
             }
         }
@@ -703,19 +707,23 @@ mod tests {
         fn is_blocked_by(&self, obstacles: &[(&str, Obstacle)]) {
             let obstacles = obstacles.iter().map(|&(name, why)| (name.into(), why));
             match self.next() {
-                Move::Blocked(found) => assert_eq!(found, obstacles.collect::<Vec<_>>()),
+                Action::Blocked(found) => assert_eq!(found, obstacles.collect::<Vec<_>>()),
                 other => panic!("{other:?}"),
             }
         }
 
         #[track_caller]
         fn is_done(&self) {
-            assert!(matches!(self.next(), Move::Done), "{:?}", self.next());
+            assert!(matches!(self.next(), Action::Done), "{:?}", self.next());
         }
 
         #[track_caller]
         fn is_superseded(&self) {
-            assert!(matches!(self.next(), Move::Superseded), "{:?}", self.next());
+            assert!(
+                matches!(self.next(), Action::Superseded),
+                "{:?}",
+                self.next()
+            );
         }
 
         /// Asserts that the next proposal only excludes the node, then lets `serving` adopt it.
@@ -739,13 +747,13 @@ mod tests {
         /// Asserts that the coordinator waits for `span` from `since`, and advances time to the
         /// end.
         #[track_caller]
-        fn waits(&mut self, since: Instant, span: Duration, expected: Waiting) {
-            let end = since + outwait(span);
+        fn waits(&mut self, since: Instant, span: Duration, expected: WaitReason) {
+            let end = since + with_drift_margin(span);
             assert!(self.now < end);
             for now in [self.now, end - NANO] {
                 self.now = now;
                 match self.next() {
-                    Move::Wait { until, reason } => assert_eq!((until, reason), (end, expected)),
+                    Action::Wait { until, reason } => assert_eq!((until, reason), (end, expected)),
                     other => panic!("{other:?}"),
                 }
             }
@@ -818,7 +826,7 @@ mod tests {
     #[test]
     fn the_nodes_are_the_members_and_those_of_the_goal() {
         let everybody = |goal, view| {
-            let everybody = Transition::new(goal, Arc::new(view)).everybody();
+            let everybody = Transition::new(goal, Arc::new(view)).nodes_to_poll();
             everybody.into_iter().collect::<String>()
         };
         assert_eq!(everybody(Goal::Keep, stable(4, &OLD)), "abc");
@@ -828,7 +836,7 @@ mod tests {
 
     #[test]
     fn a_node_without_state_is_quarantined() {
-        let mut script = Script::of(Goal::Keep, stable(4, &OLD));
+        let mut script = Script::new(Goal::Keep, stable(4, &OLD));
         script.serve(&["a"]);
         script.sees("b", absent());
         // Stamped by another incarnation: its entries may be lost.
@@ -856,7 +864,7 @@ mod tests {
 
     #[test]
     fn a_node_that_is_behind_receives_the_view() {
-        let mut script = Script::of(Goal::Keep, stable(4, &OLD));
+        let mut script = Script::new(Goal::Keep, stable(4, &OLD));
         script.sees("a", quarantined("nonce of a"));
         script.serves("b", 3);
         script.serves("c", 5);
@@ -868,7 +876,7 @@ mod tests {
 
     #[test]
     fn another_clusters_member_learns_nothing() {
-        let mut script = Script::of(Goal::Keep, stable(4, &OLD));
+        let mut script = Script::new(Goal::Keep, stable(4, &OLD));
         script.serve(&["a", "b"]);
         script.sees("c", serving("another nonce", view_id(3)));
         script.is_done();
@@ -876,7 +884,7 @@ mod tests {
 
     #[test]
     fn a_member_is_excluded_and_then_readmitted_under_its_new_nonce() {
-        let mut script = Script::of(Goal::Keep, stable(4, &OLD));
+        let mut script = Script::new(Goal::Keep, stable(4, &OLD));
         script.serve(&["a", "c"]);
         script.sees("b", quarantined("x"));
         script.misses("c");
@@ -885,7 +893,7 @@ mod tests {
         script.now = script.now + 10 * TTL;
         script.is_blocked_by(&[("b", Obstacle::Behind), ("c", Obstacle::Silent)]);
         script.serve(&["c"]);
-        script.waits(script.now, TTL + LEASE, Waiting::Quarantine);
+        script.waits(script.now, TTL + LEASE, WaitReason::Quarantine);
         let nonces = nonces_but(&OLD, &[("b", "x")]);
         let next = View::stable(6, topology(&OLD), &nonces).unwrap();
         assert_same(&script.proposes(), &next);
@@ -897,7 +905,7 @@ mod tests {
 
     #[test]
     fn the_excluded_server_and_a_first_start_on_a_member_are_quarantined() {
-        let mut script = Script::of(Goal::Keep, stable(4, &OLD));
+        let mut script = Script::new(Goal::Keep, stable(4, &OLD));
         script.sees("b", quarantined("x"));
         script.excludes("b", &["a", "c"]);
         let fresh = with_record(&script, "b", "fresh 1");
@@ -915,7 +923,7 @@ mod tests {
     #[test]
     fn a_node_that_refuses_its_request_holds_up_no_other() {
         let all = ["a", "b", "c", "d", "e"];
-        let mut script = Script::of(Goal::Keep, stable(4, &all));
+        let mut script = Script::new(Goal::Keep, stable(4, &all));
         script.serve(&["a", "d", "e"]);
         script.sees("b", quarantined("x"));
         script.serves("c", 3);
@@ -923,9 +931,9 @@ mod tests {
             script.reports(),
             adoptions(script.coordinator.view(), &["c"])
         );
-        script.coordinator.refused("c");
+        script.coordinator.on_refusal("c");
         script.excludes("b", &["a", "d", "e"]);
-        script.waits(script.now, TTL + LEASE, Waiting::Quarantine);
+        script.waits(script.now, TTL + LEASE, WaitReason::Quarantine);
         let nonces = nonces_but(&all, &[("b", "x")]);
         let next = View::stable(6, topology(&all), &nonces).unwrap();
         assert_same(&script.proposes(), &next);
@@ -939,13 +947,13 @@ mod tests {
 
     #[test]
     fn an_abort_needs_no_node_that_refuses_its_request() {
-        let mut script = Script::of(Goal::Abort, joint(5, &OLD, &NEW, 5));
+        let mut script = Script::new(Goal::Abort, joint(5, &OLD, &NEW, 5));
         script.serve(&["b", "c"]);
         script.serves("a", 4);
         script.sees("d", absent());
         assert_eq!(script.reports().len(), 2);
-        script.coordinator.refused("a");
-        script.coordinator.refused("d");
+        script.coordinator.on_refusal("a");
+        script.coordinator.on_refusal("d");
         let back = View::stable(6, topology(&OLD), &nonces(&OLD)).unwrap();
         assert_same(&script.proposes(), &back);
         script.moves_to(back);
@@ -956,7 +964,7 @@ mod tests {
     #[test]
     fn each_member_is_waited_for_by_itself() {
         let (all, others) = (["a", "b", "c", "d", "e"], ["a", "d", "e"]);
-        let mut script = Script::of(Goal::Keep, stable(4, &all));
+        let mut script = Script::new(Goal::Keep, stable(4, &all));
         let first = script.now;
         script.sees("b", quarantined("x"));
         script.excludes("b", &others);
@@ -964,13 +972,13 @@ mod tests {
         let second = script.now;
         script.sees("c", quarantined("y"));
         script.excludes("c", &others);
-        script.waits(first, TTL + LEASE, Waiting::Quarantine);
+        script.waits(first, TTL + LEASE, WaitReason::Quarantine);
         let nonces = nonces_but(&all, &[("b", "x"), ("c", &placeholder("nonce of c", 6))]);
         let next = View::stable(7, topology(&all), &nonces).unwrap();
         assert_same(&script.proposes(), &next);
         script.moves_to(next);
         script.serve(&["a", "b", "d", "e"]);
-        script.waits(second, TTL + LEASE, Waiting::Quarantine);
+        script.waits(second, TTL + LEASE, WaitReason::Quarantine);
         let nonces = nonces_but(&all, &[("b", "x"), ("c", "y")]);
         let last = View::stable(8, topology(&all), &nonces).unwrap();
         assert_same(&script.proposes(), &last);
@@ -980,7 +988,7 @@ mod tests {
     fn a_second_loss_restarts_the_wait() {
         // Another coordinator may have quarantined it, unobserved.
         for (is_seen, nonce) in [(true, "y"), (false, "y"), (true, "x")] {
-            let mut script = Script::of(Goal::Keep, stable(4, &OLD));
+            let mut script = Script::new(Goal::Keep, stable(4, &OLD));
             script.sees("b", quarantined("x"));
             script.excludes("b", &["a", "c"]);
             script.now = script.now + TTL;
@@ -993,7 +1001,7 @@ mod tests {
                 );
             }
             script.sees("b", quarantined(nonce));
-            script.waits(script.now, TTL, Waiting::Quarantine);
+            script.waits(script.now, TTL, WaitReason::Quarantine);
             let nonces = nonces_but(&OLD, &[("b", nonce)]);
             let next = View::stable(6, topology(&OLD), &nonces).unwrap();
             assert_same(&script.proposes(), &next);
@@ -1002,15 +1010,15 @@ mod tests {
 
     #[test]
     fn a_node_that_falls_silent_in_quarantine_is_readmitted_once_it_answers() {
-        let mut script = Script::of(Goal::Keep, stable(4, &OLD));
+        let mut script = Script::new(Goal::Keep, stable(4, &OLD));
         let since = script.now;
         script.sees("b", quarantined("x"));
         script.excludes("b", &["a", "c"]);
         script.misses("b");
         script.is_done();
-        script.now = since + outwait(TTL + LEASE) - NANO;
+        script.now = since + with_drift_margin(TTL + LEASE) - NANO;
         script.sees("b", quarantined("x"));
-        script.waits(since, TTL + LEASE, Waiting::Quarantine);
+        script.waits(since, TTL + LEASE, WaitReason::Quarantine);
         script.misses("b");
         script.is_done();
         script.sees("b", quarantined("x"));
@@ -1019,11 +1027,11 @@ mod tests {
 
     #[test]
     fn a_readmission_continues_the_change() {
-        let mut script = Script::of(Goal::Keep, joint(5, &OLD, &NEW, 4));
+        let mut script = Script::new(Goal::Keep, joint(5, &OLD, &NEW, 4));
         script.serve(&["a", "c", "d"]);
         script.sees("b", quarantined("x"));
         script.excludes("b", &["a", "c", "d"]);
-        script.waits(script.now, TTL + LEASE, Waiting::Quarantine);
+        script.waits(script.now, TTL + LEASE, WaitReason::Quarantine);
         let nonces = nonces_but(&["a", "b", "c", "d"], &[("b", "x")]);
         let next = View::joint(7, topology(&OLD), topology(&NEW), 4, &nonces).unwrap();
         assert_same(&script.proposes(), &next);
@@ -1034,8 +1042,8 @@ mod tests {
     }
 
     #[test]
-    fn a_newcomer_is_quarantined_before_the_joint_view() {
-        let mut script = Script::of(reach(&OLD, &NEW), stable(4, &OLD));
+    fn a_joining_node_is_quarantined_before_the_joint_view() {
+        let mut script = Script::new(reach(&OLD, &NEW), stable(4, &OLD));
         script.serve(&OLD);
         script.sees("d", absent());
         let request = ("d".into(), quarantine_of(None, None, "fresh 1"));
@@ -1047,8 +1055,8 @@ mod tests {
     }
 
     #[test]
-    fn the_last_nonce_of_a_newcomer_counts() {
-        let mut script = Script::of(reach(&OLD, &NEW), stable(4, &OLD));
+    fn the_last_nonce_of_a_joining_node_counts() {
+        let mut script = Script::new(reach(&OLD, &NEW), stable(4, &OLD));
         script.sees("d", quarantined("x"));
         // The node loses its data again.
         script.sees("d", quarantined("nonce of d"));
@@ -1057,21 +1065,21 @@ mod tests {
 
     #[test]
     fn a_change_without_new_nodes_begins_at_once() {
-        let script = Script::of(reach(&OLD, &["b", "c"]), stable(4, &OLD));
+        let script = Script::new(reach(&OLD, &["b", "c"]), stable(4, &OLD));
         assert_same(&script.proposes(), &joint(5, &OLD, &["b", "c"], 5));
     }
 
     #[test]
-    fn a_silent_or_foreign_newcomer_blocks_the_change() {
+    fn a_silent_or_foreign_joining_node_blocks_the_change() {
         let to = ["c", "d", "e"];
-        let mut script = Script::of(reach(&OLD, &to), stable(4, &OLD));
+        let mut script = Script::new(reach(&OLD, &to), stable(4, &OLD));
         script.is_blocked_by(&[("d", Obstacle::Silent), ("e", Obstacle::Silent)]);
         script.sees("d", serving("x", view_id(9)));
         script.sees("e", quarantined("nonce of e"));
-        script.now = script.now + outwait(TTL);
+        script.now = script.now + with_drift_margin(TTL);
         script.is_blocked_by(&[("d", Obstacle::Foreign(view_id(9)))]);
         script.sees("d", quarantined("nonce of d"));
-        script.now = script.now + outwait(TTL);
+        script.now = script.now + with_drift_margin(TTL);
         script.misses("d");
         script.is_blocked_by(&[("d", Obstacle::Silent)]);
         script.sees("d", quarantined("nonce of d"));
@@ -1096,7 +1104,7 @@ mod tests {
 
     #[test]
     fn a_members_quarantine_and_a_change_do_not_hold_up_each_other() {
-        let mut script = Script::of(reach(&OLD, &NEW), stable(4, &OLD));
+        let mut script = Script::new(reach(&OLD, &NEW), stable(4, &OLD));
         let since = script.now;
         script.sees("b", quarantined("x"));
         script.excludes("b", &["a", "c"]);
@@ -1110,7 +1118,7 @@ mod tests {
         assert_same(&script.proposes(), &begun);
         script.moves_to(begun);
         script.serve(&["a", "c", "d"]);
-        script.waits(since, TTL + LEASE, Waiting::Leases);
+        script.waits(since, TTL + LEASE, WaitReason::Leases);
         assert_same(&script.proposes(), &with_b(7, "x"));
     }
 
@@ -1130,22 +1138,22 @@ mod tests {
             };
             let nonces = nonces(&["a", "b", "c", "d"]);
             let view = View::joint(5, from, to, 5, &nonces).unwrap();
-            let mut script = Script::of(Goal::Keep, view.clone());
+            let mut script = Script::new(Goal::Keep, view.clone());
             script.serve(&["a", "c", "d"]);
             script.sees("b", quarantined("x"));
             script.excludes("b", &["a", "c", "d"]);
-            script.waits(script.now, longer + LEASE, Waiting::Quarantine);
+            script.waits(script.now, longer + LEASE, WaitReason::Quarantine);
             let _ = script.proposes();
-            let mut script = Script::of(goal, view);
+            let mut script = Script::new(goal, view);
             script.serve(&["a", "b", "d"]);
-            script.waits(script.now, longer + LEASE, Waiting::Leases);
+            script.waits(script.now, longer + LEASE, WaitReason::Leases);
             let _ = script.proposes();
         }
     }
 
     #[test]
-    fn the_joint_view_ends_when_what_most_have_left_behind_has_run_out() {
-        let mut script = Script::of(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
+    fn the_joint_view_ends_when_leases_of_the_old_view_have_expired() {
+        let mut script = Script::new(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
         script.serve(&["a", "d"]);
         script.now = script.now + 10 * TTL;
         script.is_blocked_by(&[("b", Obstacle::Silent), ("c", Obstacle::Silent)]);
@@ -1154,7 +1162,7 @@ mod tests {
         // The wait continues even if the majority stops replying.
         script.misses("a");
         script.misses("b");
-        script.waits(since, TTL + LEASE, Waiting::Leases);
+        script.waits(since, TTL + LEASE, WaitReason::Leases);
         // A majority of the new acceptors must be available.
         script.is_blocked_by(&[("b", Obstacle::Silent), ("c", Obstacle::Silent)]);
         script.serve(&["b"]);
@@ -1162,29 +1170,29 @@ mod tests {
     }
 
     #[test]
-    fn newcomers_are_no_part_of_the_old_majority() {
+    fn joining_nodes_are_no_part_of_the_old_majority() {
         let to = ["c", "d", "e"];
-        let mut script = Script::of(reach(&OLD, &to), joint(5, &OLD, &to, 5));
+        let mut script = Script::new(reach(&OLD, &to), joint(5, &OLD, &to, 5));
         script.serve(&["c", "d", "e"]);
         script.is_blocked_by(&[("a", Obstacle::Silent), ("b", Obstacle::Silent)]);
     }
 
     #[test]
     fn without_view_lease_where_every_old_owner_is_reached() {
-        let mut script = Script::of(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
+        let mut script = Script::new(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
         script.serve(&["a", "b", "d"]);
         script.now = script.now + Duration::from_secs(4);
         script.serve(&["c"]);
-        script.waits(script.now, TTL, Waiting::Leases);
+        script.waits(script.now, TTL, WaitReason::Leases);
         assert_same(&script.proposes(), &stable(6, &NEW));
 
         // The last node replies too late to shorten the wait.
-        let mut script = Script::of(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
+        let mut script = Script::new(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
         let since = script.now;
         script.serve(&["a", "b", "d"]);
         script.now = since + TTL;
         script.serve(&["c"]);
-        script.waits(since, TTL + LEASE, Waiting::Leases);
+        script.waits(since, TTL + LEASE, WaitReason::Leases);
         assert_same(&script.proposes(), &stable(6, &NEW));
     }
 
@@ -1197,11 +1205,11 @@ mod tests {
         };
         let (from, to) = (of_three(&old), of_three(&new));
         let view = View::joint(5, from.clone(), to.clone(), 5, &nonces(&old)).unwrap();
-        let mut script = Script::of(Goal::Reach { from, to }, view);
+        let mut script = Script::new(Goal::Reach { from, to }, view);
         script.serve(&["a", "b", "c"]);
         script.now = script.now + Duration::from_secs(4);
         script.serve(&["e"]);
-        script.waits(script.now, TTL, Waiting::Leases);
+        script.waits(script.now, TTL, WaitReason::Leases);
         let _ = script.proposes();
     }
 
@@ -1214,7 +1222,7 @@ mod tests {
         };
         let mut script = fenced(&["c"]);
         script.serve(&["a", "b", "d"]);
-        script.waits(script.now, TTL, Waiting::Leases);
+        script.waits(script.now, TTL, WaitReason::Leases);
         assert_same(&script.proposes(), &stable(6, &NEW));
         // The operator's assertion alone does not make a majority.
         let mut script = fenced(&["b", "c"]);
@@ -1222,12 +1230,12 @@ mod tests {
         script.is_blocked_by(&[("b", Obstacle::Silent), ("c", Obstacle::Silent)]);
         script.now = script.now + TTL;
         script.serve(&["b"]);
-        script.waits(script.now, TTL, Waiting::Leases);
+        script.waits(script.now, TTL, WaitReason::Leases);
     }
 
     #[test]
     fn another_clusters_member_does_not_know_the_change() {
-        let mut script = Script::of(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
+        let mut script = Script::new(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
         script.serve(&["a", "d"]);
         let foreign = view_id(9);
         script.sees("b", serving("another nonce", foreign));
@@ -1235,8 +1243,8 @@ mod tests {
     }
 
     #[test]
-    fn the_joint_view_does_not_end_before_every_newcomer_serves_it() {
-        let mut script = Script::of(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
+    fn the_joint_view_does_not_end_before_every_joining_node_serves_it() {
+        let mut script = Script::new(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
         script.serve(&OLD);
         script.now = script.now + 10 * TTL;
         script.is_blocked_by(&[("d", Obstacle::Silent)]);
@@ -1254,7 +1262,7 @@ mod tests {
     #[test]
     fn another_coordinator_takes_over_and_counts_from_its_own_observation() {
         let view = joint(7, &OLD, &NEW, 5);
-        let mut script = Script::of(reach(&OLD, &NEW), view.clone());
+        let mut script = Script::new(reach(&OLD, &NEW), view.clone());
         script.is_blocked_by(&[
             ("d", Obstacle::Silent),
             ("a", Obstacle::Silent),
@@ -1271,13 +1279,13 @@ mod tests {
         script.misses("a");
         script.now = script.now + Duration::from_secs(1);
         script.serve(&["b"]);
-        script.waits(since, TTL + LEASE, Waiting::Leases);
+        script.waits(since, TTL + LEASE, WaitReason::Leases);
         assert_same(&script.proposes(), &stable(8, &NEW));
     }
 
     #[test]
-    fn a_newcomer_that_is_lost_in_the_joint_phase_is_admitted_again() {
-        let mut script = Script::of(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
+    fn a_joining_node_that_is_lost_in_the_joint_phase_is_admitted_again() {
+        let mut script = Script::new(reach(&OLD, &NEW), joint(5, &OLD, &NEW, 5));
         script.serve(&["a", "b", "c", "d"]);
         script.now = script.now + Duration::from_secs(1);
         script.sees("d", absent());
@@ -1288,7 +1296,7 @@ mod tests {
         );
         script.sees("d", quarantined("x"));
         script.excludes("d", &OLD);
-        script.waits(script.now, TTL + LEASE, Waiting::Quarantine);
+        script.waits(script.now, TTL + LEASE, WaitReason::Quarantine);
         let nonces = nonces_but(&["a", "b", "c", "d"], &[("d", "x")]);
         let next = View::joint(7, topology(&OLD), topology(&NEW), 5, &nonces).unwrap();
         assert_same(&script.proposes(), &next);
@@ -1311,14 +1319,14 @@ mod tests {
             let nonces = nonces_but(&OLD, &[("b", nonce)]);
             View::stable(epoch, topology(&OLD), &nonces).unwrap()
         };
-        let passage = |since: u32| joint(5, &OLD, &NEW, since);
+        let joint_phase = |since: u32| joint(5, &OLD, &NEW, since);
         for (known, views, is_known) in [
             // Rolled back during the joint phase: seen in the next view, in a later view, or after
             // another change to the same target has begun.
-            (passage(5), vec![back(6)], true),
-            (passage(4), vec![returned(7, "x")], true),
-            (passage(5), vec![back(6), again(7)], true),
-            (passage(5), vec![again(7)], true),
+            (joint_phase(5), vec![back(6)], true),
+            (joint_phase(4), vec![returned(7, "x")], true),
+            (joint_phase(5), vec![back(6), again(7)], true),
+            (joint_phase(5), vec![again(7)], true),
             // Rolled back before this coordinator began: another one began the change, or the plan
             // was invalidated.
             (back(4), vec![back(6)], true),
@@ -1328,7 +1336,7 @@ mod tests {
             // A readmission can hide the rollback.
             (back(4), vec![returned(6, "x")], false),
         ] {
-            let mut script = Script::of(reach(&OLD, &NEW), known);
+            let mut script = Script::new(reach(&OLD, &NEW), known);
             script.sees("d", quarantined(&nonce("d")));
             script.serve(&OLD);
             let by = views.iter().map(View::id);
@@ -1336,7 +1344,7 @@ mod tests {
             views.into_iter().for_each(|view| script.moves_to(view));
             script.now = script.now + 10 * TTL;
             script.is_superseded();
-            let found = script.coordinator.taken_back();
+            let found = script.coordinator.rolled_back_by();
             assert_eq!(found.is_some(), is_known, "{by:?}");
             assert!(found.is_none_or(|found| by.contains(&found)), "{by:?}");
         }
@@ -1355,17 +1363,17 @@ mod tests {
             joint(10, &OLD, &NEW, 8),
             stable(11, &NEW),
         ];
-        let mut script = Script::of(reach(&OLD, &NEW), stable(4, &OLD));
+        let mut script = Script::new(reach(&OLD, &NEW), stable(4, &OLD));
         for view in views {
             script.moves_to(view);
-            assert!(!matches!(script.next(), Move::Superseded));
-            assert_eq!(script.coordinator.taken_back(), None);
+            assert!(!matches!(script.next(), Action::Superseded));
+            assert_eq!(script.coordinator.rolled_back_by(), None);
         }
         script.serve(&NEW);
         script.is_done();
         // A rollback does not affect the other goals.
         for goal in [Goal::Keep, Goal::Abort] {
-            let mut script = Script::of(goal, joint(5, &OLD, &NEW, 5));
+            let mut script = Script::new(goal, joint(5, &OLD, &NEW, 5));
             script.moves_to(stable(6, &OLD));
             script.serve(&OLD);
             script.is_done();
@@ -1374,15 +1382,15 @@ mod tests {
 
     #[test]
     fn a_view_that_is_not_later_changes_nothing() {
-        let mut script = Script::of(Goal::Keep, stable(4, &OLD));
+        let mut script = Script::new(Goal::Keep, stable(4, &OLD));
         script.moves_to(stable(3, &NEW));
         script.moves_to(stable(4, &NEW));
         assert_same(script.coordinator.view(), &stable(4, &OLD));
     }
 
     #[test]
-    fn a_change_is_taken_back_without_waiting() {
-        let mut script = Script::of(Goal::Abort, joint(5, &OLD, &NEW, 5));
+    fn a_change_is_rolled_back_without_waiting() {
+        let mut script = Script::new(Goal::Abort, joint(5, &OLD, &NEW, 5));
         assert_same(&script.proposes(), &stable(6, &OLD));
         script.moves_to(stable(6, &OLD));
         script.serve(&["a"]);
@@ -1393,7 +1401,7 @@ mod tests {
 
     #[test]
     fn an_epoch_is_renewed_once() {
-        let mut script = Script::of(Goal::Keep, stable(4, &OLD));
+        let mut script = Script::new(Goal::Keep, stable(4, &OLD));
         script.serve(&OLD);
         script.is_done();
         script.coordinator.renew(4);
@@ -1429,7 +1437,7 @@ mod tests {
 
     #[test]
     fn a_change_is_finished_when_most_serve_and_all_that_answer() {
-        let mut script = Script::of(reach(&OLD, &NEW), stable(6, &NEW));
+        let mut script = Script::new(reach(&OLD, &NEW), stable(6, &NEW));
         script.is_blocked_by(&[
             ("b", Obstacle::Silent),
             ("c", Obstacle::Silent),
@@ -1446,7 +1454,7 @@ mod tests {
         script.is_blocked_by(&[("d", Obstacle::Foreign(view_id(9)))]);
         script.sees("d", quarantined("x"));
         script.excludes("d", &["b", "c"]);
-        script.waits(script.now, TTL + LEASE, Waiting::Quarantine);
+        script.waits(script.now, TTL + LEASE, WaitReason::Quarantine);
         let _ = script.proposes();
     }
 
@@ -1458,14 +1466,14 @@ mod tests {
             joint(7, &OLD, &other, 7),
             joint(7, &other, &OLD, 7),
         ] {
-            let mut script = Script::of(reach(&OLD, &NEW), stable(4, &OLD));
+            let mut script = Script::new(reach(&OLD, &NEW), stable(4, &OLD));
             script.moves_to(view);
             script.sees("a", absent());
             script.is_superseded();
         }
         // What follows the goal is not this coordinator's concern.
         for view in [stable(7, &NEW), joint(7, &NEW, &other, 7)] {
-            let mut script = Script::of(reach(&OLD, &NEW), stable(4, &OLD));
+            let mut script = Script::new(reach(&OLD, &NEW), stable(4, &OLD));
             script.moves_to(view);
             script.serve(&NEW);
             script.is_done();
@@ -1491,11 +1499,13 @@ mod tests {
     /// A node that was sealed and is back with its data.
     #[test]
     fn a_sealed_node_returns_without_a_wait() {
-        let mut script = Script::of(Goal::Keep, stable(7, &OLD));
+        let mut script = Script::new(Goal::Keep, stable(7, &OLD));
         script.serve(&["b", "c"]);
         let sealed = sealed(&nonce("a"), "s");
         script.sees("a", quarantined(&sealed));
-        script.coordinator.watched("a", Some(secs(0)));
+        script
+            .coordinator
+            .set_clock_monitored_since("a", Some(secs(0)));
         assert!(script.coordinator.is_sealed("a"));
         let since = script.now;
         // The server may restart at any moment, which changes its incarnation.
@@ -1520,17 +1530,19 @@ mod tests {
         restarted.sees("a", status);
         assert!(!restarted.coordinator.is_sealed("a") && restarted.coordinator.keeps_entries("a"));
         // A process that has not monitored the server's clock must wait.
-        restarted.coordinator.watched("a", None);
-        restarted.clone().waits(since, TTL, Waiting::Quarantine);
+        restarted.coordinator.set_clock_monitored_since("a", None);
+        restarted.clone().waits(since, TTL, WaitReason::Quarantine);
         // So does a process whose watch began after the seal, or with a step.
         restarted.coordinator.served_at("a", since);
         let late = Some(since + Duration::from_millis(1));
-        restarted.coordinator.watched("a", late);
-        restarted.clone().waits(since, TTL, Waiting::Quarantine);
-        restarted.coordinator.watched("a", Some(since));
+        restarted.coordinator.set_clock_monitored_since("a", late);
+        restarted.clone().waits(since, TTL, WaitReason::Quarantine);
+        restarted
+            .coordinator
+            .set_clock_monitored_since("a", Some(since));
         let mut stepped = restarted.clone();
-        stepped.coordinator.saw_clock_step("a");
-        stepped.waits(since, TTL, Waiting::Quarantine);
+        stepped.coordinator.on_clock_step("a");
+        stepped.waits(since, TTL, WaitReason::Quarantine);
         let next = restarted.proposes();
         let expected = nonces_but(&OLD, &[("a", back)]);
         assert_same(&next, &View::stable(8, topology(&OLD), &expected).unwrap());
@@ -1538,11 +1550,13 @@ mod tests {
         restarted.moves_to(next);
         restarted.serve(&["b", "c"]);
         restarted.sees("a", quarantined("nonce of a>late"));
-        restarted.coordinator.watched("a", Some(secs(0)));
+        restarted
+            .coordinator
+            .set_clock_monitored_since("a", Some(secs(0)));
         restarted.excludes("a", &["b", "c"]);
-        restarted.waits(since, TTL + LEASE, Waiting::Quarantine);
+        restarted.waits(since, TTL + LEASE, WaitReason::Quarantine);
         // The seal is canceled if the server does not restart.
-        script.waits(since, TTL, Waiting::Quarantine);
+        script.waits(since, TTL, WaitReason::Quarantine);
         let expected = nonces_but(&OLD, &[("a", &sealed)]);
         let next = View::stable(8, topology(&OLD), &expected).unwrap();
         assert_same(&script.proposes(), &next);

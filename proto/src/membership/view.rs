@@ -12,27 +12,27 @@ use std::time::Duration;
 use ringlock_ring::{NodeIndex, Ring};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use self::document::{ChangeRecord, Document, Form};
-use crate::escape::shown;
+use self::document::{ChangeRecord, Document, VersionHeader};
+use crate::escape::for_display;
 use crate::lease::{EPOCH_LIMIT, Key};
 use crate::membership::topology::{Layout, Node, RingPosition, Topology, TopologyError};
 use crate::node::message::{FenceCounterId, Nonce, ViewId};
-use crate::quorum::{Placement, blocking, majority};
+use crate::quorum::{Placement, blocking_set_size, majority};
 
 /// Minimum number of fence counters over which the keys of one replica count are
 /// spread: two concurrent operations then rarely share one, and a quorum's
 /// counters rarely differ. Costs a node some 60 bytes each.
-const QUORUM_SLOTS: usize = 4096;
+const MIN_QUORUM_COUNTERS: usize = 4096;
 
 /// The maximum number of arcs in a joint view's fence counter IDs. Rings of different formats share
 /// no arcs, so a counter for every pair of arcs would be too many.
-const JOINT_ARCS: u64 = 1 << 16;
+const MAX_JOINT_ARCS: u64 = 1 << 16;
 
 /// The newest format version of the view document. Newer versions are rejected.
 ///
 /// Each document uses the oldest version that can represent it, so that older routers can read it.
 /// Version 2 adds semaphores and shared leases, and version 3 adds `on_data_loss = "continue"`.
-pub const DOCUMENT_FORM: u32 = 3;
+pub const DOCUMENT_VERSION: u32 = 3;
 
 /// The nonce of every member, by name.
 pub type Nonces = BTreeMap<String, Nonce>;
@@ -129,7 +129,7 @@ impl View {
         joint: Option<(Topology, u32)>,
         nonces: &Nonces,
     ) -> Result<Self, TopologyError> {
-        let mut sheet = Document {
+        let mut parsed = Document {
             ringlock: 0,
             epoch,
             stable: Cow::Owned(stable),
@@ -139,15 +139,15 @@ impl View {
             }),
             nonces: Cow::Borrowed(nonces),
         };
-        sheet.ringlock = sheet.form();
-        let text: Arc<str> = serde_json::to_string(&sheet)
+        parsed.ringlock = parsed.form();
+        let text: Arc<str> = serde_json::to_string(&parsed)
             .map_err(|error| damaged(ViewId { epoch, digest: 0 }, &error))?
             .into();
         let id = ViewId {
             epoch,
             digest: xxh3_128(text.as_bytes()),
         };
-        Self::assemble(id, text, sheet)
+        Self::assemble(id, text, parsed)
     }
 
     /// Reads the document of view `id`.
@@ -161,45 +161,45 @@ impl View {
         }
         // Check the format version first, so that a newer version's fields are not reported as
         // corruption.
-        let Form { ringlock: form } =
+        let VersionHeader { ringlock: form } =
             serde_json::from_str(text).map_err(|error| damaged(id, &error))?;
-        if !(1..=DOCUMENT_FORM).contains(&form) {
+        if !(1..=DOCUMENT_VERSION).contains(&form) {
             return Err(TopologyError::Form {
                 view: id,
                 form,
-                known: DOCUMENT_FORM,
+                known: DOCUMENT_VERSION,
             });
         }
-        let sheet: Document<'_> =
+        let parsed: Document<'_> =
             serde_json::from_str(text).map_err(|error| damaged(id, &error))?;
-        if sheet.epoch != id.epoch {
-            return Err(damaged(id, &format_args!("epoch {}", sheet.epoch)));
+        if parsed.epoch != id.epoch {
+            return Err(damaged(id, &format_args!("epoch {}", parsed.epoch)));
         }
-        if form != sheet.form() {
+        if form != parsed.form() {
             return Err(damaged(id, &format_args!("format version {form}")));
         }
-        let next = sheet.joint.as_ref().map(|passage| &passage.to);
-        for topology in std::iter::once(&sheet.stable).chain(next) {
+        let next = parsed.joint.as_ref().map(|joint_phase| &joint_phase.to);
+        for topology in std::iter::once(&parsed.stable).chain(next) {
             if Topology::clone(topology).canonical() != **topology {
                 return Err(damaged(id, &"not in canonical order"));
             }
         }
-        Self::assemble(id, text.into(), sheet)
+        Self::assemble(id, text.into(), parsed)
     }
 
     fn assemble(
         id: ViewId,
         document: Arc<str>,
-        sheet: Document<'_>,
+        parsed: Document<'_>,
     ) -> Result<Self, TopologyError> {
         if id.epoch == 0 || id.epoch >= EPOCH_LIMIT {
             return Err(damaged(id, &"its epoch is out of range"));
         }
-        let layout = Layout::new(sheet.stable.into_owned())?;
+        let layout = Layout::new(parsed.stable.into_owned())?;
         let mut nodes = layout.topology.nodes.clone();
-        let next = match sheet.joint {
-            Some(passage) if (1..=id.epoch).contains(&passage.since) => {
-                let layout = Layout::new(passage.to.into_owned())?;
+        let next = match parsed.joint {
+            Some(joint_phase) if (1..=id.epoch).contains(&joint_phase.since) => {
+                let layout = Layout::new(joint_phase.to.into_owned())?;
                 let voters = layout
                     .topology
                     .nodes
@@ -209,7 +209,7 @@ impl View {
                 Some(Next {
                     layout,
                     voters,
-                    since: passage.since,
+                    since: joint_phase.since,
                 })
             }
             Some(_) => {
@@ -220,7 +220,7 @@ impl View {
             }
             None => None,
         };
-        let nonces = sheet.nonces;
+        let nonces = parsed.nonces;
         let with_nonce = |node: Node| {
             let nonce = nonces.get(&node.name).map(Arc::clone)?;
             Some(Member { node, nonce })
@@ -287,16 +287,22 @@ impl View {
     }
 
     /// Returns the Paxos acceptors for the next view: the nodes of the current (old) topology (V1).
-    pub fn deciders(&self) -> impl ExactSizeIterator<Item = NodeIndex> {
+    pub fn acceptors(&self) -> impl ExactSizeIterator<Item = NodeIndex> {
         (0..self.layout.topology.nodes.len()).map(|index| NodeIndex::new(index as u16))
     }
 
-    /// Returns true if `is_in` holds for a majority of the nodes of each topology.
+    /// The former name of [`Self::acceptors`].
+    #[doc(hidden)]
+    pub fn deciders(&self) -> impl ExactSizeIterator<Item = NodeIndex> {
+        self.acceptors()
+    }
+
+    /// Returns true if `set_state` holds for a majority of the nodes of each topology.
     pub fn has_majority(&self, is_in: impl Fn(NodeIndex) -> bool) -> bool {
         let has_most = |group: &mut dyn Iterator<Item = NodeIndex>, n: usize| {
             group.filter(|&node| is_in(node)).count() >= majority(n)
         };
-        has_most(&mut self.deciders(), self.deciders().len())
+        has_most(&mut self.acceptors(), self.acceptors().len())
             && self
                 .next
                 .as_ref()
@@ -309,9 +315,9 @@ impl View {
     pub fn confirmed_at(&self, seen_at: impl Fn(NodeIndex) -> u64) -> u64 {
         let enough_since = |seen: &mut Vec<u64>| {
             seen.sort_unstable_by(|a, b| b.cmp(a));
-            seen[blocking(seen.len()) - 1]
+            seen[blocking_set_size(seen.len()) - 1]
         };
-        let old = enough_since(&mut self.deciders().map(&seen_at).collect());
+        let old = enough_since(&mut self.acceptors().map(&seen_at).collect());
         let new = self.next.as_ref().map(|next| {
             let mut seen = next.voters.iter().copied().map(&seen_at).collect();
             enough_since(&mut seen)
@@ -327,19 +333,19 @@ impl View {
     /// Returns how many members of the larger topology are needed to confirm the view.
     pub fn confirming(&self) -> usize {
         let new = self.next.as_ref().map_or(0, |next| next.voters.len());
-        blocking(self.deciders().len().max(new))
+        blocking_set_size(self.acceptors().len().max(new))
     }
 
     /// Returns the size of a majority of the larger topology.
     pub fn majority(&self) -> usize {
         let new = self.next.as_ref().map_or(0, |next| next.voters.len());
-        majority(self.deciders().len().max(new))
+        majority(self.acceptors().len().max(new))
     }
 
     /// Returns the maximum TTL that may be granted. A joint view uses the shorter of its two
     /// limits, so that a wait based on either topology covers every lease (V4).
     pub fn max_ttl(&self) -> Duration {
-        self.least(Topology::max_ttl)
+        self.min_over_topologies(Topology::max_ttl)
     }
 
     /// Returns true if shared leases are allowed. In a joint view, both topologies must allow them.
@@ -350,7 +356,7 @@ impl View {
     /// Returns how long a confirmation of the view is valid; in a joint view, the shorter of both
     /// values.
     pub fn view_lease(&self) -> Duration {
-        self.least(Topology::view_lease)
+        self.min_over_topologies(Topology::view_lease)
     }
 
     /// Returns true if any key has several replicas in either topology.
@@ -361,21 +367,21 @@ impl View {
     /// Returns the longest `max_ttl` of the view's topologies. Waits use it to cover earlier leases
     /// (V4).
     pub fn longest_ttl(&self) -> Duration {
-        self.most(Topology::max_ttl)
+        self.max_over_topologies(Topology::max_ttl)
     }
 
     /// Returns the longest `view_lease` of the view's topologies. Waits use it to cover clients
     /// that rely on an earlier view (V4).
     pub fn longest_view_lease(&self) -> Duration {
-        self.most(Topology::view_lease)
+        self.max_over_topologies(Topology::view_lease)
     }
 
-    fn least(&self, of: impl Fn(&Topology) -> Duration) -> Duration {
+    fn min_over_topologies(&self, of: impl Fn(&Topology) -> Duration) -> Duration {
         let old = of(self.topology());
         self.next().map_or(old, |next| of(next).min(old))
     }
 
-    fn most(&self, of: impl Fn(&Topology) -> Duration) -> Duration {
+    fn max_over_topologies(&self, of: impl Fn(&Topology) -> Duration) -> Duration {
         let old = of(self.topology());
         self.next().map_or(old, |next| of(next).max(old))
     }
@@ -426,7 +432,7 @@ impl View {
     }
 
     fn parts(&self) -> usize {
-        QUORUM_SLOTS.div_ceil(self.layout.ring.segments())
+        MIN_QUORUM_COUNTERS.div_ceil(self.layout.ring.segments())
     }
 
     /// Returns true if the nodes that fail `is_reached` have no quorum for any key in the old
@@ -466,7 +472,7 @@ impl Next {
             pair[8..].copy_from_slice(&(new.segment.get() as u64).to_le_bytes());
             FenceCounterId {
                 replicas: (old.replicas << 4 | new.replicas) as u8,
-                arc: (xxh3_64(&pair) % JOINT_ARCS) as u32,
+                arc: (xxh3_64(&pair) % MAX_JOINT_ARCS) as u32,
                 part: part_of(old.position, parts),
             }
         };
@@ -523,7 +529,7 @@ const MAX_DETAIL: usize = 300;
 fn damaged(view: ViewId, detail: &dyn fmt::Display) -> TopologyError {
     TopologyError::Document {
         view,
-        detail: shown(detail.to_string().as_bytes(), MAX_DETAIL),
+        detail: for_display(detail.to_string().as_bytes(), MAX_DETAIL),
     }
 }
 
@@ -618,7 +624,7 @@ mod tests {
         let read = View::read(view.id(), view.document()).unwrap();
         let names: Vec<&str> = read.members().map(|node| node.name.as_str()).collect();
         assert_eq!(names, ["b", "c", "d", "a"]);
-        assert_eq!((read.since(), read.deciders().len()), (2, 3));
+        assert_eq!((read.since(), read.acceptors().len()), (2, 3));
         assert_eq!(read.next(), view.next());
         let key = Key::new("k").unwrap();
         assert_eq!(read.place(&key), view.place(&key));
@@ -802,7 +808,7 @@ mod tests {
     }
 
     #[test]
-    fn a_document_of_another_form_is_reported_by_its_form() {
+    fn a_document_of_another_format_is_reported_by_its_format_version() {
         let view = stable(&["a", "b", "c"], 1).unwrap();
         for (part, other) in [
             ("\"ringlock\":1", "\"ringlock\":4"),
@@ -820,7 +826,7 @@ mod tests {
                     refused,
                     TopologyError::Form {
                         form: 4,
-                        known: DOCUMENT_FORM,
+                        known: DOCUMENT_VERSION,
                         ..
                     }
                 ),
@@ -835,7 +841,7 @@ mod tests {
 
     /// Routers of earlier versions read what they can serve, and nothing else.
     #[test]
-    fn a_document_has_the_oldest_form_that_can_express_it() {
+    fn a_document_has_the_oldest_format_that_can_express_it() {
         let names = ["a", "b", "c"];
         let topology = |shared_leases| Topology {
             shared_leases,
@@ -886,7 +892,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_fit_to_be_shown_is_refused() {
+    fn unprintable_text_is_refused() {
         let with = |change: fn(&mut Topology)| {
             let mut topology = topology(&["a", "b", "c"], 1);
             change(&mut topology);

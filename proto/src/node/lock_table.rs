@@ -37,7 +37,7 @@ use std::sync::Arc;
 use self::member::Member;
 use crate::lease::{Key, Permit, Token, Ttl};
 use crate::membership::seal::seal_ballot;
-use crate::node::lock_table::entry::{Entry, Hold, Own};
+use crate::node::lock_table::entry::{Entry, ExtendResult, Hold};
 use crate::node::message::{
     Accepted, Ballot, FenceCounterId, IfMissing, Incarnation, NodeState, NodeStatus, Nonce,
     PriorState, Reply, Request, ViewId,
@@ -111,7 +111,7 @@ impl LockTable {
 
     /// Increments the counter `slot` by `count`, raises it to at least `floor`, and returns the new
     /// value. This is the second step of an ACQUIRE that is sent as separate commands.
-    pub fn count(&mut self, slot: FenceCounterId, floor: u64, count: u16) -> u64 {
+    pub fn advance_counter(&mut self, slot: FenceCounterId, floor: u64, count: u16) -> u64 {
         let last = self.counters.get(&slot).copied().unwrap_or(0);
         let counter = (last + u64::from(count)).max(floor);
         self.counters.insert(slot, counter);
@@ -167,10 +167,12 @@ impl LockTable {
                 slot,
                 floor,
                 count,
-            } => self.guarded(*view, |table| {
+            } => self.if_serving(*view, |table| {
                 table.acquire(now, (key, token), *ttl, (*slot, *floor, *count))
             }),
-            Request::AcquireAny(any) => self.guarded(any.view, |table| table.acquire_any(now, any)),
+            Request::AcquireAny(any) => {
+                self.if_serving(any.view, |table| table.acquire_any(now, any))
+            }
             Request::Extend {
                 view,
                 key,
@@ -179,19 +181,19 @@ impl LockTable {
                 slot,
                 floor,
                 if_missing,
-            } => self.guarded(*view, |table| {
+            } => self.if_serving(*view, |table| {
                 table.extend(now, (key, token), *ttl, (*slot, *floor), *if_missing)
             }),
-            Request::Swap(swap) => self.guarded(swap.view, |table| table.swap(now, swap)),
+            Request::Swap(swap) => self.if_serving(swap.view, |table| table.swap(now, swap)),
             // N7: no view check. Deleting the caller's own entry is always safe, and refusing would
             // leave the key locked after a view change.
             Request::Release { key, token } => self.release(now, key, token),
-            Request::Inspect { view, key } => self.guarded(*view, |table| {
-                Reply::Holder(table.entry(now, key).map(|entry| entry.rival(now)))
+            Request::Inspect { view, key } => self.if_serving(*view, |table| {
+                Reply::Holder(table.entry(now, key).map(|entry| entry.current_holder(now)))
             }),
             Request::Status => Reply::Status(self.status()),
             Request::Document => Reply::Document(self.document()),
-            Request::PriorState => Reply::PriorState(self.past(now)),
+            Request::PriorState => Reply::PriorState(self.prior_state(now)),
             Request::Quarantine {
                 expected_nonce,
                 expected_view,
@@ -228,7 +230,7 @@ impl LockTable {
         }
     }
 
-    fn guarded(&mut self, view: ViewId, act: impl FnOnce(&mut Self) -> Reply) -> Reply {
+    fn if_serving(&mut self, view: ViewId, act: impl FnOnce(&mut Self) -> Reply) -> Reply {
         // N1: under another view, the key may belong to other nodes. A node without a view may have
         // lost the current holder's entry. In both cases a grant could create a second holder.
         match self.status().standing() {
@@ -247,12 +249,15 @@ impl LockTable {
         ttl: Ttl,
         (slot, floor, count): (FenceCounterId, u64, u16),
     ) -> Reply {
-        let counter = self.count(slot, floor, count);
+        let counter = self.advance_counter(slot, floor, count);
         match self.entry(now, key) {
-            Some(entry) => match entry.admits(now, token, now + ttl.get()) {
-                true => Reply::Granted { counter },
-                false => Reply::Busy(entry.rival(now)),
-            },
+            Some(entry) => {
+                if entry.try_acquire(now, token, now + ttl.get()) {
+                    Reply::Granted { counter }
+                } else {
+                    Reply::Busy(entry.current_holder(now))
+                }
+            }
             None => {
                 self.insert(now, key, token, ttl);
                 Reply::Granted { counter }
@@ -271,18 +276,18 @@ impl LockTable {
         let heals = if_missing == IfMissing::Recreate;
         let own = match self.entry(now, key) {
             Some(entry) => match entry.extend(token, now + ttl.get(), heals) {
-                Own::Excluded => return Reply::Lost(Some(entry.rival(now))),
+                ExtendResult::Excluded => return Reply::Lost(Some(entry.current_holder(now))),
                 own => own,
             },
             None if heals => {
                 self.insert(now, key, token, ttl);
-                Own::Made
+                ExtendResult::Made
             }
-            None => Own::Absent,
+            None => ExtendResult::Absent,
         };
         // N4, N5: only a token that has the entry raises the counter. A write-back relies on this
         // to prove that no other client was granted the key here (G5).
-        if own == Own::Absent {
+        if own == ExtendResult::Absent {
             return Reply::Lost(None);
         }
         let count = self.counters.get(&slot).copied().unwrap_or(0);
@@ -290,7 +295,7 @@ impl LockTable {
         if counter > count {
             self.counters.insert(slot, counter);
         }
-        if own == Own::Made {
+        if own == ExtendResult::Made {
             Reply::Made { counter }
         } else {
             Reply::Kept { counter }
@@ -330,7 +335,7 @@ impl LockTable {
         adopted.or(stored).cloned()
     }
 
-    fn past(&self, now: Instant) -> PriorState {
+    fn prior_state(&self, now: Instant) -> PriorState {
         let since = match self.status().standing() {
             NodeState::Quarantined => self.member.as_ref().and_then(|member| member.since),
             NodeState::Absent | NodeState::Serving(_) => None,
@@ -508,8 +513,8 @@ mod tests {
     }
 
     fn ttl(secs: u64) -> Ttl {
-        let most = Duration::from_secs(3600);
-        Ttl::new(Duration::from_secs(secs), most).unwrap()
+        let max = Duration::from_secs(3600);
+        Ttl::new(Duration::from_secs(secs), max).unwrap()
     }
 
     fn key() -> Key {
@@ -624,10 +629,10 @@ mod tests {
             Reply::Granted { counter: 1 }
         );
         let busy = acquire(&mut table, 4, 2, TTL);
-        let Reply::Busy(rival) = busy else {
+        let Reply::Busy(holder) = busy else {
             panic!("{busy:?}")
         };
-        assert_eq!(rival.remaining, Some(Duration::from_secs(6)));
+        assert_eq!(holder.remaining, Some(Duration::from_secs(6)));
         // The refused request also advanced the counter, so that a batch needs only one increment.
         assert_eq!(
             acquire(&mut table, TTL, 2, TTL),
@@ -713,18 +718,18 @@ mod tests {
     }
 
     #[test]
-    fn another_holders_entry_without_expiry_is_reported_and_left_alone() {
+    fn another_holders_entry_without_expiry_is_reported_and_left_untouched() {
         let mut table = serving();
         table.persist(at(0), &key(), &token(2));
         for reply in [
             acquire(&mut table, 1, 1, TTL),
             extend(&mut table, 1, 1, TTL, IfMissing::Recreate),
         ] {
-            let (Reply::Busy(rival) | Reply::Lost(Some(rival))) = reply else {
+            let (Reply::Busy(holder) | Reply::Lost(Some(holder))) = reply else {
                 panic!("{reply:?}")
             };
-            assert_eq!(rival.remaining, None);
-            assert!(rival.holder.unwrap().never_expires());
+            assert_eq!(holder.remaining, None);
+            assert!(holder.holder.unwrap().never_expires());
         }
         table.sweep(at(100 * TTL));
         assert!(table.is_held(&key(), at(100 * TTL)));
@@ -1053,7 +1058,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_count_apart() {
+    fn fence_counters_are_independent() {
         let mut table = serving();
         let _ = acquire(&mut table, 0, 1, TTL);
         let other = FenceCounterId {

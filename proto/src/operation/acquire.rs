@@ -26,7 +26,7 @@ use smallvec::{SmallVec, smallvec};
 use crate::lease::{COUNTER_LIMIT, Fence, FenceBlock};
 use crate::node::message::{Answer, IfMissing, Reply, Request, Swap};
 pub use crate::operation::acquire_terms::{
-    AcquireParams, Denied, DenyReason, Grant, has_made_nothing,
+    AcquireParams, Denied, DenyReason, Grant, created_no_entry,
 };
 use crate::operation::known::Known;
 use crate::operation::machine::{Effects, Event, Machine, Refusal, Step};
@@ -49,13 +49,13 @@ pub struct Attempt {
     busy: VoterSet,
     /// Whether the attempt has already failed and released its entries. Outstanding replies only
     /// determine whether the cause is another holder or an outage.
-    is_doomed: bool,
+    has_failed: bool,
     /// The counter value of each voter that granted. Up to five voters, which covers the usual
     /// group sizes, need no allocation.
     counters: SmallVec<[u64; 5]>,
     floor: u64,
     write_back: Option<WriteBack>,
-    probes_out: usize,
+    pending_probes: usize,
     refusals: Vec<(NodeIndex, Refusal)>,
 }
 
@@ -91,11 +91,11 @@ impl Attempt {
             granted: VoterSet::NONE,
             denied: VoterSet::NONE,
             busy: VoterSet::NONE,
-            is_doomed: false,
+            has_failed: false,
             counters: smallvec![0; params.placement.nodes().len()],
             floor: 0,
             write_back: None,
-            probes_out: 0,
+            pending_probes: 0,
             refusals: Vec::new(),
             params,
         }
@@ -119,7 +119,7 @@ impl Attempt {
         // G2: in a joint view, ask the old group first. Otherwise a contender could take the key on
         // the new replicas and keep the current holder from moving its lease there.
         self.asked = self.params.placement.groups().next().unwrap_or_default();
-        self.probes_out = probes.len();
+        self.pending_probes = probes.len();
         Effects {
             send: Some((Step::Main, self.asked)),
             probe: probes,
@@ -128,7 +128,7 @@ impl Attempt {
     }
 
     #[inline]
-    fn take(&mut self, from: NodeIndex, step: Step, answer: Answer) {
+    fn record_reply(&mut self, from: NodeIndex, step: Step, answer: Answer) {
         let voter = self.params.placement.voter(from);
         match (step, voter) {
             (Step::Main, Some(voter)) => match answer {
@@ -140,11 +140,11 @@ impl Attempt {
                     self.granted = self.granted.with(voter);
                     self.counters[voter.get()] = counter;
                 }
-                other => self.take_refusal(from, voter, other),
+                other => self.record_refusal(from, voter, other),
             },
-            (Step::WriteBack, Some(voter)) => self.take_write_back(from, voter, answer),
+            (Step::WriteBack, Some(voter)) => self.record_write_back(from, voter, answer),
             (Step::Probe | Step::Heal, _) | (_, None) => {
-                self.probes_out = self.probes_out.saturating_sub(1)
+                self.pending_probes = self.pending_probes.saturating_sub(1)
             }
         }
     }
@@ -154,7 +154,7 @@ impl Attempt {
     /// KEPT counts as the target value, whatever counter it reports. The attempt's entry is still
     /// there, and each request is sent only once, so the node has not granted the key to another
     /// client in between.
-    fn take_write_back(&mut self, from: NodeIndex, voter: Voter, answer: Answer) {
+    fn record_write_back(&mut self, from: NodeIndex, voter: Voter, answer: Answer) {
         let Some(write_back) = &mut self.write_back else {
             return;
         };
@@ -165,46 +165,46 @@ impl Attempt {
                 if matches!(other, Ok(Reply::Lost(_))) {
                     // The entry is gone, so this node's grant no longer counts.
                     self.granted = self.granted.without(voter);
-                    self.take_refusal(from, voter, other);
+                    self.record_refusal(from, voter, other);
                 } else {
-                    self.refusals.push((from, Refusal::of(other)));
+                    self.refusals.push((from, Refusal::from_answer(other)));
                 }
             }
         }
     }
 
-    fn take_refusal(&mut self, from: NodeIndex, voter: Voter, answer: Answer) {
+    fn record_refusal(&mut self, from: NodeIndex, voter: Voter, answer: Answer) {
         self.denied = self.denied.with(voter);
         if matches!(answer, Ok(Reply::Busy(_) | Reply::Lost(_))) {
             self.busy = self.busy.with(voter);
         }
-        if has_made_nothing(&answer) {
+        if created_no_entry(&answer) {
             self.untouched = self.untouched.with(voter);
         }
-        self.refusals.push((from, Refusal::of(answer)));
+        self.refusals.push((from, Refusal::from_answer(answer)));
     }
 
     #[inline]
-    fn settle(&mut self, now: Instant, confirmed_at: Instant) -> AttemptEffects {
+    fn decide(&mut self, now: Instant, confirmed_at: Instant) -> AttemptEffects {
         let placement = self.params.placement;
         if placement.is_blocked_by(self.denied) {
-            return self.doom();
+            return self.fail_attempt();
         }
         // G7: the first entries may have expired by now, so even a quorum would prove nothing.
         if now >= self.valid_until {
             return self.refuse(DenyReason::Expired);
         }
         if !placement.has_quorum(self.granted) {
-            return self.widen();
+            return self.ask_new_group();
         }
         let Some(counter) = self.agreed_counter() else {
-            return self.bring_together();
+            return self.write_back();
         };
         // G6: the replicas may be partitioned from a cluster that has since moved the key. A
         // coordinator allows only `view_lease` for such clients (P3, M2), so a grant under an older
         // confirmation could overlap another lease. A pending reply may still confirm the view.
         if self.params.t0 >= confirmed_at + self.params.view_lease {
-            let is_waiting = self.probes_out > 0 || !self.unanswered().is_empty();
+            let is_waiting = self.pending_probes > 0 || !self.unanswered().is_empty();
             let wait = Effects::default();
             return if is_waiting {
                 wait
@@ -224,7 +224,7 @@ impl Attempt {
     /// The entries are released immediately, but the outcome waits until the cause is clear: other
     /// holders alone block the quorum, failed nodes alone block it, or all nodes have replied.
     /// Otherwise the order of the replies could make an outage look like a busy key.
-    fn doom(&mut self) -> AttemptEffects {
+    fn fail_attempt(&mut self) -> AttemptEffects {
         let placement = self.params.placement;
         let is_clear = placement.is_blocked_by(self.busy)
             || placement.is_blocked_by(self.denied.minus(self.busy))
@@ -233,7 +233,7 @@ impl Attempt {
             return self.refuse(DenyReason::Votes);
         }
         let release = self.owed_releases();
-        self.is_doomed = true;
+        self.has_failed = true;
         Effects {
             release,
             ..Effects::default()
@@ -241,7 +241,7 @@ impl Attempt {
     }
 
     /// Asks the new group of a joint placement once the old one has granted.
-    fn widen(&mut self) -> AttemptEffects {
+    fn ask_new_group(&mut self) -> AttemptEffects {
         let placement = self.params.placement;
         let old = placement.groups().next().unwrap_or_default();
         let unasked = placement.voters().minus(self.asked);
@@ -269,11 +269,11 @@ impl Attempt {
         let by_raise = self.write_back.map(|write_back| write_back.to);
         by_grant
             .chain(by_raise)
-            .find(|&counter| self.params.placement.has_quorum(self.standing_at(counter)))
+            .find(|&counter| self.params.placement.has_quorum(self.voters_at(counter)))
     }
 
     #[inline]
-    fn standing_at(&self, counter: u64) -> VoterSet {
+    fn voters_at(&self, counter: u64) -> VoterSet {
         let granted_at = |&voter: &Voter| self.counters[voter.get()] == counter;
         let raised = match self.write_back {
             Some(write_back) if write_back.to == counter => write_back.raised,
@@ -290,7 +290,7 @@ impl Attempt {
     ///
     /// The target is fixed by the first call. Outstanding ACQUIRE replies still count, and the
     /// first value to reach a quorum wins.
-    fn bring_together(&mut self) -> AttemptEffects {
+    fn write_back(&mut self) -> AttemptEffects {
         let placement = self.params.placement;
         let highest = self.highest_counter();
         let write_back = self.write_back.get_or_insert(WriteBack {
@@ -318,7 +318,7 @@ impl Attempt {
         // agreement needs the remaining nodes, ask them now, or the attempt would never finish.
         let unasked = placement.voters().minus(self.asked);
         if low.is_empty() && placement.is_blocked_by(useless.union(unasked)) {
-            return self.widen();
+            return self.ask_new_group();
         }
         let send = (!low.is_empty()).then_some((Step::WriteBack, low));
         Effects {
@@ -334,9 +334,10 @@ impl Attempt {
     /// carried over to it yet.
     fn if_missing_at(&self, to: Voter) -> IfMissing {
         let old = self.params.placement.groups().next().unwrap_or_default();
-        match old.contains(to) {
-            true => IfMissing::Report,
-            false => IfMissing::Recreate,
+        if old.contains(to) {
+            IfMissing::Report
+        } else {
+            IfMissing::Recreate
         }
     }
 
@@ -350,7 +351,7 @@ impl Attempt {
 
     /// Returns the voters that may have an entry, unless their releases were already requested.
     fn owed_releases(&self) -> VoterSet {
-        if self.is_doomed {
+        if self.has_failed {
             VoterSet::NONE
         } else {
             self.asked.minus(self.untouched)
@@ -364,7 +365,7 @@ impl Attempt {
 
     #[inline]
     fn grant(&mut self, fences: FenceBlock) -> AttemptEffects {
-        debug_assert!(!self.is_doomed);
+        debug_assert!(!self.has_failed);
         let counter = fences.last().counter();
         self.stage = Stage::Granted(counter);
         let vouches = |&voter: &Voter| vouches(self.counters[voter.get()], counter);
@@ -429,8 +430,8 @@ impl Machine for Attempt {
         match (self.stage, event) {
             (Stage::Open, Event::Start { probes }) => self.start(probes),
             (Stage::Open, Event::Answered { from, step, answer }) => {
-                self.take(from, step, answer);
-                self.settle(now, confirmed_at)
+                self.record_reply(from, step, answer);
+                self.decide(now, confirmed_at)
             }
             (Stage::Open | Stage::Granted(_), Event::Abandoned) => {
                 self.stage = Stage::Denied;
@@ -471,7 +472,7 @@ impl Machine for Attempt {
         } = self.params;
         let (key, token) = (self.params.key.clone(), self.params.token.clone());
         let slot = self.params.placement.slot();
-        match (step, &self.params.instead_of) {
+        match (step, &self.params.previous_token) {
             (Step::WriteBack, _) => Request::Extend {
                 view,
                 key,
@@ -513,7 +514,7 @@ impl Machine for Attempt {
     fn undo(&self, to: Voter) -> Option<Request> {
         let is_proved = self.if_missing_at(to) == IfMissing::Report;
         let is_lost = self.params.placement.is_blocked_by(self.busy);
-        (is_proved && !is_lost).then(|| self.params.gives_back())?
+        (is_proved && !is_lost).then(|| self.params.restore_request())?
     }
 
     fn placement(&self) -> &Placement {
@@ -556,7 +557,7 @@ mod tests {
             view_lease: Duration::from_secs(5),
             key: Key::new("k").unwrap(),
             token: Token::new(7, None),
-            instead_of: None,
+            previous_token: None,
             ttl: Ttl::new(TTL, TTL).unwrap(),
             fences: 1,
             placement,
@@ -655,7 +656,7 @@ mod tests {
     }
 
     #[test]
-    fn where_nothing_was_sent_nothing_is_taken_back() {
+    fn an_unsent_acquire_needs_no_release() {
         let mut script = Script::among(3);
         let unsent = NodeError::new(NodeErrorKind::Timeout, "never sent").unsent();
         let effects = script.hears(0, Step::Main, Err(unsent));
@@ -786,9 +787,9 @@ mod tests {
         let _ = script.granted(1, 1);
         let _ = script.busy(0);
         let _ = script.silent(2, Step::Main);
-        let doomed = script.busy(3);
-        assert_eq!(doomed.release, script.voters(&[1, 2, 4]));
-        assert_eq!(doomed.outcome, None);
+        let failed = script.busy(3);
+        assert_eq!(failed.release, script.voters(&[1, 2, 4]));
+        assert_eq!(failed.outcome, None);
         let decided = script.silent(4, Step::Main);
         assert!(decided.release.is_empty());
         assert_eq!(refusal(decided).refusals.len(), 4);
@@ -901,7 +902,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_has_no_vote() {
+    fn a_non_member_has_no_vote() {
         let mut script = Script::among(3);
         assert!(nothing(&script.granted(0, 1)));
         assert!(nothing(&script.granted(8, 1)));
@@ -940,7 +941,7 @@ mod tests {
         let placement = overlapping();
         let from = Token::new(6, None);
         let mut attempt = Attempt::new(AcquireParams {
-            instead_of: Some(from.clone()),
+            previous_token: Some(from.clone()),
             ..params(placement)
         });
         let _ = attempt.on(T0, T0, Event::Start { probes: Vec::new() });
@@ -967,7 +968,7 @@ mod tests {
         let placement = overlapping();
         let before = Token::new(6, None);
         let mut attempt = Attempt::new(AcquireParams {
-            instead_of: Some(before.clone()),
+            previous_token: Some(before.clone()),
             ..params(placement)
         });
         let _ = attempt.on(T0, T0, Event::Start { probes: Vec::new() });
@@ -1017,7 +1018,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_heard_after_the_verdict_is_acknowledged() {
+    fn a_grant_received_after_the_decision_is_acknowledged() {
         let mut script = Script::among(3);
         let _ = script.granted(0, 1);
         let _ = grant(script.granted(1, 1));

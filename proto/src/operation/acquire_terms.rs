@@ -23,7 +23,7 @@ pub struct AcquireParams {
     /// A random token that is unique to this attempt (G1).
     pub token: Token,
     /// The previous holder's token, if the attempt adopts a handed-over lease (H2).
-    pub instead_of: Option<Token>,
+    pub previous_token: Option<Token>,
     /// The TTL of the entries.
     pub ttl: Ttl,
     /// How many fences to ask for, from 1 to [`MAX_BLOCK`](crate::lease::MAX_BLOCK).
@@ -37,8 +37,8 @@ pub struct AcquireParams {
 impl AcquireParams {
     /// Returns the SWAP that restores the previous holder's token, or `None` if the attempt is not
     /// an adoption.
-    pub(super) fn gives_back(&self) -> Option<Request> {
-        let before = self.instead_of.as_ref()?;
+    pub(super) fn restore_request(&self) -> Option<Request> {
+        let before = self.previous_token.as_ref()?;
         Some(Request::Swap(Box::new(Swap {
             view: self.view,
             key: self.key.clone(),
@@ -101,7 +101,7 @@ impl Denied {
 
 /// Returns true if the result of an ACQUIRE proves that no entry was created: the request was never
 /// sent, or the key was busy. An ACQUIRE executes at most once (B1), so no entry can appear later.
-pub fn has_made_nothing(answer: &Answer) -> bool {
+pub fn created_no_entry(answer: &Answer) -> bool {
     match answer {
         Ok(reply) => matches!(reply, Reply::Busy(_)),
         Err(error) => error.is_unsent(),

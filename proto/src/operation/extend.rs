@@ -121,9 +121,9 @@ pub struct Extend {
     absent: VoterSet,
     foreign: VoterSet,
     failed: VoterSet,
-    /// The voters that were asked to create the entry. `unhealed` is the subset that failed to.
-    healed: VoterSet,
-    unhealed: VoterSet,
+    /// The voters that were asked to create the entry. `heal_failed` is the subset that failed to.
+    heal_requested: VoterSet,
+    heal_failed: VoterSet,
     /// Voters that vouch because of this extend.
     promoted: VoterSet,
     /// Whether the lease was extended.
@@ -162,8 +162,8 @@ impl Extend {
             absent: VoterSet::NONE,
             foreign: VoterSet::NONE,
             failed: VoterSet::NONE,
-            healed: VoterSet::NONE,
-            unhealed: VoterSet::NONE,
+            heal_requested: VoterSet::NONE,
+            heal_failed: VoterSet::NONE,
             promoted: VoterSet::NONE,
             has_succeeded: false,
             probes_out: 0,
@@ -198,7 +198,7 @@ impl Extend {
         self.established().fold(VoterSet::NONE, VoterSet::union)
     }
 
-    fn take(&mut self, from: NodeIndex, step: Step, answer: Answer) -> EntryState {
+    fn record_reply(&mut self, from: NodeIndex, step: Step, answer: Answer) -> EntryState {
         let voter = self
             .params
             .placement
@@ -217,7 +217,7 @@ impl Extend {
             // KEPT in reply to a heal counts as created: another request may have just created the
             // entry, so it does not prove that the lease was held throughout.
             (Step::Heal, Ok(Reply::Kept { .. } | Reply::Made { .. })) => &mut self.made,
-            (Step::Heal, _) => &mut self.unhealed,
+            (Step::Heal, _) => &mut self.heal_failed,
             (_, Ok(Reply::Kept { .. })) => &mut self.kept,
             (_, Ok(Reply::Made { .. })) => &mut self.made,
             (_, Ok(Reply::Lost(None))) => &mut self.absent,
@@ -226,7 +226,7 @@ impl Extend {
         };
         *tally = tally.union(here);
         if has.is_empty() {
-            self.refusals.push((from, Refusal::of(answer)));
+            self.refusals.push((from, Refusal::from_answer(answer)));
         }
         EntryState { has, lacks }
     }
@@ -252,13 +252,13 @@ impl Extend {
         // An entry created for an expired lease would only block the key.
         if now < valid_until {
             let unasked = self.params.placement.voters().minus(self.asked());
-            let due = self.absent.union(unasked).minus(self.healed);
-            self.healed = self.healed.union(due);
+            let due = self.absent.union(unasked).minus(self.heal_requested);
+            self.heal_requested = self.heal_requested.union(due);
             effects.send = (!due.is_empty()).then_some((Step::Heal, due));
         }
     }
 
-    fn settle(&mut self, now: Instant, confirmed_at: Instant, effects: &mut ExtendEffects) {
+    fn decide(&mut self, now: Instant, confirmed_at: Instant, effects: &mut ExtendEffects) {
         let ExtendParams { placement, t0, .. } = self.params;
         if self.is_lost() {
             self.stage = Stage::Lost;
@@ -309,7 +309,7 @@ impl Extend {
         let mut refusals = std::mem::take(&mut self.refusals);
         refusals.extend(with_entry.minus(counted).iter().map(|voter| {
             let error = NodeError::new(NodeErrorKind::NotReady, reason);
-            (placement.node(voter), Refusal::of(Err(error)))
+            (placement.node(voter), Refusal::from_answer(Err(error)))
         }));
         let kept = kept.unwrap_or(0);
         ExtendOutcome::Unchanged { kept, refusals }
@@ -355,7 +355,7 @@ impl Extend {
         let reported = self.kept.union(self.made).union(self.failed);
         let reported = reported.union(self.absent).union(self.foreign);
         let kept = self.asked().minus(reported);
-        kept.union(self.healed.minus(self.made).minus(self.unhealed))
+        kept.union(self.heal_requested.minus(self.made).minus(self.heal_failed))
     }
 }
 
@@ -374,10 +374,10 @@ impl Machine for Extend {
                 }
             }
             Event::Answered { from, step, answer } => {
-                let EntryState { has, lacks } = self.take(from, step, answer);
+                let EntryState { has, lacks } = self.record_reply(from, step, answer);
                 let mut effects = Effects {
                     acknowledged: has,
-                    disowned: lacks,
+                    missing: lacks,
                     ..Effects::default()
                 };
                 self.heal(now, &mut effects);
@@ -388,7 +388,7 @@ impl Machine for Extend {
                     effects.vouching = effects.vouching.union(late);
                 }
                 if self.stage == Stage::Open {
-                    self.settle(now, confirmed_at, &mut effects);
+                    self.decide(now, confirmed_at, &mut effects);
                 }
                 effects
             }
@@ -516,7 +516,7 @@ mod tests {
             let effects = self.hears(from, Step::Main, Ok(Reply::Kept { counter: 12 }));
             let voter = self.voters(&[from]);
             assert_eq!(
-                (effects.acknowledged, effects.disowned),
+                (effects.acknowledged, effects.missing),
                 (voter, VoterSet::NONE)
             );
             effects
@@ -531,7 +531,7 @@ mod tests {
         }
 
         /// Returns the voters that `effects` heals. Panics if there are none.
-        fn healed(&self, effects: &Effects<ExtendOutcome>) -> VoterSet {
+        fn heal_requested(&self, effects: &Effects<ExtendOutcome>) -> VoterSet {
             let (step, to) = effects.send.expect("a request");
             assert_eq!(step, Step::Heal);
             let first = to.iter().next().expect("a voter");
@@ -550,7 +550,7 @@ mod tests {
             let effects = self.hears(from, Step::Heal, Ok(Reply::Made { counter: 12 }));
             let voter = self.voters(&[from]);
             assert_eq!(
-                (effects.acknowledged, effects.disowned),
+                (effects.acknowledged, effects.missing),
                 (voter, VoterSet::NONE)
             );
             effects.outcome
@@ -559,12 +559,12 @@ mod tests {
         fn hears_lost(
             &mut self,
             from: u16,
-            rival: Option<CurrentHolder>,
+            holder: Option<CurrentHolder>,
         ) -> Effects<ExtendOutcome> {
-            let effects = self.hears(from, Step::Main, Ok(Reply::Lost(rival)));
+            let effects = self.hears(from, Step::Main, Ok(Reply::Lost(holder)));
             let voter = self.voters(&[from]);
             assert_eq!(
-                (effects.acknowledged, effects.disowned),
+                (effects.acknowledged, effects.missing),
                 (VoterSet::NONE, voter)
             );
             effects
@@ -577,11 +577,11 @@ mod tests {
         }
 
         fn lost(&mut self, from: u16) -> Option<ExtendOutcome> {
-            let rival = CurrentHolder {
+            let holder = CurrentHolder {
                 holder: None,
                 remaining: None,
             };
-            self.hears_lost(from, Some(rival)).outcome
+            self.hears_lost(from, Some(holder)).outcome
         }
 
         fn silent(&mut self, from: u16) -> Option<ExtendOutcome> {
@@ -606,7 +606,7 @@ mod tests {
         // The third answers late: it is healed, with no second outcome.
         let late = script.hears_lost(2, None);
         assert_eq!(
-            (script.healed(&late), late.outcome),
+            (script.heal_requested(&late), late.outcome),
             (script.voters(&[2]), None)
         );
         assert_eq!(script.made(2), None);
@@ -620,7 +620,7 @@ mod tests {
         assert_eq!(script.gone(4), None);
         assert_eq!(script.kept(1), None);
         let effects = script.hears_kept(2);
-        assert_eq!(script.healed(&effects), script.voters(&[3, 4]));
+        assert_eq!(script.heal_requested(&effects), script.voters(&[3, 4]));
         assert_eq!(effects.outcome, extended());
         // Each node is healed only once.
         assert_eq!(script.made(3), None);
@@ -652,7 +652,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_seen_a_second_time_vouches_once_a_majority_does() {
+    fn an_entry_seen_twice_vouches_once_a_majority_does() {
         let known = |seen: &[u16]| Known {
             seen: voters(&group(5), seen),
             vouching: voters(&group(5), &[0, 1, 2]),
@@ -714,7 +714,7 @@ mod tests {
     }
 
     #[test]
-    fn what_arrives_after_the_old_validity_changes_nothing() {
+    fn a_reply_after_the_old_validity_changes_nothing() {
         for (now, is_extended) in [(OLD_END - Duration::from_nanos(1), true), (OLD_END, false)] {
             let mut script = Script::on(params(group(1), &[0]));
             script.now = now;
@@ -780,7 +780,7 @@ mod tests {
         let mut script = Script::on(params(joint, &[0]));
         let effects = script.hears_kept(0);
         assert_eq!(
-            (script.healed(&effects), effects.outcome),
+            (script.heal_requested(&effects), effects.outcome),
             (script.voters(&[1]), None)
         );
         let made = script.hears(1, Step::Heal, Ok(Reply::Made { counter: 12 }));
@@ -814,7 +814,7 @@ mod tests {
         assert_eq!(script.kept(2), None);
         assert_eq!(script.kept(0), None);
         let effects = script.hears_kept(1);
-        assert_eq!(script.healed(&effects), script.voters(&[3, 4]));
+        assert_eq!(script.heal_requested(&effects), script.voters(&[3, 4]));
         assert_eq!(effects.outcome, None);
         let made = script.hears(3, Step::Heal, Ok(Reply::Made { counter: 12 }));
         assert_eq!(made.outcome, extended());
@@ -851,9 +851,10 @@ mod tests {
                 assert_eq!(script.kept(node), None);
             }
             let outcome = script.kept(2);
-            match is_extended {
-                true => assert_eq!(outcome, extended()),
-                false => assert!(is_unchanged(outcome, 0)),
+            if is_extended {
+                assert_eq!(outcome, extended())
+            } else {
+                assert!(is_unchanged(outcome, 0))
             }
         }
     }
@@ -870,7 +871,7 @@ mod tests {
         assert_eq!(script.kept(2), None);
         assert_eq!(script.gone(3), None);
         let effects = script.hears(1, Step::Main, Ok(Reply::Stale(None)));
-        assert_eq!(script.healed(&effects), script.voters(&[3]));
+        assert_eq!(script.heal_requested(&effects), script.voters(&[3]));
         let made = script.hears(3, Step::Heal, Ok(Reply::Made { counter: 12 }));
         assert_eq!(made.outcome, extended());
     }
@@ -909,7 +910,7 @@ mod tests {
         assert_eq!(script.kept(0), None);
         assert_eq!(script.hears(1, Step::Main, stale()).outcome, None);
         let effects = script.hears(2, Step::Main, stale());
-        assert_eq!((effects.acknowledged, effects.disowned), Default::default());
+        assert_eq!((effects.acknowledged, effects.missing), Default::default());
         assert!(is_unchanged(effects.outcome, 1));
     }
 }

@@ -57,7 +57,7 @@ pub struct Effects<Outcome> {
     /// These voters vouch for the lease from now on.
     pub vouching: VoterSet,
     /// These voters are known not to hold the entry.
-    pub disowned: VoterSet,
+    pub missing: VoterSet,
     /// The operation's outcome; reported once.
     pub outcome: Option<Outcome>,
 }
@@ -70,7 +70,7 @@ impl<Outcome> Default for Effects<Outcome> {
             release: VoterSet::NONE,
             acknowledged: VoterSet::NONE,
             vouching: VoterSet::NONE,
-            disowned: VoterSet::NONE,
+            missing: VoterSet::NONE,
             outcome: None,
         }
     }
@@ -86,7 +86,7 @@ impl<Outcome> Effects<Outcome> {
             release: self.release,
             acknowledged: self.acknowledged,
             vouching: self.vouching,
-            disowned: self.disowned,
+            missing: self.missing,
             outcome: self.outcome.map(outcome),
         }
     }
@@ -140,11 +140,11 @@ impl Refusal {
     }
 
     /// Converts an unsuccessful or unexpected reply to a refusal.
-    pub fn of(answer: Answer) -> Self {
+    pub fn from_answer(answer: Answer) -> Self {
         use crate::node::message::NodeErrorKind::Protocol;
         match answer {
-            Ok(Reply::Busy(rival)) => Self::Busy(Some(rival)),
-            Ok(Reply::Lost(Some(rival))) => Self::Busy(Some(rival)),
+            Ok(Reply::Busy(holder)) => Self::Busy(Some(holder)),
+            Ok(Reply::Lost(Some(holder))) => Self::Busy(Some(holder)),
             Ok(Reply::Lost(None)) => Self::Gone,
             Ok(Reply::Foreign) => Self::Busy(None),
             Ok(Reply::Stale(serving)) => Self::Stale(serving),
@@ -155,10 +155,16 @@ impl Refusal {
             Err(error) => Self::Failed(error),
         }
     }
+
+    /// The former name of [`Self::from_answer`].
+    #[doc(hidden)]
+    pub fn of(answer: Answer) -> Self {
+        Self::from_answer(answer)
+    }
 }
 
 /// Returns true if `answer` proves that the node served exactly `view` when it replied.
-pub fn vouches_for(answer: &Answer, view: ViewId) -> bool {
+pub fn confirms_view(answer: &Answer, view: ViewId) -> bool {
     match answer {
         Ok(
             Reply::Granted { .. }
@@ -197,19 +203,19 @@ mod tests {
 
     #[test]
     fn only_an_answer_that_passed_the_view_check_vouches() {
-        let rival = CurrentHolder {
+        let holder = CurrentHolder {
             holder: None,
             remaining: None,
         };
         for reply in [
             Reply::Granted { counter: 1 },
-            Reply::Busy(rival.clone()),
+            Reply::Busy(holder.clone()),
             Reply::Kept { counter: 1 },
             Reply::Made { counter: 1 },
-            Reply::Lost(Some(rival)),
+            Reply::Lost(Some(holder)),
             Reply::Lost(None),
         ] {
-            assert!(vouches_for(&Ok(reply.clone()), VIEW), "{reply:?}");
+            assert!(confirms_view(&Ok(reply.clone()), VIEW), "{reply:?}");
         }
         // RELEASE has no view check.
         for reply in [
@@ -221,10 +227,10 @@ mod tests {
             Reply::Document(None),
             Reply::Done,
         ] {
-            assert!(!vouches_for(&Ok(reply.clone()), VIEW), "{reply:?}");
+            assert!(!confirms_view(&Ok(reply.clone()), VIEW), "{reply:?}");
         }
         let timeout = NodeError::new(NodeErrorKind::Timeout, "no answer");
-        assert!(!vouches_for(&Err(timeout), VIEW));
+        assert!(!confirms_view(&Err(timeout), VIEW));
     }
 
     #[test]
@@ -233,19 +239,19 @@ mod tests {
             epoch: 1,
             digest: 12,
         };
-        assert!(vouches_for(&status(Some(VIEW), "run-1"), VIEW));
-        assert!(!vouches_for(&status(Some(other), "run-1"), VIEW));
-        assert!(!vouches_for(&status(None, "run-1"), VIEW));
+        assert!(confirms_view(&status(Some(VIEW), "run-1"), VIEW));
+        assert!(!confirms_view(&status(Some(other), "run-1"), VIEW));
+        assert!(!confirms_view(&status(None, "run-1"), VIEW));
         // Stamped by another incarnation: it may have lost its entries.
-        assert!(!vouches_for(&status(Some(VIEW), "run-0"), VIEW));
+        assert!(!confirms_view(&status(Some(VIEW), "run-0"), VIEW));
     }
 
     #[test]
     fn an_answer_to_another_question_is_a_failure_of_the_node() {
-        let refusal = Refusal::of(Ok(Reply::Released));
+        let refusal = Refusal::from_answer(Ok(Reply::Released));
         assert!(
             matches!(&refusal, Refusal::Failed(error) if error.kind() == NodeErrorKind::Protocol)
         );
-        assert_eq!(Refusal::of(Ok(Reply::Lost(None))), Refusal::Gone);
+        assert_eq!(Refusal::from_answer(Ok(Reply::Lost(None))), Refusal::Gone);
     }
 }

@@ -52,7 +52,7 @@ impl OwnerAttempt {
                 return Err(Denied {
                     reason: DenyReason::Votes,
                     granted: 0,
-                    refusals: vec![(owner, Refusal::of(other))],
+                    refusals: vec![(owner, Refusal::from_answer(other))],
                 });
             }
         };
@@ -101,7 +101,7 @@ mod tests {
     use crate::node::message::{
         CurrentHolder, FenceCounterId, NodeError, NodeErrorKind, NodeStatus,
     };
-    use crate::operation::acquire::{AcquireParams, Attempt, has_made_nothing};
+    use crate::operation::acquire::{AcquireParams, Attempt, created_no_entry};
     use crate::operation::machine::{Event, Machine, Step};
     use crate::quorum::Placement;
 
@@ -110,7 +110,7 @@ mod tests {
 
     /// Every kind of answer that a node can give to any request.
     fn answers() -> Vec<Answer> {
-        let rival = CurrentHolder::UNKNOWN;
+        let holder = CurrentHolder::UNKNOWN;
         let status = Box::new(NodeStatus {
             serving: None,
             nonce: None,
@@ -121,8 +121,8 @@ mod tests {
         let counts = [0, 1, 2, 3, COUNTER_LIMIT - 1, COUNTER_LIMIT, u64::MAX];
         let mut answers: Vec<_> = counts.map(|counter| Ok(Reply::Granted { counter })).into();
         answers.extend([
-            Ok(Reply::Busy(rival.clone())),
-            Ok(Reply::Lost(Some(rival))),
+            Ok(Reply::Busy(holder.clone())),
+            Ok(Reply::Lost(Some(holder))),
             Ok(Reply::Lost(None)),
             Ok(Reply::Kept { counter: 9 }),
             Ok(Reply::Made { counter: 9 }),
@@ -156,7 +156,7 @@ mod tests {
                             view_lease,
                             key: Key::new("k").unwrap(),
                             token: Token::new(7, None),
-                            instead_of: None,
+                            previous_token: None,
                             ttl,
                             fences,
                             placement,
@@ -179,7 +179,7 @@ mod tests {
                             t0: T0,
                         };
                         let outcome = attempt.decide(owner, answer.clone(), now, confirmed_at);
-                        let is_owed = outcome.is_err() && !has_made_nothing(&answer);
+                        let is_owed = outcome.is_err() && !created_no_entry(&answer);
                         assert_eq!(!effects.release.is_empty(), is_owed, "{answer:?}");
                         assert_eq!(effects.outcome, Some(outcome), "{answer:?}");
                         assert!(effects.send.is_none() && effects.probe.is_empty());

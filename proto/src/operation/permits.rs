@@ -89,9 +89,9 @@ impl PermitAttempt {
     }
 
     /// Records the permit numbers in a reply, and converts it to the equivalent reply for a lock.
-    fn heed(&mut self, from: NodeIndex, answer: Answer) -> Answer {
+    fn handle_reply(&mut self, from: NodeIndex, answer: Answer) -> Answer {
         match answer {
-            Ok(Reply::Permits { numbers, counter }) if self.fits(&numbers) => {
+            Ok(Reply::Permits { numbers, counter }) if self.matches_request(&numbers) => {
                 self.numbers = numbers;
                 Ok(Reply::Granted { counter })
             }
@@ -100,16 +100,19 @@ impl PermitAttempt {
                 "the node granted different permits than were requested",
             )),
             Ok(Reply::Full(in_use)) => {
-                let InUse { free, rival } = *in_use;
+                let InUse {
+                    free,
+                    rival: holder,
+                } = *in_use;
                 let voter = self.placement().voter(from);
                 self.refused.extend(voter.map(|voter| (voter, free)));
-                Ok(Reply::Busy(rival))
+                Ok(Reply::Busy(holder))
             }
             other => other,
         }
     }
 
-    fn fits(&self, numbers: &[u16]) -> bool {
+    fn matches_request(&self, numbers: &[u16]) -> bool {
         let PermitChoice { limit, weight, .. } = self.choice;
         let is_asked_for = match self.attempt.params().key.as_permit() {
             Some(Permit::Number(number)) => *numbers == [number],
@@ -126,9 +129,10 @@ impl PermitAttempt {
             let held_at = self.refused.iter().filter(holds).map(|(voter, _)| *voter);
             !self.placement().is_blocked_by(held_at.collect())
         };
-        match self.refused.is_empty() {
-            true => Vec::new(),
-            false => (0..self.choice.limit).filter(is_free).collect(),
+        if self.refused.is_empty() {
+            Vec::new()
+        } else {
+            (0..self.choice.limit).filter(is_free).collect()
         }
     }
 }
@@ -141,7 +145,7 @@ impl Machine for PermitAttempt {
             Event::Answered { from, step, answer } => Event::Answered {
                 from,
                 step,
-                answer: self.heed(from, answer),
+                answer: self.handle_reply(from, answer),
             },
             other => other,
         };
@@ -165,7 +169,7 @@ impl Machine for PermitAttempt {
             release: effects.release.minus(refused),
             acknowledged: effects.acknowledged,
             vouching: effects.vouching,
-            disowned: effects.disowned,
+            missing: effects.missing,
             outcome,
         }
     }
@@ -230,7 +234,7 @@ mod tests {
                 .unwrap()
                 .permit(PermitAttempt::permit(&placement, first)),
             token: Token::new(7, None),
-            instead_of: None,
+            previous_token: None,
             ttl: Ttl::new(ttl, ttl).unwrap(),
             fences: 1,
             placement,
@@ -276,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn other_permits_than_were_asked_for_are_not_believed() {
+    fn other_permits_than_were_asked_for_are_not_trusted() {
         for (nodes, weight, numbers) in [
             (1, 2, &[1][..]),
             (1, 2, &[3, 1]),

@@ -1,6 +1,6 @@
 //! Releases a lease by sending RELEASE to every node that may have its entry.
 //!
-//! [`ReleaseVotes`] derives the outcome from the replies (R2). Independently, [`OwedRelease`]
+//! [`ReleaseVotes`] derives the outcome from the replies (R2). Independently, [`ReleaseRetry`]
 //! retries each failed request until the node replies or the entry has expired (R1). A retry cannot
 //! affect a later lease, because RELEASE compares the token (N7).
 
@@ -12,7 +12,7 @@ use crate::membership::view::View;
 use crate::node::message::{Answer, NodeErrorKind, Reply, Request};
 use crate::operation::machine::Refusal;
 use crate::quorum::{Placement, VoterSet};
-use crate::time::{Instant, kept_for};
+use crate::time::{Instant, with_slew_margin};
 
 /// The outcome of a release.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -71,7 +71,7 @@ impl ReleaseVotes {
             }
             other => {
                 self.failed = self.failed.with(voter);
-                self.refusals.push((from, Refusal::of(other)));
+                self.refusals.push((from, Refusal::from_answer(other)));
             }
         }
     }
@@ -85,7 +85,7 @@ impl ReleaseVotes {
     /// Returns true if the process may exit: no RELEASE would be interrupted, and the lease no
     /// longer blocks the key even if unreachable nodes keep their entries.
     #[inline]
-    pub fn are_settled(&self, placement: &Placement) -> bool {
+    pub fn is_safe_to_exit(&self, placement: &Placement) -> bool {
         let is_free = || placement.has_quorum(self.released) || placement.is_blocked_by(self.gone);
         self.late.is_empty() && self.are_complete(placement) && is_free()
     }
@@ -109,7 +109,7 @@ impl ReleaseVotes {
 
 /// A pending RELEASE for one node, retried until the node replies or the entry expires (R1).
 #[derive(Clone, Debug)]
-pub struct OwedRelease {
+pub struct ReleaseRetry {
     /// The request to send before the RELEASE (H5). Boxed because it is rare.
     undo: Option<Box<Request>>,
     failures: u32,
@@ -117,9 +117,9 @@ pub struct OwedRelease {
     until: Instant,
 }
 
-/// The next step of an [`OwedRelease`].
+/// The next step of an [`ReleaseRetry`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Owed {
+pub enum ReleaseStep {
     /// The node has no entry of the lease.
     Nothing,
     /// Send the next request immediately.
@@ -130,14 +130,14 @@ pub enum Owed {
     TooLate,
 }
 
-impl OwedRelease {
+impl ReleaseRetry {
     /// Creates a pending release for an entry that was created under `view`, no later than `now`.
     /// `undo` is sent first, and may make the RELEASE unnecessary.
     pub fn new(view: &View, undo: Option<Request>, now: Instant) -> Self {
         Self {
             undo: undo.map(Box::new),
             failures: 0,
-            until: now + kept_for(view.longest_ttl()),
+            until: now + with_slew_margin(view.longest_ttl()),
         }
     }
 
@@ -153,16 +153,19 @@ impl OwedRelease {
     }
 
     /// Processes the result of the last request. `random` is as in [`Backoff::wait`].
-    pub fn on(&mut self, answer: &Answer, now: Instant, random: u32) -> Owed {
+    pub fn on(&mut self, answer: &Answer, now: Instant, random: u32) -> ReleaseStep {
         match answer {
             // H5: the SWAP restored the previous token, so nothing is left to release.
-            Ok(Reply::Granted { .. }) => Owed::Nothing,
+            Ok(Reply::Granted { .. }) => ReleaseStep::Nothing,
             // If the previous token could not be restored, release the entry instead.
-            Ok(_) => self.undo.take().map_or(Owed::Nothing, |_| Owed::Now),
-            Err(_) if now >= self.until => Owed::TooLate,
+            Ok(_) => self
+                .undo
+                .take()
+                .map_or(ReleaseStep::Nothing, |_| ReleaseStep::Now),
+            Err(_) if now >= self.until => ReleaseStep::TooLate,
             Err(_) => {
                 self.failures = self.failures.saturating_add(1);
-                Owed::At(now + Backoff::RECONNECT.wait(self.failures, random))
+                ReleaseStep::At(now + Backoff::RECONNECT.wait(self.failures, random))
             }
         }
     }
@@ -203,7 +206,7 @@ mod tests {
             let (mut votes, placement) = started(3);
             let mut settles = |from, answer| {
                 votes.count(&placement, NodeIndex::new(from), answer);
-                votes.are_settled(&placement)
+                votes.is_safe_to_exit(&placement)
             };
             assert!(!settles(0, Ok(Reply::Released)));
             assert!(!settles(1, Ok(Reply::Released)));
@@ -216,21 +219,30 @@ mod tests {
     }
 
     #[test]
-    fn what_is_owed_is_repeated_while_the_entry_may_last() {
+    fn a_pending_release_is_retried_while_the_entry_may_last() {
         let undo = Request::Status;
-        let mut owed = OwedRelease::new(&asked(terms()).base().at, Some(undo.clone()), T0);
-        let request = |owed: &OwedRelease| owed.request(key(0), Token::new(7, None));
-        assert!(matches!(owed.on(&Err(silence()), T0, 1 << 31), Owed::At(at) if at > T0));
+        let mut owed = ReleaseRetry::new(&asked(terms()).base().at, Some(undo.clone()), T0);
+        let request = |owed: &ReleaseRetry| owed.request(key(0), Token::new(7, None));
+        assert!(matches!(owed.on(&Err(silence()), T0, 1 << 31), ReleaseStep::At(at) if at > T0));
         assert_eq!(request(&owed), undo);
         let given_back = Ok(Reply::Granted { counter: 1 });
-        assert_eq!(owed.clone().on(&given_back, T0, 1 << 31), Owed::Nothing);
-        assert_eq!(owed.on(&Ok(Reply::Stale(None)), T0, 1 << 31), Owed::Now);
+        assert_eq!(
+            owed.clone().on(&given_back, T0, 1 << 31),
+            ReleaseStep::Nothing
+        );
+        assert_eq!(
+            owed.on(&Ok(Reply::Stale(None)), T0, 1 << 31),
+            ReleaseStep::Now
+        );
         assert!(matches!(request(&owed), Request::Release { .. }));
         assert_eq!(
             owed.on(&Err(silence()), owed.until(), 1 << 31),
-            Owed::TooLate
+            ReleaseStep::TooLate
         );
-        assert_eq!(owed.on(&Ok(Reply::Missing), T0, 1 << 31), Owed::Nothing);
+        assert_eq!(
+            owed.on(&Ok(Reply::Missing), T0, 1 << 31),
+            ReleaseStep::Nothing
+        );
     }
 
     #[test]
@@ -284,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_has_no_vote() {
+    fn a_non_member_has_no_vote() {
         assert_eq!(hears(&mut started(1), 9, Some(Reply::Missing)), None);
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use ringlock_proto::confirmation::Confirmations;
-use ringlock_proto::lease_record::position::InView;
+use ringlock_proto::lease_record::position::ViewHandle;
 use ringlock_proto::membership::transition::adopt;
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::{NodeState, NodeStatus, Request, ViewId};
@@ -99,7 +99,7 @@ impl ViewNodes {
     }
 }
 
-impl InView for ViewNodes {
+impl ViewHandle for ViewNodes {
     fn view(&self) -> &View {
         &self.view
     }
@@ -130,7 +130,7 @@ pub(crate) struct Client {
 const HOT_KEYS: usize = 8;
 
 /// Minimum interval between two helps to a node.
-const HELP_EVERY: Duration = Duration::from_millis(50);
+const HELP_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Client {
     pub(crate) fn new(host: usize) -> Self {
@@ -158,7 +158,8 @@ impl Client {
     /// Leases that are valid now, and their keys.
     pub(crate) fn valid(&self, core: &Core) -> Vec<(u64, usize)> {
         let now = core.local(self.host);
-        let is_valid = |lease: &Lease| lease.tenure.is_held() && now < lease.tenure.valid_until();
+        let is_valid =
+            |lease: &Lease| lease.lease_state.is_held() && now < lease.lease_state.valid_until();
         let valid = self.leases.iter().filter(|(_, lease)| is_valid(lease));
         valid.map(|(&id, lease)| (id, lease.plan.key)).collect()
     }
@@ -334,7 +335,7 @@ impl Client {
             && serving == Some(view_nodes.view.id())
             && let Some(member) = view_nodes.member(node)
         {
-            view_nodes.confirmations.saw(member, sent_at);
+            view_nodes.confirmations.record(member, sent_at);
         }
         self.heard_stale(core, node, serving);
     }
@@ -346,7 +347,7 @@ impl Client {
         };
         let now = core.local(self.host);
         let last = self.helped.get(&node).copied().unwrap_or_default();
-        if now < last + HELP_EVERY {
+        if now < last + HELP_INTERVAL {
             return;
         }
         if let Some(member) = view_nodes.member(node) {

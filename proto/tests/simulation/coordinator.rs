@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
-use ringlock_proto::membership::paxos::BallotRun;
-use ringlock_proto::membership::transition::{Goal, Move, Transition};
+use ringlock_proto::membership::paxos::Proposer;
+use ringlock_proto::membership::transition::{Action, Goal, Transition};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::{
     NodeError, NodeErrorKind, NodeState, NodeStatus, Nonce, Reply, Request, ViewId,
@@ -22,13 +22,13 @@ use crate::history::Time;
 use crate::network::{Answered, Ticket};
 use crate::report::Fault;
 use crate::server::index_of;
-use crate::votes::LONGEST_VOTE;
+use crate::votes::VOTE_TIMEOUT;
 
 /// How long nodes may take to answer.
-const PATIENCE: Duration = Duration::from_millis(60);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(60);
 
 /// Time between two observations while the change is blocked.
-pub(crate) const LOOK_AGAIN: Duration = Duration::from_millis(300);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The purpose of a coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +71,7 @@ pub(crate) struct Coordinator {
     seen: BTreeMap<usize, NodeStatus>,
     goal: Option<Goal>,
     pub(crate) transition: Option<Transition>,
-    pub(crate) decision: Option<BallotRun>,
+    pub(crate) decision: Option<Proposer>,
     pub(crate) ballot: u32,
 }
 
@@ -122,7 +122,7 @@ impl Coordinator {
             // The status requests follow the messages on the same connections.
             return self.look(core);
         }
-        let at = core.local(self.host) + PATIENCE;
+        let at = core.local(self.host) + REPLY_TIMEOUT;
         core.wake(self.host, at, Alarm::Round(self.round));
     }
 
@@ -165,7 +165,7 @@ impl Coordinator {
             (Stage::Observe, Reply::Status(status)) => {
                 let now = core.local(self.host);
                 if let Some(transition) = &mut self.transition {
-                    transition.saw(now, &core.servers[node].name, Some((*status).clone()));
+                    transition.on_status(now, &core.servers[node].name, Some((*status).clone()));
                 }
                 self.seen.insert(node, *status);
             }
@@ -202,7 +202,7 @@ impl Coordinator {
                 for node in silent {
                     self.seen.remove(&node);
                     if let Some(transition) = &mut self.transition {
-                        transition.saw(now, &core.servers[node].name, None);
+                        transition.on_status(now, &core.servers[node].name, None);
                     }
                 }
             }
@@ -219,9 +219,9 @@ impl Coordinator {
                     self.ask(core, Stage::Fetch(view), requests);
                 }
                 None if self.transition.is_some() => self.decide(core),
-                None => self.pause_for(core, LOOK_AGAIN),
+                None => self.pause_for(core, POLL_INTERVAL),
             },
-            (Stage::Fetch(_), Some(_)) => self.pause_for(core, LOOK_AGAIN),
+            (Stage::Fetch(_), Some(_)) => self.pause_for(core, POLL_INTERVAL),
             (_, None) => self.discover(core),
             // The wait is over: no observation is needed to know that.
             (Stage::Wait, Some(_)) => self.decide(core),
@@ -244,7 +244,7 @@ impl Coordinator {
 
     fn learn(&mut self, core: &mut Core, view: Arc<View>) {
         match &mut self.transition {
-            Some(transition) => transition.moved(view),
+            Some(transition) => transition.on_view_decided(view),
             None => {
                 let Some(goal) = self.goal_at(core, &view) else {
                     return self.over();
@@ -272,7 +272,7 @@ impl Coordinator {
 
     pub(crate) fn look(&mut self, core: &mut Core) {
         self.seen.clear();
-        let names = self.transition.iter().flat_map(Transition::everybody);
+        let names = self.transition.iter().flat_map(Transition::nodes_to_poll);
         let requests = names.map(|name| (index_of(&name), Request::Status));
         let requests = requests.collect();
         self.ask(core, Stage::Observe, requests);
@@ -291,24 +291,24 @@ impl Coordinator {
         let step = transition.next(now, fresh);
         core.say(|| format!("coordinator {}: {step:?}", self.host));
         match step {
-            Ok(Move::Send(requests)) => {
+            Ok(Action::Send(requests)) => {
                 let requests = requests.into_iter();
                 let requests = requests.map(|(name, request)| (index_of(&name), request));
                 self.ask(core, Stage::Send, requests.collect());
             }
-            Ok(Move::Propose(view)) => self.propose(core, *view),
-            Ok(Move::Wait { until, .. }) if until > now + LOOK_AGAIN => {
-                self.pause(core, now + LOOK_AGAIN);
+            Ok(Action::Propose(view)) => self.propose(core, *view),
+            Ok(Action::Wait { until, .. }) if until > now + POLL_INTERVAL => {
+                self.pause(core, now + POLL_INTERVAL);
             }
-            Ok(Move::Wait { until, .. }) => {
+            Ok(Action::Wait { until, .. }) => {
                 // It calls the next vote without another look.
-                let vote = LOOK_AGAIN.as_nanos() as Time + LONGEST_VOTE;
+                let vote = POLL_INTERVAL.as_nanos() as Time + VOTE_TIMEOUT;
                 core.voting_until = core.voting_until.max(core.now + vote);
                 self.pause(core, until);
                 self.stage = Stage::Wait;
             }
-            Ok(Move::Blocked(_)) => self.pause_for(core, LOOK_AGAIN),
-            Ok(Move::Done) => {
+            Ok(Action::Blocked(_)) => self.pause_for(core, POLL_INTERVAL),
+            Ok(Action::Done) => {
                 match self.goal {
                     Some(Goal::Reach { .. }) => core.tally.finished += 1,
                     Some(Goal::Abort) => core.tally.aborted += 1,
@@ -316,7 +316,7 @@ impl Coordinator {
                 }
                 self.over();
             }
-            Ok(Move::Superseded) => {
+            Ok(Action::Superseded) => {
                 core.tally.superseded += 1;
                 self.over();
             }

@@ -6,7 +6,7 @@ use rand::RngExt;
 use ringlock_proto::lease::{Key, Token};
 use ringlock_proto::node::message::{NodeError, NodeErrorKind, Reply, Request, ViewId};
 use ringlock_proto::operation::machine::Step;
-use ringlock_proto::operation::release::{Owed, OwedRelease};
+use ringlock_proto::operation::release::{ReleaseRetry, ReleaseStep};
 use ringlock_proto::time::Instant;
 use ringlock_ring::NodeIndex;
 
@@ -15,7 +15,7 @@ use crate::core::Core;
 use crate::network::{Answered, Ticket};
 
 /// How long a node may take to answer about itself.
-const PATIENCE: Duration = Duration::from_millis(500);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// One request and its purpose.
 #[derive(Clone, Debug)]
@@ -34,7 +34,7 @@ pub(crate) struct PendingRelease {
     node: usize,
     key: Key,
     token: Token,
-    owed: OwedRelease,
+    owed: ReleaseRetry,
     is_out: bool,
 }
 
@@ -51,7 +51,7 @@ impl Client {
         self.node_requests.insert(operation, node_request);
         let step = Step::Probe;
         core.send(self.host, node, Ticket { operation, step }, request);
-        let at = core.local(self.host) + PATIENCE;
+        let at = core.local(self.host) + REPLY_TIMEOUT;
         core.wake(self.host, at, Alarm::NodeRequest(operation));
     }
 
@@ -68,7 +68,7 @@ impl Client {
             node: at.server(node),
             key: core.keys[lease.plan.key].clone(),
             token: lease.token.clone(),
-            owed: OwedRelease::new(&at.view, undo, core.local(self.host)),
+            owed: ReleaseRetry::new(&at.view, undo, core.local(self.host)),
             is_out: false,
         };
         let id = core.fresh();
@@ -90,7 +90,7 @@ impl Client {
         if std::mem::take(&mut release.is_out) {
             let silence = Err(NodeError::new(NodeErrorKind::Timeout, "no answer"));
             match release.owed.on(&silence, now, core.random.random()) {
-                Owed::At(due) => core.wake(self.host, due, Alarm::NodeRequest(id)),
+                ReleaseStep::At(due) => core.wake(self.host, due, Alarm::NodeRequest(id)),
                 _ => drop(self.node_requests.remove(&id)),
             }
             return;
@@ -104,7 +104,7 @@ impl Client {
             step: Step::Probe,
         };
         core.send(self.host, release.node, ticket, request);
-        core.wake(self.host, now + PATIENCE, Alarm::NodeRequest(id));
+        core.wake(self.host, now + REPLY_TIMEOUT, Alarm::NodeRequest(id));
     }
 
     /// An answer for which no operation waits.

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use rand::RngExt;
-use ringlock_proto::driver::{Action, Driver, Moment};
+use ringlock_proto::driver::{Action, Driver, EventContext};
 use ringlock_proto::node::message::{NodeError, NodeErrorKind, NodeState, Reply};
-use ringlock_proto::operation::machine::{Event, Machine, Step, vouches_for};
+use ringlock_proto::operation::machine::{Event, Machine, Step, confirms_view};
 use ringlock_proto::operation::running::{Outcome, Running};
 use ringlock_proto::time::Instant;
 
@@ -62,16 +62,16 @@ impl Client {
             .leases
             .get_mut(&about)
             .expect("a lease outlives its operations");
-        let moment = Moment {
+        let moment = EventContext {
             at,
             now,
             confirmed_at: at.confirmations.for_operation(&at.view, t0),
             is_shared: false,
             random: core.random.random(),
         };
-        let outcome = operation.driver.on(&mut lease.tenure, &moment, event);
+        let outcome = operation.driver.on(&mut lease.lease_state, &moment, event);
         operation.is_over |= outcome.is_some();
-        let deadline = now + node_timeout(lease.tenure.terms().ttl);
+        let deadline = now + node_timeout(lease.lease_state.terms().ttl);
         let mut has_asked = false;
         while let Some(operation) = self.operations.get_mut(&id)
             && let Some(action) = operation.driver.poll()
@@ -115,7 +115,7 @@ impl Client {
         }
         let about = operation.lease;
         self.operations.remove(&id);
-        let is_over = self.leases[&about].tenure.ended().is_some();
+        let is_over = self.leases[&about].lease_state.ended().is_some();
         if is_over && !self.operations.values().any(|other| other.lease == about) {
             self.leases.remove(&about);
         }
@@ -141,8 +141,11 @@ impl Client {
         operation.waits.swap_remove(waited);
         let view = operation.view_nodes.view.id();
         let answer = Ok(answered.reply);
-        if vouches_for(&answer, view) {
-            operation.view_nodes.confirmations.saw(from, operation.t0);
+        if confirms_view(&answer, view) {
+            operation
+                .view_nodes
+                .confirmations
+                .record(from, operation.t0);
         }
         let stale = match &answer {
             Ok(Reply::Stale(serving)) => Some(*serving),

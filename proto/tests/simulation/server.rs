@@ -123,7 +123,7 @@ impl Core {
                     server.has_accepted = false;
                 }
                 if let (true, Some(view)) = (after != before, after) {
-                    self.is_served_anew = true;
+                    self.is_served_again = true;
                     self.note(Action::Decided(view));
                 }
             }
@@ -245,16 +245,16 @@ impl Core {
         nodes.iter().filter(is_whole).count() >= majority(nodes.len())
     }
 
-    /// Whether a node may lose its memory: a majority of the deciders must keep
+    /// Whether a node may lose its memory: a majority of the acceptors must keep
     /// theirs, and a majority of those that may soon decide.
     pub(crate) fn may_lose(&self, node: usize) -> bool {
         let is_voting =
             self.voting_until > self.now || self.servers.iter().any(|server| server.has_accepted);
         let decided = self.decided();
         decided.iter().take(2).all(|view| {
-            let heirs = view.next().filter(|_| is_voting);
-            let mut deciders = std::iter::once(view.topology()).chain(heirs);
-            deciders.all(|topology| self.keeps_majority(view, topology, node))
+            let new_members = view.next().filter(|_| is_voting);
+            let mut acceptors = std::iter::once(view.topology()).chain(new_members);
+            acceptors.all(|topology| self.keeps_majority(view, topology, node))
         })
     }
 

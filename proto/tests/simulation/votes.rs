@@ -3,19 +3,19 @@
 use std::sync::Arc;
 
 use rand::RngExt;
-use ringlock_proto::membership::paxos::{BallotOutcome, BallotRun, Outgoing, Proposal};
+use ringlock_proto::membership::paxos::{BallotOutcome, Outgoing, Proposal, Proposer};
 use ringlock_proto::membership::transition::{Transition, adopt};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::{Answer, Ballot, Request};
 use ringlock_ring::NodeIndex;
 
-use crate::coordinator::{Coordinator, LOOK_AGAIN, Stage};
+use crate::coordinator::{Coordinator, POLL_INTERVAL, Stage};
 use crate::core::{Core, Task};
 use crate::history::{Action, SECOND, Time};
 use crate::server::index_of;
 
 /// Requests of a vote that arrive later than this count as lost.
-pub(crate) const LONGEST_VOTE: Time = 8 * SECOND;
+pub(crate) const VOTE_TIMEOUT: Time = 8 * SECOND;
 
 impl Coordinator {
     pub(crate) fn propose(&mut self, core: &mut Core, view: View) {
@@ -33,9 +33,9 @@ impl Coordinator {
             proposer: core.random.random(),
         };
         if view.next().is_none() {
-            core.voting_until = core.now + LONGEST_VOTE;
+            core.voting_until = core.now + VOTE_TIMEOUT;
         }
-        let decision = BallotRun::new(current.id(), current.deciders(), ballot, motion);
+        let decision = Proposer::new(current.id(), current.acceptors(), ballot, motion);
         let call = decision.start();
         self.decision = Some(decision);
         self.vote = 0;
@@ -59,22 +59,22 @@ impl Coordinator {
         {
             let view = transition.view();
             let server = |node: NodeIndex| index_of(&view.member(node).name);
-            let requests = decision.deciders().map(server);
+            let requests = decision.acceptors().map(server);
             let requests = requests.map(|node| (node, request.clone())).collect();
             self.ask(core, Stage::Vote, requests);
             if self.vote == 0 {
                 self.vote = self.round;
             }
         }
-        match call.ruling {
+        match call.outcome {
             None => {}
             Some(BallotOutcome::Decided(motion)) => self.decided(core, &motion),
             Some(BallotOutcome::Preempted(ballot)) => {
                 self.ballot = ballot.round + 1;
-                self.pause_for(core, LOOK_AGAIN / 3);
+                self.pause_for(core, POLL_INTERVAL / 3);
             }
             Some(BallotOutcome::Overtaken(_)) => self.look(core),
-            Some(BallotOutcome::TooFew { .. }) => self.pause_for(core, LOOK_AGAIN),
+            Some(BallotOutcome::TooFew { .. }) => self.pause_for(core, POLL_INTERVAL),
         }
     }
 
@@ -91,7 +91,7 @@ impl Coordinator {
         core.tally.joint += u64::from(view.next().is_some());
         let is_readmission = old.topology() == view.topology() && old.next() == view.next();
         core.tally.readmitted += u64::from(is_readmission);
-        transition.moved(Arc::clone(&view));
+        transition.on_view_decided(Arc::clone(&view));
         if self.dies(core) {
             return;
         }

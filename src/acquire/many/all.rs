@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::acquire::many::call::AcquireAllCall;
 use crate::acquire::many::check_count;
-use crate::acquire::many::contest::SetContest;
 use crate::acquire::many::guard_set::GuardSet;
 use crate::acquire::settings::settings;
 use crate::acquire::{Acquire, Acquiring};
 use crate::clock;
 use crate::error::Error;
 use crate::lease::leases::Leases;
-use crate::lease::scoped::{Fallible, WithError, flatten, settle};
+use crate::lease::scoped::{Fallible, WithError, flatten, flatten_fallible};
 use crate::proto::lease::{IntoKey, Key};
 use crate::telemetry::events;
 use crate::telemetry::stats::CallMetrics;
@@ -60,7 +60,7 @@ impl AcquireAll {
         Self {
             keys: in_order(&leases, keys),
             shared: Vec::new(),
-            each: Acquire::of_many(leases),
+            each: Acquire::for_many_keys(leases),
         }
     }
 
@@ -164,7 +164,7 @@ impl AcquireAll {
         self,
         work: impl AsyncFnOnce(&GuardSet) -> Fallible<T>,
     ) -> Result<T, Error> {
-        settle(self.with(work).await)
+        flatten_fallible(self.with(work).await)
     }
 
     async fn take(self) -> Result<GuardSet, Error> {
@@ -184,7 +184,7 @@ impl AcquireAll {
             allowed.map_err(|error| call.failed(error))?;
         }
         let limits = self.each.limits(clock::now());
-        let contest = SetContest {
+        let acquire_call = AcquireAllCall {
             limits: limits.map_err(|error| call.failed(error))?,
             reader: self.each.clone().shared(),
             shared: self.shared,
@@ -192,14 +192,14 @@ impl AcquireAll {
         };
         // The wait bounds the loop.
         loop {
-            let won = contest.win(&keys).await;
+            let won = acquire_call.win(&keys).await;
             if let Some(guards) = won.map_err(|error| call.failed(error))? {
-                call.granted(|| clock::now().saturating_since(contest.limits.started));
+                call.granted(|| clock::now().saturating_since(acquire_call.limits.started));
                 guards.iter().for_each(|guard| guard.begin(None));
                 return Ok(GuardSet::new(guards));
             }
-            if contest.each.patience.is_one_try() {
-                return Err(call.failed(contest.too_slow(&keys)));
+            if acquire_call.each.retry.is_one_try() {
+                return Err(call.failed(acquire_call.too_slow(&keys)));
             }
         }
     }

@@ -18,14 +18,14 @@ use crate::progress::ProgressReporter;
 
 /// Options shared by the commands that run a membership change.
 #[derive(Args, Clone, Copy, Debug, Default)]
-pub(crate) struct Patience {
+pub(crate) struct ChangeOptions {
     /// How long nodes may block the change before the command gives up. The default is 30s.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     patience: Option<Duration>,
 }
 
-impl Patience {
-    pub(crate) fn of(self, rebalancer: Rebalancer) -> Rebalancer {
+impl ChangeOptions {
+    pub(crate) fn apply_to(self, rebalancer: Rebalancer) -> Rebalancer {
         match self.patience {
             Some(patience) => rebalancer.patience(patience),
             None => rebalancer,
@@ -55,22 +55,22 @@ struct Retired {
 }
 
 /// Receives the progress of a change.
-pub(crate) type Watch<'a> = &'a mut dyn FnMut(&Progress);
+pub(crate) type ProgressCallback<'a> = &'a mut dyn FnMut(&Progress);
 
 /// Connects, calls `act` to run a change, and reports the result. SIGINT and SIGTERM stop the
 /// command without rolling the change back.
 pub(crate) async fn run(
     config: Config,
     output: Output,
-    patience: Patience,
-    act: impl AsyncFnOnce(&Rebalancer, Watch<'_>) -> Result<Report, RebalanceError>,
+    change_options: ChangeOptions,
+    act: impl AsyncFnOnce(&Rebalancer, ProgressCallback<'_>) -> Result<Report, RebalanceError>,
 ) -> Result<ExitCode, Failure> {
     let mut interrupts = Interrupts::listen()?;
     let router = tokio::select! {
         router = connect(config.clone()) => router?,
         exit = interrupts.recv() => return Err(interrupted(exit, None)),
     };
-    let rebalancer = patience.of(router.rebalancer());
+    let rebalancer = change_options.apply_to(router.rebalancer());
     let mut reporter = ProgressReporter::new(output);
     let mut watch = |progress: &Progress| reporter.change(progress);
     let done = tokio::select! {
@@ -86,11 +86,13 @@ pub(crate) async fn run(
             report.differences = config.differences(view.topology());
             let is_missing = |node: &&Node| config.nodes.iter().all(|own| own.name != node.name);
             let missing = view.topology().nodes.iter().filter(is_missing);
-            report.missing_nodes = missing.map(|node| NodeText::of(node).to_string()).collect();
+            report.missing_nodes = missing
+                .map(|node| NodeText::from_node(node).to_string())
+                .collect();
             output.report(&report, human)?;
         }
         Err(RebalanceError::NothingUnderWay { view }) => {
-            output.report(&ChangeReport::nothing(view), |reported| {
+            output.report(&ChangeReport::unchanged(view), |reported| {
                 format!(
                     "no change is in progress: view {} is stable\nan `apply` that is still \
                      preparing its nodes has committed nothing and cannot be detected: `ringlock \
@@ -99,14 +101,14 @@ pub(crate) async fn run(
                 )
             })?;
         }
-        Err(error) => return Err(stuck(error, &router)),
+        Err(error) => return Err(change_failure(error, &router)),
     }
     Ok(ExitCode::SUCCESS)
 }
 
 impl ChangeReport {
     /// Creates the report for a command that had nothing to do.
-    fn nothing(view: ViewId) -> Self {
+    fn unchanged(view: ViewId) -> Self {
         Self {
             from: view.to_string(),
             to: view.to_string(),
@@ -142,13 +144,12 @@ fn human(reported: &ChangeReport) -> String {
     let mut text = format!("view {} is active after {elapsed}", reported.to);
     for retired in &reported.retired {
         let name = &retired.node;
-        text += &match retired.may_be_switched_off {
-            true => format!(
-                "\nnode {name} was removed and has recorded its removal: it can be shut down"
-            ),
-            false => format!(
+        text += &if retired.may_be_switched_off {
+            format!("\nnode {name} was removed and has recorded its removal: it can be shut down")
+        } else {
+            format!(
                 "\nnode {name} was removed but has not recorded its removal: empty it before any other use"
-            ),
+            )
         };
     }
     if !reported.differences.is_empty() {
@@ -162,12 +163,15 @@ fn human(reported: &ChangeReport) -> String {
 }
 
 fn interrupted(exit: Exit, router: Option<&Router>) -> Failure {
-    let how = router.map_or("see the state of the cluster with `ringlock status`", go_on);
+    let how = router.map_or(
+        "see the state of the cluster with `ringlock status`",
+        recovery_advice,
+    );
     Failure::new(exit, "interrupted; completed steps remain in effect").next(how)
 }
 
 /// Returns advice on how to continue from the cluster's current state.
-fn go_on(router: &Router) -> &'static str {
+fn recovery_advice(router: &Router) -> &'static str {
     match router.view().next() {
         Some(_) => "`ringlock resume` finishes the change, `ringlock abort` rolls it back",
         None => {
@@ -177,7 +181,7 @@ fn go_on(router: &Router) -> &'static str {
 }
 
 /// Converts the error of an unfinished change into a failure with advice.
-pub(crate) fn stuck(error: RebalanceError, router: &Router) -> Failure {
+pub(crate) fn change_failure(error: RebalanceError, router: &Router) -> Failure {
     use RebalanceError as E;
     let failure = Failure::from(error.clone());
     match error {

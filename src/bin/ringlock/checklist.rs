@@ -11,12 +11,12 @@ use crate::output::Failure;
 use crate::table::table;
 
 /// The maximum number of distinct findings listed per check, each with its nodes.
-const MOST_FINDINGS: usize = 2;
+const MAX_FINDINGS: usize = 2;
 
 /// The outcome of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Verdict {
+pub(crate) enum CheckStatus {
     #[default]
     Ok,
     /// The setup works, but may not be intended.
@@ -25,8 +25,8 @@ pub(crate) enum Verdict {
     Fail,
 }
 
-impl Verdict {
-    fn word(self) -> &'static str {
+impl CheckStatus {
+    fn as_str(self) -> &'static str {
         match self {
             Self::Ok => "ok",
             Self::Warn => "warn",
@@ -34,8 +34,8 @@ impl Verdict {
         }
     }
 
-    fn coloured(self) -> String {
-        let word = style(self.word());
+    fn colored(self) -> String {
+        let word = style(self.as_str());
         let word = match self {
             Self::Ok => word.green(),
             Self::Warn => word.yellow(),
@@ -49,7 +49,7 @@ impl Verdict {
 pub(crate) struct Check {
     pub(crate) check: &'static str,
     pub(crate) node: Option<String>,
-    pub(crate) verdict: Verdict,
+    pub(crate) verdict: CheckStatus,
     pub(crate) detail: String,
     pub(crate) remedy: Option<String>,
 }
@@ -57,7 +57,7 @@ pub(crate) struct Check {
 /// The results of all checks.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Report {
-    pub(crate) verdict: Verdict,
+    pub(crate) verdict: CheckStatus,
     pub(crate) checks: Vec<Check>,
 }
 
@@ -68,7 +68,7 @@ impl Report {
         node: Option<&str>,
         detail: impl Into<String>,
     ) {
-        self.note(check, node, Verdict::Ok, detail.into(), None);
+        self.record(check, node, CheckStatus::Ok, detail.into(), None);
     }
 
     pub(crate) fn warn(
@@ -78,10 +78,10 @@ impl Report {
         detail: impl Into<String>,
         remedy: impl Into<String>,
     ) {
-        self.note(
+        self.record(
             check,
             node,
-            Verdict::Warn,
+            CheckStatus::Warn,
             detail.into(),
             Some(remedy.into()),
         );
@@ -94,10 +94,10 @@ impl Report {
         detail: impl Into<String>,
         remedy: impl Into<String>,
     ) {
-        self.note(
+        self.record(
             check,
             node,
-            Verdict::Fail,
+            CheckStatus::Fail,
             detail.into(),
             Some(remedy.into()),
         );
@@ -118,7 +118,7 @@ impl Report {
     /// Returns the names of the checks that warned or failed.
     pub(crate) fn names(&self) -> Vec<&str> {
         let names = self.by_name().into_iter();
-        let failed = |entries: &[&Check]| entries.iter().any(|it| it.verdict != Verdict::Ok);
+        let failed = |entries: &[&Check]| entries.iter().any(|it| it.verdict != CheckStatus::Ok);
         let names = names.filter(|(_, entries)| failed(entries));
         names.map(|(name, _)| name).collect()
     }
@@ -129,9 +129,9 @@ impl Report {
         let names = self.names();
         let (failed, bad) = (names.len(), names.join(", "));
         match self.verdict {
-            Verdict::Ok => format!("all {all} checks passed"),
-            Verdict::Warn => format!("none of {all} checks failed; warnings: {bad}"),
-            Verdict::Fail => format!("unhealthy: {failed} of {all} checks did not pass: {bad}"),
+            CheckStatus::Ok => format!("all {all} checks passed"),
+            CheckStatus::Warn => format!("none of {all} checks failed; warnings: {bad}"),
+            CheckStatus::Fail => format!("unhealthy: {failed} of {all} checks did not pass: {bad}"),
         }
     }
 
@@ -145,11 +145,11 @@ impl Report {
         );
     }
 
-    fn note(
+    fn record(
         &mut self,
         check: &'static str,
         node: Option<&str>,
-        verdict: Verdict,
+        verdict: CheckStatus,
         detail: String,
         remedy: Option<String>,
     ) {
@@ -167,7 +167,7 @@ impl Report {
 impl fmt::Display for Report {
     /// Prints the problems and their fixes first, then one line per check that covers all nodes.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let is_problem = |check: &&Check| check.verdict != Verdict::Ok;
+        let is_problem = |check: &&Check| check.verdict != CheckStatus::Ok;
         let mut problems: Vec<&Check> = self.checks.iter().filter(is_problem).collect();
         problems.sort_by_key(|check| Reverse(check.verdict));
         let is_alike = |one: &&Check, other: &&Check| {
@@ -178,7 +178,7 @@ impl fmt::Display for Report {
             let Check { check, detail, .. } = group[0];
             let nodes: Vec<&str> = group.iter().filter_map(|it| it.node.as_deref()).collect();
             let on = if nodes.is_empty() { "" } else { " on " };
-            let (verdict, nodes) = (group[0].verdict.coloured(), nodes.join(", "));
+            let (verdict, nodes) = (group[0].verdict.colored(), nodes.join(", "));
             writeln!(f, "{verdict} {check}{on}{nodes}: {detail}")?;
             // Consecutive problems with the same fix print it only once.
             let remedy = group[0].remedy.as_deref();
@@ -190,21 +190,24 @@ impl fmt::Display for Report {
         let mut rows = table(["", "check", "found"]);
         for (name, entries) in self.by_name() {
             let worst = entries.iter().map(|check| check.verdict).max();
-            let worst = worst.unwrap_or_default().coloured();
-            rows.add_row([worst, name.into(), found(&entries)]);
+            let worst = worst.unwrap_or_default().colored();
+            rows.add_row([worst, name.into(), summarize_check(&entries)]);
         }
         write!(f, "{rows}")
     }
 }
 
 /// Summarizes one check in a line: its findings if it passed, otherwise its verdicts, worst first.
-fn found(entries: &[&Check]) -> String {
+fn summarize_check(entries: &[&Check]) -> String {
     let mut entries = entries.to_vec();
     entries.sort_by_key(|check| Reverse(check.verdict));
-    let is_ok = entries.iter().all(|check| check.verdict == Verdict::Ok);
-    let finding = |check: &&Check| match is_ok {
-        true => check.detail.clone(),
-        false => check.verdict.word().to_owned(),
+    let is_ok = entries.iter().all(|check| check.verdict == CheckStatus::Ok);
+    let finding = |check: &&Check| {
+        if is_ok {
+            check.detail.clone()
+        } else {
+            check.verdict.as_str().to_owned()
+        }
     };
     let nodes = |wanted: &str| {
         let entries = entries.iter().filter(|check| finding(check) == wanted);
@@ -217,7 +220,7 @@ fn found(entries: &[&Check]) -> String {
     match findings.as_slice() {
         [one] if is_ok => one.clone(),
         [one] => nodes(one),
-        all if all.len() > MOST_FINDINGS => format!("on {} nodes", entries.len()),
+        all if all.len() > MAX_FINDINGS => format!("on {} nodes", entries.len()),
         all => {
             let all = all.iter();
             let all = all.map(|finding| format!("{}: {finding}", nodes(finding)));

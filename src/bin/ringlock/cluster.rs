@@ -3,7 +3,7 @@
 mod access;
 mod addresses;
 mod advice;
-mod calendar;
+mod clock_epoch;
 pub(crate) mod key_prefix;
 pub(crate) mod monitor;
 mod names;
@@ -18,7 +18,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use ringlock::node::redis::inspect::{Facts, Inspector, Server};
 use ringlock::proto::membership::identity::{identify, stored_view};
-use ringlock::proto::membership::new_start::{VoteOutlook, vote_outlook};
+use ringlock::proto::membership::recovery::{VoteOutlook, vote_outlook};
 use ringlock::proto::membership::seal::is_sealed;
 use ringlock::proto::membership::topology::Node as Member;
 use ringlock::proto::membership::view::View;
@@ -27,7 +27,7 @@ use ringlock::{Config, NodeConfig, NodeError, NodeErrorKind, ViewId};
 use serde::Serialize;
 
 pub(crate) use self::advice::Advice;
-pub(crate) use self::calendar::epoch_ahead_text;
+pub(crate) use self::clock_epoch::epoch_ahead_text;
 pub(crate) use self::state::State;
 use crate::output::{Exit, Failure};
 
@@ -36,7 +36,7 @@ pub(crate) const IN_MEMORY: &str =
     "a memory:// node lives in the process that created it: no other process can inspect it";
 
 /// The warning of `status` and `doctor` for a cluster that does not wait after a data loss.
-pub(crate) const CONTINUES: &str = "on_data_loss = \"continue\": after a restart, flush, failover or eviction, a key can have two holders and fencing tokens can repeat";
+pub(crate) const DATA_LOSS_WARNING: &str = "on_data_loss = \"continue\": after a restart, flush, failover or eviction, a key can have two holders and fencing tokens can repeat";
 
 /// The maximum number of successive views that a snapshot follows. One step may not be enough,
 /// because all queried members may have been removed since.
@@ -81,11 +81,11 @@ impl Node {
 impl Cluster {
     /// Creates a cluster from the servers in `config`, sorted by name. Their view may list more.
     pub(crate) fn new(config: &Config) -> Result<Self, Failure> {
-        Self::of(config, &config.nodes)
+        Self::with_nodes(config, &config.nodes)
     }
 
     /// Creates a cluster from the given nodes.
-    pub(crate) fn of(config: &Config, nodes: &[NodeConfig]) -> Result<Self, Failure> {
+    pub(crate) fn with_nodes(config: &Config, nodes: &[NodeConfig]) -> Result<Self, Failure> {
         let configured = nodes.iter().map(|node| Node::new(config, node));
         let mut configured = configured.collect::<Result<Vec<_>, _>>()?;
         configured.sort_by(|a, b| a.name.as_bytes().cmp(b.name.as_bytes()));
@@ -119,7 +119,7 @@ impl Cluster {
             return Ok(snapshot);
         }
         // A connection is bound to the prefix that it was opened with.
-        let cluster = Box::new(Self::of(&config, &self.nodes)?);
+        let cluster = Box::new(Self::with_nodes(&config, &self.nodes)?);
         let cluster = self.with_served_prefix.get_or_init(|| cluster);
         cluster.inspect_members().await
     }
@@ -130,7 +130,7 @@ impl Cluster {
         for others in &self.others {
             let view = newest(&server_reports);
             view.iter()
-                .for_each(|view| names::take_over(view, &mut server_reports));
+                .for_each(|view| names::adopt_cluster_names(view, &mut server_reports));
             let missing = self.missing(view.as_ref(), &server_reports)?;
             if missing.is_empty() {
                 break;
@@ -151,8 +151,8 @@ impl Cluster {
         for member in unasked {
             let node = self.config.reach_at(&member.name, &member.address);
             let node = Node::new(&self.config, &node)?;
-            let report = ServerReport::of(&node).await;
-            let serving = report.seen.as_ref().ok().and_then(Seen::serving);
+            let report = ServerReport::from_node(&node).await;
+            let serving = report.seen.as_ref().ok().and_then(Inspection::serving);
             let known = snapshot.view.as_ref().map(View::id);
             if serving.is_some() && known.is_none_or(|known| serving == Some(known)) {
                 snapshot.serving_elsewhere.push(member.clone());
@@ -165,7 +165,7 @@ impl Cluster {
     }
 
     /// Inspects only the listed servers, ignoring any view that they serve.
-    pub(crate) async fn strangers(&self) -> ClusterSnapshot<'_> {
+    pub(crate) async fn snapshot_without_view(&self) -> ClusterSnapshot<'_> {
         ClusterSnapshot {
             server_reports: inspect_all(&self.configured).await,
             view: None,
@@ -192,10 +192,10 @@ impl Cluster {
 }
 
 async fn inspect_all(nodes: &[Node]) -> Vec<ServerReport<'_>> {
-    join_all(nodes.iter().map(ServerReport::of)).await
+    join_all(nodes.iter().map(ServerReport::from_node)).await
 }
 
-async fn inspect(server: &Server) -> Result<Seen<'_>, NodeError> {
+async fn inspect(server: &Server) -> Result<Inspection<'_>, NodeError> {
     let mut look = server.open().await?;
     let facts = look.facts().await?;
     let (status, document) = look.status(&facts).await?;
@@ -206,7 +206,7 @@ async fn inspect(server: &Server) -> Result<Seen<'_>, NodeError> {
     };
     let refusal = look.refusal().await?;
     let lock_denial = look.lock_denial().await?;
-    Ok(Seen {
+    Ok(Inspection {
         look,
         facts,
         status,
@@ -224,12 +224,12 @@ pub(crate) struct ServerReport<'a> {
     /// The name by which the cluster knows the node, or else the configured one.
     pub(crate) name: String,
     pub(crate) node: &'a Node,
-    pub(crate) seen: Result<Seen<'a>, NodeError>,
+    pub(crate) seen: Result<Inspection<'a>, NodeError>,
 }
 
 impl<'a> ServerReport<'a> {
     /// Inspects the server of `node`.
-    pub(crate) async fn of(node: &'a Node) -> Self {
+    pub(crate) async fn from_node(node: &'a Node) -> Self {
         let seen = inspect(&node.server).await;
         Self {
             name: node.name.clone(),
@@ -239,7 +239,7 @@ impl<'a> ServerReport<'a> {
     }
 
     /// Returns true if the server was inspected as `member`, or at its address.
-    fn is_of(&self, member: &Member) -> bool {
+    fn matches_member(&self, member: &Member) -> bool {
         self.name == member.name || self.node.server.address() == member.address
     }
 
@@ -258,7 +258,7 @@ impl<'a> ServerReport<'a> {
     }
 
     /// Returns the server's address, if it was resolved through Sentinel or Redis Cluster.
-    pub(crate) fn place(&self) -> Option<String> {
+    pub(crate) fn resolved_address(&self) -> Option<String> {
         self.seen.as_ref().ok()?.look.place()
     }
 
@@ -270,7 +270,7 @@ impl<'a> ServerReport<'a> {
 }
 
 /// Formats a node's address, followed by its resolved server address if there is one.
-pub(crate) fn located(address: &str, place: Option<&str>) -> String {
+pub(crate) fn format_address(address: &str, place: Option<&str>) -> String {
     match place {
         Some(place) => format!("{address}, at {place}"),
         None => address.to_owned(),
@@ -279,7 +279,7 @@ pub(crate) fn located(address: &str, place: Option<&str>) -> String {
 
 /// A server's reported state, and the connection that it was read from.
 #[derive(Debug)]
-pub(crate) struct Seen<'a> {
+pub(crate) struct Inspection<'a> {
     pub(crate) look: Inspector<'a>,
     pub(crate) facts: Facts,
     pub(crate) status: NodeStatus,
@@ -294,7 +294,7 @@ pub(crate) struct Seen<'a> {
     pub(crate) lock_denial: Option<NodeError>,
 }
 
-impl Seen<'_> {
+impl Inspection<'_> {
     /// Whether the node was sealed for a restart, and has served nothing since.
     pub(crate) fn is_sealed(&self) -> bool {
         let nonce = self.status.nonce.as_deref().unwrap_or_default();
@@ -368,11 +368,11 @@ impl ClusterSnapshot<'_> {
     /// bootstrap brings the cluster back.
     pub(crate) fn has_lost_majority(&self) -> bool {
         let outlook = |view| vote_outlook(view, |name| self.status(name));
-        self.view.as_ref().map(outlook) == Some(VoteOutlook::StartsAnew)
+        self.view.as_ref().map(outlook) == Some(VoteOutlook::NeedsBootstrap)
     }
 
     /// Returns an earlier node in the list that is the same server.
-    pub(crate) fn twin(&self, index: usize) -> Option<&ServerReport<'_>> {
+    pub(crate) fn earlier_duplicate(&self, index: usize) -> Option<&ServerReport<'_>> {
         let own = self.server_reports[index].incarnation()?;
         let mut earlier = self.server_reports[..index].iter();
         earlier.find(|other| other.incarnation().as_ref() == Some(&own))
@@ -403,7 +403,11 @@ impl ClusterSnapshot<'_> {
 
     /// Returns the members of the newest stored view that have no report.
     pub(crate) fn unlisted_members(&self) -> Vec<Member> {
-        let is_inspected = |member: &&Member| self.server_reports.iter().any(|it| it.is_of(member));
+        let is_inspected = |member: &&Member| {
+            self.server_reports
+                .iter()
+                .any(|it| it.matches_member(member))
+        };
         let view = self.stored_view();
         let members = view.iter().flat_map(View::members);
         members.filter(|it| !is_inspected(it)).cloned().collect()
@@ -417,7 +421,7 @@ impl ClusterSnapshot<'_> {
     }
 
     /// Removes the nodes that are not members of the view: they hold no locks.
-    pub(crate) fn leave_retired(&mut self) {
+    pub(crate) fn remove_retired(&mut self) {
         let server_reports = std::mem::take(&mut self.server_reports);
         let (members, _): (Vec<_>, Vec<_>) = server_reports
             .into_iter()
@@ -426,7 +430,7 @@ impl ClusterSnapshot<'_> {
     }
 
     /// Returns whether the current view is known, and if not, why.
-    pub(crate) fn knowledge(&self) -> ViewState {
+    pub(crate) fn view_state(&self) -> ViewState {
         if self.view.is_some() {
             return ViewState::Served;
         }
@@ -446,9 +450,10 @@ impl ClusterSnapshot<'_> {
         }
         let silent = self.server_reports.iter().filter(|s| s.seen.is_err());
         let silent: Vec<String> = silent.map(|s| s.name.clone()).collect();
-        match silent.is_empty() {
-            true => ViewState::None,
-            false => ViewState::Unknown { silent },
+        if silent.is_empty() {
+            ViewState::None
+        } else {
+            ViewState::Unknown { silent }
         }
     }
 

@@ -8,20 +8,20 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use ringlock::proto::escape::shell_word;
+use ringlock::proto::escape::shell_quote;
 use ringlock::proto::membership::topology::Topology;
 use ringlock::proto::membership::view::View;
 use ringlock::{Config, NodeConfig, OnDataLoss};
 
 use crate::cluster::{Node, ServerReport, key_prefix, newest};
-use crate::connection::impatiently;
+use crate::connection::connect_fail_fast;
 use crate::output::{Exit, Failure};
 
 /// The default name of the configuration file.
 const FILE: &str = "ringlock.toml";
 
 /// How long to wait for the other nodes after one has reported a view.
-const MOMENT: Duration = Duration::from_millis(200);
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Options that select the configuration.
 #[derive(Args, Clone, Debug)]
@@ -64,7 +64,7 @@ impl ConfigSource {
     pub(crate) fn choose(options: &SourceOptions) -> Result<Self, Failure> {
         match Self::named(options)? {
             Some(source) => Ok(source),
-            None => search(&own_folders()),
+            None => search(&default_directories()),
         }
     }
 
@@ -72,7 +72,7 @@ impl ConfigSource {
     pub(crate) fn settings(options: &SourceOptions) -> Result<Config, Failure> {
         let source = match Self::named(options)? {
             Some(source) => Some(source),
-            None => search(&own_folders()).ok(),
+            None => search(&default_directories()).ok(),
         };
         match source {
             Some(source @ Self::File { .. }) => source.read(),
@@ -128,7 +128,7 @@ impl ConfigSource {
         if !option.starts_with("--") {
             return text.into();
         }
-        let command = format!("ringlock {option} {} ", shell_word(&value));
+        let command = format!("ringlock {option} {} ", shell_quote(&value));
         match text.strip_prefix("ringlock ") {
             Some(rest) => command + rest,
             None => text.replace("`ringlock ", &format!("`{command}")),
@@ -139,7 +139,7 @@ impl ConfigSource {
     pub(crate) fn read(&self) -> Result<Config, Failure> {
         match self {
             Self::File { path, .. } => Ok(Config::load(path)?),
-            Self::Nodes { urls, named_by } => Ok(Config::of_addresses(urls, named_by)?),
+            Self::Nodes { urls, named_by } => Ok(Config::from_addresses(urls, named_by)?),
         }
     }
 
@@ -160,7 +160,7 @@ impl ConfigSource {
         let Self::Nodes { .. } = self else {
             return Ok(config);
         };
-        impatiently(&mut config);
+        connect_fail_fast(&mut config);
         let seeds = config.nodes.iter().map(|node| Node::new(&config, node));
         // In-memory nodes cannot be queried from another process.
         let Ok(seeds) = seeds.collect::<Result<Vec<Node>, _>>() else {
@@ -168,16 +168,16 @@ impl ConfigSource {
         };
         let reports = first_reports(&seeds).await;
         Ok(match newest(&reports) {
-            Some(view) => as_served(&config, &seeds, &reports, &view),
+            Some(view) => config_from_view(&config, &seeds, &reports, &view),
             None => config,
         })
     }
 }
 
-/// Inspects the nodes. Once one reports a view, nodes that do not reply within [`MOMENT`] are
+/// Inspects the nodes. Once one reports a view, nodes that do not reply within [`STRAGGLER_TIMEOUT`] are
 /// skipped: the command itself waits for them.
 async fn first_reports(seeds: &[Node]) -> Vec<ServerReport<'_>> {
-    let mut looks: FuturesUnordered<_> = seeds.iter().map(ServerReport::of).collect();
+    let mut looks: FuturesUnordered<_> = seeds.iter().map(ServerReport::from_node).collect();
     let mut reports = Vec::new();
     while newest(&reports).is_none() {
         match looks.next().await {
@@ -191,7 +191,7 @@ async fn first_reports(seeds: &[Node]) -> Vec<ServerReport<'_>> {
         }
     };
     // The reports that arrive before the timeout are enough.
-    let _ = tokio::time::timeout(MOMENT, rest).await;
+    let _ = tokio::time::timeout(STRAGGLER_TIMEOUT, rest).await;
     reports
 }
 
@@ -210,12 +210,15 @@ pub(crate) fn variable(name: &str) -> Option<OsString> {
     std::env::var_os(name).filter(is_set)
 }
 
-fn own_folders() -> Vec<(PathBuf, &'static str)> {
-    folders(variable("XDG_CONFIG_HOME"), variable("HOME"))
+fn default_directories() -> Vec<(PathBuf, &'static str)> {
+    search_directories(variable("XDG_CONFIG_HOME"), variable("HOME"))
 }
 
 /// Returns the directories to search for a configuration file, in order, each with a description.
-fn folders(config_home: Option<OsString>, home: Option<OsString>) -> Vec<(PathBuf, &'static str)> {
+fn search_directories(
+    config_home: Option<OsString>,
+    home: Option<OsString>,
+) -> Vec<(PathBuf, &'static str)> {
     // The XDG specification treats a relative path as invalid.
     let config_home = config_home
         .map(PathBuf::from)
@@ -264,7 +267,12 @@ fn path(value: OsString) -> PathBuf {
 
 /// Builds a configuration from the served view, because URLs specify neither node names nor replica
 /// counts.
-fn as_served(config: &Config, seeds: &[Node], reports: &[ServerReport<'_>], view: &View) -> Config {
+fn config_from_view(
+    config: &Config,
+    seeds: &[Node],
+    reports: &[ServerReport<'_>],
+    view: &View,
+) -> Config {
     let topology = view.next().unwrap_or(view.topology());
     let mut others: Vec<(&NodeConfig, &Node)> = config.nodes.iter().zip(seeds).collect();
     let members = topology.nodes.iter().map(|member| {
@@ -313,7 +321,7 @@ mod tests {
     #[test]
     fn the_user_comes_before_the_system() {
         let paths = |config_home: Option<&str>, home: Option<&str>| {
-            let folders = folders(config_home.map(Into::into), home.map(Into::into));
+            let folders = search_directories(config_home.map(Into::into), home.map(Into::into));
             let paths = folders
                 .into_iter()
                 .map(|(path, _)| path.display().to_string());

@@ -10,10 +10,10 @@ use crate::cluster::IN_MEMORY;
 use crate::output::{Exit, Failure, Output, span};
 
 /// The connect timeout: an operator needs to learn of an outage within seconds.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The extra time that a connect may need to report which nodes are unreachable.
-const VERDICT: Duration = Duration::from_secs(2);
+const DIAGNOSIS_MARGIN: Duration = Duration::from_secs(2);
 
 /// Shorter waits are not announced: they would end before the user could read the notice.
 const MIN_ANNOUNCED_WAIT: Duration = Duration::from_secs(1);
@@ -30,7 +30,7 @@ pub(crate) async fn connect(mut config: Config) -> Result<Router, Failure> {
     config = config.as_served();
     // This router locks nothing, so it may manage a cluster with either setting.
     config.router.on_data_loss = OnDataLoss::Continue;
-    impatiently(&mut config);
+    connect_fail_fast(&mut config);
     Router::connect(config).await.map_err(|error| match error {
         // The error would blame a setting that the user did not choose.
         Error::Uninitialised { detail } if !is_forbidden && detail.contains("init = \"never\"") => {
@@ -53,7 +53,7 @@ pub(crate) async fn connect_for(
     output: Output,
 ) -> Result<Router, Failure> {
     let limit = wait.unwrap_or(config.router.wait);
-    let limit = limit.saturating_add(config.router.connect_timeout + VERDICT);
+    let limit = limit.saturating_add(config.router.connect_timeout + DIAGNOSIS_MARGIN);
     let (progress, waits) = watch::channel(None);
     let connect = RouterBuilder::from(config)
         .on_progress(announcer(progress, output))
@@ -93,7 +93,7 @@ fn announcer(
                 remaining.send_replace(Some(*left)).is_none() && *left >= MIN_ANNOUNCED_WAIT
             }
             _ => {
-                began.elapsed() >= PATIENCE
+                began.elapsed() >= CONNECT_TIMEOUT
                     && !is_unreachable_reported.swap(true, Ordering::Relaxed)
             }
         };
@@ -112,8 +112,8 @@ fn not_ready(remaining: Option<Duration>) -> Failure {
         .next("run the command again: the wait continues and does not start over")
 }
 
-pub(crate) fn impatiently(config: &mut Config) {
-    config.router.connect_timeout = config.router.connect_timeout.min(PATIENCE);
+pub(crate) fn connect_fail_fast(config: &mut Config) {
+    config.router.connect_timeout = config.router.connect_timeout.min(CONNECT_TIMEOUT);
 }
 
 /// Rejects in-memory nodes, which would exist only in this process.

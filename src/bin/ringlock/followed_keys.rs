@@ -15,11 +15,11 @@ use crate::locks_view::{LockView, LocksView};
 use crate::output::printable;
 
 /// When the sample is full, each poll replaces this many keys whose holder has not changed.
-const REPLACED: usize = 16;
+const REPLACED_PER_POLL: usize = 16;
 
 /// A key is replaced after being free for this many consecutive polls, unless it is known to change
 /// holders.
-const FREE_LOOKS: u32 = 3;
+const MAX_FREE_POLLS: u32 = 3;
 
 /// How many holders of each key are listed.
 const LISTED_HOLDERS: usize = 3;
@@ -74,9 +74,9 @@ pub(crate) struct FollowedKeys {
 }
 
 impl FollowedKeys {
-    pub(crate) fn new(most: usize) -> Self {
+    pub(crate) fn new(max: usize) -> Self {
         Self {
-            most,
+            most: max,
             traces: BTreeMap::new(),
             total: 0,
             cursors: BTreeMap::new(),
@@ -84,7 +84,7 @@ impl FollowedKeys {
     }
 
     /// Polls the tracked keys, and replaces free keys with new ones.
-    pub(crate) async fn look(&mut self, snapshot: &mut ClusterSnapshot<'_>) {
+    pub(crate) async fn poll(&mut self, snapshot: &mut ClusterSnapshot<'_>) {
         self.make_room();
         self.sample(snapshot).await;
         let keys: Vec<Key> = self.traces.keys().cloned().collect();
@@ -93,7 +93,7 @@ impl FollowedKeys {
         let name = |&index: &usize| reports[index].name.clone();
         for (key, trace) in &mut self.traces {
             let lock = main_lock(&found, key);
-            trace.note(lock);
+            trace.record(lock);
             if let Some(lock) = lock {
                 trace.report.key = KeyText::new(key.as_bytes());
                 trace.report.nodes = lock.on.iter().map(name).collect();
@@ -103,8 +103,8 @@ impl FollowedKeys {
 
     fn make_room(&mut self) {
         self.traces.retain(|_, trace| {
-            let is_free = trace.locked.trailing_zeros() >= FREE_LOOKS;
-            trace.changed != 0 || trace.looks < FREE_LOOKS || !is_free
+            let is_free = trace.locked.trailing_zeros() >= MAX_FREE_POLLS;
+            trace.changed != 0 || trace.looks < MAX_FREE_POLLS || !is_free
         });
         if self.traces.len() < self.most {
             return;
@@ -112,7 +112,7 @@ impl FollowedKeys {
         let quiet = self.traces.iter().filter(|(_, trace)| trace.changed == 0);
         let mut quiet: Vec<(u32, Key)> = quiet.map(|(key, it)| (it.looks, key.clone())).collect();
         quiet.sort_by_key(|(looks, _)| Reverse(*looks));
-        for (_, key) in quiet.into_iter().take(REPLACED) {
+        for (_, key) in quiet.into_iter().take(REPLACED_PER_POLL) {
             self.traces.remove(&key);
         }
     }
@@ -123,12 +123,12 @@ impl FollowedKeys {
         if room == 0 {
             return;
         }
-        let most = room.div_ceil(snapshot.server_reports.len().max(1));
+        let max = room.div_ceil(snapshot.server_reports.len().max(1));
         let cursors = &self.cursors;
         let samples = snapshot.server_reports.iter_mut().map(async |report| {
             let seen = report.seen.as_mut().ok()?;
             let from = cursors.get(&report.name).cloned().unwrap_or_default();
-            let (keys, next) = seen.look.sample(from, most).await.ok()?;
+            let (keys, next) = seen.look.sample(from, max).await.ok()?;
             Some((report.name.clone(), keys, next))
         });
         let samples = join_all(samples).await;
@@ -137,7 +137,7 @@ impl FollowedKeys {
             let keys = keys
                 .into_iter()
                 .filter(|key| !self.traces.contains_key(key));
-            let new: Vec<Key> = keys.take(most.min(self.most - self.traces.len())).collect();
+            let new: Vec<Key> = keys.take(max.min(self.most - self.traces.len())).collect();
             self.total += new.len();
             self.traces
                 .extend(new.into_iter().map(|key| (key, Trace::default())));
@@ -164,7 +164,7 @@ fn main_lock<'a>(found: &'a LocksView, key: &Key) -> Option<&'a LockView> {
 }
 
 impl Trace {
-    fn note(&mut self, lock: Option<&LockView>) {
+    fn record(&mut self, lock: Option<&LockView>) {
         self.looks += 1;
         self.locked <<= 1;
         self.changed <<= 1;

@@ -43,8 +43,8 @@ pub(crate) struct LocksView {
 impl ClusterSnapshot<'_> {
     /// Reads `keys` from every node. A node that fails is excluded from later queries.
     pub(crate) async fn find(&mut self, keys: &[Key]) -> LocksView {
-        let skipped = self.leave_unfit();
-        let answers = self.ask_all(async |server_report| {
+        let skipped = self.remove_unsuitable();
+        let answers = self.query_all(async |server_report| {
             let seen = server_report.seen.as_mut().ok()?;
             Some(seen.look.find(keys).await)
         });
@@ -57,7 +57,7 @@ impl ClusterSnapshot<'_> {
         for (index, answer) in answers.into_iter().enumerate() {
             match answer {
                 Some(Ok(found)) => lists.push((index, found)),
-                Some(Err(error)) => locks.skipped.push(self.drop_out(index, error)),
+                Some(Err(error)) => locks.skipped.push(self.mark_failed(index, error)),
                 None => {}
             }
         }
@@ -83,7 +83,7 @@ impl ClusterSnapshot<'_> {
     }
 
     /// Removes the nodes that are unreachable or unsuitable for locks.
-    pub(crate) fn leave_unfit(&mut self) -> Vec<Skipped> {
+    pub(crate) fn remove_unsuitable(&mut self) -> Vec<Skipped> {
         let states = self.states();
         let mut skipped = Vec::new();
         for (server_report, (state, reason)) in self.server_reports.iter_mut().zip(states) {
@@ -101,7 +101,7 @@ impl ClusterSnapshot<'_> {
     }
 
     /// Records that the node did not answer this time.
-    pub(crate) fn drop_out(&mut self, index: usize, error: NodeError) -> Skipped {
+    pub(crate) fn mark_failed(&mut self, index: usize, error: NodeError) -> Skipped {
         let server_report = &mut self.server_reports[index];
         let reason = format!("{error:#}");
         server_report.seen = Err(error);
@@ -112,7 +112,7 @@ impl ClusterSnapshot<'_> {
     }
 
     /// Queries all nodes concurrently.
-    pub(crate) async fn ask_all<T>(
+    pub(crate) async fn query_all<T>(
         &mut self,
         question: impl AsyncFn(&mut ServerReport<'_>) -> T,
     ) -> Vec<T> {
@@ -121,10 +121,10 @@ impl ClusterSnapshot<'_> {
     }
 
     /// The placement of the key in the view, and the reports of its voters.
-    pub(crate) fn place(&self, key: &Key) -> Option<Place<'_>> {
+    pub(crate) fn place(&self, key: &Key) -> Option<KeyPlacement<'_>> {
         let view = self.view.as_ref()?;
         let placement = view.place(key);
-        Some(Place {
+        Some(KeyPlacement {
             snapshot: self,
             view,
             placement,
@@ -144,7 +144,7 @@ impl ClusterSnapshot<'_> {
         };
         let id = view.id();
         let slots: Vec<FenceCounterId> = keys.iter().map(|key| view.place(key).slot()).collect();
-        let counts = self.ask_all(async |server_report| {
+        let counts = self.query_all(async |server_report| {
             let seen = server_report.seen.as_mut().ok()?;
             seen.serving().filter(|serving| *serving == id)?;
             seen.look.counters(id, &slots).await.ok()?
@@ -208,13 +208,13 @@ pub(crate) struct EntryCount {
 
 /// The placement of a key, in terms of a snapshot.
 #[derive(Debug)]
-pub(crate) struct Place<'a> {
+pub(crate) struct KeyPlacement<'a> {
     snapshot: &'a ClusterSnapshot<'a>,
     view: &'a View,
     pub(crate) placement: Placement,
 }
 
-impl Place<'_> {
+impl KeyPlacement<'_> {
     /// Returns the voters whose server reports satisfy `is_wanted`.
     pub(crate) fn voters(&self, is_wanted: impl Fn(usize) -> bool) -> VoterSet {
         let voters = self.placement.voters().iter();

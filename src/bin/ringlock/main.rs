@@ -83,7 +83,7 @@ enum Command {
 fn main() -> ExitCode {
     let mut cli = match Cli::try_parse() {
         Ok(cli) => cli,
-        Err(error) => return refuse(&error),
+        Err(error) => return report_usage_error(&error),
     };
     if let Command::Plan(options) = &mut cli.command
         && let Err(failure) = options.read_further(&mut cli.source, &mut cli.format)
@@ -93,8 +93,8 @@ fn main() -> ExitCode {
     }
     let format = cli.format.format();
     let output = Output { format };
-    if output.is_document() {
-        notices::omit();
+    if output.is_structured() {
+        notices::suppress();
     }
     let done = match cli.command {
         Command::Bench(options) => bench::run::<Cli>(&options, cli.source.urls, output),
@@ -136,9 +136,10 @@ fn run(command: Command, source: &SourceOptions, output: Output) -> Result<ExitC
             _ => false,
         };
         let is_file = matches!(source, ConfigSource::File { .. });
-        let config = match is_offline {
-            true => source.checked()?,
-            false => source.load().await?,
+        let config = if is_offline {
+            source.checked()?
+        } else {
+            source.load().await?
         };
         match command {
             Command::Init(options) => init::run(&options, config, output).await,
@@ -171,7 +172,7 @@ fn run(command: Command, source: &SourceOptions, output: Output) -> Result<ExitC
 }
 
 /// Reports what is wrong with the command line, or prints the requested help.
-fn refuse(error: &clap::Error) -> ExitCode {
+fn report_usage_error(error: &clap::Error) -> ExitCode {
     let format = intended_format();
     if error.use_stderr() && format != Format::Table {
         let message = error.to_string();
@@ -180,9 +181,10 @@ fn refuse(error: &clap::Error) -> ExitCode {
     }
     // There is nowhere left to report this failure.
     let _ = error.print();
-    match error.use_stderr() {
-        true => Exit::Usage.into(),
-        false => ExitCode::SUCCESS,
+    if error.use_stderr() {
+        Exit::Usage.into()
+    } else {
+        ExitCode::SUCCESS
     }
 }
 

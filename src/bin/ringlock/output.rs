@@ -253,7 +253,7 @@ impl FormatOptions {
     }
 
     /// Returns true if no output format was specified.
-    pub(crate) fn is_open(self) -> bool {
+    pub(crate) fn is_unspecified(self) -> bool {
         self.format.is_none() && !self.json
     }
 
@@ -278,13 +278,13 @@ struct ErrorReport<'a> {
 }
 
 /// Returns the failure for a result that cannot be written in the requested format.
-fn unwritten(error: impl fmt::Display) -> Failure {
+fn write_failure(error: impl fmt::Display) -> Failure {
     Failure::new(Exit::Failed, format!("{error:#}"))
 }
 
 impl Output {
     /// Returns true if the output is JSON or YAML, with no human-readable text.
-    pub(crate) fn is_document(self) -> bool {
+    pub(crate) fn is_structured(self) -> bool {
         matches!(self.format, Format::Json | Format::Yaml)
     }
 
@@ -295,8 +295,8 @@ impl Output {
         human: impl FnOnce(&T) -> String,
     ) -> Result<(), Failure> {
         let text = match self.format {
-            Format::Json => serde_json::to_string_pretty(result).map_err(unwritten)?,
-            Format::Yaml => yaml_serde::to_string(result).map_err(unwritten)?,
+            Format::Json => serde_json::to_string_pretty(result).map_err(write_failure)?,
+            Format::Yaml => yaml_serde::to_string(result).map_err(write_failure)?,
             Format::Table | Format::Name | Format::Name0 => fold(&human(result), &Term::stdout()),
         };
         self.print_text(&text)
@@ -306,10 +306,10 @@ impl Output {
     pub(crate) fn document<T: Serialize>(self, result: &T) -> Result<String, Failure> {
         match self.format {
             Format::Yaml => {
-                let text = yaml_serde::to_string(result).map_err(unwritten)?;
+                let text = yaml_serde::to_string(result).map_err(write_failure)?;
                 Ok(format!("---\n{}", text.trim_end()))
             }
-            _ => serde_json::to_string(result).map_err(unwritten),
+            _ => serde_json::to_string(result).map_err(write_failure),
         }
     }
 
@@ -360,7 +360,7 @@ impl Output {
 
     /// Prints a human-readable note on stderr.
     pub(crate) fn note(self, text: &str) {
-        if !self.is_document() {
+        if !self.is_structured() {
             let text = fold(text.trim_end(), &Term::stderr());
             // There is nowhere left to report this failure.
             let _ = writeln!(io::stderr(), "{text}");

@@ -19,35 +19,36 @@ use self::figures::count;
 use crate::cluster::monitor::Monitor;
 use crate::cluster::{Cluster, ClusterSnapshot, State, ViewState};
 use crate::commands::status::hot::{self, TimedPulse};
-use crate::commands::status::outage::Service;
+use crate::commands::status::outage::Availability;
 use crate::commands::status::without_view;
-use crate::connection::impatiently;
+use crate::connection::connect_fail_fast;
 use crate::followed_keys::{FollowedKey, FollowedKeys};
 use crate::output::Failure;
 
 /// The delay before the second poll. It is short because rates need two readings.
-const SECOND_LOOK: Duration = Duration::from_millis(500);
+const SECOND_POLL_DELAY: Duration = Duration::from_millis(500);
 
-const SHORTEST_PAUSE: Duration = Duration::from_millis(500);
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The maximum number of tracked keys.
-const FOLLOWED: usize = 128;
+const MAX_FOLLOWED_KEYS: usize = 128;
 
 /// The polling options.
 #[derive(Args, Clone, Copy, Debug)]
-pub(crate) struct Pace {
+pub(crate) struct PollOptions {
     /// The polling interval, from 500ms to 1m. Each poll costs a server 18 commands, up to 20 short
     /// scans, and two cheap reads for each of up to 128 tracked keys.
-    #[arg(long, default_value = "2s", value_name = "DURATION", value_parser = pause)]
+    #[arg(long, default_value = "2s", value_name = "DURATION", value_parser = parse_interval)]
     every: Duration,
 }
 
-fn pause(text: &str) -> Result<Duration, String> {
+fn parse_interval(text: &str) -> Result<Duration, String> {
     let pause = parse_duration(text)?;
-    match (SHORTEST_PAUSE..=LONGEST_PAUSE).contains(&pause) {
-        true => Ok(pause),
-        false => Err("must be between 500ms and 1m".into()),
+    if (MIN_POLL_INTERVAL..=MAX_POLL_INTERVAL).contains(&pause) {
+        Ok(pause)
+    } else {
+        Err("must be between 500ms and 1m".into())
     }
 }
 
@@ -88,12 +89,12 @@ pub(crate) struct Node {
 
 impl Overview {
     /// Whether all nodes serve the view.
-    pub(crate) fn is_well(&self) -> bool {
+    pub(crate) fn is_healthy(&self) -> bool {
         self.view.is_some() && self.nodes.iter().all(|node| node.state.serves())
     }
 
     /// Describes the view and how many nodes serve it.
-    pub(crate) fn standing(&self) -> String {
+    pub(crate) fn view_summary(&self) -> String {
         let serving = self.nodes.iter().filter(|node| node.state.serves());
         let (serving, all) = (serving.count(), self.nodes.len());
         self.view.as_ref().map_or_else(
@@ -121,18 +122,18 @@ impl Overview {
 /// yields no servers to inspect.
 pub(crate) async fn observe(
     mut config: Config,
-    pace: Pace,
+    pace: PollOptions,
     mut publish: impl FnMut(Overview),
 ) -> Result<Infallible, Failure> {
-    impatiently(&mut config);
-    let mut keys = FollowedKeys::new(FOLLOWED);
+    connect_fail_fast(&mut config);
+    let mut keys = FollowedKeys::new(MAX_FOLLOWED_KEYS);
     loop {
         // Each iteration observes the servers of one view.
         let cluster = Cluster::new(&config)?;
-        let mut next = Instant::now() + SECOND_LOOK;
+        let mut next = Instant::now() + SECOND_POLL_DELAY;
         let mut observer = Observer::new(Monitor::begin(&cluster).await?);
         loop {
-            publish(observer.look(&mut keys).await);
+            publish(observer.poll(&mut keys).await);
             if !observer.monitor.refresh(next).await {
                 break;
             }
@@ -162,23 +163,23 @@ impl<'a> Observer<'a> {
         }
     }
 
-    async fn look(&mut self, keys: &mut FollowedKeys) -> Overview {
+    async fn poll(&mut self, keys: &mut FollowedKeys) -> Overview {
         let snapshot = &mut self.monitor.snapshot;
-        let change = self.change.as_mut().map(|change| change.look(snapshot));
+        let change = self.change.as_mut().map(|change| change.observe(snapshot));
         // Collect these before the unsuitable servers are removed from the snapshot.
-        let (mut nodes, knowledge) = (nodes(snapshot), snapshot.knowledge());
-        let out = nodes.iter().filter(|node| node.state.is_out());
+        let (mut nodes, knowledge) = (nodes(snapshot), snapshot.view_state());
+        let out = nodes.iter().filter(|node| node.state.is_unavailable());
         let out = out.filter(|node| !snapshot.serves_elsewhere(&node.load.node));
         let out = out.map(|node| &*node.load.node).collect();
         let summary = match &self.view {
-            Some(view) => Service::of(view, &out).summary,
+            Some(view) => Availability::new(view, &out).summary,
             None => without_view(&knowledge),
         };
-        keys.look(snapshot).await;
+        keys.poll(snapshot).await;
         let mut locked = keys.reports();
         locked.retain(|key| key.is_locked);
         let id = self.view.as_ref().map(|view| view.id());
-        let pulses = hot::pulses(snapshot, id).await;
+        let pulses = hot::read_counters(snapshot, id).await;
         let before = std::mem::take(&mut self.pulses).into_iter();
         let pulses: Vec<(TimedPulse, TimedPulse)> = before.zip(pulses).collect();
         let names: Vec<String> = nodes.iter().map(|node| node.load.node.clone()).collect();

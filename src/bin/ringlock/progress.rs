@@ -31,7 +31,7 @@ impl ProgressReporter {
     pub(crate) fn new(output: Output) -> Self {
         Self {
             output,
-            is_terminal: io::stderr().is_terminal() && !output.is_document(),
+            is_terminal: io::stderr().is_terminal() && !output.is_structured(),
             bar: None,
             reported: String::new(),
             whole: Duration::ZERO,
@@ -39,7 +39,7 @@ impl ProgressReporter {
     }
 
     pub(crate) fn change(&mut self, progress: &Progress) {
-        let phase = in_words(&progress.phase);
+        let phase = describe_phase(&progress.phase);
         let what = format!("epoch {}: {phase}", progress.view.epoch);
         self.report(&what, progress.remaining);
     }
@@ -77,9 +77,10 @@ impl ProgressReporter {
             Some(bar) => {
                 bar.set_length(millis(self.whole));
                 bar.set_position(millis(self.whole - left));
-                bar.set_message(match left.is_zero() {
-                    true => what.to_owned(),
-                    false => format!("{left:.1?} left: {what}"),
+                bar.set_message(if left.is_zero() {
+                    what.to_owned()
+                } else {
+                    format!("{left:.1?} left: {what}")
                 });
             }
             None if is_new && left.is_zero() => self.output.note(what),
@@ -90,7 +91,7 @@ impl ProgressReporter {
 }
 
 /// Describes a phase of a membership change.
-pub(crate) fn in_words(phase: &Phase) -> String {
+pub(crate) fn describe_phase(phase: &Phase) -> String {
     match phase {
         Phase::Beginning => "preparing nodes".into(),
         Phase::Quarantine => QUARANTINE.into(),

@@ -8,10 +8,10 @@ use console::{Alignment, Term, measure_text_width, pad_str, style};
 const GAP: &str = "  ";
 
 /// The minimum width to which the last column is wrapped.
-const LEAST_WIDTH: usize = 24;
+const MIN_WRAP_WIDTH: usize = 24;
 
 /// The minimum width of a truncated cell. Shorter keys could not be told apart.
-const SHORTEST: usize = 12;
+const MIN_TRUNCATED_WIDTH: usize = 12;
 
 /// Returns the width of stdout, or `None` if it is not a terminal and lines should not be wrapped.
 fn width() -> Option<usize> {
@@ -24,9 +24,9 @@ fn width() -> Option<usize> {
 pub(crate) struct Table {
     heads: Vec<String>,
     /// The headers of the columns to hide on a narrow terminal, least important first.
-    spare: &'static [&'static str],
+    optional_columns: &'static [&'static str],
     /// The headers of the columns that may be truncated.
-    long: &'static [&'static str],
+    truncated_columns: &'static [&'static str],
     rows: Vec<Vec<String>>,
 }
 
@@ -40,13 +40,19 @@ pub(crate) fn table<H: Into<String>>(heads: impl IntoIterator<Item = H>) -> Tabl
 
 impl Table {
     /// Sets the columns to hide on a narrow terminal, least important first.
-    pub(crate) fn spare(self, spare: &'static [&'static str]) -> Self {
-        Self { spare, ..self }
+    pub(crate) fn optional_columns(self, optional_columns: &'static [&'static str]) -> Self {
+        Self {
+            optional_columns,
+            ..self
+        }
     }
 
     /// Sets the columns of unbounded length, which are truncated in the middle on a terminal.
-    pub(crate) fn long(self, long: &'static [&'static str]) -> Self {
-        Self { long, ..self }
+    pub(crate) fn truncated_columns(self, truncated_columns: &'static [&'static str]) -> Self {
+        Self {
+            truncated_columns,
+            ..self
+        }
     }
 
     pub(crate) fn add_row<C: Into<String>>(&mut self, cells: impl IntoIterator<Item = C>) {
@@ -58,17 +64,17 @@ impl Table {
     /// paragraph.
     fn fit(&self, width: usize) -> String {
         // Two such columns leave room for the others.
-        let long = (width / 4).max(LEAST_WIDTH);
+        let long = (width / 4).max(MIN_WRAP_WIDTH);
         self.shortened(long).fit_whole(width)
     }
 
-    /// Returns a copy with long cells truncated to `most` characters.
-    fn shortened(&self, most: usize) -> Self {
+    /// Returns a copy with long cells truncated to `max` characters.
+    fn shortened(&self, max: usize) -> Self {
         let mut table = self.clone();
         for row in &mut table.rows {
             for (head, cell) in self.heads.iter().zip(row) {
-                if self.long.contains(&&**head) {
-                    *cell = shortened(cell, most);
+                if self.truncated_columns.contains(&&**head) {
+                    *cell = shortened(cell, max);
                 }
             }
         }
@@ -82,15 +88,15 @@ impl Table {
             .max(self.rows.iter().map(Vec::len).max().unwrap_or(0));
         let mut shown: Vec<usize> = (0..heads).collect();
         let mut missing = Vec::new();
-        let mut spare = self.spare.iter();
+        let mut spare = self.optional_columns.iter();
         loop {
             let widths: Vec<usize> = shown.iter().map(|&column| self.width_of(column)).collect();
             let Some((last, others)) = widths.split_last() else {
                 return String::new();
             };
             let taken: usize = others.iter().map(|width| width + GAP.len()).sum();
-            if taken + last.min(&LEAST_WIDTH) <= width || self.heads.is_empty() {
-                let last = width.saturating_sub(taken).max(LEAST_WIDTH);
+            if taken + last.min(&MIN_WRAP_WIDTH) <= width || self.heads.is_empty() {
+                let last = width.saturating_sub(taken).max(MIN_WRAP_WIDTH);
                 let mut lines = self.lines(&shown, others, last);
                 if !missing.is_empty() {
                     lines.push(format!(
@@ -102,7 +108,7 @@ impl Table {
             }
             let Some(name) = spare.next() else {
                 return match self.room_for_long(&shown, &widths, width) {
-                    Some(most) => self.shortened(most).fit_whole(width),
+                    Some(max) => self.shortened(max).fit_whole(width),
                     None => self.paragraphs(width),
                 };
             };
@@ -115,13 +121,13 @@ impl Table {
     /// truncating does not help.
     fn room_for_long(&self, shown: &[usize], widths: &[usize], width: usize) -> Option<usize> {
         let columns = shown.iter().zip(widths);
-        let (long, others): (Vec<_>, Vec<_>) =
-            columns.partition(|(column, _)| self.long.contains(&&*self.heads[**column]));
+        let (long, others): (Vec<_>, Vec<_>) = columns
+            .partition(|(column, _)| self.truncated_columns.contains(&&*self.heads[**column]));
         let others: usize = others.iter().map(|(_, width)| *width + GAP.len()).sum();
         let room = width.checked_sub(others)?.checked_div(long.len())?;
-        let most = room.checked_sub(GAP.len())?;
-        let is_longer = long.iter().any(|(_, width)| **width > most);
-        (most >= SHORTEST && is_longer).then_some(most)
+        let max = room.checked_sub(GAP.len())?;
+        let is_longer = long.iter().any(|(_, width)| **width > max);
+        (max >= MIN_TRUNCATED_WIDTH && is_longer).then_some(max)
     }
 
     fn width_of(&self, column: usize) -> usize {
@@ -245,7 +251,7 @@ mod tests {
     use super::*;
 
     fn nodes() -> Table {
-        let mut nodes = table(["node", "state", "size", "found"]).spare(&["size"]);
+        let mut nodes = table(["node", "state", "size", "found"]).optional_columns(&["size"]);
         nodes.add_row([
             "a",
             "serving",

@@ -9,27 +9,27 @@ use toml::de::Error;
 use super::sample::{Section, sections};
 use crate::config::shown_url::without_passwords;
 use crate::config::{ConfigError, parse_duration};
-use crate::proto::escape::shown;
-use crate::proto::look::is_unseen;
+use crate::proto::confusables::is_invisible;
+use crate::proto::escape::for_display;
 
 /// Quote characters from word processors and other languages, which TOML does not accept.
-const CURLED: [char; 10] = ['“', '”', '„', '‟', '‘', '’', '‚', '«', '»', '`'];
+const TYPOGRAPHIC_QUOTES: [char; 10] = ['“', '”', '„', '‟', '‘', '’', '‚', '«', '»', '`'];
 
 /// The minimum similarity, from 0 to 1, at which a name counts as a typo of another.
-const ALIKE: f64 = 0.85;
+const MIN_SIMILARITY: f64 = 0.85;
 
 /// The maximum length of a name or value that is echoed.
-const LONGEST: usize = 64;
+const MAX_ECHO_LEN: usize = 64;
 
 /// Creates the error for invalid TOML.
 pub(super) fn on_syntax(text: &str, error: &Error) -> ConfigError {
-    let spot = Spot::of(text, error);
+    let spot = ErrorLine::new(text, error);
     spot.error(spot.syntax(&sections(), error.message()))
 }
 
 /// Creates the error for valid TOML that is not a valid configuration.
 pub(super) fn on_setting(text: &str, error: &Error) -> ConfigError {
-    let spot = Spot::of(text, error);
+    let spot = ErrorLine::new(text, error);
     let (sections, problem) = (sections(), error.message());
     spot.error(match header(spot.line) {
         Some(name) => spot.section(&sections, name, problem),
@@ -38,7 +38,7 @@ pub(super) fn on_setting(text: &str, error: &Error) -> ConfigError {
 }
 
 /// The line that caused an error, split into section, key and value.
-struct Spot<'t> {
+struct ErrorLine<'t> {
     number: usize,
     line: &'t str,
     /// The section that the line is in; empty before the first one.
@@ -47,8 +47,8 @@ struct Spot<'t> {
     value: &'t str,
 }
 
-impl<'t> Spot<'t> {
-    fn of(text: &'t str, error: &Error) -> Self {
+impl<'t> ErrorLine<'t> {
+    fn new(text: &'t str, error: &Error) -> Self {
         let at = error.span().map_or(0, |span| span.start);
         let before = text.get(..at).unwrap_or(text).matches('\n').count();
         let line = text.lines().nth(before).unwrap_or_default().trim();
@@ -90,7 +90,7 @@ impl<'t> Spot<'t> {
                 None => self.section(sections, name, problem),
             };
         }
-        let is_odd = |char: &char| is_unseen(*char) && !matches!(char, ' ' | '\t');
+        let is_odd = |char: &char| is_invisible(*char) && !matches!(char, ' ' | '\t');
         if let Some(char) = self.line.chars().find(is_odd) {
             let code = u32::from(char);
             return format!(
@@ -108,7 +108,7 @@ impl<'t> Spot<'t> {
                 "a section such as [[node]], a setting such as ttl = \"10s\", or a comment after #";
             return format!("expected {line}");
         }
-        let name = shown(self.key.as_bytes(), LONGEST);
+        let name = for_display(self.key.as_bytes(), MAX_ECHO_LEN);
         let Some(example) = self.example(sections) else {
             return self.unknown(sections);
         };
@@ -117,7 +117,7 @@ impl<'t> Spot<'t> {
         }
         let advice = self.advice(example);
         let is_quoted = self.value.starts_with(['"', '\'']);
-        if self.value.starts_with(CURLED) {
+        if self.value.starts_with(TYPOGRAPHIC_QUOTES) {
             format!("`{name}` has typographic quotes: write {advice}")
         } else if is_quoted && self.value.contains('\\') {
             format!(
@@ -135,7 +135,7 @@ impl<'t> Spot<'t> {
         let Some(section) = sections.iter().find(|section| section.name == name) else {
             let (first, _) = name.split_once('.').unwrap_or((name, ""));
             let known = sections.iter().map(|section| (&*section.name, section));
-            let name = shown(name.as_bytes(), LONGEST);
+            let name = for_display(name.as_bytes(), MAX_ECHO_LEN);
             return match nearest(first, known) {
                 Some(section) => {
                     format!("unknown section `{name}`: write {}", section.header())
@@ -194,10 +194,10 @@ impl<'t> Spot<'t> {
 
     /// Suggests a fix for an unknown setting name.
     fn unknown(&self, sections: &[Section]) -> String {
-        let name = shown(self.key.as_bytes(), LONGEST);
+        let name = for_display(self.key.as_bytes(), MAX_ECHO_LEN);
         let own = sections.iter().find(|own| own.name == self.section);
         let settings = own.into_iter().flat_map(|own| &own.settings);
-        let is_same = |other: &str| plain(other) == plain(self.key);
+        let is_same = |other: &str| normalize(other) == normalize(self.key);
         if let Some((known, _)) = settings.clone().find(|(known, _)| is_same(known)) {
             return format!("`{name}` must be spelled `{known}`");
         }
@@ -225,14 +225,13 @@ impl<'t> Spot<'t> {
             );
         }
         let all: Vec<&str> = settings.map(|(known, _)| &**known).collect();
-        match all.is_empty() {
-            true => {
-                format!("`{name}` is outside any section: write a line such as [router] above it")
-            }
-            false => format!(
+        if all.is_empty() {
+            format!("`{name}` is outside any section: write a line such as [router] above it")
+        } else {
+            format!(
                 "{place} has no `{name}`; its settings are {}",
                 all.join(", ")
-            ),
+            )
         }
     }
 
@@ -252,7 +251,8 @@ impl<'t> Spot<'t> {
             }
             _ => {
                 let is_part = |char: char| char.is_alphanumeric() || "-_.:/ ".contains(char);
-                let is_plain = value.chars().all(is_part) && (1..LONGEST).contains(&value.len());
+                let is_plain =
+                    value.chars().all(is_part) && (1..MAX_ECHO_LEN).contains(&value.len());
                 let is_public = match self.key {
                     "url" => value.contains("://") && without_passwords(value) == value,
                     "password_file" => value.starts_with('/'),
@@ -285,7 +285,7 @@ fn header(line: &str) -> Option<&str> {
 
 /// Strips quotes, a trailing comment and trailing separators from a value.
 fn bare(value: &str) -> &str {
-    let is_quote = |char: char| CURLED.contains(&char) || char == '"' || char == '\'';
+    let is_quote = |char: char| TYPOGRAPHIC_QUOTES.contains(&char) || char == '"' || char == '\'';
     let text = match value.strip_prefix(is_quote) {
         Some(text) => text.split(is_quote).next(),
         None => value.split('#').next(),
@@ -294,14 +294,19 @@ fn bare(value: &str) -> &str {
 }
 
 /// Normalizes a name, so that `max-ttl`, `maxTtl` and `MAX_TTL` compare equal.
-fn plain(name: &str) -> String {
+fn normalize(name: &str) -> String {
     let letters = name.chars().filter(|char| char.is_alphanumeric());
     letters.flat_map(char::to_lowercase).collect()
 }
 
 /// Returns the item whose name is most similar to `name`, if any is similar enough.
 fn nearest<'n, T>(name: &str, all: impl Iterator<Item = (&'n str, T)>) -> Option<T> {
-    let rated = all.map(|(known, it)| (strsim::jaro_winkler(&plain(name), &plain(known)), it));
+    let rated = all.map(|(known, it)| {
+        (
+            strsim::jaro_winkler(&normalize(name), &normalize(known)),
+            it,
+        )
+    });
     let best = rated.max_by(|(one, _), (other, _)| one.total_cmp(other))?;
-    (best.0 >= ALIKE).then_some(best.1)
+    (best.0 >= MIN_SIMILARITY).then_some(best.1)
 }

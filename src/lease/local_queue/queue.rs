@@ -90,7 +90,7 @@ pub(crate) enum Blocker<H> {
 }
 
 impl<H: Expires> Queue<H> {
-    pub(super) fn of(ticket: &Ticket<H>) -> Self {
+    pub(super) fn new(ticket: &Ticket<H>) -> Self {
         Self {
             ticket: ticket.number,
             holder: Weak::new(),
@@ -169,7 +169,7 @@ impl<H: Expires> Queue<H> {
     }
 
     /// Removes and returns all waiters.
-    pub(super) fn take_line(&mut self) -> Option<Waiters<H>> {
+    pub(super) fn take_waiters(&mut self) -> Option<Waiters<H>> {
         self.contention.as_mut()?.line.take()
     }
 
@@ -198,7 +198,7 @@ impl<H: Expires> Queue<H> {
     }
 
     /// Appends a waiter. Returns its ticket receiver, its expiry watch and the current turn number.
-    pub(super) fn line_up(&mut self) -> (oneshot::Receiver<Ticket<H>>, Watch, u64) {
+    pub(super) fn push_waiter(&mut self) -> (oneshot::Receiver<Ticket<H>>, Watch, u64) {
         debug_assert!(self.idle.is_none(), "nobody waits for an idle lease");
         let turn = self.ticket;
         let line = self.contention().line.get_or_insert_with(|| Waiters {

@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use crate::clock;
 use crate::error::Error;
+use crate::lease::fairness::Streak;
 use crate::lease::local_queue::QueueHistory;
-use crate::lease::local_queue::{Expires, LocalQueue, Place};
-use crate::lease::streak::Streak;
+use crate::lease::local_queue::{Expires, LocalQueue, QueueId};
 use crate::proto::time::Instant;
 
 /// The right to contend for a key, and then to hold it.
 #[derive(Debug)]
 pub(crate) struct Ticket<H: Expires> {
     pub(super) queues: Arc<LocalQueue<H>>,
-    pub(super) place: Place,
+    pub(super) place: QueueId,
     /// The turn number, or [`NONE`] once the ticket no longer owns the turn.
     pub(super) number: u64,
     /// The consecutive grants before this turn.
@@ -31,7 +31,7 @@ pub(crate) struct Ticket<H: Expires> {
 #[derive(Debug)]
 pub(crate) struct HeldTurn<H: Expires> {
     pub(super) queues: Arc<LocalQueue<H>>,
-    place: Place,
+    place: QueueId,
     pub(super) number: u64,
     streak: Streak,
 }
@@ -42,7 +42,7 @@ pub(super) const NONE: u64 = u64::MAX;
 impl<H: Expires> Ticket<H> {
     /// Returns the key's latest history since the owner queued, or `None` if it did not wait.
     pub(crate) fn met(&self) -> Option<QueueHistory> {
-        (self.since != NONE).then(|| self.queues.met(self.place, self.since))
+        (self.since != NONE).then(|| self.queues.history_since(self.place, self.since))
     }
 
     /// Takes the idle lease that the previous turn left. The caller must reuse or release that
@@ -95,8 +95,8 @@ impl<H: Expires> HeldTurn<H> {
     }
 
     /// Adds the lease's grant and its round-trip time to the streak.
-    pub(crate) fn count_grant(&mut self, trip: Duration) {
-        self.streak.count(trip);
+    pub(crate) fn count_grant(&mut self, rtt: Duration) {
+        self.streak.count(rtt);
     }
 
     /// Records how long the lease was held.

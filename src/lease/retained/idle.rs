@@ -12,15 +12,15 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use crate::cluster::nodes::ViewNodes;
+use crate::lease::fairness::Streak;
 use crate::lease::local_queue::LocalQueue;
 use crate::lease::retained::{Retained, Retention};
 use crate::lease::scheduler::Due;
 use crate::lease::sharing::Sharing;
 use crate::lease::state::{Lease, State};
-use crate::lease::streak::Streak;
 use crate::node::RecallSink;
 use crate::proto::lease::{Fence, Key, RecallId, Ttl};
-use crate::proto::lease_record::tenure::{KeepAlive, Tenure};
+use crate::proto::lease_record::state::{KeepAlive, LeaseState};
 use crate::proto::time::Instant;
 
 /// The idle leases of one router, which are in the queues of their keys.
@@ -55,14 +55,14 @@ impl IdleLeases {
         now: Instant,
     ) -> Option<Arc<Retained>> {
         let queues = self.queues.upgrade()?;
-        let is_heard = self.is_heard(key, view_nodes);
+        let is_heard = self.receives_recalls(key, view_nodes);
         let retention = is_heard.then_some(&self.retention)?;
-        retention.plan(queues.place(key), times, &view_nodes.view, now)
+        retention.plan(queues.queue_id(key), times, &view_nodes.view, now)
     }
 
     /// Returns true if this router is subscribed to recalls on a quorum of the key's nodes. Any set
     /// of nodes that blocks a waiter then includes one that delivers the recall.
-    fn is_heard(&self, key: &Key, view_nodes: &ViewNodes) -> bool {
+    fn receives_recalls(&self, key: &Key, view_nodes: &ViewNodes) -> bool {
         let sink: Weak<dyn RecallSink> = Weak::clone(&self.sink) as _;
         let placement = view_nodes.view.place(key);
         let voters = placement.voters().iter();
@@ -96,14 +96,14 @@ impl Due for RetentionEnd {
         if !retained.is_over() && now < retained.until {
             return Some(retained.until);
         }
-        retained.wear_out();
+        retained.expire_retention();
         let is_own = |lease: &Lease| {
             let other = lease.retained.as_ref();
             other.is_some_and(|other| Arc::ptr_eq(other, retained))
         };
         // Start keep-alive, which was unnecessary during retention.
         if let Some(holder) = self.queues.upgrade()?.end_idle_if(&self.key, is_own) {
-            holder.keep();
+            holder.start_keep_alive();
         }
         None
     }
@@ -136,7 +136,7 @@ impl Lease {
     ) {
         let retained = self.retained.as_ref();
         if let Some(retained) = retained.filter(|retained| retained.count_holder(fence)) {
-            retained.took(self.read(Tenure::trip), streak.pauses());
+            retained.record_grant(self.read(LeaseState::rtt), streak.pauses());
             let end = RetentionEnd {
                 retained: Arc::clone(retained),
                 key: self.key.clone(),
@@ -164,23 +164,23 @@ impl Lease {
             // A pending reply, or a task that awaits the lease's end, still has a reference.
             self = Arc::new(self.copy());
         }
-        let begin_anew = |own: &mut Self| {
+        let restart = |own: &mut Self| {
             let lasts_until = own.retained.as_ref()?.lasts_until;
-            let tenure = &mut own.state.get_mut().tenure;
+            let lease_state = &mut own.state.get_mut().lease_state;
             // Readers that join the first one also need their full TTL.
             let terms = (next.ttl, next.is_reader);
             let (keep_alive, random) = (next.keep_alive, rand::random());
-            let fence = tenure.pass_on(lasts_until, terms, keep_alive, now, random)?;
+            let fence = lease_state.reuse(lasts_until, terms, keep_alive, now, random)?;
             own.ttl = next.ttl;
             own.sharing = Sharing::taken_over(next.is_reader);
             Some(fence)
         };
-        let Some(fence) = Arc::get_mut(&mut self).and_then(begin_anew) else {
+        let Some(fence) = Arc::get_mut(&mut self).and_then(restart) else {
             // The lease has no fencing token left, or too little time (I2).
             return Err(self);
         };
-        self.context.counters.held.came();
-        self.context.counters.reused.add_one();
+        self.context.counters.held.increment();
+        self.context.counters.reused.increment();
         Ok((self, fence))
     }
 
@@ -193,8 +193,8 @@ impl Lease {
             token: self.token.clone(),
             ttl: self.ttl,
             retained: self.retained.clone(),
-            sharing: Sharing::of(self.token.mode()),
-            state: State::new(self.read(Tenure::clone)),
+            sharing: Sharing::from_mode(self.token.mode()),
+            state: State::new(self.read(LeaseState::clone)),
         }
     }
 }

@@ -4,16 +4,16 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// The number of hash buckets. Keys in the same bucket share one history.
-const PLACES: usize = 1 << 14;
+const BUCKETS: usize = 1 << 14;
 
 /// The number of holders at which the saved requests outweigh a recall, which costs two requests
 /// and delays another process.
-pub(super) const WORTH_A_RECALL: u32 = 4;
+pub(super) const MIN_HOLDERS_PER_RECALL: u32 = 4;
 
 /// The minimum and maximum number of attempts that skip retention after an early recall, as powers
 /// of two.
-const LEAST_CAUTION: u8 = 3;
-const MOST_CAUTION: u8 = 10;
+const MIN_BACKOFF_EXPONENT: u8 = 3;
+const MAX_BACKOFF_EXPONENT: u8 = 10;
 
 /// The histories of a router's keys. They are only a heuristic, so concurrent updates may be lost.
 #[derive(Debug, Default)]
@@ -25,18 +25,18 @@ struct KeyHistory {
     /// The number of attempts that still skip retention.
     skipped: u16,
     /// How many times that number has been doubled.
-    caution: u8,
+    backoff_exponent: u8,
 }
 
 impl KeyHistory {
     fn packed(self) -> u32 {
-        u32::from(self.skipped) << 8 | u32::from(self.caution)
+        u32::from(self.skipped) << 8 | u32::from(self.backoff_exponent)
     }
 
-    fn of(packed: u32) -> Self {
+    fn from_packed(packed: u32) -> Self {
         Self {
             skipped: (packed >> 8) as u16,
-            caution: packed as u8,
+            backoff_exponent: packed as u8,
         }
     }
 }
@@ -58,25 +58,26 @@ impl ReuseHistory {
     pub(super) fn ended(&self, hash: u64, was_worth_it: bool) {
         self.change(hash, |history| {
             if was_worth_it {
-                history.caution = history.caution.saturating_sub(1);
+                history.backoff_exponent = history.backoff_exponent.saturating_sub(1);
             } else {
-                history.skipped = 1 << (LEAST_CAUTION + history.caution);
-                history.caution = (history.caution + 1).min(MOST_CAUTION - LEAST_CAUTION);
+                history.skipped = 1 << (MIN_BACKOFF_EXPONENT + history.backoff_exponent);
+                history.backoff_exponent =
+                    (history.backoff_exponent + 1).min(MAX_BACKOFF_EXPONENT - MIN_BACKOFF_EXPONENT);
             }
         });
     }
 
     fn change(&self, hash: u64, change: impl FnOnce(&mut KeyHistory)) {
         let places = self.0.get_or_init(|| {
-            let places = (0..PLACES).map(|_| AtomicU32::default());
+            let places = (0..BUCKETS).map(|_| AtomicU32::default());
             places.collect()
         });
-        let place = &places[hash as usize % PLACES];
-        let before = place.load(Ordering::Relaxed);
-        let mut history = KeyHistory::of(before);
+        let queue_id = &places[hash as usize % BUCKETS];
+        let before = queue_id.load(Ordering::Relaxed);
+        let mut history = KeyHistory::from_packed(before);
         change(&mut history);
         if history.packed() != before {
-            place.store(history.packed(), Ordering::Relaxed);
+            queue_id.store(history.packed(), Ordering::Relaxed);
         }
     }
 }
@@ -86,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_that_others_want_is_retained_more_and_more_seldom() {
+    fn a_key_that_others_want_is_retained_with_backoff() {
         let history = ReuseHistory::default();
         for skipped in [8, 16, 32, 64] {
             assert!(history.is_next_retained(7));
@@ -100,22 +101,22 @@ mod tests {
             history.ended(7, false);
         }
         let skipped = || (0..).take_while(|_| !history.is_next_retained(7)).count();
-        assert_eq!(skipped(), 1 << MOST_CAUTION);
+        assert_eq!(skipped(), 1 << MAX_BACKOFF_EXPONENT);
         assert!(history.is_next_retained(8));
         // Leases that were reused often enough reduce the backoff again.
-        for _ in 0..=MOST_CAUTION {
+        for _ in 0..=MAX_BACKOFF_EXPONENT {
             history.ended(7, true);
         }
         history.ended(7, false);
-        assert_eq!(skipped(), 1 << LEAST_CAUTION);
+        assert_eq!(skipped(), 1 << MIN_BACKOFF_EXPONENT);
     }
 
     #[test]
     fn a_history_fits_in_one_word() {
         let history = KeyHistory {
             skipped: 1024,
-            caution: 10,
+            backoff_exponent: 10,
         };
-        assert_eq!(KeyHistory::of(history.packed()), history);
+        assert_eq!(KeyHistory::from_packed(history.packed()), history);
     }
 }

@@ -19,9 +19,9 @@ use crate::node::redis::codec::control;
 use crate::node::redis::codec::request::deliver;
 use crate::node::redis::connection::clock_monitor::ClockMonitor;
 use crate::node::redis::connection::server_info::Identity;
-use crate::node::redis::pipeline::completion::{Completion, Server, settle};
+use crate::node::redis::pipeline::completion::{Completion, Server, complete};
 use crate::node::redis::pipeline::evictions::Evictions;
-use crate::node::redis::resp::error_reply::{ErrorReply, misfit};
+use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply};
 use crate::node::redis::resp::parser::{
     MAX_REPLY, Malformed, Replies, Value, reply_len, take_push,
 };
@@ -45,9 +45,9 @@ impl<'a> Bytes<'a> {
         first
     }
 
-    /// From 1 to `most` bytes, as the first byte determines; fewer at the end.
-    pub(crate) fn some(&mut self, most: usize) -> &'a [u8] {
-        let len = 1 + usize::from(self.byte()) % most;
+    /// From 1 to `max` bytes, as the first byte determines; fewer at the end.
+    pub(crate) fn some(&mut self, max: usize) -> &'a [u8] {
+        let len = 1 + usize::from(self.byte()) % max;
         let (some, rest) = self.0.split_at(len.min(self.0.len()));
         self.0 = rest;
         some
@@ -59,7 +59,7 @@ impl<'a> Bytes<'a> {
 }
 
 /// Longer than any message of ours, including what it quotes.
-const LONGEST_MESSAGE: usize = 2048;
+const MAX_MESSAGE_LEN: usize = 2048;
 
 /// Records the answer to each request.
 #[derive(Default)]
@@ -104,7 +104,7 @@ fn outcome<'a>(kinds: &[u8], said: impl Iterator<Item = &'a [u8]>) -> Vec<(u32, 
             let Some(front): Option<&mut CommandGroup> = in_flight.front_mut() else {
                 break;
             };
-            let whole = match front.whole(&inbox, &mut scanned) {
+            let whole = match front.complete_reply_len(&inbox, &mut scanned) {
                 Ok(None) => match take_push(&mut inbox, scanned) {
                     Ok(true) => continue,
                     pushed => pushed.map(|_| None),
@@ -115,7 +115,7 @@ fn outcome<'a>(kinds: &[u8], said: impl Iterator<Item = &'a [u8]>) -> Vec<(u32, 
                 Ok(Some(len)) => len,
                 Ok(None) => break,
                 Err(Malformed) => {
-                    fault = Some(misfit("anything"));
+                    fault = Some(malformed_reply("anything"));
                     break;
                 }
             };
@@ -133,13 +133,13 @@ fn outcome<'a>(kinds: &[u8], said: impl Iterator<Item = &'a [u8]>) -> Vec<(u32, 
                 in_flight: &in_flight,
             };
             let replies = &inbox[..len];
-            let settled = settle(group, replies, &server, &mut completion, &mut answers);
+            let settled = complete(group, replies, &server, &mut completion, &mut answers);
             fault = settled.err();
             deliver(&mut answers);
             inbox.drain(..len);
         }
     }
-    let fault = fault.unwrap_or_else(|| misfit("silence"));
+    let fault = fault.unwrap_or_else(|| malformed_reply("silence"));
     in_flight.into_iter().for_each(|group| group.fail(&fault));
     std::mem::take(&mut *notes.0.lock())
 }
@@ -172,7 +172,7 @@ pub(crate) fn replies(bytes: &mut Bytes<'_>) {
 /// Asserts that `message` is harmless on a terminal and in a log.
 #[track_caller]
 fn is_fit_to_show(message: &str) {
-    assert!(message.len() < LONGEST_MESSAGE, "{} bytes", message.len());
+    assert!(message.len() < MAX_MESSAGE_LEN, "{} bytes", message.len());
     assert!(!message.chars().any(char::is_control), "{message:?}");
 }
 
@@ -180,8 +180,8 @@ fn is_fit_to_show(message: &str) {
 pub(crate) fn facts(bytes: &mut Bytes<'_>) {
     let said = bytes.rest();
     let mut identity = Identity::default();
-    identity.take_in(said);
-    identity.take_in(said);
+    identity.parse_section(said);
+    identity.parse_section(said);
     let checks = [
         identity.check(),
         identity.check_version(),
@@ -214,11 +214,11 @@ pub(crate) fn facts(bytes: &mut Bytes<'_>) {
 /// Values that are stored on a server: numbers, ids, ballots, tokens, errors.
 pub(crate) fn stored(bytes: &mut Bytes<'_>) {
     let value = bytes.rest();
-    let holder = Holder::of_stored(value);
+    let holder = Holder::from_stored(value);
     is_fit_to_show(&holder.to_string());
     is_fit_to_show(holder.label().unwrap_or_default());
-    is_fit_to_show(&ErrorReply::of(value).explain().to_string());
-    is_fit_to_show(&ErrorReply::of(value).explain_state().to_string());
+    is_fit_to_show(&ErrorReply::parse(value).explain().to_string());
+    is_fit_to_show(&ErrorReply::parse(value).explain_state().to_string());
     let Ok(text) = std::str::from_utf8(value) else {
         return;
     };
@@ -301,7 +301,7 @@ pub(crate) fn keys(bytes: &mut Bytes<'_>) {
 
 /// Commands as a server parses them.
 fn commands(bytes: &[u8]) -> Vec<Vec<Vec<u8>>> {
-    let mut values = Replies::of(bytes);
+    let mut values = Replies::new(bytes);
     let mut commands = Vec::new();
     while let Some(value) = values.next() {
         let Value::List(len) = value else {

@@ -7,17 +7,17 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock::{self, Allowance};
+use crate::clock::{self, StallAwareTimeout};
 use crate::node::redis::codec::decode;
-use crate::node::redis::codec::key_replies::left_of;
+use crate::node::redis::codec::key_replies::lease_remaining;
 use crate::node::redis::codec::scripts::Script;
 use crate::node::redis::connection::clock_monitor;
 use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::connection::state_age::StoredTime;
 use crate::node::redis::resp::encoder::command;
-use crate::node::redis::resp::error_reply::{ErrorReply, misfit, unexpected};
+use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply, unexpected};
 use crate::node::redis::resp::parser::{Replies, Value};
-use crate::proto::escape::shown;
+use crate::proto::escape::for_display;
 use crate::proto::lease::{Holder, Key, RecallId, Token};
 use crate::proto::membership::data_loss::OnDataLoss;
 use crate::proto::node::message::{
@@ -40,27 +40,27 @@ pub use self::server::{Credentials, Server};
 pub use crate::node::redis::connection::server_info::EVICTION_CHOICES;
 
 /// The timeout for each request.
-const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The number of TIME samples. The one with the shortest round trip is used, because it gives the
 /// tightest bound on the clock offset.
 const CLOCK_READINGS: usize = 3;
 
 /// The number of keys that are read per round trip.
-const KEYS_AT_ONCE: usize = 256;
+const MAX_BATCH_KEYS: usize = 256;
 
 /// The timeout and poll interval for a router to release a recalled idle lease. The router does not
 /// release a lease that a caller is using.
-const RECALL_LIMIT: Duration = Duration::from_millis(200);
-const RECALL_POLL: Duration = Duration::from_millis(5);
+const RECALL_TIMEOUT: Duration = Duration::from_millis(200);
+const RECALL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The mark that scripts echo in their reply. A constant suffices, because calls do not overlap.
 const MARK: u32 = 0;
 
 /// The maximum number of bytes read from a value. A value of this length or more is not treated as
 /// a lock, not even another client's.
-const LONGEST_VALUE: usize = 4096;
-const _: () = assert!(LONGEST_VALUE > 2 * Token::MAX_STORED);
+const MAX_VALUE_LEN: usize = 4096;
+const _: () = assert!(MAX_VALUE_LEN > 2 * Token::MAX_STORED);
 
 /// Returns the key count of `database` from `INFO keyspace`, which omits empty databases.
 fn keys_in(database: u64, keyspace: &str) -> u64 {
@@ -94,7 +94,7 @@ impl Inspector<'_> {
     /// A dropped call changes nothing on the server.
     pub async fn facts(&mut self) -> Result<Facts, NodeError> {
         let identity = self
-            .with(async |exchange| exchange.introduce().await)
+            .with(async |exchange| exchange.identify().await)
             .await?;
         let (mut round_trip, mut clock_ahead_us) = (Duration::MAX, 0);
         for _ in 0..CLOCK_READINGS {
@@ -110,8 +110,8 @@ impl Inspector<'_> {
         // DBSIZE would need an ACL permission that routers do not have.
         let question: [&[u8]; 2] = [b"INFO", b"keyspace"];
         let answer = self.ask(|out| command(out, &question), 1).await?;
-        let keyspace = Replies::of(&answer).bulk().map(String::from_utf8_lossy);
-        let keyspace = keyspace.ok_or_else(|| unexpected_of(&answer, "INFO"))?;
+        let keyspace = Replies::new(&answer).bulk().map(String::from_utf8_lossy);
+        let keyspace = keyspace.ok_or_else(|| unexpected_reply(&answer, "INFO"))?;
         Ok(Facts {
             identity,
             round_trip,
@@ -138,7 +138,7 @@ impl Inspector<'_> {
         };
         let answers = self.ask(write, 2).await?;
         let read = || {
-            let mut values = Replies::of(&answers);
+            let mut values = Replies::new(&answers);
             let serving = text(&mut values)?;
             values.list(3)?;
             let (nonce, stamped) = (text(&mut values)?, text(&mut values)?);
@@ -152,7 +152,7 @@ impl Inspector<'_> {
             Some((status, document))
         };
         let (mut status, document) =
-            read().ok_or_else(|| unexpected_of(&answers, "GET and HMGET"))?;
+            read().ok_or_else(|| unexpected_reply(&answers, "GET and HMGET"))?;
         self.with(async |exchange| {
             exchange
                 .known_as(&member, &mut status, OnDataLoss::Wait)
@@ -200,8 +200,8 @@ impl Inspector<'_> {
     /// A dropped call changes nothing on the server.
     pub async fn find(&mut self, keys: &[Key]) -> Result<Vec<Found>, NodeError> {
         let mut all = Vec::new();
-        let last = (LONGEST_VALUE - 1).to_string();
-        for keys in keys.chunks(KEYS_AT_ONCE) {
+        let last = (MAX_VALUE_LEN - 1).to_string();
+        for keys in keys.chunks(MAX_BATCH_KEYS) {
             let names: Vec<Vec<u8>> = keys.iter().map(|key| self.server.name(key)).collect();
             let write = |out: &mut Vec<u8>| {
                 for name in &names {
@@ -210,13 +210,14 @@ impl Inspector<'_> {
                 }
             };
             let answers = self.ask(write, 2 * keys.len()).await?;
-            let mut values = Replies::of(&answers);
+            let mut values = Replies::new(&answers);
             for name in &names {
                 let found = found(&mut values);
-                let found = found.ok_or_else(|| unexpected_of(&answers, "GETRANGE and PTTL"))?;
-                all.push(match self.server.is_state(name) {
-                    true => Found::State,
-                    false => found,
+                let found = found.ok_or_else(|| unexpected_reply(&answers, "GETRANGE and PTTL"))?;
+                all.push(if self.server.is_state(name) {
+                    Found::State
+                } else {
+                    found
                 });
             }
         }
@@ -239,7 +240,7 @@ impl Inspector<'_> {
     ) -> Result<Option<Vec<u64>>, NodeError> {
         let (id, counters) = (self.server.state("id"), self.server.state("c"));
         let mut all = Vec::new();
-        for slots in slots.chunks(KEYS_AT_ONCE) {
+        for slots in slots.chunks(MAX_BATCH_KEYS) {
             let fields: Vec<String> = slots.iter().map(ToString::to_string).collect();
             let mut read = vec![&b"HMGET"[..], &counters];
             read.extend(fields.iter().map(String::as_bytes));
@@ -251,7 +252,8 @@ impl Inspector<'_> {
             };
             let answers = self.ask(write, 2).await?;
             let read = counts(&answers, slots.len());
-            let (counts, serving) = read.ok_or_else(|| unexpected_of(&answers, "HMGET and GET"))?;
+            let (counts, serving) =
+                read.ok_or_else(|| unexpected_reply(&answers, "HMGET and GET"))?;
             if serving.as_deref() != Some(&*view.to_string()) {
                 return Ok(None);
             }
@@ -277,27 +279,24 @@ impl Inspector<'_> {
         }
         let mark = MARK.to_string();
         let (id, counters) = (self.server.state("id"), self.server.state("c"));
-        let write: Vec<&[u8]> = match found.is_shared {
-            false => {
-                let script = Script::Release.source().as_bytes();
-                vec![b"EVAL", script, b"1", &name, &found.value, mark.as_bytes()]
-            }
-            true => {
-                let script = Script::Ask.source().as_bytes();
-                let mut write = vec![&b"EVAL"[..], script, b"3", &id, &counters, &name];
-                write.extend([&b""[..], b"release", &found.value]);
-                // The TTL, counter, floor, count and intent arguments are unused in a release.
-                write.extend([&b"0"[..]; 5]);
-                write.push(mark.as_bytes());
-                write
-            }
+        let write: Vec<&[u8]> = if found.is_shared {
+            let script = Script::Ask.source().as_bytes();
+            let mut write = vec![&b"EVAL"[..], script, b"3", &id, &counters, &name];
+            write.extend([&b""[..], b"release", &found.value]);
+            // The TTL, counter, floor, count and intent arguments are unused in a release.
+            write.extend([&b"0"[..]; 5]);
+            write.push(mark.as_bytes());
+            write
+        } else {
+            let script = Script::Release.source().as_bytes();
+            vec![b"EVAL", script, b"1", &name, &found.value, mark.as_bytes()]
         };
         if let Some(owner) = found.holder().recall_id() {
             self.recall(owner, key, found).await?;
         }
         let answer = self.ask(|out| command(out, &write), 1).await?;
         let released = decode::release(&answer, MARK);
-        released.unwrap_or_else(|| Err(unexpected_of(&answer, "RELEASE")))
+        released.unwrap_or_else(|| Err(unexpected_reply(&answer, "RELEASE")))
     }
 
     /// Asks the router `owner` to release `key`: immediately if the lease is idle, or else when its
@@ -306,17 +305,17 @@ impl Inspector<'_> {
         let channel = self.server.state(&format!("r:{owner}"));
         let recall: [&[u8]; 3] = [b"PUBLISH", &channel, key.as_bytes()];
         let answer = self.ask(|out| command(out, &recall), 1).await?;
-        let Some(listeners) = Replies::of(&answer).int() else {
-            return Err(unexpected_of(&answer, "PUBLISH"));
+        let Some(listeners) = Replies::new(&answer).int() else {
+            return Err(unexpected_reply(&answer, "PUBLISH"));
         };
-        let until = clock::now() + RECALL_LIMIT;
+        let until = clock::now() + RECALL_TIMEOUT;
         // Without a subscriber, as after a crash of the owner, there is nothing to wait for.
         while listeners > 0 && clock::now() < until {
             match &*self.find(std::slice::from_ref(key)).await? {
                 [Found::Held(entry)] if entry.is_of_lease(found) => {}
                 _ => break,
             }
-            clock::sleep_until(clock::now() + RECALL_POLL).await;
+            clock::sleep_until(clock::now() + RECALL_POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -406,13 +405,13 @@ impl Inspector<'_> {
     pub async fn setting(&mut self, name: &str) -> Result<Option<String>, NodeError> {
         let write = |out: &mut Vec<u8>| command(out, &[b"CONFIG", b"GET", name.as_bytes()]);
         let answer = self.ask(write, 1).await?;
-        let mut values = Replies::of(&answer);
+        let mut values = Replies::new(&answer);
         match values.next() {
             Some(Value::List(0)) => Ok(None),
             Some(Value::List(2)) => {
                 let value = values.bulk().and_then(|_| values.bulk());
-                let value = value.ok_or_else(|| misfit("CONFIG GET"))?;
-                Ok(Some(shown(value, LONGEST_VALUE)))
+                let value = value.ok_or_else(|| malformed_reply("CONFIG GET"))?;
+                Ok(Some(for_display(value, MAX_VALUE_LEN)))
             }
             other => Err(unexpected(other, "CONFIG GET")),
         }
@@ -435,8 +434,8 @@ impl Inspector<'_> {
         let closed = || NodeError::new(NodeErrorKind::Closed, "the connection is closed");
         let mut exchange = self.exchange.take().ok_or_else(closed)?;
         let answer = question(&mut exchange);
-        let answer = Allowance::of(ANSWER_LIMIT).limit(answer).await;
-        let answer = answer.unwrap_or_else(|| Err(self.server.late()))?;
+        let answer = StallAwareTimeout::new(REPLY_TIMEOUT).limit(answer).await;
+        let answer = answer.unwrap_or_else(|| Err(self.server.timeout_error()))?;
         self.exchange = Some(exchange);
         Ok(answer)
     }
@@ -476,7 +475,7 @@ pub struct Entry {
 impl Entry {
     /// Returns the holder of the entry.
     pub fn holder(&self) -> Holder {
-        Holder::of_stored(&self.value)
+        Holder::from_stored(&self.value)
     }
 
     /// Returns the entry's remaining TTL, or `None` if it has no expiry. ringlock never creates an
@@ -506,8 +505,8 @@ impl fmt::Debug for Entry {
     }
 }
 
-fn unexpected_of(answers: &[u8], what: &str) -> NodeError {
-    ErrorReply::first(answers).map_or_else(|| misfit(what), |error| error.explain())
+fn unexpected_reply(answers: &[u8], what: &str) -> NodeError {
+    ErrorReply::first(answers).map_or_else(|| malformed_reply(what), |error| error.explain())
 }
 
 /// Parses a UTF-8 bulk string. Returns `Some(None)` for nil, and `None` for any other reply.
@@ -527,7 +526,7 @@ fn micros(span: Duration) -> i64 {
 
 /// Parses `len` counters, followed by the ID of the served view.
 fn counts(answers: &[u8], len: usize) -> Option<(Vec<u64>, Option<Arc<str>>)> {
-    let mut values = Replies::of(answers);
+    let mut values = Replies::new(answers);
     values.list(len)?;
     let counter = |_| text(&mut values)?.map_or(Some(0), |count| count.parse().ok());
     let counts = (0..len).map(counter).collect::<Option<_>>()?;
@@ -542,30 +541,30 @@ pub(crate) fn fuzz(replies: &[u8]) {
         scan::page(replies),
         counts(replies, 2),
     );
-    let mut values = Replies::of(replies);
+    let mut values = Replies::new(replies);
     while let Some(found) = found(&mut values) {
         let _ = format!("{found:?}");
     }
-    let mut values = Replies::of(replies);
+    let mut values = Replies::new(replies);
     let now = readers::time(&mut values).unwrap_or(0);
     while let Some(found) = readers::found(&mut values, now) {
         let _ = format!("{found:?}");
     }
-    let _ = unexpected_of(replies, "a query");
+    let _ = unexpected_reply(replies, "a query");
 }
 
 fn found(values: &mut Replies<'_>) -> Option<Found> {
     let value = values.next()?;
     let left = values.int()?;
     match value {
-        Value::Error(line) if ErrorReply::of(line).is_no_lock() => Some(Found::NoLock),
+        Value::Error(line) if ErrorReply::parse(line).is_wrong_type() => Some(Found::NoLock),
         Value::Bulk(_) if left == -2 => Some(Found::Free),
-        Value::Bulk(value) if value.len() >= LONGEST_VALUE => Some(Found::NoLock),
+        Value::Bulk(value) if value.len() >= MAX_VALUE_LEN => Some(Found::NoLock),
         Value::Bulk(value) => Some(Found::Held(Entry {
             value: value.to_vec(),
-            remaining: u64::try_from(left)
-                .ok()
-                .map(|left| left_of(&Holder::of_stored(value), Duration::from_millis(left))),
+            remaining: u64::try_from(left).ok().map(|left| {
+                lease_remaining(&Holder::from_stored(value), Duration::from_millis(left))
+            }),
             is_shared: false,
         })),
         _ => None,
@@ -588,8 +587,8 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_do_not_fit_are_none() {
-        let mut values = Replies::of(b"$1\r\nx\r\n$1\r\ny\r\n");
+    fn malformed_replies_are_rejected() {
+        let mut values = Replies::new(b"$1\r\nx\r\n$1\r\ny\r\n");
         assert!(found(&mut values).is_none());
     }
 }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use crate::clock;
 use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::tracking::session::TrackingConnection;
-use crate::node::redis::tracking::tracker::ANSWER_LIMIT;
+use crate::node::redis::tracking::tracker::REPLY_TIMEOUT;
 use crate::proto::node::message::NodeError;
 
 pub(crate) use self::tracker::Tracker;
@@ -37,7 +37,7 @@ impl Tracker {
             };
             match ended {
                 Ok(()) => self.state.lock().on_disconnect(),
-                Err(error) => self.go_blind(&error),
+                Err(error) => self.mark_unavailable(&error),
             }
         }
     }
@@ -50,14 +50,14 @@ impl Tracker {
         tokio::pin!(connecting);
         loop {
             let now = clock::now();
-            let patience = (now + ANSWER_LIMIT).min(attempt.deadline);
-            let is_last = patience == attempt.deadline;
-            match clock::within(Some(patience), &mut connecting).await {
+            let wait_until = (now + REPLY_TIMEOUT).min(attempt.deadline);
+            let is_last = wait_until == attempt.deadline;
+            match clock::within(Some(wait_until), &mut connecting).await {
                 Some(connected) => return connected,
                 None if is_last || self.state.lock().is_closed => {
-                    return Err(attempt.late(&self.address));
+                    return Err(attempt.timeout_error(&self.address));
                 }
-                None => self.go_blind(&attempt.late(&self.address)),
+                None => self.mark_unavailable(&attempt.timeout_error(&self.address)),
             }
         }
     }
@@ -67,7 +67,7 @@ impl Tracker {
         loop {
             {
                 let state = self.state.lock();
-                if state.is_closed || !state.wanted.is_empty() || !state.queues.outbox.is_empty() {
+                if state.is_closed || !state.unsent.is_empty() || !state.queues.outbox.is_empty() {
                     return !state.is_closed;
                 }
             }

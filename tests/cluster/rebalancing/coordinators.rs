@@ -29,10 +29,10 @@ struct Scene {
 
 impl Scene {
     fn new() -> Self {
-        Self::of(MAX_TTL)
+        Self::with_max_ttl(MAX_TTL)
     }
 
-    fn of(max_ttl: Duration) -> Self {
+    fn with_max_ttl(max_ttl: Duration) -> Self {
         Self {
             max_ttl,
             nodes: (0..5).map(|index| MemoryNode::new(name(index))).collect(),
@@ -97,16 +97,16 @@ const LONG_TTL: Duration = Duration::from_millis(1_500);
 
 /// What the process does that finds an incomplete change.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Heir {
+enum Successor {
     Resumes,
     Aborts,
 }
 
 /// Applies a replacement in a process that dies at step `dies_at`, and makes an
 /// heir take over. False: the process ended before that step.
-async fn die_at(dies_at: u64, is_done: bool, heir: Heir) -> bool {
-    let context = format!("death at step {dies_at}, done: {is_done}, then {heir:?}");
-    let scene = Scene::of(LONG_TTL);
+async fn die_at(dies_at: u64, is_done: bool, successor: Successor) -> bool {
+    let context = format!("death at step {dies_at}, done: {is_done}, then {successor:?}");
+    let scene = Scene::with_max_ttl(LONG_TTL);
     let other = scene.router(&Fate::immortal()).await;
     let guard = other.acquire("held").keep_alive().await.unwrap();
     let plan = other.rebalancer().plan([replacement()]).await.unwrap();
@@ -134,16 +134,18 @@ async fn die_at(dies_at: u64, is_done: bool, heir: Heir) -> bool {
     let abc = ["a", "b", "c"].map(String::from);
     let bcd = ["b", "c", "d"].map(String::from);
     let rebalancer = other.rebalancer();
-    let result = match heir {
-        Heir::Resumes => rebalancer.resume(|_| {}).await,
-        Heir::Aborts => rebalancer.abort(|_| {}).await,
+    let result = match successor {
+        Successor::Resumes => rebalancer.resume(|_| {}).await,
+        Successor::Aborts => rebalancer.abort(|_| {}).await,
     };
-    let nodes = scene_after(&scene, &other, &plan, heir, result, &context).await;
-    match (heir, nodes) {
-        (Heir::Resumes, nodes) => assert_eq!(nodes, bcd, "{context}"),
+    let nodes = scene_after(&scene, &other, &plan, successor, result, &context).await;
+    match (successor, nodes) {
+        (Successor::Resumes, nodes) => assert_eq!(nodes, bcd, "{context}"),
         // The change was complete, or had not begun far enough to be taken
         // back.
-        (Heir::Aborts, nodes) => assert!([&abc[..], &bcd[..]].contains(&&nodes[..]), "{context}"),
+        (Successor::Aborts, nodes) => {
+            assert!([&abc[..], &bcd[..]].contains(&&nodes[..]), "{context}")
+        }
     }
     assert_eq!(guard.loss(), None, "{context}");
     true
@@ -154,14 +156,14 @@ async fn scene_after(
     scene: &Scene,
     other: &Router,
     plan: &Plan,
-    heir: Heir,
+    successor: Successor,
     result: Result<Report, RebalanceError>,
     context: &str,
 ) -> Vec<String> {
     match result {
         // The last view was about to be decided: that cannot be taken back.
-        Err(RebalanceError::Superseded { .. }) if heir == Heir::Aborts => {}
-        Ok(report) if heir == Heir::Aborts => {
+        Err(RebalanceError::Superseded { .. }) if successor == Successor::Aborts => {}
+        Ok(report) if successor == Successor::Aborts => {
             let nodes = scene.settled(context).await;
             assert_eq!(nodes, ["a", "b", "c"], "{context}: {report:?}");
         }
@@ -187,12 +189,12 @@ async fn a_coordinator_dies_at_every_step() {
         let cases = (1..=10).flat_map(|step| {
             let at = batch * 10 + step;
             let deaths = [
-                (false, Heir::Resumes),
-                (true, Heir::Resumes),
-                (false, Heir::Aborts),
-                (true, Heir::Aborts),
+                (false, Successor::Resumes),
+                (true, Successor::Resumes),
+                (false, Successor::Aborts),
+                (true, Successor::Aborts),
             ];
-            deaths.map(|(is_done, heir)| die_at(at, is_done, heir))
+            deaths.map(|(is_done, successor)| die_at(at, is_done, successor))
         });
         let died = join_all(cases).await;
         steps += died.iter().filter(|died| **died).count();
@@ -206,7 +208,7 @@ async fn a_coordinator_dies_at_every_step() {
 
 #[tokio::test(start_paused = true)]
 #[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
-async fn a_dropped_change_can_be_taken_back() {
+async fn a_dropped_change_can_be_rolled_back() {
     let scene = Scene::new();
     let router = scene.router(&Fate::immortal()).await;
     let rebalancer = router.rebalancer();
@@ -231,12 +233,12 @@ async fn a_dropped_change_can_be_taken_back() {
 }
 
 /// Long enough for another router to take a change back.
-const UNHURRIED: Duration = Duration::from_secs(3);
+const ABORTABLE_TTL: Duration = Duration::from_secs(3);
 
 /// Takes a change back in the joint view. Returns the error of the change, the
 /// report of the abort, and how many epochs there were.
 async fn take_back(begins: Begins, by: TakesBack) -> (RebalanceError, Report, usize) {
-    let scene = Scene::of(UNHURRIED);
+    let scene = Scene::with_max_ttl(ABORTABLE_TTL);
     let context = format!("{begins:?} {by:?}");
     let routers = [
         scene.router(&Fate::immortal()).await,
@@ -351,7 +353,7 @@ async fn an_aborting_coordinator_dies_at_every_step() {
 /// Returns whether the change was taken back.
 async fn abort_dies_at(step: u64, is_done: bool) -> bool {
     let context = format!("death at step {step}, done: {is_done}");
-    let scene = Scene::of(UNHURRIED);
+    let scene = Scene::with_max_ttl(ABORTABLE_TTL);
     let router = scene.router(&Fate::immortal()).await;
     let rebalancer = router.rebalancer();
     let plan = rebalancer.plan([replacement()]).await.unwrap();

@@ -7,11 +7,11 @@ use std::time::Duration;
 use ringlock::proto::lease::{Key, Token};
 use ringlock::proto::node::lock_table::LockTable;
 use ringlock::proto::node::message::{Accepted, Ballot, Incarnation, NodeStatus, Reply, Request};
-use ringlock::proto::time::left_of_ttl;
+use ringlock::proto::time::without_slew_margin;
 use ringlock_test_support::node::now;
 
-use super::dice::{MANY_KEYS, numbered};
-use super::pair::TOLERANCE;
+use super::generator::{MANY_KEYS, numbered};
+use super::pair::TTL_MARGIN;
 
 pub(super) fn incarnation(client: &mut redis::Connection) -> Incarnation {
     let info: redis::InfoDict = redis::cmd("INFO").query(client).expect("INFO");
@@ -44,7 +44,7 @@ pub(super) const READER: &str = "reader ";
 pub(super) const INTENT: &str = "reader 00000000000000000000000000000000 intent";
 
 impl Image {
-    pub(super) fn of_table(table: &mut LockTable) -> Self {
+    pub(super) fn from_table(table: &mut LockTable) -> Self {
         let Reply::Status(status) = table.apply(now(), &Request::Status) else {
             unreachable!("STATUS is answered by a status");
         };
@@ -95,7 +95,7 @@ impl Image {
         }
     }
 
-    pub(super) fn of_server(client: &mut redis::Connection) -> Self {
+    pub(super) fn from_server(client: &mut redis::Connection) -> Self {
         fn get<T: redis::FromRedisValue>(
             client: &mut redis::Connection,
             command: &str,
@@ -113,7 +113,7 @@ impl Image {
             if get::<String>(client, "TYPE", &name) == "string" {
                 let left: i64 = get(client, "PTTL", &name);
                 let left = u64::try_from(left).ok().map(Duration::from_millis);
-                let left = left.map(left_of_ttl);
+                let left = left.map(without_slew_margin);
                 let holder = get(client, "GET", &name);
                 entries.insert((name, holder), left);
             } else {
@@ -170,11 +170,14 @@ pub(super) fn readers(
     if let Ok(left) = u64::try_from(left) {
         let (_, last) = members.last().expect("a member");
         let gap = Duration::from_millis(last.abs_diff(now + left));
-        assert!(gap < TOLERANCE, "a set expires {gap:?} off its last member");
+        assert!(
+            gap < TTL_MARGIN,
+            "a set expires {gap:?} off its last member"
+        );
     }
     members.into_iter().map(move |(member, end)| {
         let member = format!("{READER}{member}");
-        let left = left_of_ttl(Duration::from_millis(end.saturating_sub(now)));
+        let left = without_slew_margin(Duration::from_millis(end.saturating_sub(now)));
         let left = (member != INTENT).then_some(left);
         ((name.to_vec(), member), left)
     })

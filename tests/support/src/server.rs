@@ -10,11 +10,11 @@ use tempfile::TempDir;
 use crate::edition::Edition;
 use crate::process::{ServerProcess, free_cluster_ports, free_port};
 use crate::users::{
-    DEFAULT_PASSWORD, LEAST_PASSWORD, is_least, least_user, queue_rights, retention_rights,
+    DEFAULT_PASSWORD, RESTRICTED_PASSWORD, is_least, least_user, queue_rights, retention_rights,
 };
 
 /// A start takes no longer on a busy machine.
-const START: Duration = Duration::from_secs(10);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A separate server, on a unix socket in its own directory: the system's
 /// redis-server, or the program in the environment variable
@@ -120,7 +120,7 @@ impl RedisServer {
         if is_least() {
             self.has_least_user = true;
             let rights = [
-                least_user(LEAST_PASSWORD),
+                least_user(RESTRICTED_PASSWORD),
                 retention_rights(),
                 queue_rights(),
             ];
@@ -137,7 +137,7 @@ impl RedisServer {
 
     /// The node URL.
     pub fn url(&self) -> String {
-        self.url_as("ringlock", LEAST_PASSWORD)
+        self.url_as("ringlock", RESTRICTED_PASSWORD)
     }
 
     /// The URL of the user with all rights.
@@ -147,9 +147,10 @@ impl RedisServer {
 
     fn url_as(&self, user: &str, password: &str) -> String {
         let url = url_of(&self.socket());
-        match self.has_least_user {
-            true => format!("{url}?user={user}&pass={password}"),
-            false => url,
+        if self.has_least_user {
+            format!("{url}?user={user}&pass={password}")
+        } else {
+            url
         }
     }
 
@@ -164,7 +165,7 @@ impl RedisServer {
                 answer => answer,
             }
         };
-        let started = self.process.start(&[], START, ping);
+        let started = self.process.start(&[], STARTUP_TIMEOUT, ping);
         started.unwrap_or_else(|error| panic!("{error}"));
     }
 
@@ -175,7 +176,7 @@ impl RedisServer {
             Err(error) if error.code() == Some("LOADING") => Ok(()),
             answer => answer,
         };
-        let started = self.process.start(&[], START, ping);
+        let started = self.process.start(&[], STARTUP_TIMEOUT, ping);
         started.unwrap_or_else(|error| panic!("{error}"));
     }
 

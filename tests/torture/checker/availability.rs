@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::checker::entities::{Answer, Call};
-use crate::checker::observations::Sights;
+use crate::checker::observations::Observations;
 use crate::checker::report::{Figures, show};
 use crate::checker::spans::Spans;
 use crate::checker::timeline::Timeline;
@@ -13,7 +13,7 @@ use crate::checker::verdicts::{Claim, Verdicts};
 use crate::history::{Fault, MS, Refusal, Time};
 
 /// A request with a shorter wait may be refused by chance.
-const LEAST_WAIT: Time = 300 * MS;
+const MIN_WAIT: Time = 300 * MS;
 
 /// A call made its last attempt within this time before its end; a refusal is
 /// not judged if the machine stalled then.
@@ -64,9 +64,10 @@ impl fmt::Display for State {
         let words: Vec<String> = some
             .map(|(count, kind)| format!("{count} {kind}"))
             .collect();
-        match words.is_empty() {
-            true => f.write_str("all well"),
-            false => f.write_str(&words.join(", ")),
+        if words.is_empty() {
+            f.write_str("all well")
+        } else {
+            f.write_str(&words.join(", "))
         }
     }
 }
@@ -74,7 +75,7 @@ impl fmt::Display for State {
 impl Share {
     /// Time to grant, of requests without concurrent ones.
     pub(crate) fn figures(&self) -> Figures {
-        Figures::of(self.times.clone())
+        Figures::from_times(self.times.clone())
     }
 }
 
@@ -105,7 +106,7 @@ impl Wrong {
         }
     }
 
-    fn state(&self, timeline: &Timeline<'_>, sights: &Sights, call: &Call) -> State {
+    fn state(&self, timeline: &Timeline<'_>, observations: &Observations, call: &Call) -> State {
         let mut state = State::default();
         for &node in &timeline.sets[call.set as usize] {
             let node = node as usize;
@@ -126,7 +127,7 @@ impl Wrong {
                     state.is_changing = true;
                 }
             }
-            if !is_known && sights.unwell[node].touch(call.asked, call.done) {
+            if !is_known && observations.unwell[node].touch(call.asked, call.done) {
                 state.recovering += 1;
             }
         }
@@ -142,7 +143,7 @@ impl Wrong {
 
 pub(super) fn check(
     timeline: &Timeline<'_>,
-    sights: &Sights,
+    observations: &Observations,
     verdicts: &mut Verdicts,
 ) -> BTreeMap<State, Share> {
     let wrong = Wrong::new(timeline);
@@ -163,9 +164,9 @@ pub(super) fn check(
             if timeline.sets[call.set as usize].len() != timeline.rules.replicas {
                 continue;
             }
-            let state = wrong.state(timeline, sights, call);
+            let state = wrong.state(timeline, observations, call);
             count(shares.entry(state).or_default(), call, is_alone);
-            if is_well(timeline, sights, call) {
+            if is_well(timeline, observations, call) {
                 verdicts.examined(Claim::Availability, 1);
                 refused(timeline, verdicts, place as usize, is_alone);
                 if is_alone && call.is_granted() {
@@ -200,8 +201,8 @@ fn count(share: &mut Share, call: &Call, is_alone: bool) {
 /// Whether nothing but other requests could have kept the call from being
 /// granted: all through the call, a quorum of its nodes and as many of all nodes as
 /// confirm a view were well, and so was its worker.
-fn is_well(timeline: &Timeline<'_>, sights: &Sights, call: &Call) -> bool {
-    let is_well = |node: &usize| !sights.unwell[*node].touch(call.asked, call.done);
+fn is_well(timeline: &Timeline<'_>, observations: &Observations, call: &Call) -> bool {
+    let is_well = |node: &usize| !observations.unwell[*node].touch(call.asked, call.done);
     let set = &timeline.sets[call.set as usize];
     let well = set
         .iter()
@@ -216,12 +217,12 @@ fn is_well(timeline: &Timeline<'_>, sights: &Sights, call: &Call) -> bool {
     // the longest ttl may as well be a step.
     let is_excused = timeline.rules.is_slewed && call.met_a_hold;
     !is_excused
-        && call.wait >= LEAST_WAIT
+        && call.wait >= MIN_WAIT
         && !timeline.stalls.touch(last_attempt, call.done)
         && well >= timeline.quorum()
         && all_well >= confirming
         && !timeline.was_away(call.by, call.asked, call.done)
-        && !sights.changing.touch(call.asked, call.done)
+        && !observations.changing.touch(call.asked, call.done)
 }
 
 fn refused(timeline: &Timeline<'_>, verdicts: &mut Verdicts, place: usize, is_alone: bool) {
@@ -230,9 +231,10 @@ fn refused(timeline: &Timeline<'_>, verdicts: &mut Verdicts, place: usize, is_al
         && refusal != Refusal::Contended
     {
         let key = timeline.keys.name(call.key);
-        let beside = match is_alone {
-            true => "and nobody else asked",
-            false => "and others asked as well",
+        let beside = if is_alone {
+            "and nobody else asked"
+        } else {
+            "and others asked as well"
         };
         let text = format!("{key:?} refused ({refusal:?}): most of its nodes were well, {beside}");
         verdicts.broken(Claim::Availability, call.done, &[place], text);

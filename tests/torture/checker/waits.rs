@@ -61,7 +61,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Waits {
             verdicts.broken(Claim::Punctuality, call.asked, &[place], text);
         }
     }
-    let late = Figures::of(late);
+    let late = Figures::from_times(late);
     verdicts.worst(Claim::Punctuality, format!("back after the wait by {late}"));
     let (released, lapsed) = hand_offs(timeline);
     Waits {
@@ -84,11 +84,12 @@ fn hand_offs(timeline: &Timeline<'_>) -> (Figures, Figures) {
                 continue;
             }
             let idle = pair[1].done - end;
-            match pair[0].ended == Some(end) {
-                true => released.push(idle),
-                false => lapsed.push(idle),
+            if pair[0].ended == Some(end) {
+                released.push(idle)
+            } else {
+                lapsed.push(idle)
             }
         }
     }
-    (Figures::of(released), Figures::of(lapsed))
+    (Figures::from_times(released), Figures::from_times(lapsed))
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::throughput::ceiling_entry;
 use crate::Fault;
 use crate::contenders::bare::Bare;
-use crate::contenders::patient::Patient;
+use crate::contenders::retrying::Retrying;
 use crate::load::{Checked, Contender};
 use crate::peers::Site;
 use crate::report::comparison::Comparison;
@@ -39,7 +39,7 @@ pub(crate) async fn skew(run: &mut Run) -> Result<(), Fault> {
         // Dropped after the last turn on these nodes, to free the memory of a million keys.
         let contenders = contenders(run, nodes).await?;
         for &tasks in tasks {
-            contest(run, &contenders, nodes, tasks).await?;
+            compare(run, &contenders, nodes, tasks).await?;
         }
         run.note(format!(
             "{SKEW}, {}: {} keys by Zipf's law with exponent {EXPONENT}; the benchmark has {} MiB in use",
@@ -64,7 +64,7 @@ async fn contenders(run: &mut Run, nodes: usize) -> Result<Vec<Named>, Fault> {
     let keys = run.stage.skewed_key_space("skew-bare", EXPONENT);
     let urls = run.stage.urls(nodes);
     let bare = Bare::connect(&urls, owners.clone(), Arc::clone(&keys)).await?;
-    let bare = Checked::new(Patient(bare), keys);
+    let bare = Checked::new(Retrying(bare), keys);
     all.push(("bare redis crate".into(), Arc::new(bare)));
     // A quick run has no time for more.
     for peer in run.peers.iter().filter(|_| run.is_full) {
@@ -80,7 +80,7 @@ async fn contenders(run: &mut Run, nodes: usize) -> Result<Vec<Named>, Fault> {
     Ok(all)
 }
 
-async fn contest(
+async fn compare(
     run: &mut Run,
     contenders: &[Named],
     nodes: usize,

@@ -34,7 +34,7 @@ pub(super) struct Readers {
 
 /// The result of extending an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Own {
+pub(super) enum ExtendResult {
     /// The token already held the key.
     Kept,
     /// The token was missing from the readers and has been added.
@@ -60,7 +60,7 @@ impl Entry {
     }
 
     /// Returns true if `token` holds the key exclusively.
-    pub(super) fn is_of(&self, token: &Token) -> bool {
+    pub(super) fn is_held_by(&self, token: &Token) -> bool {
         matches!(self, Self::Exclusive(hold) if hold.token.is_of_holder(token))
     }
 
@@ -71,7 +71,7 @@ impl Entry {
             Self::Shared(readers) => {
                 readers.holds.retain(|(_, end)| *end > now);
                 readers.intent = readers.intent.filter(|end| *end > now);
-                !readers.are_gone()
+                !readers.is_empty()
             }
         }
     }
@@ -104,7 +104,7 @@ impl Entry {
     }
 
     /// Returns the holder and remaining TTL to report to a refused request.
-    pub(super) fn rival(&self, now: Instant) -> CurrentHolder {
+    pub(super) fn current_holder(&self, now: Instant) -> CurrentHolder {
         let left = |end: Instant| end.saturating_since(now);
         match self {
             Self::Exclusive(hold) => {
@@ -117,7 +117,7 @@ impl Entry {
     }
 
     /// Applies an ACQUIRE. Returns true if `token` now holds the key until at least `end`.
-    pub(super) fn admits(&mut self, now: Instant, token: &Token, end: Instant) -> bool {
+    pub(super) fn try_acquire(&mut self, now: Instant, token: &Token, end: Instant) -> bool {
         match (&mut *self, token.mode()) {
             (Self::Exclusive(_), Mode::Shared) | (Self::Shared(_), Mode::Exclusive) => false,
             (Self::Exclusive(hold), _) => hold.raise(token, end),
@@ -147,29 +147,29 @@ impl Entry {
 
     /// Extends the token's hold to `end`, or adds a missing reader if `heals` is set. An exclusive
     /// holder's token in shared mode downgrades the holder to a reader (W5).
-    pub(super) fn extend(&mut self, token: &Token, end: Instant, heals: bool) -> Own {
+    pub(super) fn extend(&mut self, token: &Token, end: Instant, heals: bool) -> ExtendResult {
         let is_shared = token.mode().is_shared();
         match self {
             Self::Exclusive(hold) => {
                 if !hold.raise(token, end) {
-                    return Own::Excluded;
+                    return ExtendResult::Excluded;
                 }
                 if is_shared {
                     *self = Self::new(token, hold.expires.unwrap_or(end));
                 }
-                Own::Kept
+                ExtendResult::Kept
             }
-            Self::Shared(_) if !is_shared => Own::Excluded,
+            Self::Shared(_) if !is_shared => ExtendResult::Excluded,
             Self::Shared(readers) => {
                 if readers.raise(token, end) {
-                    return Own::Kept;
+                    return ExtendResult::Kept;
                 }
                 // W3: an intent does not block healing, because this reader already holds a lease.
                 if heals {
                     readers.join(token, end);
-                    return Own::Made;
+                    return ExtendResult::Made;
                 }
-                Own::Absent
+                ExtendResult::Absent
             }
         }
     }
@@ -188,7 +188,7 @@ impl Entry {
                 } else {
                     Reply::Missing
                 };
-                (reply, readers.are_gone())
+                (reply, readers.is_empty())
             }
         }
     }
@@ -214,7 +214,7 @@ impl Readers {
         ends.chain(self.intent)
     }
 
-    fn are_gone(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.holds.is_empty() && self.intent.is_none()
     }
 
@@ -268,13 +268,16 @@ mod tests {
     #[test]
     fn readers_hold_a_key_together_each_until_its_own_end() {
         let mut entry = Entry::new(&reader(2), at(5));
-        assert!(entry.admits(at(0), &reader(1), at(9)));
+        assert!(entry.try_acquire(at(0), &reader(1), at(9)));
         assert_eq!(holders(&entry, at(0)), [(1, at(9)), (2, at(5))]);
-        assert!(entry.admits(at(0), &reader(1), at(3)), "it is one already");
+        assert!(
+            entry.try_acquire(at(0), &reader(1), at(3)),
+            "it is one already"
+        );
         assert_eq!(holders(&entry, at(5)), [(1, at(9))]);
-        let rival = entry.rival(at(6));
-        assert_eq!(rival.remaining, Some(Duration::from_secs(3)));
-        assert!(rival.holder.unwrap().is_shared());
+        let holder = entry.current_holder(at(6));
+        assert_eq!(holder.remaining, Some(Duration::from_secs(3)));
+        assert!(holder.holder.unwrap().is_shared());
         assert_eq!(entry.release(&reader(2)), (Reply::Released, false));
         assert_eq!(entry.release(&reader(2)), (Reply::Missing, false));
         assert_eq!(entry.release(&reader(1)), (Reply::Released, true));
@@ -285,15 +288,18 @@ mod tests {
         let writer = Token::new(7, None);
         for other in [writer.clone(), waiting(7, 1)] {
             let mut entry = Entry::new(&reader(1), at(9));
-            assert!(!entry.admits(at(0), &other, at(9)));
-            assert_eq!(entry.extend(&other, at(9), true), Own::Excluded);
+            assert!(!entry.try_acquire(at(0), &other, at(9)));
+            assert_eq!(entry.extend(&other, at(9), true), ExtendResult::Excluded);
             assert_eq!(entry.release(&other), (Reply::Missing, false));
             assert_eq!(holders(&entry, at(0)), [(1, at(9))]);
         }
         let mut entry = Entry::new(&writer, at(9));
-        assert!(!entry.admits(at(0), &reader(1), at(9)));
+        assert!(!entry.try_acquire(at(0), &reader(1), at(9)));
         assert!(!entry.is_open(at(8)) && entry.is_open(at(9)));
-        assert_eq!(entry.extend(&reader(1), at(9), true), Own::Excluded);
+        assert_eq!(
+            entry.extend(&reader(1), at(9), true),
+            ExtendResult::Excluded
+        );
         assert_eq!(entry.release(&reader(1)), (Reply::Foreign, false));
         assert_eq!(holders(&entry, at(0)), [(7, at(9))]);
     }
@@ -301,17 +307,17 @@ mod tests {
     #[test]
     fn a_writer_that_waits_keeps_new_readers_out_and_comes_next() {
         let mut entry = Entry::new(&reader(1), at(9));
-        assert!(!entry.admits(at(0), &waiting(7, 4), at(9)));
+        assert!(!entry.try_acquire(at(0), &waiting(7, 4), at(9)));
         assert!(entry.is_reserved(at(3)) && !entry.is_reserved(at(4)));
         assert!(!entry.is_open(at(3)) && entry.is_open(at(4)) && entry.is_open(at(9)));
-        assert!(!entry.admits(at(1), &reader(2), at(9)));
+        assert!(!entry.try_acquire(at(1), &reader(2), at(9)));
         // Existing readers can still extend and heal their entries.
-        assert_eq!(entry.extend(&reader(1), at(10), false), Own::Kept);
-        assert_eq!(entry.extend(&reader(3), at(10), true), Own::Made);
+        assert_eq!(entry.extend(&reader(1), at(10), false), ExtendResult::Kept);
+        assert_eq!(entry.extend(&reader(3), at(10), true), ExtendResult::Made);
         // Another writer renews the intent once half of it has passed.
-        assert!(!entry.admits(at(2), &waiting(8, 4), at(9)));
+        assert!(!entry.try_acquire(at(2), &waiting(8, 4), at(9)));
         assert!(!entry.is_reserved(at(4)));
-        assert!(!entry.admits(at(3), &waiting(8, 4), at(9)));
+        assert!(!entry.try_acquire(at(3), &waiting(8, 4), at(9)));
         assert!(entry.is_reserved(at(6)));
         for (number, is_last) in [(1, false), (3, false)] {
             assert_eq!(entry.release(&reader(number)), (Reply::Released, is_last));
@@ -320,29 +326,29 @@ mod tests {
         assert!(
             others
                 .iter()
-                .all(|other| !entry.admits(at(4), other, at(9)))
+                .all(|other| !entry.try_acquire(at(4), other, at(9)))
         );
-        assert!(entry.admits(at(4), &waiting(8, 4), at(9)));
+        assert!(entry.try_acquire(at(4), &waiting(8, 4), at(9)));
         assert_eq!(entry, Entry::new(&waiting(8, 4), at(9)));
     }
 
     #[test]
     fn an_intent_ends_by_itself() {
         let mut entry = Entry::new(&reader(1), at(2));
-        assert!(!entry.admits(at(0), &waiting(7, 4), at(9)));
+        assert!(!entry.try_acquire(at(0), &waiting(7, 4), at(9)));
         assert!(entry.expire(at(3)) && holders(&entry, at(3)).is_empty());
         assert!(!entry.expire(at(4)));
     }
 
     #[test]
-    fn a_writer_goes_on_as_a_reader_and_not_back() {
+    fn a_writer_downgrades_to_a_reader_and_not_back() {
         let writer = Token::new(7, None);
         let mut entry = Entry::new(&writer, at(9));
         let same = writer.in_mode(Mode::Shared);
-        assert_eq!(entry.extend(&same, at(5), false), Own::Kept);
+        assert_eq!(entry.extend(&same, at(5), false), ExtendResult::Kept);
         assert_eq!(holders(&entry, at(0)), [(7, at(9))]);
-        assert!(entry.admits(at(0), &reader(1), at(9)));
-        assert_eq!(entry.extend(&writer, at(9), true), Own::Excluded);
+        assert!(entry.try_acquire(at(0), &reader(1), at(9)));
+        assert_eq!(entry.extend(&writer, at(9), true), ExtendResult::Excluded);
         assert_eq!(entry.release(&same), (Reply::Released, false));
         // The release also works on a node that missed the downgrade.
         let mut entry = Entry::new(&writer, at(9));

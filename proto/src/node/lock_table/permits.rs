@@ -10,13 +10,13 @@ impl LockTable {
     /// Executes ACQUIRE_ANY (N14). As in [`Self::acquire`], the counter advances even on a refusal.
     /// Permits that the token already holds are chosen first, so a duplicate request takes no more.
     pub(super) fn acquire_any(&mut self, now: Instant, any: &AcquireAny) -> Reply {
-        let counter = self.count(any.slot, any.floor, 1);
+        let counter = self.advance_counter(any.slot, any.floor, 1);
         let key = |number| any.key.permit(Permit::Number(number));
         let (mut own, mut free, mut others) = (Vec::new(), Vec::new(), Vec::new());
         for number in any.circle() {
             match self.entry(now, &key(number)) {
                 None => free.push(number),
-                Some(entry) if entry.is_of(&any.token) => own.push(number),
+                Some(entry) if entry.is_held_by(&any.token) => own.push(number),
                 Some(entry) => {
                     let holder = |(token, end): (&Token, _)| (token.holder(), end);
                     others.extend(entry.holders(now).map(holder));
@@ -40,7 +40,7 @@ impl LockTable {
         for &number in &numbers {
             match self.entry(now, &key(number)) {
                 // The token already holds this permit, so only its TTL is raised.
-                Some(entry) => _ = entry.admits(now, &any.token, now + any.ttl.get()),
+                Some(entry) => _ = entry.try_acquire(now, &any.token, now + any.ttl.get()),
                 None => self.insert(now, &key(number), &any.token, any.ttl),
             }
         }
@@ -58,7 +58,7 @@ impl LockTable {
         let is_permit = |key: &Key| key.as_permit().is_some() && key.route() == semaphore.route();
         let mut reply = Reply::Missing;
         self.entries.retain(|key, entry| {
-            let is_ours = entry.is_of(token) && is_permit(key);
+            let is_ours = entry.is_held_by(token) && is_permit(key);
             if is_ours && entry.expire(now) {
                 reply = Reply::Released;
             }
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn all_or_none_and_who_is_in_the_way() {
+    fn permits_are_all_or_none_and_a_refusal_names_the_holder() {
         let mut node = Node::serving();
         let _ = node.ask(0, 1, 30, (Permit::Any, 2, 1));
         let _ = node.ask(0, 2, 20, (Permit::Any, 3, 1));

@@ -1,15 +1,15 @@
 //! Ready-to-run commands that repair a cluster.
 
-use ringlock::proto::escape::shell_word;
+use ringlock::proto::escape::shell_quote;
 use ringlock::proto::membership::identity::{identifies, is_listed};
-use ringlock::proto::membership::new_start::{VoteOutlook, vote_outlook};
+use ringlock::proto::membership::recovery::{VoteOutlook, vote_outlook};
 use ringlock::proto::membership::topology::{Node, Topology};
 use ringlock::proto::membership::view::View;
 use ringlock::proto::quorum::majority;
 use ringlock::{Config, Init};
 use serde::Serialize;
 
-use super::{ClusterSnapshot, Seen, State, ViewState};
+use super::{ClusterSnapshot, Inspection, State, ViewState};
 use crate::init_policy;
 
 const READMIT: &str = "ringlock readmit --wait";
@@ -73,7 +73,7 @@ impl ClusterSnapshot<'_> {
         let is_complete = |view: &View| {
             self.lost_among(view.members()).is_empty() && self.serving_elsewhere.is_empty()
         };
-        if self.knowledge() == ViewState::None
+        if self.view_state() == ViewState::None
             || self.has_lost_majority() && self.view.as_ref().is_some_and(is_complete)
         {
             if init == Init::Never || stored.is_none() {
@@ -103,10 +103,10 @@ impl ClusterSnapshot<'_> {
     /// view.
     pub(super) fn can_vote(&self, view: &View) -> bool {
         let status = |name: &str| self.status(name);
-        let voters = view.deciders().filter(|&node| {
+        let voters = view.acceptors().filter(|&node| {
             status(&view.member(node).name).is_some_and(|status| is_listed(view, node, status))
         });
-        voters.count() >= majority(view.deciders().len())
+        voters.count() >= majority(view.acceptors().len())
             && vote_outlook(view, status) == VoteOutlook::Votes
     }
 
@@ -114,7 +114,7 @@ impl ClusterSnapshot<'_> {
     fn lost_among<'n>(&self, members: impl IntoIterator<Item = &'n Node>) -> Vec<String> {
         let lost = members.into_iter().filter(|member| {
             let mut reports = self.server_reports.iter();
-            let has_answered = reports.any(|it| it.is_of(member) && it.answers());
+            let has_answered = reports.any(|it| it.matches_member(member) && it.answers());
             (!has_answered || self.is_misaddressed(&member.name))
                 && !self.answering_unlisted.contains(&member.name)
         });
@@ -128,8 +128,9 @@ impl ClusterSnapshot<'_> {
             let (Ok(seen), Some(node)) = (&report.seen, view.index_of(&report.name)) else {
                 continue;
             };
-            let name = shell_word(&report.name);
-            let is_expired = |seen: &Seen<'_>| seen.quarantined_for > Some(view.longest_ttl());
+            let name = shell_quote(&report.name);
+            let is_expired =
+                |seen: &Inspection<'_>| seen.quarantined_for > Some(view.longest_ttl());
             match state {
                 _ if self.address_in_view(report).is_some() => {}
                 State::Sealed if is_expired(seen) => {
@@ -171,14 +172,14 @@ impl Advice {
             return self.if_lost.push("ringlock abort".into());
         }
         let rest = without(view.topology(), &self.lost);
-        let names = self.lost.iter().map(|name| shell_word(name));
+        let names = self.lost.iter().map(|name| shell_quote(name));
         let mut changes: Vec<String> = names.map(|name| format!("remove {name}")).collect();
         for (prefix, count) in self.lower_replicas(&rest, |count| count) {
-            let prefix = prefix.map(|it| format!(" {}", shell_word(&format!("--prefix={it}"))));
+            let prefix = prefix.map(|it| format!(" {}", shell_quote(&format!("--prefix={it}"))));
             changes.push(format!("replicas {count}{}", prefix.unwrap_or_default()));
         }
         self.if_lost = match (&self.lost[..], changes.len()) {
-            ([name], 1) => vec![format!("ringlock drain {}", shell_word(name))],
+            ([name], 1) => vec![format!("ringlock drain {}", shell_quote(name))],
             _ => vec![
                 format!("ringlock plan --out plan.json {}", changes.join(" --and ")),
                 "ringlock apply plan.json".into(),
@@ -197,7 +198,7 @@ impl Advice {
         let abandoned = self
             .lost
             .iter()
-            .map(|it| format!(" --abandon {}", shell_word(it)));
+            .map(|it| format!(" --abandon {}", shell_quote(it)));
         let mut command = format!("ringlock force{}", abandoned.collect::<String>());
         // `force` gives the default number to the overrides that no longer fit.
         let default = fewer_replicas(&rest, rest.replicas).unwrap_or(rest.replicas);
@@ -242,6 +243,6 @@ fn without(topology: &Topology, lost: &[String]) -> Topology {
 /// Returns the maximum number of replicas that `topology` can place, if it cannot place `replicas`.
 fn fewer_replicas(topology: &Topology, replicas: usize) -> Option<usize> {
     let mut counts = (1..=replicas).rev().step_by(2);
-    let most = counts.find(|&count| topology.replica_sets(count).is_ok())?;
-    (most < replicas).then_some(most)
+    let max = counts.find(|&count| topology.replica_sets(count).is_ok())?;
+    (max < replicas).then_some(max)
 }

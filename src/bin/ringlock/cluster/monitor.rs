@@ -8,11 +8,11 @@ use futures_util::future::{LocalBoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use ringlock::{NodeError, ViewId};
 
-use super::{Cluster, ClusterSnapshot, Seen, ServerReport, inspect};
+use super::{Cluster, ClusterSnapshot, Inspection, ServerReport, inspect};
 use crate::output::Failure;
 
 /// An attempt to reach the server of the report with this index.
-type Attempt<'a> = LocalBoxFuture<'a, (usize, Result<Seen<'a>, NodeError>)>;
+type Attempt<'a> = LocalBoxFuture<'a, (usize, Result<Inspection<'a>, NodeError>)>;
 
 /// A snapshot that is kept up to date while its view is current.
 ///
@@ -42,7 +42,7 @@ impl<'a> Monitor<'a> {
     /// Tries to reconnect to unreachable servers until `next`, then polls the others. Returns false
     /// if the view has changed, because the cluster may then have different servers.
     pub(crate) async fn refresh(&mut self, next: Instant) -> bool {
-        self.reach_for(next).await;
+        self.reconnect(next).await;
         let reports = self.snapshot.server_reports.iter_mut();
         join_all(reports.map(async |report| {
             if let Ok(seen) = &mut report.seen
@@ -55,7 +55,7 @@ impl<'a> Monitor<'a> {
         served(&self.snapshot.server_reports) == self.served
     }
 
-    async fn reach_for(&mut self, next: Instant) {
+    async fn reconnect(&mut self, next: Instant) {
         for (index, report) in self.snapshot.server_reports.iter().enumerate() {
             if report.seen.is_err() && self.attempted.insert(index) {
                 let server = &report.node.server;
@@ -77,7 +77,7 @@ impl<'a> Monitor<'a> {
     }
 }
 
-impl Seen<'_> {
+impl Inspection<'_> {
     /// Polls the server again.
     async fn refresh(&mut self) -> Result<(), NodeError> {
         self.facts = self.look.facts().await?;
@@ -92,5 +92,5 @@ fn served(reports: &[ServerReport<'_>]) -> Option<ViewId> {
     let seen = reports
         .iter()
         .filter_map(|report| report.seen.as_ref().ok());
-    seen.filter_map(Seen::serving).max()
+    seen.filter_map(Inspection::serving).max()
 }

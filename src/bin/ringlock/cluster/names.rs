@@ -8,7 +8,7 @@ use ringlock::proto::membership::view::View;
 use super::{ClusterSnapshot, ServerReport, key_prefix};
 
 /// Renames each server to its name in the cluster, identifying it by its nonce.
-pub(super) fn take_over(view: &View, server_reports: &mut [ServerReport<'_>]) {
+pub(super) fn adopt_cluster_names(view: &View, server_reports: &mut [ServerReport<'_>]) {
     for report in server_reports {
         let Some(nonce) = report
             .seen
@@ -32,7 +32,7 @@ pub(super) fn take_over(view: &View, server_reports: &mut [ServerReport<'_>]) {
 
 impl ClusterSnapshot<'_> {
     /// Returns the configuration with the cluster's node names and the adopted key prefix.
-    pub(crate) fn named(&self, config: &Config) -> Config {
+    pub(crate) fn with_cluster_names(&self, config: &Config) -> Config {
         let mut config = match &self.view {
             Some(view) => key_prefix::adopted(config, view.topology()),
             None => config.clone(),
@@ -49,14 +49,14 @@ impl ClusterSnapshot<'_> {
     /// Returns the ways in which the cluster is less safe than configured.
     pub(crate) fn shortfall(&self, config: &Config) -> Option<Shortfall> {
         let view = self.view.as_ref()?;
-        let mut configured = self.named(config).layout();
+        let mut configured = self.with_cluster_names(config).layout();
         for node in &mut configured.nodes {
             let mut reports = self.server_reports.iter();
             if let Some(report) = reports.find(|report| report.name == node.name) {
                 node.address = report.node.server.address();
             }
         }
-        let found = Shortfall::of(view.next().unwrap_or(view.topology()), &configured)?;
-        Some(found.without(|name| self.status(name).is_none()))
+        let found = Shortfall::between(view.next().unwrap_or(view.topology()), &configured)?;
+        Some(found.with_unreachable(|name| self.status(name).is_none()))
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use console::style;
 use ringlock::node::redis::inspect::EVICTION_CHOICES;
-use ringlock::proto::escape::shell_word;
+use ringlock::proto::escape::shell_quote;
 use ringlock::proto::membership::identity::identifies;
 use ringlock::proto::membership::view::View;
 use ringlock::proto::node::evictions::has_evicted_since_stamp;
@@ -12,7 +12,7 @@ use ringlock::proto::node::message::NodeState;
 use ringlock::{NodeError, NodeErrorKind};
 use serde::Serialize;
 
-use super::{ClusterSnapshot, Seen, ServerReport};
+use super::{ClusterSnapshot, Inspection, ServerReport};
 use crate::output::{printable, span};
 
 /// The state of a node.
@@ -46,7 +46,7 @@ pub(crate) enum State {
 }
 
 impl State {
-    pub(crate) fn word(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Serving => "serving",
             Self::Settling => "settling",
@@ -69,13 +69,13 @@ impl State {
     }
 
     /// Whether a member in this state grants no locks.
-    pub(crate) fn is_out(self) -> bool {
+    pub(crate) fn is_unavailable(self) -> bool {
         !self.serves() && !matches!(self, Self::Behind | Self::Retired)
     }
 
     /// Returns the state's name, in color if the terminal supports it.
-    pub(crate) fn coloured(self) -> String {
-        let word = style(self.word());
+    pub(crate) fn colored(self) -> String {
+        let word = style(self.as_str());
         let word = match self {
             Self::Serving => word.green(),
             Self::Settling | Self::Behind | Self::Retired => word.yellow(),
@@ -92,8 +92,8 @@ impl ClusterSnapshot<'_> {
             .server_reports
             .iter()
             .enumerate()
-            .map(
-                |(index, server_report)| match (&server_report.seen, self.twin(index)) {
+            .map(|(index, server_report)| {
+                match (&server_report.seen, self.earlier_duplicate(index)) {
                     (_, Some(twin)) => {
                         let reason = format!(
                             "it is the same server as node {}: give each node its own server",
@@ -139,14 +139,14 @@ impl ClusterSnapshot<'_> {
                         };
                         (state, Some(format!("{error}{advice}")))
                     }
-                },
-            );
+                }
+            });
         states.collect()
     }
 
     /// Returns why the user may not lock keys on this server, although it may on another. A user
     /// who is denied everywhere may be one that only monitors the cluster.
-    fn uneven_denial<'s>(&self, seen: &'s Seen<'_>) -> Option<&'s NodeError> {
+    fn uneven_denial<'s>(&self, seen: &'s Inspection<'_>) -> Option<&'s NodeError> {
         let mut all = (self.server_reports.iter()).filter_map(|it| it.seen.as_ref().ok());
         (seen.lock_denial.as_ref()).filter(|_| all.any(|other| other.lock_denial.is_none()))
     }
@@ -188,7 +188,7 @@ impl ClusterSnapshot<'_> {
 /// Returns the state of the node `name`, whose remaining wait is `left`.
 fn state(
     name: &str,
-    seen: &Seen<'_>,
+    seen: &Inspection<'_>,
     newest: Option<&View>,
     left: Option<Duration>,
 ) -> (State, Option<String>) {
@@ -277,7 +277,7 @@ fn sealed(name: &str, left: Option<Duration>) -> String {
     });
     format!(
         "it grants nothing until its server has restarted{expiry}; `ringlock seal --undo {}` cancels it now, if the other serving nodes form a majority",
-        shell_word(name)
+        shell_quote(name)
     )
 }
 

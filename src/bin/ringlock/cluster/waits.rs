@@ -5,11 +5,11 @@ use std::time::Duration;
 use ringlock::proto::membership::identity::identify;
 use ringlock::proto::membership::loss_waits::{exclusion_wait, expiry_wait};
 use ringlock::proto::membership::quarantine_record::QuarantineRecord;
-use ringlock::proto::membership::seal::is_whole;
+use ringlock::proto::membership::seal::has_all_entries;
 use ringlock::proto::membership::settling::time_to_settle;
-use ringlock::proto::time::outwait;
+use ringlock::proto::time::with_drift_margin;
 
-use super::{ClusterSnapshot, Seen, ServerReport};
+use super::{ClusterSnapshot, Inspection, ServerReport};
 
 /// The mean delay before a router proposes a readmission.
 const MEAN_PROPOSAL_DELAY: Duration = Duration::from_millis(500);
@@ -21,10 +21,10 @@ const SEALED_RETURN_DELAY: Duration = Duration::from_secs(1);
 impl ClusterSnapshot<'_> {
     /// Returns the time until a member has settled (M6). New nodes have settled when their change
     /// ends.
-    pub(crate) fn settles_in(&self, seen: &Seen<'_>) -> Option<Duration> {
+    pub(crate) fn settles_in(&self, seen: &Inspection<'_>) -> Option<Duration> {
         let view = self.view.as_ref()?;
         let node = identify(view, &seen.status)?;
-        view.deciders().find(|&old| old == node)?;
+        view.acceptors().find(|&old| old == node)?;
         let members = (self.server_reports.iter()).filter(|it| self.is_member(&it.name));
         let members = members.filter_map(|report| report.seen.as_ref().ok());
         let others = members.filter(|other| other.serving().is_some());
@@ -44,16 +44,16 @@ impl ClusterSnapshot<'_> {
             return self.bootstrap_ends_in();
         };
         let listed = view.nonce(view.index_of(&report.name)?);
-        let is_back = !seen.is_sealed() && is_whole(seen.status.nonce.as_deref()?, listed);
+        let is_back = !seen.is_sealed() && has_all_entries(seen.status.nonce.as_deref()?, listed);
         if is_back && age < SEALED_RETURN_DELAY {
             return None;
         }
-        let wait = if seen.is_sealed() && is_whole(seen.status.nonce.as_deref()?, listed) {
-            outwait(view.longest_ttl())
+        let wait = if seen.is_sealed() && has_all_entries(seen.status.nonce.as_deref()?, listed) {
+            with_drift_margin(view.longest_ttl())
         } else if is_back {
-            outwait(expiry_wait(view))
+            with_drift_margin(expiry_wait(view))
         } else {
-            outwait(exclusion_wait(view)) + MEAN_PROPOSAL_DELAY
+            with_drift_margin(exclusion_wait(view)) + MEAN_PROPOSAL_DELAY
         };
         wait.checked_sub(age)
     }
@@ -62,13 +62,13 @@ impl ClusterSnapshot<'_> {
     fn bootstrap_ends_in(&self) -> Option<Duration> {
         let stored = self.stored_view();
         let is_member = |report: &&ServerReport<'_>| {
-            (stored.as_ref()).is_none_or(|view| view.members().any(|it| report.is_of(it)))
+            (stored.as_ref()).is_none_or(|view| view.members().any(|it| report.matches_member(it)))
         };
         let (mut wait, mut waited) = (Duration::ZERO, Duration::MAX);
         for report in self.server_reports.iter().filter(is_member) {
             let seen = report.seen.as_ref().ok()?;
             let record = QuarantineRecord::from_status(&seen.status)?;
-            wait = wait.max(outwait(record.requirements.wait));
+            wait = wait.max(with_drift_margin(record.requirements.wait));
             waited = waited.min(seen.quarantined_for?.saturating_sub(record.skipped));
         }
         wait.checked_sub(waited)

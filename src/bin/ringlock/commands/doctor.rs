@@ -12,15 +12,15 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use ringlock::{Config, ConfigError, NodeError, NodeErrorKind, OnDataLoss};
 
-use crate::checklist::{Report, Verdict};
+use crate::checklist::{CheckStatus, Report};
 use crate::cluster::{Cluster, ClusterSnapshot};
 use crate::config_source::{ConfigSource, SourceOptions};
 use crate::init_policy;
 use crate::output::{Exit, Failure, Output};
 
 /// The timeout and the retry interval for a server that is still starting.
-const START: Duration = Duration::from_secs(1);
-const START_POLL: Duration = Duration::from_millis(100);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(1);
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Check the configuration and the servers, and suggest fixes.
 ///
@@ -70,17 +70,17 @@ pub(crate) async fn run(
         )?;
     }
     Ok(match report.verdict {
-        Verdict::Fail => Exit::Degraded.into(),
+        CheckStatus::Fail => Exit::Degraded.into(),
         _ => ExitCode::SUCCESS,
     })
 }
 
 async fn servers(setup: &Setup, cluster: &Cluster, report: &mut Report) {
-    match started(cluster).await {
+    match snapshot_after_startup(cluster).await {
         Ok(mut snapshot) => {
-            checks::processor(report).await;
+            checks::check_scheduling_latency(report).await;
             checks::servers(&mut snapshot, report).await;
-            checks::together(&setup.config, &snapshot, report);
+            checks::check_cluster(&setup.config, &snapshot, report);
             data_loss::check(setup.on_data_loss, &setup.config, &snapshot, report);
             failover::check(&mut snapshot, report).await;
             let Some(view) = &snapshot.view else { return };
@@ -94,8 +94,8 @@ async fn servers(setup: &Setup, cluster: &Cluster, report: &mut Report) {
 }
 
 /// Inspects the servers, waiting briefly for any that are still starting.
-async fn started(cluster: &Cluster) -> Result<ClusterSnapshot<'_>, Failure> {
-    let deadline = Instant::now() + START;
+async fn snapshot_after_startup(cluster: &Cluster) -> Result<ClusterSnapshot<'_>, Failure> {
+    let deadline = Instant::now() + STARTUP_TIMEOUT;
     loop {
         // The topology check reports a prefix that differs.
         let snapshot = cluster.snapshot_with_any_prefix().await?;
@@ -108,7 +108,7 @@ async fn started(cluster: &Cluster) -> Result<ClusterSnapshot<'_>, Failure> {
         if !kinds.any(may_start) || Instant::now() >= deadline {
             return Ok(snapshot);
         }
-        tokio::time::sleep(START_POLL).await;
+        tokio::time::sleep(STARTUP_POLL_INTERVAL).await;
     }
 }
 

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::Args;
 use ringlock::{Change, Config, Plan};
 
-use crate::change_run::{self, Patience};
+use crate::change_run::{self, ChangeOptions};
 use crate::output::{Failure, Output};
 
 /// Take a node out of service while locks stay available.
@@ -22,7 +22,7 @@ pub(crate) struct Options {
     name: String,
 
     #[command(flatten)]
-    patience: Patience,
+    change_options: ChangeOptions,
 }
 
 pub(crate) async fn run(
@@ -34,11 +34,11 @@ pub(crate) async fn run(
     let code = change_run::run(
         config,
         output,
-        options.patience,
+        options.change_options,
         async |rebalancer, watch| {
             let node = options.name.clone();
             let plan = rebalancer.plan([Change::Remove { node }]).await?;
-            output.note(&meaning(&options.name, &plan));
+            output.note(&describe_removal(&options.name, &plan));
             let mut nodes = plan.from.nodes.iter();
             drained = nodes.find(|node| node.name == options.name).cloned();
             rebalancer.apply(&plan, watch).await
@@ -55,7 +55,7 @@ pub(crate) async fn run(
 }
 
 /// Describes the effect of removing the node.
-fn meaning(name: &str, plan: &Plan) -> String {
+fn describe_removal(name: &str, plan: &Plan) -> String {
     let mut text = format!(
         "node {name} will leave the cluster; locks stay available, and held locks stay valid, unless a node is sealed or down"
     );
@@ -67,11 +67,11 @@ fn meaning(name: &str, plan: &Plan) -> String {
         let share = moves.sets * 100.0;
         text += &format!("\n{share:.1} % of {keys} move to other nodes");
     }
-    let (least, most) = plan.duration();
+    let (min, max) = plan.duration();
     let left = plan.to.nodes.len();
     text + &format!(
         "\n{left} nodes remain, and a membership change needs {} of them\nthe change takes \
-         {least:.1?} to {most:.1?}; until then `ringlock abort` rolls it back",
+         {min:.1?} to {max:.1?}; until then `ringlock abort` rolls it back",
         left / 2 + 1
     )
 }

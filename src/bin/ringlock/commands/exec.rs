@@ -138,12 +138,12 @@ pub(crate) struct Options {
     pub(crate) command: Vec<OsString>,
 
     #[arg(skip)]
-    pub(crate) tenure: Tenure,
+    pub(crate) run_mode: RunMode,
 }
 
 /// Whether the lock is acquired once or repeatedly.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Tenure {
+pub(crate) enum RunMode {
     /// Hold the lock until the command exits or the lock is lost.
     #[default]
     Once,
@@ -172,7 +172,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 
 /// How the command ended.
 #[derive(Serialize)]
-struct Ended {
+struct ExitReport {
     #[serde(flatten)]
     key: KeyText,
     fence: u64,
@@ -196,7 +196,7 @@ pub(crate) async fn run(
     let done = attempt(options, config, output).await;
     done.or_else(|failure| match failure.exit {
         // Exit code 0 means that a conflict is expected, and any output would make cron send mail.
-        Exit::NotLocked if options.conflict_exit_code == 0 && !output.is_document() => {
+        Exit::NotLocked if options.conflict_exit_code == 0 && !output.is_structured() => {
             Ok(ExitCode::SUCCESS)
         }
         Exit::NotLocked => Err(failure.code(options.conflict_exit_code)),
@@ -236,9 +236,9 @@ async fn attempt(
         signal = signals.end() => return Ok(ExitCode::from(killed_by(signal.as_raw()))),
     };
     loop {
-        let turn = take_turn(options, &router, supervisor, &mut signals).await;
-        let is_next = options.tenure == Tenure::Terms && !signals.are_final();
-        if let Ok(Turn::Over { granted, lost, .. }) = &turn
+        let turn = run_round(options, &router, supervisor, &mut signals).await;
+        let is_next = options.run_mode == RunMode::Terms && !signals.exit_requested();
+        if let Ok(RoundOutcome::Over { granted, lost, .. }) = &turn
             && let Some(lost) = lost.as_ref().filter(|_| is_next)
         {
             let (fence, key) = (granted.0, printable(options.key().as_bytes()));
@@ -251,14 +251,16 @@ async fn attempt(
         // Release any entries left by the attempts before the process exits.
         router.shutdown().await;
         return match turn? {
-            Turn::Signalled(signal) => Ok(ExitCode::from(killed_by(signal.as_raw()))),
-            Turn::Over { granted, end, lost } => report(options, granted, end, lost, output),
+            RoundOutcome::Signalled(signal) => Ok(ExitCode::from(killed_by(signal.as_raw()))),
+            RoundOutcome::Over { granted, end, lost } => {
+                report(options, granted, end, lost, output)
+            }
         };
     }
 }
 
 /// The outcome of one round of waiting for the lock and running the command.
-enum Turn {
+enum RoundOutcome {
     /// A signal ended the wait.
     Signalled(Signal),
     /// The command has run.
@@ -270,15 +272,15 @@ enum Turn {
     },
 }
 
-async fn take_turn(
+async fn run_round(
     options: &Options,
     router: &Router,
     supervisor: Supervisor,
     signals: &mut Signals,
-) -> Result<Turn, Failure> {
+) -> Result<RoundOutcome, Failure> {
     let guard = tokio::select! {
         locked = lock(options, router) => locked?,
-        signal = signals.end() => return Ok(Turn::Signalled(signal)),
+        signal = signals.end() => return Ok(RoundOutcome::Signalled(signal)),
     };
     let granted = (guard.fence(), guard.slot());
     let outcome = match supervisor.start(&guard) {
@@ -286,7 +288,7 @@ async fn take_turn(
         Err(failure) => Err(failure),
     };
     let (end, lost) = release(guard, outcome).await?;
-    Ok(Turn::Over { granted, end, lost })
+    Ok(RoundOutcome::Over { granted, end, lost })
 }
 
 fn report(
@@ -305,7 +307,7 @@ fn report(
         (None, End::Code(code)) => u8::try_from(code).unwrap_or(u8::MAX),
         (None, End::Signal(signal)) => killed_by(signal),
     };
-    let ended = Ended {
+    let ended = ExitReport {
         key: KeyText::new(options.key().as_bytes()),
         fence,
         fence_text: fence.to_string(),
@@ -315,7 +317,7 @@ fn report(
         lost,
         exit_code,
     };
-    if output.is_document() {
+    if output.is_structured() {
         output.report(&ended, |_| String::new())?;
     }
     match &ended.lost {
@@ -357,16 +359,18 @@ async fn lock(options: &Options, router: &Router) -> Result<Held, Error> {
     let wait = options.wait.filter(|_| !is_single);
     if options.permits.is_some() {
         let permits = router.permits(key);
-        let call = match is_single {
-            true => permits.try_acquire(),
-            false => permits.acquire(),
+        let call = if is_single {
+            permits.try_acquire()
+        } else {
+            permits.acquire()
         };
         let permit = with_options!(call, options, wait).await?;
         return Ok(Held::Permit(permit));
     }
-    let mut call = match is_single {
-        true => router.try_acquire(key),
-        false => router.acquire(key),
+    let mut call = if is_single {
+        router.try_acquire(key)
+    } else {
+        router.acquire(key)
     };
     if options.shared {
         call = call.shared();

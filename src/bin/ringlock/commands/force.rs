@@ -4,11 +4,11 @@ use std::process::ExitCode;
 use std::time::SystemTime;
 
 use clap::Args;
-use ringlock::proto::time::outwait;
+use ringlock::proto::time::with_drift_margin;
 use ringlock::rebalancer::{ForceOutlook, RebalanceError};
 use ringlock::{Change, Config, Init};
 
-use crate::change_run::{self, Patience};
+use crate::change_run::{self, ChangeOptions};
 use crate::cluster::{Cluster, ServerReport};
 use crate::commands::init;
 use crate::interrupts::Interrupts;
@@ -109,7 +109,7 @@ pub(crate) async fn run(
     let changed = change_run::run(
         config.accepting_stored_view(),
         output,
-        Patience::default(),
+        ChangeOptions::default(),
         async |rebalancer, watch| {
             let mut rebalancer = rebalancer.clone();
             if options.stops_locks {
@@ -121,8 +121,8 @@ pub(crate) async fn run(
             let outlook = rebalancer
                 .force_outlook(options.abandon.clone(), replicas.clone())
                 .await
-                .inspect_err(|error| silent = in_the_way(error))?;
-            output.note(&reported(&outlook, SystemTime::now()));
+                .inspect_err(|error| silent = blocking_nodes(error))?;
+            output.note(&describe_outlook(&outlook, SystemTime::now()));
             rebalancer
                 .force(options.abandon.clone(), replicas, watch)
                 .await
@@ -140,7 +140,7 @@ pub(crate) async fn run(
 /// Waits before a new cluster starts on the nodes of `left`, none of which has a stored view.
 async fn wait_for_earlier_locks(left: &Config, output: Output) -> Result<(), Failure> {
     // F1: the abandoned nodes may have granted locks until now, whatever the others can show.
-    let wait = outwait(left.router.max_ttl + left.router.view_lease);
+    let wait = with_drift_margin(left.router.max_ttl + left.router.view_lease);
     output.note(&format!(
         "no node has a stored view, so the cluster is recreated from the configuration; fencing tokens continue from the current time (see `ringlock raise-fences --help`); waiting {} until all earlier locks have expired",
         span(wait)
@@ -155,7 +155,7 @@ async fn wait_for_earlier_locks(left: &Config, output: Output) -> Result<(), Fai
 }
 
 /// Describes the nodes in `error` that are unreachable but not abandoned, if any.
-fn in_the_way(error: &RebalanceError) -> Option<String> {
+fn blocking_nodes(error: &RebalanceError) -> Option<String> {
     let RebalanceError::Blocked { nodes } = error else {
         return None;
     };
@@ -164,7 +164,7 @@ fn in_the_way(error: &RebalanceError) -> Option<String> {
 }
 
 /// Describes how long locking is paused, and what changes afterward.
-fn reported(outlook: &ForceOutlook, now: SystemTime) -> String {
+fn describe_outlook(outlook: &ForceOutlook, now: SystemTime) -> String {
     let until = humantime::format_rfc3339_seconds(now + outlook.wait);
     let mut text = format!(
         "continuing without {}: no key can be locked before {until}, in {} (max_ttl + \

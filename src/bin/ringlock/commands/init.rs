@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use crate::cluster::Cluster;
 use crate::config_source::{ConfigSource, SourceOptions};
-use crate::connection::{impatiently, refuse_memory};
+use crate::connection::{connect_fail_fast, refuse_memory};
 use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output};
 use crate::progress::ProgressReporter;
@@ -57,14 +57,14 @@ impl Options {
 }
 
 #[derive(Serialize)]
-struct Begun {
+struct InitReport {
     view: String,
     epoch: u32,
     nodes: Vec<String>,
 }
 
-impl Begun {
-    fn of(view: &View) -> Self {
+impl InitReport {
+    fn from_view(view: &View) -> Self {
         Self {
             view: view.id().to_string(),
             epoch: view.id().epoch,
@@ -88,16 +88,13 @@ pub(crate) async fn run(
         })?;
         return Ok(ExitCode::SUCCESS);
     }
-    config.router.init = match options.now {
-        true => Init::Now,
-        false => Init::Wait,
-    };
+    config.router.init = if options.now { Init::Now } else { Init::Wait };
     start(config, output).await
 }
 
 /// Initializes the cluster, and reports its view.
 pub(crate) async fn start(config: Config, output: Output) -> Result<ExitCode, Failure> {
-    let begun = Begun::of(&connect(config, output).await?.view());
+    let begun = InitReport::from_view(&connect(config, output).await?.view());
     output.report(&begun, |begun| {
         format!(
             "cluster initialized with view {} on {}",
@@ -111,7 +108,7 @@ pub(crate) async fn start(config: Config, output: Output) -> Result<ExitCode, Fa
 /// Connects, and shows the progress of the bootstrap that this may need.
 pub(crate) async fn connect(mut config: Config, output: Output) -> Result<Router, Failure> {
     let mut interrupts = Interrupts::listen()?;
-    impatiently(&mut config);
+    connect_fail_fast(&mut config);
     let reporter = Mutex::new(ProgressReporter::new(output));
     let builder = RouterBuilder::from(config).on_progress(move |progress| {
         if let Ok(mut reporter) = reporter.lock() {
@@ -130,7 +127,7 @@ pub(crate) async fn connect(mut config: Config, output: Output) -> Result<Router
 
 /// Checks for an existing view, which is never replaced. A view that matches the configuration is
 /// returned; any other view is an error.
-async fn served(config: &Config) -> Result<Option<Begun>, Failure> {
+async fn served(config: &Config) -> Result<Option<InitReport>, Failure> {
     let cluster = Cluster::new(config)?;
     let snapshot = cluster.snapshot().await?;
     snapshot.check_allowed()?;
@@ -138,10 +135,10 @@ async fn served(config: &Config) -> Result<Option<Begun>, Failure> {
         return Ok(None);
     };
     let differences = snapshot
-        .named(config)
+        .with_cluster_names(config)
         .differences(view.next().unwrap_or(view.topology()));
     if differences.is_empty() {
-        return Ok(Some(Begun::of(view)));
+        return Ok(Some(InitReport::from_view(view)));
     }
     let message = format!(
         "the cluster is already initialized: view {} is active, and {}",
@@ -153,10 +150,12 @@ async fn served(config: &Config) -> Result<Option<Begun>, Failure> {
 }
 
 fn report(reporter: &mut ProgressReporter, progress: &ConnectProgress) {
-    const WAITS: &str = "waiting until all earlier locks have expired";
+    const WAIT_MESSAGE: &str = "waiting until all earlier locks have expired";
     match progress {
-        ConnectProgress::FirstStart { .. } => reporter.introduce(&progress.to_string(), WAITS),
-        ConnectProgress::Waiting { remaining } => reporter.report(WAITS, Some(*remaining)),
+        ConnectProgress::FirstStart { .. } => {
+            reporter.introduce(&progress.to_string(), WAIT_MESSAGE)
+        }
+        ConnectProgress::Waiting { remaining } => reporter.report(WAIT_MESSAGE, Some(*remaining)),
         other => reporter.report(&other.to_string(), None),
     }
 }

@@ -47,7 +47,7 @@ pub(crate) struct Options {
 const MAX_LIMIT: u32 = 100_000;
 
 /// The delay before a slow scan prints a notice.
-const SILENT: Duration = Duration::from_secs(2);
+const SCAN_NOTICE_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Serialize)]
 struct Locks {
@@ -113,7 +113,7 @@ pub(crate) async fn run(
     let cluster = Cluster::new(config)?;
     let mut snapshot = cluster.snapshot().await?;
     snapshot.check_any()?;
-    snapshot.leave_retired();
+    snapshot.remove_retired();
     let (keys, mut incomplete, mut skipped) = match &options.key {
         Some(key) => {
             let key = Key::new(key.as_bytes()).map_err(ringlock::Error::from)?;
@@ -173,19 +173,19 @@ async fn scan(
     options: &Options,
     output: Output,
 ) -> (Vec<Key>, Option<String>, Vec<Skipped>) {
-    let mut skipped = snapshot.leave_unfit();
+    let mut skipped = snapshot.remove_unsuitable();
     let prefix = options
         .prefix
         .as_deref()
         .map_or(&[][..], OsStrExt::as_bytes);
     let limit = options.limit as usize;
     let until = Instant::now() + options.time;
-    let search = snapshot.ask_all(async |server_report| {
+    let search = snapshot.query_all(async |server_report| {
         let look = &mut server_report.seen.as_mut().ok()?.look;
         let begun = look.scan(prefix, limit).await;
         Some(finish(look, begun, until).await)
     });
-    let scans = announced(search, options.time, output).await;
+    let scans = with_slow_notice(search, options.time, output).await;
     let permits = scan_permits(snapshot, prefix, limit, until).await;
     let (mut keys, mut is_cut, mut is_unfinished) = (BTreeSet::new(), false, false);
     let permits = permits.into_iter().enumerate();
@@ -197,7 +197,7 @@ async fn scan(
                 keys.extend(scan.keys);
             }
             Some(Err(error)) if snapshot.server_reports[index].seen.is_ok() => {
-                skipped.push(snapshot.drop_out(index, error));
+                skipped.push(snapshot.mark_failed(index, error));
             }
             _ => {}
         }
@@ -223,9 +223,13 @@ async fn scan(
 }
 
 /// Runs `search`, and prints a notice on a terminal if it is slow.
-async fn announced<T>(search: impl Future<Output = T>, longest: Duration, output: Output) -> T {
+async fn with_slow_notice<T>(
+    search: impl Future<Output = T>,
+    longest: Duration,
+    output: Output,
+) -> T {
     let mut search = pin!(search);
-    if let Ok(found) = tokio::time::timeout(SILENT, &mut search).await {
+    if let Ok(found) = tokio::time::timeout(SCAN_NOTICE_DELAY, &mut search).await {
         return found;
     }
     if Term::stderr().is_term() {
@@ -261,7 +265,7 @@ pub(crate) async fn scan_permits(
     if view.is_none_or(|view| view.topology().permits.is_empty()) {
         return Vec::new();
     }
-    let scans = snapshot.ask_all(async |server_report| {
+    let scans = snapshot.query_all(async |server_report| {
         let look = &mut server_report.seen.as_mut().ok()?.look;
         let begun = look.scan_permits(prefix, limit).await;
         Some(finish(look, begun, until).await)
@@ -315,7 +319,7 @@ fn lock(snapshot: &ClusterSnapshot<'_>, holding: &LockView, fence: Option<u64>) 
 
 impl Lock {
     /// Formats the holder.
-    pub(crate) fn who(&self) -> String {
+    pub(crate) fn holder_text(&self) -> String {
         let who = match (&self.holder, self.is_foreign) {
             (Some(label), _) => printable(label.as_bytes()),
             (None, true) => "(another program)".into(),
@@ -333,7 +337,7 @@ impl Lock {
     }
 
     /// Formats the remaining time.
-    pub(crate) fn how_long(&self) -> String {
+    pub(crate) fn remaining_text(&self) -> String {
         self.remaining_ms.map_or_else(
             || "forever (no expiry)".into(),
             |ms| span(Duration::from_millis(ms)),
@@ -361,13 +365,13 @@ impl Lock {
 pub(crate) fn rows(locks: &[Lock]) -> String {
     let heads = ["key", "holder", "remaining", "on", "replicas", "max fence"];
     let mut table = table(heads)
-        .spare(&["on", "max fence", "replicas"])
-        .long(&["key", "holder"]);
+        .optional_columns(&["on", "max fence", "replicas"])
+        .truncated_columns(&["key", "holder"]);
     for lock in locks {
         table.add_row([
             lock.key.to_string(),
-            lock.who(),
-            lock.how_long(),
+            lock.holder_text(),
+            lock.remaining_text(),
             lock.on.join(", "),
             lock.votes(),
             or_dash(lock.fence_at_most),

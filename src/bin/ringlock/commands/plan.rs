@@ -14,13 +14,13 @@ use clap::{Args, Parser};
 use ringlock::proto::membership::change_order::{ChangeOrder, Deployment};
 use ringlock::{Config, OnMismatch, Plan};
 
-use self::changes::{Line, Wanted};
-use crate::checklist::Verdict;
+use self::changes::{ChainedChange, ChangeCommand};
+use crate::checklist::CheckStatus;
 use crate::cluster::{Cluster, key_prefix};
 use crate::config_source::SourceOptions;
 use crate::connection::connect;
 use crate::output::{Exit, Failure, FormatOptions, Output};
-use ringlock::proto::escape::shell_word;
+use ringlock::proto::escape::shell_quote;
 
 /// Separates two changes of one plan.
 const AND: &str = "--and";
@@ -34,10 +34,10 @@ const AND: &str = "--and";
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     #[command(subcommand)]
-    wanted: Wanted,
+    wanted: ChangeCommand,
 
     #[command(flatten)]
-    saving: Saving,
+    saving: PlanOptions,
 
     /// Add another change to the same plan. Can be repeated; otherwise only options may follow it.
     #[arg(
@@ -51,7 +51,7 @@ pub(crate) struct Options {
 
     /// The changes parsed from `and`.
     #[arg(skip)]
-    further: Vec<Wanted>,
+    further: Vec<ChangeCommand>,
 
     /// Whether to print the plan as JSON because stdout is a file or pipe and no format was
     /// requested.
@@ -61,7 +61,7 @@ pub(crate) struct Options {
 
 /// Options that apply to the whole plan, wherever they appear on the command line.
 #[derive(Args, Debug, Default)]
-struct Saving {
+struct PlanOptions {
     /// Promise that no client can reach this node, because it is shut down or isolated. The change
     /// then need not wait for clients that rely on the node. Can be repeated.
     #[arg(long, global = true, value_name = "NODE")]
@@ -82,7 +82,7 @@ impl Options {
     ) -> Result<(), Failure> {
         let lines = self.and.split(|word| word == AND);
         for line in lines.filter(|line| !line.is_empty()) {
-            let line = Line::try_parse_from(line).map_err(|error| {
+            let line = ChainedChange::try_parse_from(line).map_err(|error| {
                 let message = format!("{error:#}");
                 let message = message.trim().trim_start_matches("error: ");
                 Failure::new(Exit::Usage, format!("after {AND}: {message}"))
@@ -99,7 +99,7 @@ impl Options {
             self.further.push(line.wanted);
         }
         self.is_redirected =
-            self.saving.out.is_none() && format.is_open() && !io::stdout().is_terminal();
+            self.saving.out.is_none() && format.is_unspecified() && !io::stdout().is_terminal();
         Ok(())
     }
 }
@@ -110,9 +110,9 @@ pub(crate) async fn run(
     is_file: bool,
     output: Output,
 ) -> Result<ExitCode, Failure> {
-    let Saving { fenced, out } = &options.saving;
+    let PlanOptions { fenced, out } = &options.saving;
     let wanted = [&options.wanted].into_iter().chain(&options.further);
-    let wanted: Vec<&Wanted> = wanted.collect();
+    let wanted: Vec<&ChangeCommand> = wanted.collect();
     let router = connect(config.clone()).await?;
     let view = router.view();
     let config = key_prefix::adopted(&config, view.topology());
@@ -120,13 +120,14 @@ pub(crate) async fn run(
         .iter()
         .filter_map(|wanted| wanted.introduces(&config))
         .collect();
-    let newcomers = Cluster::of(&config, &introduced)?;
+    let newcomers = Cluster::with_nodes(&config, &introduced)?;
     let cluster = Cluster::new(&config)?;
     let mut members = cluster.snapshot().await?;
-    members.leave_retired();
-    let (mut findings, hosts) = preflight::newcomers(&newcomers, &members, &view).await?;
+    members.remove_retired();
+    let (mut findings, hosts) = preflight::check_joining_nodes(&newcomers, &members, &view).await?;
     let other_logins = preflight::logins(&config, &introduced, &view, &mut findings).await?;
-    if let Some(check) = findings.checks.iter().find(|c| c.verdict == Verdict::Fail) {
+    let mut checks = findings.checks.iter();
+    if let Some(check) = checks.find(|c| c.verdict == CheckStatus::Fail) {
         let node = check.node.as_deref().unwrap_or_default();
         let message = format!("node {node} cannot join: {}: {}", check.check, check.detail);
         let failure = Failure::new(Exit::Failed, message);
@@ -144,20 +145,21 @@ pub(crate) async fn run(
         other_logins,
     };
     let order = ChangeOrder::new(&plan.from, &plan.to, &deployment);
-    check_spans(config, is_file, &plan)?;
+    check_durations(config, is_file, &plan)?;
     check_fenced(fenced, &plan)?;
     let plan = plan.fenced(fenced.iter().cloned());
     if let Some(path) = out {
         save(&plan, path)?;
     }
-    let moving = match output.is_document() {
-        true => String::new(),
-        false => preflight::moving(&mut members, &plan).await?,
+    let moving = if output.is_structured() {
+        String::new()
+    } else {
+        preflight::count_moving_locks(&mut members, &plan).await?
     };
     let path = out.as_deref().unwrap_or(Path::new("plan.json"));
     let apply = format!(
         "`ringlock apply {}`",
-        shell_word(&path.display().to_string())
+        shell_quote(&path.display().to_string())
     );
     let described = |plan: &Plan| {
         let mut text = format!("{plan}\n{moving}\n");
@@ -193,7 +195,7 @@ fn next_step(order: &ChangeOrder, apply: &str, is_saved: bool) -> String {
 
 /// Checks that the planned durations are valid in a configuration, because later processes will be
 /// configured with them. A URL list does not reveal the TTL that those processes use.
-fn check_spans(mut config: Config, is_file: bool, plan: &Plan) -> Result<(), Failure> {
+fn check_durations(mut config: Config, is_file: bool, plan: &Plan) -> Result<(), Failure> {
     let (ttl, max_ttl) = (config.router.ttl, plan.to.max_ttl());
     if is_file && max_ttl < ttl && max_ttl < plan.from.max_ttl() {
         let [ttl, max_ttl] = [ttl, max_ttl].map(humantime::format_duration);

@@ -8,8 +8,8 @@ use ringlock::rebalancer::{Progress, RebalanceError};
 use ringlock::{Config, Init, Router};
 use serde::Serialize;
 
-use crate::change_run::{Patience, stuck};
-use crate::cluster::{Cluster, Seen, State, ViewState};
+use crate::change_run::{ChangeOptions, change_failure};
+use crate::cluster::{Cluster, Inspection, State, ViewState};
 use crate::commands::init;
 use crate::connection::{INIT_ADVICE, connect, refuse_memory};
 use crate::init_policy;
@@ -18,7 +18,7 @@ use crate::output::{Exit, Failure, Output};
 use crate::progress::{ProgressReporter, RENEWING};
 
 /// The polling interval while nodes are settling.
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Readmit nodes that lost their data, when no long-running router does.
 ///
@@ -42,7 +42,7 @@ pub(crate) struct Options {
     wait: bool,
 
     #[command(flatten)]
-    patience: Patience,
+    change_options: ChangeOptions,
 }
 
 #[derive(Serialize)]
@@ -52,14 +52,14 @@ struct Readmitted {
     /// Nodes that were readmitted.
     readmitted: Vec<String>,
     /// The nodes that are not serving or are still settling, with reasons.
-    out: Vec<Out>,
+    out: Vec<UnavailableNode>,
     /// The time until the last node has settled, if all are serving.
     #[serde(skip)]
     settled_in: Option<Duration>,
 }
 
 #[derive(Clone, Serialize)]
-struct Out {
+struct UnavailableNode {
     node: String,
     state: State,
     reason: Option<String>,
@@ -76,7 +76,7 @@ pub(crate) async fn run(
         config.router.init = init_policy::resolve(config.router.init, false)?;
         bootstrap_if_lost(&config, is_file, output).await?;
     }
-    let mut reported = look(options, &config).await?;
+    let mut reported = poll(options, &config).await?;
     if options.wait && !reported.out.is_empty() {
         let before = reported.out.clone();
         reported = wait(options, &config, output, reported).await?;
@@ -89,9 +89,10 @@ pub(crate) async fn run(
         |reported| reported.out.iter().map(|out| out.node.as_bytes()).collect(),
         human,
     )?;
-    Ok(match reported.out.is_empty() {
-        true => ExitCode::SUCCESS,
-        false => Exit::Degraded.into(),
+    Ok(if reported.out.is_empty() {
+        ExitCode::SUCCESS
+    } else {
+        Exit::Degraded.into()
     })
 }
 
@@ -99,7 +100,7 @@ pub(crate) async fn run(
 async fn bootstrap_if_lost(config: &Config, is_file: bool, output: Output) -> Result<(), Failure> {
     let cluster = Cluster::new(config)?;
     let snapshot = cluster.snapshot().await?;
-    if snapshot.knowledge() != ViewState::None && !snapshot.has_lost_majority() {
+    if snapshot.view_state() != ViewState::None && !snapshot.has_lost_majority() {
         return Ok(());
     }
     if config.router.init == Init::Never {
@@ -107,7 +108,7 @@ async fn bootstrap_if_lost(config: &Config, is_file: bool, output: Output) -> Re
         return Err(Failure::new(Exit::Failed, message).next(INIT_ADVICE));
     }
     let mut seen = (snapshot.server_reports.iter()).filter_map(|it| it.seen.as_ref().ok());
-    if !is_file && !seen.any(Seen::has_document) {
+    if !is_file && !seen.any(Inspection::has_document) {
         // D12: the URLs may name only some of the nodes.
         let message = "no view is known, so no node can be readmitted";
         return Err(Failure::new(Exit::Failed, message).next(INIT_ADVICE));
@@ -116,7 +117,7 @@ async fn bootstrap_if_lost(config: &Config, is_file: bool, output: Output) -> Re
 }
 
 /// Lists the nodes that are not serving or are still settling.
-async fn look(options: &Options, config: &Config) -> Result<Readmitted, Failure> {
+async fn poll(options: &Options, config: &Config) -> Result<Readmitted, Failure> {
     let cluster = Cluster::new(config)?;
     let snapshot = cluster.snapshot().await?;
     snapshot.check_any()?;
@@ -141,13 +142,13 @@ async fn look(options: &Options, config: &Config) -> Result<Readmitted, Failure>
         }
         let seen = server_report.seen.as_ref().ok();
         settled_in = settled_in.max(seen.and_then(|seen| snapshot.settles_in(seen)));
-        Some(Out {
+        Some(UnavailableNode {
             node,
             state,
             reason,
         })
     });
-    let out: Vec<Out> = out.collect();
+    let out: Vec<UnavailableNode> = out.collect();
     Ok(Readmitted {
         view: view.id().to_string(),
         readmitted: Vec::new(),
@@ -157,7 +158,7 @@ async fn look(options: &Options, config: &Config) -> Result<Readmitted, Failure>
 }
 
 /// Converts a readmission error into a failure with advice.
-fn still_out(error: RebalanceError, router: &Router) -> Failure {
+fn readmit_failure(error: RebalanceError, router: &Router) -> Failure {
     match error {
         // There is no membership change to resume or abort.
         RebalanceError::Blocked { nodes } if router.view().next().is_none() => {
@@ -167,7 +168,7 @@ fn still_out(error: RebalanceError, router: &Router) -> Failure {
             Failure::new(Exit::Failed, message)
                 .next("start it and repeat the command, or, if it is permanently lost, run the commands that `ringlock status` prints")
         }
-        error => stuck(error, router),
+        error => change_failure(error, router),
     }
 }
 
@@ -183,17 +184,17 @@ async fn wait(
     let readmit = async {
         if reported.settled_in.is_none() {
             let router = connect(config.clone()).await?;
-            let rebalancer = options.patience.of(router.rebalancer());
+            let rebalancer = options.change_options.apply_to(router.rebalancer());
             let watch = |progress: &Progress| reporter.readmission(progress);
             let done = rebalancer.readmit(options.nodes.clone(), watch).await;
-            done.map_err(|error| still_out(error, &router))?;
-            reported = look(options, config).await?;
+            done.map_err(|error| readmit_failure(error, &router))?;
+            reported = poll(options, config).await?;
         }
         // Nodes that another router readmitted earlier may still be settling.
         while let Some(left) = reported.settled_in {
             reporter.report(RENEWING, Some(left));
-            tokio::time::sleep(left.min(LOOK_AGAIN)).await;
-            reported = look(options, config).await?;
+            tokio::time::sleep(left.min(POLL_INTERVAL)).await;
+            reported = poll(options, config).await?;
         }
         Ok(reported)
     };
@@ -216,7 +217,7 @@ fn human(reported: &Readmitted) -> String {
         lines.push(format!(
             "node {} is {}: {reason}",
             out.node,
-            out.state.word()
+            out.state.as_str()
         ));
     }
     if reported.out.is_empty() {

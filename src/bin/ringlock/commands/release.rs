@@ -12,7 +12,7 @@ use ringlock::{Config, Key, NodeError};
 use serde::Serialize;
 
 use super::locks::{self, Lock};
-use crate::cluster::{Cluster, ClusterSnapshot, Seen};
+use crate::cluster::{Cluster, ClusterSnapshot, Inspection};
 use crate::key_text::KeyText;
 use crate::locks_view::{LockView, Skipped};
 use crate::output::{Exit, Failure, Output, or_dash, printable};
@@ -45,7 +45,7 @@ pub(crate) struct Options {
 
 /// The maximum number of rechecks. Another round is needed only if a holder extended its lease
 /// between the requests to two nodes.
-const MOST_LOOKS: u32 = 5;
+const MAX_RECHECKS: u32 = 5;
 
 /// Why a lock that was deleted from a sealed node does not count as released.
 const SEALED: &str = "the node is sealed, and may restart from a snapshot that contains the lock";
@@ -87,7 +87,7 @@ enum Outcome {
 }
 
 impl Outcome {
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Self::Released => "released",
             Self::Free => "free",
@@ -112,7 +112,7 @@ pub(crate) async fn run(
     let cluster = Cluster::new(config)?;
     let mut snapshot = cluster.snapshot().await?;
     snapshot.check_any()?;
-    snapshot.leave_retired();
+    snapshot.remove_retired();
     let mut found = snapshot.find(std::slice::from_ref(&key)).await;
     if let Some(label) = &options.holder {
         let is_meant = |lock: &LockView| lock.entry.holder().label() == Some(label);
@@ -123,9 +123,9 @@ pub(crate) async fn run(
     if !options.force && !held.is_empty() {
         return Err(refusal(&key, &held));
     }
-    let mut nodes = take(&mut snapshot, &key, &entries, &found.skipped).await;
+    let mut nodes = delete_entries(&mut snapshot, &key, &entries, &found.skipped).await;
     correct(&mut nodes, &snapshot, &found.no_locks);
-    let mut is_held_again = take_again(&mut snapshot, &key, &found.all).await;
+    let mut is_held_again = delete_recreated(&mut snapshot, &key, &found.all).await;
     // An entry whose deletion failed does not count as recreated.
     is_held_again.retain(|&index| nodes[index].outcome != Outcome::Failed);
     let is_done = |index: usize| {
@@ -165,13 +165,13 @@ pub(crate) async fn run(
         );
         return Err(Failure::new(Exit::Failed, message).next(locks::NO_LOCK));
     }
-    Err(too_few(&released))
+    Err(no_quorum_failure(&released))
 }
 
 /// Corrects the outcomes that the reply alone does not determine.
 fn correct(nodes: &mut [Node], snapshot: &ClusterSnapshot<'_>, no_locks: &[(Key, usize)]) {
     for (node, report) in nodes.iter_mut().zip(&snapshot.server_reports) {
-        let is_sealed = report.seen.as_ref().is_ok_and(Seen::is_sealed);
+        let is_sealed = report.seen.as_ref().is_ok_and(Inspection::is_sealed);
         if is_sealed && node.outcome == Outcome::Released {
             node.outcome = Outcome::Failed;
             node.reason = Some(SEALED.into());
@@ -184,7 +184,7 @@ fn correct(nodes: &mut [Node], snapshot: &ClusterSnapshot<'_>, no_locks: &[(Key,
 }
 
 /// Returns the failure for too few reachable nodes, with one failed node and its error.
-fn too_few(released: &Released) -> Failure {
+fn no_quorum_failure(released: &Released) -> Failure {
     let mut message = format!("{}: too few of its nodes could be queried", released.key);
     let failed = released
         .nodes
@@ -198,11 +198,11 @@ fn too_few(released: &Released) -> Failure {
 }
 
 /// Inspects the key again and deletes the entries of the same leases, until there are none; at most
-/// [`MOST_LOOKS`] times. Returns the indexes of the server reports that still have an entry.
+/// [`MAX_RECHECKS`] times. Returns the indexes of the server reports that still have an entry.
 ///
 /// The nodes are reached one after the other. A holder that extends its lease during this finds its
 /// entry on a majority, and recreates it on the node that was reached first.
-async fn take_again(
+async fn delete_recreated(
     snapshot: &mut ClusterSnapshot<'_>,
     key: &Key,
     taken: &[LockView],
@@ -214,11 +214,11 @@ async fn take_again(
     for look in 1.. {
         let mut again = snapshot.find(std::slice::from_ref(key)).await.all;
         again.retain(is_taken);
-        if again.is_empty() || look > MOST_LOOKS {
+        if again.is_empty() || look > MAX_RECHECKS {
             return again.into_iter().flat_map(|holding| holding.on).collect();
         }
         let entries = entries(snapshot, &again);
-        let _ = take(snapshot, key, &entries, &[]).await;
+        let _ = delete_entries(snapshot, key, &entries, &[]).await;
     }
     Vec::new()
 }
@@ -232,7 +232,7 @@ fn entries(snapshot: &ClusterSnapshot<'_>, held: &[LockView]) -> Vec<Vec<Entry>>
     (0..snapshot.server_reports.len()).map(of).collect()
 }
 
-async fn take(
+async fn delete_entries(
     snapshot: &mut ClusterSnapshot<'_>,
     key: &Key,
     entries: &[Vec<Entry>],
@@ -243,7 +243,7 @@ async fn take(
         .iter()
         .map(|server_report| server_report.name.clone())
         .collect();
-    let answers = snapshot.ask_all(async |server_report| {
+    let answers = snapshot.query_all(async |server_report| {
         let index = names.iter().position(|name| *name == server_report.name)?;
         let seen = server_report.seen.as_mut().ok()?;
         let mut released = Ok(None);
@@ -284,8 +284,8 @@ fn outcome(answer: Option<Result<Option<Reply>, NodeError>>) -> (Outcome, Option
 
 fn refusal(key: &Key, held: &[Lock]) -> Failure {
     let holders = held.iter().map(|lock| {
-        let (who, on) = (lock.who(), lock.on.join(", "));
-        format!("by {who} on {on} for up to {}", lock.how_long())
+        let (who, on) = (lock.holder_text(), lock.on.join(", "));
+        format!("by {who} on {on} for up to {}", lock.remaining_text())
     });
     let fence = held.iter().find_map(|lock| lock.fence_at_most);
     let fence = fence.map_or_else(String::new, |fence| format!(" (at most {fence})"));
@@ -306,10 +306,11 @@ fn human(released: &Released) -> String {
         reason,
     } in &released.nodes
     {
-        rows.add_row([node, outcome.word(), &or_dash(reason.as_ref())]);
+        rows.add_row([node, outcome.as_str(), &or_dash(reason.as_ref())]);
     }
-    match released.held.is_empty() {
-        true => format!("{} was not held\n{rows}", released.key),
-        false => format!("{}\n{rows}", locks::rows(&released.held)),
+    if released.held.is_empty() {
+        format!("{} was not held\n{rows}", released.key)
+    } else {
+        format!("{}\n{rows}", locks::rows(&released.held))
     }
 }

@@ -4,13 +4,13 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use ringlock::proto::escape::shell_word;
+use ringlock::proto::escape::shell_quote;
 use ringlock::rebalancer::{Phase, Progress, RebalanceError, SealBlocker};
 use ringlock::{Config, parse_duration};
 use serde::Serialize;
 
 use super::locks::{self, Lock, scan_permits};
-use crate::change_run::{self, Patience};
+use crate::change_run::{self, ChangeOptions};
 use crate::cluster::{Cluster, ClusterSnapshot, ServerReport};
 use crate::config_source::ConfigSource;
 use crate::connection::{connect, refuse_memory};
@@ -59,7 +59,7 @@ pub(crate) struct Options {
     wait: bool,
 
     #[command(flatten)]
-    patience: Patience,
+    change_options: ChangeOptions,
 }
 
 /// Limits on the size and duration of each server's scan, which uses up the restart budget.
@@ -109,7 +109,7 @@ pub(crate) async fn run(
         return change_run::run(
             config,
             output,
-            options.patience,
+            options.change_options,
             async |rebalancer, watch| rebalancer.unseal(nodes, watch).await,
         )
         .await;
@@ -131,20 +131,20 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
     let (began, restart_takes) = (Instant::now(), options.restart_takes);
     let cluster = Cluster::new(config)?;
     if options.wait {
-        let mut snapshot = only(&cluster, &options.nodes).await?;
-        let (ending, _) = ending(&mut snapshot, restart_takes).await;
+        let mut snapshot = snapshot_nodes(&cluster, &options.nodes).await?;
+        let (ending, _) = expiring_locks(&mut snapshot, restart_takes).await;
         if !ending.is_empty() {
             let count = ending.len();
             output.note(&format!(
                 "{count} locks would expire during the restart: waiting for them"
             ));
-            let outlasted = outlast(&mut snapshot, ending, restart_takes);
+            let outlasted = wait_for_expiring(&mut snapshot, ending, restart_takes);
             // The seal itself reports a timeout that has passed.
             let _ = tokio::time::timeout(options.timeout.unwrap_or(Duration::MAX), outlasted).await;
         }
     }
     let router = connect(config.clone()).await?;
-    let rebalancer = options.patience.of(router.rebalancer());
+    let rebalancer = options.change_options.apply_to(router.rebalancer());
     let mut reporter = ProgressReporter::new(output);
     let watch = |progress: &Progress| match progress.phase {
         Phase::Queued(_) => reporter.report(&progress.phase.to_string(), progress.remaining),
@@ -156,9 +156,9 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
     let sealed_at = Instant::now();
     drop(reporter);
     // Sealed nodes no longer extend locks, so this list cannot grow.
-    let mut snapshot = only(&cluster, &times.nodes).await?;
+    let mut snapshot = snapshot_nodes(&cluster, &times.nodes).await?;
     let (all, unlisted) = match times.budget {
-        Some(_) => ending(&mut snapshot, restart_takes).await,
+        Some(_) => expiring_locks(&mut snapshot, restart_takes).await,
         None => Default::default(),
     };
     let found = LocksView {
@@ -168,7 +168,7 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
     let ending = locks::describe(&mut snapshot, &found).await;
     let mut lossy = Vec::new();
     for report in &mut snapshot.server_reports {
-        if let Some(reason) = unsaved(report).await {
+        if let Some(reason) = persistence_warning(report).await {
             let node = report.name.clone();
             lossy.push(Warning { node, reason });
         }
@@ -192,7 +192,10 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
 }
 
 /// Returns a snapshot of only the named nodes.
-async fn only<'a>(cluster: &'a Cluster, names: &[String]) -> Result<ClusterSnapshot<'a>, Failure> {
+async fn snapshot_nodes<'a>(
+    cluster: &'a Cluster,
+    names: &[String],
+) -> Result<ClusterSnapshot<'a>, Failure> {
     let mut snapshot = cluster.snapshot().await?;
     snapshot.check_any()?;
     let is_unknown = |name: &&String| !snapshot.is_member(name);
@@ -206,7 +209,7 @@ async fn only<'a>(cluster: &'a Cluster, names: &[String]) -> Result<ClusterSnaps
 
 /// Returns the locks that have no quorum without these servers and end within this time, and the
 /// servers whose locks could not all be checked.
-async fn ending(
+async fn expiring_locks(
     snapshot: &mut ClusterSnapshot<'_>,
     within: Duration,
 ) -> (Vec<LockView>, Vec<Warning>) {
@@ -254,7 +257,11 @@ fn ends_within(lock: &LockView, within: Duration) -> bool {
 
 /// Waits until these locks have ended or been extended beyond `within`. The wait is bounded,
 /// because a lock with a short TTL can be renewed forever without reaching that point.
-async fn outlast(snapshot: &mut ClusterSnapshot<'_>, mut ending: Vec<LockView>, within: Duration) {
+async fn wait_for_expiring(
+    snapshot: &mut ClusterSnapshot<'_>,
+    mut ending: Vec<LockView>,
+    within: Duration,
+) {
     let until = Instant::now() + within + POLL_INTERVAL;
     while !ending.is_empty() && Instant::now() < until {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -271,7 +278,7 @@ async fn outlast(snapshot: &mut ClusterSnapshot<'_>, mut ending: Vec<LockView>, 
 }
 
 /// Returns the reason why the server may restart without its data, if any.
-async fn unsaved(report: &mut ServerReport<'_>) -> Option<String> {
+async fn persistence_warning(report: &mut ServerReport<'_>) -> Option<String> {
     let seen = report.seen.as_mut().ok()?;
     if seen.facts.info("aof_enabled") == Some("1") {
         return None;
@@ -335,7 +342,7 @@ fn human(sealed: &Sealed) -> String {
             "node {node} may lose its data: {reason}; stop its server with SHUTDOWN SAVE"
         ));
     }
-    let nodes: Vec<String> = sealed.nodes.iter().map(|node| shell_word(node)).collect();
+    let nodes: Vec<String> = sealed.nodes.iter().map(|node| shell_quote(node)).collect();
     lines.push(format!(
         "next: restart the server now; running routers cancel the seal if the server has not \
          restarted in {}, and `ringlock seal --undo {}` does so at once\na router that is \

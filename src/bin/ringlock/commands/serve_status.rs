@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output};
-use crate::overview::{Pace, observe};
+use crate::overview::{PollOptions, observe};
 
 /// The default port: RING on a phone keypad.
 const PORT: u16 = 7464;
@@ -36,7 +36,7 @@ pub(crate) struct Options {
     host: Vec<String>,
 
     #[command(flatten)]
-    pace: Pace,
+    pace: PollOptions,
 }
 
 #[derive(Serialize)]
@@ -65,7 +65,7 @@ pub(crate) async fn run(
     let (sender, pages) = watch::channel(Arc::new(page::Content::default()));
     let exit = tokio::select! {
         failure = observe(config, options.pace, |overview| {
-            sender.send_replace(Arc::new(page::Content::of(&overview)));
+            sender.send_replace(Arc::new(page::Content::from_overview(&overview)));
         }) => match failure? {},
         never = http::serve(listener, pages, options.host.into()) => match never {},
         exit = interrupts.recv() => exit,

@@ -10,9 +10,10 @@ use ringlock::proto::membership::view::View;
 use ringlock::{Config, OnDataLoss, parse_duration};
 use serde::Serialize;
 
-use self::outage::{Outage, Service};
+use self::outage::{Availability, Outage};
 use crate::cluster::{
-    Advice, CONTINUES, Cluster, ClusterSnapshot, Seen, State, ViewState, epoch_ahead_text, located,
+    Advice, Cluster, ClusterSnapshot, DATA_LOSS_WARNING, Inspection, State, ViewState,
+    epoch_ahead_text, format_address,
 };
 use crate::config_source::ConfigSource;
 use crate::output::{Exit, Failure, Output, millis, or_dash};
@@ -23,8 +24,8 @@ pub(crate) mod outage;
 mod permits;
 
 /// The bounds on the sampling time of `--hot`.
-const SHORTEST_LOOK: Duration = Duration::from_millis(200);
-const LONGEST_LOOK: Duration = Duration::from_secs(60);
+const MIN_SAMPLE_TIME: Duration = Duration::from_millis(200);
+const MAX_SAMPLE_TIME: Duration = Duration::from_secs(60);
 
 /// Show the state of each node, and the commands that repair the cluster.
 ///
@@ -40,15 +41,16 @@ pub(crate) struct Options {
     hot: bool,
 
     /// How long to observe, from 200ms to 1m.
-    #[arg(long = "for", requires = "hot", default_value = "3s", value_name = "DURATION", value_parser = time_to_look)]
+    #[arg(long = "for", requires = "hot", default_value = "3s", value_name = "DURATION", value_parser = parse_sample_time)]
     time: Duration,
 }
 
-fn time_to_look(text: &str) -> Result<Duration, String> {
+fn parse_sample_time(text: &str) -> Result<Duration, String> {
     let time = parse_duration(text)?;
-    match (SHORTEST_LOOK..=LONGEST_LOOK).contains(&time) {
-        true => Ok(time),
-        false => Err("must be between 200ms and 1m".into()),
+    if (MIN_SAMPLE_TIME..=MAX_SAMPLE_TIME).contains(&time) {
+        Ok(time)
+    } else {
+        Err("must be between 200ms and 1m".into())
     }
 }
 
@@ -71,7 +73,7 @@ struct Status {
     /// Members of the view that the configuration does not list.
     unconfigured: Vec<String>,
     /// How the cluster is less safe than configured; `null` if it is not.
-    shortfall: Option<Shortage>,
+    shortfall: Option<ShortfallReport>,
     /// The keys that cannot be locked, or have fewer replicas, by prefix.
     outages: Vec<Outage>,
     /// The membership change in progress; `null` if the view is stable.
@@ -87,7 +89,7 @@ struct Status {
 
 /// The ways in which the cluster is less safe than configured.
 #[derive(Serialize)]
-struct Shortage {
+struct ShortfallReport {
     lacks: String,
     /// The commands that fix the shortfall.
     remedy: String,
@@ -105,7 +107,7 @@ pub(crate) struct Joint {
 }
 
 impl Joint {
-    pub(crate) fn of(view: &View) -> Option<Self> {
+    pub(crate) fn from_view(view: &View) -> Option<Self> {
         let (from, to) = (view.topology(), view.next()?);
         let only_in = |one: &Topology, other: &Topology| {
             let has = |name: &str| other.nodes.iter().any(|node| node.name == name);
@@ -160,24 +162,24 @@ pub(crate) async fn run(
     let cluster = Cluster::new(config)?;
     let mut snapshot = cluster.snapshot().await?;
     let nodes = nodes(&snapshot);
-    let out = nodes.iter().filter(|node| node.state.is_out());
+    let out = nodes.iter().filter(|node| node.state.is_unavailable());
     let out = out.filter(|node| !snapshot.serves_elsewhere(&node.node));
     let out: BTreeSet<&str> = out.map(|node| &*node.node).collect();
-    let knowledge = snapshot.knowledge();
+    let knowledge = snapshot.view_state();
     let service = match &snapshot.view {
-        Some(view) => Service::of(view, &out),
-        None => Service {
+        Some(view) => Availability::new(view, &out),
+        None => Availability {
             summary: (snapshot.served_elsewhere()).unwrap_or_else(|| without_view(&knowledge)),
             outages: Vec::new(),
         },
     };
     let meaning = service.human();
     let unconfigured = snapshot.unconfigured();
-    let shortfall = snapshot.shortfall(config).map(|shortfall| Shortage {
+    let shortfall = snapshot.shortfall(config).map(|shortfall| ShortfallReport {
         lacks: shortfall.to_string(),
         remedy: shortfall.remedy(),
     });
-    let joint = snapshot.view.as_ref().and_then(Joint::of);
+    let joint = snapshot.view.as_ref().and_then(Joint::from_view);
     let view = snapshot.view.as_ref().map(|view| view.id());
     let mut advice = snapshot.advice(config);
     let steps = [snapshot.unrecorded_moves(), advice.lines()].concat();
@@ -185,9 +187,10 @@ pub(crate) async fn run(
         *command = source.qualify(command);
     }
     let permits = permits::in_use(&mut snapshot).await;
-    let hot = match options.hot {
-        true => Some(hot::look(&mut snapshot, options.time).await),
-        false => None,
+    let hot = if options.hot {
+        Some(hot::observe(&mut snapshot, options.time).await)
+    } else {
+        None
     };
     let status = Status {
         summary: service.summary,
@@ -212,17 +215,15 @@ pub(crate) async fn run(
     output.list(
         &status,
         |status| {
-            status
-                .nodes
-                .iter()
-                .map(|node| node.node.as_bytes())
-                .collect()
+            let nodes = status.nodes.iter();
+            nodes.map(|node| node.node.as_bytes()).collect()
         },
         |status| source.qualify(&human(status, meaning, &steps)),
     )?;
-    Ok(match status.is_degraded {
-        true => Exit::Degraded.into(),
-        false => ExitCode::SUCCESS,
+    Ok(if status.is_degraded {
+        Exit::Degraded.into()
+    } else {
+        ExitCode::SUCCESS
     })
 }
 
@@ -231,7 +232,7 @@ fn nodes(snapshot: &ClusterSnapshot<'_>) -> Vec<Node> {
     let nodes = reports.map(|(report, (state, reason))| Node {
         node: report.name.clone(),
         address: report.node.server.address(),
-        place: report.place(),
+        place: report.resolved_address(),
         state,
         reason,
         ready_in_ms: snapshot.ready_in(report).map(millis),
@@ -240,7 +241,7 @@ fn nodes(snapshot: &ClusterSnapshot<'_>) -> Vec<Node> {
     nodes.collect()
 }
 
-fn facts(seen: &Seen<'_>) -> Facts {
+fn facts(seen: &Inspection<'_>) -> Facts {
     let facts = &seen.facts;
     Facts {
         serving: seen.serving().map(|view| view.to_string()),
@@ -268,7 +269,7 @@ fn rows(nodes: &[Node]) -> Table {
         "dbsize",
         "memory",
     ])
-    .spare(&[
+    .optional_columns(&[
         "maxmemory-policy",
         "role",
         "memory",
@@ -281,8 +282,8 @@ fn rows(nodes: &[Node]) -> Table {
         let facts = node.facts.as_ref();
         rows.add_row([
             node.node.clone(),
-            node.state.coloured(),
-            located(&node.address, node.place.as_deref()),
+            node.state.colored(),
+            format_address(&node.address, node.place.as_deref()),
             or_dash(facts.and_then(|facts| facts.role.as_ref())),
             or_dash(facts.map(|facts| format!("{} {}", facts.family, facts.version))),
             or_dash(facts.and_then(|facts| facts.maxmemory_policy.as_ref())),
@@ -320,10 +321,10 @@ fn human(status: &Status, meaning: String, steps: &[String]) -> String {
     }
     for node in &status.nodes {
         if let Some(reason) = &node.reason {
-            text += &format!("\nnode {} is {}: {reason}", node.node, node.state.word());
+            text += &format!("\nnode {} is {}: {reason}", node.node, node.state.as_str());
         }
     }
-    if let Some(Shortage { lacks, remedy }) = &status.shortfall {
+    if let Some(ShortfallReport { lacks, remedy }) = &status.shortfall {
         text += &format!("\nless safe than configured: {lacks}; {remedy}");
     }
     for name in &status.unconfigured {
@@ -333,7 +334,7 @@ fn human(status: &Status, meaning: String, steps: &[String]) -> String {
         text += &format!("\n{}", permits::human(semaphore));
     }
     if status.on_data_loss == Some(OnDataLoss::Continue) {
-        text += &format!("\n{CONTINUES}");
+        text += &format!("\n{DATA_LOSS_WARNING}");
     }
     if let Some(until) = &status.epoch_ahead_until {
         text += &format!("\n{}", epoch_ahead_text(until));

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use self::screen::Screen;
 use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output};
-use crate::overview::{Overview, Pace, observe};
+use crate::overview::{Overview, PollOptions, observe};
 
 /// Show a live view of nodes, request rates, contended keys and membership changes.
 ///
@@ -29,7 +29,7 @@ use crate::overview::{Overview, Pace, observe};
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct Options {
     #[command(flatten)]
-    pace: Pace,
+    pace: PollOptions,
 }
 
 type Overviews = watch::Receiver<Option<Overview>>;
@@ -40,7 +40,7 @@ pub(crate) async fn run(
     output: Output,
 ) -> Result<ExitCode, Failure> {
     let has_terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
-    if !output.is_document() && !has_terminal {
+    if !output.is_structured() && !has_terminal {
         let message = "top needs a terminal on stdin and stdout";
         return Err(Failure::new(Exit::Usage, message).next(
             "`ringlock status --hot` prints a single report, `ringlock top --json` one line per poll",
@@ -52,9 +52,10 @@ pub(crate) async fn run(
     let mut quit = signal(SignalKind::quit())?;
     let (sender, overviews) = watch::channel(None);
     let shown = async {
-        match output.is_document() {
-            true => documents(overviews, output).await,
-            false => show(overviews).await,
+        if output.is_structured() {
+            documents(overviews, output).await
+        } else {
+            show(overviews).await
         }
     };
     let exit = tokio::select! {
@@ -97,7 +98,7 @@ async fn show(mut overviews: Overviews) -> Result<Exit, Failure> {
             }
             event = events.next() => match event {
                 Some(Ok(Event::Key(key))) if key.kind != KeyEventKind::Release => {
-                    if let Some(exit) = press(key, &mut screen, &mut terminal)? {
+                    if let Some(exit) = handle_key(key, &mut screen, &mut terminal)? {
                         return Ok(exit);
                     }
                 }
@@ -111,7 +112,7 @@ async fn show(mut overviews: Overviews) -> Result<Exit, Failure> {
 }
 
 /// Handles a key press. Returns the exit status if the key quits.
-fn press(
+fn handle_key(
     key: KeyEvent,
     screen: &mut Screen,
     terminal: &mut FullScreen,

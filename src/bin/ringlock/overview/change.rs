@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlock::proto::membership::transition::{Goal, Move, Transition, Waiting};
+use ringlock::proto::membership::transition::{Action, Goal, Transition, WaitReason};
 use ringlock::proto::membership::view::View;
 use ringlock::proto::time::Instant;
 use ringlock::rebalancer::Phase;
@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use crate::cluster::ClusterSnapshot;
 use crate::commands::status::Joint;
-use crate::progress::in_words;
+use crate::progress::describe_phase;
 
 /// The stage shown once all waits have ended.
 const NEXT: &str =
@@ -48,32 +48,32 @@ impl ChangeObserver {
             to: view.next()?.clone(),
         };
         Some(Self {
-            joint: Joint::of(view)?,
+            joint: Joint::from_view(view)?,
             transition: Transition::new(goal, Arc::clone(view)),
             begun: std::time::Instant::now(),
             whole: Duration::ZERO,
         })
     }
 
-    pub(super) fn look(&mut self, snapshot: &ClusterSnapshot<'_>) -> Change {
+    pub(super) fn observe(&mut self, snapshot: &ClusterSnapshot<'_>) -> Change {
         let elapsed = self.begun.elapsed().as_nanos();
         let now = Instant::from_nanos(u64::try_from(elapsed).unwrap_or(u64::MAX));
         for report in &snapshot.server_reports {
             let status = report.seen.as_ref().ok().map(|seen| seen.status.clone());
-            self.transition.saw(now, &report.name, status);
+            self.transition.on_status(now, &report.name, status);
         }
         // The step's requests are never sent, so their nonces need not be unique.
         let step = self.transition.next(now, || "observer".into());
         let (stage, remaining) = match step {
-            Ok(Move::Wait { until, reason }) => {
+            Ok(Action::Wait { until, reason }) => {
                 let phase = match reason {
-                    Waiting::Quarantine => Phase::Quarantine,
-                    Waiting::Leases => Phase::Joint,
+                    WaitReason::Quarantine => Phase::Quarantine,
+                    WaitReason::Leases => Phase::Joint,
                 };
-                (in_words(&phase), Some(until.saturating_since(now)))
+                (describe_phase(&phase), Some(until.saturating_since(now)))
             }
-            Ok(Move::Blocked(nodes)) => (in_words(&Phase::Blocked(nodes)), None),
-            Ok(Move::Send(_)) => (in_words(&Phase::Settling), None),
+            Ok(Action::Blocked(nodes)) => (describe_phase(&Phase::Blocked(nodes)), None),
+            Ok(Action::Send(_)) => (describe_phase(&Phase::Settling), None),
             _ => (NEXT.into(), None),
         };
         self.whole = self.whole.max(remaining.unwrap_or_default());

@@ -2,7 +2,7 @@
 //! SWAP and INSPECT.
 
 use crate::node::redis::codec::capabilities::Dialect;
-use crate::node::redis::codec::encode::{bulk_slot, stored};
+use crate::node::redis::codec::encode::{bulk_counter_id, stored};
 use crate::node::redis::codec::request::PendingRequest;
 use crate::node::redis::codec::scripts::Script;
 use crate::node::redis::resp::encoder::{bulk, bulk_number};
@@ -27,7 +27,7 @@ struct Question<'a> {
 }
 
 impl<'a> Question<'a> {
-    fn of(request: &'a Request, view: Option<ViewId>) -> Option<Self> {
+    fn from_request(request: &'a Request, view: Option<ViewId>) -> Option<Self> {
         let plain = |what: &'static [u8]| Self {
             what,
             token: None,
@@ -102,7 +102,7 @@ impl<'a> Question<'a> {
             None => bulk(out, b""),
         }
         bulk_number(out, self.ttl);
-        bulk_slot(out, self.slot);
+        bulk_counter_id(out, self.slot);
         bulk_number(out, self.floor);
         bulk_number(out, self.count);
         match self.before {
@@ -133,7 +133,7 @@ impl Dialect {
                 .as_bytes(),
         );
         let questions = requests.iter().map(|pending| &pending.request);
-        let questions = questions.filter_map(|request| Question::of(request, view));
+        let questions = questions.filter_map(|request| Question::from_request(request, view));
         questions.for_each(|question| question.encode(out));
         bulk_number(out, nonce_echo);
     }

@@ -15,7 +15,7 @@ use crate::proto::node::message::{FenceCounterId, NodeError, Request, ViewId};
 use crate::proto::time::Instant;
 
 /// A connection that owes a reply and is silent for this long is closed (C7).
-const STALL_LIMIT: Duration = Duration::from_secs(3);
+const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Commands of one kind, answered together.
 #[derive(Debug)]
@@ -40,16 +40,16 @@ pub(crate) struct CommandGroup {
 }
 
 /// The fence counter increments of a group, one per run of requests with the same counter.
-pub(crate) type SlotCounts = SmallVec<[(FenceCounterId, u64); 1]>;
+pub(crate) type CounterIncrements = SmallVec<[(FenceCounterId, u64); 1]>;
 
 /// The kind of a group, which determines its encoding and decoding.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum GroupKind {
     /// ACQUIRE as a command for each key, where the view was read on the connection
     /// before (PROTOCOL E1).
-    AcquireCommands(ViewId, SlotCounts),
+    AcquireCommands(ViewId, CounterIncrements),
     /// Like `AcquireCommands`, with one MSETEX that sets all keys or none (E3).
-    AcquireTogether(ViewId, SlotCounts),
+    AcquireTogether(ViewId, CounterIncrements),
     /// ACQUIRE as a script.
     AcquireScript(ViewId),
     /// ACQUIRE_ANY as a script.
@@ -86,7 +86,7 @@ pub(crate) enum GroupKind {
 impl GroupKind {
     /// Selects the encoding of `request`. `served` is the view last read on the connection.
     #[inline]
-    pub(crate) fn of(
+    pub(crate) fn from_request(
         request: &Request,
         capabilities: Capabilities,
         served: Option<ViewId>,
@@ -108,7 +108,7 @@ impl GroupKind {
             Request::Acquire { view, floor: 0, .. }
                 if capabilities.set_nx_get && served == Some(*view) =>
             {
-                Self::AcquireCommands(*view, SlotCounts::new())
+                Self::AcquireCommands(*view, CounterIncrements::new())
             }
             Request::Acquire { view, .. } => Self::AcquireScript(*view),
             Request::AcquireAny(any) => Self::AcquireAny(any.view),
@@ -147,7 +147,7 @@ impl GroupKind {
 impl CommandGroup {
     pub(crate) fn new(kind: GroupKind, requests: Vec<PendingRequest>, sent_at: Instant) -> Self {
         let deadlines = requests.iter().map(|pending| pending.deadline);
-        let given_up = sent_at + STALL_LIMIT;
+        let given_up = sent_at + STALL_TIMEOUT;
         Self {
             due: deadlines.fold(given_up, Instant::min),
             kind,
@@ -217,7 +217,7 @@ impl CommandGroup {
     /// Fails the requests that have timed out; their replies will be discarded. The server last
     /// sent data at `heard_at`. Returns true if the connection is stuck.
     pub(crate) fn expire(&mut self, now: Instant, heard_at: Instant) -> bool {
-        self.given_up = self.given_up.max(heard_at + STALL_LIMIT);
+        self.given_up = self.given_up.max(heard_at + STALL_TIMEOUT);
         if now >= self.due {
             self.due = self.given_up;
             for pending in &mut self.requests {
@@ -254,7 +254,7 @@ impl CommandGroup {
             GroupKind::Ask(_) => Some(Script::Ask),
             GroupKind::ReleaseScript => Some(Script::Release),
             GroupKind::Recheck => Some(Script::Status),
-            GroupKind::Control => Script::of(&self.requests.first()?.request),
+            GroupKind::Control => Script::from_request(&self.requests.first()?.request),
             _ => None,
         }
     }
@@ -279,7 +279,7 @@ impl CommandGroup {
 
     /// Returns the length of the group's replies at the start of `bytes`, or `None` if they are
     /// incomplete. `scanned` keeps the progress between calls.
-    pub(crate) fn whole(
+    pub(crate) fn complete_reply_len(
         &mut self,
         bytes: &[u8],
         scanned: &mut usize,

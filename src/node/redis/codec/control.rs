@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::node::redis::codec::decode::{marked, served};
 use crate::node::redis::codec::key_replies::released;
 use crate::node::redis::codec::stamp;
-use crate::node::redis::resp::error_reply::{ErrorReply, misfit};
+use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply};
 use crate::node::redis::resp::parser::{Replies, Value, read_text};
 use crate::proto::node::message::{
     Accepted, Answer, NodeError, NodeStatus, PriorState, Reply, Request,
@@ -25,22 +25,22 @@ pub(crate) fn control(
     nonce_echo: u32,
     incarnation: &[u8],
 ) -> Result<Answer, NodeError> {
-    if let Some(Value::Error(line)) = Replies::of(replies).next() {
-        return Ok(Err(ErrorReply::of(line).explain_state()));
+    if let Some(Value::Error(line)) = Replies::new(replies).next() {
+        return Ok(Err(ErrorReply::parse(line).explain_state()));
     }
     if *request == Request::Document {
         return document(replies).map(Ok);
     }
-    let reply = marked(replies, 2, nonce_echo).ok_or_else(|| misfit("a request"))?;
+    let reply = marked(replies, 2, nonce_echo).ok_or_else(|| malformed_reply("a request"))?;
     let answer = match request {
         Request::Status => status(reply, incarnation).map(Reply::Status),
         Request::PriorState => past(reply)
             .map(Reply::PriorState)
-            .ok_or_else(|| misfit("PAST")),
+            .ok_or_else(|| malformed_reply("PAST")),
         Request::Prepare { .. } => prepared(reply, incarnation),
         Request::Accept { .. } => accepted(reply, incarnation),
         Request::Release { .. } => {
-            released(&mut Replies::of(reply)).unwrap_or_else(|| Err(misfit("RELEASE")))
+            released(&mut Replies::new(reply)).unwrap_or_else(|| Err(malformed_reply("RELEASE")))
         }
         _ => compared_and_set(reply, incarnation),
     };
@@ -55,14 +55,14 @@ pub(crate) fn asked_status(
 ) -> Result<NodeStatus, NodeError> {
     match control(&Request::Status, replies, nonce_echo, incarnation)?? {
         Reply::Status(status) => Ok(*status),
-        _ => Err(misfit("STATUS")),
+        _ => Err(malformed_reply("STATUS")),
     }
 }
 
 /// The reply of STATUS.
 fn status(reply: &[u8], incarnation: &[u8]) -> Result<Box<NodeStatus>, NodeError> {
     let read = || {
-        let mut values = Replies::of(reply);
+        let mut values = Replies::new(reply);
         values.list(3)?;
         let serving = served(values.bulk()?)?;
         let mut text = || {
@@ -79,12 +79,12 @@ fn status(reply: &[u8], incarnation: &[u8]) -> Result<Box<NodeStatus>, NodeError
             incarnation: String::from_utf8_lossy(stamp::text(incarnation)).into(),
         }))
     };
-    read().ok_or_else(|| misfit("STATUS"))
+    read().ok_or_else(|| malformed_reply("STATUS"))
 }
 
 /// The reply of PAST.
 fn past(reply: &[u8]) -> Option<PriorState> {
-    let mut values = Replies::of(reply);
+    let mut values = Replies::new(reply);
     values.list(2)?;
     let (Value::Int(epoch), Value::Int(millis)) = (values.next()?, values.next()?) else {
         return None;
@@ -100,7 +100,7 @@ fn past(reply: &[u8]) -> Option<PriorState> {
 
 /// The reply of QUARANTINE, ADOPT and RESTAMP.
 fn compared_and_set(reply: &[u8], incarnation: &[u8]) -> Answer {
-    match Replies::of(reply).next() {
+    match Replies::new(reply).next() {
         Some(Value::Int(1)) => Ok(Reply::Done),
         _ => status(reply, incarnation).map(Reply::Refused),
     }
@@ -108,10 +108,10 @@ fn compared_and_set(reply: &[u8], incarnation: &[u8]) -> Answer {
 
 /// The reply of PREPARE.
 fn prepared(reply: &[u8], incarnation: &[u8]) -> Answer {
-    match Replies::of(reply).next() {
+    match Replies::new(reply).next() {
         Some(Value::List(4)) => promised(reply)
             .map(|accepted| Reply::Promised(accepted.map(Box::new)))
-            .ok_or_else(|| misfit("PREPARE")),
+            .ok_or_else(|| malformed_reply("PREPARE")),
         Some(Value::Bulk(ballot)) => outbid(ballot, "PREPARE"),
         _ => status(reply, incarnation).map(Reply::Refused),
     }
@@ -119,21 +119,21 @@ fn prepared(reply: &[u8], incarnation: &[u8]) -> Answer {
 
 /// The reply of ACCEPT.
 fn accepted(reply: &[u8], incarnation: &[u8]) -> Answer {
-    match Replies::of(reply).next() {
+    match Replies::new(reply).next() {
         Some(Value::Bulk(ballot)) => outbid(ballot, "ACCEPT"),
         _ => compared_and_set(reply, incarnation),
     }
 }
 
 fn outbid(ballot: &[u8], what: &str) -> Answer {
-    let ballot = read_text(ballot).ok_or_else(|| misfit(what))?;
+    let ballot = read_text(ballot).ok_or_else(|| malformed_reply(what))?;
     Ok(Reply::Preempted(ballot))
 }
 
 /// Decodes the proposal that a Paxos acceptor has accepted. The outer `None` means a malformed
 /// reply.
 fn promised(reply: &[u8]) -> Option<Option<Accepted>> {
-    let mut values = Replies::of(reply);
+    let mut values = Replies::new(reply);
     values.list(4)?;
     let (ballot, view, document) = (values.bulk()?, values.bulk()?, values.bulk()?);
     if values.bulk()? != b"accepted" {
@@ -151,13 +151,13 @@ fn promised(reply: &[u8]) -> Option<Option<Accepted>> {
 
 /// The reply of DOCUMENT.
 fn document(reply: &[u8]) -> Answer {
-    match Replies::of(reply).next() {
+    match Replies::new(reply).next() {
         Some(Value::Nil) => Ok(Reply::Document(None)),
         Some(Value::Bulk(bytes)) => match std::str::from_utf8(bytes) {
             Ok(text) => Ok(Reply::Document(Some(text.into()))),
-            Err(_) => Err(misfit("DOCUMENT")),
+            Err(_) => Err(malformed_reply("DOCUMENT")),
         },
-        _ => Err(misfit("DOCUMENT")),
+        _ => Err(malformed_reply("DOCUMENT")),
     }
 }
 
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn votes_that_do_not_fit() {
+    fn malformed_votes() {
         let (ballot, view) = (BALLOT.to_string(), VIEW.to_string());
         let (ballot, view) = (ballot.as_str(), view.as_str());
         let of_neither = [

@@ -6,10 +6,10 @@ use smallvec::SmallVec;
 
 use crate::node::redis::codec::command_group::{CommandGroup, GroupKind};
 use crate::node::redis::codec::key_replies::{
-    acquired, acquired_any, asked, extended, looked, released,
+    acquired, acquired_any, asked, blocked_by_readers, extended, released,
 };
 use crate::node::redis::codec::request::PendingRequest;
-use crate::node::redis::resp::error_reply::{ErrorReply, misfit, unexpected};
+use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply, unexpected};
 use crate::node::redis::resp::parser::{Replies, Value, read_text};
 use crate::proto::lease::{Holder, Token};
 use crate::proto::node::message::{
@@ -46,7 +46,7 @@ pub(crate) type Actions = SmallVec<[ReplyAction; 4]>;
 /// Checks that a script's reply is a list of `len` that starts with the mark, and returns the rest.
 /// Returns `None` for any other reply.
 pub(crate) fn marked(replies: &[u8], len: usize, nonce_echo: u32) -> Option<&[u8]> {
-    let mut values = Replies::of(replies);
+    let mut values = Replies::new(replies);
     values.list(len)?;
     let is_ours = is_mark(values.next()?, nonce_echo);
     is_ours.then(|| values.rest())
@@ -94,14 +94,14 @@ pub(crate) fn decode(group: &CommandGroup, replies: &[u8]) -> Result<Actions, No
     {
         return Ok(for_all(requests, &error.explain_state()));
     }
-    let values = Replies::of(replies);
+    let values = Replies::new(replies);
     let asks_readers = matches!(
         group.kind,
         GroupKind::AcquireScript(_) | GroupKind::Extend(_)
     );
     let scripted = |read: ReadKey| {
         let answers = marked(replies, 2, group.nonce_echo)?;
-        batch(requests, Replies::of(answers), asks_readers, read)
+        batch(requests, Replies::new(answers), asks_readers, read)
     };
     let (what, read) = match &group.kind {
         GroupKind::AcquireCommands(view, slots) => {
@@ -116,7 +116,7 @@ pub(crate) fn decode(group: &CommandGroup, replies: &[u8]) -> Result<Actions, No
         GroupKind::AcquireAny(_) => ("ACQUIRE_ANY", scripted(|_, values| acquired_any(values))),
         GroupKind::Extend(_) => ("EXTEND", scripted(|_, values| extended(values))),
         GroupKind::Ask(Some(_)) => ("a request", scripted(asked)),
-        GroupKind::Ask(None) => ("a request about readers", scripted(looked)),
+        GroupKind::Ask(None) => ("a request about readers", scripted(blocked_by_readers)),
         GroupKind::ReleaseScript | GroupKind::ReleaseShared => {
             ("RELEASE", releases(group, replies))
         }
@@ -129,7 +129,7 @@ pub(crate) fn decode(group: &CommandGroup, replies: &[u8]) -> Result<Actions, No
         | GroupKind::Identity { .. }
         | GroupKind::Load(_) => ("a request", None),
     };
-    read.ok_or_else(|| misfit(what))
+    read.ok_or_else(|| malformed_reply(what))
 }
 
 /// Decodes a script's answer: one item per request, or the id of another view that is served.
@@ -212,7 +212,7 @@ fn set(
             Some(Value::Int(1)) => Value::Nil,
             Some(Value::Int(0)) if is_served => return Some(ReplyAction::Again),
             Some(Value::Int(0)) => return Some(Is(Ok(Reply::Stale(serving)))),
-            Some(Value::Error(line)) if ErrorReply::of(line).is_denial() => {
+            Some(Value::Error(line)) if ErrorReply::parse(line).is_denial() => {
                 return Some(ReplyAction::Again);
             }
             Some(error @ Value::Error(_)) => error,
@@ -224,7 +224,7 @@ fn set(
 
 /// Fails all requests because a command on ringlock's own state has failed.
 fn damaged(requests: &[PendingRequest], line: &[u8]) -> Actions {
-    for_all(requests, &ErrorReply::of(line).explain_state())
+    for_all(requests, &ErrorReply::parse(line).explain_state())
 }
 
 fn resolve(
@@ -239,9 +239,9 @@ fn resolve(
         Value::Nil => ReplyAction::Undo(serving),
         Value::Bulk(_) | Value::Error(_) if !is_served => Is(Ok(Reply::Stale(serving))),
         Value::Bulk(holder) if *holder == *token.stored() => ReplyAction::Raise(counter),
-        Value::Bulk(holder) => ReplyAction::AskRemaining(Holder::of_stored(holder)),
-        Value::Error(line) if ErrorReply::of(line).is_no_lock() => ReplyAction::AskReaders,
-        Value::Error(line) => Is(Err(ErrorReply::of(line).explain())),
+        Value::Bulk(holder) => ReplyAction::AskRemaining(Holder::from_stored(holder)),
+        Value::Error(line) if ErrorReply::parse(line).is_wrong_type() => ReplyAction::AskReaders,
+        Value::Error(line) => Is(Err(ErrorReply::parse(line).explain())),
         _ => return None,
     })
 }
@@ -252,13 +252,13 @@ fn releases(group: &CommandGroup, replies: &[u8]) -> Option<Actions> {
     if is_mark_alone(replies, group.nonce_echo) {
         return Some(requests.iter().map(|_| Is(Ok(Reply::Released))).collect());
     }
-    let answers = Replies::of(marked(replies, 2, group.nonce_echo)?);
+    let answers = Replies::new(marked(replies, 2, group.nonce_echo)?);
     batch(requests, answers, false, |_, values| released(values))
 }
 
 /// Returns true for the bare mark, by which a script reports that it released all keys.
 fn is_mark_alone(replies: &[u8], nonce_echo: u32) -> bool {
-    let value = Replies::of(replies).next();
+    let value = Replies::new(replies).next();
     value.is_some_and(|value| is_mark(value, nonce_echo))
 }
 
@@ -267,7 +267,7 @@ pub(crate) fn release(replies: &[u8], nonce_echo: u32) -> Option<Answer> {
     if is_mark_alone(replies, nonce_echo) {
         return Some(Ok(Reply::Released));
     }
-    let mut values = Replies::of(marked(replies, 2, nonce_echo)?);
+    let mut values = Replies::new(marked(replies, 2, nonce_echo)?);
     values.list(1)?;
     released(&mut values)
 }
@@ -279,9 +279,9 @@ fn deleted(requests: &[PendingRequest], mut values: Replies<'_>) -> Option<Actio
             Value::Int(1) => Is(Ok(Reply::Released)),
             Value::Int(0) if pending.reply.is_nobody() => Is(Ok(Reply::Missing)),
             Value::Int(0) => ReplyAction::AskFound,
-            Value::Error(line) => match ErrorReply::of(line) {
+            Value::Error(line) => match ErrorReply::parse(line) {
                 error if error.is_denial() => ReplyAction::Again,
-                error if error.is_no_lock() => Is(Ok(Reply::Missing)),
+                error if error.is_wrong_type() => Is(Ok(Reply::Missing)),
                 error => Is(Err(error.explain())),
             },
             _ => return None,
@@ -297,7 +297,7 @@ pub(crate) fn not_released(token: &Token, found: Option<Value<'_>>) -> Answer {
         Some(Value::Nil) => Ok(Reply::Missing),
         Some(Value::Bulk(holder)) if *holder == *token.stored() => Ok(Reply::Missing),
         Some(Value::Bulk(_)) => Ok(Reply::Foreign),
-        Some(Value::Error(line)) if ErrorReply::of(line).is_no_lock() => Ok(Reply::Missing),
+        Some(Value::Error(line)) if ErrorReply::parse(line).is_wrong_type() => Ok(Reply::Missing),
         other => Err(unexpected(other, "GET")),
     }
 }
@@ -318,7 +318,7 @@ mod tests {
 
     use super::*;
     use crate::node::redis::codec::capabilities::DeleteIf;
-    use crate::node::redis::codec::command_group::SlotCounts;
+    use crate::node::redis::codec::command_group::CounterIncrements;
     use crate::proto::lease::{Key, Ttl};
     use crate::proto::node::message::NodeErrorKind;
     use crate::proto::time::Instant;
@@ -395,7 +395,7 @@ mod tests {
             part: 1,
             ..FenceCounterId::SINGLE
         };
-        let granted = |slots: [FenceCounterId; 2], taken: SlotCounts, replies: &str| {
+        let granted = |slots: [FenceCounterId; 2], taken: CounterIncrements, replies: &str| {
             let request = |key: Key| {
                 let is_first = key.as_bytes() == b"a";
                 Request::Acquire {
@@ -445,7 +445,7 @@ mod tests {
 
     /// Whatever precedes it: without the counts nothing is granted.
     #[test]
-    fn what_was_not_counted_is_not_granted() {
+    fn an_uncounted_acquire_is_not_granted() {
         for error in ["OOM used memory", "WRONGTYPE no hash", "NOPERM not you"] {
             let replies = format!(":1\r\n-{error}\r\n$34\r\n{VIEW}\r\n");
             let is_error = |action: &ReplyAction| matches!(action, Is(Err(_)));

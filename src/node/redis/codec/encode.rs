@@ -1,9 +1,9 @@
 //! Encodes requests as RESP commands.
 
 use crate::node::redis::codec::capabilities::{DeleteIf, Dialect};
-use crate::node::redis::codec::command_group::{CommandGroup, GroupKind, SlotCounts};
+use crate::node::redis::codec::command_group::{CommandGroup, CounterIncrements, GroupKind};
 use crate::node::redis::codec::request::PendingRequest;
-use crate::node::redis::codec::scripts::{Script, together};
+use crate::node::redis::codec::scripts::{Script, call_with_source};
 use crate::node::redis::codec::stamp;
 use crate::node::redis::resp::encoder::{array, bulk, bulk_number, command, number};
 use crate::proto::lease::{Key, Token, Ttl};
@@ -15,7 +15,7 @@ impl Dialect {
         match group.script().filter(|_| group.has_text) {
             Some(script) => {
                 let call = |out: &mut Vec<u8>| self.encode_bare(group, out);
-                group.replies_due = together(script, call, out);
+                group.replies_due = call_with_source(script, call, out);
             }
             None => self.encode_bare(group, out),
         }
@@ -142,7 +142,7 @@ impl Dialect {
 
     /// Appends the counter increments and then the read of the view id. Both must follow the SETs,
     /// in this order (E1).
-    fn count(&self, requests: &[PendingRequest], slots: &mut SlotCounts, out: &mut Vec<u8>) {
+    fn count(&self, requests: &[PendingRequest], slots: &mut CounterIncrements, out: &mut Vec<u8>) {
         for pending in requests {
             let Request::Acquire { slot, count, .. } = &pending.request else {
                 continue;
@@ -156,7 +156,7 @@ impl Dialect {
         for &(slot, count) in slots.iter() {
             out.extend_from_slice(b"*4\r\n$7\r\nHINCRBY\r\n");
             bulk(out, &self.counters);
-            bulk_slot(out, slot);
+            bulk_counter_id(out, slot);
             bulk_number(out, count);
         }
         out.extend_from_slice(b"*2\r\n$3\r\nGET\r\n");
@@ -336,7 +336,7 @@ impl Dialect {
 pub(super) fn lease(out: &mut Vec<u8>, token: &Token, ttl: Ttl, slot: FenceCounterId, floor: u64) {
     stored(out, token);
     bulk_number(out, ttl.kept_millis());
-    bulk_slot(out, slot);
+    bulk_counter_id(out, slot);
     bulk_number(out, floor);
 }
 
@@ -352,7 +352,7 @@ fn mode(out: &mut Vec<u8>, if_missing: IfMissing) {
 }
 
 /// Appends `slot` as it is displayed.
-pub(super) fn bulk_slot(out: &mut Vec<u8>, slot: FenceCounterId) {
+pub(super) fn bulk_counter_id(out: &mut Vec<u8>, slot: FenceCounterId) {
     let mut buffers = [itoa::Buffer::new(); 3];
     let [replicas, arc, part] = &mut buffers;
     let replicas = replicas.format(slot.replicas);
@@ -378,8 +378,8 @@ impl Dialect {
         nonce_echo: u32,
         out: &mut Vec<u8>,
     ) -> Option<usize> {
-        let script = Script::of(request)?;
-        Some(together(
+        let script = Script::from_request(request)?;
+        Some(call_with_source(
             script,
             |out| self.control(request, nonce_echo, out),
             out,

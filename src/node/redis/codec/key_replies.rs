@@ -6,7 +6,7 @@ use crate::node::redis::resp::error_reply::ErrorReply;
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::lease::{Holder, MAX_PERMITS};
 use crate::proto::node::message::{Answer, CurrentHolder, InUse, Reply, Request};
-use crate::proto::time::left_of_ttl;
+use crate::proto::time::without_slew_margin;
 
 /// Decodes a reply of `ask.lua` to a request with a view.
 pub(super) fn asked(request: &Request, values: &mut Replies<'_>) -> Option<Answer> {
@@ -20,12 +20,12 @@ pub(super) fn asked(request: &Request, values: &mut Replies<'_>) -> Option<Answe
 }
 
 /// Decodes how long readers block `request` (E6).
-pub(super) fn looked(request: &Request, values: &mut Replies<'_>) -> Option<Answer> {
+pub(super) fn blocked_by_readers(request: &Request, values: &mut Replies<'_>) -> Option<Answer> {
     match (values.next()?, request) {
         (Value::List(parts), Request::Extend { .. }) => {
-            Some(Ok(Reply::Lost(Some(rival(values, parts)?))))
+            Some(Ok(Reply::Lost(Some(current_holder(values, parts)?))))
         }
-        (Value::List(parts), _) => Some(Ok(Reply::Busy(rival(values, parts)?))),
+        (Value::List(parts), _) => Some(Ok(Reply::Busy(current_holder(values, parts)?))),
         (other, _) => wrong_type(other),
     }
 }
@@ -35,7 +35,7 @@ pub(super) fn acquired(values: &mut Replies<'_>) -> Option<Answer> {
         Value::Int(count) => Some(Ok(Reply::Granted {
             counter: u64::try_from(count).ok()?,
         })),
-        Value::List(parts) => Some(Ok(Reply::Busy(rival(values, parts)?))),
+        Value::List(parts) => Some(Ok(Reply::Busy(current_holder(values, parts)?))),
         other => wrong_type(other),
     }
 }
@@ -57,7 +57,7 @@ pub(super) fn acquired_any(values: &mut Replies<'_>) -> Option<Answer> {
             let left = values.int()?;
             let rival = match values.bulk()? {
                 b"" => CurrentHolder::UNKNOWN,
-                holder => held(Holder::of_stored(holder), left),
+                holder => held(Holder::from_stored(holder), left),
             };
             Reply::Full(Box::new(InUse {
                 free: free.map(|(number, _)| number).collect(),
@@ -94,7 +94,7 @@ pub(super) fn extended(values: &mut Replies<'_>) -> Option<Answer> {
             counter: counter(values)?,
         },
         (b"lost", 1) => Reply::Lost(None),
-        (b"lost", parts) => Reply::Lost(Some(rival(values, parts - 1)?)),
+        (b"lost", parts) => Reply::Lost(Some(current_holder(values, parts - 1)?)),
         _ => return None,
     };
     Some(Ok(reply))
@@ -112,17 +112,17 @@ pub(super) fn released(values: &mut Replies<'_>) -> Option<Answer> {
 fn inspected(values: &mut Replies<'_>) -> Option<Answer> {
     match values.next()? {
         Value::List(0) => Some(Ok(Reply::Holder(None))),
-        Value::List(parts) => Some(Ok(Reply::Holder(Some(rival(values, parts)?)))),
+        Value::List(parts) => Some(Ok(Reply::Holder(Some(current_holder(values, parts)?)))),
         other => wrong_type(other),
     }
 }
 
 /// Decodes the remaining ttl of a held key and, for an exclusive lock, its holder.
-fn rival(values: &mut Replies<'_>, parts: usize) -> Option<CurrentHolder> {
+fn current_holder(values: &mut Replies<'_>, parts: usize) -> Option<CurrentHolder> {
     let left = values.int()?;
     let holder = match parts {
         1 => Holder::readers(),
-        2 => Holder::of_stored(values.bulk()?),
+        2 => Holder::from_stored(values.bulk()?),
         _ => return None,
     };
     Some(held(holder, left))
@@ -131,19 +131,20 @@ fn rival(values: &mut Replies<'_>, parts: usize) -> Option<CurrentHolder> {
 /// Combines a holder with `left`, a reply of PTTL: −1 means no expiry, and −2 no key.
 pub(crate) fn held(holder: Holder, left: i64) -> CurrentHolder {
     let kept = Duration::from_millis(u64::try_from(left).unwrap_or(0));
-    let left = (left != -1).then(|| left_of(&holder, kept));
+    let left = (left != -1).then(|| lease_remaining(&holder, kept));
     CurrentHolder::new(holder, left)
 }
 
 /// Converts the remaining time of an entry to that of its lease, which is shorter (N18).
-pub(crate) fn left_of(holder: &Holder, kept: Duration) -> Duration {
-    match holder.is_foreign() {
+pub(crate) fn lease_remaining(holder: &Holder, kept: Duration) -> Duration {
+    if holder.is_foreign() {
         // Other clients add no margin to their ttl.
-        true => kept,
-        false => left_of_ttl(kept),
+        kept
+    } else {
+        without_slew_margin(kept)
     }
 }
 
 fn wrong_type(value: Value<'_>) -> Option<Answer> {
-    (value == Value::Bulk(b"WRONGTYPE")).then(|| Err(ErrorReply::of(b"WRONGTYPE").explain()))
+    (value == Value::Bulk(b"WRONGTYPE")).then(|| Err(ErrorReply::parse(b"WRONGTYPE").explain()))
 }

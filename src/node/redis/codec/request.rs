@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
+use crate::clock::stall;
 use crate::node::ReplyTo;
 use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Request};
 use crate::proto::time::Instant;
-use crate::runtime::lateness;
 
 const NO_ANSWER: &str = "no answer within the node timeout";
 
 /// The time allowed for an identity check even beyond the caller's limit (C5). After a stall, a
 /// process finds timely replies whose check has become too old.
-const LEAST_CHECK: Duration = Duration::from_millis(50);
+const MIN_CHECK_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// A request that has not been answered yet.
 ///
@@ -44,11 +44,13 @@ impl PendingRequest {
     }
 
     /// Extends the deadline of a request whose reply waits for an identity check (C5). The check
-    /// gets as much time as the request had, but at most [`LEAST_CHECK`] beyond the caller's limit.
+    /// gets as much time as the request had, but at most [`MIN_CHECK_TIMEOUT`] beyond the caller's limit.
     pub(crate) fn await_check(&mut self, sent_at: Instant, now: Instant) {
         let again = now + self.deadline.saturating_since(sent_at);
         let limit = self.reply.limit().unwrap_or(Instant::MAX);
-        self.deadline = self.deadline.max(again.min(limit.max(now + LEAST_CHECK)));
+        self.deadline = self
+            .deadline
+            .max(again.min(limit.max(now + MIN_CHECK_TIMEOUT)));
     }
 
     /// Returns the latest time at which the answer is still useful.
@@ -84,7 +86,7 @@ pub(crate) fn deliver(answers: &mut Completions) {
 
 /// Creates an error that blames a recent stall of this process, or else the `usual` cause.
 fn slow(kind: NodeErrorKind, message: &str, usual: &str) -> NodeError {
-    let message = match lateness::notable() {
+    let message = match stall::notable() {
         Some(delay) => format!(
             "{message}: this process is short of CPU time, with a scheduling latency of {delay:.0?}"
         ),
@@ -94,7 +96,7 @@ fn slow(kind: NodeErrorKind, message: &str, usual: &str) -> NodeError {
 }
 
 /// The error of a request that timed out in the queue.
-pub(crate) fn unasked() -> NodeError {
+pub(crate) fn queue_timeout() -> NodeError {
     let usual = ": earlier requests to the node are still unanswered";
     slow(NodeErrorKind::Timeout, NO_ANSWER, usual).unsent()
 }
@@ -136,7 +138,7 @@ pub(crate) fn forked() -> NodeError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::Patience;
+    use crate::node::ReplyTimeout;
 
     #[test]
     fn a_check_has_the_time_of_its_request_within_the_limit_of_its_caller() {
@@ -144,13 +146,13 @@ mod tests {
         for (what, is_limited, read_at, expected) in [
             ("an early answer", true, 120, 420),
             ("a late one", true, 280, 500),
-            ("after a standstill", true, 900, 950),
+            ("after a stall", true, 900, 950),
             ("the same without a limit", false, 900, 1_200),
         ] {
-            let patience = Patience::new(Duration::from_millis(300), at(500), is_limited);
+            let reply_timeout = ReplyTimeout::new(Duration::from_millis(300), at(500), is_limited);
             let mut pending = PendingRequest {
                 deadline: at(300),
-                reply: ReplyTo::nobody().with(patience),
+                reply: ReplyTo::nobody().with(reply_timeout),
                 ..PendingRequest::default()
             };
             pending.await_check(at(0), at(read_at));

@@ -80,7 +80,7 @@ impl Script {
     ];
 
     /// Returns the script for `request`, or `None` if it is a plain command.
-    pub(crate) fn of(request: &Request) -> Option<Self> {
+    pub(crate) fn from_request(request: &Request) -> Option<Self> {
         Some(match request {
             Request::Acquire { .. } => Self::Acquire,
             Request::AcquireAny(_) => Self::AcquireAny,
@@ -154,7 +154,7 @@ impl Scripts {
 const REPLIES: usize = 4;
 
 /// Appends the loading of `script` and what `call` appends, as one transaction.
-pub(crate) fn together(
+pub(crate) fn call_with_source(
     script: Script,
     call: impl FnOnce(&mut Vec<u8>),
     out: &mut Vec<u8>,
@@ -166,9 +166,9 @@ pub(crate) fn together(
     REPLIES
 }
 
-/// Extracts the script's reply from the replies to [`together`]. Returns `None` for other replies.
+/// Extracts the script's reply from the replies to [`call_with_source`]. Returns `None` for other replies.
 pub(crate) fn unpacked(replies: &[u8]) -> Option<&[u8]> {
-    let mut values = Replies::of(replies);
+    let mut values = Replies::new(replies);
     for _ in 1..REPLIES {
         let Value::Status(_) = values.next()? else {
             return None;

@@ -58,9 +58,10 @@ pub(crate) fn known_as(own: &str, stamped: Option<&str>, allowed: AllowedEvictio
         None if stamped == Some(data) => own,
         None => data,
     };
-    match parts(stamp).1.unwrap_or(0) == evicted {
-        true => stamp.into(),
-        false => format!("{stamp}#{evicted}"),
+    if parts(stamp).1.unwrap_or(0) == evicted {
+        stamp.into()
+    } else {
+        format!("{stamp}#{evicted}")
     }
 }
 
@@ -164,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_stamped_before_evictions_counted_is_known_by_its_fields() {
+    fn a_legacy_stamp_is_known_by_its_fields() {
         for (fields, expected) in [
             ("$-1\r\n$-1\r\n$-1\r\n", None),
             ("$-1\r\n$1\r\n5\r\n$-1\r\n", Some(0)),
@@ -173,7 +174,7 @@ mod tests {
         ] {
             let reply = format!("*4\r\n{fields}$-1\r\n");
             let read =
-                |setting| AllowedEvictions::read(&mut Replies::of(reply.as_bytes()), setting);
+                |setting| AllowedEvictions::read(&mut Replies::new(reply.as_bytes()), setting);
             assert_eq!(read(OnDataLoss::Wait), allowed(expected));
             assert_eq!(read(OnDataLoss::Continue), AllowedEvictions::Any);
         }

@@ -6,18 +6,18 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use parking_lot::Mutex;
 
-use crate::config::credentials::LaterLogin;
+use crate::config::credentials::CredentialsFile;
 use crate::config::node_url::{self, Endpoint, Login, NodeUrl};
 use crate::config::{Password, TlsConfig, substitute};
 use crate::node::redis::options::RedisOptions;
 
 /// A server, as a node's URL and options name it.
 pub(crate) struct Address {
-    pub(crate) place: Place,
+    pub(crate) target: ConnectTarget,
     pub(crate) username: Option<String>,
     pub(crate) password: Option<Password>,
     /// Where to reload the credentials from.
-    later_login: Option<LaterLogin>,
+    later_login: Option<CredentialsFile>,
     pub(crate) database: u64,
     pub(crate) tls: TlsConfig,
     /// The hosts of a Sentinel or Redis Cluster URL. Those servers report IP addresses, while
@@ -32,11 +32,11 @@ pub(crate) struct CurrentLogin {
     pub(crate) username: Option<String>,
     pub(crate) password: Option<Password>,
     /// The source of the credentials, for error messages.
-    pub(crate) whence: String,
+    pub(crate) source: String,
 }
 
 /// Where to connect to.
-pub(crate) enum Place {
+pub(crate) enum ConnectTarget {
     Tcp {
         host: String,
         port: u16,
@@ -81,7 +81,7 @@ pub(crate) struct Locators<T> {
 
 impl Address {
     /// Parses the URL of a node that has these options.
-    pub(crate) fn of_node(url: &str, options: &RedisOptions) -> Result<Self, String> {
+    pub(crate) fn from_node(url: &str, options: &RedisOptions) -> Result<Self, String> {
         let mut address = Self::parse(url, options)?;
         address.later_login.clone_from(&options.later_login);
         let user = options.username.as_ref().filter(|user| !user.is_empty());
@@ -105,7 +105,7 @@ impl Address {
 
     /// Parses a URL of one of the schemes that a node may have.
     pub(crate) fn parse(url: &str, options: &RedisOptions) -> Result<Self, String> {
-        Ok(Self::of_url(NodeUrl::parse(url)?, options))
+        Ok(Self::from_url(NodeUrl::parse(url)?, options))
     }
 
     /// The user and the password to log in with now.
@@ -115,20 +115,20 @@ impl Address {
     pub(crate) fn login(&self) -> Result<CurrentLogin, String> {
         let (username, password) = (self.username.clone(), self.password.clone());
         let Some(later) = &self.later_login else {
-            let whence = password.as_ref().map(Password::whence);
+            let whence = password.as_ref().map(Password::describe_source);
             return Ok(CurrentLogin {
                 username,
                 password,
-                whence: whence.unwrap_or_else(|| {
+                source: whence.unwrap_or_else(|| {
                     "the user, which has no password in the configuration".into()
                 }),
             });
         };
-        let Some(node) = later.look() else {
+        let Some(node) = later.reload() else {
             return Ok(CurrentLogin {
                 username,
                 password,
-                whence: format!(
+                source: format!(
                     "whether this user may log in, or configure another user for {later}: the file is reloaded for the next attempt"
                 ),
             });
@@ -139,21 +139,21 @@ impl Address {
                 password: node.password,
                 ..RedisOptions::default()
             };
-            Self::of_node(&url, &options)
+            Self::from_node(&url, &options)
         });
         let written = written.map_err(|problem| format!("{later}: its url {problem}"))?;
         Ok(CurrentLogin {
             username: written.username,
             password: written.password,
-            whence: format!("user and password of {later}"),
+            source: format!("user and password of {later}"),
         })
     }
 
     /// Returns the address of the server at `place`, with this node's login and database.
-    pub(crate) fn with_place(&self, place: Place) -> Self {
+    pub(crate) fn with_target(&self, target: ConnectTarget) -> Self {
         Self {
-            shown: place.to_string(),
-            place,
+            shown: target.to_string(),
+            target,
             username: self.username.clone(),
             password: self.password.clone(),
             later_login: self.later_login.clone(),
@@ -165,41 +165,46 @@ impl Address {
 
     /// Returns true if the server is found through Sentinel or Redis Cluster.
     pub(crate) fn is_located(&self) -> bool {
-        matches!(self.place, Place::Service(_) | Place::Slot(_))
+        matches!(
+            self.target,
+            ConnectTarget::Service(_) | ConnectTarget::Slot(_)
+        )
     }
 
     /// The hash tag that all names of the node begin with.
     pub(crate) fn tag(&self) -> Option<&str> {
-        match &self.place {
-            Place::Slot(slot) => Some(&slot.tag),
+        match &self.target {
+            ConnectTarget::Slot(slot) => Some(&slot.tag),
             _ => None,
         }
     }
 
-    fn of_url(url: NodeUrl, options: &RedisOptions) -> Self {
+    fn from_url(url: NodeUrl, options: &RedisOptions) -> Self {
         let shown = url.to_string();
-        let names = match &url.place {
-            node_url::Place::Service { sentinels: at, .. }
-            | node_url::Place::Slot { seeds: at, .. } => {
+        let names = match &url.location {
+            node_url::ServerLocation::Service { sentinels: at, .. }
+            | node_url::ServerLocation::Slot { seeds: at, .. } => {
                 at.iter().map(|server| server.host.clone()).collect()
             }
-            node_url::Place::Host { .. } | node_url::Place::Socket(_) => Vec::new(),
+            node_url::ServerLocation::Host { .. } | node_url::ServerLocation::Socket(_) => {
+                Vec::new()
+            }
         };
-        let place = match url.place {
-            node_url::Place::Host { at, is_tls } => Place::at(at, is_tls),
-            node_url::Place::Socket(path) => Place::Unix(path),
-            node_url::Place::Service {
+        let target = match url.location {
+            node_url::ServerLocation::Host { at, is_tls } => ConnectTarget::at(at, is_tls),
+            node_url::ServerLocation::Socket(path) => ConnectTarget::Unix(path),
+            node_url::ServerLocation::Service {
                 name,
                 sentinels,
                 login,
                 is_tls,
             } => {
                 let sentinel = |at| {
-                    let place = node_url::Place::Host { at, is_tls };
+                    let target = node_url::ServerLocation::Host { at, is_tls };
                     let (login, database) = (login.clone(), 0);
-                    Self::of_url(
+                    Self::from_url(
                         NodeUrl {
-                            place,
+                            location: target,
                             login,
                             database,
                         },
@@ -207,14 +212,14 @@ impl Address {
                     )
                 };
                 let sentinels = sentinels.into_iter().map(sentinel).collect();
-                Place::Service(Service {
+                ConnectTarget::Service(Service {
                     name,
                     sentinels: Locators::new(sentinels),
                     is_refusal_logged: AtomicBool::new(false),
                     is_tls,
                 })
             }
-            node_url::Place::Slot { tag, seeds, is_tls } => Place::Slot(Slot {
+            node_url::ServerLocation::Slot { tag, seeds, is_tls } => ConnectTarget::Slot(Slot {
                 name: format!("{}!id", tagged(Some(&tag), &options.namespace)),
                 tag,
                 servers: Locators::new(seeds),
@@ -227,7 +232,7 @@ impl Address {
             None => (None, None),
         };
         Self {
-            place,
+            target,
             username,
             password,
             later_login: None,
@@ -239,11 +244,12 @@ impl Address {
     }
 }
 
-impl Place {
+impl ConnectTarget {
     pub(crate) fn at(Endpoint { host, port }: Endpoint, is_tls: bool) -> Self {
-        match is_tls {
-            true => Self::Tls { host, port },
-            false => Self::Tcp { host, port },
+        if is_tls {
+            Self::Tls { host, port }
+        } else {
+            Self::Tcp { host, port }
         }
     }
 
@@ -287,7 +293,7 @@ impl fmt::Display for Address {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for ConnectTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self, self.endpoint()) {
             (Self::Unix(path), _) => write!(f, "unix://{}", path.display()),
@@ -316,7 +322,7 @@ mod tests {
         let address = address.unwrap();
         assert_eq!(address.username.as_deref(), Some("me"));
         assert_eq!(address.password, Some(Password::written("")));
-        let Place::Service(service) = &address.place else {
+        let ConnectTarget::Service(service) = &address.target else {
             panic!("{address}");
         };
         for sentinel in &service.sentinels.all {
@@ -342,7 +348,7 @@ mod tests {
     #[test]
     fn one_login_per_node() {
         let file = || Password::file("/run/secrets/redis");
-        let of = |url, options: RedisOptions| Address::of_node(url, &options);
+        let of = |url, options: RedisOptions| Address::from_node(url, &options);
         let with_file = || RedisOptions::default().login(Some("me"), file());
         let address = of("redis://h", with_file()).unwrap();
         assert_eq!(address.username.as_deref(), Some("me"));

@@ -10,17 +10,17 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
-use crate::clock::{self, Allowance};
+use crate::clock::{self, StallAwareTimeout};
 use crate::node::redis::connection::address::Address;
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 use crate::proto::time::Instant;
 
 /// How long one alternative is tried before the next is tried in parallel (RFC
 /// 8305, section 5).
-const HEAD_START: Duration = Duration::from_millis(250);
+const STAGGER_DELAY: Duration = Duration::from_millis(250);
 
 /// The minimum duration of an attempt. It continues even if the router's connect has timed out.
-const LEAST: Duration = Duration::from_secs(2);
+const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An attempt at a connection.
 #[derive(Debug)]
@@ -45,16 +45,16 @@ impl Attempt {
 
     /// Runs `future` for as long as the attempt lasts.
     pub(crate) async fn limit<F: Future>(&self, future: F) -> Option<F::Output> {
-        Allowance::until(self.deadline).limit(future).await
+        StallAwareTimeout::until(self.deadline).limit(future).await
     }
 
     /// Records that the attempt has reached `step`.
-    pub(crate) fn comes_to(&self, step: &'static str) {
+    pub(crate) fn set_step(&self, step: &'static str) {
         *self.step.lock() = step;
     }
 
     /// Returns a timeout error that names the current step.
-    pub(crate) fn late(&self, address: &Address) -> NodeError {
+    pub(crate) fn timeout_error(&self, address: &Address) -> NodeError {
         let step = *self.step.lock();
         NodeError::new(
             NodeErrorKind::Unreachable,
@@ -71,7 +71,9 @@ impl Attempt {
 
 /// How long an attempt may take.
 pub(crate) fn limit(connect_timeout: Duration) -> Duration {
-    (connect_timeout / 10).saturating_mul(9).max(LEAST)
+    (connect_timeout / 10)
+        .saturating_mul(9)
+        .max(MIN_ATTEMPT_TIMEOUT)
 }
 
 /// Starts each of `ways` as soon as those before have failed, or some time
@@ -89,7 +91,7 @@ where
     let mut failures = Vec::new();
     loop {
         let next = ways.next();
-        let head_start = next.is_some().then(|| clock::now() + HEAD_START);
+        let head_start = next.is_some().then(|| clock::now() + STAGGER_DELAY);
         tried.extend(next);
         match clock::within(head_start, tried.next()).await {
             Some(Some(Ok(done))) => return Ok(done),
@@ -101,19 +103,19 @@ where
 }
 
 /// Connections of one attempt that may be open at a time.
-const MOST_AT_ONCE: u32 = 3;
+const MAX_PARALLEL_CONNECTIONS: u32 = 3;
 
 /// Opens a connection, and another one in parallel each time that `total` divided
-/// by [`MOST_AT_ONCE`] passes without a result: a connection that was opened while
+/// by [`MAX_PARALLEL_CONNECTIONS`] passes without a result: a connection that was opened while
 /// the network lost its state stays silent after the network has recovered. The
 /// first result counts.
-pub(crate) async fn backed_if_silent<T, F>(total: Duration, open: impl Fn() -> F) -> T
+pub(crate) async fn hedged<T, F>(total: Duration, open: impl Fn() -> F) -> T
 where
     F: Future<Output = T>,
 {
     let mut opened = FuturesUnordered::from_iter([open()]);
-    for _ in 1..MOST_AT_ONCE {
-        let silence = clock::now() + total / MOST_AT_ONCE;
+    for _ in 1..MAX_PARALLEL_CONNECTIONS {
+        let silence = clock::now() + total / MAX_PARALLEL_CONNECTIONS;
         if let Some(Some(result)) = clock::within(Some(silence), opened.next()).await {
             return result;
         }
@@ -142,7 +144,7 @@ mod tests {
         let started = std::time::Instant::now();
         let ways = vec![silent(), ends(Err("refused")), ends(Ok(3)), ends(Ok(4))];
         assert_eq!(staggered(ways).await, Ok(3));
-        assert!(started.elapsed() >= HEAD_START);
+        assert!(started.elapsed() >= STAGGER_DELAY);
         let failed = staggered(vec![ends(Err("a")), ends(Err("b"))]).await;
         assert_eq!(failed, Err(vec!["a", "b"]));
         assert_eq!(staggered(Vec::<Way>::new()).await, Err(Vec::new()));
@@ -151,7 +153,7 @@ mod tests {
     #[tokio::test]
     async fn a_slow_connection_is_not_given_up() {
         let slow: Way = Box::pin(async {
-            tokio::time::sleep(2 * HEAD_START).await;
+            tokio::time::sleep(2 * STAGGER_DELAY).await;
             Ok(1)
         });
         let silent: Way = Box::pin(pending());
@@ -163,15 +165,10 @@ mod tests {
         // Which connection answers, and how many are opened until then.
         for (answers, opened) in [(1, 1), (2, 2), (3, 3)] {
             let count = Cell::new(0);
-            let result = backed_if_silent(Duration::from_millis(60), || {
+            let result = hedged(Duration::from_millis(60), || {
                 count.set(count.get() + 1);
                 let own = count.get();
-                async move {
-                    match own == answers {
-                        true => own,
-                        false => pending().await,
-                    }
-                }
+                async move { if own == answers { own } else { pending().await } }
             });
             assert_eq!(result.await, answers);
             assert_eq!(count.get(), opened);

@@ -25,11 +25,11 @@ use crate::clock;
 use crate::node::redis::resp::error_reply::unexpected;
 use crate::node::redis::resp::parser::{Replies, read_text};
 use crate::proto::node::message::{NodeError, NodeErrorKind};
-use crate::proto::time::{Instant, outwait, server_drift};
+use crate::proto::time::{Instant, server_drift, with_drift_margin};
 
 /// How old the last reading may be when a lock is requested: the resolution at
 /// which entries expire. Under load, one reading serves dozens of locks.
-pub(crate) const READ_EVERY: Duration = Duration::from_millis(1);
+pub(crate) const READ_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Tracks one server's wall clock, across connections.
 #[derive(Debug, Default)]
@@ -67,7 +67,7 @@ pub(crate) struct ClockHold {
 
 /// The result of a reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum ClockCheck {
     /// The clocks agree, or are compared for the first time.
     Steady,
     /// The server's clock was stepped forward by at least this much.
@@ -97,7 +97,7 @@ impl ClockMonitor {
         read_at: Instant,
         server: Duration,
         longest_ttl: Duration,
-    ) -> Verdict {
+    ) -> ClockCheck {
         let ahead_of = |own: Instant| nanos(server) - i128::from(own.as_nanos());
         let new = OffsetBounds {
             least: ahead_of(read_at),
@@ -115,27 +115,24 @@ impl ClockMonitor {
         // The whole gain may have happened within one lock's life, so a longer gap allows no more.
         let silence = known.map_or(Duration::ZERO, |known| read_at.saturating_since(known.at));
         let gained = gain_over(silence.min(longest_ttl));
-        let most = new.most + gain_over(read_at.saturating_since(sent_at));
-        let expected = self
-            .expected
-            .replace(most)
-            .map_or(most, |last| last + gained);
+        let max = new.most + gain_over(read_at.saturating_since(sent_at));
+        let expected = self.expected.replace(max).map_or(max, |last| last + gained);
         // M9: a younger process may have missed the step, and readmit the node at once.
         let expected = (step_in_restart.filter(|_| self.keeps_entries)).unwrap_or(expected);
         if new.least > expected + nanos(server_drift(Duration::ZERO)) {
             // The stepped clock is the new reference.
             let step = span(new.least - expected);
-            let until = read_at + outwait(longest_ttl);
+            let until = read_at + with_drift_margin(longest_ttl);
             self.hold = Some(ClockHold { step, until });
             self.watched_since = Some(read_at);
-            return Verdict::Ahead(step);
+            return ClockCheck::Ahead(step);
         }
-        self.expected = Some(expected.min(most));
+        self.expected = Some(expected.min(max));
         let Some(known) = known.map(|known| known.widened(read_at)) else {
-            return Verdict::Steady;
+            return ClockCheck::Steady;
         };
         if new.most < known.least {
-            return Verdict::Back(span(known.least - new.most));
+            return ClockCheck::Back(span(known.least - new.most));
         }
         // A slow reading adds little, and does not loosen the known bounds.
         self.bounds = Some(OffsetBounds {
@@ -143,7 +140,7 @@ impl ClockMonitor {
             most: new.most.min(known.most),
             at: read_at,
         });
-        Verdict::Steady
+        ClockCheck::Steady
     }
 
     pub(crate) fn hold(&self) -> Option<ClockHold> {
@@ -212,18 +209,18 @@ fn span(nanos: i128) -> Duration {
 /// The reply of TIME, as the time since the Unix epoch.
 pub(crate) fn time(reply: &[u8]) -> Result<Duration, NodeError> {
     let read = || {
-        let mut values = Replies::of(reply);
+        let mut values = Replies::new(reply);
         values.list(2)?;
         let seconds = Duration::from_secs(read_text(values.bulk()?)?);
         seconds.checked_add(Duration::from_micros(read_text(values.bulk()?)?))
     };
-    read().ok_or_else(|| unexpected(Replies::of(reply).next(), "TIME"))
+    read().ok_or_else(|| unexpected(Replies::new(reply).next(), "TIME"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::time::{kept_for, valid_until};
+    use crate::proto::time::{valid_until, with_slew_margin};
 
     const TTL: Duration = Duration::from_secs(3);
 
@@ -258,27 +255,27 @@ mod tests {
         let mut monitor = ClockMonitor::default();
         monitor.belongs_to(b"run", false);
         let first = monitor.read(at(0), at(1), wall(0), TTL);
-        assert_eq!(first, Verdict::Steady);
+        assert_eq!(first, ClockCheck::Steady);
         monitor
     }
 
     #[test]
-    fn a_step_forward_holds_for_the_longest_ttl() {
+    fn a_step_forward_holds_for_the_max_ttl() {
         let mut clock = steady();
         let verdict = clock.read(at(1_000), at(1_001), wall(3_000), TTL);
-        let Verdict::Ahead(step) = verdict else {
+        let ClockCheck::Ahead(step) = verdict else {
             panic!("{verdict:?}");
         };
         assert!(ms(1_880) < step && step < ms(2_000), "{step:?}");
         let hold = clock.hold().unwrap();
-        assert_eq!(hold.until, at(1_001) + outwait(TTL));
+        assert_eq!(hold.until, at(1_001) + with_drift_margin(TTL));
         let refusal = hold.refusal(at(2_001)).unwrap();
         assert_eq!(refusal.kind(), NodeErrorKind::ClockStepped);
         assert!(refusal.to_string().contains("another 2.064s"), "{refusal}");
         assert_eq!(hold.refusal(hold.until), None);
         // The stepped clock is the new reference.
         let next = clock.read(at(2_000), at(2_001), wall(4_000), TTL);
-        assert_eq!(next, Verdict::Steady);
+        assert_eq!(next, ClockCheck::Steady);
     }
 
     #[test]
@@ -287,20 +284,20 @@ mod tests {
         for (sent, read) in [(1_000, 6_000), (6_000, 6_001), (7_000, 9_000)] {
             for server in [sent, read] {
                 let verdict = clock.read(at(sent), at(read), wall(server), TTL);
-                assert_eq!(verdict, Verdict::Steady, "{sent} to {read}: {server}");
+                assert_eq!(verdict, ClockCheck::Steady, "{sent} to {read}: {server}");
             }
         }
         assert_eq!(clock.hold(), None);
     }
 
     #[test]
-    fn what_was_known_well_is_not_forgotten() {
+    fn a_precise_reading_is_kept() {
         let mut clock = steady();
         // Within these bounds no step can be detected.
         let vague = clock.read(at(1_000), at(6_000), wall(5_900), TTL);
-        assert_eq!(vague, Verdict::Steady);
+        assert_eq!(vague, ClockCheck::Steady);
         let verdict = clock.read(at(6_100), at(6_101), wall(7_000), TTL);
-        assert!(matches!(verdict, Verdict::Ahead(_)), "{verdict:?}");
+        assert!(matches!(verdict, ClockCheck::Ahead(_)), "{verdict:?}");
     }
 
     #[test]
@@ -309,7 +306,7 @@ mod tests {
         for second in 1..100 {
             let server = wall(second * 1_109);
             let verdict = clock.read(at(second * 1_000), at(second * 1_000 + 1), server, TTL);
-            assert_eq!(verdict, Verdict::Steady, "{second}");
+            assert_eq!(verdict, ClockCheck::Steady, "{second}");
         }
     }
 
@@ -323,14 +320,14 @@ mod tests {
             let readings = (1..5 * 3_000 / pause).map(|reading| reading * pause);
             readings
                 .map(|own| (own, clock.read(at(own), at(own), gained(own), TTL)))
-                .find(|(_, verdict)| *verdict != Verdict::Steady)
+                .find(|(_, verdict)| *verdict != ClockCheck::Steady)
         };
         for pause in [1, 40, 900] {
             for ppm in [500, 9_000, 83_333, 100_000] {
                 assert_eq!(gain_of(ppm, pause), None);
             }
             let (noticed, verdict) = gain_of(120_000, pause).unwrap();
-            assert!(matches!(verdict, Verdict::Ahead(_)), "{verdict:?}");
+            assert!(matches!(verdict, ClockCheck::Ahead(_)), "{verdict:?}");
             // Those two milliseconds that a lease of any length allows for.
             assert!(noticed <= pause.max(300), "{noticed} ms");
         }
@@ -342,7 +339,7 @@ mod tests {
             let mut clock = steady();
             let hour = 3_600_000;
             let verdict = clock.read(at(hour), at(hour), wall(hour + step), TTL);
-            let is_ahead = matches!(verdict, Verdict::Ahead(_));
+            let is_ahead = matches!(verdict, ClockCheck::Ahead(_));
             assert_eq!(is_ahead, is_noticed, "{step}: {verdict:?}");
         }
     }
@@ -352,7 +349,7 @@ mod tests {
         let mut clock = ClockMonitor::default();
         clock.read(at(0), at(0), wall(0), TTL);
         let verdict = clock.read(at(silence), at(silence), wall(silence) + step, TTL);
-        matches!(verdict, Verdict::Ahead(_))
+        matches!(verdict, ClockCheck::Ahead(_))
     }
 
     #[test]
@@ -369,7 +366,7 @@ mod tests {
     fn a_step_that_cuts_a_lease_short_is_detected_unless_the_silence_exceeds_its_ttl() {
         for ttl in [100, 1_000, 2_500] {
             let relied_on = valid_until(at(0), ms(ttl)).saturating_since(at(0));
-            let harmful = kept_for(ms(ttl)) - relied_on + Duration::from_micros(1);
+            let harmful = with_slew_margin(ms(ttl)) - relied_on + Duration::from_micros(1);
             assert!(is_detected(harmful, ttl), "{ttl}");
             assert!(!is_detected(harmful, ttl + 1), "{ttl}");
         }
@@ -379,11 +376,11 @@ mod tests {
     fn a_step_back_is_reported_and_forgiven() {
         let mut clock = steady();
         let back = clock.read(at(5_000), at(5_001), wall(2_000), TTL);
-        assert!(matches!(back, Verdict::Back(_)), "{back:?}");
+        assert!(matches!(back, ClockCheck::Back(_)), "{back:?}");
         assert_eq!(clock.hold(), None);
         // Setting it right again is a step forward.
         let ahead = clock.read(at(6_000), at(6_001), wall(6_000), TTL);
-        assert!(matches!(ahead, Verdict::Ahead(_)), "{ahead:?}");
+        assert!(matches!(ahead, ClockCheck::Ahead(_)), "{ahead:?}");
     }
 
     #[test]
@@ -396,7 +393,7 @@ mod tests {
             // It is gone before its clock is read.
             clock.belongs_to(b"one more run", false);
             let verdict = clock.read(at(11_000), at(11_001), wall(11_000 + step), TTL);
-            assert_eq!(verdict, Verdict::Steady);
+            assert_eq!(verdict, ClockCheck::Steady);
             let since = if is_watched { at(1) } else { at(11_001) };
             assert_eq!(clock.watched_since(), Some(since), "{step}");
         }
@@ -421,9 +418,9 @@ mod tests {
         let mut clock = steady();
         clock.belongs_to(b"another", false);
         let verdict = clock.read(at(1_000), at(1_001), wall(90_000), TTL);
-        assert_eq!(verdict, Verdict::Steady);
+        assert_eq!(verdict, ClockCheck::Steady);
         clock.belongs_to(b"another", false);
         let verdict = clock.read(at(2_000), at(2_001), wall(99_000), TTL);
-        assert!(matches!(verdict, Verdict::Ahead(_)), "{verdict:?}");
+        assert!(matches!(verdict, ClockCheck::Ahead(_)), "{verdict:?}");
     }
 }

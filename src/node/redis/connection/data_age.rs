@@ -18,10 +18,10 @@ use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::node::message::NodeError;
 
 /// The timeout of the query.
-const LIMIT: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The uptime is a difference of whole seconds, so it may be this much too high.
-const ROUNDING: Duration = Duration::from_secs(1);
+const ROUNDING_MARGIN: Duration = Duration::from_secs(1);
 
 /// Commands that delete all data.
 const DELETES: [&str; 2] = ["flushall", "flushdb"];
@@ -46,19 +46,19 @@ const REPLACES: [&str; 7] = [
 ///
 /// A Sentinel or Redis Cluster address proves nothing, because it may just have led to another
 /// server.
-pub(crate) async fn remembered(address: &Address, incarnation: &str) -> Option<Duration> {
+pub(crate) async fn query(address: &Address, incarnation: &str) -> Option<Duration> {
     if address.is_located() {
         return None;
     }
-    let attempt = Attempt::until(clock::now() + LIMIT);
+    let attempt = Attempt::until(clock::now() + QUERY_TIMEOUT);
     let asked = async {
         let mut exchange = Exchange::open(address, &attempt).await.ok()?;
-        let identity = exchange.introduce().await.ok()?;
+        let identity = exchange.identify().await.ok()?;
         let count = |out: &mut Vec<u8>| command(out, &[b"INFO", b"commandstats"]);
         let answer = exchange.ask(count, 1).await.ok()?;
         let is_same = identity.incarnation().ok()? == incarnation;
-        match Replies::of(&answer).next() {
-            Some(Value::Bulk(counts)) if is_same => shown(&identity, counts),
+        match Replies::new(&answer).next() {
+            Some(Value::Bulk(counts)) if is_same => from_info(&identity, counts),
             _ => None,
         }
     };
@@ -66,7 +66,7 @@ pub(crate) async fn remembered(address: &Address, incarnation: &str) -> Option<D
 }
 
 /// Derives the age of the data from INFO. `counts` is its `commandstats` section.
-fn shown(identity: &Identity, counts: &[u8]) -> Option<Duration> {
+fn from_info(identity: &Identity, counts: &[u8]) -> Option<Duration> {
     let is_zero = |name| identity.fact(name) == Some("0");
     // A Redis that flushes in the background does not count the command if its client has left by
     // the end. The freed values are the only trace.
@@ -83,7 +83,7 @@ fn shown(identity: &Identity, counts: &[u8]) -> Option<Duration> {
         return None;
     }
     let since_start = identity.fact("uptime_in_seconds")?.parse().ok()?;
-    Duration::from_secs(since_start).checked_sub(ROUNDING)
+    Duration::from_secs(since_start).checked_sub(ROUNDING_MARGIN)
 }
 
 impl Exchange<'_> {
@@ -101,7 +101,7 @@ impl Exchange<'_> {
         }
         let count = |out: &mut Vec<u8>| command(out, &[b"INFO", b"commandstats"]);
         let answer = self.ask(count, 1).await?;
-        let counts = Replies::of(&answer).bulk();
+        let counts = Replies::new(&answer).bulk();
         Ok(counts.is_some_and(|counts| never_replicated(identity, counts)))
     }
 }
@@ -141,12 +141,12 @@ mod tests {
 
     fn shown_by(facts: &str, counts: &str) -> Option<Duration> {
         let mut identity = Identity::default();
-        identity.take_in(facts.as_bytes());
-        shown(&identity, counts.as_bytes())
+        identity.parse_section(facts.as_bytes());
+        from_info(&identity, counts.as_bytes())
     }
 
     #[test]
-    fn a_server_remembers_since_its_start() {
+    fn the_data_age_is_the_uptime() {
         assert_eq!(shown_by(FACTS, COUNTS), Some(Duration::from_secs(89)));
         let refused = format!("{COUNTS}cmdstat_flushall:calls=0,usec=0,rejected_calls=1\r\n");
         assert_eq!(shown_by(FACTS, &refused), Some(Duration::from_secs(89)));
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_may_have_forgotten_shows_nothing() {
+    fn a_server_that_may_have_forgotten_has_no_data_age() {
         for (fact, other) in [
             ("evicted_keys:0", "evicted_keys:3"),
             ("lazyfreed_objects:0", "lazyfreed_objects:7"),
@@ -194,7 +194,7 @@ mod tests {
     fn only_a_server_that_never_replicated_keeps_its_stamp() {
         let holds = |facts: &str, counts: &str| {
             let mut identity = Identity::default();
-            identity.take_in(facts.as_bytes());
+            identity.parse_section(facts.as_bytes());
             never_replicated(&identity, counts.as_bytes())
         };
         let with = |fact: &str| format!("{FACTS}{fact}\r\n");
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_hides_something_shows_nothing() {
+    fn a_server_that_hides_something_has_no_data_age() {
         for line in FACTS.lines() {
             let facts = FACTS.replace(line, "");
             assert_eq!(shown_by(&facts, COUNTS), None, "without {line}");

@@ -8,7 +8,7 @@ use crate::config::Password;
 use crate::config::node_url::{Endpoint, Login};
 use crate::node::redis::codec::capabilities::Dialect;
 use crate::node::redis::codec::scripts::unpacked;
-use crate::node::redis::connection::address::{Address, Place};
+use crate::node::redis::connection::address::{Address, ConnectTarget};
 use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::connection::error::{
     bad_credentials, broken, failed, no_reply, unreachable,
@@ -33,28 +33,31 @@ pub(crate) struct Exchange<'a> {
 }
 
 impl<'a> Exchange<'a> {
-    /// Opens a stream to `place`, where the server of `address` is, and logs in.
+    /// Opens a stream to `target`, where the server of `address` is, and logs in.
     pub(crate) async fn open_at(
         address: &'a Address,
-        place: &Place,
+        target: &ConnectTarget,
         attempt: &Attempt,
     ) -> Result<Self, NodeError> {
-        let stream = Stream::open(place, address, attempt).await;
-        let stream = stream.map_err(|error| match address.is_located() {
-            true => failed(
-                format!("cannot reach {address} at {place}: {error}"),
-                &error,
-            ),
-            false => unreachable(address, &error),
+        let stream = Stream::open(target, address, attempt).await;
+        let stream = stream.map_err(|error| {
+            if address.is_located() {
+                failed(
+                    format!("cannot reach {address} at {target}: {error}"),
+                    &error,
+                )
+            } else {
+                unreachable(address, &error)
+            }
         })?;
         let mut exchange = Self {
             stream,
             address,
-            server: place.endpoint(),
+            server: target.endpoint(),
             has_answered: false,
             is_doubtful: false,
         };
-        attempt.comes_to("the server does not answer the login");
+        attempt.set_step("the server does not answer the login");
         exchange.log_in().await?;
         Ok(exchange)
     }
@@ -129,8 +132,8 @@ impl<'a> Exchange<'a> {
 
     fn broken(&self, error: &io::Error) -> NodeError {
         let error = broken(self.address, error);
-        match self.address.place {
-            Place::Tcp { .. } if !self.has_answered => {
+        match self.address.target {
+            ConnectTarget::Tcp { .. } if !self.has_answered => {
                 let hint = "before it answered: if it uses TLS on that port, write rediss://";
                 NodeError::new(error.kind(), format!("{error}, {hint}"))
             }
@@ -151,7 +154,7 @@ impl<'a> Exchange<'a> {
         };
         let mut refusal = None;
         for login in &logins.map_err(denied)? {
-            refusal = self.greet(Some((login, &current.whence))).await?;
+            refusal = self.greet(Some((login, &current.source))).await?;
             if refusal.is_none() {
                 break;
             }
@@ -177,12 +180,12 @@ impl<'a> Exchange<'a> {
         let write =
             |out: &mut Vec<u8>| greetings.iter().for_each(|greeting| command(out, greeting));
         let answers = self.ask(write, greetings.len()).await?;
-        let mut values = Replies::of(&answers);
+        let mut values = Replies::new(&answers);
         for index in 0..greetings.len() {
             match (values.next(), login) {
                 (Some(Value::Status(_)), _) => {}
                 (Some(Value::Error(line)), Some((_, whence))) if index == 0 => {
-                    let refusal = ErrorReply::of(line);
+                    let refusal = ErrorReply::parse(line);
                     return match refusal.explain_unquoted() {
                         Some(other) => Err(other),
                         None => Ok(Some(bad_credentials(whence, &refusal))),

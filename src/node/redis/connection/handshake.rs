@@ -12,7 +12,7 @@ use crate::node::redis::codec::capabilities::{Capabilities, DeleteIf, Dialect};
 use crate::node::redis::codec::control::asked_status;
 use crate::node::redis::codec::scripts::{BUNDLE, Script, Scripts};
 use crate::node::redis::codec::stamp::{self, AllowedEvictions};
-use crate::node::redis::connection::address::{Address, Place};
+use crate::node::redis::connection::address::{Address, ConnectTarget};
 use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::connection::clock_monitor;
 use crate::node::redis::connection::exchange::Exchange;
@@ -53,7 +53,7 @@ pub(crate) struct Connection {
     /// A reading of the server's wall clock, and when it was requested.
     pub(crate) clock: (Instant, Duration),
     /// Whether the server pushes an invalidation when its data is flushed or replaced.
-    pub(crate) is_reported: bool,
+    pub(crate) has_pushes: bool,
     /// When the server was asked for its identity.
     pub(crate) verified_at: Instant,
     /// A push has arrived since then.
@@ -76,9 +76,9 @@ pub(crate) async fn connect(
     attempt: &Attempt,
 ) -> Result<Connection, NodeError> {
     let mut exchange = Exchange::open(address, attempt).await?;
-    attempt.comes_to("the server does not identify itself");
+    attempt.set_step("the server does not identify itself");
     let verified_at = clock::now();
-    let (is_reported, identity) = exchange.introduce_and_read_reply().await?;
+    let (has_pushes, identity) = exchange.identify_with_pushes().await?;
     identity.check_loaded()?;
     if address.is_located() && identity.check_role().is_err() {
         return Err(NodeError::new(
@@ -139,7 +139,7 @@ pub(crate) async fn connect(
         dialect,
         status,
         clock,
-        is_reported,
+        has_pushes,
         verified_at,
     })
 }
@@ -177,15 +177,15 @@ fn split_replies<const N: usize>(mut bytes: &[u8]) -> [&[u8]; N] {
 /// Decodes which optional commands the user may run (E5); COMMAND INFO would ignore the ACL.
 /// Returns `None` if the server lacks the probe.
 fn decode_probe(reply: &[u8]) -> Result<Option<Capabilities>, NodeError> {
-    let mut values = Replies::of(reply);
+    let mut values = Replies::new(reply);
     match values.next() {
         Some(Value::List(3)) => {}
-        Some(Value::Error(line)) if ErrorReply::of(line).is_unloaded() => return Ok(None),
+        Some(Value::Error(line)) if ErrorReply::parse(line).is_unloaded() => return Ok(None),
         other => return Err(unexpected(other, "an optional command")),
     }
     let mut may = || values.int() == Some(1);
     Ok(Some(Capabilities {
-        together: may(),
+        has_msetex: may(),
         delete_if: match (may(), may()) {
             (true, _) => Some(DeleteIf::Delifeq),
             (_, true) => Some(DeleteIf::Delex),
@@ -197,10 +197,13 @@ fn decode_probe(reply: &[u8]) -> Result<Option<Capabilities>, NodeError> {
 
 impl Address {
     /// Asks where the primary is now. `None` if the address names its server itself.
-    pub(crate) async fn locate(&self, attempt: &Attempt) -> Result<Option<Place>, NodeError> {
-        match &self.place {
-            Place::Service(service) => service.primary(attempt).await.map(Some),
-            Place::Slot(slot) => slot.primary(self, attempt).await.map(Some),
+    pub(crate) async fn locate(
+        &self,
+        attempt: &Attempt,
+    ) -> Result<Option<ConnectTarget>, NodeError> {
+        match &self.target {
+            ConnectTarget::Service(service) => service.primary(attempt).await.map(Some),
+            ConnectTarget::Slot(slot) => slot.primary(self, attempt).await.map(Some),
             _ => Ok(None),
         }
     }
@@ -210,7 +213,12 @@ impl<'a> Exchange<'a> {
     /// Opens a stream to `address` and logs in.
     pub(crate) async fn open(address: &'a Address, attempt: &Attempt) -> Result<Self, NodeError> {
         let primary = address.locate(attempt).await?;
-        Self::open_at(address, primary.as_ref().unwrap_or(&address.place), attempt).await
+        Self::open_at(
+            address,
+            primary.as_ref().unwrap_or(&address.target),
+            attempt,
+        )
+        .await
     }
 
     /// Uploads all scripts, with the probe last.
@@ -220,7 +228,7 @@ impl<'a> Exchange<'a> {
             command(out, &[b"SCRIPT", b"LOAD", BUNDLE.probe.as_bytes()]);
         };
         let answers = self.ask(load, Script::ALL.len() + 1).await?;
-        let mut values = Replies::of(&answers);
+        let mut values = Replies::new(&answers);
         let mut scripts = Scripts::default();
         for script in Script::ALL {
             match values.next() {
@@ -263,7 +271,7 @@ impl<'a> Exchange<'a> {
         let sent_at = clock::now();
         let answers = self.ask(write, 4).await?;
         let [loaded, probed, time, status] = split_replies(&answers);
-        match Replies::of(loaded).next() {
+        match Replies::new(loaded).next() {
             Some(Value::Bulk(sha)) if sha == dialect.scripts.sha(Script::Status) => {}
             other => return Err(unexpected(other, "SCRIPT LOAD")),
         }
@@ -320,7 +328,7 @@ impl<'a> Exchange<'a> {
         if has_evicted_since_stamp(status) {
             let question = [&[b"HMGET", member], &stamp::FIELDS[..]].concat();
             let answer = self.ask(|out| command(out, &question), 1).await?;
-            allowed = AllowedEvictions::read(&mut Replies::of(&answer), configured);
+            allowed = AllowedEvictions::read(&mut Replies::new(&answer), configured);
         }
         let known = stamp::known_as(&status.incarnation, status.stamped.as_deref(), allowed);
         status.incarnation = String::from_utf8_lossy(stamp::text(known.as_bytes())).into();

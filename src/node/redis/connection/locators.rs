@@ -5,7 +5,7 @@
 use std::fmt;
 use std::sync::atomic::Ordering;
 
-use crate::node::redis::connection::address::{Locators, Place};
+use crate::node::redis::connection::address::{ConnectTarget, Locators};
 use crate::node::redis::connection::attempt::{Attempt, staggered};
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 
@@ -19,9 +19,9 @@ impl<T: fmt::Display> Locators<T> {
         more: &'a [T],
         attempt: &'a Attempt,
         ask: impl Fn(&'a T) -> F,
-    ) -> Result<Place, NodeError>
+    ) -> Result<ConnectTarget, NodeError>
     where
-        F: Future<Output = Result<Place, NodeError>>,
+        F: Future<Output = Result<ConnectTarget, NodeError>>,
     {
         let all: Vec<&'a T> = self.all.iter().chain(more).collect();
         let count = all.len();
@@ -31,7 +31,9 @@ impl<T: fmt::Display> Locators<T> {
             let locator = all[index];
             let answer = attempt.limit(ask(locator));
             async move {
-                let place = answer.await.unwrap_or_else(|| Err(late(locator)))?;
+                let place = answer
+                    .await
+                    .unwrap_or_else(|| Err(timeout_error(locator)))?;
                 Ok((index, place))
             }
         });
@@ -60,7 +62,7 @@ fn combined(problems: &[NodeError]) -> NodeError {
     NodeError::new(kind, reported.join("; "))
 }
 
-fn late(locator: &impl fmt::Display) -> NodeError {
+fn timeout_error(locator: &impl fmt::Display) -> NodeError {
     let message = format!("{locator} did not answer in time");
     NodeError::new(NodeErrorKind::Timeout, message)
 }

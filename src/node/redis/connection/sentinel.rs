@@ -5,11 +5,11 @@
 //! anything.
 
 use crate::config::node_url::Endpoint;
-use crate::node::redis::connection::address::{Address, Place, Service};
+use crate::node::redis::connection::address::{Address, ConnectTarget, Service};
 use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::resp::encoder::command;
-use crate::node::redis::resp::error_reply::{ErrorReply, misfit};
+use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply};
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 
@@ -18,8 +18,8 @@ impl Service {
     ///
     /// The sentinels have half of the attempt's time: the rest is for the
     /// server.
-    pub(crate) async fn primary(&self, attempt: &Attempt) -> Result<Place, NodeError> {
-        attempt.comes_to("its sentinels do not answer");
+    pub(crate) async fn primary(&self, attempt: &Attempt) -> Result<ConnectTarget, NodeError> {
+        attempt.set_step("its sentinels do not answer");
         let limit = Attempt::until(attempt.half_way());
         let asked = self
             .sentinels
@@ -31,8 +31,8 @@ impl Service {
         })
     }
 
-    async fn ask(&self, sentinel: &Address, attempt: &Attempt) -> Result<Place, NodeError> {
-        let mut exchange = Exchange::open_at(sentinel, &sentinel.place, attempt).await?;
+    async fn ask(&self, sentinel: &Address, attempt: &Attempt) -> Result<ConnectTarget, NodeError> {
+        let mut exchange = Exchange::open_at(sentinel, &sentinel.target, attempt).await?;
         let question = [
             b"SENTINEL",
             &b"GET-MASTER-ADDR-BY-NAME"[..],
@@ -43,21 +43,23 @@ impl Service {
             let message = format!("{sentinel} {problem}");
             Err(NodeError::new(NodeErrorKind::Unsuitable, message))
         };
-        let mut values = Replies::of(&answer);
+        let mut values = Replies::new(&answer);
         match values.next() {
             Some(Value::List(2)) => {
                 let mut text = || Some(String::from_utf8_lossy(values.bulk()?).into_owned());
                 let (host, port) = (text(), text().and_then(|port| port.parse().ok()));
                 match (host, port) {
-                    (Some(host), Some(port)) => Ok(Place::at(Endpoint { host, port }, self.is_tls)),
-                    _ => Err(misfit("SENTINEL")),
+                    (Some(host), Some(port)) => {
+                        Ok(ConnectTarget::at(Endpoint { host, port }, self.is_tls))
+                    }
+                    _ => Err(malformed_reply("SENTINEL")),
                 }
             }
             Some(Value::Nil) => unfit(&format!(
                 "does not know the service {:?}: correct the url",
                 self.name
             )),
-            Some(Value::Error(line)) => match ErrorReply::of(line) {
+            Some(Value::Error(line)) => match ErrorReply::parse(line) {
                 error if matches!(error.code, "NOAUTH" | "NOPERM") => {
                     let remedy = "correct sentinel_user and sentinel_password in the url";
                     let message =
@@ -69,7 +71,7 @@ impl Service {
                     _ => unfit("is not a sentinel: list sentinel addresses, or write redis://"),
                 },
             },
-            _ => Err(misfit("SENTINEL")),
+            _ => Err(malformed_reply("SENTINEL")),
         }
     }
 }

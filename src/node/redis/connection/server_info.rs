@@ -8,9 +8,9 @@ use memchr::memmem;
 use crate::node::redis::codec::stamp;
 use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::resp::encoder::command;
-use crate::node::redis::resp::error_reply::{misfit, unexpected};
+use crate::node::redis::resp::error_reply::{malformed_reply, unexpected};
 use crate::node::redis::resp::parser::{Replies, Value, reply_len};
-use crate::proto::escape::shown;
+use crate::proto::escape::for_display;
 use crate::proto::node::evictions::EvictionScope;
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 
@@ -57,12 +57,13 @@ pub(crate) struct Identity {
 
 impl Identity {
     /// Adds the facts of one section.
-    pub(crate) fn take_in(&mut self, section: &[u8]) {
+    pub(crate) fn parse_section(&mut self, section: &[u8]) {
         let lines = section.split(|&byte| byte == b'\n').filter_map(|line| {
             let colon = line.iter().position(|&byte| byte == b':')?;
             Some((&line[..colon], line[colon + 1..].trim_ascii()))
         });
-        let facts = lines.map(|(name, value)| (shown(name, MAX_FACT), shown(value, MAX_FACT)));
+        let facts =
+            lines.map(|(name, value)| (for_display(name, MAX_FACT), for_display(value, MAX_FACT)));
         self.facts.extend(facts.take(MAX_FACTS));
     }
 
@@ -98,7 +99,7 @@ impl Identity {
                 let tag = self.tag.as_deref().unwrap_or_default();
                 Ok(format!("{run}{tag}/{history}"))
             }
-            _ => Err(misfit("INFO")),
+            _ => Err(malformed_reply("INFO")),
         }
     }
 
@@ -153,7 +154,7 @@ impl Identity {
 
     pub(crate) fn check_version(&self) -> Result<(), NodeError> {
         match self.version() {
-            None => Err(misfit("INFO")),
+            None => Err(malformed_reply("INFO")),
             Some(version) if version < OLDEST => unsuitable(format!(
                 "the server's version is {}.{}; ringlock needs Redis {}.{} or newer",
                 version.0, version.1, OLDEST.0, OLDEST.1
@@ -225,14 +226,14 @@ impl Identity {
 
 impl Identity {
     /// Adds the facts that may change while the server runs.
-    pub(crate) fn take_in_changing(&mut self, section: &[u8]) {
+    pub(crate) fn parse_volatile_fields(&mut self, section: &[u8]) {
         static FINDERS: LazyLock<[memmem::Finder<'static>; CHANGING.len()]> =
             LazyLock::new(|| CHANGING.map(memmem::Finder::new));
         for finder in &*FINDERS {
             let mut found = finder.find_iter(section);
             if let Some(at) = found.find(|&at| at == 0 || section[at - 1] == b'\n') {
                 let line = section[at..].split(|&byte| byte == b'\n').next();
-                self.take_in(line.unwrap_or_default());
+                self.parse_section(line.unwrap_or_default());
             }
         }
     }
@@ -253,25 +254,27 @@ impl Identity {
         incarnation: &[u8],
         ignores_evictions: bool,
     ) -> Result<(), NodeError> {
-        let now = self.history().ok_or_else(|| misfit("INFO"))?;
+        let now = self.history().ok_or_else(|| malformed_reply("INFO"))?;
         let before = String::from_utf8_lossy(incarnation);
         let (run, _) = before.split_once('/').unwrap_or_default();
         let now = format!("{run}/{now}");
         let ((data, evicted), (same, more)) = (stamp::parts(&before), stamp::parts(&now));
-        match data == same {
-            true if ignores_evictions || more.unwrap_or(0) == evicted.unwrap_or(0) => Ok(()),
-            true => Err(lost_data("the server has evicted keys, possibly locks")),
-            false => Err(NodeError::new(
+        if data != same {
+            Err(NodeError::new(
                 NodeErrorKind::LostData,
                 "the server's replication ID has changed: if it was a replica in the meantime, it grants nothing until it is readmitted, after max_ttl + view_lease; if it only got its first replica, it keeps serving",
-            )),
+            ))
+        } else if ignores_evictions || more.unwrap_or(0) == evicted.unwrap_or(0) {
+            Ok(())
+        } else {
+            Err(lost_data("the server has evicted keys, possibly locks"))
         }
     }
 }
 
 impl Exchange<'_> {
     /// Asks for the server's identity.
-    pub(crate) async fn introduce(&mut self) -> Result<Identity, NodeError> {
+    pub(crate) async fn identify(&mut self) -> Result<Identity, NodeError> {
         let (_, identity) = self.ask_identity(&[]).await?;
         Ok(identity)
     }
@@ -279,15 +282,15 @@ impl Exchange<'_> {
     /// Enables invalidation pushes and then asks for the server's identity, so that no change falls
     /// in between. The flag is false if the server or the ACL does not allow pushes. No key is
     /// tracked, so tracking costs the server nothing.
-    pub(crate) async fn introduce_and_read_reply(&mut self) -> Result<(bool, Identity), NodeError> {
+    pub(crate) async fn identify_with_pushes(&mut self) -> Result<(bool, Identity), NodeError> {
         let (reported, identity) = self.ask_identity(&REPORT).await?;
         let rest = reply_len(&reported)
             .ok()
             .flatten()
             .map(|len| &reported[len..]);
-        let second = rest.and_then(|rest| Replies::of(rest).next());
+        let second = rest.and_then(|rest| Replies::new(rest).next());
         let is_reported = matches!(
-            (Replies::of(&reported).next(), second),
+            (Replies::new(&reported).next(), second),
             (Some(Value::List(_)), Some(Value::Status(_)))
         );
         Ok((is_reported, identity))
@@ -313,16 +316,19 @@ impl Exchange<'_> {
         let mut len = 0;
         for _ in ahead {
             let next = reply_len(&answers[len..]);
-            len += next.ok().flatten().ok_or_else(|| misfit("HELLO"))?;
+            len += next
+                .ok()
+                .flatten()
+                .ok_or_else(|| malformed_reply("HELLO"))?;
         }
         let mut identity = Identity {
             tag: self.address.tag().map(Into::into),
             ..Identity::default()
         };
-        let mut values = Replies::of(&answers[len..]);
+        let mut values = Replies::new(&answers[len..]);
         for _ in SECTIONS {
             match values.next() {
-                Some(Value::Bulk(text)) => identity.take_in(text),
+                Some(Value::Bulk(text)) => identity.parse_section(text),
                 other => return Err(unexpected(other, "INFO")),
             }
         }
@@ -361,7 +367,7 @@ mod tests {
             let mut identity = Identity::default();
             for (fact, sound) in sound {
                 let value = if fact == name { value } else { sound };
-                identity.take_in(format!("{fact}:{value}\r\n").as_bytes());
+                identity.parse_section(format!("{fact}:{value}\r\n").as_bytes());
             }
             identity.check_durable()
         };

@@ -13,13 +13,13 @@ use tokio::net::{TcpStream, tcp};
 use tokio::net::{UnixStream, unix};
 
 use crate::clock;
-use crate::node::redis::connection::address::{Address, Place};
+use crate::node::redis::connection::address::{Address, ConnectTarget};
 use crate::node::redis::connection::attempt::{Attempt, staggered};
 use crate::proto::node::message::NodeErrorKind;
 
 /// How long a host's addresses are tried before they are looked up again, so
 /// that a server that comes back at another address is found.
-const LOOK_UP_AGAIN: Duration = Duration::from_secs(3);
+const DNS_RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// The most addresses of a host that are tried.
 const MAX_ADDRESSES: usize = 16;
@@ -35,28 +35,32 @@ pub(crate) enum Stream {
 }
 
 impl Stream {
-    /// Opens a stream to `place`, where the server of `address` is.
+    /// Opens a stream to `target`, where the server of `address` is.
     pub(crate) async fn open(
-        place: &Place,
+        target: &ConnectTarget,
         address: &Address,
         attempt: &Attempt,
     ) -> io::Result<Self> {
         #[cfg(not(feature = "tls-no-provider"))]
         let _ = address;
-        match place {
-            Place::Tcp { host, port } => Ok(Self::Tcp(open_tcp(host, *port, attempt).await?)),
+        match target {
+            ConnectTarget::Tcp { host, port } => {
+                Ok(Self::Tcp(open_tcp(host, *port, attempt).await?))
+            }
             #[cfg(unix)]
-            Place::Unix(path) => {
-                attempt.comes_to("the server does not accept connections");
+            ConnectTarget::Unix(path) => {
+                attempt.set_step("the server does not accept connections");
                 Ok(Self::Unix(UnixStream::connect(path).await?))
             }
             #[cfg(windows)]
-            Place::Unix(_) => Err(io::ErrorKind::Unsupported.into()),
+            ConnectTarget::Unix(_) => Err(io::ErrorKind::Unsupported.into()),
             #[cfg(feature = "tls-no-provider")]
-            Place::Tls { host, port } => open_tls(host, *port, address, attempt).await,
+            ConnectTarget::Tls { host, port } => open_tls(host, *port, address, attempt).await,
             #[cfg(not(feature = "tls-no-provider"))]
-            Place::Tls { .. } => Err(io::Error::other("needs the feature `tls`")),
-            Place::Service(_) | Place::Slot(_) => Err(io::Error::other("its primary is not known")),
+            ConnectTarget::Tls { .. } => Err(io::Error::other("needs the feature `tls`")),
+            ConnectTarget::Service(_) | ConnectTarget::Slot(_) => {
+                Err(io::Error::other("its primary is not known"))
+            }
         }
     }
 
@@ -106,7 +110,7 @@ async fn open_tls(
         let connector = tls::connector(&address.tls, &address.names)?;
         let name = tls::server_name(host)?;
         let stream = open_tcp(host, port, attempt).await?;
-        attempt.comes_to(
+        attempt.set_step(
             "the server does not answer the TLS handshake; if it does not use TLS on that port, write redis://",
         );
         let stream = connector.connect(name, stream).await?;
@@ -126,12 +130,12 @@ async fn open_tls(
 /// Tries the addresses of a host, as long as the attempt lasts.
 async fn open_tcp(host: &str, port: u16, attempt: &Attempt) -> io::Result<TcpStream> {
     loop {
-        let until = clock::now() + LOOK_UP_AGAIN;
+        let until = clock::now() + DNS_RETRY_DELAY;
         let opened = clock::within(Some(until), async {
-            attempt.comes_to("the DNS lookup timed out");
+            attempt.set_step("the DNS lookup timed out");
             let found = tokio::net::lookup_host((host, port)).await?;
-            attempt.comes_to("the server does not accept connections");
-            open_any(by_turns(found)).await
+            attempt.set_step("the server does not accept connections");
+            open_any(interleave_families(found)).await
         });
         if let Some(opened) = opened.await {
             let stream = opened?;
@@ -169,7 +173,7 @@ async fn open_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
 }
 
 /// Interleaves IPv4 and IPv6 addresses, starting with the resolver's first (RFC 8305, section 4).
-fn by_turns(addresses: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
+fn interleave_families(addresses: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
     let addresses: Vec<_> = addresses.take(MAX_ADDRESSES).collect();
     let first = addresses.first().is_some_and(SocketAddr::is_ipv6);
     let (own, others): (Vec<_>, Vec<_>) = addresses
@@ -351,7 +355,7 @@ mod tests {
             vec![silent, gone, live],
             vec![live, silent],
         ] {
-            let opened = tokio::time::timeout(LOOK_UP_AGAIN, open_any(addresses.clone())).await;
+            let opened = tokio::time::timeout(DNS_RETRY_DELAY, open_any(addresses.clone())).await;
             let stream = opened.unwrap_or_else(|_| panic!("{addresses:?}: nothing"));
             assert_eq!(stream.unwrap().peer_addr().unwrap(), live);
         }
@@ -366,13 +370,13 @@ mod tests {
     }
 
     #[test]
-    fn protocol_versions_take_turns() {
+    fn address_families_alternate() {
         let addresses = |all: &[&str]| -> Vec<SocketAddr> {
             all.iter().map(|text| text.parse().unwrap()).collect()
         };
         let found = addresses(&["[::1]:1", "[::2]:1", "[::3]:1", "1.1.1.1:1"]);
         let turns = addresses(&["[::1]:1", "1.1.1.1:1", "[::2]:1", "[::3]:1"]);
-        assert_eq!(by_turns(found.into_iter()), turns);
-        assert_eq!(by_turns(std::iter::empty()), []);
+        assert_eq!(interleave_families(found.into_iter()), turns);
+        assert_eq!(interleave_families(std::iter::empty()), []);
     }
 }

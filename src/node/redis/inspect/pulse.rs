@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use super::scan::{LOCKS, page, pattern};
-use super::{Inspector, text, unexpected_of};
+use super::{Inspector, text, unexpected_reply};
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::lease::Key;
@@ -13,7 +13,7 @@ use crate::proto::node::message::{FenceCounterId, NodeError, ViewId};
 
 /// The maximum number of fence counters to read, about a megabyte. A view has a few thousand,
 /// except during a membership change.
-const MOST_COUNTERS: i64 = 30_000;
+const MAX_COUNTERS: i64 = 30_000;
 
 /// The maximum number of SCAN calls per sample, which covers about 20,000 keys.
 const SAMPLE_ROUNDS: usize = 20;
@@ -60,8 +60,8 @@ impl Inspector<'_> {
         let answer = self
             .ask(|out| command(out, &[b"HLEN", &counters]), 1)
             .await?;
-        let len = Replies::of(&answer).int();
-        let are_few = len.ok_or_else(|| unexpected_of(&answer, "HLEN"))? <= MOST_COUNTERS;
+        let len = Replies::new(&answer).int();
+        let are_few = len.ok_or_else(|| unexpected_reply(&answer, "HLEN"))? <= MAX_COUNTERS;
         let write = |out: &mut Vec<u8>| {
             command(out, &[b"INFO", b"stats"]);
             command(out, &[b"INFO", b"cpu"]);
@@ -74,12 +74,13 @@ impl Inspector<'_> {
         };
         let answers = self.ask(write, 4 + usize::from(are_few)).await?;
         let read = || {
-            let mut values = Replies::of(&answers);
+            let mut values = Replies::new(&answers);
             let (stats, cpu) = (text(&mut values)??, text(&mut values)??);
             let keyspace = text(&mut values)??;
-            let counters = match are_few {
-                true => Some(counted(&mut values)?),
-                false => None,
+            let counters = if are_few {
+                Some(parse_counters(&mut values)?)
+            } else {
+                None
             };
             let is_served = text(&mut values)?.as_deref() == Some(&*view.to_string());
             let (user, system) = (fact(&cpu, "used_cpu_user"), fact(&cpu, "used_cpu_sys"));
@@ -93,10 +94,10 @@ impl Inspector<'_> {
                 watched: fact(&stats, "tracking_total_keys"),
             })
         };
-        read().ok_or_else(|| unexpected_of(&answers, "INFO, HGETALL and GET"))
+        read().ok_or_else(|| unexpected_reply(&answers, "INFO, HGETALL and GET"))
     }
 
-    /// Returns roughly `most` locked keys, starting at `from`, and the cursor for the next sample.
+    /// Returns roughly `max` locked keys, starting at `from`, and the cursor for the next sample.
     /// Makes at most 20 SCAN calls.
     ///
     /// # Errors
@@ -107,16 +108,16 @@ impl Inspector<'_> {
     pub async fn sample(
         &mut self,
         from: Cursor,
-        most: usize,
+        max: usize,
     ) -> Result<(Vec<Key>, Cursor), NodeError> {
         let pattern = pattern(self.server.key_prefix(), b"");
         let (mut keys, mut cursor) = (Vec::new(), from.0);
         for _ in 0..SAMPLE_ROUNDS {
             let answer = self.page(&cursor, &pattern, LOCKS).await?;
-            let (next, names) = page(&answer).ok_or_else(|| unexpected_of(&answer, "SCAN"))?;
+            let (next, names) = page(&answer).ok_or_else(|| unexpected_reply(&answer, "SCAN"))?;
             keys.extend(names.into_iter().filter_map(|name| self.server.key(name)));
             cursor = next.to_vec();
-            if keys.len() >= most || cursor == b"0" {
+            if keys.len() >= max || cursor == b"0" {
                 break;
             }
         }
@@ -141,19 +142,19 @@ fn expiring(keyspace: &str, database: u64) -> Option<u64> {
 }
 
 /// Parses the HGETALL reply for the fence counters.
-fn counted(values: &mut Replies<'_>) -> Option<BTreeMap<FenceCounterId, u64>> {
+fn parse_counters(values: &mut Replies<'_>) -> Option<BTreeMap<FenceCounterId, u64>> {
     let Value::List(len) = values.next()? else {
         return None;
     };
     let mut counters = BTreeMap::new();
     for _ in 0..len / 2 {
         let (slot, count) = (text(values)??, text(values)??);
-        counters.insert(slot_of(&slot)?, count.parse().ok()?);
+        counters.insert(parse_counter_id(&slot)?, count.parse().ok()?);
     }
     Some(counters)
 }
 
-fn slot_of(text: &str) -> Option<FenceCounterId> {
+fn parse_counter_id(text: &str) -> Option<FenceCounterId> {
     let mut parts = text.split('/');
     let slot = FenceCounterId {
         replicas: parts.next()?.parse().ok()?,
@@ -168,15 +169,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_are_read_as_they_are_written() {
+    fn counter_ids_are_read_as_they_are_written() {
         let slot = FenceCounterId {
             replicas: 3,
             arc: 70_000,
             part: 4,
         };
-        assert_eq!(slot_of(&slot.to_string()), Some(slot));
+        assert_eq!(parse_counter_id(&slot.to_string()), Some(slot));
         for text in ["", "1/0", "1/0/0/0", "x/0/0", "300/0/0"] {
-            assert_eq!(slot_of(text), None, "{text}");
+            assert_eq!(parse_counter_id(text), None, "{text}");
         }
     }
 

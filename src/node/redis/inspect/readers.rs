@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use crate::node::redis::codec::ask::INTENT;
-use crate::node::redis::inspect::{Entry, Found, Inspector, KEYS_AT_ONCE, unexpected_of};
+use crate::node::redis::inspect::{Entry, Found, Inspector, MAX_BATCH_KEYS, unexpected_reply};
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::ErrorReply;
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::lease::{Holder, Key};
 use crate::proto::node::message::NodeError;
-use crate::proto::time::left_of_ttl;
+use crate::proto::time::without_slew_margin;
 
 /// The maximum number of readers that are listed per key.
 pub const MAX_READERS: usize = 1000;
@@ -27,7 +27,7 @@ impl Inspector<'_> {
         let others: Vec<usize> = others.map(|(index, _)| index).collect();
         // Fetch one extra member, which may be a writer's intent.
         let last = MAX_READERS.to_string();
-        for others in others.chunks(KEYS_AT_ONCE) {
+        for others in others.chunks(MAX_BATCH_KEYS) {
             let write = |out: &mut Vec<u8>| {
                 command(out, &[b"TIME"]);
                 for &index in others {
@@ -38,11 +38,11 @@ impl Inspector<'_> {
                 }
             };
             let answers = self.ask(write, 1 + others.len()).await?;
-            let mut values = Replies::of(&answers);
-            let now = time(&mut values).ok_or_else(|| unexpected_of(&answers, "TIME"))?;
+            let mut values = Replies::new(&answers);
+            let now = time(&mut values).ok_or_else(|| unexpected_reply(&answers, "TIME"))?;
             for &index in others {
                 let found = found(&mut values, now);
-                all[index] = found.ok_or_else(|| unexpected_of(&answers, "ZRANGE"))?;
+                all[index] = found.ok_or_else(|| unexpected_reply(&answers, "ZRANGE"))?;
             }
         }
         Ok(())
@@ -66,14 +66,16 @@ pub(super) fn time(values: &mut Replies<'_>) -> Option<u64> {
 pub(super) fn found(values: &mut Replies<'_>, now: u64) -> Option<Found> {
     let len = match values.next()? {
         Value::List(len) => len,
-        Value::Error(line) if ErrorReply::of(line).is_no_lock() => return Some(Found::NoLock),
+        Value::Error(line) if ErrorReply::parse(line).is_wrong_type() => {
+            return Some(Found::NoLock);
+        }
         _ => return None,
     };
     let pairs = (0..len / 2).map(|_| Some((values.bulk()?, score(values.bulk()?)?)));
     let members: Vec<(&[u8], u64)> = pairs.collect::<Option<_>>()?;
     if members
         .iter()
-        .any(|(value, _)| Holder::of_stored(value).is_foreign())
+        .any(|(value, _)| Holder::from_stored(value).is_foreign())
     {
         return Some(Found::NoLock);
     }
@@ -82,7 +84,7 @@ pub(super) fn found(values: &mut Replies<'_>, now: u64) -> Option<Found> {
         .filter(|&(value, end)| end > now && value != INTENT);
     let entry = |(value, end): (&[u8], u64)| Entry {
         value: value.to_vec(),
-        remaining: Some(left_of_ttl(Duration::from_millis(end - now))),
+        remaining: Some(without_slew_margin(Duration::from_millis(end - now))),
         is_shared: true,
     };
     Some(Found::Shared(
@@ -101,7 +103,7 @@ mod tests {
     use super::*;
 
     fn read(replies: &str) -> Option<Found> {
-        found(&mut Replies::of(replies.as_bytes()), 1_000)
+        found(&mut Replies::new(replies.as_bytes()), 1_000)
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::node::redis::inspect::{Inspector, unexpected_of};
+use crate::node::redis::inspect::{Inspector, unexpected_reply};
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::lease::Key;
@@ -62,15 +62,16 @@ impl Inspector<'_> {
     ///
     /// # Cancel safety
     /// A dropped call changes nothing on the server.
-    pub async fn scan(&mut self, prefix: &[u8], most: usize) -> Result<Scan, NodeError> {
+    pub async fn scan(&mut self, prefix: &[u8], max: usize) -> Result<Scan, NodeError> {
         let own = self.server.key_prefix();
         // Any key under the key prefix is a lock or blocks one, so skip the type filter. Each type
         // would need its own pass, at about a second per million keys.
-        let types: &[&[u8]] = match own.is_empty() {
-            true => &[LOCKS, READERS],
-            false => &[ANY],
+        let types: &[&[u8]] = if own.is_empty() {
+            &[LOCKS, READERS]
+        } else {
+            &[ANY]
         };
-        self.scan_names(pattern(own, prefix), types, most).await
+        self.scan_names(pattern(own, prefix), types, max).await
     }
 
     /// Returns up to `most` held permits of the semaphores whose keys start with `prefix`.
@@ -80,9 +81,9 @@ impl Inspector<'_> {
     ///
     /// # Cancel safety
     /// A dropped call changes nothing on the server.
-    pub async fn scan_permits(&mut self, prefix: &[u8], most: usize) -> Result<Scan, NodeError> {
+    pub async fn scan_permits(&mut self, prefix: &[u8], max: usize) -> Result<Scan, NodeError> {
         let pattern = pattern(&self.server.permit_prefix(), prefix);
-        self.scan_names(pattern, &[LOCKS], most).await
+        self.scan_names(pattern, &[LOCKS], max).await
     }
 
     /// Resumes an unfinished scan, with the same limit on SCAN commands.
@@ -103,7 +104,7 @@ impl Inspector<'_> {
                 break;
             }
             let answer = self.page(&search.cursor, &search.pattern, wanted).await?;
-            let (next, names) = page(&answer).ok_or_else(|| unexpected_of(&answer, "SCAN"))?;
+            let (next, names) = page(&answer).ok_or_else(|| unexpected_reply(&answer, "SCAN"))?;
             keys.extend(names.into_iter().filter_map(|name| self.server.key(name)));
             if next == b"0" {
                 search.types = others;
@@ -128,13 +129,13 @@ impl Inspector<'_> {
         &mut self,
         pattern: Vec<u8>,
         types: &'static [&'static [u8]],
-        most: usize,
+        max: usize,
     ) -> Result<Scan, NodeError> {
         let search = Search {
             pattern,
             types,
             cursor: b"0".to_vec(),
-            most,
+            most: max,
         };
         let begun = Scan {
             keys: Vec::new(),
@@ -179,7 +180,7 @@ fn escaped(text: &[u8]) -> Vec<u8> {
 
 /// Parses a SCAN reply into the next cursor and the key names.
 pub(super) fn page(answer: &[u8]) -> Option<(&[u8], Vec<&[u8]>)> {
-    let mut values = Replies::of(answer);
+    let mut values = Replies::new(answer);
     values.list(2)?;
     let cursor = values.bulk()?;
     let Value::List(len) = values.next()? else {
@@ -199,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_do_not_fit_are_none() {
+    fn malformed_replies_are_rejected() {
         assert!(page(b"*2\r\n$1\r\n0\r\n*1\r\n:1\r\n").is_none());
     }
 }

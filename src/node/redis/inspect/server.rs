@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::{ANSWER_LIMIT, Inspector};
+use super::{Inspector, REPLY_TIMEOUT};
 use crate::config::{Config, ConfigError, NodeConfig, Password, substitute};
 use crate::node::redis::connection::address::Address;
 use crate::node::redis::connection::attempt::Attempt;
@@ -34,12 +34,18 @@ impl Credentials {
     ///
     /// # Errors
     /// Returns a phrase that completes the sentence "its url …".
-    pub fn of_url(url: &str) -> Result<Self, String> {
+    pub fn from_url(url: &str) -> Result<Self, String> {
         let address = Address::parse(url, &RedisOptions::default())?;
         Ok(Self {
             user: address.username,
             password: address.password,
         })
+    }
+
+    /// The former name of [`Self::from_url`].
+    #[doc(hidden)]
+    pub fn of_url(url: &str) -> Result<Self, String> {
+        Self::from_url(url)
     }
 }
 
@@ -68,7 +74,7 @@ impl Server {
     /// Returns a phrase that completes the sentence "its url …". The phrase does not quote the URL,
     /// which may contain a password.
     pub fn new(url: &str, options: &RedisOptions) -> Result<Self, String> {
-        let address = Address::of_node(url, options)?;
+        let address = Address::from_node(url, options)?;
         let options = options.clone().named_at(&address);
         Ok(Self {
             address,
@@ -131,7 +137,7 @@ impl Server {
         let opened = attempt.limit(opening).await;
         Ok(Inspector {
             server: self,
-            exchange: Some(opened.unwrap_or_else(|| Err(attempt.late(&self.address)))?),
+            exchange: Some(opened.unwrap_or_else(|| Err(attempt.timeout_error(&self.address)))?),
         })
     }
 
@@ -161,8 +167,8 @@ impl Server {
         self.address.database
     }
 
-    pub(crate) fn late(&self) -> NodeError {
-        let message = format!("{} did not answer within {ANSWER_LIMIT:?}", self.address);
+    pub(crate) fn timeout_error(&self) -> NodeError {
+        let message = format!("{} did not answer within {REPLY_TIMEOUT:?}", self.address);
         NodeError::new(NodeErrorKind::Timeout, message)
     }
 
@@ -178,7 +184,7 @@ impl Server {
     /// state or not a valid lock key.
     pub(crate) fn key(&self, name: &[u8]) -> Option<Key> {
         if let Some(permit) = name.strip_prefix(&*self.permit_prefix()) {
-            return Key::of_permit(permit);
+            return Key::from_permit_name(permit);
         }
         let key = name.strip_prefix(&*self.key_prefix)?;
         Key::new(key).ok().filter(|_| !self.is_state(name))
@@ -210,7 +216,7 @@ mod tests {
 
     #[test]
     fn passwords_are_not_shown() {
-        let credentials = Credentials::of_url("redis://me:s3cret@h").unwrap();
+        let credentials = Credentials::from_url("redis://me:s3cret@h").unwrap();
         assert_eq!(credentials, Credentials::new(Some("me"), Some("s3cret")));
         let server = Server::at("redis://h", credentials.clone(), &RedisOptions::default());
         let shown = format!("{credentials:?}{server:?}");

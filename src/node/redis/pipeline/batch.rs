@@ -6,9 +6,9 @@ use smallvec::{SmallVec, smallvec};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::node::redis::codec::capabilities::Capabilities;
-use crate::node::redis::codec::command_group::{CommandGroup, GroupKind, SlotCounts};
+use crate::node::redis::codec::command_group::{CommandGroup, CounterIncrements, GroupKind};
 use crate::node::redis::codec::request::Completions;
-use crate::node::redis::pipeline::congestion::Trip;
+use crate::node::redis::pipeline::congestion::RoundTrip;
 use crate::node::redis::pipeline::queue::{MAX_BATCH, Queue};
 use crate::proto::lease::Key;
 use crate::proto::node::message::{Answer, IfMissing, NodeError, Request, ViewId};
@@ -43,14 +43,14 @@ impl SetKeys {
 /// Exponential backoff for MSETEX. One held key fails the whole command, and costs all its keys
 /// another round trip.
 #[derive(Debug, Default)]
-pub(crate) struct JoinBackoff {
+pub(crate) struct MsetexBackoff {
     /// How many batches skip MSETEX after each attempt.
     pause: u32,
     /// How many of these have yet to be skipped.
     left: u32,
 }
 
-impl JoinBackoff {
+impl MsetexBackoff {
     /// The requests that are sent again are the first to be skipped.
     const MIN_PAUSE: u32 = 2;
 
@@ -79,7 +79,7 @@ impl JoinBackoff {
 #[derive(Debug, Default)]
 pub(crate) struct InFlight {
     /// The keys, size and timing of each batch, oldest first.
-    batches: VecDeque<(SetKeys, usize, Trip)>,
+    batches: VecDeque<(SetKeys, usize, RoundTrip)>,
     requests: usize,
     /// The number of batches that use MSETEX.
     together: usize,
@@ -99,7 +99,8 @@ impl InFlight {
     /// Records that a batch of `requests` requests was sent.
     pub(crate) fn begin(&mut self, requests: usize, set_keys: SetKeys, now: Instant) {
         self.together += usize::from(set_keys.are_together);
-        self.batches.push_back((set_keys, requests, Trip::new(now)));
+        self.batches
+            .push_back((set_keys, requests, RoundTrip::new(now)));
         self.requests += requests;
     }
 
@@ -108,19 +109,19 @@ impl InFlight {
         self.batches.shrink_to_fit();
     }
 
-    /// See [`Trip::excuse`].
-    pub(crate) fn excuse(&mut self, due: Instant, now: Instant) {
-        for (.., trip) in &mut self.batches {
-            trip.excuse(due, now);
+    /// See [`RoundTrip::discount_stall`].
+    pub(crate) fn discount_stall(&mut self, due: Instant, now: Instant) {
+        for (.., round_trip) in &mut self.batches {
+            round_trip.discount_stall(due, now);
         }
     }
 
     /// Removes the oldest batch, and returns its size and timing.
-    pub(crate) fn end(&mut self) -> Option<(usize, Trip)> {
-        let (set_keys, requests, trip) = self.batches.pop_front()?;
+    pub(crate) fn end(&mut self) -> Option<(usize, RoundTrip)> {
+        let (set_keys, requests, round_trip) = self.batches.pop_front()?;
         self.together -= usize::from(set_keys.are_together);
         self.requests -= requests;
-        Some((requests, trip))
+        Some((requests, round_trip))
     }
 
     /// Returns true if `request` must wait for a batch in flight (B4).
@@ -168,7 +169,7 @@ pub(crate) fn gather(
         if !fits || in_flight.must_wait(request, hash) {
             break;
         }
-        let kind = GroupKind::of(request, capabilities, served);
+        let kind = GroupKind::from_request(request, capabilities, served);
         if let (GroupKind::AcquireCommands(..), Some(hash)) = (&kind, hash) {
             batch.set_keys.insert(hash, room - taken);
         }
@@ -200,8 +201,8 @@ impl Batch {
 
     /// Prevents the batch from creating entries: acquires fail with `refusal`, and extends only
     /// keep existing entries.
-    pub(crate) fn make_none(&mut self, refusal: NodeError, answers: &mut Completions) {
-        self.turn_away(CommandGroup::acquires, &Err(refusal), answers);
+    pub(crate) fn forbid_new_entries(&mut self, refusal: NodeError, answers: &mut Completions) {
+        self.reject_unsendable(CommandGroup::acquires, &Err(refusal), answers);
         let requests = self.groups.iter_mut().flat_map(|group| &mut group.requests);
         for pending in requests {
             if let Request::Extend { if_missing, .. } = &mut pending.request {
@@ -211,7 +212,7 @@ impl Batch {
     }
 
     /// Answers the groups that must not be sent, and removes them.
-    pub(crate) fn turn_away(
+    pub(crate) fn reject_unsendable(
         &mut self,
         is_void: impl Fn(&CommandGroup) -> bool,
         answer: &Answer,
@@ -228,13 +229,13 @@ impl Batch {
     }
 
     /// Switches acquires to MSETEX where that is possible and the backoff allows it.
-    pub(crate) fn join(&mut self, join_backoff: &mut JoinBackoff) {
+    pub(crate) fn join(&mut self, join_backoff: &mut MsetexBackoff) {
         for group in &mut self.groups {
             if let GroupKind::AcquireCommands(view, _) = group.kind
                 && group.can_be_joined()
                 && join_backoff.allows_a_try()
             {
-                group.kind = GroupKind::AcquireTogether(view, SlotCounts::new());
+                group.kind = GroupKind::AcquireTogether(view, CounterIncrements::new());
                 self.set_keys.are_together = true;
             }
         }
@@ -351,9 +352,9 @@ mod tests {
     }
 
     #[test]
-    fn setting_together_is_tried_more_and_more_seldom() {
-        let mut join_backoff = JoinBackoff::default();
-        let skipped = |join_backoff: &mut JoinBackoff| {
+    fn setting_together_is_tried_with_backoff() {
+        let mut join_backoff = MsetexBackoff::default();
+        let skipped = |join_backoff: &mut MsetexBackoff| {
             let tries = std::iter::repeat_with(|| join_backoff.allows_a_try());
             tries.take_while(|is_allowed| !is_allowed).count()
         };
@@ -372,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changes_the_view_goes_alone() {
+    fn a_view_change_is_sent_alone() {
         let restamp = || {
             pending(Request::Restamp {
                 expected: "run".into(),

@@ -34,8 +34,9 @@ use crate::node::redis::pipeline::evictions::Evictions;
 use crate::node::redis::pipeline::identity_check;
 use crate::node::redis::pipeline::identity_check::Count;
 use crate::node::redis::pipeline::script_reload::{is_released, makes_entries, overtaken};
-use crate::node::redis::resp::error_reply::{ErrorReply, misfit};
+use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply};
 use crate::node::redis::resp::parser::{Replies, Value};
+use crate::proto::lease::Holder;
 use crate::proto::node::message::{
     Answer, CurrentHolder, IfMissing, Incarnation, NodeError, NodeErrorKind, NodeStatus, Reply,
     Request, ViewId,
@@ -92,7 +93,7 @@ impl<'a> Server<'a> {
 ///
 /// # Errors
 /// The server must be verified again: the connection is of no further use.
-pub(crate) fn settle(
+pub(crate) fn complete(
     mut group: CommandGroup,
     replies: &[u8],
     server: &Server<'_>,
@@ -112,7 +113,7 @@ pub(crate) fn settle(
     );
     // Refusals that concern single keys do not affect the connection.
     let refusal = if group.is_refused {
-        ErrorReply::all(replies).find(|error| !error.is_no_lock())
+        ErrorReply::all(replies).find(|error| !error.is_wrong_type())
     } else {
         None
     };
@@ -122,7 +123,7 @@ pub(crate) fn settle(
         GroupKind::Found => not_released(group, replies, answers),
         GroupKind::Recheck => {
             let status = control::asked_status(replies, group.nonce_echo, &dialect.incarnation)?;
-            if !dialect.literal && is_another(&status, server.status) {
+            if !dialect.literal && has_foreign_stamp(&status, server.status) {
                 return Err(another_server());
             }
             completion.served = Some(status.serving);
@@ -133,8 +134,8 @@ pub(crate) fn settle(
             identity_check::verify(replies, with_policy, &dialect.incarnation, server.evictions)
         }
         GroupKind::Load(script) => {
-            if Replies::of(replies).bulk() != Some(dialect.scripts.sha(script)) {
-                return Err(misfit("SCRIPT LOAD"));
+            if Replies::new(replies).bulk() != Some(dialect.scripts.sha(script)) {
+                return Err(malformed_reply("SCRIPT LOAD"));
             }
             Ok(())
         }
@@ -166,7 +167,7 @@ fn control(
         let answer = control::control(&pending.request, replies, group.nonce_echo, incarnation);
         let answer = answer.and_then(|answer| match &answer {
             Ok(Reply::Status(now) | Reply::Refused(now))
-                if !is_literal && is_another(now, status) =>
+                if !is_literal && has_foreign_stamp(now, status) =>
             {
                 Err(another_server())
             }
@@ -207,7 +208,7 @@ fn control(
 ///
 /// Either another server answers, or this one has a new replication id (C13), and only a new
 /// connection can tell. Reporting the node as absent would get it quarantined for no reason.
-fn is_another(now: &NodeStatus, before: &NodeStatus) -> bool {
+fn has_foreign_stamp(now: &NodeStatus, before: &NodeStatus) -> bool {
     let is_own = |stamped: &Incarnation| *stamped == before.incarnation;
     now.stamped != before.stamped && !now.stamped.as_ref().is_none_or(is_own)
 }
@@ -261,12 +262,7 @@ fn batch(
             }
             ReplyAction::Answer(answer) => without_grant(answer, refusal.as_ref()),
             // A recall frees an idle lease sooner than PTTL would be answered.
-            ReplyAction::AskRemaining(holder) if holder.may_be_idle() => {
-                Ok(Reply::Busy(CurrentHolder {
-                    holder: Some(holder),
-                    remaining: None,
-                }))
-            }
+            ReplyAction::AskRemaining(holder) if holder.may_be_idle() => busy(holder),
             ReplyAction::AskRemaining(holder) => {
                 holders.push(holder);
                 held.push(std::mem::take(pending));
@@ -304,6 +300,15 @@ fn batch(
         completion.ask(GroupKind::Remaining(holders), held);
     }
     Ok(())
+}
+
+/// Returns a BUSY reply without a remaining time.
+#[inline]
+fn busy(holder: Holder) -> Answer {
+    Ok(Reply::Busy(CurrentHolder {
+        holder: Some(holder),
+        remaining: None,
+    }))
 }
 
 /// Turns a grant into `refusal`, for a request that was sent before a clock step was detected
@@ -374,15 +379,15 @@ fn remaining(
     let GroupKind::Remaining(holders) = group.kind else {
         return Ok(());
     };
-    let mut values = Replies::of(replies);
+    let mut values = Replies::new(replies);
     let mut fits = Ok(());
     for (pending, holder) in group.requests.into_iter().zip(holders) {
         let answer = match values.next() {
             Some(Value::Int(left)) => Ok(Reply::Busy(key_replies::held(holder, left))),
-            Some(Value::Error(line)) => Err(ErrorReply::of(line).explain()),
+            Some(Value::Error(line)) => Err(ErrorReply::parse(line).explain()),
             _ => {
-                fits = Err(misfit("PTTL"));
-                Err(misfit("PTTL"))
+                fits = Err(malformed_reply("PTTL"));
+                Err(malformed_reply("PTTL"))
             }
         };
         answers.push((pending.reply, answer));
@@ -399,16 +404,16 @@ fn not_released(
     replies: &[u8],
     answers: &mut Completions,
 ) -> Result<(), NodeError> {
-    let mut values = Replies::of(replies);
+    let mut values = Replies::new(replies);
     let mut fits = Ok(());
     for pending in group.requests {
         let found = values.next();
         if !matches!(found, Some(Value::Nil | Value::Bulk(_) | Value::Error(_))) {
-            fits = Err(misfit("GET"));
+            fits = Err(malformed_reply("GET"));
         }
         let answer = match &pending.request {
             Request::Release { token, .. } => decode::not_released(token, found),
-            _ => Err(misfit("GET")),
+            _ => Err(malformed_reply("GET")),
         };
         answers.push((pending.reply, answer));
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::proto::time::Instant;
 
 /// The largest window for a nearby server, in batches.
-pub(crate) const MOST: u32 = 16;
+pub(crate) const MAX_NEARBY_BATCHES: u32 = 16;
 
 /// The largest window for any server, in batches.
 pub(crate) const MAX_DISTANT_BATCHES: u32 = 64;
@@ -22,35 +22,35 @@ const BATCH_INTERVAL: Duration = Duration::from_micros(50);
 /// A server that has never replied faster than this is distant.
 const MIN_DISTANT_RTT: Duration = Duration::from_micros(250);
 
-/// The window shrinks when a reply takes longer than this multiple of the fastest, plus [`SLACK`].
-const TIMES: u32 = 4;
+/// The window shrinks when a reply takes longer than this multiple of the fastest, plus [`JITTER_MARGIN`].
+const SLOW_RTT_FACTOR: u32 = 4;
 
 /// Allows for scheduling noise, which on a local network exceeds any multiple of the round trip.
-const SLACK: Duration = Duration::from_millis(20);
+const JITTER_MARGIN: Duration = Duration::from_millis(20);
 
 /// The interval of the heartbeat by which a busy connection detects stalls of this process. A
-/// shorter stall goes unnoticed, but is within [`SLACK`].
-pub(crate) const BEAT: Duration = Duration::from_millis(10);
+/// shorter stall goes unnoticed, but is within [`JITTER_MARGIN`].
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Each reply raises `quickest` by one part in this many, because the network path may change.
+/// Each reply raises `base_rtt` by one part in this many, because the network path may change.
 const AGING: u32 = 64;
 
 /// The timing of a batch in flight.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Trip {
+pub(crate) struct RoundTrip {
     sent_at: Instant,
     /// How long this process has been stalled since.
     own_delay: Duration,
 }
 
-impl Trip {
+impl RoundTrip {
     pub(crate) fn new(sent_at: Instant) -> Self {
         let own_delay = Duration::ZERO;
         Self { sent_at, own_delay }
     }
 
     /// Discounts a stall of this process from `due` to `now`.
-    pub(crate) fn excuse(&mut self, due: Instant, now: Instant) {
+    pub(crate) fn discount_stall(&mut self, due: Instant, now: Instant) {
         self.own_delay += now.saturating_since(due.max(self.sent_at));
     }
 }
@@ -61,8 +61,8 @@ pub(crate) struct Window {
     batches: u32,
     /// Timely replies since the window last changed.
     in_time: u32,
-    quickest: Duration,
-    /// The shortest round trip ever. Unlike `quickest` it does not age, so that load cannot make a
+    base_rtt: Duration,
+    /// The shortest round trip ever. Unlike `base_rtt` it does not age, so that load cannot make a
     /// nearby server look distant.
     min_rtt: Option<Duration>,
     /// The upper bound of `batches`, which follows from `min_rtt`.
@@ -70,7 +70,7 @@ pub(crate) struct Window {
     /// The moving average of the latency.
     expected: Duration,
     /// The same average without the stalls of this process.
-    pace: Duration,
+    server_latency: Duration,
     /// When the window last shrank. Batches sent earlier do not show the effect.
     shrunk_at: Instant,
 }
@@ -78,13 +78,13 @@ pub(crate) struct Window {
 impl Default for Window {
     fn default() -> Self {
         Self {
-            batches: MOST,
+            batches: MAX_NEARBY_BATCHES,
             in_time: 0,
-            quickest: Duration::MAX,
+            base_rtt: Duration::MAX,
             min_rtt: None,
-            limit: MOST,
+            limit: MAX_NEARBY_BATCHES,
             expected: Duration::ZERO,
-            pace: Duration::ZERO,
+            server_latency: Duration::ZERO,
             shrunk_at: Instant::default(),
         }
     }
@@ -102,18 +102,18 @@ impl Window {
     }
 
     /// Returns the expected latency without the stalls of this process.
-    pub(crate) fn pace(&self) -> Duration {
-        self.pace
+    pub(crate) fn server_latency(&self) -> Duration {
+        self.server_latency
     }
 
     /// Returns the round-trip time if the server is distant.
     pub(crate) fn distant_rtt(&self) -> Option<Duration> {
-        (self.min_rtt? >= MIN_DISTANT_RTT).then_some(self.quickest)
+        (self.min_rtt? >= MIN_DISTANT_RTT).then_some(self.base_rtt)
     }
 
     fn set_min_rtt(&mut self, rtt: Duration) {
         let batches = rtt.div_duration_f32(BATCH_INTERVAL) as u32;
-        self.limit = batches.clamp(MOST, MAX_DISTANT_BATCHES);
+        self.limit = batches.clamp(MAX_NEARBY_BATCHES, MAX_DISTANT_BATCHES);
         self.batches = match self.min_rtt.replace(rtt) {
             None => self.limit,
             Some(_) => self.batches.min(self.limit),
@@ -121,21 +121,23 @@ impl Window {
     }
 
     /// Adjusts the window for a batch that was answered at `now`.
-    pub(crate) fn answered(&mut self, trip: Trip, now: Instant) {
-        let whole = now.saturating_since(trip.sent_at);
+    pub(crate) fn answered(&mut self, round_trip: RoundTrip, now: Instant) {
+        let whole = now.saturating_since(round_trip.sent_at);
         if self.min_rtt.is_none_or(|min| whole < min) {
             self.set_min_rtt(whole);
         }
         // The server kept working during a stall, so a discounted time would understate the
         // minimum.
-        self.quickest = self.quickest.min(whole);
-        let took = whole.saturating_sub(trip.own_delay).max(self.quickest);
+        self.base_rtt = self.base_rtt.min(whole);
+        let took = whole
+            .saturating_sub(round_trip.own_delay)
+            .max(self.base_rtt);
         self.expected = (self.expected * 3 + whole) / 4;
-        self.pace = (self.pace * 3 + took) / 4;
-        if trip.sent_at < self.shrunk_at {
+        self.server_latency = (self.server_latency * 3 + took) / 4;
+        if round_trip.sent_at < self.shrunk_at {
             return;
         }
-        if took > TIMES * self.quickest + SLACK {
+        if took > SLOW_RTT_FACTOR * self.base_rtt + JITTER_MARGIN {
             self.batches = (self.batches / 2).max(1);
             self.shrunk_at = now;
             self.in_time = 0;
@@ -146,7 +148,7 @@ impl Window {
                 self.in_time = 0;
             }
         }
-        self.quickest += self.quickest / AGING;
+        self.base_rtt += self.base_rtt / AGING;
     }
 }
 
@@ -168,7 +170,7 @@ mod tests {
             now = free_at;
             let sent_at = sent.remove(0);
             took = now.saturating_since(sent_at);
-            window.answered(Trip::new(sent_at), now);
+            window.answered(RoundTrip::new(sent_at), now);
         }
         took
     }
@@ -182,7 +184,10 @@ mod tests {
             Duration::from_micros(700),
             500,
         );
-        assert!(window.has_room(MOST as usize - 1) && !window.has_room(MOST as usize));
+        assert!(
+            window.has_room(MAX_NEARBY_BATCHES as usize - 1)
+                && !window.has_room(MAX_NEARBY_BATCHES as usize)
+        );
     }
 
     #[test]
@@ -193,23 +198,23 @@ mod tests {
         let slow = Duration::from_millis(15);
         let took = last_took(&mut window, start + Duration::from_secs(1), slow, 100);
         assert!(took <= 4 * slow, "{took:?}");
-        assert!(window.pace() >= slow);
+        assert!(window.server_latency() >= slow);
         let later = start + Duration::from_secs(60);
         last_took(&mut window, later, Duration::from_micros(100), 500);
-        assert!(window.has_room(MOST as usize - 1));
-        assert!(window.pace() < Duration::from_millis(5));
+        assert!(window.has_room(MAX_NEARBY_BATCHES as usize - 1));
+        assert!(window.server_latency() < Duration::from_millis(5));
     }
 
     #[test]
     fn one_quick_reply_proves_that_a_server_is_nearby() {
         let (mut window, start) = (Window::default(), Instant::default());
         let rtt = Duration::from_millis(10);
-        window.answered(Trip::new(start), start + rtt);
+        window.answered(RoundTrip::new(start), start + rtt);
         assert!(window.distant_rtt().is_some());
         assert!(window.has_room(63) && !window.has_room(64));
-        window.answered(Trip::new(start), start + Duration::from_micros(100));
+        window.answered(RoundTrip::new(start), start + Duration::from_micros(100));
         for _ in 0..1_000 {
-            window.answered(Trip::new(start), start + rtt);
+            window.answered(RoundTrip::new(start), start + rtt);
         }
         assert_eq!(window.distant_rtt(), None);
         assert!(window.has_room(15) && !window.has_room(16));
@@ -228,27 +233,33 @@ mod tests {
         let mut window = Window::default();
         for batch in 0..200 {
             let sent_at = Instant::default() + Duration::from_millis(10 * batch);
-            window.answered(Trip::new(sent_at), sent_at + Duration::from_millis(80));
+            window.answered(RoundTrip::new(sent_at), sent_at + Duration::from_millis(80));
         }
-        assert!(window.has_room(MOST as usize - 1));
+        assert!(window.has_room(MAX_NEARBY_BATCHES as usize - 1));
     }
 
     /// Nor does it make the round trip look shorter, so that the usual one would be slow.
     #[test]
-    fn a_standstill_is_not_slowness() {
-        let [round_trip, standstill] = [80, 500].map(Duration::from_millis);
+    fn a_stall_is_not_slowness() {
+        let [round_trip, stall] = [80, 500].map(Duration::from_millis);
         let mut window = Window::default();
         for batch in 0..200 {
             let sent_at = Instant::default() + Duration::from_secs(batch);
-            let (mut trip, mut now) = (Trip::new(sent_at), sent_at + round_trip);
+            let (mut trip, mut now) = (RoundTrip::new(sent_at), sent_at + round_trip);
             if batch % 2 == 1 {
-                now = sent_at + standstill;
-                trip.excuse(sent_at + BEAT, now);
+                now = sent_at + stall;
+                trip.discount_stall(sent_at + HEARTBEAT_INTERVAL, now);
             }
             window.answered(trip, now);
-            assert!(window.has_room(MOST as usize - 1), "{window:?}");
+            assert!(
+                window.has_room(MAX_NEARBY_BATCHES as usize - 1),
+                "{window:?}"
+            );
         }
-        assert!(window.pace() < round_trip + SLACK, "{window:?}");
-        assert!(window.expected() > standstill / 2, "{window:?}");
+        assert!(
+            window.server_latency() < round_trip + JITTER_MARGIN,
+            "{window:?}"
+        );
+        assert!(window.expected() > stall / 2, "{window:?}");
     }
 }

@@ -22,11 +22,11 @@ use crate::telemetry::events;
 
 /// The bounds of how long requests wait for a connection. They then fail with the step that the
 /// attempt has reached, while the attempt continues.
-const LEAST_PATIENCE: Duration = Duration::from_millis(900);
-const MOST_PATIENCE: Duration = Duration::from_secs(2);
+const MIN_CONNECT_WAIT: Duration = Duration::from_millis(900);
+const MAX_CONNECT_WAIT: Duration = Duration::from_secs(2);
 
 /// The interval of the heartbeat that detects stalls of this process during a connect.
-const BEAT: Duration = Duration::from_millis(100);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The backoff for a server that is probably restarting. It is short, because the server's keys
 /// cannot be locked meanwhile.
@@ -66,7 +66,7 @@ impl ConnectionTask {
 
     /// Runs until the pipeline is closed and everything in it is answered.
     pub(crate) async fn run(mut self) {
-        self.excuse(self.made_at);
+        self.discount_stall(self.made_at);
         let mut failures = 0;
         let mut reported = None;
         let mut known = None;
@@ -75,7 +75,7 @@ impl ConnectionTask {
             let connected = match self.connect().await {
                 Ok(connection) => self
                     .check_evictions(&connection)
-                    .and_then(|()| recognise(connection, known.as_ref())),
+                    .and_then(|()| check_same_member(connection, known.as_ref())),
                 Err(error) => Err(error),
             };
             let error = match connected {
@@ -165,17 +165,16 @@ impl ConnectionTask {
     /// One attempt to connect. Waiting requests still expire at their deadlines.
     async fn connect(&self) -> Result<Connection, NodeError> {
         let attempt = Attempt::begin(self.options.connect_timeout);
-        let patience = self.options.connect_timeout / 2;
-        let patience = patience.clamp(LEAST_PATIENCE, MOST_PATIENCE);
-        let mut report_at = Some(clock::now() + patience);
-        let connecting =
-            attempt::backed_if_silent(attempt::limit(self.options.connect_timeout), || {
-                connect(&self.address, &self.options, &attempt)
-            });
+        let max_wait = self.options.connect_timeout / 2;
+        let max_wait = max_wait.clamp(MIN_CONNECT_WAIT, MAX_CONNECT_WAIT);
+        let mut report_at = Some(clock::now() + max_wait);
+        let connecting = attempt::hedged(attempt::limit(self.options.connect_timeout), || {
+            connect(&self.address, &self.options, &attempt)
+        });
         let connecting = attempt.limit(connecting);
         tokio::pin!(connecting);
         loop {
-            let beat = report_at.map(|at| at.min(clock::now() + BEAT));
+            let beat = report_at.map(|at| at.min(clock::now() + HEARTBEAT_INTERVAL));
             let timer = self.pipeline.task_input(&mut VecDeque::new(), beat).timer;
             let connected = tokio::select! {
                 biased;
@@ -184,27 +183,27 @@ impl ConnectionTask {
             };
             let now = clock::now();
             if let (Some(at), Some(timer)) = (report_at, timer) {
-                report_at = Some(at + self.excuse(timer));
+                report_at = Some(at + self.discount_stall(timer));
             }
             if let Some(connected) = connected {
-                return connected.unwrap_or_else(|| Err(attempt.late(&self.address)));
+                return connected.unwrap_or_else(|| Err(attempt.timeout_error(&self.address)));
             }
             self.pipeline.expire(now, Instant::default());
             if report_at.is_some_and(|at| now >= at) {
                 report_at = None;
-                self.pipeline.fail(&attempt.late(&self.address));
+                self.pipeline.fail(&attempt.timeout_error(&self.address));
             }
         }
     }
 
     /// Returns how long this process has been stalled since `due`, and extends the deadlines of
     /// membership requests by that time.
-    fn excuse(&self, due: Instant) -> Duration {
+    fn discount_stall(&self, due: Instant) -> Duration {
         let now = clock::now();
-        if now <= due + BEAT {
+        if now <= due + HEARTBEAT_INTERVAL {
             return Duration::ZERO;
         }
-        let delay = self.pipeline.late(due, now);
+        let delay = self.pipeline.record_stall(due, now);
         self.pipeline.postpone(delay);
         delay
     }
@@ -213,7 +212,10 @@ impl ConnectionTask {
 /// Refuses a server that serves the same view as the previous one, but as another member (C10).
 /// This happens when an address is reassigned. The server would grant keys that the real node has
 /// granted too.
-fn recognise(connection: Connection, known: Option<&NodeStatus>) -> Result<Connection, NodeError> {
+fn check_same_member(
+    connection: Connection,
+    known: Option<&NodeStatus>,
+) -> Result<Connection, NodeError> {
     let status = &connection.status;
     let is_other = known.is_some_and(|known| {
         known.serving.is_some() && known.serving == status.serving && known.nonce != status.nonce

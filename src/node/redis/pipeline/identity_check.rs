@@ -10,7 +10,7 @@
 //! **Checks.** INFO on the same connection reads the replication id, eviction count, role and
 //! policy. A promotion draws a new replication id, and the eviction count only grows. So a check
 //! that matches the handshake vouches for every reply in between. A check precedes a batch if the
-//! last one is older than [`CHECK_EVERY`]. If the server does not push, is slow, or can evict, a
+//! last one is older than [`CHECK_INTERVAL`]. If the server does not push, is slow, or can evict, a
 //! check follows every batch, and the replies wait for it.
 
 use std::collections::VecDeque;
@@ -20,13 +20,13 @@ use crate::node::redis::codec::command_group::{CommandGroup, GroupKind};
 use crate::node::redis::codec::encode::identity_sections;
 use crate::node::redis::connection::server_info::{Identity, lost_data};
 use crate::node::redis::pipeline::evictions::Evictions;
-use crate::node::redis::resp::error_reply::{ErrorReply, misfit, unexpected};
+use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply, unexpected};
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::node::message::{FenceCounterId, NodeError, Request, ViewId};
 use crate::proto::time::Instant;
 
 /// How old the last check may be when a request that relies on it is sent.
-const CHECK_EVERY: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How old the last check may be when a reply is trusted. This bounds how long a change without a
 /// push goes unnoticed.
@@ -48,10 +48,10 @@ pub(crate) fn verify(
     evictions: &Evictions,
 ) -> Result<(), NodeError> {
     let mut identity = Identity::default();
-    let mut values = Replies::of(replies);
+    let mut values = Replies::new(replies);
     for _ in identity_sections(with_policy) {
         match values.next() {
-            Some(Value::Bulk(text)) => identity.take_in_changing(text),
+            Some(Value::Bulk(text)) => identity.parse_volatile_fields(text),
             other => return Err(unexpected(other, "INFO")),
         }
     }
@@ -61,7 +61,7 @@ pub(crate) fn verify(
         &["role"]
     };
     if must_say.iter().any(|name| identity.fact(name).is_none()) {
-        return Err(misfit("INFO"));
+        return Err(malformed_reply("INFO"));
     }
     identity.check_role()?;
     identity.check_same(incarnation, evictions.are_ignored())?;
@@ -92,7 +92,7 @@ impl Checks {
     pub(crate) fn new(is_reported: bool, verified_at: Instant) -> Self {
         Self {
             is_reported,
-            check_at: verified_at + CHECK_EVERY,
+            check_at: verified_at + CHECK_INTERVAL,
         }
     }
 
@@ -106,7 +106,7 @@ impl Checks {
     ) -> Option<Check> {
         let is_due = now >= self.check_at;
         if is_due {
-            self.check_at = now + CHECK_EVERY;
+            self.check_at = now + CHECK_INTERVAL;
         }
         if !self.is_reported || expected > MAX_ROUND_TRIP || evictions.need_check_behind() {
             return Some(Check::Behind {
@@ -129,10 +129,10 @@ pub(crate) struct ReplyTrust {
     /// When the newest check that passed was requested.
     verified_at: Instant,
     /// A push or a refusal has arrived since then.
-    is_doubtful: bool,
+    is_unverified: bool,
     /// A push arrived in the middle of the replies to a check: what the check
     /// read before the push is out of date.
-    is_pierced: bool,
+    check_is_stale: bool,
     asked_at: Instant,
     /// Groups and replies that wait for a check, oldest first. The window bounds their number.
     held: VecDeque<(CommandGroup, Vec<u8>)>,
@@ -144,8 +144,8 @@ impl ReplyTrust {
         Self {
             is_reported,
             verified_at,
-            is_doubtful: false,
-            is_pierced: false,
+            is_unverified: false,
+            check_is_stale: false,
             asked_at: verified_at,
             held: VecDeque::new(),
         }
@@ -153,9 +153,9 @@ impl ReplyTrust {
 
     /// Records that the server's data may have changed. `front` is the oldest group in flight, and
     /// `read` bytes of its replies had arrived.
-    pub(crate) fn doubt(&mut self, front: Option<&CommandGroup>, read: usize) {
-        self.is_doubtful = true;
-        self.is_pierced |= read > 0 && front.is_some_and(CommandGroup::is_check);
+    pub(crate) fn mark_unverified(&mut self, front: Option<&CommandGroup>, read: usize) {
+        self.is_unverified = true;
+        self.check_is_stale |= read > 0 && front.is_some_and(CommandGroup::is_check);
     }
 
     /// Whether the replies to this group wait for a check. Once one group
@@ -169,7 +169,7 @@ impl ReplyTrust {
         let is_stale = now > self.verified_at + MAX_AGE || evictions.need_check_behind();
         !self.held.is_empty()
             || group.kind.relies_on_identity()
-                && (!self.is_reported || self.is_doubtful || is_stale)
+                && (!self.is_reported || self.is_unverified || is_stale)
     }
 
     pub(crate) fn hold(&mut self, group: CommandGroup, replies: &[u8]) {
@@ -178,15 +178,15 @@ impl ReplyTrust {
 
     /// A check that was requested at `asked_at` has passed.
     pub(crate) fn verified(&mut self, asked_at: Instant) {
-        if !std::mem::take(&mut self.is_pierced) {
-            self.is_doubtful = false;
+        if !std::mem::take(&mut self.check_is_stale) {
+            self.is_unverified = false;
             self.verified_at = self.verified_at.max(asked_at);
         }
     }
 
     /// Removes the oldest held group, unless the server is still unverified.
-    pub(crate) fn next_believed(&mut self) -> Option<(CommandGroup, Vec<u8>)> {
-        if self.is_doubtful {
+    pub(crate) fn next_verified(&mut self) -> Option<(CommandGroup, Vec<u8>)> {
+        if self.is_unverified {
             return None;
         }
         self.held.pop_front()
@@ -195,7 +195,8 @@ impl ReplyTrust {
     /// Returns true if a check should be in flight. Without held replies this is rate limited,
     /// because a server may be flushed continuously.
     pub(crate) fn wants_check(&mut self, now: Instant) -> bool {
-        let wants = !self.held.is_empty() || self.is_doubtful && now >= self.asked_at + CHECK_EVERY;
+        let wants =
+            !self.held.is_empty() || self.is_unverified && now >= self.asked_at + CHECK_INTERVAL;
         if wants {
             self.asked_at = now;
         }
@@ -260,9 +261,9 @@ impl Count {
 
 /// Whether one of the errors in `replies` may mean that the server has changed,
 /// for example that it is, or briefly was, a replica.
-pub(crate) fn is_upset(replies: &[u8]) -> bool {
+pub(crate) fn suggests_failover(replies: &[u8]) -> bool {
     ErrorReply::all(replies)
-        .any(|error| !error.is_no_lock() && !error.is_denial() && error.code != "NOSCRIPT")
+        .any(|error| !error.is_wrong_type() && !error.is_denial() && error.code != "NOSCRIPT")
 }
 
 #[cfg(test)]
@@ -351,7 +352,7 @@ mod tests {
         let is_checked_behind = || {
             let sent = Checks::new(true, at(0)).due(at(1), Duration::ZERO, &evictions);
             let is_held =
-                ReplyTrust::new(true, at(0)).must_hold(&of_kind(EXTEND), at(1), &evictions);
+                ReplyTrust::new(true, at(0)).must_hold(&sample_group(EXTEND), at(1), &evictions);
             assert_eq!(sent.is_some(), is_held);
             is_held
         };
@@ -362,7 +363,7 @@ mod tests {
         assert!(check("evicted_keys:1\r\n") && !is_checked_behind());
     }
 
-    fn of_kind(kind: u8) -> CommandGroup {
+    fn sample_group(kind: u8) -> CommandGroup {
         let keys = [Key::new("a").unwrap()];
         group(kind, &keys, &mut ReplyTo::nobody)
     }
@@ -377,20 +378,20 @@ mod tests {
     fn replies_wait_for_a_check_in_their_order() {
         let mut trust = ReplyTrust::new(true, at(0));
         let holds = |trust: &ReplyTrust, kind, millis| {
-            trust.must_hold(&of_kind(kind), at(millis), &Evictions::default())
+            trust.must_hold(&sample_group(kind), at(millis), &Evictions::default())
         };
         for kind in [EXTEND, RELEASE, STATUS] {
             assert!(!holds(&trust, kind, 100), "{kind}");
             assert_eq!(holds(&trust, kind, 101), kind != RELEASE, "{kind}");
         }
-        trust.doubt(Some(&of_kind(EXTEND)), 0);
+        trust.mark_unverified(Some(&sample_group(EXTEND)), 0);
         assert!(holds(&trust, EXTEND, 1) && !holds(&trust, RELEASE, 1));
-        trust.hold(of_kind(EXTEND), b"first");
+        trust.hold(sample_group(EXTEND), b"first");
         assert!(holds(&trust, RELEASE, 1), "it does not overtake");
-        trust.hold(of_kind(RELEASE), b"second");
-        assert!(trust.wants_check(at(1)) && trust.next_believed().is_none());
+        trust.hold(sample_group(RELEASE), b"second");
+        assert!(trust.wants_check(at(1)) && trust.next_verified().is_none());
         trust.verified(at(1));
-        let released: Vec<_> = std::iter::from_fn(|| trust.next_believed())
+        let released: Vec<_> = std::iter::from_fn(|| trust.next_verified())
             .map(|(_, replies)| replies)
             .collect();
         assert_eq!(released, [&b"first"[..], b"second"]);
@@ -401,15 +402,15 @@ mod tests {
     #[test]
     fn a_push_during_a_check_voids_it() {
         let mut trust = ReplyTrust::new(true, at(0));
-        trust.doubt(Some(&of_kind(CHECK)), 9);
+        trust.mark_unverified(Some(&sample_group(CHECK)), 9);
         trust.verified(at(1));
-        assert!(trust.must_hold(&of_kind(EXTEND), at(1), &Evictions::default()));
+        assert!(trust.must_hold(&sample_group(EXTEND), at(1), &Evictions::default()));
         trust.verified(at(2));
-        assert!(!trust.must_hold(&of_kind(EXTEND), at(2), &Evictions::default()));
+        assert!(!trust.must_hold(&sample_group(EXTEND), at(2), &Evictions::default()));
         // A push ahead of all its replies does not void it.
-        trust.doubt(Some(&of_kind(CHECK)), 0);
+        trust.mark_unverified(Some(&sample_group(CHECK)), 0);
         trust.verified(at(3));
-        assert!(!trust.must_hold(&of_kind(EXTEND), at(3), &Evictions::default()));
+        assert!(!trust.must_hold(&sample_group(EXTEND), at(3), &Evictions::default()));
     }
 
     #[test]
@@ -417,7 +418,7 @@ mod tests {
         let mut trust = ReplyTrust::new(true, at(0));
         let mut checks = 0;
         for millis in 0..1_000 {
-            trust.doubt(None, 0);
+            trust.mark_unverified(None, 0);
             checks += u32::from(trust.wants_check(at(millis)));
         }
         assert_eq!(checks, 19);

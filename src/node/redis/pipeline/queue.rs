@@ -13,7 +13,7 @@
 //! - A release never overtakes the acquire of its token (C8), which would leave an entry that
 //!   nobody releases. If that acquire is still queued, either both are dropped
 //!   ([`Queue::withdraw`]) or the release joins `ordinary` behind it.
-//! - The index of an acquire in `ordinary` is its `Place::number` minus `went`. A removal from the
+//! - The index of an acquire in `ordinary` is its `QueuePosition::number` minus `popped`. A removal from the
 //!   middle therefore leaves a `None`, and `vacant` counts those.
 //! - `expires` is no later than any queued deadline.
 //!
@@ -31,7 +31,7 @@ use crate::node::redis::pipeline::congestion;
 use crate::proto::lease::Token;
 use crate::proto::node::message::Request;
 use crate::proto::time::Instant;
-use crate::runtime::given_hash::GivenHash;
+use crate::runtime::identity_hasher::IdentityHasher;
 
 /// The maximum number of requests in a batch. They take a server about 0.1 ms, and a larger batch
 /// gains nothing.
@@ -57,11 +57,11 @@ pub(crate) struct Queue {
     /// withdrawn or has timed out.
     ordinary: VecDeque<Option<PendingRequest>>,
     /// How many elements have been popped from `ordinary`.
-    went: usize,
+    popped: usize,
     /// How many elements of `ordinary` are `None`.
     vacant: usize,
     /// The acquires in `ordinary`, by the random bits of their tokens.
-    wanted: HashMap<u128, Place, BuildHasherDefault<GivenHash>>,
+    acquires_by_token: HashMap<u128, QueuePosition, BuildHasherDefault<IdentityHasher>>,
     /// No request has an earlier deadline.
     expires: Instant,
     /// Emptied vectors of batches that have been answered.
@@ -70,7 +70,7 @@ pub(crate) struct Queue {
 
 /// The position of a queued acquire.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct QueuePosition {
     /// Its sequence number in `ordinary`.
     number: usize,
     /// The server may have an entry of the token even if this acquire is never sent, so the release
@@ -108,7 +108,9 @@ impl Queue {
         match request {
             _ if self.is_literal || request.acquirer().is_some() => Line::Ordinary,
             // C8: in the faster line, this release would overtake its acquire.
-            Request::Release { token, .. } if self.wanted.contains_key(&token.random()) => {
+            Request::Release { token, .. }
+                if self.acquires_by_token.contains_key(&token.random()) =>
+            {
                 Line::Ordinary
             }
             Request::Release { .. } => Line::Releases,
@@ -118,11 +120,11 @@ impl Queue {
 
     /// Returns the number of queued acquires.
     pub(crate) fn acquires(&self) -> usize {
-        self.wanted.len()
+        self.acquires_by_token.len()
     }
 
     pub(crate) fn len(&self) -> usize {
-        debug_assert!(self.vacant + self.wanted.len() <= self.ordinary.len());
+        debug_assert!(self.vacant + self.acquires_by_token.len() <= self.ordinary.len());
         let waiting = self.again.len() + self.urgent.len();
         waiting + self.releases.len() + self.ordinary.len() - self.vacant
     }
@@ -137,13 +139,13 @@ impl Queue {
         let Request::Release { key, token } = request else {
             return None;
         };
-        let place = self.wanted.get(&token.random())?;
+        let place = self.acquires_by_token.get(&token.random())?;
         let waits = self
             .ordinary
-            .get_mut(place.number.wrapping_sub(self.went))?;
+            .get_mut(place.number.wrapping_sub(self.popped))?;
         let is_meant = !place.has_entry && waits.as_ref()?.request.key() == Some(key);
         let withdrawn = waits.take_if(|_| is_meant)?;
-        self.wanted.remove(&token.random());
+        self.acquires_by_token.remove(&token.random());
         self.vacant += 1;
         Some(withdrawn)
     }
@@ -151,10 +153,10 @@ impl Queue {
     /// Queues a request.
     #[inline]
     pub(crate) fn push(&mut self, pending: PendingRequest) {
-        self.expect(pending.deadline);
+        self.track_deadline(pending.deadline);
         let line = self.line(&pending.request);
         if !self.is_literal {
-            self.note(&pending.request);
+            self.index_request(&pending.request);
         }
         match line {
             Line::Urgent => self.urgent.push_back(pending),
@@ -164,21 +166,25 @@ impl Queue {
     }
 
     /// Records what [`Self::withdraw`] needs to know about `request`.
-    fn note(&mut self, request: &Request) {
+    fn index_request(&mut self, request: &Request) {
         if let Some(token) = request.acquirer() {
-            let place = Place {
-                number: self.went.wrapping_add(self.ordinary.len()),
+            let place = QueuePosition {
+                number: self.popped.wrapping_add(self.ordinary.len()),
                 // A swap takes over an existing entry.
                 has_entry: matches!(request, Request::Swap(_)),
             };
             // The token is queued twice. Withdrawing this acquire would not stop the other.
-            if self.wanted.insert(token.random(), place).is_some() {
+            if self
+                .acquires_by_token
+                .insert(token.random(), place)
+                .is_some()
+            {
                 let has_entry = true;
-                self.wanted
-                    .insert(token.random(), Place { has_entry, ..place });
+                self.acquires_by_token
+                    .insert(token.random(), QueuePosition { has_entry, ..place });
             }
         } else if let Request::Extend { token, .. } = request
-            && let Some(place) = self.wanted.get_mut(&token.random())
+            && let Some(place) = self.acquires_by_token.get_mut(&token.random())
         {
             // The extend goes first, and may create the entry (N5).
             place.has_entry = true;
@@ -188,7 +194,7 @@ impl Queue {
     /// Queues `requests` ahead of all others, keeping their order.
     pub(crate) fn push_again(&mut self, requests: Vec<PendingRequest>) {
         for pending in requests.into_iter().rev() {
-            self.expect(pending.deadline);
+            self.track_deadline(pending.deadline);
             self.again.push_front(pending);
         }
     }
@@ -207,7 +213,7 @@ impl Queue {
     fn oldest(&mut self) -> Option<&PendingRequest> {
         while self.ordinary.front().is_some_and(Option::is_none) {
             self.ordinary.pop_front();
-            self.went = self.went.wrapping_add(1);
+            self.popped = self.popped.wrapping_add(1);
             self.vacant -= 1;
         }
         self.ordinary.front()?.as_ref()
@@ -228,21 +234,21 @@ impl Queue {
     #[inline]
     fn pop_ordinary(&mut self) -> Option<PendingRequest> {
         if let Some(random) = self.oldest()?.request.acquirer().map(Token::random) {
-            self.wanted.remove(&random);
+            self.acquires_by_token.remove(&random);
         }
-        self.went = self.went.wrapping_add(1);
+        self.popped = self.popped.wrapping_add(1);
         self.ordinary.pop_front()?
     }
 
     /// Removes the oldest acquire if more than a batch of them is queued, and a reply at
     /// `answered_at` would be too late for it.
-    pub(crate) fn pop_hopeless(&mut self, answered_at: Instant) -> Option<PendingRequest> {
+    pub(crate) fn pop_overdue(&mut self, answered_at: Instant) -> Option<PendingRequest> {
         if self.acquires() <= MAX_BATCH {
             return None;
         }
         let oldest = self.oldest()?;
-        let is_hopeless = oldest.latest() < answered_at && oldest.request.acquirer().is_some();
-        is_hopeless.then(|| self.pop_ordinary())?
+        let should_shed = oldest.latest() < answered_at && oldest.request.acquirer().is_some();
+        should_shed.then(|| self.pop_ordinary())?
     }
 
     /// Returns an empty vector with capacity for `room` requests.
@@ -310,7 +316,7 @@ impl Queue {
         for place in &mut self.ordinary {
             if let Some(late) = place.take_if(|pending| !is_awaited(pending)) {
                 if let Some(token) = late.request.acquirer() {
-                    self.wanted.remove(&token.random());
+                    self.acquires_by_token.remove(&token.random());
                 }
                 expired.push(late);
                 self.vacant += 1;
@@ -320,7 +326,7 @@ impl Queue {
         expired
     }
 
-    fn expect(&mut self, deadline: Instant) {
+    fn track_deadline(&mut self, deadline: Instant) {
         self.expires = if self.is_empty() {
             deadline
         } else {
@@ -340,7 +346,7 @@ enum Line {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::{Patience, ReplyTo};
+    use crate::node::{ReplyTimeout, ReplyTo};
     use crate::proto::lease::{Key, Ttl};
     use crate::proto::node::message::{FenceCounterId, IfMissing, ViewId};
 
@@ -455,18 +461,18 @@ mod tests {
         for random in 1..=many {
             queue.push(pending(acquire_by("a", random), 5));
         }
-        assert!(queue.pop_hopeless(at(5)).is_none());
-        let hopeless = queue.pop_hopeless(at(6)).map(|pending| pending.request);
-        assert_eq!(hopeless, Some(acquire_by("a", 1)));
+        assert!(queue.pop_overdue(at(5)).is_none());
+        let shed = queue.pop_overdue(at(6)).map(|pending| pending.request);
+        assert_eq!(shed, Some(acquire_by("a", 1)));
         assert!(
-            queue.pop_hopeless(at(6)).is_none(),
+            queue.pop_overdue(at(6)).is_none(),
             "the last show how quick the server is"
         );
     }
 
     /// Unless the server may have an entry although the acquire was not sent.
     #[test]
-    fn what_was_never_asked_for_needs_no_release() {
+    fn an_unsent_acquire_needs_no_release() {
         let mut queue = Queue::default();
         let withdrawn = |queue: &mut Queue, release: &Request| {
             let withdrawn = queue.withdraw(release);
@@ -514,7 +520,7 @@ mod tests {
     }
 
     #[test]
-    fn the_memory_of_a_flood_is_given_back() {
+    fn memory_is_freed_after_a_flood() {
         let mut queue = Queue::default();
         for random in 10..1000 {
             for request in [acquire_by("a", random), extend("b"), release("c")] {
@@ -527,7 +533,7 @@ mod tests {
             queue.urgent.capacity(),
             queue.releases.capacity(),
             queue.ordinary.capacity(),
-            queue.wanted.capacity(),
+            queue.acquires_by_token.capacity(),
         ];
         assert_eq!(room, [0; 4]);
     }
@@ -545,11 +551,11 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_for_a_server_that_answers_others_has_more_time() {
+    fn a_responsive_server_extends_queued_timeouts() {
         let mut queue = Queue::default();
-        let patience = Patience::new(Duration::from_millis(5), at(20), false);
+        let reply_timeout = ReplyTimeout::new(Duration::from_millis(5), at(20), false);
         queue.push(PendingRequest {
-            reply: ReplyTo::nobody().with(patience),
+            reply: ReplyTo::nobody().with(reply_timeout),
             ..pending(acquire("a"), 5)
         });
         assert!(queue.expire(at(6), at(3)).is_empty());
@@ -561,7 +567,7 @@ mod tests {
             "nobody waits any more"
         );
         queue.push(PendingRequest {
-            reply: ReplyTo::nobody().with(patience),
+            reply: ReplyTo::nobody().with(reply_timeout),
             ..pending(acquire("a"), 5)
         });
         assert_eq!(queue.expire(at(8), at(3)).len(), 1, "the server is silent");

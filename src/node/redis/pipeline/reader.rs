@@ -39,18 +39,19 @@ use crate::node::redis::codec::command_group::{CommandGroup, GroupKind};
 use crate::node::redis::codec::request::{Completions, closed, deliver};
 use crate::node::redis::connection::address::Address;
 use crate::node::redis::connection::clock_monitor;
-use crate::node::redis::connection::clock_monitor::{ClockMonitor, Verdict};
+use crate::node::redis::connection::clock_monitor::{ClockCheck, ClockMonitor};
 use crate::node::redis::connection::error::{broken, no_reply, replaced};
 use crate::node::redis::connection::handshake::Connection;
 use crate::node::redis::connection::stream::{Receiver, Sender};
-use crate::node::redis::pipeline::completion::{Completion, Server, settle};
+use crate::node::redis::pipeline::backlog::Backlog;
+use crate::node::redis::pipeline::completion::{Completion, Server, complete};
 use crate::node::redis::pipeline::identity_check;
 use crate::node::redis::pipeline::identity_check::{Checks, Count, ReplyTrust};
 use crate::node::redis::pipeline::state::Pipeline;
 use crate::node::redis::pipeline::writer::{Writer, is_absent};
 use crate::node::redis::resp::parser::{Malformed, take_push};
 use crate::proto::node::message::{NodeError, NodeErrorKind, NodeStatus};
-use crate::proto::time::{Instant, outwait};
+use crate::proto::time::{Instant, with_drift_margin};
 use crate::telemetry::events;
 
 /// The minimum free capacity of the inbox before a read.
@@ -64,11 +65,11 @@ const MAX_QUIET_ANSWERS: usize = 8;
 const SHRINK_DELAY: Duration = Duration::from_secs(5);
 
 /// How often an absent server is asked whether it has been readmitted.
-const RECHECK: Duration = Duration::from_millis(500);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long to keep reading before requests time out. After a stall, the runtime polls its sockets
 /// only once its tasks wait.
-const LAST_READ: Duration = Duration::from_millis(1);
+const FINAL_READ_TIMEOUT: Duration = Duration::from_millis(1);
 
 /// The earliest time that a pipeline can store.
 const ALWAYS: Instant = Instant::from_nanos(1);
@@ -120,7 +121,7 @@ impl Inbox {
     ) -> Result<Next, Malformed> {
         let is_asked = front.is_some();
         let whole = match front {
-            Some(group) => group.whole(&self.bytes[settled..], &mut self.scanned)?,
+            Some(group) => group.complete_reply_len(&self.bytes[settled..], &mut self.scanned)?,
             None => None,
         };
         let at = settled + self.scanned;
@@ -134,14 +135,6 @@ impl Inbox {
             None => Err(Malformed),
         }
     }
-}
-
-/// Bytes that a caller could not write, and how many of them have been written.
-#[derive(Default)]
-struct Backlog {
-    bytes: Vec<u8>,
-    written: usize,
-    is_pending: bool,
 }
 
 impl<'a> ConnectionReader<'a> {
@@ -161,14 +154,14 @@ impl<'a> ConnectionReader<'a> {
             dialect,
             status,
             clock: (asked_at, time),
-            is_reported,
+            has_pushes,
             verified_at,
             is_doubtful,
             ..
         } = connection;
         let (receiver, sender) = stream.into_ends();
         let dialect = Arc::new(dialect);
-        let checks = Checks::new(is_reported, verified_at);
+        let checks = Checks::new(has_pushes, verified_at);
         let mut writer = Writer::new(
             Arc::clone(&dialect),
             status.clone(),
@@ -181,9 +174,9 @@ impl<'a> ConnectionReader<'a> {
             clock_monitor,
             dialect,
             status,
-            trust: ReplyTrust::new(is_reported, verified_at),
+            trust: ReplyTrust::new(has_pushes, verified_at),
             count: Count::default(),
-            recheck_at: clock::now() + RECHECK,
+            recheck_at: clock::now() + RECHECK_INTERVAL,
             shrink_at: None,
             heard_at: clock::now(),
             in_flight: VecDeque::new(),
@@ -192,16 +185,16 @@ impl<'a> ConnectionReader<'a> {
         };
         // B13: a push during the handshake makes the handshake's INFO stale.
         if is_doubtful {
-            reader.trust.doubt(None, 0);
+            reader.trust.mark_unverified(None, 0);
         }
         // A server with state may serve its entries without a wait: after a seal or a re-stamp.
         let keeps_entries = reader.status.nonce.is_some();
         (reader.clock_monitor).belongs_to(&reader.dialect.incarnation, keeps_entries);
         reader.read_clock(asked_at, time);
-        pipeline.set_wall_clock(asked_at, time);
+        pipeline.server_clock.set_wall_clock(asked_at, time);
         // C9: a durable server would serve at once without a seal, so it does with one.
         let watched_since = reader.clock_monitor.watched_since();
-        pipeline.set_clock_watched_since(
+        pipeline.server_clock.set_watched_since(
             (is_durable && reader.clock_monitor.hold().is_none())
                 .then_some(ALWAYS)
                 .or(watched_since),
@@ -232,13 +225,13 @@ impl<'a> ConnectionReader<'a> {
                 return replaced();
             }
             if let Some(bytes) = input.backlog {
-                backlog = Backlog::of(bytes);
+                backlog = Backlog::new(bytes);
             }
             if input.is_over && !backlog.is_pending {
                 return closed();
             }
             move_timer(timer.as_mut(), &mut timer_at, input.timer);
-            move_timer(beat.as_mut(), &mut beat_at, input.beat);
+            move_timer(beat.as_mut(), &mut beat_at, input.heartbeat);
             move_timer(flush.as_mut(), &mut flush_at, input.flush);
             // The select is biased, so a steady stream of replies would starve the timer.
             let is_late = timer_at.is_some_and(|at| clock::now() >= at);
@@ -264,7 +257,7 @@ impl<'a> ConnectionReader<'a> {
                     // `catch_up`, during which other tasks may have blocked the thread.
                     if let Some(at) = timer_at.take() {
                         let now = clock::now();
-                        let delay = self.pipeline.late(at + LAST_READ, now);
+                        let delay = self.pipeline.record_stall(at + FINAL_READ_TIMEOUT, now);
                         self.heard_at = (self.heard_at + delay).min(now);
                     }
                     if self.expire() {
@@ -274,7 +267,7 @@ impl<'a> ConnectionReader<'a> {
                 }
                 () = beat.as_mut(), if beat_at.is_some() => {
                     beat_at = None;
-                    self.pipeline.beat();
+                    self.pipeline.on_heartbeat();
                 }
                 () = flush.as_mut(), if flush_at.is_some() => {
                     flush_at = None;
@@ -287,7 +280,7 @@ impl<'a> ConnectionReader<'a> {
     /// Reads the replies that arrived while this process was stalled, so that their requests do not
     /// time out.
     async fn catch_up(&mut self, receiver: &mut Receiver) -> Result<(), NodeError> {
-        let until = clock::now() + LAST_READ;
+        let until = clock::now() + FINAL_READ_TIMEOUT;
         while clock::now() < until {
             self.inbox.bytes.reserve(READ_SIZE);
             let read = receiver.read(&mut self.inbox.bytes);
@@ -305,7 +298,7 @@ impl<'a> ConnectionReader<'a> {
             Ok(0) => Err(self.broken(&io::ErrorKind::UnexpectedEof.into())),
             Ok(_) => {
                 self.heard_at = clock::now();
-                self.take_in(self.heard_at)
+                self.process_replies(self.heard_at)
             }
             Err(error) => Err(self.broken(&error)),
         }
@@ -326,13 +319,13 @@ impl<'a> ConnectionReader<'a> {
         // The writer refuses locks on an absent server locally, so no reply to them would ever show
         // that another process has readmitted it.
         if is_absent(&self.status) && now >= self.recheck_at {
-            self.recheck_at = now + RECHECK;
+            self.recheck_at = now + RECHECK_INTERVAL;
             let recheck = CommandGroup::new(GroupKind::Recheck, Vec::new(), now);
             let completion = Completion {
                 follow_ups: vec![recheck],
                 ..Completion::default()
             };
-            self.pipeline.settled(completion, now);
+            self.pipeline.apply_completion(completion, now);
         }
         if self.shrink_at.take_if(|at| now >= *at).is_some() {
             self.shrink();
@@ -351,7 +344,7 @@ impl<'a> ConnectionReader<'a> {
 
     /// Settles every group whose replies are complete. The next batch is sent before the callers
     /// are woken, so that the server and the callers work in parallel.
-    fn take_in(&mut self, now: Instant) -> Result<(), NodeError> {
+    fn process_replies(&mut self, now: Instant) -> Result<(), NodeError> {
         self.pipeline.collect_sent(&mut self.in_flight);
         // The allocation is reused.
         let mut answers = std::mem::take(&mut self.answers);
@@ -364,12 +357,14 @@ impl<'a> ConnectionReader<'a> {
             match self.inbox.next(settled, self.in_flight.front_mut()) {
                 Ok(Next::More) => break Ok(()),
                 // B13: no key is tracked, so a push means that the data was flushed or replaced.
-                Ok(Next::Push) => self.trust.doubt(self.in_flight.front(), self.inbox.scanned),
+                Ok(Next::Push) => self
+                    .trust
+                    .mark_unverified(self.in_flight.front(), self.inbox.scanned),
                 Err(Malformed) => break Err(no_reply(self.address)),
                 Ok(Next::Replies(len)) => {
                     let replies = settled..settled + len;
                     settled += len;
-                    let outcome = self.settle_front(replies, now, &mut completion, &mut answers);
+                    let outcome = self.complete_front(replies, now, &mut completion, &mut answers);
                     if outcome.is_err() {
                         break outcome;
                     }
@@ -388,7 +383,7 @@ impl<'a> ConnectionReader<'a> {
                 .insert(0, identity_check::check(true, now));
         }
         completion.clock_hold = self.clock_monitor.hold();
-        self.pipeline.settled(completion, now);
+        self.pipeline.apply_completion(completion, now);
         if answers.len() > MAX_QUIET_ANSWERS {
             self.shrink_at.get_or_insert(now + SHRINK_DELAY);
         }
@@ -399,7 +394,7 @@ impl<'a> ConnectionReader<'a> {
 
     /// Settles the oldest group, whose `replies` are at that range of the
     /// inbox, or holds it until the server has confirmed its identity.
-    fn settle_front(
+    fn complete_front(
         &mut self,
         replies: Range<usize>,
         now: Instant,
@@ -416,16 +411,16 @@ impl<'a> ConnectionReader<'a> {
             return Ok(());
         }
         // B13: an error such as READONLY may be the only trace of a brief demotion.
-        if group.is_refused && identity_check::is_upset(replies) {
-            self.trust.doubt(None, 0);
+        if group.is_refused && identity_check::suggests_failover(replies) {
+            self.trust.mark_unverified(None, 0);
         }
         if group.is_check() {
             let asked_at = group.sent_at;
-            settle(group, replies, &self.server(), completion, answers)?;
+            complete(group, replies, &self.server(), completion, answers)?;
             self.trust.verified(asked_at);
             // The server ran this check after the held groups, so it vouches for them.
-            while let Some((group, replies)) = self.trust.next_believed() {
-                settle(group, &replies, &self.server(), completion, answers)?;
+            while let Some((group, replies)) = self.trust.next_verified() {
+                complete(group, &replies, &self.server(), completion, answers)?;
             }
             return Ok(());
         }
@@ -435,7 +430,7 @@ impl<'a> ConnectionReader<'a> {
             self.trust.hold(group, replies);
             return Ok(());
         }
-        settle(group, replies, &self.server(), completion, answers)
+        complete(group, replies, &self.server(), completion, answers)
     }
 
     /// Returns the context for settling a group. All held and in-flight groups were sent after that
@@ -459,14 +454,14 @@ impl<'a> ConnectionReader<'a> {
             .clock_monitor
             .read(asked_at, clock::now(), time, longest_ttl)
         {
-            Verdict::Steady => {}
-            Verdict::Ahead(step) => {
-                (self.pipeline.was_clock_stepped).store(true, Ordering::Relaxed);
+            ClockCheck::Steady => {}
+            ClockCheck::Ahead(step) => {
+                (self.pipeline.server_clock.was_stepped).store(true, Ordering::Relaxed);
                 let since = self.clock_monitor.watched_since();
-                self.pipeline.set_clock_watched_since(since);
-                events::clock_stepped(node, step, outwait(longest_ttl));
+                self.pipeline.server_clock.set_watched_since(since);
+                events::clock_stepped(node, step, with_drift_margin(longest_ttl));
             }
-            Verdict::Back(step) => events::clock_stepped_back(node, step),
+            ClockCheck::Back(step) => events::clock_stepped_back(node, step),
         }
     }
 
@@ -482,26 +477,5 @@ fn move_timer(timer: Pin<&mut Sleep>, at: &mut Option<Instant>, wanted: Option<I
     {
         let left = wanted.saturating_since(clock::now());
         timer.reset(tokio::time::Instant::now() + left);
-    }
-}
-
-impl Backlog {
-    fn of(bytes: Vec<u8>) -> Self {
-        Self {
-            bytes,
-            written: 0,
-            is_pending: true,
-        }
-    }
-
-    /// Writes once, or flushes. Cancel safe.
-    async fn write(&mut self, sender: &mut Sender) -> io::Result<()> {
-        if self.written < self.bytes.len() {
-            self.written += sender.write(&self.bytes[self.written..]).await?;
-        } else {
-            sender.flush().await?;
-            *self = Self::default();
-        }
-        Ok(())
     }
 }

@@ -29,32 +29,33 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::clock;
+use crate::clock::stall;
 use crate::config::RouterConfig;
 use crate::config::node_url::Endpoint;
 use crate::node::redis::codec::command_group::CommandGroup;
 use crate::node::redis::codec::request::{
-    Completions, PendingRequest, closed, deliver, forked, overloaded, unasked, withdrawn,
+    Completions, PendingRequest, closed, deliver, forked, overloaded, queue_timeout, withdrawn,
 };
 use crate::node::redis::pipeline::completion::Completion;
 use crate::node::redis::pipeline::evictions::Evictions;
 use crate::node::redis::pipeline::queue::Queue;
 use crate::node::redis::pipeline::script_reload::without_released;
+use crate::node::redis::pipeline::server_clock::ServerClock;
 use crate::node::redis::pipeline::writer::Writer;
 use crate::proto::node::message::{NodeError, Reply, Request};
 use crate::proto::time::Instant;
-use crate::runtime::lateness;
-use crate::runtime::origin::ProcessOrigin;
+use crate::runtime::fork::ProcessOrigin;
 use crate::telemetry::metrics::PipelineMeter;
 
 /// The maximum number of writes that one caller makes for others before the node's task takes over.
-const MAX_LED: usize = 8;
+const MAX_WRITES_PER_CALLER: usize = 8;
 
 /// The queue of one node, and the sending end of its connection.
 #[derive(Debug, Default)]
@@ -67,13 +68,7 @@ pub(crate) struct Pipeline {
     reconnects: Notify,
     /// The longest ttl of any lock, in milliseconds. 0 selects the default.
     longest_ttl: AtomicU64,
-    /// The server's wall clock at zero of the local clock, in seconds. 0 until it is first read.
-    wall_origin: AtomicU64,
-    /// The local time since which no forward step of the server's clock was seen, in nanoseconds. 0
-    /// until that clock is first read.
-    clock_watched_since: AtomicU64,
-    /// Whether a step of the server's clock was ever seen.
-    pub(crate) was_clock_stepped: AtomicBool,
+    pub(crate) server_clock: ServerClock,
     pub(crate) evictions: Evictions,
     meter: PipelineMeter,
     origin: ProcessOrigin,
@@ -111,8 +106,8 @@ enum ConnectionState {
 pub(crate) struct TaskInput {
     /// When to check deadlines.
     pub(crate) timer: Option<Instant>,
-    /// When to call [`Pipeline::beat`].
-    pub(crate) beat: Option<Instant>,
+    /// When to call [`Pipeline::on_heartbeat`].
+    pub(crate) heartbeat: Option<Instant>,
     /// When to call [`Pipeline::retry_flush`].
     pub(crate) flush: Option<Instant>,
     /// Bytes that no caller could send at once.
@@ -167,7 +162,7 @@ impl Pipeline {
     /// Queues a request and sends it if possible, or fails it at once.
     pub(crate) fn submit(&self, pending: PendingRequest) {
         // A forked child shares the socket with its parent, and may have inherited a locked mutex.
-        if self.origin.is_elsewhere() {
+        if self.origin.is_forked_child() {
             return pending.reply.send(Err(forked().unsent()));
         }
         let mut state = self.state.lock();
@@ -193,17 +188,17 @@ impl Pipeline {
                     self.attention.notify_one();
                 }
             }
-            _ => self.lead(state),
+            _ => self.send_queued(state),
         }
     }
 
     /// Sends queued requests for as long as the writer allows. The mutex is released during each
     /// write, so that other callers can queue requests.
-    fn lead<'a>(&'a self, mut state: MutexGuard<'a, State>) {
+    fn send_queued<'a>(&'a self, mut state: MutexGuard<'a, State>) {
         let mut answers = Completions::new();
         let mut led = 0;
         loop {
-            if led == MAX_LED {
+            if led == MAX_WRITES_PER_CALLER {
                 self.attention.notify_one();
                 break;
             }
@@ -220,7 +215,7 @@ impl Pipeline {
                     self.attention.notify_one();
                 }
             }
-            if writer.begin_beat() {
+            if writer.start_heartbeat() {
                 self.attention.notify_one();
             }
             let Some(socket) = writer.socket_for_output() else {
@@ -255,34 +250,6 @@ impl Pipeline {
         }
     }
 
-    /// Records that the server's wall clock showed `time` at the local time `at`.
-    pub(crate) fn set_wall_clock(&self, at: Instant, time: Duration) {
-        let origin = time.saturating_sub(Duration::from_nanos(at.as_nanos()));
-        self.wall_origin.store(origin.as_secs(), Ordering::Relaxed);
-    }
-
-    /// Returns the server's wall clock, accurate to a few seconds, once it has been read.
-    pub(crate) fn wall_clock(&self) -> Option<Duration> {
-        match self.wall_origin.load(Ordering::Relaxed) {
-            0 => None,
-            origin => {
-                Some(Duration::from_secs(origin) + Duration::from_nanos(clock::now().as_nanos()))
-            }
-        }
-    }
-
-    /// Records since when no forward step of the server's clock was seen.
-    pub(crate) fn set_clock_watched_since(&self, since: Option<Instant>) {
-        let nanos = since.map_or(0, Instant::as_nanos);
-        self.clock_watched_since.store(nanos, Ordering::Relaxed);
-    }
-
-    /// Returns since when no forward step was seen, or `None` before the first reading.
-    pub(crate) fn clock_watched_since(&self) -> Option<Instant> {
-        let nanos = self.clock_watched_since.load(Ordering::Relaxed);
-        (nanos > 0).then(|| Instant::from_nanos(nanos))
-    }
-
     /// Sends the requests that callers have left to the node's task.
     pub(crate) async fn resume(&self) {
         let is_gathering = |writer: &mut Writer| writer.is_gathering;
@@ -295,7 +262,7 @@ impl Pipeline {
         if let Some(writer) = state.writer() {
             writer.end_gathering(waiting);
         }
-        self.lead(state);
+        self.send_queued(state);
     }
 
     /// Retries a flush that the rate limit has delayed.
@@ -304,7 +271,7 @@ impl Pipeline {
         if let Some(writer) = state.writer() {
             writer.flush.retry_at = None;
         }
-        self.lead(state);
+        self.send_queued(state);
     }
 
     /// Installs a new connection and sends the queued requests.
@@ -313,7 +280,7 @@ impl Pipeline {
         state.connection = ConnectionState::Up(Box::new(writer));
         (state.connected_at, state.server) = (clock::now(), server);
         self.meter.connected.set(1);
-        self.lead(state);
+        self.send_queued(state);
         self.reconnects.notify_waiters();
     }
 
@@ -358,7 +325,7 @@ impl Pipeline {
 
     /// Counts the loss of an established connection.
     pub(crate) fn lost(&self) {
-        self.meter.lost.add_one();
+        self.meter.lost.increment();
     }
 
     /// Fails the queued requests, and all new ones until there is a connection.
@@ -375,7 +342,7 @@ impl Pipeline {
 
     /// Refuses new requests from now on; what is queued is still sent.
     pub(crate) fn close(&self) {
-        if self.origin.is_elsewhere() {
+        if self.origin.is_forked_child() {
             return;
         }
         self.state.lock().is_closed = true;
@@ -424,7 +391,7 @@ impl Pipeline {
         state.timer = times.into_iter().flatten().min();
         TaskInput {
             timer: state.timer,
-            beat: state.writer().and_then(|writer| writer.beat),
+            heartbeat: state.writer().and_then(|writer| writer.heartbeat),
             flush: state.writer().and_then(|writer| writer.flush.retry_at),
             is_replaced: is_replaced && in_flight.is_empty(),
             is_over: state.is_closed && is_idle && backlog.is_none(),
@@ -433,25 +400,25 @@ impl Pipeline {
     }
 
     /// Records and returns the scheduling latency of a timer that was `due` and ran at `now`.
-    pub(crate) fn late(&self, due: Instant, now: Instant) -> Duration {
+    pub(crate) fn record_stall(&self, due: Instant, now: Instant) -> Duration {
         let delay = now.saturating_since(due);
-        lateness::note(delay, now);
-        self.meter.delay.note_span(delay);
+        stall::record(delay, now);
+        self.meter.delay.record_duration(delay);
         delay
     }
 
     /// Handles the heartbeat timer. Its lateness measures a stall of this process, which must not
     /// count as server latency.
-    pub(crate) fn beat(&self) {
+    pub(crate) fn on_heartbeat(&self) {
         if let Some(writer) = self.state.lock().writer() {
-            self.end_beat(writer, clock::now());
-            writer.begin_beat();
+            self.stop_heartbeat(writer, clock::now());
+            writer.start_heartbeat();
         }
     }
 
-    fn end_beat(&self, writer: &mut Writer, now: Instant) {
-        if let Some(due) = writer.end_beat(now) {
-            self.late(due, now);
+    fn stop_heartbeat(&self, writer: &mut Writer, now: Instant) {
+        if let Some(due) = writer.stop_heartbeat(now) {
+            self.record_stall(due, now);
         }
     }
 
@@ -468,7 +435,7 @@ impl Pipeline {
         self.meter.queue.set(state.queue.len() as u32);
         drop(state);
         for pending in expired {
-            pending.reply.send(Err(unasked()));
+            pending.reply.send(Err(queue_timeout()));
         }
     }
 
@@ -492,12 +459,12 @@ impl Pipeline {
         if let Some(writer) = state.writer() {
             writer.end_backlog();
         }
-        self.lead(state);
+        self.send_queued(state);
     }
 
     /// Applies the effects of the replies read at `now`. Sends their follow-ups, then queued
     /// requests.
-    pub(crate) fn settled(&self, completion: Completion, now: Instant) {
+    pub(crate) fn apply_completion(&self, completion: Completion, now: Instant) {
         let mut state = self.state.lock();
         let (mut again, mut answers) = (completion.again, Completions::new());
         if completion.is_unloaded
@@ -532,14 +499,14 @@ impl Pipeline {
             for group in completion.follow_ups {
                 writer.push(group);
             }
-            self.end_beat(writer, now);
+            self.stop_heartbeat(writer, now);
             // B4: this unblocks requests for the same keys. It happens under the same lock as
             // `push_again`, so that none of them can overtake a resent request.
             if completion.batches > 0 {
                 writer.end_batches(completion.batches, now);
             }
         }
-        self.lead(state);
+        self.send_queued(state);
         deliver(&mut answers);
     }
 }

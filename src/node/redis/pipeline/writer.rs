@@ -33,10 +33,10 @@ use crate::node::redis::codec::capabilities::{Capabilities, Dialect};
 use crate::node::redis::codec::command_group::{CommandGroup, GroupKind};
 use crate::node::redis::codec::request::{Completions, unsent_in_time};
 use crate::node::redis::codec::scripts::Script;
-use crate::node::redis::connection::clock_monitor::{ClockHold, READ_EVERY};
+use crate::node::redis::connection::clock_monitor::{ClockHold, READ_INTERVAL};
 use crate::node::redis::connection::stream::Socket;
-use crate::node::redis::pipeline::batch::{Batch, InFlight, JoinBackoff, gather};
-use crate::node::redis::pipeline::congestion::{BEAT, Window};
+use crate::node::redis::pipeline::batch::{Batch, InFlight, MsetexBackoff, gather};
+use crate::node::redis::pipeline::congestion::{HEARTBEAT_INTERVAL, Window};
 use crate::node::redis::pipeline::evictions::Evictions;
 use crate::node::redis::pipeline::flush::Flush;
 use crate::node::redis::pipeline::identity_check::{Check, Checks};
@@ -44,7 +44,7 @@ use crate::node::redis::pipeline::queue::{MAX_BATCH, Queue};
 use crate::node::redis::pipeline::{identity_check, script_reload};
 use crate::proto::node::message::{NodeState, NodeStatus, Reply, ViewId};
 use crate::proto::time::Instant;
-use crate::telemetry::handles::Spread;
+use crate::telemetry::handles::HistogramHandle;
 
 /// The safety factor on the expected latency when load is shed. A late grant costs the server
 /// twice, because it must be released.
@@ -53,7 +53,7 @@ const ANSWER_TIME_MARGIN: u32 = 2;
 /// From this average batch size on, callers leave sending to the node's task, which first lets all
 /// runnable tasks add their requests. Smaller batches are sent directly, because waking the task
 /// would be most of their cost.
-const LEAST_GATHERED: f32 = MAX_BATCH as f32 / 2.0;
+const MIN_GATHERED_BATCH: f32 = MAX_BATCH as f32 / 2.0;
 
 /// The weight of one batch in the moving average of batch sizes.
 const SIZE_SMOOTHING: f32 = 1.0 / 8.0;
@@ -67,7 +67,7 @@ pub(crate) struct Writer {
     dialect: Arc<Dialect>,
     /// The dialect's capabilities, without those that the server has denied since.
     pub(crate) capabilities: Capabilities,
-    pub(crate) join_backoff: JoinBackoff,
+    pub(crate) join_backoff: MsetexBackoff,
     pub(crate) status: NodeStatus,
     /// The view that was last read on this connection. View ids never repeat, so if the same id is
     /// read after an acquire, that view was served throughout (E1).
@@ -79,8 +79,8 @@ pub(crate) struct Writer {
     checks: Checks,
     window: Window,
     in_flight: InFlight,
-    /// When the next heartbeat is due. See [`BEAT`].
-    pub(crate) beat: Option<Instant>,
+    /// When the next heartbeat is due. See [`HEARTBEAT_INTERVAL`].
+    pub(crate) heartbeat: Option<Instant>,
     /// The moving average of batch sizes.
     usual_size: f32,
     /// The node's task has been asked to send the queued requests.
@@ -119,16 +119,16 @@ impl Writer {
     ) -> Self {
         Self {
             capabilities: dialect.capabilities,
-            join_backoff: JoinBackoff::default(),
+            join_backoff: MsetexBackoff::default(),
             dialect,
             served: status.serving,
             status,
             clock_hold: None,
-            read_clock_at: clock::now() + READ_EVERY,
+            read_clock_at: clock::now() + READ_INTERVAL,
             checks,
             window: Window::default(),
             in_flight: InFlight::default(),
-            beat: None,
+            heartbeat: None,
             usual_size: 0.0,
             is_gathering: false,
             flush: Flush::default(),
@@ -153,13 +153,13 @@ impl Writer {
         &mut self,
         queue: &mut Queue,
         answers: &mut Completions,
-        sizes: &Spread,
+        sizes: &HistogramHandle,
         evictions: &Evictions,
     ) {
         while self.turn == WriteTurn::Free && self.may_send(queue.len()) {
             let now = clock::now();
             if queue.len() > MAX_BATCH {
-                self.drop_hopeless(queue, now, answers);
+                self.shed_load(queue, now, answers);
             }
             let mut batch = gather(queue, self.capabilities, self.served, &self.in_flight, now);
             // B4: the next request must wait for a batch in flight.
@@ -173,29 +173,29 @@ impl Writer {
             // locks that it has forgotten. Only the client can tell, by the incarnation.
             if is_absent(&self.status) {
                 let needs_view = |group: &CommandGroup| group.kind.view().is_some();
-                batch.turn_away(needs_view, &Ok(Reply::Stale(None)), answers);
+                batch.reject_unsendable(needs_view, &Ok(Reply::Stale(None)), answers);
             }
             // B11: after a clock step, a key may be free on the server while its lease is valid.
             if let Some(refusal) = self.clock_hold.and_then(|hold| hold.refusal(now)) {
-                batch.make_none(refusal, answers);
+                batch.forbid_new_entries(refusal, answers);
             }
             // TIME goes first, so that a step is known before any grant of this batch counts.
             if needs_clock && now >= self.read_clock_at {
-                self.read_clock_at = now + READ_EVERY;
+                self.read_clock_at = now + READ_INTERVAL;
                 self.push(CommandGroup::new(GroupKind::Clock, Vec::new(), now));
             }
             let check = self.check(&batch, now, evictions);
             if check == Some(Check::Ahead) {
                 self.push(identity_check::check(true, now));
             }
-            if self.capabilities.together {
+            if self.capabilities.has_msetex {
                 batch.join(&mut self.join_backoff);
             }
             if let Some(last) = batch.groups.last_mut() {
                 last.ends_batch = true;
                 let requests = batch.groups.iter().map(|group| group.requests.len());
                 let size = requests.sum();
-                sizes.note(size as u32);
+                sizes.record(size as u32);
                 self.in_flight.begin(size, batch.set_keys, now);
             }
             for group in batch.groups {
@@ -262,43 +262,43 @@ impl Writer {
 
     /// Sheds load: fails acquires whose reply would come too late. One batch of them is always
     /// kept, so that the server's latency is still measured.
-    fn drop_hopeless(&self, queue: &mut Queue, now: Instant, answers: &mut Completions) {
-        let answered_at = now + ANSWER_TIME_MARGIN * self.window.pace();
-        while let Some(hopeless) = queue.pop_hopeless(answered_at) {
-            answers.push((hopeless.reply, Err(unsent_in_time())));
+    fn shed_load(&self, queue: &mut Queue, now: Instant, answers: &mut Completions) {
+        let answered_at = now + ANSWER_TIME_MARGIN * self.window.server_latency();
+        while let Some(shed) = queue.pop_overdue(answered_at) {
+            answers.push((shed.reply, Err(unsent_in_time())));
         }
     }
 
     /// Returns true if a caller should leave `waiting` requests to the node's task.
     pub(crate) fn gathers(&self, waiting: usize) -> bool {
-        self.usual_size >= LEAST_GATHERED && waiting < MAX_BATCH
+        self.usual_size >= MIN_GATHERED_BATCH && waiting < MAX_BATCH
     }
 
     /// Starts the heartbeat if the connection is busy, and returns true if it did. A single caller
     /// needs none, and would pay for the wake-ups.
-    pub(crate) fn begin_beat(&mut self) -> bool {
+    pub(crate) fn start_heartbeat(&mut self) -> bool {
         let batches = self.in_flight.batches();
-        let begins = self.beat.is_none() && (batches > 1 || !self.window.has_room(batches));
+        let begins = self.heartbeat.is_none() && (batches > 1 || !self.window.has_room(batches));
         if begins {
-            self.beat = Some(clock::now() + BEAT);
+            self.heartbeat = Some(clock::now() + HEARTBEAT_INTERVAL);
         }
         begins
     }
 
     /// Ends the heartbeat if it is due, and returns its due time. This process has been stalled
     /// since then, so that time is discounted from the batches in flight.
-    pub(crate) fn end_beat(&mut self, now: Instant) -> Option<Instant> {
-        let due = self.beat.take_if(|due| *due <= now)?;
-        self.in_flight.excuse(due, now);
+    pub(crate) fn stop_heartbeat(&mut self, now: Instant) -> Option<Instant> {
+        let due = self.heartbeat.take_if(|due| *due <= now)?;
+        self.in_flight.discount_stall(due, now);
         Some(due)
     }
 
     /// Records that the oldest `batches` were answered at `now`.
     pub(crate) fn end_batches(&mut self, batches: usize, now: Instant) {
         for _ in 0..batches {
-            if let Some((requests, trip)) = self.in_flight.end() {
+            if let Some((requests, round_trip)) = self.in_flight.end() {
                 self.usual_size += (requests as f32 - self.usual_size) * SIZE_SMOOTHING;
-                self.window.answered(trip, now);
+                self.window.answered(round_trip, now);
             }
         }
     }

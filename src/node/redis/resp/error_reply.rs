@@ -4,7 +4,7 @@
 //! [`RULES`] lists the known errors by meaning.
 
 use crate::node::redis::resp::parser::{Replies, Value};
-use crate::proto::escape::shown;
+use crate::proto::escape::for_display;
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 
 /// The maximum length of a quoted server error, in bytes.
@@ -22,7 +22,7 @@ const DAMAGE: [&str; 5] = [
 
 /// The pattern that matches an error reply.
 #[derive(Clone, Copy, Debug)]
-enum Sign {
+enum Pattern {
     Codes(&'static [&'static str]),
     /// Part of the text of an error without a code of its own.
     Words(&'static [&'static str]),
@@ -39,13 +39,18 @@ enum ConnectionFate {
 /// The classification of an error reply.
 #[derive(Clone, Copy, Debug)]
 struct Rule {
-    sign: Sign,
+    sign: Pattern,
     kind: NodeErrorKind,
     advice: &'static str,
     fate: ConnectionFate,
 }
 
-const fn rule(sign: Sign, kind: NodeErrorKind, fate: ConnectionFate, advice: &'static str) -> Rule {
+const fn rule(
+    sign: Pattern,
+    kind: NodeErrorKind,
+    fate: ConnectionFate,
+    advice: &'static str,
+) -> Rule {
     Rule {
         sign,
         kind,
@@ -56,7 +61,7 @@ const fn rule(sign: Sign, kind: NodeErrorKind, fate: ConnectionFate, advice: &'s
 
 use ConnectionFate::{Ends, Stays};
 use NodeErrorKind::{Denied, NotReady, Overloaded, Unsuitable, WrongType};
-use Sign::{Codes, Words};
+use Pattern::{Codes, Words};
 
 /// The first rule that matches counts.
 const RULES: [Rule; 17] = [
@@ -173,7 +178,7 @@ pub(crate) struct ErrorReply<'a> {
 }
 
 impl<'a> ErrorReply<'a> {
-    pub(crate) fn of(line: &'a [u8]) -> Self {
+    pub(crate) fn parse(line: &'a [u8]) -> Self {
         // The text ends where the bytes are no longer valid UTF-8.
         let text = match std::str::from_utf8(line) {
             Ok(text) => text,
@@ -196,9 +201,9 @@ impl<'a> ErrorReply<'a> {
 
     /// The errors among `replies`.
     pub(crate) fn all(replies: &'a [u8]) -> impl Iterator<Item = Self> {
-        let mut values = Replies::of(replies);
+        let mut values = Replies::new(replies);
         std::iter::from_fn(move || values.next()).filter_map(|value| match value {
-            Value::Error(line) => Some(Self::of(line)),
+            Value::Error(line) => Some(Self::parse(line)),
             _ => None,
         })
     }
@@ -214,7 +219,7 @@ impl<'a> ErrorReply<'a> {
     }
 
     /// Returns true if the key has the wrong type.
-    pub(crate) fn is_no_lock(&self) -> bool {
+    pub(crate) fn is_wrong_type(&self) -> bool {
         self.rule().is_some_and(|rule| rule.kind == WrongType)
     }
 
@@ -258,7 +263,7 @@ impl<'a> ErrorReply<'a> {
     pub(crate) fn explain_state(&self) -> NodeError {
         let is_damage = |sign: &&str| self.code == *sign || self.details.contains(sign);
         // Any rule but that of WRONGTYPE, whose advice is about lock keys, is more specific.
-        let is_known = self.rule().is_some() && !self.is_no_lock();
+        let is_known = self.rule().is_some() && !self.is_wrong_type();
         if is_known || !DAMAGE.iter().any(is_damage) {
             return self.explain();
         }
@@ -269,7 +274,7 @@ impl<'a> ErrorReply<'a> {
     }
 
     fn with(&self, kind: NodeErrorKind, advice: &str) -> NodeError {
-        let said = shown(
+        let said = for_display(
             format!("{} {}", self.code, self.details).trim().as_bytes(),
             MAX_SHOWN,
         );
@@ -313,7 +318,7 @@ fn is_code(word: &str) -> bool {
 }
 
 /// Returns the error for a malformed reply to `what`.
-pub(crate) fn misfit(what: &str) -> NodeError {
+pub(crate) fn malformed_reply(what: &str) -> NodeError {
     NodeError::new(
         NodeErrorKind::Protocol,
         format!("the server's reply to {what} violates the protocol"),
@@ -323,8 +328,8 @@ pub(crate) fn misfit(what: &str) -> NodeError {
 /// Returns the error for an unexpected reply: the server's own, or else a protocol error.
 pub(crate) fn unexpected(reply: Option<Value<'_>>, what: &str) -> NodeError {
     match reply {
-        Some(Value::Error(line)) => ErrorReply::of(line).explain(),
-        _ => misfit(what),
+        Some(Value::Error(line)) => ErrorReply::parse(line).explain(),
+        _ => malformed_reply(what),
     }
 }
 
@@ -419,7 +424,7 @@ mod tests {
     fn one_refusal_in_the_words_of_each_edition() {
         for (texts, kind, is_fatal, advice) in cases() {
             for text in texts {
-                let reply = ErrorReply::of(text.as_bytes());
+                let reply = ErrorReply::parse(text.as_bytes());
                 let error = reply.explain();
                 assert_eq!((error.kind(), reply.is_fatal()), (kind, is_fatal), "{text}");
                 assert!(error.to_string().contains(advice), "{text}: {error}");
@@ -436,19 +441,21 @@ mod tests {
             "ERR Error running script (call to f_49): @user_script:1: user_script:1: attempt to compare nil with number",
             "ERR hash value is not an integer",
         ] {
-            let reply = ErrorReply::of(text.as_bytes());
+            let reply = ErrorReply::parse(text.as_bytes());
             let state = reply.explain_state();
             assert_eq!(state.kind(), WrongType, "{text}");
             assert!(state.to_string().contains("ringlock's metadata"), "{state}");
         }
         assert!(
-            ErrorReply::of(b"ERR Error running script (call to f_49): @user_script:1: WRONGTYPE x")
-                .is_no_lock()
+            ErrorReply::parse(
+                b"ERR Error running script (call to f_49): @user_script:1: WRONGTYPE x"
+            )
+            .is_wrong_type()
         );
     }
 
     #[test]
-    fn what_has_no_rule_is_shown_and_nothing_panics() {
+    fn an_unknown_error_is_shown_and_nothing_panics() {
         for text in [
             "",
             "-",
@@ -458,14 +465,14 @@ mod tests {
             "e",
             "ERR Error running script (call to f): ",
         ] {
-            let error = ErrorReply::of(text.as_bytes()).explain();
+            let error = ErrorReply::parse(text.as_bytes()).explain();
             assert_eq!(error.kind(), NodeErrorKind::Protocol, "{text:?}: {error}");
         }
     }
 
     #[test]
-    fn what_may_quote_a_password_is_not_passed_on() {
-        let unquoted = |text: &str| ErrorReply::of(text.as_bytes()).explain_unquoted();
+    fn an_error_that_may_quote_a_password_is_not_passed_on() {
+        let unquoted = |text: &str| ErrorReply::parse(text.as_bytes()).explain_unquoted();
         for text in [
             "WRONGPASS s3cret",
             "ERR unknown command 'AUTH', with args beginning with: 's3cret'",

@@ -20,16 +20,16 @@ use crate::proto::lease::Key;
 use crate::proto::time::Instant;
 
 /// The TTL of a waiter hint.
-pub(crate) const NOTE_LIFE: Duration = Duration::from_secs(1);
+pub(crate) const WAITER_HINT_TTL: Duration = Duration::from_secs(1);
 
 /// The headroom by which each table may grow before old entries are purged.
-const LEAST_KEPT: usize = 256;
+const MIN_PURGE_SIZE: usize = 256;
 
 /// The maximum number of delayed rereads that a connection sends in one batch.
-const LOOKS_AT_ONCE: usize = 32;
+const MAX_REREAD_BATCH: usize = 32;
 
 /// The minimum time after a full batch of rereads, which limits them to 3,200 per second.
-const LOOKS_APART: Duration = Duration::from_millis(10);
+const REREAD_BATCH_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Hints about the keys of one server.
 #[derive(Debug, Default)]
@@ -39,11 +39,11 @@ pub(crate) struct Hints {
     left: HashMap<Key, Instant>,
     left_purge: usize,
     /// The waiter hints of other processes.
-    pub(super) notes: Signs,
+    pub(super) waiter_hints: MarkerCache,
     /// The intents of writers that wait for readers.
-    pub(super) intents: Signs,
+    pub(super) intents: MarkerCache,
     /// The last read of each key that has a waiter.
-    looks: HashMap<Key, KeyLook>,
+    last_reads: HashMap<Key, LastRead>,
     looks_purge: usize,
     /// The keys to reread, by due time. Each key appears once.
     due: BTreeMap<(Instant, u64), Key>,
@@ -54,13 +54,13 @@ pub(crate) struct Hints {
 
 /// A cache of one kind of marker that others wait for a key: waiter hints or writer intents.
 #[derive(Debug, Default)]
-pub(super) struct Signs {
-    known: HashMap<Key, Sign>,
+pub(super) struct MarkerCache {
+    known: HashMap<Key, Marker>,
     purge_at: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Sign {
+enum Marker {
     /// A read is in flight.
     Asked,
     /// There was no marker. The server pushes an invalidation when one is written.
@@ -70,38 +70,40 @@ enum Sign {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct KeyLook {
+struct LastRead {
     /// A digest of the stored value.
     value: u64,
     /// The number of consecutive reads that found the value unchanged.
-    in_vain: u32,
+    futile_reads: u32,
     at: Instant,
     is_due: bool,
 }
 
-impl Signs {
+impl MarkerCache {
     /// Returns the cached state of `key`, and whether the caller must query the server.
     pub(super) fn interest(&mut self, key: &Key, now: Instant) -> (Interest, bool) {
         match self.known.get(key) {
-            Some(Sign::Absent) => return (Interest::Nobody, false),
-            Some(Sign::Asked) => return (Interest::Unknown, false),
-            Some(Sign::Present(until)) if now < *until => return (Interest::Somebody, false),
+            Some(Marker::Absent) => return (Interest::Nobody, false),
+            Some(Marker::Asked) => return (Interest::Unknown, false),
+            Some(Marker::Present(until)) if now < *until => return (Interest::Somebody, false),
             _ => {}
         }
         if self.known.len() >= self.purge_at {
             // Purged entries are read again on demand.
-            self.known.retain(|_, sign| *sign == Sign::Asked);
-            self.purge_at = 2 * self.known.len() + LEAST_KEPT;
+            self.known.retain(|_, sign| *sign == Marker::Asked);
+            self.purge_at = 2 * self.known.len() + MIN_PURGE_SIZE;
         }
-        self.known.insert(key.clone(), Sign::Asked);
+        self.known.insert(key.clone(), Marker::Asked);
         (Interest::Unknown, true)
     }
 
     /// Records whether the server has a marker for `key`. `None` means that the read failed.
     pub(super) fn answered(&mut self, key: Key, is_there: Option<bool>, now: Instant) {
         match is_there {
-            Some(true) => self.known.insert(key, Sign::Present(now + NOTE_LIFE / 2)),
-            Some(false) => self.known.insert(key, Sign::Absent),
+            Some(true) => self
+                .known
+                .insert(key, Marker::Present(now + WAITER_HINT_TTL / 2)),
+            Some(false) => self.known.insert(key, Marker::Absent),
             None => self.known.remove(&key),
         };
     }
@@ -109,7 +111,7 @@ impl Signs {
     /// Invalidates the cached state of `key`.
     pub(super) fn changed(&mut self, key: &Key) {
         // The reply to a read in flight is newer than this invalidation.
-        if self.known.get(key) != Some(&Sign::Asked) {
+        if self.known.get(key) != Some(&Marker::Asked) {
             self.known.remove(key);
         }
     }
@@ -117,47 +119,51 @@ impl Signs {
 
 impl Hints {
     /// Returns true if the waiter hint for `key` is due, and records it as written.
-    pub(crate) fn leave(&mut self, key: &Key, now: Instant) -> bool {
+    pub(crate) fn should_write_hint(&mut self, key: &Key, now: Instant) -> bool {
         if self.left.get(key).is_some_and(|&until| now < until) {
             return false;
         }
         if self.left.len() >= self.left_purge {
             self.left.retain(|_, until| now < *until);
-            self.left_purge = 2 * self.left.len() + LEAST_KEPT;
+            self.left_purge = 2 * self.left.len() + MIN_PURGE_SIZE;
         }
-        self.left.insert(key.clone(), now + NOTE_LIFE / 2);
+        self.left.insert(key.clone(), now + WAITER_HINT_TTL / 2);
         true
     }
 
     /// Records that a read found `key` held, with the value `stored`.
     pub(crate) fn held(&mut self, key: &Key, stored: &[u8], now: Instant) {
         let value = self.hasher.hash_one(stored);
-        let before = self.looks.get(key).filter(|look| look.value == value);
-        let look = KeyLook {
+        let before = self.last_reads.get(key).filter(|look| look.value == value);
+        let look = LastRead {
             value,
-            in_vain: before.map_or(0, |look| look.in_vain.saturating_add(1)),
+            futile_reads: before.map_or(0, |look| look.futile_reads.saturating_add(1)),
             at: now,
             is_due: false,
         };
-        self.looks.insert(key.clone(), look);
+        self.last_reads.insert(key.clone(), look);
     }
 
     /// Records that a read found `key` free.
     pub(crate) fn free(&mut self, key: &Key) {
-        self.looks.remove(key);
+        self.last_reads.remove(key);
     }
 
     /// Handles an invalidation of `key`. Returns true if waiters should be notified. After a futile
     /// read the invalidation may be spurious, so this schedules a reread instead.
     pub(crate) fn changed(&mut self, key: &Key, now: Instant) -> bool {
-        let Some(look) = self.looks.get_mut(key).filter(|look| look.in_vain > 0) else {
+        let Some(look) = self
+            .last_reads
+            .get_mut(key)
+            .filter(|look| look.futile_reads > 0)
+        else {
             return true;
         };
         if !look.is_due {
             look.is_due = true;
             let bound = Backoff::CONTENTION;
-            let apart = bound.wait(look.in_vain, u32::MAX) / 2
-                + bound.wait(look.in_vain, rand::random()) / 2;
+            let apart = bound.wait(look.futile_reads, u32::MAX) / 2
+                + bound.wait(look.futile_reads, rand::random()) / 2;
             self.due
                 .insert(((look.at + apart).max(now), self.numbers), key.clone());
             self.numbers += 1;
@@ -166,44 +172,48 @@ impl Hints {
     }
 
     /// Returns the time of the next reread, if one is scheduled.
-    pub(crate) fn next_look(&self) -> Option<Instant> {
+    pub(crate) fn next_reread_at(&self) -> Option<Instant> {
         let (&(at, _), _) = self.due.first_key_value()?;
         Some(at.max(self.rests_until))
     }
 
     /// Removes and returns a batch of keys that are due for a reread and still have a waiter.
-    pub(crate) fn looks(&mut self, now: Instant, is_watched: impl Fn(&Key) -> bool) -> Vec<Key> {
+    pub(crate) fn take_due_rereads(
+        &mut self,
+        now: Instant,
+        is_watched: impl Fn(&Key) -> bool,
+    ) -> Vec<Key> {
         let mut keys = Vec::new();
-        while keys.len() < LOOKS_AT_ONCE && self.next_look().is_some_and(|at| at <= now) {
+        while keys.len() < MAX_REREAD_BATCH && self.next_reread_at().is_some_and(|at| at <= now) {
             let Some((_, key)) = self.due.pop_first() else {
                 break;
             };
             if is_watched(&key) {
                 keys.push(key);
             } else {
-                self.looks.remove(&key);
+                self.last_reads.remove(&key);
             }
         }
-        if keys.len() == LOOKS_AT_ONCE {
-            self.rests_until = now + LOOKS_APART;
+        if keys.len() == MAX_REREAD_BATCH {
+            self.rests_until = now + REREAD_BATCH_INTERVAL;
         }
         keys
     }
 
     /// Drops the recorded reads of keys without waiters, once the table has grown enough.
     pub(crate) fn purge(&mut self, is_watched: impl Fn(&Key) -> bool) {
-        if self.looks.len() >= self.looks_purge {
-            self.looks
+        if self.last_reads.len() >= self.looks_purge {
+            self.last_reads
                 .retain(|key, look| look.is_due || is_watched(key));
-            self.looks_purge = 2 * self.looks.len() + LEAST_KEPT;
+            self.looks_purge = 2 * self.last_reads.len() + MIN_PURGE_SIZE;
         }
     }
 
     /// Clears everything that was read, because the server no longer tracks those keys.
     pub(crate) fn forget(&mut self) {
-        self.notes.known.clear();
+        self.waiter_hints.known.clear();
         self.intents.known.clear();
-        self.looks.clear();
+        self.last_reads.clear();
         self.due.clear();
     }
 }
@@ -221,8 +231,8 @@ mod tests {
     }
 
     #[test]
-    fn a_note_is_read_once_and_reported_from_then_on() {
-        let mut notes = Signs::default();
+    fn a_waiter_hint_is_read_once_and_reported_from_then_on() {
+        let mut notes = MarkerCache::default();
         let k = key("k");
         assert_eq!(notes.interest(&k, at(0)), (Interest::Unknown, true));
         assert_eq!(notes.interest(&k, at(0)), (Interest::Unknown, false));
@@ -240,20 +250,24 @@ mod tests {
     }
 
     #[test]
-    fn a_note_is_written_again_before_it_expires() {
+    fn a_waiter_hint_is_written_again_before_it_expires() {
         let mut hints = Hints::default();
-        assert!(hints.leave(&key("k"), at(0)));
-        assert!(!hints.leave(&key("k"), at(499)));
-        assert!(hints.leave(&key("k"), at(500)));
-        assert!(hints.leave(&key("other"), at(500)));
+        assert!(hints.should_write_hint(&key("k"), at(0)));
+        assert!(!hints.should_write_hint(&key("k"), at(499)));
+        assert!(hints.should_write_hint(&key("k"), at(500)));
+        assert!(hints.should_write_hint(&key("other"), at(500)));
         for number in 0..10_000 {
-            hints.leave(&key(&number.to_string()), at(1000 * number));
+            hints.should_write_hint(&key(&number.to_string()), at(1000 * number));
         }
-        assert!(hints.left.len() <= 2 * LEAST_KEPT, "{}", hints.left.len());
+        assert!(
+            hints.left.len() <= 2 * MIN_PURGE_SIZE,
+            "{}",
+            hints.left.len()
+        );
     }
 
     #[test]
-    fn a_change_is_believed_until_a_look_finds_nothing() {
+    fn a_change_is_trusted_until_a_read_finds_nothing() {
         let mut hints = Hints::default();
         let k = key("k");
         assert!(hints.changed(&k, at(0)), "never looked at");
@@ -264,44 +278,50 @@ mod tests {
         hints.held(&k, b"two", at(2));
         assert!(!hints.changed(&k, at(3)));
         assert!(!hints.changed(&k, at(3)), "it is due once");
-        assert_eq!(hints.looks(at(2), |_| true), []);
-        assert_eq!(hints.looks(at(10), |_| true), std::slice::from_ref(&k));
+        assert_eq!(hints.take_due_rereads(at(2), |_| true), []);
+        assert_eq!(
+            hints.take_due_rereads(at(10), |_| true),
+            std::slice::from_ref(&k)
+        );
         // After a quiet period, the next invalidation causes an immediate read.
         hints.held(&k, b"two", at(10));
         assert!(!hints.changed(&k, at(3000)));
-        assert_eq!(hints.looks(at(3000), |_| true), std::slice::from_ref(&k));
+        assert_eq!(
+            hints.take_due_rereads(at(3000), |_| true),
+            std::slice::from_ref(&k)
+        );
         hints.free(&k);
         assert!(hints.changed(&k, at(3001)));
     }
 
     #[test]
-    fn needless_looks_are_bounded_per_key_and_per_connection() {
+    fn needless_reads_are_bounded_per_key_and_per_connection() {
         let mut hints = Hints::default();
         let keys: Vec<Key> = (0..1000).map(|number| key(&number.to_string())).collect();
-        let mut looks = vec![0; keys.len()];
+        let mut last_reads = vec![0; keys.len()];
         for k in &keys {
             hints.held(k, b"one", at(0));
             hints.held(k, b"one", at(0));
             assert!(!hints.changed(k, at(0)));
         }
         for millis in 0..10_000 {
-            for k in hints.looks(at(millis), |_| true) {
-                looks[k.to_string().parse::<usize>().unwrap()] += 1;
+            for k in hints.take_due_rereads(at(millis), |_| true) {
+                last_reads[k.to_string().parse::<usize>().unwrap()] += 1;
                 hints.held(&k, b"one", at(millis));
                 assert!(!hints.changed(&k, at(millis)));
             }
         }
-        let total: usize = looks.iter().sum();
-        assert!(total <= 3_200 * 10 + LOOKS_AT_ONCE, "{total} looks");
-        let (least, most) = (looks.iter().min(), looks.iter().max());
+        let total: usize = last_reads.iter().sum();
+        assert!(total <= 3_200 * 10 + MAX_REREAD_BATCH, "{total} looks");
+        let (min, max) = (last_reads.iter().min(), last_reads.iter().max());
         // At least every 256 ms if the connection had time for all.
-        assert!(least > Some(&20) && most < Some(&90), "{least:?} {most:?}");
+        assert!(min > Some(&20) && max < Some(&90), "{min:?} {max:?}");
         // Keys that no longer have a waiter are forgotten.
         for millis in 10_000..20_000 {
-            assert_eq!(hints.looks(at(millis), |_| false), []);
+            assert_eq!(hints.take_due_rereads(at(millis), |_| false), []);
         }
         hints.looks_purge = 0;
         hints.purge(|_| false);
-        assert!(hints.looks.is_empty() && hints.due.is_empty());
+        assert!(hints.last_reads.is_empty() && hints.due.is_empty());
     }
 }

@@ -11,9 +11,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::node::redis::resp::encoder::command;
-use crate::node::redis::resp::error_reply::{ErrorReply, misfit};
+use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply};
 use crate::node::redis::resp::parser::{Replies, Value};
-use crate::node::redis::tracking::hints::NOTE_LIFE;
+use crate::node::redis::tracking::hints::WAITER_HINT_TTL;
 use crate::node::wait_queue::{Join, QueueStatus, Waiters};
 use crate::proto::lease::Key;
 use crate::proto::node::message::NodeError;
@@ -210,7 +210,7 @@ impl Queues {
                 let rest = [
                     ticket.map_or_else(String::new, |ticket| ticket.to_string()),
                     QUEUE_TTL.as_millis().to_string(),
-                    NOTE_LIFE.as_millis().to_string(),
+                    WAITER_HINT_TTL.as_millis().to_string(),
                 ];
                 call(key, verb, waiter, &rest.each_ref().map(String::as_bytes));
             }
@@ -238,7 +238,7 @@ impl Queues {
     ) -> Result<(), NodeError> {
         match (request, reply.next()) {
             (request, Some(Value::Error(line))) => {
-                self.on_error(request, &ErrorReply::of(line), now);
+                self.on_error(request, &ErrorReply::parse(line), now);
             }
             (QueueCommand::Join(key, waiter, _), Some(Value::List(0))) => {
                 self.contended.remove(&key);
@@ -256,7 +256,7 @@ impl Queues {
             | (QueueCommand::SkipTracking, Some(Value::Status(_)))
             | (QueueCommand::Probe(_), Some(Value::Int(0)))
             | (QueueCommand::Remove(..), Some(Value::List(0))) => {}
-            _ => return Err(misfit("a command of the wait queue")),
+            _ => return Err(malformed_reply("a command of the wait queue")),
         }
         Ok(())
     }

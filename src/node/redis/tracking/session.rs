@@ -13,12 +13,14 @@ use crate::node::redis::connection::error::{broken, no_reply, unreachable};
 use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::connection::stream::Stream;
 use crate::node::redis::resp::encoder::command;
-use crate::node::redis::resp::error_reply::{ErrorReply, misfit, unexpected};
+use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply, unexpected};
 use crate::node::redis::resp::parser::{MAX_REPLY, Replies, Value, reply_len};
-use crate::node::redis::tracking::hints::NOTE_LIFE;
+use crate::node::redis::tracking::hints::WAITER_HINT_TTL;
 use crate::node::redis::tracking::queues::QueueCommand;
 use crate::node::redis::tracking::recalls::channel;
-use crate::node::redis::tracking::tracker::{ANSWER_LIMIT, Ask, IDLE_LIMIT, Tracker};
+use crate::node::redis::tracking::tracker::{
+    IDLE_TIMEOUT, REPLY_TIMEOUT, Tracker, TrackingCommand,
+};
 use crate::proto::lease::{Holder, Key, RecallId};
 use crate::proto::node::message::NodeError;
 use crate::proto::time::Instant;
@@ -31,7 +33,7 @@ pub(super) struct TrackingConnection<'a> {
     /// Received bytes that have not been processed yet.
     read: Vec<u8>,
     /// The commands in flight, and when each was sent.
-    asked: VecDeque<(Ask, Instant)>,
+    asked: VecDeque<(TrackingCommand, Instant)>,
     idle_at: Instant,
     /// The router ID whose recalls this connection is subscribed to.
     subscribed: Option<RecallId>,
@@ -40,7 +42,7 @@ pub(super) struct TrackingConnection<'a> {
 impl<'a> TrackingConnection<'a> {
     pub(super) async fn open(tracker: &'a Tracker, attempt: &Attempt) -> Result<Self, NodeError> {
         let mut exchange = Exchange::open(&tracker.address, attempt).await?;
-        attempt.comes_to("it does not report whether it tracks keys");
+        attempt.set_step("it does not report whether it tracks keys");
         let write = |out: &mut Vec<u8>| {
             command(out, &[b"HELLO", b"3"]);
             command(out, &[b"CLIENT", b"TRACKING", b"ON", b"OPTOUT"]);
@@ -54,7 +56,7 @@ impl<'a> TrackingConnection<'a> {
             stream: exchange.stream,
             read: Vec::new(),
             asked: VecDeque::new(),
-            idle_at: clock::now() + IDLE_LIMIT,
+            idle_at: clock::now() + IDLE_TIMEOUT,
             subscribed: None,
         })
     }
@@ -64,8 +66,8 @@ impl<'a> TrackingConnection<'a> {
     pub(super) async fn listen(mut self) -> Result<(), NodeError> {
         loop {
             self.ask().await?;
-            let stalled_at = self.asked.front().map(|&(_, at)| at + ANSWER_LIMIT);
-            let next_look = self.tracker.state.lock().hints.next_look();
+            let stalled_at = self.asked.front().map(|&(_, at)| at + REPLY_TIMEOUT);
+            let next_look = self.tracker.state.lock().hints.next_reread_at();
             let ends_at = stalled_at.unwrap_or(self.idle_at);
             let timer = clock::sleep_until(next_look.map_or(ends_at, |at| at.min(ends_at)));
             tokio::select! {
@@ -75,7 +77,7 @@ impl<'a> TrackingConnection<'a> {
                     if read.map_err(|error| broken(address, &error))? == 0 {
                         return Err(broken(address, &io::ErrorKind::UnexpectedEof.into()));
                     }
-                    self.take_in()?;
+                    self.process_replies()?;
                 }
                 () = self.tracker.changed.notified() => {}
                 () = timer => {
@@ -84,16 +86,16 @@ impl<'a> TrackingConnection<'a> {
                         continue;
                     }
                     if stalled_at.is_some() {
-                        return Err(self.tracker.late());
+                        return Err(self.tracker.timeout_error());
                     }
                     let mut state = self.tracker.state.lock();
                     match self.subscribed {
-                        Some(owner) => state.wanted.push(Ask::Subscribe(owner)),
+                        Some(owner) => state.unsent.push(TrackingCommand::Subscribe(owner)),
                         None if state.queues.has_waiters() => {}
                         None if self.tracker.watchlist.is_empty() => return Ok(()),
                         None => {}
                     }
-                    self.idle_at = clock::now() + IDLE_LIMIT;
+                    self.idle_at = clock::now() + IDLE_TIMEOUT;
                 }
             }
             if self.tracker.state.lock().is_closed {
@@ -110,12 +112,14 @@ impl<'a> TrackingConnection<'a> {
         let is_watched = |key: &Key| watchlist.contains(key);
         let wanted = {
             let mut state = self.tracker.state.lock();
-            let looks = state.hints.looks(now, is_watched);
-            let again = looks.into_iter().map(|key| Ask::Watch(key, true));
+            let looks = state.hints.take_due_rereads(now, is_watched);
+            let again = looks
+                .into_iter()
+                .map(|key| TrackingCommand::Watch(key, true));
             // Joins go first, so a waiter learns its position before it reads the key.
             let queued = std::mem::take(&mut state.queues.outbox);
-            let mut wanted: Vec<_> = queued.into_iter().map(Ask::Queue).collect();
-            wanted.extend(std::mem::take(&mut state.wanted));
+            let mut wanted: Vec<_> = queued.into_iter().map(TrackingCommand::Queue).collect();
+            wanted.extend(std::mem::take(&mut state.unsent));
             wanted.extend(again);
             state.hints.purge(is_watched);
             wanted
@@ -125,46 +129,46 @@ impl<'a> TrackingConnection<'a> {
         }
         let mut out = Vec::new();
         for ask in wanted {
-            if matches!(&ask, Ask::Watch(key, _) if !is_watched(key)) {
+            if matches!(&ask, TrackingCommand::Watch(key, _) if !is_watched(key)) {
                 continue;
             }
             self.encode(&ask, now, &mut out);
             self.asked.push_back((ask, now));
         }
-        self.idle_at = now + IDLE_LIMIT;
+        self.idle_at = now + IDLE_TIMEOUT;
         let sent = async {
             self.stream.write_all(&out).await?;
             self.stream.flush().await
         };
-        match clock::within(Some(now + ANSWER_LIMIT), sent).await {
+        match clock::within(Some(now + REPLY_TIMEOUT), sent).await {
             Some(sent) => sent.map_err(|error| unreachable(&self.tracker.address, &error)),
-            None => Err(self.tracker.late()),
+            None => Err(self.tracker.timeout_error()),
         }
     }
 
-    fn encode(&self, ask: &Ask, now: Instant, out: &mut Vec<u8>) {
+    fn encode(&self, ask: &TrackingCommand, now: Instant, out: &mut Vec<u8>) {
         let name = |prefix: &[u8], key: &Key| [prefix, key.as_bytes()].concat();
         match ask {
-            Ask::Watch(key, _) => {
+            TrackingCommand::Watch(key, _) => {
                 let prefix = match key.as_permit() {
                     None => &self.tracker.key_prefix,
                     Some(_) => &self.tracker.permit_prefix,
                 };
                 command(out, &[b"GET", &name(prefix, key)]);
             }
-            Ask::Readers(key) => {
+            TrackingCommand::Readers(key) => {
                 command(out, &[b"ZCARD", &name(&self.tracker.key_prefix, key)]);
             }
-            Ask::Interest(key) => {
-                command(out, &[b"GET", &name(&self.tracker.note_prefix, key)]);
+            TrackingCommand::Interest(key) => {
+                command(out, &[b"GET", &name(&self.tracker.waiter_hint_prefix, key)]);
             }
-            Ask::Intent(key) | Ask::Reserved(key) => {
+            TrackingCommand::Intent(key) | TrackingCommand::Reserved(key) => {
                 let name = name(&self.tracker.key_prefix, key);
                 command(out, &[b"ZRANK", &name, INTENT]);
             }
-            Ask::Note(key) => {
-                let name = name(&self.tracker.note_prefix, key);
-                let ttl = NOTE_LIFE.as_millis().to_string();
+            TrackingCommand::Hint(key) => {
+                let name = name(&self.tracker.waiter_hint_prefix, key);
+                let ttl = WAITER_HINT_TTL.as_millis().to_string();
                 // U6: `1` suspends the queue, and `q` must not replace it.
                 if self.tracker.state.lock().queues.is_denied(now) {
                     command(out, &[b"SET", &name, b"1", b"PX", ttl.as_bytes()]);
@@ -172,15 +176,17 @@ impl<'a> TrackingConnection<'a> {
                     command(out, &[b"SET", &name, b"q", b"PX", ttl.as_bytes(), b"NX"]);
                 }
             }
-            Ask::Queue(request) => {
+            TrackingCommand::Queue(request) => {
                 let state = self.tracker.state.lock();
-                state.queues.encode(request, &self.tracker.note_prefix, out);
+                state
+                    .queues
+                    .encode(request, &self.tracker.waiter_hint_prefix, out);
             }
-            Ask::Recall(owner, key) => {
+            TrackingCommand::Recall(owner, key) => {
                 let channel = channel(&self.tracker.recall_prefix, *owner);
                 command(out, &[b"PUBLISH", &channel, key.as_bytes()]);
             }
-            Ask::Subscribe(owner) => {
+            TrackingCommand::Subscribe(owner) => {
                 let channel = channel(&self.tracker.recall_prefix, *owner);
                 command(out, &[b"SUBSCRIBE", &channel]);
             }
@@ -188,14 +194,14 @@ impl<'a> TrackingConnection<'a> {
     }
 
     /// Processes every reply that has arrived in full.
-    fn take_in(&mut self) -> Result<(), NodeError> {
+    fn process_replies(&mut self) -> Result<(), NodeError> {
         let read = std::mem::take(&mut self.read);
         let mut rest = &*read;
         loop {
             match reply_len(rest) {
                 Ok(Some(len)) => {
                     let (reply, behind) = rest.split_at(len);
-                    self.heed(Replies::of(reply))?;
+                    self.handle_reply(Replies::new(reply))?;
                     rest = behind;
                 }
                 Ok(None) if rest.len() <= MAX_REPLY => {
@@ -207,17 +213,18 @@ impl<'a> TrackingConnection<'a> {
         }
     }
 
-    fn heed(&mut self, mut reply: Replies<'_>) -> Result<(), NodeError> {
+    fn handle_reply(&mut self, mut reply: Replies<'_>) -> Result<(), NodeError> {
         let whole = reply;
         let first = reply.next();
         if let Some(Value::Push(_)) = first {
-            return self.heed_push(reply);
+            return self.handle_push(reply);
         }
-        let (ask, _) = self.asked.pop_front().ok_or_else(|| misfit("nothing"))?;
+        let oldest = self.asked.pop_front();
+        let (ask, _) = oldest.ok_or_else(|| malformed_reply("nothing"))?;
         let (watchlist, state) = (&self.tracker.watchlist, &self.tracker.state);
         match (ask, first) {
-            (Ask::Queue(request), _) => return self.on_queue_reply(request, whole),
-            (Ask::Watch(key, is_again), Some(Value::Nil)) => {
+            (TrackingCommand::Queue(request), _) => return self.on_queue_reply(request, whole),
+            (TrackingCommand::Watch(key, is_again), Some(Value::Nil)) => {
                 state.lock().hints.free(&key);
                 let event = if is_again {
                     WatchEvent::Changed
@@ -227,51 +234,56 @@ impl<'a> TrackingConnection<'a> {
                 watchlist.notify(&key, event);
             }
             // The key is now tracked, so the server pushes an invalidation when it changes.
-            (Ask::Watch(key, _), Some(Value::Bulk(stored))) => {
+            (TrackingCommand::Watch(key, _), Some(Value::Bulk(stored))) => {
                 let mut state = state.lock();
                 state.hints.held(&key, stored, clock::now());
                 // U4: a stalled head recalls nothing, and an idle lease would hide the stall.
                 if state.queues.is_behind(&key)
-                    && let Some(owner) = Holder::of_stored(stored).recall_id()
+                    && let Some(owner) = Holder::from_stored(stored).recall_id()
                 {
-                    state.wanted.push(Ask::Recall(owner, key));
+                    state.unsent.push(TrackingCommand::Recall(owner, key));
                 }
             }
-            (Ask::Watch(key, _), Some(Value::Error(line))) if ErrorReply::of(line).is_no_lock() => {
-                state.lock().wanted.push(Ask::Reserved(key));
+            (TrackingCommand::Watch(key, _), Some(Value::Error(line)))
+                if ErrorReply::parse(line).is_wrong_type() =>
+            {
+                state.lock().unsent.push(TrackingCommand::Reserved(key));
             }
-            (ask @ (Ask::Reserved(_) | Ask::Readers(_)), reply) => {
-                return self.heed_readers(ask, reply);
+            (ask @ (TrackingCommand::Reserved(_) | TrackingCommand::Readers(_)), reply) => {
+                return self.handle_readers_reply(ask, reply);
             }
             // Errors are ignored: a user without permission for hints simply works without them.
-            (Ask::Note(_), Some(Value::Status(_) | Value::Nil | Value::Error(_))) => {}
-            (Ask::Recall(..), Some(Value::Int(_) | Value::Error(_))) => {}
-            (Ask::Subscribe(_), Some(Value::Error(line))) => {
+            (TrackingCommand::Hint(_), Some(Value::Status(_) | Value::Nil | Value::Error(_))) => {}
+            (TrackingCommand::Recall(..), Some(Value::Int(_) | Value::Error(_))) => {}
+            (TrackingCommand::Subscribe(_), Some(Value::Error(line))) => {
                 self.subscribed = None;
                 if state.lock().recalls.refused(clock::now()) {
-                    let error = ErrorReply::of(line).explain();
+                    let error = ErrorReply::parse(line).explain();
                     events::not_recallable(&self.tracker.address, &error);
                 }
             }
-            (Ask::Interest(key), Some(reply @ (Value::Nil | Value::Bulk(_) | Value::Error(_)))) => {
+            (
+                TrackingCommand::Interest(key),
+                Some(reply @ (Value::Nil | Value::Bulk(_) | Value::Error(_))),
+            ) => {
                 let mut state = state.lock();
                 if is_there(reply) == Some(true) {
                     state.queues.mark_contended(&key);
                 }
-                state
-                    .hints
-                    .notes
-                    .answered(key, is_there(reply), clock::now());
+                let hints = &mut state.hints.waiter_hints;
+                hints.answered(key, is_there(reply), clock::now());
             }
-            (Ask::Intent(key), Some(reply @ (Value::Nil | Value::Int(_) | Value::Error(_)))) => {
-                let mut state = state.lock();
-                let is_there = is_there(reply);
-                state.hints.intents.answered(key, is_there, clock::now());
+            (
+                TrackingCommand::Intent(key),
+                Some(reply @ (Value::Nil | Value::Int(_) | Value::Error(_))),
+            ) => {
+                let intents = &mut state.lock().hints.intents;
+                intents.answered(key, is_there(reply), clock::now());
             }
-            (Ask::Intent(_), other) => return Err(unexpected(other, "ZRANK")),
-            (Ask::Note(_), other) => return Err(unexpected(other, "SET")),
-            (Ask::Recall(..), other) => return Err(unexpected(other, "PUBLISH")),
-            (Ask::Subscribe(_), other) => return Err(unexpected(other, "SUBSCRIBE")),
+            (TrackingCommand::Intent(_), other) => return Err(unexpected(other, "ZRANK")),
+            (TrackingCommand::Hint(_), other) => return Err(unexpected(other, "SET")),
+            (TrackingCommand::Recall(..), other) => return Err(unexpected(other, "PUBLISH")),
+            (TrackingCommand::Subscribe(_), other) => return Err(unexpected(other, "SUBSCRIBE")),
             (_, other) => return Err(unexpected(other, "GET")),
         }
         Ok(())
@@ -289,40 +301,47 @@ impl<'a> TrackingConnection<'a> {
     }
 
     /// Handles what the server reports about a key that readers hold.
-    fn heed_readers(&self, ask: Ask, reply: Option<Value<'_>>) -> Result<(), NodeError> {
+    fn handle_readers_reply(
+        &self,
+        ask: TrackingCommand,
+        reply: Option<Value<'_>>,
+    ) -> Result<(), NodeError> {
         let (watchlist, state) = (&self.tracker.watchlist, &self.tracker.state);
         match (ask, reply) {
             // W9: there is no intent, so a reader can join and a writer must set its intent.
-            (Ask::Reserved(key), Some(Value::Nil)) => {
+            (TrackingCommand::Reserved(key), Some(Value::Nil)) => {
                 state.lock().hints.free(&key);
                 watchlist.notify(&key, WatchEvent::Free);
             }
-            (Ask::Reserved(key), Some(Value::Int(_))) => {
-                state.lock().wanted.push(Ask::Readers(key));
+            (TrackingCommand::Reserved(key), Some(Value::Int(_))) => {
+                state.lock().unsent.push(TrackingCommand::Readers(key));
             }
             // W9: only the intent is left, so a waiting writer can acquire the key.
-            (Ask::Readers(key), Some(Value::Int(1))) => {
+            (TrackingCommand::Readers(key), Some(Value::Int(1))) => {
                 watchlist.notify(&key, WatchEvent::Free);
             }
             // The count shows whether a reader has left since the last read.
-            (Ask::Readers(key), Some(Value::Int(readers @ 2..))) => {
+            (TrackingCommand::Readers(key), Some(Value::Int(readers @ 2..))) => {
                 let mut state = state.lock();
                 state.hints.held(&key, &readers.to_ne_bytes(), clock::now());
             }
-            (Ask::Readers(key), Some(Value::Int(_))) => {
+            (TrackingCommand::Readers(key), Some(Value::Int(_))) => {
                 watchlist.notify(&key, WatchEvent::Changed);
             }
             // A writer may hold the key by now, or the value is not a lock.
-            (Ask::Reserved(key) | Ask::Readers(key), Some(Value::Error(_))) => {
+            (
+                TrackingCommand::Reserved(key) | TrackingCommand::Readers(key),
+                Some(Value::Error(_)),
+            ) => {
                 watchlist.notify(&key, WatchEvent::Lost);
             }
-            (Ask::Reserved(_), other) => return Err(unexpected(other, "ZRANK")),
+            (TrackingCommand::Reserved(_), other) => return Err(unexpected(other, "ZRANK")),
             (_, other) => return Err(unexpected(other, "ZCARD")),
         }
         Ok(())
     }
 
-    fn heed_push(&mut self, mut push: Replies<'_>) -> Result<(), NodeError> {
+    fn handle_push(&mut self, mut push: Replies<'_>) -> Result<(), NodeError> {
         match push.bulk() {
             Some(b"invalidate") => self.invalidate(push),
             Some(b"message") => {
@@ -339,12 +358,12 @@ impl<'a> TrackingConnection<'a> {
             }
             // In RESP3, the reply to SUBSCRIBE is a push message.
             Some(b"subscribe") => match self.asked.pop_front() {
-                Some((Ask::Subscribe(owner), _)) => {
+                Some((TrackingCommand::Subscribe(owner), _)) => {
                     self.subscribed = Some(owner);
                     self.tracker.state.lock().recalls.confirmed();
                 }
-                Some((Ask::Queue(QueueCommand::Subscribe), _)) => {}
-                _ => return Err(misfit("SUBSCRIBE")),
+                Some((TrackingCommand::Queue(QueueCommand::Subscribe), _)) => {}
+                _ => return Err(malformed_reply("SUBSCRIBE")),
             },
             _ => {}
         }

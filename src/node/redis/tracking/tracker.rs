@@ -10,7 +10,7 @@ use tokio::sync::{Notify, watch};
 use crate::clock;
 use crate::node::redis::connection::address::Address;
 use crate::node::redis::options::{RedisOptions, permit_names};
-use crate::node::redis::tracking::hints::{Hints, Signs};
+use crate::node::redis::tracking::hints::{Hints, MarkerCache};
 use crate::node::redis::tracking::queues::{QueueCommand, Queues};
 use crate::node::redis::tracking::recalls::Subscription;
 use crate::node::wait_queue::{Join, QueueStatus, WaitQueues};
@@ -19,25 +19,25 @@ use crate::proto::lease::{Key, RecallId};
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 use crate::proto::node::wait_queue::{WaiterId, WaiterProfile};
 use crate::proto::time::Instant;
-use crate::runtime::origin::ProcessOrigin;
+use crate::runtime::fork::ProcessOrigin;
 use crate::telemetry::events;
 
 /// The reply timeout. Also the time after which waiters fall back to polling during a connect,
 /// which itself continues.
-pub(super) const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection without watches, queued waiters or a recall subscription is closed after one to two
 /// times this duration.
-pub(super) const IDLE_LIMIT: Duration = Duration::from_secs(30);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The retry delay after a server has refused client tracking.
-pub(super) const REFUSAL_PAUSE: Duration = Duration::from_secs(60);
+pub(super) const REFUSAL_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The retry delay after a connection failure.
-pub(super) const FAILURE_PAUSE: Duration = Duration::from_millis(250);
+pub(super) const FAILURE_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The maximum number of unsent commands. Beyond it, new watches are refused.
-pub(super) const MAX_WANTED: usize = 65_536;
+pub(super) const MAX_UNSENT: usize = 65_536;
 
 /// Tracks the keys of one server.
 pub(crate) struct Tracker {
@@ -47,7 +47,7 @@ pub(crate) struct Tracker {
     pub(super) permit_prefix: Vec<u8>,
     pub(super) connect_timeout: Duration,
     /// The key prefix of waiter hints.
-    pub(super) note_prefix: Vec<u8>,
+    pub(super) waiter_hint_prefix: Vec<u8>,
     /// The prefix of recall channels.
     pub(super) recall_prefix: Vec<u8>,
     pub(super) watchlist: Arc<Watchers>,
@@ -57,15 +57,15 @@ pub(crate) struct Tracker {
 }
 
 pub(super) struct State {
-    /// The unsent commands, limited by [`MAX_WANTED`].
-    pub(super) wanted: Vec<Ask>,
+    /// The unsent commands, limited by [`MAX_UNSENT`].
+    pub(super) unsent: Vec<TrackingCommand>,
     pub(super) hints: Hints,
     pub(super) recalls: Subscription,
     pub(super) queues: Queues,
     /// Whether the last connection, or the last attempt to connect, has failed.
     is_unreachable: bool,
     /// Nothing can be watched before this time.
-    pub(super) blind_until: Instant,
+    pub(super) unavailable_until: Instant,
     /// Whether the server's refusal of client tracking has been reported.
     pub(super) is_refusal_reported: bool,
     pub(super) is_closed: bool,
@@ -73,7 +73,7 @@ pub(super) struct State {
 
 /// A command that is sent to the server.
 #[derive(Clone, Debug)]
-pub(super) enum Ask {
+pub(super) enum TrackingCommand {
     /// Reads a key so that the server tracks it. The flag marks a reread after an invalidation that
     /// may be spurious.
     Watch(Key, Again),
@@ -86,7 +86,7 @@ pub(super) enum Ask {
     /// Reads whether a writer waits for the readers of a key.
     Intent(Key),
     /// Announces that a caller waits for a key.
-    Note(Key),
+    Hint(Key),
     /// Asks the router with this ID to release a key.
     Recall(RecallId, Key),
     /// Subscribes to the recalls for this ID. Repeated as a heartbeat.
@@ -100,19 +100,19 @@ pub(super) type Again = bool;
 impl State {
     fn new(namespace: &str) -> Self {
         Self {
-            wanted: Vec::new(),
+            unsent: Vec::new(),
             hints: Hints::default(),
             recalls: Subscription::default(),
             queues: Queues::new(namespace),
             is_unreachable: false,
-            blind_until: Instant::default(),
+            unavailable_until: Instant::default(),
             is_refusal_reported: false,
             is_closed: false,
         }
     }
 
     fn can_queue(&self) -> bool {
-        !self.is_blind() && !self.queues.is_denied(clock::now())
+        !self.is_unavailable() && !self.queues.is_denied(clock::now())
     }
 
     pub(super) fn on_connect(&mut self) {
@@ -128,17 +128,17 @@ impl State {
     }
 
     /// Returns true if no command is accepted now: the tracker is closed, full or backing off.
-    fn is_blind(&self) -> bool {
+    fn is_unavailable(&self) -> bool {
         self.is_closed
-            || self.wanted.len() >= MAX_WANTED
-            || self.blind_until > Instant::default() && clock::now() < self.blind_until
+            || self.unsent.len() >= MAX_UNSENT
+            || self.unavailable_until > Instant::default() && clock::now() < self.unavailable_until
     }
 
-    fn leave_note(&mut self, key: &Key) -> bool {
+    fn write_waiter_hint(&mut self, key: &Key) -> bool {
         // A hint asks a process to yield a key, which is unnecessary for permits.
-        let is_due = key.as_permit().is_none() && self.hints.leave(key, clock::now());
+        let is_due = key.as_permit().is_none() && self.hints.should_write_hint(key, clock::now());
         if is_due {
-            self.wanted.push(Ask::Note(key.clone()));
+            self.unsent.push(TrackingCommand::Hint(key.clone()));
         }
         is_due
     }
@@ -150,31 +150,33 @@ impl Tracker {
             address,
             key_prefix: options.key_prefix.clone().into(),
             permit_prefix: permit_names(&options.namespace),
-            note_prefix: format!("{}!w:", options.namespace).into(),
+            waiter_hint_prefix: format!("{}!w:", options.namespace).into(),
             recall_prefix: format!("{}!r:", options.namespace).into(),
             connect_timeout: options.connect_timeout,
             watchlist: Arc::default(),
             state: Mutex::new(State::new(&options.namespace)),
             changed: Notify::new(),
-            origin: ProcessOrigin::here(),
+            origin: ProcessOrigin::current(),
         })
     }
 
     /// Implements [`Node::watch`](crate::node::Node::watch) if `wants_it` is true, and otherwise
     /// [`Node::observe`](crate::node::Node::observe).
     pub(crate) fn watch(&self, key: &Key, wants_it: bool) -> Option<Watch> {
-        if self.origin.is_elsewhere() {
+        if self.origin.is_forked_child() {
             return None;
         }
         let mut state = self.state.lock();
-        if state.is_blind() {
+        if state.is_unavailable() {
             return None;
         }
         let (watch, is_first) = self.watchlist.add(key)?;
         if is_first {
-            state.wanted.push(Ask::Watch(key.clone(), false));
+            state
+                .unsent
+                .push(TrackingCommand::Watch(key.clone(), false));
         }
-        if wants_it && state.leave_note(key) || is_first {
+        if wants_it && state.write_waiter_hint(key) || is_first {
             drop(state);
             self.changed.notify_one();
         }
@@ -184,7 +186,7 @@ impl Tracker {
     /// See [`Node::want`](crate::node::Node::want).
     pub(crate) fn want(&self, key: &Key) {
         let mut state = self.state.lock();
-        if !state.is_blind() && state.leave_note(key) {
+        if !state.is_unavailable() && state.write_waiter_hint(key) {
             drop(state);
             self.changed.notify_one();
         }
@@ -192,23 +194,32 @@ impl Tracker {
 
     /// See [`Node::interest`](crate::node::Node::interest).
     pub(crate) fn interest(&self, key: &Key) -> Interest {
-        self.sign(key, |hints| &mut hints.notes, Ask::Interest)
+        self.sign(
+            key,
+            |hints| &mut hints.waiter_hints,
+            TrackingCommand::Interest,
+        )
     }
 
     /// See [`Node::intent`](crate::node::Node::intent).
     pub(crate) fn intent(&self, key: &Key) -> Interest {
-        self.sign(key, |hints| &mut hints.intents, Ask::Intent)
+        self.sign(key, |hints| &mut hints.intents, TrackingCommand::Intent)
     }
 
     /// Returns the cached waiter hint or intent of `key`, and queues a read on a cache miss.
-    fn sign(&self, key: &Key, kind: fn(&mut Hints) -> &mut Signs, ask: fn(Key) -> Ask) -> Interest {
+    fn sign(
+        &self,
+        key: &Key,
+        kind: fn(&mut Hints) -> &mut MarkerCache,
+        ask: fn(Key) -> TrackingCommand,
+    ) -> Interest {
         let mut state = self.state.lock();
-        if state.is_blind() {
+        if state.is_unavailable() {
             return Interest::Unknown;
         }
         let (interest, is_to_be_asked) = kind(&mut state.hints).interest(key, clock::now());
         if is_to_be_asked {
-            state.wanted.push(ask(key.clone()));
+            state.unsent.push(ask(key.clone()));
             drop(state);
             self.changed.notify_one();
         }
@@ -218,8 +229,10 @@ impl Tracker {
     /// See [`Node::recall`](crate::node::Node::recall).
     pub(crate) fn recall(&self, owner: RecallId, key: &Key) {
         let mut state = self.state.lock();
-        if !state.is_blind() {
-            state.wanted.push(Ask::Recall(owner, key.clone()));
+        if !state.is_unavailable() {
+            state
+                .unsent
+                .push(TrackingCommand::Recall(owner, key.clone()));
             drop(state);
             self.changed.notify_one();
         }
@@ -231,8 +244,8 @@ impl Tracker {
         if state.recalls.is_live() {
             return true;
         }
-        if !state.is_blind() && state.recalls.begin(sink, clock::now()) {
-            state.wanted.push(Ask::Subscribe(owner));
+        if !state.is_unavailable() && state.recalls.begin(sink, clock::now()) {
+            state.unsent.push(TrackingCommand::Subscribe(owner));
             drop(state);
             self.changed.notify_one();
         }
@@ -242,14 +255,14 @@ impl Tracker {
     /// Changes the queues, and has the resulting commands sent.
     fn update_queues(&self, update: impl FnOnce(&mut Queues)) {
         // A forked child shares neither the connection nor the places of its parent.
-        if !self.origin.is_elsewhere() {
+        if !self.origin.is_forked_child() {
             update(&mut self.state.lock().queues);
             self.changed.notify_one();
         }
     }
 
     pub(crate) fn close(&self) {
-        if self.origin.is_elsewhere() {
+        if self.origin.is_forked_child() {
             return;
         }
         self.state.lock().is_closed = true;
@@ -260,23 +273,23 @@ impl Tracker {
     pub(crate) fn end(&self) {
         let mut state = self.state.lock();
         state.is_closed = true;
-        state.wanted.clear();
+        state.unsent.clear();
         state.on_disconnect();
         drop(state);
         self.watchlist.notify_all(WatchEvent::Lost);
     }
 
-    pub(super) fn go_blind(&self, error: &NodeError) {
+    pub(super) fn mark_unavailable(&self, error: &NodeError) {
         let is_failure = error.kind().is_transient() || error.kind() == NodeErrorKind::Closed;
         let pause = if is_failure {
-            FAILURE_PAUSE
+            FAILURE_RETRY_DELAY
         } else {
-            REFUSAL_PAUSE
+            REFUSAL_RETRY_DELAY
         };
         let mut state = self.state.lock();
-        state.blind_until = clock::now() + pause;
+        state.unavailable_until = clock::now() + pause;
         // The queued commands are dropped, and earlier answers no longer hold.
-        state.wanted.clear();
+        state.unsent.clear();
         state.on_disconnect();
         state.is_unreachable = true;
         let is_news = !is_failure && !state.is_refusal_reported;
@@ -290,7 +303,7 @@ impl Tracker {
         self.watchlist.notify_all(WatchEvent::Lost);
     }
 
-    pub(super) fn late(&self) -> NodeError {
+    pub(super) fn timeout_error(&self) -> NodeError {
         let message = format!("{} did not answer in time", self.address);
         NodeError::new(NodeErrorKind::Timeout, message)
     }
@@ -298,11 +311,11 @@ impl Tracker {
     /// Handles an invalidation of the Redis key `name`: a queue, waiter hint, permit or lock.
     pub(super) fn invalidate(&self, name: &[u8], now: Instant) {
         let key = |prefix: &[u8]| Key::new(name.strip_prefix(prefix)?).ok();
-        let permit = || Key::of_permit(name.strip_prefix(&*self.permit_prefix)?);
+        let permit = || Key::from_permit_name(name.strip_prefix(&*self.permit_prefix)?);
         let hints = |change: &dyn Fn(&mut Hints) -> bool| change(&mut self.state.lock().hints);
-        if let Some(key) = key(&self.note_prefix) {
+        if let Some(key) = key(&self.waiter_hint_prefix) {
             let mut state = self.state.lock();
-            state.hints.notes.changed(&key);
+            state.hints.waiter_hints.changed(&key);
             state.queues.mark_contended(&key);
         } else if let Some(key) = permit().or_else(|| key(&self.key_prefix))
             && hints(&|hints| {

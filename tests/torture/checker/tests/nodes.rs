@@ -15,7 +15,7 @@ fn own(node: &str, at: Time) -> Record {
 }
 
 #[test]
-fn a_lease_without_a_quorum_of_entries_is_seen() {
+fn a_lease_without_a_quorum_of_entries_is_detected() {
     let of = |observations: &[Record]| broken(&with(&lease(), observations));
     let [a, b, c] = ["a", "b", "c"];
     assert_eq!(of(&[own(a, 1100), own(b, 1101), free(c, 1102)]), []);
@@ -140,7 +140,7 @@ fn released() -> Vec<Record> {
 }
 
 #[test]
-fn an_orphan_that_outlives_its_ttl_is_seen() {
+fn an_orphan_that_outlives_its_ttl_is_detected() {
     let seen = |at| look(at, "a", Some(VIEW), Some((Some(ask(1, 1)), 10)));
     let of = |records: &[Record], at| broken(&with(records, &[seen(at)]));
     assert_eq!(of(&released(), 2450), []);
@@ -188,7 +188,7 @@ fn every_kind_of_end_is_one() {
     let of = |records: &[Record]| broken(&with(records, &seen));
     let refusal = refused(1100, a, Refusal::NoQuorum);
     assert_eq!(of(&[asked(1000, a, 0), refusal]), [Claim::Orphans]);
-    let abandoned = || of_ask(1100);
+    let abandoned = || ask_record(1100);
     assert_eq!(of(&[asked(1000, a, 0), abandoned()]), [Claim::Orphans]);
     assert_eq!(of(&lease()), [Claim::Orphans]);
     let slain = trouble(1050, 1060, 7, Fault::Slain { worker: 1 });
@@ -208,9 +208,9 @@ fn every_kind_of_end_is_one() {
     );
 }
 
-fn of_ask(at: Time) -> Record {
+fn ask_record(at: Time) -> Record {
     let ask = ask(1, 1);
-    of(at, ask, Action::Abandoned { ask })
+    call_record(at, ask, Action::Abandoned { ask })
 }
 
 /// Its entry is there for whichever call of the worker holds the key.
@@ -242,7 +242,7 @@ fn a_retained_lease_is_that_of_the_last_call() {
 }
 
 #[test]
-fn an_entry_that_lasts_too_long_is_seen() {
+fn an_entry_that_lasts_too_long_is_detected() {
     let of = |left, node: &str| {
         let seen = look(1100, "a", Some(VIEW), Some((Some(ask(1, 1)), left)));
         let node = node.to_owned();

@@ -6,7 +6,7 @@ use ringlock::node::redis::inspect::{Inspector, Server};
 use ringlock::{Config, NodeErrorKind};
 
 use crate::checklist::Report;
-use crate::cluster::{ClusterSnapshot, Seen, ServerReport, epoch_ahead_text, located};
+use crate::cluster::{ClusterSnapshot, Inspection, ServerReport, epoch_ahead_text, format_address};
 
 /// The setting that stops a whole Redis Cluster when any slot is unavailable.
 const FULL_COVERAGE: &str = "cluster-require-full-coverage";
@@ -14,12 +14,12 @@ const FULL_COVERAGE: &str = "cluster-require-full-coverage";
 /// The maximum offset of a server's clock. Leases need clocks that run at the same rate, not clocks
 /// that agree. But a clock that is far off is likely to be corrected in one step, and a step
 /// forward ends leases too early.
-const CLOCK_LIMIT: Duration = Duration::from_millis(100);
+const MAX_CLOCK_OFFSET: Duration = Duration::from_millis(100);
 
 /// The number of short sleeps used to measure scheduling latency, and the limit for its mean.
-const NAPS: u32 = 20;
-const NAP: Duration = Duration::from_millis(5);
-const LONGEST_DELAY: Duration = Duration::from_millis(25);
+const LATENCY_SAMPLES: u32 = 20;
+const LATENCY_SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
+const MAX_SCHEDULING_DELAY: Duration = Duration::from_millis(25);
 
 /// Checks the zone and host labels that keep replicas apart.
 pub(super) fn labels(config: &Config, report: &mut Report) {
@@ -65,14 +65,17 @@ fn machine(config: &Config, node: &ringlock::NodeConfig) -> Option<String> {
 
 /// Checks this machine's scheduling latency. A delayed process can mistake its own delay for a slow
 /// server.
-pub(crate) async fn processor(report: &mut Report) {
+pub(crate) async fn check_scheduling_latency(report: &mut Report) {
     let begun = Instant::now();
-    for _ in 0..NAPS {
-        tokio::time::sleep(NAP).await;
+    for _ in 0..LATENCY_SAMPLES {
+        tokio::time::sleep(LATENCY_SAMPLE_INTERVAL).await;
     }
-    let delay = begun.elapsed().saturating_sub(NAPS * NAP) / NAPS;
+    let delay = begun
+        .elapsed()
+        .saturating_sub(LATENCY_SAMPLES * LATENCY_SAMPLE_INTERVAL)
+        / LATENCY_SAMPLES;
     let detail = format!("scheduling latency {delay:.0?}");
-    if delay <= LONGEST_DELAY {
+    if delay <= MAX_SCHEDULING_DELAY {
         return report.ok("processor", None, detail);
     }
     let remedy =
@@ -145,7 +148,7 @@ fn is_reached(server_report: &ServerReport<'_>, report: &mut Report) -> bool {
     let name = Some(&*server_report.name);
     let address = server_report.node.server.address();
     let Err(error) = &server_report.seen else {
-        let detail = located(&address, server_report.place().as_deref());
+        let detail = format_address(&address, server_report.resolved_address().as_deref());
         report.ok("reachable", name, detail);
         report.ok("credentials", name, "accepted");
         return true;
@@ -169,7 +172,7 @@ fn is_reached(server_report: &ServerReport<'_>, report: &mut Report) -> bool {
 }
 
 /// Checks that the server is suitable for holding locks.
-fn identity(name: &str, seen: &Seen<'_>, report: &mut Report) {
+fn identity(name: &str, seen: &Inspection<'_>, report: &mut Report) {
     let facts = &seen.facts;
     for (check, outcome) in facts.checks() {
         let found = match check {
@@ -193,11 +196,11 @@ fn identity(name: &str, seen: &Seen<'_>, report: &mut Report) {
     }
 }
 
-fn clock(name: &str, seen: &Seen<'_>, report: &mut Report) {
+fn clock(name: &str, seen: &Inspection<'_>, report: &mut Report) {
     let ahead = seen.facts.clock_ahead_us();
     let margin = seen.facts.round_trip() / 2;
     let detail = format!("{:.1} ms ahead of this machine", ahead as f64 / 1e3);
-    if Duration::from_micros(ahead.unsigned_abs()) > CLOCK_LIMIT + margin {
+    if Duration::from_micros(ahead.unsigned_abs()) > MAX_CLOCK_OFFSET + margin {
         let remedy = "synchronize the clocks of all machines with NTP, slewing instead of stepping: a step stops all locks on the server for max_ttl (chrony: makestep at startup only, and maxslewrate at its default or up to 100000)";
         report.warn("clock", Some(name), detail, remedy);
     } else {
@@ -206,7 +209,7 @@ fn clock(name: &str, seen: &Seen<'_>, report: &mut Report) {
 }
 
 /// Checks that the server's persistence settings justify `durable = true`.
-async fn durable(name: &str, seen: &mut Seen<'_>, report: &mut Report) {
+async fn durable(name: &str, seen: &mut Inspection<'_>, report: &mut Report) {
     let remedy = "set appendonly yes, appendfsync always and maxmemory-policy noeviction, or remove the durable setting";
     if let Err(reason) = seen.facts.check_durable() {
         report.fail("durable", Some(name), reason, remedy);
@@ -230,7 +233,7 @@ async fn durable(name: &str, seen: &mut Seen<'_>, report: &mut Report) {
 }
 
 /// Checks whether the primary serves its slots when others are lost.
-async fn coverage(name: &str, seen: &mut Seen<'_>, report: &mut Report) {
+async fn coverage(name: &str, seen: &mut Inspection<'_>, report: &mut Report) {
     match partial_coverage(&mut seen.look).await {
         Ok(()) => report.ok(
             "coverage",
@@ -258,10 +261,10 @@ pub(crate) async fn partial_coverage(look: &mut Inspector<'_>) -> Result<(), (St
 }
 
 /// Runs the cluster-wide checks.
-pub(super) fn together(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
+pub(super) fn check_cluster(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
     let mut is_double = false;
     for (index, server_report) in snapshot.server_reports.iter().enumerate() {
-        if let Some(twin) = snapshot.twin(index) {
+        if let Some(twin) = snapshot.earlier_duplicate(index) {
             is_double = true;
             let detail = format!("it is the same server as node {}", twin.name);
             let remedy = "give each node its own server: one server would vote twice";
@@ -282,7 +285,7 @@ pub(super) fn together(config: &Config, snapshot: &ClusterSnapshot<'_>, report: 
         |until| epoch_ahead_text(&until),
     );
     report.ok("fences", None, fences);
-    let config = snapshot.named(config);
+    let config = snapshot.with_cluster_names(config);
     let topologies = [Some(view.topology()), view.next()];
     let differences = topologies.into_iter().flatten();
     let mut differences: Vec<_> = differences.map(|one| config.differences(one)).collect();
@@ -308,10 +311,10 @@ fn slots(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
         node.and_then(|node| node.host.as_deref())
     };
     for (index, server_report) in snapshot.server_reports.iter().enumerate() {
-        let (name, place) = (&*server_report.name, server_report.place());
+        let (name, place) = (&*server_report.name, server_report.resolved_address());
         let twin = snapshot.server_reports[..index].iter().find(|other| {
             let is_apart = host(name).is_some() && host(name) == host(&other.name);
-            place.is_some() && place == other.place() && !is_apart
+            place.is_some() && place == other.resolved_address() && !is_apart
         });
         if let Some(twin) = twin {
             let detail = format!("on the same server as node {}", twin.name);
@@ -322,7 +325,7 @@ fn slots(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
 }
 
 /// Returns the server family and major version.
-pub(crate) fn family(seen: &Seen<'_>) -> String {
+pub(crate) fn family(seen: &Inspection<'_>) -> String {
     let major = seen.facts.version().split('.').next().unwrap_or_default();
     format!("{} {major}", seen.facts.family())
 }

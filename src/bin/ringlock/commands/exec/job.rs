@@ -20,14 +20,14 @@ use super::held::Held;
 use super::program::refuse;
 use super::signals::Signals;
 use super::supervisor::{SUPERVISOR, this_program};
-use super::wire::{Frame, hand_over, queue};
+use super::wire::{Frame, queue, send_with_fd};
 use crate::output::{Exit, Failure, Output};
 
 /// The maximum and minimum interval between lease deadline updates to the supervisor.
-const REPORTS: [Duration; 2] = [Duration::from_secs(1), Duration::from_millis(1)];
+const DEADLINE_UPDATE_INTERVALS: [Duration; 2] = [Duration::from_secs(1), Duration::from_millis(1)];
 
 /// How often to check whether a killed command is gone.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Returns true if this process has a controlling terminal, even if stdin is redirected.
 pub(super) fn has_terminal() -> bool {
@@ -60,9 +60,10 @@ impl Supervisor {
         output: Output,
     ) -> Result<Self, Failure> {
         let (socket, other) = UnixStream::pair()?;
-        let group = match is_group {
-            true => 0,
-            false => getpgrp().as_raw_nonzero().get(),
+        let group = if is_group {
+            0
+        } else {
+            getpgrp().as_raw_nonzero().get()
         };
         let grace = u64::try_from(options.grace.as_millis()).unwrap_or(u64::MAX);
         let mut command = Command::from(this_program()?);
@@ -76,7 +77,7 @@ impl Supervisor {
             .stdin(OwnedFd::from(other))
             // Keep the supervisor safe from signals that kill or stop this process's group.
             .process_group(0);
-        if output.is_document() {
+        if output.is_structured() {
             command.stdout(Stdio::from(std::io::stderr()));
         }
         let child = command.spawn().map_err(|error| {
@@ -92,7 +93,7 @@ impl Supervisor {
 
     /// Runs the command, now that the lock is held.
     pub(super) fn start(mut self, held: &Held) -> Result<Job, Failure> {
-        hand_over(&self.socket, Frame::Granted(held.fence()), std::io::stdin())?;
+        send_with_fd(&self.socket, Frame::Granted(held.fence()), std::io::stdin())?;
         if let Some(slot) = held.slot() {
             Frame::Slot(slot.into()).write(&mut self.socket)?;
         }
@@ -133,7 +134,7 @@ impl Job {
                 frame = self.frames.recv() => match frame {
                     Some(Frame::Exited(code)) => break End::Code(code),
                     Some(Frame::Killed(signal)) => break End::Signal(signal),
-                    Some(Frame::Unstarted(error)) => return Err(unstarted(&options.command[0], error)),
+                    Some(Frame::Unstarted(error)) => return Err(start_failure(&options.command[0], error)),
                     Some(Frame::Started(pid)) => self.pid = Pid::from_raw(pid),
                     Some(Frame::Lapsed) => {
                         lapsed = Some("it was not extended in time".to_owned());
@@ -145,9 +146,9 @@ impl Job {
                     loss = Some(reason);
                     self.report(Frame::End(options.signal.as_raw()));
                 }
-                signal = signals.next() => self.pass_on(signal),
+                signal = signals.next() => self.forward_signal(signal),
                 () = sleep_until(report_at), if loss.is_none() => {
-                    let [longest, shortest] = REPORTS;
+                    let [longest, shortest] = DEADLINE_UPDATE_INTERVALS;
                     // Send four updates within the remaining validity, however late the lease was
                     // extended.
                     let pause = (held.remaining() / 4).clamp(shortest, longest);
@@ -160,7 +161,7 @@ impl Job {
         Ok((end, loss.or(lapsed)))
     }
 
-    fn pass_on(&mut self, signal: Signal) {
+    fn forward_signal(&mut self, signal: Signal) {
         match signal {
             // Ignored: in its own group, the command would keep running while this process is
             // suspended and the lease expires.
@@ -186,17 +187,18 @@ impl Job {
             // The command may be a child of this process now.
             let _ = rustix::process::waitpid(Some(pid), WaitOptions::NOHANG);
             // On Linux the kernel killed the command when the supervisor died.
-            let (killed, found) = match self.supervisor.is_group {
-                true => (
+            let (killed, found) = if self.supervisor.is_group {
+                (
                     kill_process_group(pid, Signal::KILL),
                     test_kill_process_group(pid),
-                ),
-                false => (kill_process(pid, Signal::KILL), test_kill_process(pid)),
+                )
+            } else {
+                (kill_process(pid, Signal::KILL), test_kill_process(pid))
             };
             if killed.and(found).is_err() || held.loss().is_some() {
                 break;
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         let message = "the supervisor of the command was killed, and the command with it";
         Failure::new(Exit::Failed, message)
@@ -204,7 +206,7 @@ impl Job {
     }
 }
 
-fn unstarted(program: &OsString, error: i32) -> Failure {
+fn start_failure(program: &OsString, error: i32) -> Failure {
     let error = std::io::Error::from_raw_os_error(error);
     let exit = match error.kind() {
         std::io::ErrorKind::NotFound => Exit::NotFound,

@@ -47,7 +47,7 @@ pub(super) fn killed_by(signal: i32) -> u8 {
 /// by a command.
 pub(super) struct Signals {
     streams: Vec<(Signal, tokio::signal::unix::Signal)>,
-    are_final: bool,
+    exit_requested: bool,
 }
 
 impl Signals {
@@ -64,14 +64,14 @@ impl Signals {
         }
         Ok(Self {
             streams,
-            are_final: false,
+            exit_requested: false,
         })
     }
 
     /// Returns true if a received signal asked this process to exit, regardless of what the command
     /// does.
-    pub(super) fn are_final(&self) -> bool {
-        self.are_final
+    pub(super) fn exit_requested(&self) -> bool {
+        self.exit_requested
     }
 
     /// Waits for the next terminating signal. Cancel safe.
@@ -89,7 +89,8 @@ impl Signals {
         std::future::poll_fn(|context| {
             for (name, stream) in &mut self.streams {
                 if stream.poll_recv(context).is_ready() {
-                    self.are_final |= matches!(*name, Signal::TERM | Signal::INT | Signal::QUIT);
+                    self.exit_requested |=
+                        matches!(*name, Signal::TERM | Signal::INT | Signal::QUIT);
                     return std::task::Poll::Ready(*name);
                 }
             }
@@ -106,17 +107,17 @@ struct Ignored(u64);
 impl Ignored {
     fn read() -> Self {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        Self::of_status(&status).unwrap_or_else(Self::by_shell)
+        Self::from_proc_status(&status).unwrap_or_else(Self::from_shell)
     }
 
     /// Parses the mask from the contents of Linux's `/proc/PID/status`.
-    fn of_status(status: &str) -> Option<Self> {
+    fn from_proc_status(status: &str) -> Option<Self> {
         let line = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
         u64::from_str_radix(line?.trim(), 16).ok().map(Self)
     }
 
     /// Detects the mask by running a shell, which inherits ignored signals and cannot trap them.
-    fn by_shell() -> Self {
+    fn from_shell() -> Self {
         let names = FORWARDED.map(|signal| signal.as_raw().to_string());
         let script = format!(
             "for s in {}; do trap \"echo $s\" $s; kill -$s $$; done",
@@ -160,16 +161,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_ignored_is_read_from_the_status() {
-        let ignored = Ignored::of_status("SigBlk:\t0\nSigIgn:\t0000000000001001\n").unwrap();
+    fn an_ignored_signal_is_read_from_the_status() {
+        let ignored = Ignored::from_proc_status("SigBlk:\t0\nSigIgn:\t0000000000001001\n").unwrap();
         assert!(ignored.has(Signal::HUP) && !ignored.has(Signal::INT));
-        assert_eq!(Ignored::of_status("SigIgn: x"), None);
-        assert_eq!(Ignored::of_status(""), None);
+        assert_eq!(Ignored::from_proc_status("SigIgn: x"), None);
+        assert_eq!(Ignored::from_proc_status(""), None);
     }
 
     #[test]
     fn a_shell_reports_the_same_as_the_system() {
-        let (read, reported) = (Ignored::read(), Ignored::by_shell());
+        let (read, reported) = (Ignored::read(), Ignored::from_shell());
         for signal in FORWARDED {
             assert_eq!(read.has(signal), reported.has(signal), "{signal:?}");
         }

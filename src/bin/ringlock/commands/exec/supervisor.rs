@@ -29,7 +29,7 @@ use tokio::sync::mpsc;
 
 use super::signals::Signals;
 use super::tree::descendants;
-use super::wire::{Frame, hand_over, own_end, queue, take_over};
+use super::wire::{Frame, inherited_socket, queue, recv_with_fd, send_with_fd};
 
 /// The hidden subcommand that runs a supervisor.
 pub(crate) const SUPERVISOR: &str = "exec-supervisor";
@@ -44,17 +44,17 @@ const CLOCK: ClockId = ClockId::Boottime;
 const CLOCK: ClockId = ClockId::Monotonic;
 
 /// The polling interval while waiting for processes to exit.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The timeout for killing processes, since one may be stuck in the kernel.
-const KILLING: Duration = Duration::from_secs(5);
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The number of rounds for draining the socket. Each round reads more than `exec` sends in one
 /// TTL.
-const CATCH_UP: usize = 8;
+const DRAIN_ROUNDS: usize = 8;
 
 /// The maximum sleep between clock readings, because runtime timers pause during system suspend.
-const LONGEST_SLEEP: Duration = Duration::from_secs(1);
+const MAX_SLEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Args, Debug)]
 pub(crate) struct Options {
@@ -86,9 +86,10 @@ pub(crate) struct CommandOptions {
 
 /// Returns a command that runs the current executable, even if its file has been replaced.
 pub(super) fn this_program() -> std::io::Result<Command> {
-    let mut command = match cfg!(target_os = "linux") {
-        true => Command::new("/proc/self/exe"),
-        false => Command::new(std::env::current_exe()?),
+    let mut command = if cfg!(target_os = "linux") {
+        Command::new("/proc/self/exe")
+    } else {
+        Command::new(std::env::current_exe()?)
     };
     command.arg0("ringlock");
     Ok(command)
@@ -99,12 +100,12 @@ pub(super) fn this_program() -> std::io::Result<Command> {
 /// On Linux it is killed when its parent, the supervisor, dies. A parent that
 /// died before the request took effect is noticed by its process id.
 pub(crate) fn become_command(options: &CommandOptions) -> std::io::Result<ExitCode> {
-    let mut socket = own_end()?;
+    let mut socket = inherited_socket()?;
     // If the system refuses this, only the supervisor ends the command.
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
     let parent = getppid().map(|pid| pid.as_raw_nonzero().get());
-    let Some((Frame::Granted(fence), stdin)) = take_over(&socket)? else {
+    let Some((Frame::Granted(fence), stdin)) = recv_with_fd(&socket)? else {
         return Ok(ExitCode::FAILURE);
     };
     if parent != Some(options.parent) {
@@ -134,8 +135,8 @@ async fn supervise(options: &Options) -> std::io::Result<ExitCode> {
     // the supervisor must survive it.
     let _handled = Signals::listen(&[])?;
     let mut child_signal = signal(SignalKind::child())?;
-    let mut socket = own_end()?;
-    let Some((Frame::Granted(fence), stdin)) = take_over(&socket)? else {
+    let mut socket = inherited_socket()?;
+    let Some((Frame::Granted(fence), stdin)) = recv_with_fd(&socket)? else {
         return Ok(ExitCode::SUCCESS);
     };
     let (slot, next) = match Frame::read(&mut socket) {
@@ -175,20 +176,20 @@ async fn supervise(options: &Options) -> std::io::Result<ExitCode> {
                 break status;
             },
             order = orders.recv() => match order {
-                Some(order) => charge.obey(order),
+                Some(order) => charge.handle_frame(order),
                 None => {
                     charge.kill();
-                    charge.end_rest(&mut orders).await;
+                    charge.terminate_descendants(&mut orders).await;
                     return Ok(ExitCode::SUCCESS);
                 }
             },
             () = sleep_until(charge.until), if charge.kill_at.is_none() => {
-                charge.lapse(&mut orders).await;
+                charge.on_lease_expired(&mut orders).await;
             }
             () = sleep_until(charge.kill_at.unwrap_or(Instant::MAX)) => charge.kill(),
         }
     };
-    charge.end_rest(&mut orders).await;
+    charge.terminate_descendants(&mut orders).await;
     // The stream is closed: its writer has either executed the command or exited.
     if let Some(unstarted) = report.recv().await {
         unstarted.write(&mut socket)?;
@@ -226,7 +227,7 @@ fn start(
     let mut child = command.spawn()?;
     // Close our copy of the socket, or the child's exit would not cause EOF.
     drop(command);
-    if let Err(error) = hand_over(&own, Frame::Granted(fence), stdin) {
+    if let Err(error) = send_with_fd(&own, Frame::Granted(fence), stdin) {
         child.kill()?;
         child.wait()?;
         return Err(error);
@@ -260,12 +261,12 @@ impl SupervisedCommand {
         status
     }
 
-    fn obey(&mut self, order: Frame) {
+    fn handle_frame(&mut self, order: Frame) {
         match order {
             Frame::Until(until) => self.until = until,
             Frame::Signal(number) => match Signal::from_named_raw(number) {
                 Some(Signal::TERM) => self.end(Signal::TERM),
-                Some(signal) => self.pass_on(signal),
+                Some(signal) => self.forward_signal(signal),
                 None => {}
             },
             // The command was already asked to terminate.
@@ -281,16 +282,16 @@ impl SupervisedCommand {
     /// this process was stalled. One yield lets the runtime read the socket, another one lets the
     /// queue fill.
     async fn catch_up(&mut self, orders: &mut mpsc::Receiver<Frame>) {
-        for _ in 0..CATCH_UP {
+        for _ in 0..DRAIN_ROUNDS {
             tokio::task::yield_now().await;
             while let Ok(order) = orders.try_recv() {
-                self.obey(order);
+                self.handle_frame(order);
             }
         }
     }
 
     /// Handles the expiry of the last known lease deadline.
-    async fn lapse(&mut self, orders: &mut mpsc::Receiver<Frame>) {
+    async fn on_lease_expired(&mut self, orders: &mut mpsc::Receiver<Frame>) {
         self.catch_up(orders).await;
         if now() >= self.until && self.kill_at.is_none() {
             self.lapsed = true;
@@ -301,11 +302,12 @@ impl SupervisedCommand {
     /// Asks the command and its descendants to terminate. A suspended process handles the signal as
     /// soon as it resumes.
     fn end(&mut self, signal: Signal) {
-        self.pass_on(signal);
+        self.forward_signal(signal);
         for process in descendants(getpid()) {
-            let is_reported = match self.is_group {
-                true => process.group == Some(self.pid),
-                false => process.pid == self.pid,
+            let is_reported = if self.is_group {
+                process.group == Some(self.pid)
+            } else {
+                process.pid == self.pid
             };
             if !is_reported {
                 let _ = kill_process(process.pid, signal);
@@ -316,24 +318,25 @@ impl SupervisedCommand {
 
     /// Signals the command, or its process group if it leads one. Does nothing if the process has
     /// already exited.
-    fn pass_on(&self, signal: Signal) {
-        let _ = match self.is_group {
-            true => kill_process_group(self.pid, signal),
-            false => kill_process(self.pid, signal),
+    fn forward_signal(&self, signal: Signal) {
+        let _ = if self.is_group {
+            kill_process_group(self.pid, signal)
+        } else {
+            kill_process(self.pid, signal)
         };
     }
 
     /// Kills all processes and schedules another pass, because new ones may have started during the
     /// scan.
     fn kill(&mut self) {
-        self.pass_on(Signal::KILL);
-        self.kill_rest();
-        self.kill_at = Some(now() + LOOK);
+        self.forward_signal(Signal::KILL);
+        self.kill_descendants();
+        self.kill_at = Some(now() + POLL_INTERVAL);
     }
 
     /// Kills the command's descendants. This is safe after the command was reaped, because a
     /// process group ID is not reused while the group has members.
-    fn kill_rest(&self) {
+    fn kill_descendants(&self) {
         if !cfg!(target_os = "linux") && self.is_group {
             let _ = kill_process_group(self.pid, Signal::KILL);
         }
@@ -343,18 +346,18 @@ impl SupervisedCommand {
     }
 
     /// If the command was asked to terminate, waits for its descendants to exit, and kills any that
-    /// outlive the grace period. [`KILLING`] bounds the wait.
-    async fn end_rest(&mut self, orders: &mut mpsc::Receiver<Frame>) {
+    /// outlive the grace period. [`KILL_TIMEOUT`] bounds the wait.
+    async fn terminate_descendants(&mut self, orders: &mut mpsc::Receiver<Frame>) {
         let Some(mut kill_at) = self.kill_at else {
             return;
         };
         let mut is_alone = false;
         loop {
             if now() >= kill_at {
-                self.kill_rest();
+                self.kill_descendants();
             }
             self.reap();
-            if !self.has_rest() || now() >= kill_at + KILLING {
+            if !self.has_descendants() || now() >= kill_at + KILL_TIMEOUT {
                 return;
             }
             tokio::select! {
@@ -363,15 +366,16 @@ impl SupervisedCommand {
                     is_alone = true;
                     kill_at = kill_at.min(now());
                 },
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
     }
 
-    fn has_rest(&self) -> bool {
-        match cfg!(target_os = "linux") {
-            true => !descendants(getpid()).is_empty(),
-            false => self.is_group && test_kill_process_group(self.pid).is_ok(),
+    fn has_descendants(&self) -> bool {
+        if cfg!(target_os = "linux") {
+            !descendants(getpid()).is_empty()
+        } else {
+            self.is_group && test_kill_process_group(self.pid).is_ok()
         }
     }
 }
@@ -387,7 +391,7 @@ async fn sleep_until(deadline: Instant) {
         if left.is_zero() {
             return;
         }
-        tokio::time::sleep(left.min(LONGEST_SLEEP)).await;
+        tokio::time::sleep(left.min(MAX_SLEEP_INTERVAL)).await;
     }
 }
 

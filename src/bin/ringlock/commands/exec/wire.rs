@@ -94,13 +94,17 @@ impl Frame {
 }
 
 /// Returns the socket that this process received as stdin. The command does not inherit it.
-pub(super) fn own_end() -> std::io::Result<UnixStream> {
+pub(super) fn inherited_socket() -> std::io::Result<UnixStream> {
     let socket = fcntl_dupfd_cloexec(rustix::stdio::stdin(), 3)?;
     Ok(UnixStream::from(socket))
 }
 
 /// Sends `frame` together with an open file.
-pub(super) fn hand_over(socket: &UnixStream, frame: Frame, file: impl AsFd) -> std::io::Result<()> {
+pub(super) fn send_with_fd(
+    socket: &UnixStream,
+    frame: Frame,
+    file: impl AsFd,
+) -> std::io::Result<()> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut beside = SendAncillaryBuffer::new(&mut space);
     let files = [file.as_fd()];
@@ -112,14 +116,15 @@ pub(super) fn hand_over(socket: &UnixStream, frame: Frame, file: impl AsFd) -> s
         &mut beside,
         SendFlags::empty(),
     )?;
-    match sent == LENGTH {
-        true => Ok(()),
-        false => Err(std::io::ErrorKind::WriteZero.into()),
+    if sent == LENGTH {
+        Ok(())
+    } else {
+        Err(std::io::ErrorKind::WriteZero.into())
     }
 }
 
-/// Receives the frame and file sent by [`hand_over`]. Returns `None` if the peer is gone.
-pub(super) fn take_over(socket: &UnixStream) -> std::io::Result<Option<(Frame, OwnedFd)>> {
+/// Receives the frame and file sent by [`send_with_fd`]. Returns `None` if the peer is gone.
+pub(super) fn recv_with_fd(socket: &UnixStream) -> std::io::Result<Option<(Frame, OwnedFd)>> {
     let mut bytes = [0; LENGTH];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut beside = RecvAncillaryBuffer::new(&mut space);
@@ -144,14 +149,14 @@ pub(super) fn take_over(socket: &UnixStream) -> std::io::Result<Option<(Frame, O
 
 /// The maximum number of queued frames; beyond that the socket fills, and the sender drops further
 /// frames.
-const MOST_FRAMES: usize = 16;
+const MAX_QUEUED_FRAMES: usize = 16;
 
 /// Returns the frames that arrive on `socket`, as a queue that closes when the other process is
 /// gone. After this call, writing to the socket does not block.
 pub(super) fn queue(socket: &UnixStream) -> std::io::Result<mpsc::Receiver<Frame>> {
     socket.set_nonblocking(true)?;
     let mut socket = tokio::net::UnixStream::from_std(socket.try_clone()?)?;
-    let (have_read, frames) = mpsc::channel(MOST_FRAMES);
+    let (have_read, frames) = mpsc::channel(MAX_QUEUED_FRAMES);
     tokio::spawn(async move {
         let mut bytes = [0; LENGTH];
         while socket.read_exact(&mut bytes).await.is_ok() {
@@ -197,15 +202,15 @@ mod tests {
     fn a_file_is_handed_over() {
         let (here, there) = UnixStream::pair().unwrap();
         let (mut reader, writer) = std::io::pipe().unwrap();
-        hand_over(&here, Frame::Granted(7), &writer).unwrap();
+        send_with_fd(&here, Frame::Granted(7), &writer).unwrap();
         drop(writer);
-        let (frame, file) = take_over(&there).unwrap().unwrap();
+        let (frame, file) = recv_with_fd(&there).unwrap().unwrap();
         assert_eq!(frame, Frame::Granted(7));
         std::fs::File::from(file).write_all(b"through").unwrap();
         let mut text = String::new();
         reader.read_to_string(&mut text).unwrap();
         assert_eq!(text, "through");
         drop(here);
-        assert!(take_over(&there).unwrap().is_none());
+        assert!(recv_with_fd(&there).unwrap().is_none());
     }
 }

@@ -7,7 +7,7 @@ use clap::{ArgAction, Args, Parser, Subcommand};
 use ringlock::proto::membership::view::View;
 use ringlock::{Change, Config, NodeConfig, OnDataLoss, parse_duration};
 
-use super::Saving;
+use super::PlanOptions;
 use super::preflight::Hosts;
 use crate::config_source::SourceOptions;
 use crate::output::FormatOptions;
@@ -15,11 +15,11 @@ use crate::output::FormatOptions;
 /// One change after `--and`, with the options that may follow it.
 #[derive(Debug, Parser)]
 #[command(name = "--and", no_binary_name = true, disable_help_flag = true)]
-pub(super) struct Line {
+pub(super) struct ChainedChange {
     #[command(subcommand)]
-    pub(super) wanted: Wanted,
+    pub(super) wanted: ChangeCommand,
     #[command(flatten)]
-    pub(super) saving: Saving,
+    pub(super) saving: PlanOptions,
     #[command(flatten)]
     pub(super) source: SourceOptions,
     #[command(flatten)]
@@ -28,15 +28,15 @@ pub(super) struct Line {
 
 /// One change.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Wanted {
+pub(crate) enum ChangeCommand {
     /// Add a node.
     Add {
         /// The node's name.
         name: String,
         #[command(flatten)]
-        place: Place,
+        place: UrlOptions,
         #[command(flatten)]
-        traits: Traits,
+        traits: NodeOptions,
     },
     /// Remove a node; it need not be reachable.
     Remove {
@@ -51,9 +51,9 @@ pub(crate) enum Wanted {
         #[arg(long, value_name = "NEW")]
         by: String,
         #[command(flatten)]
-        place: Place,
+        place: UrlOptions,
         #[command(flatten)]
-        traits: Traits,
+        traits: NodeOptions,
     },
     /// Change a node's weight, and thus its share of the keys.
     Reweight {
@@ -67,7 +67,7 @@ pub(crate) enum Wanted {
         /// The node's name.
         name: String,
         #[command(flatten)]
-        place: Place,
+        place: UrlOptions,
     },
     /// Change a node's zone or host; an omitted label is unchanged.
     Relabel(Labels),
@@ -125,7 +125,7 @@ fn on_data_loss(text: &str) -> Result<OnDataLoss, String> {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Place {
+pub(crate) struct UrlOptions {
     /// The node's URL. If the URL has no user, the node's configured user applies or, if the node
     /// is not configured, the first configured user.
     #[arg(long)]
@@ -133,7 +133,7 @@ pub(crate) struct Place {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Traits {
+pub(crate) struct NodeOptions {
     /// The node's relative share of the keys; 1 by default.
     #[arg(long, value_name = "N")]
     weight: Option<u32>,
@@ -164,14 +164,14 @@ pub(crate) struct Labels {
     no_host: bool,
 }
 
-impl Wanted {
+impl ChangeCommand {
     /// The node that this change requires to be reachable.
     pub(super) fn introduces(&self, config: &Config) -> Option<NodeConfig> {
         match self {
             Self::Add { name, place, .. } | Self::Move { name, place } => {
-                Some(place.of(name, config))
+                Some(place.to_node_config(name, config))
             }
-            Self::Replace { by, place, .. } => Some(place.of(by, config)),
+            Self::Replace { by, place, .. } => Some(place.to_node_config(by, config)),
             _ => None,
         }
     }
@@ -182,7 +182,7 @@ impl Wanted {
                 name,
                 place,
                 traits,
-            } => Change::Add(traits.of(place.of(name, config), hosts)),
+            } => Change::Add(traits.apply_to(place.to_node_config(name, config), hosts)),
             Self::Remove { name } => Change::Remove { node: name.clone() },
             Self::Replace {
                 name,
@@ -191,7 +191,7 @@ impl Wanted {
                 traits,
             } => Change::Replace {
                 node: name.clone(),
-                by: traits.of(place.of(by, config), hosts),
+                by: traits.apply_to(place.to_node_config(by, config), hosts),
             },
             Self::Reweight { name, weight } => Change::Reweight {
                 node: name.clone(),
@@ -199,7 +199,7 @@ impl Wanted {
             },
             Self::Move { name, place } => Change::Move {
                 node: name.clone(),
-                url: place.of(name, config).url,
+                url: place.to_node_config(name, config).url,
             },
             Self::Relabel(labels) => labels.change(view),
             Self::Replicas {
@@ -222,14 +222,14 @@ impl Wanted {
     }
 }
 
-impl Place {
-    fn of(&self, name: &str, config: &Config) -> NodeConfig {
+impl UrlOptions {
+    fn to_node_config(&self, name: &str, config: &Config) -> NodeConfig {
         config.reach_at(name, &self.url)
     }
 }
 
-impl Traits {
-    fn of(&self, mut node: NodeConfig, hosts: &Hosts) -> NodeConfig {
+impl NodeOptions {
+    fn apply_to(&self, mut node: NodeConfig, hosts: &Hosts) -> NodeConfig {
         node.weight = self.weight.unwrap_or(node.weight);
         node.zone.clone_from(&self.zone);
         node.host = self.host.as_ref().or(hosts.get(&node.name)).cloned();

@@ -20,20 +20,23 @@ const MAX_KEYS: usize = 10_000;
 pub(super) type Hosts = BTreeMap<String, String>;
 
 /// Checks every server that the plan introduces, and finds out which hosts they share.
-pub(super) async fn newcomers(
+pub(super) async fn check_joining_nodes(
     newcomers: &Cluster,
     members: &ClusterSnapshot<'_>,
     view: &View,
 ) -> Result<(Report, Hosts), Failure> {
     let mut report = Report::default();
-    let mut snapshot = newcomers.strangers().await;
+    let mut snapshot = newcomers.snapshot_without_view().await;
     let hosts = shared_hosts(&snapshot, members, view);
     checks::servers(&mut snapshot, &mut report).await;
     for (index, server_report) in snapshot.server_reports.iter().enumerate() {
         let (name, Ok(seen)) = (&*server_report.name, &server_report.seen) else {
             continue;
         };
-        if let Some(twin) = snapshot.twin(index).or(members.same_server(server_report)) {
+        if let Some(twin) = snapshot
+            .earlier_duplicate(index)
+            .or(members.same_server(server_report))
+        {
             let detail = format!("it is the same server as node {}", twin.name);
             let remedy = "give each node its own server: one server would vote twice";
             report.fail("own server", Some(name), detail, remedy);
@@ -121,23 +124,24 @@ fn shared_hosts(
         .filter(is_tag)
         .filter_map(|report| {
             let member = view.member(view.index_of(&report.name)?);
-            Some((report.place()?, member.host.as_deref()?))
+            Some((report.resolved_address()?, member.host.as_deref()?))
         })
         .collect();
     let host = |report: &ServerReport<'_>| {
-        let place = report.place()?;
+        let place = report.resolved_address()?;
         let host = known.iter().find(|(other, _)| *other == place);
         let host = host.map_or_else(|| place.clone(), |(_, host)| (*host).to_owned());
         Some((report.name.clone(), host))
     };
-    match known.is_empty() {
-        true => Hosts::new(),
-        false => joining
+    if known.is_empty() {
+        Hosts::new()
+    } else {
+        joining
             .server_reports
             .iter()
             .filter(is_tag)
             .filter_map(host)
-            .collect(),
+            .collect()
     }
 }
 
@@ -159,11 +163,11 @@ fn family(name: &str, own: &str, members: &ClusterSnapshot<'_>, report: &mut Rep
 }
 
 /// Counts the currently held locks whose replicas change.
-pub(super) async fn moving(
+pub(super) async fn count_moving_locks(
     snapshot: &mut ClusterSnapshot<'_>,
     plan: &Plan,
 ) -> Result<String, Failure> {
-    let scans = snapshot.ask_all(async |server_report| {
+    let scans = snapshot.query_all(async |server_report| {
         let seen = server_report.seen.as_mut().ok()?;
         Some(seen.look.scan(b"", MAX_KEYS).await)
     });

@@ -8,18 +8,18 @@ use std::fmt::Write as _;
 use ringlock_ring::{NodeIndex, Ring, fraction};
 
 const WIDTH: u32 = 720;
-pub(crate) const CENTRE: f64 = 260.0;
+pub(crate) const CENTER: f64 = 260.0;
 const RADIUS: f64 = 220.0;
 pub(crate) const STROKE: u32 = 44;
 /// The minimum length of a drawn arc, in turns. Rounding would make a shorter arc's direction
 /// ambiguous.
-const INVISIBLE: f64 = 1e-5;
+const MIN_ARC_TURNS: f64 = 1e-5;
 const LEGEND_X: u32 = 540;
 const LINE: usize = 22;
 
 /// Draws the ring, clockwise from the top, with a legend.
 pub(super) fn svg(ring: &Ring) -> String {
-    let height = (2.0 * CENTRE).max((LINE * (ring.len() + 3)) as f64);
+    let height = (2.0 * CENTER).max((LINE * (ring.len() + 3)) as f64);
     let mut svg = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" \
          font-family=\"sans-serif\" font-size=\"13\">\n\
@@ -27,14 +27,14 @@ pub(super) fn svg(ring: &Ring) -> String {
          <g fill=\"none\" stroke-width=\"{STROKE}\">\n"
     );
     for (index, outline) in outlines(ring).iter().enumerate() {
-        let colour = colour(index);
-        let _ = writeln!(svg, "<path d=\"{outline}\" stroke=\"{colour}\"/>");
+        let color = color(index);
+        let _ = writeln!(svg, "<path d=\"{outline}\" stroke=\"{color}\"/>");
     }
     svg += "</g>\n";
     let middle = format!("{} points, {}", ring.segments(), ring.format());
     let _ = writeln!(
         svg,
-        "<text x=\"{CENTRE}\" y=\"{CENTRE}\" text-anchor=\"middle\">{middle}</text>"
+        "<text x=\"{CENTER}\" y=\"{CENTER}\" text-anchor=\"middle\">{middle}</text>"
     );
     let shares = ring.shares();
     for (index, (member, share)) in ring.members().iter().zip(shares).enumerate() {
@@ -44,7 +44,7 @@ pub(super) fn svg(ring: &Ring) -> String {
             "<rect x=\"{LEGEND_X}\" y=\"{}\" width=\"14\" height=\"14\" fill=\"{}\"/>\
              <text x=\"{}\" y=\"{y}\">{} {:.2} %</text>",
             y - 12,
-            colour(index),
+            color(index),
             LEGEND_X + 22,
             escaped(member.name()),
             fraction(share) * 100.0
@@ -78,14 +78,14 @@ fn arcs(ring: &Ring) -> Vec<Arc> {
     arcs
 }
 
-/// Returns each member's arcs as SVG path data around ([`CENTRE`], [`CENTRE`]).
+/// Returns each member's arcs as SVG path data around ([`CENTER`], [`CENTER`]).
 pub(crate) fn outlines(ring: &Ring) -> Vec<String> {
     let mut outlines = vec![String::new(); ring.len()];
-    for arc in arcs(ring).iter().filter(|arc| arc.turns > INVISIBLE) {
+    for arc in arcs(ring).iter().filter(|arc| arc.turns > MIN_ARC_TURNS) {
         let outline = &mut outlines[arc.owner.get()];
         let point = |turns: f64| {
             let (sin, cos) = (turns * TAU).sin_cos();
-            (CENTRE + RADIUS * sin, CENTRE - RADIUS * cos)
+            (CENTER + RADIUS * sin, CENTER - RADIUS * cos)
         };
         let (x, y) = point(arc.start);
         let _ = write!(outline, "M{x:.4} {y:.4}");
@@ -105,13 +105,13 @@ pub(crate) fn outlines(ring: &Ring) -> Vec<String> {
 
 /// Returns a color from the colorblind-safe Okabe-Ito palette. Further hues are a golden angle
 /// apart.
-pub(crate) fn colour(index: usize) -> String {
-    const COLOURS: [&str; 7] = [
+pub(crate) fn color(index: usize) -> String {
+    const COLORS: [&str; 7] = [
         "#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#5a5a5a",
     ];
-    COLOURS.get(index).map_or_else(
+    COLORS.get(index).map_or_else(
         || format!("hsl({:.0},60%,45%)", (index as f64 * 137.508) % 360.0),
-        |&colour| colour.into(),
+        |&color| color.into(),
     )
 }
 

@@ -21,16 +21,16 @@ use tokio::sync::{Semaphore, watch};
 use super::page::Content;
 
 /// The maximum number of concurrent connections; each open page uses one.
-const MOST_CONNECTIONS: usize = 64;
+const MAX_CONNECTIONS: usize = 64;
 
 /// The timeout for reading request headers, which also limits idle connections.
-const REQUEST_LIMIT: Duration = Duration::from_secs(10);
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The maximum size of the request headers, in bytes.
-const MAX_HEAD: usize = 16 << 10;
+const MAX_HEADER_BYTES: usize = 16 << 10;
 
 /// The delay after a failed accept: the process may be out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The content security policy: resources load only from this server, and no other page may embed
 /// this one.
@@ -77,10 +77,10 @@ pub(super) async fn serve(
     names: Box<[String]>,
 ) -> Infallible {
     let site = Arc::new(Site { pages, names });
-    let places = Arc::new(Semaphore::new(MOST_CONNECTIONS));
+    let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
         let Ok((stream, _)) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_PAUSE).await;
+            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
         let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
@@ -100,8 +100,8 @@ pub(super) async fn serve(
             let mut connection = http1::Builder::new();
             connection
                 .timer(TokioTimer::new())
-                .header_read_timeout(REQUEST_LIMIT)
-                .max_header_size(MAX_HEAD);
+                .header_read_timeout(HEADER_READ_TIMEOUT)
+                .max_header_size(MAX_HEADER_BYTES);
             // The client ended the connection, or sent no request.
             let _ = connection
                 .serve_connection(TokioIo::new(stream), service)
@@ -113,7 +113,7 @@ pub(super) async fn serve(
 
 impl Site {
     fn answer(&self, request: &Request<Incoming>) -> Response<Body> {
-        let mut answer = if !self.is_own(host(request).as_ref()) {
+        let mut answer = if !self.is_allowed_host(host(request).as_ref()) {
             let text = "host name not allowed: use the server's IP address, or start it with --host NAME\n";
             refuse(StatusCode::MISDIRECTED_REQUEST, text)
         } else if ![Method::GET, Method::HEAD].contains(request.method()) {
@@ -131,7 +131,7 @@ impl Site {
     /// Returns true if `host` is an allowed name or an IP address. The owner of any other name
     /// could point it at this server so that their own page can read this one (DNS rebinding). An
     /// IP address cannot be rebound.
-    fn is_own(&self, host: Option<&Authority>) -> bool {
+    fn is_allowed_host(&self, host: Option<&Authority>) -> bool {
         host.is_some_and(|host| {
             let host = host.host();
             let address = host.trim_start_matches('[').trim_end_matches(']');

@@ -5,14 +5,14 @@ use hyper::body::Bytes;
 use maud::{DOCTYPE, Markup, html};
 
 use crate::cluster::State;
-use crate::commands::ring::plot::{CENTRE, STROKE, colour, outlines};
+use crate::commands::ring::plot::{CENTER, STROKE, color, outlines};
 use crate::followed_keys::FollowedKey;
 use crate::overview::figures::{count, left, milliseconds, percent};
 use crate::overview::{Change, Node, Overview};
 use crate::table::shortened;
 
 /// The maximum displayed length of a key or holder; a tooltip shows the full text.
-const LONGEST: usize = 32;
+const MAX_NAME_WIDTH: usize = 32;
 
 /// The page and its data at one moment.
 pub(super) struct Content {
@@ -38,7 +38,7 @@ impl Default for Content {
 }
 
 impl Content {
-    pub(super) fn of(overview: &Overview) -> Self {
+    pub(super) fn from_overview(overview: &Overview) -> Self {
         let ring = ring(overview);
         Self {
             main: main(overview, &ring),
@@ -86,10 +86,11 @@ impl Content {
 }
 
 fn main(overview: &Overview, ring: &Markup) -> Markup {
-    let (is_well, summary) = (overview.is_well(), &overview.summary);
-    let title = match is_well {
-        true => "ringlock".into(),
-        false => format!("⚠ {summary} – ringlock"),
+    let (is_well, summary) = (overview.is_healthy(), &overview.summary);
+    let title = if is_well {
+        "ringlock".into()
+    } else {
+        format!("⚠ {summary} – ringlock")
     };
     html! {
         main data-title=(title) {
@@ -97,7 +98,7 @@ fn main(overview: &Overview, ring: &Markup) -> Markup {
                 h1 { "ringlock" }
                 p.well[is_well].bad[!is_well] { (summary) }
             }
-            @if let Some(change) = &overview.change { (under_way(change)) }
+            @if let Some(change) = &overview.change { (change_section(change)) }
             section.ring {
                 (ring)
                 dl { @for (name, figure) in overview.totals() {
@@ -106,14 +107,14 @@ fn main(overview: &Overview, ring: &Markup) -> Markup {
             }
             section {
                 (nodes_table(overview))
-                p.note { (overview.standing()) }
+                p.note { (overview.view_summary()) }
             }
             section { (keys_table(overview)) }
         }
     }
 }
 
-fn under_way(change: &Change) -> Markup {
+fn change_section(change: &Change) -> Markup {
     html! {
         section.change {
             h2 { "Change since epoch " (change.joint.since) }
@@ -141,14 +142,14 @@ fn ring(overview: &Overview) -> Markup {
     let ring = view.ring();
     let outlines = ring.members().iter().zip(outlines(ring)).enumerate();
     html! {
-        svg #ring viewBox=(format!("0 0 {0} {0}", 2.0 * CENTRE)) role="img" aria-label="the ring: the arcs of each node" {
+        svg #ring viewBox=(format!("0 0 {0} {0}", 2.0 * CENTER)) role="img" aria-label="the ring: the arcs of each node" {
             @for (index, (member, outline)) in outlines {
-                path.out[is_out(member.name())] d=(outline) stroke=(colour(index)) stroke-width=(STROKE) {
+                path.out[is_out(member.name())] d=(outline) stroke=(color(index)) stroke-width=(STROKE) {
                     title { (member.name()) }
                 }
             }
-            text x=(CENTRE) y=(CENTRE) { (ring.len()) " nodes" }
-            text.minor x=(CENTRE) y=(CENTRE + 40.0) { (ring.segments()) " points" }
+            text x=(CENTER) y=(CENTER) { (ring.len()) " nodes" }
+            text.minor x=(CENTER) y=(CENTER + 40.0) { (ring.segments()) " points" }
         }
     }
 }
@@ -157,7 +158,7 @@ fn nodes_table(overview: &Overview) -> Markup {
     let swatch = |node: &Node| {
         let view = overview.served.as_ref()?;
         let index = view.index_of(&node.load.node)?.get();
-        (index < view.ring().len()).then(|| colour(index))
+        (index < view.ring().len()).then(|| color(index))
     };
     html! {
         h2 { "Nodes" }
@@ -177,12 +178,12 @@ fn nodes_table(overview: &Overview) -> Markup {
             tbody { @for node in &overview.nodes {
                 tr {
                     th scope="row" title=(node.address) {
-                        @if let Some(colour) = swatch(node) {
-                            svg.swatch viewBox="0 0 1 1" aria-hidden="true" { rect width="1" height="1" fill=(colour) {} }
+                        @if let Some(color) = swatch(node) {
+                            svg.swatch viewBox="0 0 1 1" aria-hidden="true" { rect width="1" height="1" fill=(color) {} }
                         }
                         (node.load.node)
                     }
-                    td.state { span class=(class(node.state)) { (node.state.word()) } }
+                    td.state { span class=(class(node.state)) { (node.state.as_str()) } }
                     td.number { (count(node.load.attempts_per_second)) }
                     td.number {
                         @if node.load.is_hot { span.bad { "hot" } " " }
@@ -207,10 +208,10 @@ fn keys_table(overview: &Overview) -> Markup {
     let row = |key: &FollowedKey| {
         html! {
             tr {
-                th scope="row" title=(key.key) { (shortened(&key.key.to_string(), LONGEST)) }
+                th scope="row" title=(key.key) { (shortened(&key.key.to_string(), MAX_NAME_WIDTH)) }
                 td.number { (key.changes) }
                 td.number { (left(key.remaining_ms)) }
-                td title=(key.holder()) { (shortened(key.holder(), LONGEST)) }
+                td title=(key.holder()) { (shortened(key.holder(), MAX_NAME_WIDTH)) }
                 td.minor { (key.nodes.join(", ")) }
             }
         }

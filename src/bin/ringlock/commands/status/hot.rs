@@ -16,17 +16,17 @@ use crate::output::{or_dash, span};
 use crate::table::table;
 
 /// The polling interval and the maximum number of polls.
-const PACE: Duration = Duration::from_millis(250);
-const MOST_LOOKS: u32 = 30;
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const MAX_POLLS: u32 = 30;
 
 /// The maximum numbers of tracked keys and of reported keys.
-const SAMPLE: usize = 500;
-const REPORTED: usize = 10;
+const MAX_FOLLOWED_KEYS: usize = 500;
+const MAX_REPORTED_KEYS: usize = 10;
 
 /// A node is hot if its attempts exceed its expected share by this factor. The minimum number of
 /// attempts rules out noise.
 const HOT_RATIO: f64 = 1.5;
-const LEAST_ATTEMPTS: u64 = 100;
+const MIN_ATTEMPTS: u64 = 100;
 
 #[derive(Serialize)]
 pub(super) struct Hot {
@@ -81,7 +81,7 @@ struct HottestArc {
 pub(crate) type TimedPulse = Option<(Instant, Pulse)>;
 
 /// Observes the servers for `time`.
-pub(super) async fn look(snapshot: &mut ClusterSnapshot<'_>, time: Duration) -> Hot {
+pub(super) async fn observe(snapshot: &mut ClusterSnapshot<'_>, time: Duration) -> Hot {
     let names: Vec<String> = snapshot
         .server_reports
         .iter()
@@ -90,18 +90,18 @@ pub(super) async fn look(snapshot: &mut ClusterSnapshot<'_>, time: Duration) -> 
     let view = snapshot.view.clone();
     let id = view.as_ref().map(View::id);
     // Skip the nodes that are unsuitable for locks.
-    let _ = snapshot.leave_unfit();
+    let _ = snapshot.remove_unsuitable();
     let began = Instant::now();
-    let before = pulses(snapshot, id).await;
-    let looks = (time.as_millis() / PACE.as_millis()) as u32;
-    let looks = looks.clamp(2, MOST_LOOKS);
-    let mut keys = FollowedKeys::new(SAMPLE);
+    let before = read_counters(snapshot, id).await;
+    let looks = (time.as_millis() / POLL_INTERVAL.as_millis()) as u32;
+    let looks = looks.clamp(2, MAX_POLLS);
+    let mut keys = FollowedKeys::new(MAX_FOLLOWED_KEYS);
     for look in 0..looks {
-        keys.look(snapshot).await;
+        keys.poll(snapshot).await;
         let next = began + time * (look + 1) / looks;
         tokio::time::sleep(next.saturating_duration_since(Instant::now())).await;
     }
-    let after = pulses(snapshot, id).await;
+    let after = read_counters(snapshot, id).await;
     let felt: Vec<(TimedPulse, TimedPulse)> = before.into_iter().zip(after).collect();
     Hot {
         looked_for_ms: u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX),
@@ -113,11 +113,11 @@ pub(super) async fn look(snapshot: &mut ClusterSnapshot<'_>, time: Duration) -> 
 }
 
 /// Reads each server's cumulative counters.
-pub(crate) async fn pulses(
+pub(crate) async fn read_counters(
     snapshot: &mut ClusterSnapshot<'_>,
     view: Option<ViewId>,
 ) -> Vec<TimedPulse> {
-    let felt = snapshot.ask_all(async |server_report| {
+    let felt = snapshot.query_all(async |server_report| {
         let seen = server_report.seen.as_mut().ok()?;
         let pulse = seen.look.pulse(view?).await.ok()?;
         Some((Instant::now(), pulse))
@@ -129,7 +129,7 @@ pub(crate) async fn pulses(
 fn hottest(followed: &FollowedKeys, looks: u32) -> Vec<FollowedKey> {
     let mut keys = followed.reports();
     keys.retain(|key| key.changes > 0 || key.seen == looks);
-    keys.truncate(REPORTED);
+    keys.truncate(MAX_REPORTED_KEYS);
     keys
 }
 
@@ -163,9 +163,9 @@ pub(crate) fn nodes(
         let due = expected.as_ref().map(|expected| expected[index]);
         let due = due.filter(|_| attempts.is_some());
         let is_hot = attempts.zip(due).is_some_and(|(attempts, due)| {
-            attempts >= LEAST_ATTEMPTS && attempts as f64 > HOT_RATIO * due
+            attempts >= MIN_ATTEMPTS && attempts as f64 > HOT_RATIO * due
         });
-        let rate = Rate::of(&felt[index]);
+        let rate = Rate::from_readings(&felt[index]);
         Node {
             node: name.clone(),
             attempts_per_second: rate
@@ -216,12 +216,12 @@ fn expected(names: &[String], view: &View, grown: &[Option<Growth>]) -> Option<V
 fn hottest_arc(grown: &Growth) -> Option<HottestArc> {
     let total: u64 = grown.values().sum();
     let counted = grown.iter().filter(|(slot, _)| slot.replicas > 1);
-    let (slot, most) = counted.max_by_key(|(_, count)| **count)?;
+    let (slot, max) = counted.max_by_key(|(_, count)| **count)?;
     Some(HottestArc {
         arc: slot.arc,
         part: slot.part,
         replicas: slot.replicas,
-        share: *most as f64 / total as f64,
+        share: *max as f64 / total as f64,
     })
 }
 
@@ -233,7 +233,7 @@ struct Rate<'a> {
 }
 
 impl<'a> Rate<'a> {
-    fn of((before, after): &'a (TimedPulse, TimedPulse)) -> Option<Self> {
+    fn from_readings((before, after): &'a (TimedPulse, TimedPulse)) -> Option<Self> {
         let ((begun, before), (ended, after)) = (before.as_ref()?, after.as_ref()?);
         let seconds = ended.duration_since(*begun).as_secs_f64();
         (seconds > 0.0).then_some(Self {
@@ -270,7 +270,7 @@ pub(super) fn human(hot: &Hot) -> String {
         "cpu",
         "hottest arc",
     ];
-    let mut rows = table(heads).spare(&["hottest arc", "cpu", "commands", "ring share"]);
+    let mut rows = table(heads).optional_columns(&["hottest arc", "cpu", "commands", "ring share"]);
     for node in &hot.nodes {
         let arc = node.hottest_arc.as_ref();
         rows.add_row([
@@ -295,8 +295,8 @@ pub(super) fn human(hot: &Hot) -> String {
     } else {
         let heads = ["key", "holder changes", "seen held", "holders", "on"];
         let mut rows = table(heads)
-            .spare(&["on", "seen held"])
-            .long(&["key", "holders"]);
+            .optional_columns(&["on", "seen held"])
+            .truncated_columns(&["key", "holders"]);
         for key in &hot.keys {
             rows.add_row([
                 key.key.to_string(),

@@ -10,18 +10,18 @@ use ringlock_ring::fraction;
 use serde::Serialize;
 
 /// A larger share is shown as 100.0 %.
-const ALL: f64 = 0.9995;
+const FULL_SHARE_THRESHOLD: f64 = 0.9995;
 
 /// The effect of unavailable nodes on all keys.
-pub(crate) struct Service {
+pub(crate) struct Availability {
     /// A one-sentence summary.
     pub(crate) summary: String,
     /// The details for each affected key prefix.
     pub(super) outages: Vec<Outage>,
 }
 
-impl Service {
-    pub(crate) fn of(view: &View, out: &BTreeSet<&str>) -> Self {
+impl Availability {
+    pub(crate) fn new(view: &View, out: &BTreeSet<&str>) -> Self {
         let mut outages = outages(view, out);
         let lost = view.members().filter(|node| out.contains(&*node.name));
         let lost = lost.count();
@@ -31,7 +31,11 @@ impl Service {
         let summary = match blocked {
             _ if lost == 0 => "all keys can be locked".into(),
             None => format!("all keys can be locked; {why}"),
-            Some(_) if outages.iter().all(|outage| outage.blocked > ALL) => {
+            Some(_)
+                if outages
+                    .iter()
+                    .all(|outage| outage.blocked > FULL_SHARE_THRESHOLD) =>
+            {
                 format!("no key can be locked: {why}")
             }
             Some(some) if some.prefix.is_empty() => {
@@ -49,7 +53,10 @@ impl Service {
     /// Formats the summary and any details that it does not cover.
     pub(super) fn human(&self) -> String {
         let mut text = self.summary.clone();
-        let is_stopped = self.outages.iter().all(|outage| outage.blocked > ALL);
+        let is_stopped = self
+            .outages
+            .iter()
+            .all(|outage| outage.blocked > FULL_SHARE_THRESHOLD);
         for outage in self.outages.iter().filter(|_| !is_stopped) {
             if !outage.prefix.is_empty() || outage.weakened > 0.0 {
                 let _ = write!(text, "\n{}", human(outage));
@@ -159,12 +166,12 @@ mod tests {
         let topology = text.parse::<Config>().unwrap().layout();
         let nonces = ["a", "b", "c"].map(|name| (name.to_owned(), name.into()));
         let view = View::stable(1, topology, &nonces.into()).unwrap();
-        let well = Service::of(&view, &BTreeSet::new());
+        let well = Availability::new(&view, &BTreeSet::new());
         assert_eq!(
             (&*well.summary, &well.outages[..]),
             ("all keys can be locked", &[][..])
         );
-        let one_is_out = Service::of(&view, &["b"].into());
+        let one_is_out = Availability::new(&view, &["b"].into());
         let [single, quorum] = &one_is_out.outages[..] else {
             panic!("one for each prefix");
         };
@@ -181,7 +188,7 @@ mod tests {
         assert_eq!((single.weakened, quorum.blocked), (0.0, 0.0));
         assert!((quorum.weakened - 1.0).abs() < 1e-9, "{quorum:?}");
         // One node of three cannot confirm that the view is current.
-        let both = Service::of(&view, &["a", "b"].into());
+        let both = Availability::new(&view, &["a", "b"].into());
         assert_eq!(
             both.human(),
             "no key can be locked: 2 of 3 nodes are unavailable"

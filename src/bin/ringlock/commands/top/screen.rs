@@ -16,7 +16,7 @@ use crate::overview::{Change, Node, Overview};
 use crate::table::{shortened, wrap};
 
 /// The maximum number of node state explanations on screen.
-const MOST_REASONS: usize = 3;
+const MAX_REASONS: usize = 3;
 
 /// The maximum number of lines that describe a change.
 const MAX_CHANGE_LINES: usize = 3;
@@ -41,7 +41,7 @@ impl Order {
         }
     }
 
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Self::Name => "name",
             Self::State => "state",
@@ -69,13 +69,13 @@ struct Column<T> {
 }
 
 /// The maximum length of a node name before it is truncated.
-const LONGEST_NAME: usize = 32;
+const MAX_NAME_WIDTH: usize = 32;
 
 /// The columns of the nodes, the most important first: a narrow terminal shows
 /// only the first ones.
 const NODES: [Column<Node>; 10] = [
     column("NODE", 10, |node| node.load.node.clone()),
-    column("STATE", 11, |node| node.state.word().into()),
+    column("STATE", 11, |node| node.state.as_str().into()),
     number("ATTEMPTS/S", 10, |node| {
         count(node.load.attempts_per_second)
     }),
@@ -123,9 +123,10 @@ const fn number<T>(head: &'static str, width: u16, text: fn(&T) -> String) -> Co
 impl<T> Column<T> {
     fn cell(&self, text: String) -> Cell<'static> {
         let line = Line::from(text);
-        match self.is_number {
-            true => line.right_aligned().into(),
-            false => line.into(),
+        if self.is_number {
+            line.right_aligned().into()
+        } else {
+            line.into()
         }
     }
 }
@@ -165,7 +166,7 @@ impl Screen {
     pub(super) fn draw(&self, frame: &mut Frame<'_>) {
         let [body, foot] =
             Layout::vertical([Constraint::Fill(1), Constraint::Length(1)]).areas(frame.area());
-        frame.render_widget(self.foot(), foot);
+        frame.render_widget(self.footer(), foot);
         let Some(overview) = &self.overview else {
             frame.render_widget("querying the servers …", body);
             return;
@@ -199,10 +200,10 @@ impl Screen {
         draw_keys(frame, keys, overview);
     }
 
-    fn foot(&self) -> Line<'_> {
+    fn footer(&self) -> Line<'_> {
         let mut foot = Line::from(format!(
             "q quit  p pause  s sort: {}  ↑↓ scroll",
-            self.order.word()
+            self.order.as_str()
         ));
         if self.is_paused {
             foot.push_span("  PAUSED".bold().yellow());
@@ -221,7 +222,7 @@ impl Screen {
         }
         // Names can be long: an unnamed node uses its address.
         let longest = nodes.iter().map(|node| node.load.node.chars().count());
-        let longest = longest.max().unwrap_or(0).min(LONGEST_NAME) as u16;
+        let longest = longest.max().unwrap_or(0).min(MAX_NAME_WIDTH) as u16;
         let extra = longest.saturating_sub(NODES[0].width);
         let shown = fitting(&NODES, area.width.saturating_sub(extra));
         // Limit scrolling so that the last page is full.
@@ -232,14 +233,14 @@ impl Screen {
             match node.state {
                 State::Serving if node.load.is_hot => row.bold(),
                 State::Serving => row,
-                _ => row.fg(colour(node.state)),
+                _ => row.fg(color(node.state)),
             }
         });
         let widths = shown.iter().enumerate().map(|(index, column)| match index {
             0 => Constraint::Length(column.width + extra),
             _ => Constraint::Length(column.width),
         });
-        frame.render_widget(Table::new(rows, widths).header(heads(shown)), area);
+        frame.render_widget(Table::new(rows, widths).header(headers(shown)), area);
     }
 }
 
@@ -271,17 +272,18 @@ fn styled(text: &str, style: Style, width: u16) -> Vec<Line<'static>> {
 
 /// Renders lock availability, the totals and the view.
 fn summary(overview: &Overview, width: u16) -> Vec<Line<'static>> {
-    let colour = match overview.is_well() {
-        true => Color::Green,
-        false => Color::Red,
+    let color = if overview.is_healthy() {
+        Color::Green
+    } else {
+        Color::Red
     };
     let totals = overview
         .totals()
         .map(|(name, figure)| format!("{figure} {name}"));
     [
-        styled(&overview.summary, Style::new().bold().fg(colour), width),
+        styled(&overview.summary, Style::new().bold().fg(color), width),
         styled(&totals.join(", "), Style::new(), width),
-        styled(&overview.standing(), Style::new().dim(), width),
+        styled(&overview.view_summary(), Style::new().dim(), width),
     ]
     .concat()
 }
@@ -317,12 +319,12 @@ fn reasons(overview: &Overview, width: u16) -> Vec<Line<'static>> {
     let nodes = overview.nodes.iter();
     let mut all = nodes.filter_map(|node| Some((node, node.reason.as_ref()?)));
     let mut lines = Vec::new();
-    for (node, reason) in all.by_ref().take(MOST_REASONS) {
+    for (node, reason) in all.by_ref().take(MAX_REASONS) {
         let name = format!("{}:", node.load.node);
         for line in wrapped(&format!("{name} {reason}"), width) {
             lines.push(match line.strip_prefix(&name) {
                 Some(rest) => Line::from(vec![
-                    Span::styled(name.clone(), colour(node.state)),
+                    Span::styled(name.clone(), color(node.state)),
                     rest.to_owned().into(),
                 ]),
                 None => line.into(),
@@ -355,7 +357,7 @@ fn draw_keys(frame: &mut Frame<'_>, area: Rect, overview: &Overview) {
         0 => Constraint::Fill(1),
         _ => Constraint::Length(column.width),
     });
-    frame.render_widget(Table::new(rows, widths).header(heads(shown)), area);
+    frame.render_widget(Table::new(rows, widths).header(headers(shown)), area);
 }
 
 /// Returns the leading columns that fit in `width`.
@@ -369,13 +371,13 @@ fn fitting<T>(columns: &[Column<T>], width: u16) -> &[Column<T>] {
     &columns[..count]
 }
 
-fn heads<T>(columns: &[Column<T>]) -> Row<'static> {
+fn headers<T>(columns: &[Column<T>]) -> Row<'static> {
     let style = Style::new().add_modifier(Modifier::REVERSED);
     let heads = columns.iter().map(|column| column.cell(column.head.into()));
     Row::new(heads).style(style)
 }
 
-fn colour(state: State) -> Color {
+fn color(state: State) -> Color {
     match state {
         State::Serving => Color::Green,
         State::Settling | State::Behind | State::Quarantined | State::Sealed | State::Absent => {

@@ -1,0 +1,52 @@
+//! Worlds in which a holder ends its lease amid an extend, whose answers come after the end.
+
+use crate::properties::{Claim, Seen};
+use crate::retained::RETAINED_EXTENDS;
+use crate::scenario::Scenario;
+use crate::scenarios::{EXTENDS, each_holds};
+use crate::transferred::HANDED_EXTENDS;
+
+/// A quorum of three: the extend heals a node behind the release.
+pub(crate) const MID_EXTEND: Scenario = Scenario {
+    name: "released amid an extend",
+    ends_mid_extend: true,
+    attempts: [1, 0],
+    extend_ttls: &[2],
+    slow: 1,
+    coverage: &[Seen::Healed, Seen::ReleasedAgain, Seen::Lapsed],
+    ..EXTENDS
+};
+
+/// The same beside a contender.
+const MID_EXTEND_CONTENDED: Scenario = Scenario {
+    name: "released amid an extend, contended",
+    attempts: [1, 1],
+    horizon: 0,
+    slow: 0,
+    coverage: &[Seen::Again, Seen::Healed, Seen::ReleasedAgain],
+    ..MID_EXTEND
+};
+
+/// The lease could have stayed with its process.
+pub(crate) const MID_EXTEND_RETAINED: Scenario = Scenario {
+    name: "retained and ended amid an extend",
+    ends_mid_extend: true,
+    claims: Claim::ALL,
+    coverage: &[Seen::Again, Seen::Reused, Seen::ReleasedAgain],
+    ..RETAINED_EXTENDS
+};
+
+/// The lease is handed over.
+const MID_EXTEND_HANDED: Scenario = Scenario {
+    name: "handed over amid an extend",
+    ends_mid_extend: true,
+    attempts: [1, 1],
+    ..HANDED_EXTENDS
+};
+
+each_holds! {
+    a_release_during_an_extend_leaves_nothing: MID_EXTEND,
+    a_release_during_an_extend_breaks_no_claim: MID_EXTEND_CONTENDED,
+    a_retained_lease_ended_during_an_extend_breaks_no_claim: MID_EXTEND_RETAINED,
+    a_lease_handed_over_during_an_extend_breaks_no_claim: MID_EXTEND_HANDED,
+}

@@ -1,0 +1,527 @@
+//! Runs one acquire call for one key. Rule numbers refer to `docs/PROTOCOL.md`.
+//!
+//! # States
+//!
+//! - **Queued locally**: the call waits for its *turn*, the right to compete for the key on behalf
+//!   of this router (`lease/local_queue.rs`).
+//! - **Reusing**: if the previous turn left a suitable idle lease, the call takes that lease over
+//!   and finishes without a request (I1).
+//! - **Yielding**: if this process has just held the key, the call joins the FIFO queue of waiting
+//!   processes (`fifo.rs`). Without such a queue, it may pause instead (`lease/fairness.rs`).
+//! - **Attempting**: the call asks the key's nodes for a lease.
+//! - **Waiting**: after a transient failure, the call waits (`fifo.rs`, `wait.rs`) and attempts
+//!   again, until it reaches its deadline or attempt limit.
+//!
+//! # Invariants
+//!
+//! - Every attempt has a fresh token, so a late release cannot delete the entry of a later attempt
+//!   (G1). A failed or dropped attempt releases its own entries (G9).
+//! - The call keeps its turn across retries. Dropping the call passes the turn on.
+//! - Turns and queues affect only fairness and load. The nodes enforce mutual exclusion, so an
+//!   attempt without a turn is safe.
+//!
+//! # Lock order
+//!
+//! This module holds no mutex itself. A call takes its local turn first, then its place in the FIFO
+//! queue, then, for one attempt at a time, a permit of the batch's concurrency limit.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::coop;
+
+use crate::acquire::Acquire;
+use crate::acquire::failure::{FailedAttempt, to_adoption_error};
+use crate::acquire::fifo::{self, Waiter};
+use crate::acquire::retry::{Limits, yield_key};
+use crate::clock;
+use crate::error::Error;
+use crate::lease::guard::{Granted, Guard};
+use crate::lease::local_queue::QueueHistory;
+use crate::lease::local_queue::queue::Blocker;
+use crate::lease::local_queue::ticket::Ticket;
+use crate::lease::local_queue::{Admission, Expires};
+use crate::lease::owner_attempt::PendingAttempt;
+use crate::lease::retained::idle::NextHolder;
+use crate::lease::state::Lease;
+use crate::proto::lease::Key;
+use crate::proto::lease_record::state::LeaseState;
+use crate::proto::node::wait_queue::WaiterProfile;
+use crate::proto::operation::acquire::{Denied, Grant};
+use crate::proto::time::Instant;
+use crate::telemetry::events;
+use crate::telemetry::stats::CallMetrics;
+
+/// The maximum number of times that a call restarts under a newer view (G10). The view is not
+/// expected to change more often during one call.
+pub(crate) const MAX_RESTARTS: u32 = 16;
+
+/// The maximum duration of an attempt, in node timeouts: two rounds, plus the view probes.
+pub(crate) const MAX_ATTEMPT_ROUNDS: u32 = 3;
+
+/// How long a single-attempt call may restart under a newer view, in node timeouts. The last round
+/// may run after that time.
+const MAX_RESTART_ROUNDS: u32 = 2;
+
+/// A caller's turn in the key's local queue. `None` means that the caller attempts out of turn: it
+/// bypasses a caller that is still trying, or a holder whose lease has ended.
+pub(crate) type Turn = Option<Ticket<Lease>>;
+
+/// One acquire call for one key.
+#[derive(Clone, Copy)]
+pub(crate) struct AcquireCall<'a> {
+    pub(crate) call: &'a Acquire,
+    pub(crate) key: &'a Key,
+    pub(crate) limits: Limits,
+}
+
+impl Acquire {
+    /// Runs the acquire call to completion and records its metrics.
+    pub(super) async fn lock(self) -> Result<Guard, Error> {
+        // With retained leases or in-memory nodes, a call may never wait. Without this yield point,
+        // a task that acquires in a loop would starve other tasks.
+        coop::consume_budget().await;
+        let mut metrics = CallMetrics::begin(self.leases.counters());
+        let _active = self.leases.active_calls.enter();
+        let locked = if self.is_shared() {
+            Box::pin(self.read(&mut metrics)).await
+        } else {
+            self.write(&mut metrics).await
+        };
+        locked.map_err(|error| metrics.failed(error))
+    }
+
+    async fn write(&self, metrics: &mut CallMetrics) -> Result<Guard, Error> {
+        let acquire_call = self.acquire_call()?;
+        let mut turn = acquire_call.turn().await?;
+        let guard = match acquire_call.take_over(&mut turn) {
+            Some(kept) => kept,
+            None => acquire_call.compete(&mut turn).await?,
+        };
+        acquire_call.begin(guard, turn, metrics)
+    }
+
+    /// Checks the router's state, the key and the settings, and creates the call's state.
+    pub(super) fn acquire_call(&self) -> Result<AcquireCall<'_>, Error> {
+        self.leases.lifecycle().check()?;
+        let key = self.key.as_ref().map_err(|error| (**error).clone())?;
+        let limits = self.limits(self.rare().started.unwrap_or_else(clock::now))?;
+        let call = self;
+        Ok(AcquireCall { call, key, limits })
+    }
+}
+
+impl AcquireCall<'_> {
+    /// Waits for the caller's turn in the local queue.
+    pub(super) async fn turn(&self) -> Result<Turn, Error> {
+        match self.join() {
+            Admission::Settled(entered) => self.turn_from_admission(entered),
+            // Boxed to keep the future small, because few calls wait.
+            Admission::Wait(wait) => {
+                self.turn_from_admission(Box::pin(self.call.leases.suspended(wait.turn())).await?)
+            }
+        }
+    }
+
+    /// Joins the key's local queue. A single attempt or an adoption only takes a free turn.
+    pub(super) fn join(&self) -> Admission<Lease> {
+        let queues = &self.call.leases.queues;
+        if self.bypasses_queue() {
+            Admission::Settled(queues.try_enter(self.key, clock::now()))
+        } else {
+            queues.join(self.key, self.limits.deadline, clock::now())
+        }
+    }
+
+    /// Returns true if the call must not wait behind other local callers. An adoption must not,
+    /// because those callers are waiting for the very lease that it adopts.
+    fn bypasses_queue(&self) -> bool {
+        self.call.retry.is_one_try() || self.call.rare().previous_token.is_some()
+    }
+
+    /// Converts the local queue's result into a turn, or into the call's error.
+    pub(super) fn turn_from_admission(
+        &self,
+        entered: Result<Ticket<Lease>, Blocker<Lease>>,
+    ) -> Result<Turn, Error> {
+        let blocker = match entered {
+            Ok(ticket) => return Ok(Some(ticket)),
+            Err(blocker) => blocker,
+        };
+        self.call.leases.lifecycle().check()?;
+        let now = clock::now();
+        let busy = match blocker {
+            // The caller ahead does not hold the key, so only the nodes know whether it is free.
+            Blocker::Contender(_) if self.bypasses_queue() => return Ok(None),
+            Blocker::Contender(met) => self.queue_error(&met),
+            // B12: `check` ends an expired lease. Otherwise a guard that nobody drops would make a
+            // free key appear contended.
+            Blocker::Holder(lease) if lease.check(now).is_some() => return Ok(None),
+            Blocker::Holder(lease) => Error::Contended {
+                key: self.key.clone(),
+                holder: Some(lease.token.holder()),
+                remaining: Some(lease.read(LeaseState::valid_until).saturating_since(now)),
+            },
+        };
+        Err(self.give_up(0, self.map_adoption_error(busy)))
+    }
+
+    /// Takes over the idle lease that the previous turn left (I1). Releases an unsuitable lease, so
+    /// that it does not block the attempt that follows.
+    pub(super) fn take_over(&self, turn: &mut Turn) -> Option<Guard> {
+        let ticket = turn.as_mut()?;
+        let idle = ticket.take_idle()?;
+        let rare = self.call.rare();
+        // Queues are indexed by hash, so the lease could be another key's. A minimum hold time or
+        // grace period needs longer-lived entries (R5), and an adoption needs a SWAP (H2).
+        if idle.key != *self.key || rare.has_reserve() || rare.previous_token.is_some() {
+            idle.end_idle();
+            return None;
+        }
+        let now = clock::now();
+        let next = NextHolder {
+            ttl: self.limits.ttl,
+            keep_alive: self.keep_alive_from(now),
+            is_reader: self.call.is_shared(),
+        };
+        match idle.pass_to_next_caller(self.call.holder_text().as_deref(), next, now) {
+            Ok((lease, fence)) => Some(self.call.guard(Granted { lease, fence })),
+            Err(idle) => {
+                idle.end_idle();
+                // I4: consider yielding before the next attempt. Otherwise clients that cannot
+                // recall a lease might never find the key free.
+                ticket.streak.exhaust();
+                None
+            }
+        }
+    }
+
+    /// Acquires the key from its nodes, retrying within the call's limits.
+    pub(super) async fn compete(&self, turn: &mut Turn) -> Result<Guard, Error> {
+        debug_assert!(
+            self.key.as_permit().is_none(),
+            "permits have their own call"
+        );
+        let (must_queue, pause) = (self.must_queue(turn), self.pause(turn));
+        // Boxed: few calls have to let other processes go first.
+        let waiter = if must_queue || pause.is_some() {
+            Some(Box::pin(self.yield_to_others(turn, must_queue, pause)).await?)
+        } else {
+            None
+        };
+        match self.attempt(self.waits_for_local_readers()).await {
+            Ok(won) => {
+                events::attempts(1);
+                Ok(self.call.guard(won))
+            }
+            // Boxed, so that the retry state does not enlarge an uncontended call's future.
+            Err(failed) => Box::pin(self.retry(turn, failed, waiter)).await,
+        }
+    }
+
+    fn may_queue(&self) -> bool {
+        self.call.retry.is_event_driven() && !self.bypasses_queue()
+    }
+
+    fn waiter(&self, rtt: Duration) -> Box<Waiter<'_>> {
+        let life = self.call.leases.lifecycle();
+        let is_reader = self.call.is_shared();
+        let profile = self.may_queue().then_some(WaiterProfile { is_reader, rtt });
+        Box::new(Waiter::new(self.key, self.limits, life, profile))
+    }
+
+    /// Returns true if this process has just held the key and others may be queued for it (U3).
+    /// An attempt would follow the release on the same connection, and overtake all of them.
+    pub(super) fn must_queue(&self, turn: &Turn) -> bool {
+        let streak = turn.as_ref().map(|ticket| ticket.streak);
+        let Some(streak) = streak.filter(|streak| streak.has_begun() && self.may_queue()) else {
+            return false;
+        };
+        let leases = &self.call.leases;
+        let extends_turn = || {
+            !streak.is_long()
+                && !streak.is_due(leases.defaults.max_local_handoffs)
+                && clock::now() >= self.limits.started + fifo::BACKLOG_DELAY
+        };
+        streak.is_recalled()
+            || fifo::may_have_waiters(&leases.nodes(), self.key, streak.is_long())
+                && !extends_turn()
+    }
+
+    /// Lets other processes go first: in the key's queue if there is one, otherwise for `pause`.
+    async fn yield_to_others(
+        &self,
+        turn: &mut Turn,
+        must_queue: bool,
+        pause: Option<Duration>,
+    ) -> Result<Box<Waiter<'_>>, Error> {
+        let leases = &self.call.leases;
+        let _waiting = leases.counters().waiting.enter();
+        let rtt = turn.as_ref().map(|ticket| ticket.streak.rtt());
+        let (view_nodes, mut waiter) = (leases.nodes(), self.waiter(rtt.unwrap_or_default()));
+        turn.iter().for_each(Ticket::pauses);
+        let wait = async {
+            if must_queue && waiter.follow(&view_nodes).await {
+                if let Some(ticket) = turn {
+                    ticket.failed(&self.queue_error(&QueueHistory::Held));
+                }
+                waiter.wait_for_turn(&view_nodes).await;
+            } else if let Some(pause) = pause {
+                yield_key(pause, self.limits.deadline).await;
+            }
+        };
+        leases.suspended(wait).await?;
+        Ok(waiter)
+    }
+
+    /// Returns true if the call will wait for readers of this process. A writer can then set its
+    /// intent (W2) in the first attempt.
+    fn waits_for_local_readers(&self) -> bool {
+        !self.call.retry.is_one_try() && self.call.leases.shared_keys.are_read(self.key)
+    }
+
+    /// Returns how long to yield the key to other processes, if this process has reached its limit
+    /// of consecutive grants. The pause is the fallback for the FIFO queue.
+    pub(super) fn pause(&self, turn: &mut Turn) -> Option<Duration> {
+        let leases = &self.call.leases;
+        let max = leases.defaults.max_local_handoffs;
+        let ticket = turn.as_mut()?;
+        if !ticket.streak.is_due(max) {
+            return None;
+        }
+        let pause = ticket.streak.pause(&leases.nodes(), self.key, max)?;
+        ticket.pauses();
+        Some(pause)
+    }
+
+    /// Makes one attempt. A granted lease gets its keep-alive and its turn only later, in
+    /// [`Guard::begin`].
+    pub(super) async fn attempt(
+        &self,
+        waits_for_readers: bool,
+    ) -> Result<Granted, Box<FailedAttempt>> {
+        let _permit = match &self.call.rare().attempt_limiter {
+            Some(pace) => Box::pin(pace.acquire()).await.ok(),
+            None => None,
+        };
+        let now = clock::now();
+        let lease = self.candidate(self.call.leases.nodes(), waits_for_readers, now);
+        let instead_of = self.call.rare().previous_token.as_ref();
+        let is_guest = self.call.leases.lifecycle().is_on_other_runtime();
+        let attempt = PendingAttempt::start(&lease, instead_of, self.answer_by(is_guest, now));
+        let outcome = if is_guest {
+            // Node timeouts fire on the router's runtime. If that runtime has stopped, a caller
+            // on another one would wait forever without its own timer.
+            let limit = now + MAX_ATTEMPT_ROUNDS * lease.view_nodes.node_timeout(self.limits.ttl);
+            let attempt = Box::pin(clock::within(Some(limit), attempt));
+            attempt.await.flatten()
+        } else {
+            attempt.await
+        };
+        match outcome {
+            Some(outcome) => record_outcome(lease, outcome),
+            None => Err(Box::new(FailedAttempt::runtime_stopped(&lease))),
+        }
+    }
+
+    /// Returns until when an attempt that starts at `now` waits for busy nodes. A caller on another
+    /// runtime than the router's cannot tell a busy node from a router whose tasks have stopped, so
+    /// its limit is cut to one node timeout.
+    pub(super) fn answer_by(&self, is_guest: bool, now: Instant) -> Option<Instant> {
+        let limit = self.limits.answer_by()?;
+        let soon = || now + self.call.leases.nodes().node_timeout(self.limits.ttl);
+        Some(if is_guest { limit.min(soon()) } else { limit })
+    }
+
+    /// Retries after a failed first attempt, until the lease is granted or a limit is reached.
+    /// Records each error in the local queue, for callers that time out there.
+    pub(super) async fn retry(
+        &self,
+        turn: &mut Turn,
+        mut failed: Box<FailedAttempt>,
+        waiter: Option<Box<Waiter<'_>>>,
+    ) -> Result<Guard, Error> {
+        let Self { call, limits, .. } = *self;
+        let mut waiter = waiter.unwrap_or_else(|| self.waiter(failed.elapsed()));
+        let _waiting = call.leases.counters().waiting.enter();
+        let mut pacer = call.retry.pacer();
+        let (mut attempts, mut restarts) = (1, 0);
+        let mut waits_for_readers = self.waits_for_local_readers();
+        // The error that preceded the latest attempt.
+        let mut before = self.error_while_queued(turn);
+        // A single attempt also restarts under a newer view, but not without limit.
+        let restart_by = limits.deadline.unwrap_or_else(|| {
+            limits.started + MAX_RESTART_ROUNDS * failed.view_nodes.node_timeout(limits.ttl)
+        });
+        loop {
+            // A closed router has closed its nodes, so further attempts could only fail.
+            call.leases.lifecycle().check()?;
+            let can_restart =
+                failed.is_outdated && restarts < MAX_RESTARTS && clock::now() < restart_by;
+            if can_restart && failed.view_nodes.catch_up(Some(restart_by)).await? {
+                // G10: restart at once, without counting an attempt. Otherwise a view change would
+                // make `try_acquire` fail on a free key.
+                restarts += 1;
+            } else {
+                let until = self.next_attempt_by(attempts, &failed);
+                // If the deadline cut the attempt short, keep the previous error. Otherwise
+                // ordinary contention would be reported as an outage.
+                let error = match before.take() {
+                    Some(before) if failed.is_less_specific(&limits) => before,
+                    _ => failed.error,
+                };
+                if let Some(ticket) = turn {
+                    ticket.failed(&error);
+                }
+                // H5: a retried adoption may be blocked by entries that its previous attempt has
+                // not swapped back yet. Reporting the lease as lost would end the retries too
+                // early.
+                let may_be_own = attempts > 1 && error.is_contention();
+                let error = if may_be_own {
+                    error
+                } else {
+                    self.map_adoption_error(error)
+                };
+                let (view_nodes, conflict) = (&failed.view_nodes, &failed.conflict);
+                // W2: a writer that first meets readers retries at once, to set its intent. Until
+                // then, new readers are admitted and could starve the writer.
+                let is_news = conflict.are_readers()
+                    && !std::mem::replace(&mut waits_for_readers, true)
+                    && !call.is_shared();
+                let goes_on = match until.filter(|_| error.is_transient()) {
+                    Some(_) if is_news => true,
+                    Some(until) => {
+                        let wait = waiter.wait(&mut pacer, view_nodes, conflict, until);
+                        call.leases.suspended(wait).await?
+                    }
+                    None => false,
+                };
+                if !goes_on {
+                    events::attempts(attempts);
+                    return Err(self.give_up(attempts, self.map_adoption_error(error)));
+                }
+                before = Some(error);
+                attempts += 1;
+            }
+            failed = match self.attempt(waits_for_readers).await {
+                Ok(won) => {
+                    events::attempts(attempts);
+                    return Ok(call.guard(won).after(attempts));
+                }
+                Err(failed) => failed,
+            };
+        }
+    }
+
+    /// Returns the deadline of the wait for the next attempt: `Some(None)` if the wait is
+    /// unlimited, and `None` if the limits allow no further attempt.
+    fn next_attempt_by(&self, attempts: u32, failed: &FailedAttempt) -> Option<Option<Instant>> {
+        let retry = &self.call.retry;
+        let deadline = self.limits.deadline;
+        let is_late = deadline.is_some_and(|deadline| clock::now() >= deadline);
+        let is_last = retry.max_attempts().is_some_and(|max| attempts >= max);
+        if !is_late && !is_last {
+            return Some(deadline);
+        }
+        // I4: a recall frees an idle lease at once, so even a single-attempt call retries once.
+        // Otherwise `try_acquire` would fail on a key that nobody is using.
+        let is_free_soon = attempts == 1 && retry.is_one_try() && failed.conflict.may_be_idle();
+        let soon = || clock::now() + failed.view_nodes.node_timeout(self.limits.ttl);
+        is_free_soon.then(|| Some(soon()))
+    }
+
+    /// Returns the error that the caller learned of in the local queue, to report if the deadline
+    /// cuts its own attempt short. A waiting caller without a turn has reached its deadline behind
+    /// a lease that had ended by then.
+    fn error_while_queued(&self, turn: &Turn) -> Option<Error> {
+        match turn {
+            Some(ticket) => {
+                // A reader may have inherited a failure without queuing.
+                let inherited = || self.call.leases.queues.last_failure(self.key);
+                let met = ticket
+                    .met()
+                    .or_else(|| inherited().map(QueueHistory::Failed));
+                met.map(|met| self.queue_error(&met))
+            }
+            None if self.call.retry.is_one_try() => None,
+            None => Some(self.queue_error(&QueueHistory::Held)),
+        }
+    }
+
+    /// Returns the error for a caller that timed out in the local queue.
+    pub(super) fn queue_error(&self, met: &QueueHistory) -> Error {
+        let key = self.key;
+        match met {
+            QueueHistory::Held => Error::Contended {
+                key: key.clone(),
+                holder: None,
+                remaining: None,
+            },
+            QueueHistory::Failed(error) => (**error).clone(),
+            QueueHistory::Unanswered => {
+                let view_nodes = self.call.leases.nodes();
+                view_nodes.no_quorum(key, 0, &view_nodes.view.place(key), Vec::new())
+            }
+        }
+    }
+
+    /// Translates `error` if the call is an adoption: the lease is lost if others hold the key.
+    fn map_adoption_error(&self, error: Error) -> Error {
+        match self.call.rare().previous_token {
+            Some(_) => to_adoption_error(error),
+            None => error,
+        }
+    }
+
+    /// Returns the call's final error, given the number of attempts and the `last` error.
+    pub(super) fn give_up(&self, attempts: u32, last: Error) -> Error {
+        self.limits.give_up(attempts, last)
+    }
+
+    /// Hands the lease to its caller.
+    pub(super) fn begin(
+        &self,
+        guard: Guard,
+        turn: Turn,
+        metrics: &mut CallMetrics,
+    ) -> Result<Guard, Error> {
+        // The grant may have used up all of `max_hold`.
+        if self.call.keep_alive.is_some()
+            && let Some(reason) = guard.loss()
+        {
+            let key = guard.key().clone();
+            return Err(Error::Lost { key, reason });
+        }
+        metrics.granted(|| guard.waited_since(self.limits.started));
+        guard.begin(turn);
+        Ok(guard)
+    }
+}
+
+/// Records the outcome of an attempt at `lease` in the metrics, and converts it to a result.
+pub(super) fn record_outcome(
+    lease: Arc<Lease>,
+    outcome: Result<Grant, Denied>,
+) -> Result<Granted, Box<FailedAttempt>> {
+    match outcome {
+        Ok(grant) => {
+            count_grant(&lease, &grant);
+            let fence = grant.fences.current();
+            Ok(Granted { lease, fence })
+        }
+        Err(refused) => {
+            let failed = Box::new(FailedAttempt::from_denied(&lease, refused));
+            events::refused(&lease.key, &failed.error);
+            Err(failed)
+        }
+    }
+}
+
+/// Counts a successful attempt.
+pub(super) fn count_grant(lease: &Lease, grant: &Grant) {
+    let counters = &lease.context.counters;
+    counters.granted.increment();
+    if grant.wrote_back {
+        counters.write_backs.increment();
+    }
+}

@@ -1,0 +1,334 @@
+//! Runs an all-or-nothing acquire of several keys.
+//!
+//! All callers take keys in one order, that of their bytes, and wait for a key only
+//! while they hold none after it, so waiting callers cannot deadlock. If no key is
+//! busy, one round takes them all.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::stream::{FuturesUnordered, StreamExt};
+
+use crate::acquire::Acquire;
+use crate::acquire::call::{AcquireCall, Turn};
+use crate::acquire::failure::FailedAttempt;
+use crate::acquire::many::MAX_IN_FLIGHT;
+use crate::acquire::many::guard_set::extend_each;
+use crate::acquire::retry::{Limits, yield_key};
+use crate::clock;
+use crate::error::Error;
+use crate::lease::guard::Guard;
+use crate::lease::local_queue::Admission;
+use crate::lease::local_queue::QueueHistory;
+use crate::lease::local_queue::wait::QueueWait;
+use crate::lease::state::Lease;
+use crate::proto::lease::Key;
+
+/// The minimum number of concurrent attempts in a round that follows a busy key. The window shrinks
+/// because every lease beyond the next busy key must be released again.
+const MIN_WINDOW: usize = 64;
+
+/// The shortest pause between two checks of the leases that are kept alive during
+/// the wait.
+const MIN_RENEWAL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Why a round did not lock its first missing key.
+enum Missing {
+    /// Other callers of this process are ahead.
+    Queue(QueueWait<Lease>),
+    /// Other processes may be queued for the key.
+    Contended(Turn),
+    /// The attempt failed.
+    Refused(Turn, Box<FailedAttempt>),
+}
+
+/// One acquire call for a set of keys.
+pub(crate) struct AcquireAllCall {
+    pub(crate) each: Acquire,
+    /// The settings for keys that are locked in shared mode.
+    pub(crate) reader: Acquire,
+    /// The keys to lock in shared mode, sorted.
+    pub(crate) shared: Vec<Key>,
+    pub(crate) limits: Limits,
+}
+
+impl AcquireAllCall {
+    fn is_shared(&self, key: &Key) -> bool {
+        !self.shared.is_empty() && self.shared.binary_search(key).is_ok()
+    }
+
+    /// Returns the single-key call for `key`.
+    fn call_for<'a>(&'a self, key: &'a Key) -> AcquireCall<'a> {
+        let call = if self.is_shared(key) {
+            &self.reader
+        } else {
+            &self.each
+        };
+        let limits = self.limits;
+        AcquireCall { call, key, limits }
+    }
+
+    /// Returns the error of a single attempt that lost one lease while it waited for the others.
+    pub(crate) fn too_slow(&self, keys: &[Key]) -> Error {
+        let error = Error::TooSlow {
+            key: keys[0].clone(),
+            ttl: self.limits.ttl.get(),
+        };
+        self.limits.give_up(1, error)
+    }
+
+    /// Locks all keys. Returns `None` if everything was released and the call may start over.
+    pub(crate) async fn win(&self, keys: &[Key]) -> Result<Option<Vec<Guard>>, Error> {
+        debug_assert!(keys.is_sorted(), "one lock order prevents deadlocks");
+        let mut guards = Vec::with_capacity(keys.len());
+        let mut width = MAX_IN_FLIGHT;
+        loop {
+            self.each.leases.lifecycle().check()?;
+            let round = self.round(&keys[guards.len()..], width);
+            let Some(round) = self.keeping(&guards, round).await else {
+                return Ok(None);
+            };
+            let (more, obstacle) = round?;
+            width = (2 * more.len()).clamp(MIN_WINDOW, MAX_IN_FLIGHT);
+            guards.extend(more);
+            let (Some(missing), Some(obstacle)) = (keys.get(guards.len()), obstacle) else {
+                break;
+            };
+            let mut locking = pin!(self.lock(missing, obstacle));
+            let holds_others = !guards.is_empty() && !self.each.retry.is_one_try();
+            let locked = tokio::select! {
+                biased;
+                locked = self.keeping(&guards, locking.as_mut()) => locked,
+                () = self.outage(missing), if holds_others => {
+                    // Release the other keys, so that the outage does not block their callers too.
+                    guards.clear();
+                    drop(locking.await?);
+                    None
+                }
+            };
+            match locked {
+                Some(guard) => guards.push(guard?),
+                None => return Ok(None),
+            }
+        }
+        match self.freshen_all(&guards).await {
+            Ok(()) => {
+                let are_all_valid = guards.iter().all(|guard| guard.loss().is_none());
+                Ok(are_all_valid.then_some(guards))
+            }
+            Err(Error::Lost { .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Waits for a key that a round did not lock.
+    async fn lock(&self, key: &Key, obstacle: Missing) -> Result<Guard, Error> {
+        let acquire_call = self.call_for(key);
+        let acquire = |mut turn| async move {
+            match acquire_call.take_over(&mut turn) {
+                Some(kept) => Ok((kept, turn)),
+                None => acquire_call
+                    .compete(&mut turn)
+                    .await
+                    .map(|guard| (guard, turn)),
+            }
+        };
+        let (guard, turn) = match obstacle {
+            Missing::Refused(mut turn, failed) => {
+                (acquire_call.retry(&mut turn, failed, None).await?, turn)
+            }
+            Missing::Contended(turn) => acquire(turn).await?,
+            Missing::Queue(wait) => {
+                let entered = self.each.leases.suspended(wait.turn()).await?;
+                acquire(acquire_call.turn_from_admission(entered)?).await?
+            }
+        };
+        if let Some(ticket) = turn {
+            guard.hold(ticket);
+        }
+        Ok(guard)
+    }
+
+    /// Waits until this process's latest failure at `key` is an outage rather than contention.
+    async fn outage(&self, key: &Key) {
+        let queues = &self.each.leases.queues;
+        while queues
+            .last_failure(key)
+            .is_none_or(|error| error.is_contention())
+        {
+            clock::sleep_until(clock::now() + self.node_timeout()).await;
+        }
+    }
+
+    /// Takes the keys' turns in order, up to the first key that has a local caller ahead or may
+    /// have a FIFO queue of other processes.
+    fn turns(&self, keys: &[Key]) -> Result<(Vec<Turn>, Option<Missing>), Error> {
+        let mut turns = Vec::with_capacity(keys.len());
+        for key in keys {
+            // Readers of this process need no turn.
+            if self.is_shared(key) {
+                turns.push(None);
+                continue;
+            }
+            let acquire_call = self.call_for(key);
+            let turn = match acquire_call.join() {
+                Admission::Settled(entered) => acquire_call.turn_from_admission(entered)?,
+                Admission::Wait(wait) => return Ok((turns, Some(Missing::Queue(wait)))),
+            };
+            if acquire_call.must_queue(&turn) {
+                return Ok((turns, Some(Missing::Contended(turn))));
+            }
+            turns.push(turn);
+        }
+        Ok((turns, None))
+    }
+
+    /// Retries until all of `guards` have enough time left, or the limits are
+    /// reached.
+    async fn freshen_all(&self, guards: &[Guard]) -> Result<(), Error> {
+        let give_up = |error| self.limits.give_up(1, error);
+        let mut last = None;
+        loop {
+            let freshened = clock::within(self.limits.answer_by(), self.extend_expiring(guards));
+            let error = match freshened.await {
+                Some(Ok(())) => return Ok(()),
+                Some(Err(error)) => error,
+                None => {
+                    let first = self.call_for(guards[0].key());
+                    let silence = || first.queue_error(&QueueHistory::Unanswered);
+                    return Err(give_up(last.unwrap_or_else(silence)));
+                }
+            };
+            if matches!(error, Error::Lost { .. }) || !error.is_transient() {
+                return Err(error);
+            }
+            let resume = clock::now() + self.node_timeout();
+            let deadline = self.limits.deadline;
+            if deadline.is_some_and(|deadline| resume >= deadline) {
+                return Err(give_up(error));
+            }
+            last = Some(error);
+            clock::sleep_until(resume).await;
+        }
+    }
+
+    /// Makes one attempt at each of `keys`, at most `width` at once. Returns the
+    /// leases before the first key that it did not lock, and the reason. Leases after
+    /// that key are released, and turns passed on.
+    async fn round(
+        &self,
+        keys: &[Key],
+        width: usize,
+    ) -> Result<(Vec<Guard>, Option<Missing>), Error> {
+        // Dropped last: the next caller's requests queue up behind the releases.
+        let (mut turns, mut queue) = self.turns(keys)?;
+        let calls: Vec<_> = keys.iter().map(|key| self.call_for(key)).collect();
+        let mut won: Vec<Option<Guard>> = Vec::with_capacity(keys.len());
+        let mut pause = None;
+        for (acquire_call, turn) in calls.iter().zip(&mut turns) {
+            let kept = acquire_call.take_over(turn);
+            match &kept {
+                Some(guard) => turn
+                    .take()
+                    .into_iter()
+                    .for_each(|ticket| guard.hold(ticket)),
+                None => pause = pause.max(acquire_call.pause(turn)),
+            }
+            won.push(kept);
+        }
+        if let Some(pause) = pause {
+            yield_key(pause, self.limits.deadline).await;
+        }
+        // Keys from this index on need no attempt, and their replies are not awaited.
+        let mut end = turns.len();
+        let mut refused = None;
+        let (mut begun, mut granted) = (0, 0);
+        let mut under_way = FuturesUnordered::new();
+        loop {
+            while granted < end && won[granted].is_some() {
+                granted += 1;
+            }
+            if granted == end {
+                break;
+            }
+            let max = end.min(begun + width - under_way.len());
+            let open = (begun..max).filter(|&index| won[index].is_none());
+            under_way.extend(open.map(|index| {
+                let acquire_call = calls[index];
+                async move {
+                    let attempted = acquire_call.attempt(false).await;
+                    (index, attempted.map(|won| acquire_call.call.guard(won)))
+                }
+            }));
+            begun = begun.max(max);
+            match under_way.next().await {
+                Some((index, Ok(guard))) => {
+                    if let Some(ticket) = turns[index].take() {
+                        guard.hold(ticket);
+                    }
+                    won[index] = Some(guard);
+                }
+                Some((index, Err(failed))) if index < end => {
+                    end = index;
+                    refused = Some(failed);
+                }
+                // The attempt at index `granted` is still in flight, or has not started.
+                Some((_, Err(_))) | None => {}
+            }
+        }
+        let obstacle = match refused {
+            Some(failed) => Some(Missing::Refused(turns[end].take(), failed)),
+            None => queue.take(),
+        };
+        let won = won.into_iter().map_while(|guard| guard).collect();
+        Ok((won, obstacle))
+    }
+
+    /// Runs `work` while keeping `guards` alive. Returns `None` if a lease is lost.
+    async fn keeping<T>(&self, guards: &[Guard], work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            () = self.keep(guards) => None,
+            output = work => Some(output),
+        }
+    }
+
+    /// Keeps extending `guards` before they expire. Returns when a lease is lost.
+    async fn keep(&self, guards: &[Guard]) {
+        let Some(mut end) = guards.iter().map(Guard::extended_until).min() else {
+            return std::future::pending().await;
+        };
+        loop {
+            let soon = clock::now() + MIN_RENEWAL_INTERVAL;
+            clock::sleep_until(soon.max(end - self.min_remaining())).await;
+            match self.extend_expiring(guards).await {
+                Ok(()) => {}
+                Err(Error::Lost { .. }) => return,
+                Err(_) => clock::sleep_until(clock::now() + self.node_timeout()).await,
+            }
+            end = guards
+                .iter()
+                .map(Guard::extended_until)
+                .min()
+                .unwrap_or(end);
+        }
+    }
+
+    /// Extends those of `guards` that have too little time left.
+    async fn extend_expiring(&self, guards: &[Guard]) -> Result<(), Error> {
+        let fresh_until = clock::now() + self.min_remaining();
+        let is_stale = |guard: &&Guard| guard.extended_until() < fresh_until;
+        let stale: Vec<&Guard> = guards.iter().filter(is_stale).collect();
+        extend_each(stale).await
+    }
+
+    /// Returns the node timeout for the call's TTL.
+    fn node_timeout(&self) -> Duration {
+        self.each.leases.nodes().node_timeout(self.limits.ttl)
+    }
+
+    /// Returns the minimum time that a lease must have left when the call returns it.
+    fn min_remaining(&self) -> Duration {
+        self.limits.ttl.get() * 2 / 3
+    }
+}

@@ -1,0 +1,336 @@
+//! Runs one acquire call for permits of a semaphore.
+//!
+//! A caller first tries to take free permits. If too few are free, it waits in the semaphore's
+//! local queue, where one caller at a time asks the nodes and later callers line up behind it.
+//! Unlike locks, semaphores have no FIFO queue between processes.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+
+use crate::acquire::Acquire;
+use crate::acquire::call::{
+    AcquireCall, MAX_ATTEMPT_ROUNDS, MAX_RESTARTS, Turn, count_grant, record_outcome,
+};
+use crate::acquire::failure::FailedAttempt;
+use crate::acquire::permits::AcquirePermit;
+use crate::acquire::retry::Limits;
+use crate::acquire::wait::RetryPacer;
+use crate::clock;
+use crate::cluster::nodes::ViewNodes;
+use crate::error::Error;
+use crate::lease::guard::{Granted, Guard};
+use crate::lease::local_queue::Admission;
+use crate::lease::local_queue::queue::Blocker;
+use crate::lease::operation::Operation;
+use crate::lease::state::Lease;
+use crate::proto::lease::{Key, Permit};
+use crate::proto::operation::permits::{PermitAttempt, PermitChoice, PermitGrant};
+use crate::proto::operation::running::{Outcome, Running};
+use crate::proto::time::Instant;
+
+/// The maximum number of immediate retries for permits that nodes reported as free (Q3). Other
+/// clients may be competing for the same permits.
+const MAX_PICKS: u32 = 4;
+
+/// The maximum number of permits that a waiter watches. In a larger semaphore, one of this many is
+/// released soon enough.
+const MAX_WATCHED_PERMITS: u16 = 64;
+
+/// One acquire call for permits.
+struct AcquirePermitCall {
+    each: Acquire,
+    semaphore: Key,
+    weight: u16,
+    limits: Limits,
+}
+
+/// A failed attempt to acquire permits.
+struct Refused {
+    failed: Box<FailedAttempt>,
+    /// The semaphore's total number of permits.
+    limit: u16,
+    /// The permits that an immediate retry may get.
+    free: Vec<u16>,
+}
+
+impl AcquirePermit {
+    /// Takes the permits; also returns when the call started.
+    pub(super) async fn contend(self) -> Result<(Vec<Guard>, Instant), Error> {
+        self.each.leases.lifecycle().check()?;
+        let semaphore = self.key?;
+        let limits = self.each.limits(clock::now())?;
+        let acquire_call = AcquirePermitCall {
+            each: self.each,
+            semaphore,
+            weight: self.weight,
+            limits,
+        };
+        Ok((acquire_call.win().await?, limits.started))
+    }
+}
+
+impl AcquirePermitCall {
+    async fn win(&self) -> Result<Vec<Guard>, Error> {
+        let mut turn = if self.has_local_waiters() {
+            self.turn().await?.0
+        } else {
+            None
+        };
+        let mut pacer = RetryPacer::default();
+        let (mut attempts, mut restarts, mut picks) = (0, 0, 0);
+        let mut free = Vec::new();
+        loop {
+            self.each.leases.lifecycle().check()?;
+            let mut obstacle = match self.attempt(&free).await? {
+                Ok(guards) => return Ok(guards),
+                Err(obstacle) => obstacle,
+            };
+            free = std::mem::take(&mut obstacle.free);
+            if restarts < MAX_RESTARTS && self.catch_up_view(&obstacle.failed).await? {
+                restarts += 1;
+                continue;
+            }
+            attempts += 1;
+            if free.len() >= self.weight.into() && picks < MAX_PICKS {
+                picks += 1;
+                continue;
+            }
+            picks = 0;
+            let error = self.semaphore_error(&obstacle);
+            let give_up = |error| self.limits.give_up(attempts, error);
+            if self.each.retry.is_one_try() || !error.is_transient() {
+                return Err(give_up(error));
+            }
+            if turn.is_none() {
+                let has_waited;
+                (turn, has_waited) = self.turn().await?;
+                if has_waited {
+                    continue;
+                }
+            }
+            if let Some(ticket) = &mut turn {
+                ticket.failed(&error);
+            }
+            let wait = self.wait(&mut pacer, &obstacle);
+            if !self.each.leases.suspended(wait).await? {
+                return Err(give_up(error));
+            }
+        }
+    }
+
+    /// Returns the key of the semaphore's local queue.
+    fn queue(&self) -> Key {
+        self.semaphore.permit(Permit::Any)
+    }
+
+    /// Returns true if the call must queue behind local callers that are already waiting.
+    fn has_local_waiters(&self) -> bool {
+        let queues = &self.each.leases.queues;
+        !self.each.retry.is_one_try() && queues.last_failure(&self.queue()).is_some()
+    }
+
+    /// Returns the single-key call for `key`, which names a permit or the semaphore's queue.
+    fn call_for<'a>(&'a self, key: &'a Key) -> AcquireCall<'a> {
+        let (call, limits) = (&self.each, self.limits);
+        AcquireCall { call, key, limits }
+    }
+
+    /// Waits until no caller of this process is ahead; also returns whether one was.
+    async fn turn(&self) -> Result<(Turn, bool), Error> {
+        let queue = self.queue();
+        let acquire_call = self.call_for(&queue);
+        let (entered, has_waited) = match acquire_call.join() {
+            Admission::Settled(entered) => (entered, false),
+            Admission::Wait(wait) => (self.each.leases.suspended(wait.turn()).await?, true),
+        };
+        self.each.leases.lifecycle().check()?;
+        match entered {
+            Ok(ticket) => Ok((Some(ticket), has_waited)),
+            Err(Blocker::Contender(met)) => {
+                Err(acquire_call.give_up(0, acquire_call.queue_error(&met)))
+            }
+            // Permits are held without a turn.
+            Err(Blocker::Holder(_)) => Ok((None, has_waited)),
+        }
+    }
+
+    /// Catches up with a newer view if that is why the attempt failed. Returns true on success.
+    async fn catch_up_view(&self, failed: &FailedAttempt) -> Result<bool, Error> {
+        let by = self.limits.deadline;
+        let is_in_time = by.is_none_or(|by| clock::now() < by);
+        Ok(failed.is_outdated && is_in_time && failed.view_nodes.catch_up(by).await?)
+    }
+
+    /// Waits until a permit may be free. Returns false if the deadline comes first.
+    async fn wait(&self, pacer: &mut RetryPacer, obstacle: &Refused) -> bool {
+        let _waiting = self.each.leases.counters().waiting.enter();
+        let Refused { failed, limit, .. } = obstacle;
+        let first = rand::random_range(0..*limit);
+        let watched = (0..*limit.min(&MAX_WATCHED_PERMITS)).map(|offset| (first + offset) % limit);
+        let watched = watched.map(|number| self.semaphore.permit(Permit::Number(number)));
+        let watched: Vec<Key> = watched.collect();
+        let life = self.each.leases.lifecycle();
+        let (view_nodes, conflict) = (&failed.view_nodes, &failed.conflict);
+        let deadline = self.limits.deadline;
+        pacer
+            .wait(life, view_nodes, &watched, conflict, deadline)
+            .await
+    }
+
+    /// Makes one attempt at all requested permits, under one view and its permit limit (Q1).
+    /// Prefers the permits in `free`, which nodes have reported as free.
+    async fn attempt(&self, free: &[u16]) -> Result<Result<Vec<Guard>, Refused>, Error> {
+        let view_nodes = self.each.leases.nodes();
+        let key = self.semaphore.clone();
+        let limit = view_nodes.view.permits(&key);
+        let Some(limit) = limit else {
+            return Err(Error::NoPermits { key });
+        };
+        let weight = self.weight;
+        if !(1..=limit).contains(&weight) {
+            return Err(Error::Weight {
+                key,
+                weight,
+                permits: limit,
+            });
+        }
+        let placement = view_nodes.view.place(&key);
+        let first = rand::random_range(0..limit);
+        let choice = |first, weight| PermitChoice {
+            limit,
+            first,
+            weight,
+        };
+        let choices: Vec<_> = match PermitAttempt::permit(&placement, first) {
+            Permit::Any => vec![(Permit::Any, choice(first, weight))],
+            Permit::Number(_) => {
+                let numbers = picked(free, first, limit).take(weight.into());
+                let one = |number| (Permit::Number(number), choice(number, 1));
+                numbers.map(one).collect()
+            }
+        };
+        let asked = choices.into_iter().map(|(permit, choice)| {
+            let key = self.semaphore.permit(permit);
+            self.ask(Arc::clone(&view_nodes), key, choice)
+        });
+        let (mut guards, mut obstacle) = (Vec::new(), None);
+        for answer in join_all(asked).await {
+            match answer {
+                Ok(more) => guards.extend(more),
+                Err(failed) => obstacle = Some(failed),
+            }
+        }
+        if let Some(obstacle) = obstacle {
+            return Ok(Err(obstacle));
+        }
+        guards.sort_by_key(|guard| guard.key().as_permit());
+        Ok(Ok(guards))
+    }
+
+    /// Asks the nodes for the permits that `choice` describes.
+    async fn ask(
+        &self,
+        view_nodes: Arc<ViewNodes>,
+        key: Key,
+        choice: PermitChoice,
+    ) -> Result<Vec<Guard>, Refused> {
+        let (acquire_call, now) = (self.call_for(&key), clock::now());
+        let is_guest = self.each.leases.lifecycle().is_on_other_runtime();
+        let answer_by = acquire_call.answer_by(is_guest, now);
+        let lease = acquire_call.candidate(view_nodes, false, now);
+        let machine = PermitAttempt::new(lease.params(), choice);
+        let machine = Running::Permits(Box::new(machine));
+        let attempt = Operation::start(machine, &lease, Arc::clone(&lease.view_nodes), answer_by);
+        let by = now + MAX_ATTEMPT_ROUNDS * lease.view_nodes.node_timeout(self.limits.ttl);
+        let refused = |failed, free| Refused {
+            failed,
+            limit: choice.limit,
+            free,
+        };
+        match attempt.by(by).await {
+            Some(Outcome::Permits(Err(denied))) => {
+                match record_outcome(lease, Err(denied.denied)) {
+                    Err(failed) => Err(refused(failed, denied.free)),
+                    Ok(won) => Ok(vec![self.each.guard(won)]),
+                }
+            }
+            Some(Outcome::Permits(Ok(granted))) => {
+                let fence = granted.grant.fences.current();
+                count_grant(&lease, &granted.grant);
+                let leases = split_into_leases(lease, &granted, clock::now());
+                let guard = |lease| self.each.guard(Granted { lease, fence });
+                Ok(leases.into_iter().map(guard).collect())
+            }
+            _ => Err(refused(
+                Box::new(FailedAttempt::runtime_stopped(&lease)),
+                Vec::new(),
+            )),
+        }
+    }
+
+    /// Returns the attempt's error, with contention reported as an exhausted semaphore.
+    fn semaphore_error(&self, obstacle: &Refused) -> Error {
+        // If the deadline cut the attempt short, the previous error is more informative.
+        if obstacle.failed.is_less_specific(&self.limits)
+            && let Some(before) = self.each.leases.queues.last_failure(&self.queue())
+        {
+            return (*before).clone();
+        }
+        match obstacle.failed.error.clone() {
+            Error::Contended {
+                holder, remaining, ..
+            } => Error::Exhausted {
+                key: self.semaphore.clone(),
+                permits: obstacle.limit,
+                holder,
+                remaining,
+            },
+            other => other,
+        }
+    }
+}
+
+/// Returns one lease per granted permit. If a single node chose the permits (Q2), creates a
+/// separate lease for each from `lease`.
+fn split_into_leases(lease: Arc<Lease>, granted: &PermitGrant, now: Instant) -> Vec<Arc<Lease>> {
+    if lease.key.as_permit() != Some(Permit::Any) {
+        return vec![lease];
+    }
+    let (began, terms) =
+        lease.read(|lease_state| (lease_state.began(), lease_state.terms().clone()));
+    let one = |&number: &u16| {
+        let one = Lease::new(
+            Arc::clone(&lease.context),
+            Arc::clone(&lease.view_nodes),
+            &lease.key.permit(Permit::Number(number)),
+            lease.token.clone(),
+            terms.clone(),
+            None,
+            began,
+        );
+        one.update(|lease_state| lease_state.granted(&granted.grant, now, rand::random()));
+        one
+    };
+    granted.numbers.iter().map(one).collect()
+}
+
+/// Returns the permit numbers to try, in circular order from `first`, with the `free` ones ahead.
+fn picked(free: &[u16], first: u16, limit: u16) -> impl Iterator<Item = u16> {
+    let circle = (first..limit).chain(0..first);
+    let (known, others): (Vec<u16>, Vec<u16>) =
+        circle.partition(|number| free.binary_search(number).is_ok());
+    known.into_iter().chain(others)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn free_permits_are_requested_first() {
+        let picked = |free: &[u16]| picked(free, 2, 5).collect::<Vec<_>>();
+        assert_eq!(picked(&[]), [2, 3, 4, 0, 1]);
+        assert_eq!(picked(&[0, 1, 4]), [4, 0, 1, 2, 3]);
+    }
+}
