@@ -195,7 +195,7 @@ fn one_worker_works_and_another_takes_over() {
     let mut second = start();
     let holder = second.says("waiting: ");
     assert!(
-        holder.ends_with(&format!(":{} works", first.child.id())),
+        holder.ends_with(&format!(":{} is working", first.child.id())),
         "{holder}"
     );
 
@@ -206,7 +206,7 @@ fn one_worker_works_and_another_takes_over() {
     first.says("stopped: it expired");
     let holder = first.says("waiting: ");
     assert!(
-        holder.ends_with(&format!(":{} works", second.child.id())),
+        holder.ends_with(&format!(":{} is working", second.child.id())),
         "{holder}"
     );
 
