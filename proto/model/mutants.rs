@@ -270,3 +270,14 @@ mod sealers {
         with_a_seal_under_a_preempted_ballot: SealIgnoresPromise in PARALLEL_SEALS,
     }
 }
+
+/// Mutants of the wait queue.
+mod wait_queue {
+    use crate::wait_queue::{Mutant, WAIT_QUEUE, is_caught};
+
+    each_is_caught! { Mutant;
+        without_waking_the_next_waiter: NoPromotion in WAIT_QUEUE,
+        without_evicting_a_stalled_head: NoEviction in WAIT_QUEUE,
+        with_every_waiter_competing: PositionIgnored in WAIT_QUEUE,
+    }
+}

@@ -11,7 +11,7 @@ const IN_ORDER: &str = "without a pause, waiters are served in their order of ar
 const NEVER_STUCK: &str = "while a running waiter waits, some running client can act";
 
 #[derive(Clone, Copy, PartialEq)]
-enum Mutant {
+pub(crate) enum Mutant {
     /// The next waiter is not told that it is the head.
     NoPromotion,
     /// A head that does not take the free key stays in the queue.
@@ -32,7 +32,7 @@ enum Phase {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct State {
+pub(crate) struct State {
     queue: WaitQueue,
     phases: [Phase; WAITERS],
     tickets: [Option<u64>; WAITERS],
@@ -42,7 +42,7 @@ struct State {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Step {
+pub(crate) enum Step {
     Arrive,
     Attempt,
     Release,
@@ -62,9 +62,9 @@ impl State {
     }
 }
 
-struct Scenario(Option<Mutant>);
+pub(crate) struct Scenario(Option<Mutant>);
 
-const WAIT_QUEUE: Scenario = Scenario(None);
+pub(crate) const WAIT_QUEUE: Scenario = Scenario(None);
 
 impl Scenario {
     /// Returns the step by which a running client makes progress without the periodic attempt.
@@ -187,14 +187,12 @@ fn waiters_are_served_in_order_and_never_stuck() {
     checker.assert_properties();
 }
 
-#[test]
-fn mutants_of_the_wait_queue_are_caught() {
-    for (mutant, property) in [
-        (Mutant::NoPromotion, NEVER_STUCK),
-        (Mutant::NoEviction, NEVER_STUCK),
-        (Mutant::PositionIgnored, IN_ORDER),
-    ] {
-        let checker = Scenario(Some(mutant)).checker().spawn_bfs().join();
-        checker.assert_any_discovery(property);
-    }
+/// Asserts that `mutant` violates the claim that its safeguard exists for.
+pub(crate) fn is_caught(mutant: Mutant, mut scenario: Scenario) {
+    scenario.0 = Some(mutant);
+    let checker = scenario.checker().spawn_bfs().join();
+    checker.assert_any_discovery(match mutant {
+        Mutant::NoPromotion | Mutant::NoEviction => NEVER_STUCK,
+        Mutant::PositionIgnored => IN_ORDER,
+    });
 }

@@ -74,6 +74,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_burst_is_swept_until_its_leases_are_gone() {
+        let list = Unqueued::default();
+        let leases: Vec<_> = (0..3 * MIN_SWEEP_SIZE).map(Arc::new).collect();
+        assert_eq!(leases.iter().filter(|lease| list.add(lease)).count(), 1);
+        assert!(list.sweep());
+        drop(leases);
+        assert!(!list.sweep());
+        assert!(list.0.lock().leases.capacity() < MIN_SWEEP_SIZE);
+    }
+
+    #[test]
     fn dropped_leases_are_purged_and_live_ones_stay() {
         let (list, live) = (Unqueued::default(), Arc::new(0));
         list.add(&live);

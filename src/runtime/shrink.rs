@@ -14,3 +14,18 @@ pub(crate) fn shrink_if_sparse<K: Eq + Hash, V, S: BuildHasher>(map: &mut HashMa
         map.shrink_to(2 * map.len());
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_drained_map_returns_its_memory() {
+        let mut map: HashMap<_, _> = (0..20_000).map(|key| (key, ())).collect();
+        for key in 0..20_000 {
+            assert!(map.remove(&key).is_some());
+            shrink_if_sparse(&mut map);
+        }
+        assert!(map.capacity() <= MAX_IDLE_CAPACITY, "{}", map.capacity());
+    }
+}

@@ -412,3 +412,23 @@ async fn many_short_calls_are_served_beside_a_slow_process() {
     let turns = slow.stats().granted;
     assert!((4..30).contains(&turns), "{turns}");
 }
+
+#[cfg(feature = "test-util")]
+#[tokio::test(start_paused = true)]
+async fn a_call_tries_once_more_before_its_deadline() {
+    let cluster = Cluster::start(Arm::Memory, 1);
+    let holder = hold(&cluster.router(1).await).await;
+    let mut paused = cluster.router(1).await.acquire(KEY).into_future();
+    timeout(ms(1), &mut paused).await.unwrap_err();
+    // Too short to evict the paused head.
+    let mut call = cluster
+        .router(1)
+        .await
+        .acquire(KEY)
+        .wait(ms(40))
+        .into_future();
+    timeout(ms(1), &mut call).await.unwrap_err();
+    drop(holder);
+    timeout(ms(20), &mut call).await.unwrap_err();
+    drop(call.await.unwrap());
+}

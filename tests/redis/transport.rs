@@ -19,7 +19,7 @@ use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{DEADLINE_MARGIN, Inbox, VIEW, acquire, ask, now, serving};
 use ringlock_test_support::{
     ARMS, Arm, Cluster, RedisServer, TEST_TIMEOUT, TestNode, amount, eventually, least_user, ms,
-    pause_since, retention_rights, sharing_rights,
+    pause_since, queue_rights, retention_rights, sharing_rights,
 };
 use tokio::task::JoinSet;
 
@@ -222,6 +222,13 @@ async fn the_permissions_to_share_keys() {
     let denied = share().await.unwrap_err();
     assert!(!denied.is_contention(), "{denied}");
     let rights = sharing_rights();
+    // The writer waits, so it also uses the wait queue.
+    for right in queue_rights()
+        .iter()
+        .filter(|right| !rights.contains(right))
+    {
+        server.set_user("ringlock", &[right]);
+    }
     let rights: Vec<&str> = rights.iter().map(String::as_str).collect();
     server.set_user("ringlock", &rights);
     let _ = server.denied();
@@ -488,9 +495,9 @@ async fn a_frozen_server_fails_requests_at_their_deadlines() {
     let server = RedisServer::start();
     let node = serving(&server.url(), RedisOptions::default()).await;
     server.freeze();
-    // One more than may be in flight, one by one since all are for one key;
-    // behind them requests with less time.
-    const PATIENT: usize = 9;
+    // These fill even the window for a distant server, with one batch each since all are for one
+    // key. Behind them come requests with less time.
+    const PATIENT: usize = 200;
     let patient = Inbox::new(PATIENT);
     let hasty = Inbox::new(100);
     for index in 0..PATIENT {
