@@ -138,7 +138,7 @@ fn view(bytes: &[u8]) {
             &nonces,
         ),
     };
-    let again = again.expect("it was in force");
+    let again = again.expect("it was valid");
     assert_eq!(
         View::read(again.id(), again.document())
             .expect("ours")

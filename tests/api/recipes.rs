@@ -176,6 +176,10 @@ async fn fences() -> [String; 2] {
 }
 
 #[tokio::test]
+#[cfg_attr(
+    not(feature = "cli"),
+    ignore = "needs programs that scripts/test.sh installs"
+)]
 async fn a_database_refuses_late_writes() {
     let [early, late] = fences().await;
     let [column, read, write, table, fence] = statements("PostgreSQL").try_into().unwrap();
@@ -218,6 +222,10 @@ async fn a_database_refuses_late_writes() {
 
 /// The fence's row stays locked until the transaction ends.
 #[tokio::test]
+#[cfg_attr(
+    not(feature = "cli"),
+    ignore = "needs programs that scripts/test.sh installs"
+)]
 async fn the_next_holder_waits_for_the_transaction_before_it() {
     let [early, late] = fences().await;
     let server = Postgres::start();
@@ -254,6 +262,10 @@ const STALE_AND_HIGHEST: [(&str, &str); 2] = [
 ];
 
 #[test]
+#[cfg_attr(
+    not(feature = "cli"),
+    ignore = "needs programs that scripts/test.sh installs"
+)]
 fn the_comparisons_are_exact() {
     let [lua, js, shell] = ["lua", "js", "bash"].map(|it| blocks("Comparing fences", it).remove(0));
     let server = RedisServer::start();

@@ -14,8 +14,7 @@ use crate::output::{Exit, Failure, Format, Output};
 
 const PROGRAM: &str = "ringlock-bench";
 
-/// Compares sharded and quorum mode with each other and with peers, on servers
-/// that it starts or on yours.
+/// Benchmark sharded and quorum mode, on temporary servers or on your own.
 ///
 /// This runs the program `ringlock-bench`, which must be next to this one or in
 /// PATH. In a checkout of ringlock, `cargo install --path

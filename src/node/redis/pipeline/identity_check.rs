@@ -446,7 +446,7 @@ mod tests {
         let mut grow = |epoch, slot, counter| count.grow(&request(epoch, slot), counter).is_ok();
         assert!(grow(1, FenceCounterId::SINGLE, 5) && grow(1, FenceCounterId::SINGLE, 6));
         assert!(grow(1, shared, 1), "it has a counter of its own");
-        assert!(grow(2, FenceCounterId::SINGLE, 1), "it starts anew");
+        assert!(grow(2, FenceCounterId::SINGLE, 1), "counters restart");
         assert!(!grow(2, FenceCounterId::SINGLE, 1), "an equal one");
         assert!(!grow(2, FenceCounterId::SINGLE, 0));
     }
