@@ -1,4 +1,4 @@
-//! Carries out what a client's driver asks for, and the end of its lease.
+//! Executes the actions that a client's driver requests, and ends the client's lease.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::properties::Seen;
 use crate::scenario::{Mutant, span};
 use crate::transfer;
 
-/// All that follows from one event.
+/// The effects of one event.
 #[derive(Default)]
 struct Driven {
     outcome: Option<Outcome>,
@@ -98,7 +98,7 @@ impl Client {
         let lease = lease.expect("an operation has a lease");
         let driven = drive(context, (driver, &op.view), lease, confirmed_at, event);
         for (to, kind, request) in driven.requests {
-            // On its connection, it is behind the release of the lease.
+            // On the connection, a leftover extend's request follows the lease's release.
             let kind = match (kind, op.is_left_over()) {
                 (Kind::Heal, true) => Kind::LateHeal,
                 (Kind::ReleaseOutcome, true) => Kind::LateRelease,
@@ -123,7 +123,7 @@ impl Client {
         self.settle(context, driven.ending);
     }
 
-    /// An answer to the operation that had its outcome last.
+    /// Handles a late reply to the most recently finished operation.
     pub(crate) fn hear_late(
         &mut self,
         context: &mut Context<'_>,
@@ -148,9 +148,9 @@ impl Client {
         if lease.record().newest().known.seen.len() > known.seen.len() {
             context.model.see(Seen::LateAcknowledged);
         }
-        // On one connection, a request sent now arrives after those of an extend
-        // that has begun since. The model orders by extend, so that it would arrive
-        // before them: it counts as lost instead.
+        // On a real connection, a request sent now arrives after those of any extend that has
+        // started since. The model orders requests by extend and would deliver this one first, so
+        // it is treated as lost instead.
         if self.op.is_none() {
             for (to, kind, request) in driven.requests {
                 self.send(context, (serial, kind), to, request);
@@ -159,8 +159,8 @@ impl Client {
         self.settle(context, driven.ending);
     }
 
-    /// Wakes the lease; while an extend runs, its next answer does. An idle lease is released
-    /// once no caller could take it over.
+    /// Fires the lease's timer; during an extend, the next reply does that. Releases an idle lease
+    /// once no caller could reuse it.
     pub(crate) fn look_at_clock(&mut self, context: &mut Context<'_>) {
         let (scenario, now) = (&context.model.scenario, context.now());
         if self.op.is_some() {
@@ -180,7 +180,7 @@ impl Client {
         }
     }
 
-    /// Ends the lease because its time is over, or else because of `why`.
+    /// Ends the lease because it has expired, or otherwise because of `why`.
     pub(crate) fn end(&mut self, context: &mut Context<'_>, why: Option<Loss>) {
         let lease = self.lease.as_mut();
         let ending = lease.and_then(|lease| lease.lease_state.0.end(why, context.now()));
@@ -225,8 +225,8 @@ impl Client {
         Some(lease)
     }
 
-    /// Releases a lease that is over. If the client waits for the answers, it learns whether
-    /// the release was in time.
+    /// Releases a lease that has ended. A client that waits for the replies learns whether the
+    /// release was in time.
     pub(crate) fn release(&mut self, context: &mut Context<'_>) {
         let Some(lease) = self.let_go(context) else {
             return;

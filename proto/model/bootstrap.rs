@@ -26,14 +26,14 @@ use crate::properties::{Claim, Seen};
 use crate::scenario::{Change, Mutant, Source, at, span, starter_clock};
 use crate::world::{Explored, World};
 
-/// The time from 1970 to 2020, where the calendar's epochs begin.
+/// The time from 1970 to 2020, the origin of time-derived epochs.
 const EPOCH_ORIGIN: Duration = Duration::from_secs((50 * 365 + 12) * 86_400);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Starter {
     /// Bootstraps begun.
     tries: u8,
-    /// The ages of the servers' data when the bootstrap began, where a mutant believes them.
+    /// The servers' data ages at the start of the bootstrap. Only a mutant uses them.
     early_data_ages: Vec<Option<Duration>>,
     stage: Stage,
 }
@@ -42,7 +42,7 @@ pub(crate) struct Starter {
 enum Stage {
     Idle,
     Running(Box<Run>),
-    /// It has written `view`. Until the node `first` has adopted it, no other node is sent it.
+    /// The starter has written `view`. Node `first` must adopt it before it is sent to others.
     Over {
         view: Arc<View>,
         first: Option<usize>,
@@ -53,7 +53,7 @@ enum Stage {
 struct Run {
     bootstrap: Bootstrap,
     servers: Range<usize>,
-    /// Nonces drawn.
+    /// The number of nonces generated.
     nonces: u8,
 }
 
@@ -66,7 +66,7 @@ impl Starter {
         }
     }
 
-    /// The view that it has written.
+    /// Returns the view that this starter has written.
     pub(crate) fn written(&self) -> Option<&Arc<View>> {
         match &self.stage {
             Stage::Over { view, .. } => Some(view),
@@ -119,7 +119,7 @@ impl Explored {
         starter_clock(world.tick + u8::from(is_early))
     }
 
-    /// What a starter makes of the servers that it knows; `None` if it has nothing to do.
+    /// Derives a starter's goal from the servers that it knows; `None` if it has nothing to do.
     fn goal(&self, world: &World, who: usize) -> Option<(Goal, Range<usize>)> {
         let newest = |servers: Range<usize>| {
             let served = world.nodes[servers]
@@ -318,7 +318,7 @@ impl Explored {
         if (histories.iter()).any(|history| history.prior.quarantined_for > Some(Duration::ZERO)) {
             self.see(Seen::TakenOver);
         }
-        // D13: the calendar has passed every epoch. A slow clock is years behind.
+        // D13: the time-derived epoch exceeds every earlier one. A slow clock is years behind.
         let hours = world.decided.last().unwrap().id().epoch + 2;
         let today = EPOCH_ORIGIN + Duration::from_secs(3600) * hours;
         let clock = |home: usize| {
@@ -346,7 +346,7 @@ impl Explored {
         }
     }
 
-    /// For how long each server shows that it has lost no data.
+    /// Returns each server's data age: how long it has provably lost no data.
     fn data_ages(&self, world: &World) -> Vec<Option<Duration>> {
         let memories = world.memories.iter();
         memories
@@ -372,7 +372,7 @@ impl Explored {
         }
     }
 
-    /// The status of a server as a starter reads it. A mutant reads no records of others.
+    /// Returns a server's status as a starter sees it. A mutant ignores other starters' records.
     fn status_for(&self, world: &World, who: usize, home: usize) -> NodeStatus {
         let mut status = faults::status(&world.nodes[home]);
         if self.scenario.is(Mutant::RecordIgnored)

@@ -1,4 +1,4 @@
-//! Worlds in which membership changes, and in which every claim must hold.
+//! Membership change scenarios, in which every claim must hold.
 
 use ringlock_proto::membership::data_loss::OnDataLoss;
 
@@ -7,7 +7,7 @@ use crate::properties::{Claim, Seen};
 use crate::scenario::{Aim, Loss, Scenario};
 use crate::scenarios::{BASE, each_holds};
 
-/// Nodes `from..to`, one replica; ttl and view lease of a tick.
+/// Nodes `from..to`, one replica; TTL and view lease of a tick.
 const fn plan(from: usize, to: usize) -> Plan {
     Plan {
         nodes: (from, to),
@@ -34,7 +34,7 @@ const B: Plan = plan(1, 2);
 const C: Plan = plan(2, 3);
 const ABC: Plan = plan(0, 3);
 
-/// What a transition shows that two clients follow.
+/// The coverage required of a transition that two clients follow.
 const PASSED: &[Seen] = &[
     Seen::Granted,
     Seen::Again,
@@ -44,7 +44,7 @@ const PASSED: &[Seen] = &[
     Seen::GrantedLast,
 ];
 
-/// One owner hands over to another, prepared one.
+/// The key moves to a new owner that is already prepared.
 pub(crate) const HANDOVER: Scenario = Scenario {
     name: "owner change",
     spares: 1,
@@ -61,7 +61,7 @@ pub(crate) const HANDOVER: Scenario = Scenario {
     ..BASE
 };
 
-/// The same from the very beginning: the new owner is quarantined first.
+/// The complete change, starting with the quarantine of the new owner.
 pub(crate) const WHOLE: Scenario = Scenario {
     name: "owner change, new node quarantined",
     attempts: [1, 1],
@@ -70,7 +70,7 @@ pub(crate) const WHOLE: Scenario = Scenario {
     ..HANDOVER
 };
 
-/// The same, with late requests.
+/// The owner changes, and requests arrive late.
 pub(crate) const HANDOVER_LATE: Scenario = Scenario {
     name: "owner change, late requests",
     attempts: [1, 1],
@@ -79,7 +79,7 @@ pub(crate) const HANDOVER_LATE: Scenario = Scenario {
     ..HANDOVER
 };
 
-/// The longest ttl shrinks: leases from before outlive those from after.
+/// `max_ttl` shrinks, so leases granted before the change outlive those granted after it.
 pub(crate) const SHRINK: Scenario = Scenario {
     name: "owner change to a shorter ttl",
     max_ttl: 2,
@@ -89,7 +89,7 @@ pub(crate) const SHRINK: Scenario = Scenario {
     ..HANDOVER
 };
 
-/// It has shrunk, and the next change waits for the shorter one.
+/// `max_ttl` has shrunk, and the next change waits only for the shorter value.
 pub(crate) const SHRUNK: Scenario = Scenario {
     name: "owner change after a shorter ttl",
     spares: 2,
@@ -122,7 +122,7 @@ pub(crate) const CARRY: Scenario = Scenario {
     ..HANDOVER
 };
 
-/// The same where entries vanish: a lease that is carried over was never gone.
+/// Like `CARRY`, but entries vanish. A lease that is carried over must have had no gap.
 pub(crate) const CARRY_VANISH: Scenario = Scenario {
     name: "extends while entries vanish",
     horizon: 0,
@@ -158,15 +158,14 @@ pub(crate) const OWNER_WIPED: Scenario = Scenario {
     ..BASE
 };
 
-/// The owner becomes another incarnation under open connections, and is
-/// readmitted.
+/// The owner's incarnation changes while connections stay open, and the owner is readmitted.
 pub(crate) const OWNER_RESYNCED: Scenario = Scenario {
     name: "owner becomes another",
     loss: Some(Loss::Resync),
     ..OWNER_WIPED
 };
 
-/// The same with longer leases, for which a wait may be too short.
+/// The owner is lost, with longer leases that expose a wait that is too short.
 pub(crate) const OWNER_WIPED_LONGER: Scenario = Scenario {
     name: "owner wiped, ttl of two ticks",
     max_ttl: 2,
@@ -175,7 +174,7 @@ pub(crate) const OWNER_WIPED_LONGER: Scenario = Scenario {
     ..OWNER_WIPED
 };
 
-/// It is lost a second time, before or after the readmission.
+/// The owner is lost a second time, before or after its readmission.
 pub(crate) const WIPED_TWICE: Scenario = Scenario {
     name: "owner wiped twice",
     max_ttl: 1,
@@ -210,7 +209,7 @@ pub(crate) const REPLACE: Scenario = Scenario {
     ..HANDOVER
 };
 
-/// The same, and a lease that is carried over.
+/// Like `REPLACE`, with a lease that is carried over.
 pub(crate) const REPLACE_CARRY: Scenario = Scenario {
     name: "extends over a replacement",
     extends: [1, 0],
@@ -224,7 +223,7 @@ pub(crate) const REPLACE_CARRY: Scenario = Scenario {
     ..REPLACE
 };
 
-/// The same, and a node of both groups is lost before the newcomer vouches.
+/// Like `REPLACE_CARRY`, but a node in both groups is lost before the joining node vouches.
 pub(crate) const REPLACE_CARRY_WIPED: Scenario = Scenario {
     name: "extends over a replacement, replica wiped",
     extends: [2, 0],
@@ -287,7 +286,7 @@ pub(crate) const ALLIES: Scenario = Scenario {
     ..HANDOVER
 };
 
-/// The transition is taken back, and its coordinator does not begin it again.
+/// The transition is rolled back, and its coordinator does not restart it.
 pub(crate) const ABORT: Scenario = Scenario {
     name: "joint phase rolled back",
     attempts: [1, 1],
@@ -373,13 +372,13 @@ pub(crate) const OUT_OF_REACH: Scenario = Scenario {
     ..HANDOVER
 };
 
-/// Its first ticks, among which a mutant is found sooner.
+/// The first ticks of `OUT_OF_REACH`, in which a mutant is caught sooner.
 pub(crate) const OUT_OF_REACH_BRIEFLY: Scenario = Scenario {
     horizon: 2,
     ..OUT_OF_REACH
 };
 
-/// The same with four members, of which two confirm a view.
+/// Like `OUT_OF_REACH`, with four members, two of which confirm a view.
 pub(crate) const OUT_OF_REACH_OF_FOUR: Scenario = Scenario {
     name: "owner change out of reach, four members",
     nodes: 4,
@@ -440,8 +439,7 @@ pub(crate) const PAXOS_WIPE: Scenario = Scenario {
     ..PAXOS
 };
 
-/// A voter becomes another incarnation under open connections, one that does not
-/// know of the vote.
+/// An acceptor's incarnation changes while connections stay open, and it forgets the vote.
 pub(crate) const PAXOS_RESYNC: Scenario = Scenario {
     name: "two proposers, a voter becomes another",
     horizon: 0,
@@ -452,7 +450,7 @@ pub(crate) const PAXOS_RESYNC: Scenario = Scenario {
     ..PAXOS
 };
 
-/// The transition is taken back during a vote.
+/// The transition is rolled back during a vote.
 pub(crate) const ABORT_VOTE: Scenario = Scenario {
     name: "votes to continue and to abort",
     nodes: 1,
@@ -472,8 +470,8 @@ pub(crate) const ABORT_VOTE: Scenario = Scenario {
     ..PAXOS
 };
 
-/// The same where no node joins: a joining node would still serve the transition,
-/// which alone would prevent a second start.
+/// A rollback without a joining node. Such a node would still serve the joint view, which by itself
+/// would keep the transition from starting again.
 pub(crate) const ABORT_AGAIN: Scenario = Scenario {
     name: "joint phase of the same nodes rolled back",
     spares: 0,
@@ -487,8 +485,8 @@ pub(crate) const ABORT_AGAIN: Scenario = Scenario {
     ..ABORT
 };
 
-/// Two coordinators lead to one goal, a third takes that back: one of the two may
-/// not have seen that the transition began.
+/// Two coordinators pursue one goal and a third rolls it back. One of the two may not have seen the
+/// transition start.
 pub(crate) const ABORT_UNSEEN: Scenario = Scenario {
     name: "joint phase rolled back unseen",
     spares: 0,
@@ -505,7 +503,7 @@ pub(crate) const ABORT_UNSEEN: Scenario = Scenario {
     ..ABORT
 };
 
-/// Two coordinators take back the transition that a third leads.
+/// Two coordinators roll back a transition that a third is running.
 pub(crate) const ABORT_TWICE: Scenario = Scenario {
     name: "joint phase rolled back by two",
     attempts: [0, 0],
@@ -515,8 +513,7 @@ pub(crate) const ABORT_TWICE: Scenario = Scenario {
     ..ABORT_UNSEEN
 };
 
-/// The plan is outdated while its new node is still quarantined, or the transition
-/// is taken back.
+/// The plan is outdated while its new node is still quarantined, or the transition is rolled back.
 pub(crate) const OUTDATE: Scenario = Scenario {
     name: "plan outdated before it begins",
     attempts: [1, 0],
@@ -534,8 +531,8 @@ pub(crate) const OUTDATE: Scenario = Scenario {
     ..ABORT
 };
 
-/// The counts of an epoch are running out: the same topology is decided once more, while
-/// one client extends its lease and the other waits for the key.
+/// An epoch's fence counters are nearly exhausted, so the same topology is decided again while one
+/// client extends its lease and the other waits for the key.
 pub(crate) const RENEWED: Scenario = Scenario {
     name: "epoch renewed",
     spares: 0,
@@ -558,15 +555,15 @@ pub(crate) const RENEWED: Scenario = Scenario {
     ..HANDOVER
 };
 
-/// A process that did not remember the cluster has started it, and another moves it above the
-/// epoch that it remembers.
+/// A process with no knowledge of the cluster has bootstrapped it. Another process raises the epoch
+/// above the one that it remembers.
 pub(crate) const RAISED: Scenario = Scenario {
     name: "epoch raised",
     raises: true,
     ..RENEWED
 };
 
-/// The same in a quorum.
+/// Like `RENEWED`, with three replicas.
 pub(crate) const RENEWED_OF_THREE: Scenario = Scenario {
     name: "epoch renewed, three replicas",
     nodes: 3,

@@ -1,4 +1,4 @@
-//! A client: what its callers begin, and the answers that it hears.
+//! The modeled client: starts operations for its callers and handles replies.
 
 use std::sync::Arc;
 
@@ -28,13 +28,13 @@ use crate::sharing;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Client {
-    /// The view that it uses.
+    /// The client's current view.
     pub(crate) view: Arc<View>,
     /// Attempts started.
     pub(crate) attempts: u8,
     /// Extends started.
     pub(crate) extends: u8,
-    /// Operations started since it was idle.
+    /// Operations started since the client was last idle.
     pub(crate) serial: u8,
     /// The token in use, by an attempt or a lease.
     pub(crate) token: Option<Token>,
@@ -44,25 +44,24 @@ pub(crate) struct Client {
     confirmations: Confirmations,
 }
 
-/// An operation whose outcome is open.
+/// An operation in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Op {
     pub(crate) serial: u8,
     pub(crate) work: Work,
-    /// That of its lease while the client does not hold it: before the grant, and after the end.
+    /// The lease's state while the client does not hold it: before the grant and after the end.
     pub(crate) lease_state: Option<Hashed>,
     pub(crate) view: Arc<View>,
     pub(crate) t0: u8,
     pub(crate) waits: Vec<(usize, Kind)>,
-    /// Confirmations of its view, once the client uses another one.
+    /// Confirmations of the operation's view, once the client has moved to another view.
     confirmations: Option<Confirmations>,
-    /// Whether another client could have had a quorum before it began, in
-    /// scenarios where no client can know what happens while it runs.
+    /// Whether another client could have had a quorum before the operation started. Used in
+    /// scenarios where a client cannot know what happens during the operation.
     pub(crate) has_gap: bool,
-    /// The highest fence that was granted before it began; 0 where the order
-    /// of the grants already shows it.
+    /// The highest fence granted before the operation started; 0 if the grant order implies it.
     pub(crate) before: u64,
-    /// A writer that waits has kept the key for itself ever since it began.
+    /// Whether a waiting writer has had the key reserved since the operation started.
     pub(crate) is_behind_intent: bool,
 }
 
@@ -85,7 +84,7 @@ impl Op {
         }
     }
 
-    /// Whether it is an extend that goes on after the end of its lease.
+    /// Whether this is an extend that is still running after its lease has ended.
     pub(crate) fn is_left_over(&self) -> bool {
         self.lease_state.is_some() && matches!(self.machine(), Some(Running::Extend(_)))
     }
@@ -122,8 +121,7 @@ impl Client {
         self.attempt(context, None);
     }
 
-    /// Starts an attempt, which takes the place of a lease that was handed over, if one is
-    /// given.
+    /// Starts an attempt. If `previous_token` is given, the attempt adopts that handed-over lease.
     pub(crate) fn attempt(&mut self, context: &mut Context<'_>, previous_token: Option<Token>) {
         let scenario = &context.model.scenario;
         self.attempts += 1;
@@ -192,7 +190,7 @@ impl Client {
         self.token = None;
     }
 
-    /// Every node that has not answered counts as silent.
+    /// Times out every node that has not replied.
     pub(crate) fn give_up(&mut self, context: &mut Context<'_>) {
         let waits = self.op.as_mut().map(|op| std::mem::take(&mut op.waits));
         for (from, kind) in waits.into_iter().flatten() {
@@ -236,7 +234,7 @@ impl Client {
         }
     }
 
-    /// An operation that waits for no answer must have had its outcome.
+    /// Checks that an operation with no outstanding replies has finished.
     fn check_waits(&mut self, context: &mut Context<'_>) {
         let Some(op) = self.op.as_ref().filter(|op| op.waits.is_empty()) else {
             return;
@@ -284,12 +282,12 @@ impl Client {
         Some(*serial)
     }
 
-    /// Whether it is idle and still has the counter of its last operations.
+    /// Whether the client is idle but has not yet reset its operation counter.
     pub(crate) fn is_resting_late(&self) -> bool {
         self.op.is_none() && self.token.is_none() && self.serial != 0
     }
 
-    /// Clears that counter.
+    /// Resets the operation counter.
     pub(crate) fn rest(&mut self) {
         self.serial = 0;
     }

@@ -1,4 +1,4 @@
-//! The nodes' names and the views that they may be in.
+//! Node names, topologies and views.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use ringlock_ring::{Format, NodeIndex};
 
 use crate::scenario::{Change, Scenario, span};
 
-/// In every topology, the key's owner is the first of them, and its successors
-/// follow in this order, due to the positions of their points on the ring.
+/// Node names, chosen for their ring positions: in every topology, the first node owns the key and
+/// its successors follow in this order.
 const NAMES: [&str; 4] = ["a8", "b2", "c2", "d4"];
 
 /// The one key.
@@ -44,13 +44,13 @@ pub(crate) fn member(view: &View, home: usize) -> Option<NodeIndex> {
 /// A topology.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
-    /// Its first node, the owner of the key, and the end of the range.
+    /// The range of node indexes. The first node owns the key.
     pub(crate) nodes: (usize, usize),
     /// Replicas of the key.
     pub(crate) replicas: usize,
-    /// Ticks of the longest ttl.
+    /// `max_ttl`, in ticks.
     pub(crate) max_ttl: u8,
-    /// Ticks that a view counts as confirmed.
+    /// `view_lease`, in ticks.
     pub(crate) view_lease: u8,
     pub(crate) on_data_loss: OnDataLoss,
 }
@@ -119,7 +119,7 @@ impl Library {
 
 /// The nonce under which nodes are first admitted.
 pub(crate) const FIRST_NONCE: &str = "nonce-1";
-/// The nonce that quarantine assigns when a cluster is initialised again.
+/// The nonce that quarantine assigns when a cluster is initialized again.
 pub(crate) const SECOND_NONCE: &str = "nonce-2";
 
 /// The views that a scenario defines; all others are decided during the run.

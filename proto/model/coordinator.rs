@@ -34,20 +34,20 @@ pub(crate) struct Coordinator {
     /// Number of aims reached.
     reached: usize,
     vote: Option<Vote>,
-    /// Votes that it has called.
+    /// The number of votes started.
     ballots: u8,
-    /// The highest round that it knows of.
+    /// The highest round seen.
     round: u32,
-    /// Nonces that it has assigned.
+    /// The number of nonces assigned.
     nonces: u8,
-    /// Whether it has observed the nodes since it last acted.
+    /// Whether the coordinator has observed the nodes since it last acted.
     has_looked: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Vote {
     decision: Proposer,
-    /// The view in force.
+    /// The current view.
     view: Arc<View>,
     /// The view that was proposed.
     motion: Arc<View>,
@@ -83,7 +83,7 @@ impl Coordinator {
         }
     }
 
-    /// Whether it may observe now, and whether it may act on what it saw.
+    /// Returns whether the coordinator may observe now, and whether it may act.
     pub(crate) fn may(&self) -> (bool, bool) {
         let is_idle = self.vote.is_none();
         (is_idle, is_idle && self.has_looked)
@@ -153,8 +153,7 @@ impl Explored {
         (!is_hidden).then(|| faults::status(&world.nodes[home]))
     }
 
-    /// A coordinator learns of a newer view. A mutant forgets that its transition was
-    /// taken back.
+    /// A coordinator learns of a newer view. A mutant forgets that its transition was rolled back.
     fn hear(&self, world: &World, (who, coordinator): (usize, &mut Coordinator), view: Arc<View>) {
         let was_joint = coordinator.transition.view().next().is_some();
         coordinator.transition.on_view_decided(Arc::clone(&view));
@@ -195,7 +194,7 @@ impl Explored {
         world.coordinators[who] = Shared::new(coordinator);
     }
 
-    /// Acts on what it saw; `None` if there is nothing to do.
+    /// Acts on the coordinator's last observation; `None` if there is nothing to do.
     pub(crate) fn act(&self, world: &mut World, who: usize) -> Option<()> {
         let scenario = &self.scenario;
         let mut coordinator = (*world.coordinators[who]).clone();
@@ -416,12 +415,12 @@ impl Explored {
         }
     }
 
-    /// A coordinator's message arrives; the answer at once, if it is needed.
+    /// Delivers a coordinator's message, and immediately the reply if it is needed.
     pub(crate) fn obey(&self, world: &mut World, order: &Order) {
         let position = world.orders.iter().position(|(other, _)| other == order);
         let (_, request) = world.orders.remove(position.unwrap());
         let scenario = &self.scenario;
-        // The time of a quarantine matters only where a wait can be taken over.
+        // The quarantine's start time matters only if a starter can resume the wait.
         let now = at(if scenario.starters.is_empty() {
             0
         } else {
@@ -489,8 +488,8 @@ impl Explored {
     }
 }
 
-/// Whether `view` puts the topology of `last` in force again, under the same
-/// nonces: it outdates the plans based on `last`.
+/// Whether `view` repeats the topology and nonces of `last`, which invalidates plans based on
+/// `last`.
 fn is_outdated_by(last: &View, view: &View) -> bool {
     last.next().is_none()
         && view.next().is_none()
@@ -498,9 +497,8 @@ fn is_outdated_by(last: &View, view: &View) -> bool {
         && last.nonces() == view.nonces()
 }
 
-/// Whether `view` leads to, or is, the goal of a transition among `decided` that
-/// was taken back or outdated before. All coordinators of a scenario begin before
-/// that.
+/// Whether `view` leads to, or is, the goal of a transition among `decided` that was rolled back or
+/// outdated before. All coordinators of a scenario begin before that.
 fn is_taken_back(decided: &[Arc<View>], view: &View) -> bool {
     decided.windows(2).any(|pair| {
         let [before, back] = pair else { return false };

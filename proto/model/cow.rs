@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use foldhash::quality::FixedState;
 
-/// The same in every run, and good enough to tell millions of states apart.
+/// Returns a deterministic hash that is strong enough to distinguish millions of states.
 pub(crate) fn digest(value: &impl Hash) -> u64 {
     FixedState::default().hash_one(value)
 }

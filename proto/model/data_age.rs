@@ -1,4 +1,4 @@
-//! What servers show of their past to a process that remembers no cluster.
+//! The data age that servers report to a process with no knowledge of the cluster.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::scenario::{Loss, Mutant, Scenario, span};
 /// What has happened to a server since it was started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Memory {
-    /// The tick of its start; `None`: long ago.
+    /// The tick at which the server started; `None` means long ago.
     up_since: Option<u8>,
     was_flushed: bool,
     was_replica: bool,
@@ -32,7 +32,7 @@ impl Memory {
         }
     }
 
-    /// For how long the server shows that it has forgotten nothing.
+    /// Returns how long the server has provably lost no data.
     pub(crate) fn shown(&self, scenario: &Scenario, tick: u8) -> Option<Duration> {
         let has_forgotten = self.was_flushed && !scenario.is(Mutant::FlushIgnored)
             || self.was_replica && !scenario.is(Mutant::ReplicaIgnored);

@@ -1,5 +1,5 @@
-//! Worlds with what real deployments have: a replaced server that keeps running, processes with
-//! outdated files or partial URL lists, wrong wall clocks, and durable restarts.
+//! Scenarios from real deployments: a replaced server that keeps running, processes with outdated
+//! config files or partial URL lists, wrong wall clocks, and durable restarts.
 
 use ringlock_proto::membership::bootstrap::Bootstrap;
 use ringlock_proto::membership::data_loss::OnDataLoss;
@@ -209,7 +209,7 @@ pub(crate) const LARGER_FILE: Scenario = Scenario {
     ..STALE_FILE
 };
 
-/// The same where the server loads a snapshot from before the cluster grew.
+/// Like `LARGER_FILE`, but the server loads a snapshot from before the cluster grew.
 pub(crate) const OLD_SNAPSHOT: Scenario = Scenario {
     name: "a snapshot with fewer nodes",
     loss: Some(Loss::Restart),
@@ -276,7 +276,7 @@ pub(crate) const DURABLE: Scenario = Scenario {
     ..FAILOVER
 };
 
-/// The same with one node, where the other process begins a bootstrap.
+/// Like `DURABLE`, with one node, so the other process starts a bootstrap.
 pub(crate) const DURABLE_ALONE: Scenario = Scenario {
     name: "durable node restarted, bootstrap",
     losable: &[0],
@@ -308,7 +308,7 @@ impl World {
         replaced.is_some_and(|(table, _)| former_primary::was_stopped(&faults::status(table)))
     }
 
-    /// The owner fails over, or dies and leaves its place to the server that it has replaced.
+    /// The owner fails over, or dies and fails back to the server that it replaced.
     pub(crate) fn fail_over_or_back(&mut self) {
         match self.replaced.take() {
             Some((table, _)) => self.nodes[0] = table,
@@ -384,7 +384,7 @@ impl Explored {
         is_due.then(|| View::stable(view.id().epoch, view.topology().clone(), &nonces).unwrap())
     }
 
-    /// A mutant takes a member that is behind for one that serves `view`.
+    /// Lets a mutant treat a lagging member as if it served `view`.
     pub(crate) fn assume_served(&self, view: &View, home: usize, status: &mut NodeStatus) {
         let listed = member(view, home).map(|node| view.nonce(node));
         if self.scenario.is(Mutant::ExclusionUnserved)

@@ -1,4 +1,4 @@
-//! Nodes, and the mutants between them and the machines.
+//! Node faults, and mutations of the messages between nodes and state machines.
 
 use ringlock_proto::lease::{Key, Token};
 use ringlock_proto::membership::transition;
@@ -54,7 +54,7 @@ pub(crate) fn adopt(table: &mut LockTable, view: &View, home: usize) {
     assert_eq!(table.apply(at(0), &request), Reply::Done);
 }
 
-/// The same for a node that may refuse.
+/// Like `adopt`, but the node may refuse.
 pub(crate) fn adopt_as(scenario: &Scenario, table: &mut LockTable, view: &View, node: NodeIndex) {
     let mut request = transition::adopt(view, node);
     if let Request::Adopt { nonce, .. } = &mut request
@@ -162,7 +162,7 @@ pub(crate) fn carry_out(
         remaining: None,
     };
     Some(match reply {
-        // The other holder matters to people, not to the machines.
+        // The holder's identity is diagnostic only; the state machines ignore it.
         Reply::Busy(_) => Reply::Busy(nobody),
         Reply::Lost(Some(_)) => Reply::Lost(Some(nobody)),
         Reply::Made { counter } if scenario.is(Mutant::MadeVouches) => Reply::Kept { counter },
@@ -170,8 +170,8 @@ pub(crate) fn carry_out(
     })
 }
 
-/// Whether node `to` takes a single count where a block is asked for, and answers as
-/// if it had taken all.
+/// Whether node `to` reserves only one fence of a requested block, but replies as if it had
+/// reserved them all.
 fn is_block_of_owner(scenario: &Scenario, to: usize) -> bool {
     scenario.is(Mutant::BlockOfOwner) && to > 0
 }
@@ -235,14 +235,14 @@ fn shorten(table: &mut LockTable, now: Instant, request: &Request, reply: &Reply
     }
 }
 
-/// A server that took over an older copy of its state, as another incarnation.
+/// Returns a server that has loaded an older copy of its state, as a new incarnation.
 pub(crate) fn resynced(model: &Explored, home: usize) -> Shared<LockTable> {
     let mut table = first(&model.scenario, &[&model.first], home, 0);
     table.restart("run-2");
     Shared::new(table)
 }
 
-/// Whether connections are open to a node that became another one under them.
+/// Whether the node's incarnation has changed while connections stayed open.
 pub(crate) fn is_turned(scenario: &Scenario, table: &LockTable) -> bool {
     let status = status(table);
     matches!(scenario.loss, Some(Loss::Resync | Loss::Evict))
@@ -250,8 +250,8 @@ pub(crate) fn is_turned(scenario: &Scenario, table: &LockTable) -> bool {
         && status.standing() == NodeState::Absent
 }
 
-/// The behaviour of a server on a connection that was made before it became
-/// another: it compares views, and does not know of incarnations.
+/// Runs `act` as on a connection opened before the incarnation changed: the server compares views,
+/// but not incarnations.
 pub(crate) fn as_before(table: &mut LockTable, act: impl FnOnce(&mut LockTable) -> Reply) -> Reply {
     table.restart("run-1");
     let reply = act(table);
@@ -259,8 +259,8 @@ pub(crate) fn as_before(table: &mut LockTable, act: impl FnOnce(&mut LockTable) 
     reply
 }
 
-/// A client's interpretation of such a reply: the server's identity is verified
-/// after what changed it, so that only a release is believed.
+/// Returns such a reply as the client interprets it. The identity check runs after the incarnation
+/// has changed, so only the reply to a release is trusted.
 pub(crate) fn believed(
     scenario: &Scenario,
     table: &LockTable,

@@ -1,4 +1,4 @@
-//! The fences that were granted, which later ones are compared with.
+//! Records granted fences, for comparison with later grants.
 
 /// Fences granted, or only the highest of each mode.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -8,23 +8,22 @@ pub(crate) struct Fences {
 }
 
 impl Fences {
-    /// Whether none was granted.
+    /// Whether no fence has been granted.
     pub(crate) fn are_none(&self) -> bool {
         self.exclusive.is_empty() && self.shared.is_empty()
     }
 
-    /// Whether a lease that excludes the asking one had this fence.
+    /// Whether `fence` was granted to a lease that conflicts with the given mode.
     pub(crate) fn have(&self, fence: u64, is_shared: bool) -> bool {
         self.rivals(is_shared).any(|other| other == fence)
     }
 
-    /// The highest fence of a lease that excludes the asking one; 0 where there was
-    /// none.
+    /// Returns the highest fence of any lease that conflicts with the given mode, or 0.
     pub(crate) fn highest(&self, is_shared: bool) -> u64 {
         self.rivals(is_shared).max().unwrap_or(0)
     }
 
-    /// Keeps a fence, alone if the highest one represents all.
+    /// Records a fence. With `is_alone`, keeps only the highest one, which stands for all.
     pub(crate) fn record(&mut self, fence: u64, is_shared: bool, is_alone: bool) {
         let fences = if is_shared {
             &mut self.shared

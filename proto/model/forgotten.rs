@@ -1,5 +1,5 @@
-//! Worlds in which a cluster is lost, and started by processes that do not remember it:
-//! they wait less where the nodes show that they have forgotten nothing.
+//! Scenarios in which a lost cluster is bootstrapped by processes with no knowledge of it. The wait
+//! is shorter if the nodes can prove that they have lost no data.
 
 use crate::cluster::Plan;
 use crate::properties::{Claim, Seen};
@@ -27,7 +27,7 @@ pub(crate) const RESTARTED: Scenario = Scenario {
     ..BASE
 };
 
-/// It is flushed.
+/// The only node is flushed.
 pub(crate) const FLUSHED: Scenario = Scenario {
     name: "a forgotten cluster, flushed",
     loss: Some(Loss::Flush),
@@ -35,14 +35,14 @@ pub(crate) const FLUSHED: Scenario = Scenario {
     ..RESTARTED
 };
 
-/// A replica takes its place.
+/// A replica replaces the only node.
 pub(crate) const PROMOTED: Scenario = Scenario {
     name: "a forgotten cluster, failed over",
     loss: Some(Loss::Promote),
     ..FLUSHED
 };
 
-/// The node is started together with one that has run for longer, and was not a member.
+/// The node is bootstrapped together with a non-member that has a longer uptime.
 pub(crate) const APART: Scenario = Scenario {
     name: "a forgotten cluster, extended",
     spares: 1,
@@ -76,8 +76,8 @@ pub(crate) const RIVAL_NEWCOMERS: Scenario = Scenario {
     ..RESTARTED
 };
 
-/// The nodes have served, and are started by a process whose configuration lacks the owner
-/// of the key. Its clients reach the owner for a while.
+/// Former members are bootstrapped by a process whose configuration omits the key's owner. Existing
+/// clients still reach the owner for a while.
 pub(crate) const CONFIGURED: Scenario = Scenario {
     name: "a forgotten owner",
     nodes: 3,

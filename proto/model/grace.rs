@@ -1,5 +1,5 @@
-//! Worlds in which the entries of a lease outlast it: nobody gets the key for a while after a
-//! lapse.
+//! Grace period scenarios: entries outlive their lease, so the key stays locked for a while after
+//! the lease lapses.
 
 use crate::properties::{Claim, Seen};
 use crate::scenario::Scenario;

@@ -22,18 +22,18 @@ pub(crate) struct Lease {
     /// The operation that finished last, and its view: it still processes late
     /// answers.
     pub(crate) tail: Option<(u8, Driver, Arc<View>)>,
-    /// The end that its grant has proved.
+    /// The expiry time that the grant guarantees.
     pub(crate) lasts_until: Instant,
-    /// When its last holder ended it, if it stays with its process.
+    /// The tick at which the last holder finished, if the lease is retained.
     pub(crate) idle_since: Option<u8>,
-    /// It is released at the end of its holder: it was recalled, or extended.
+    /// Whether the lease is released when its holder finishes, because it was recalled or extended.
     pub(crate) is_last: bool,
-    /// Its holder knows that it may have company.
+    /// Whether the holder knows that the lease is shared.
     pub(crate) is_shared: bool,
 }
 
-/// A `LeaseState` as part of a state. When it was asked for and granted has no effect in any world,
-/// and would multiply the states.
+/// A hashable `LeaseState`. The request and grant times are left out, because they affect no
+/// scenario and would multiply the number of states.
 #[derive(Clone, Debug)]
 pub(crate) struct Hashed(pub(crate) LeaseState<Arc<View>>);
 
@@ -62,20 +62,20 @@ impl Lease {
         self.lease_state.0.record()
     }
 
-    /// Whether it can be extended in `view`.
+    /// Whether the lease can be extended in `view`.
     pub(crate) fn is_extendable(&self, view: &Arc<View>, now: Instant) -> bool {
         let mut record = self.record().clone();
         record.move_to(Arc::clone(view), &key(), now);
         record.newest().established > 0
     }
 
-    /// Whether it has lapsed, and its entries stay for now.
+    /// Whether the lease has lapsed and is in its grace period.
     pub(crate) fn is_in_grace(&self, grace: u8, now: Instant) -> bool {
         let end = self.record().valid_until();
         now >= end && now < end + span(grace)
     }
 
-    /// Whether the next caller of its process could take it over.
+    /// Whether the next caller in the process could reuse the lease.
     pub(crate) fn is_of_use(&self, ttl: Ttl, now: Instant) -> bool {
         let mut record = self.record().clone();
         record.reuse(self.lasts_until, (ttl, true), now).is_some()

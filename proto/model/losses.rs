@@ -1,5 +1,4 @@
-//! Worlds in which most members lose their data, and in which every claim must
-//! hold.
+//! Scenarios in which most members lose their data, and in which every claim must hold.
 
 use ringlock_proto::membership::data_loss::OnDataLoss;
 
@@ -26,7 +25,7 @@ pub(crate) const OWNER_LOST: Scenario = Scenario {
     ..BASE
 };
 
-/// The same with longer leases, and a lease that is extended.
+/// Like `OWNER_LOST`, with longer leases and an extend.
 pub(crate) const OWNER_LOST_EXTENDS: Scenario = Scenario {
     name: "majority lost, extends",
     max_ttl: 2,
@@ -51,8 +50,8 @@ pub(crate) const OWNER_LEFT: Scenario = Scenario {
     ..OWNER_LOST
 };
 
-/// All are lost one by one, also those that wait, faster than any is readmitted,
-/// and an attempt is repeated.
+/// All nodes, including quarantined ones, are lost in turn, faster than any is readmitted. A client
+/// retries its attempt.
 pub(crate) const ROLLING: Scenario = Scenario {
     name: "rolling loss",
     losses: 3,
@@ -87,7 +86,7 @@ pub(crate) const REPLICAS_LOST: Scenario = Scenario {
     ..OWNER_LOST
 };
 
-/// Two processes start the cluster at the same time.
+/// Two processes bootstrap the cluster concurrently.
 pub(crate) const RIVAL_STARTS: Scenario = Scenario {
     name: "majority lost, two starters",
     starters: &[1, 1],
@@ -101,7 +100,7 @@ pub(crate) const RIVAL_STARTS: Scenario = Scenario {
     ..OWNER_LOST
 };
 
-/// The same without clients: at most one view of each epoch is ever served.
+/// Like `RIVAL_STARTS`, without clients: at most one view per epoch is ever served.
 pub(crate) const RIVAL_VIEWS: Scenario = Scenario {
     name: "two starters, one view",
     attempts: [0, 0],
@@ -111,9 +110,9 @@ pub(crate) const RIVAL_VIEWS: Scenario = Scenario {
     ..OWNER_LOST
 };
 
-/// One process starts the cluster while another has lost nodes voted in again:
-/// at most one view of each number is ever served. There are no clients: with
-/// them the world is too large to exhaust.
+/// One process bootstraps the cluster while another readmits lost nodes by vote. At most one view
+/// per epoch is ever served. Clients would make the state space too large to exhaust, so there are
+/// none.
 pub(crate) const START_OR_VOTE: Scenario = Scenario {
     name: "majority lost, or readmitted",
     attempts: [0, 0],
@@ -124,8 +123,7 @@ pub(crate) const START_OR_VOTE: Scenario = Scenario {
     ..OWNER_LOST
 };
 
-/// Whatever is lost, at any time and at any progress, the cluster can be brought to
-/// a stable state.
+/// The cluster can reach a stable state after any loss at any point.
 pub(crate) const NEVER_STUCK: Scenario = Scenario {
     name: "rolling loss, at rest again",
     attempts: [0, 0],

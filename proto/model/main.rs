@@ -1,39 +1,38 @@
-//! The protocol under a model checker: every interleaving within small bounds.
+//! Model checks the protocol by exploring every interleaving within small bounds.
 //!
-//! The driver, its machines and the node's table are the ones that run in production. The
-//! world around them is two clients, one key, an explicit clock that ticks,
-//! coordinators that change which nodes there are, and messages that arrive late,
-//! twice or never. `cargo test -p ringlock-model -- --nocapture` prints how much of it
-//! was explored, `scripts/model.sh` explores more.
+//! The driver, its state machines and the lock table are production code. The model adds two
+//! clients, one key, a discrete clock, coordinators that change the membership, and messages that
+//! are delayed, duplicated or lost. `cargo test -p ringlock-model -- --nocapture` prints how much
+//! was explored, and `scripts/model.sh` explores more.
 //!
-//! * `world`, `steps`: states, and the steps between them
-//! * `client`, `actions`, `outcomes`: a process around the driver
-//! * `cluster`, `lease`: nodes and views, and what a lease is based on in each
-//! * `coordinator`: the driver around the machines that change views
-//! * `bootstrap`: the driver around a bootstrap
-//! * `deployments`: failovers, outdated configurations, wrong clocks and durable restarts
-//! * `shared_servers`: evictions, and clusters that continue after a data loss
-//! * `data_age`, `forgotten`: what nodes show of their past to processes that remember no
-//!   cluster, and their worlds
-//! * `recovery`: whether a cluster can be brought to a stable state
-//! * `fences`: what later grants are compared with
-//! * `faults`: nodes, and what mutants do to messages in flight
-//! * `mutations`: what mutants do to clients and coordinators
-//! * `properties`: the claims that must hold, and what must have been seen
-//! * `scenarios`, `changes`, `losses`: bounded worlds in which every claim holds
-//! * `retention`, `retained`: leases that stay with their process, and their worlds
-//! * `sharing`, `shared`: readers, writers that wait for them, and their worlds
-//! * `permits`: semaphores, a world of their own
-//! * `pipeline`, `pipelined`: acquires that nodes carry out in parts, and their worlds
-//! * `transfer`, `transferred`: leases that are handed over, and their worlds
-//! * `restarts`: nodes that an operator restarts one after the other
-//! * `sealed`: nodes that are sealed before that
-//! * `sealers`: callers that seal nodes at the same time, a world of their own
-//! * `wait_queue`: the order of waiting processes, a model of its own
-//! * `grace`: worlds in which nobody gets the key for a while after a lapse
-//! * `mid_extend`: worlds in which a lease ends amid an extend
-//! * `wider`: the same within wider bounds, on demand
-//! * `mutants`: the same worlds with one safeguard removed; each must break a claim
+//! - `world`, `steps`: states and state transitions
+//! - `client`, `actions`, `outcomes`: a client process that runs the driver
+//! - `cluster`, `lease`: nodes, views, and a lease's state in each view
+//! - `coordinator`: drives the state machines that change views
+//! - `bootstrap`: drives a bootstrap
+//! - `deployments`: failovers, outdated configurations, wrong clocks and durable restarts
+//! - `shared_servers`: evictions, and clusters that continue after a data loss
+//! - `data_age`, `forgotten`: the data age that nodes report to processes with no knowledge of the
+//!   cluster, and its scenarios
+//! - `recovery`: checks that a cluster can reach a stable state
+//! - `fences`: granted fences, for comparison with later grants
+//! - `faults`: node faults, and mutations of messages in flight
+//! - `mutations`: mutations of clients and coordinators
+//! - `properties`: the invariants (*claims*) and the required coverage
+//! - `scenarios`, `changes`, `losses`: bounded scenarios in which every claim holds
+//! - `retention`, `retained`: retained leases, and their scenarios
+//! - `sharing`, `shared`: readers and waiting writers, and their scenarios
+//! - `permits`: semaphores (a separate model)
+//! - `pipeline`, `pipelined`: acquires executed as separate commands, and their scenarios
+//! - `transfer`, `transferred`: lease handover, and its scenarios
+//! - `restarts`: rolling restarts
+//! - `sealed`: nodes that are sealed before a restart
+//! - `sealers`: concurrent seals (a separate model)
+//! - `wait_queue`: the order of waiting processes (a separate model)
+//! - `grace`: scenarios in which a key stays locked for a while after a lapse
+//! - `mid_extend`: scenarios in which a lease ends during an extend
+//! - `wider`: scenarios with wider bounds, run on demand
+//! - `mutants`: scenarios with one safeguard removed; each must violate a claim
 
 #![allow(
     clippy::unwrap_used,

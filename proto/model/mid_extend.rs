@@ -1,4 +1,4 @@
-//! Worlds in which a holder ends its lease amid an extend, whose answers come after the end.
+//! Scenarios in which a holder ends its lease before the replies to an extend arrive.
 
 use crate::properties::{Claim, Seen};
 use crate::retained::RETAINED_EXTENDS;
@@ -6,7 +6,7 @@ use crate::scenario::Scenario;
 use crate::scenarios::{EXTENDS, each_holds};
 use crate::transferred::HANDED_EXTENDS;
 
-/// A quorum of three: the extend heals a node behind the release.
+/// Three replicas: the extend re-creates an entry after the release.
 pub(crate) const MID_EXTEND: Scenario = Scenario {
     name: "released amid an extend",
     ends_mid_extend: true,
@@ -17,7 +17,7 @@ pub(crate) const MID_EXTEND: Scenario = Scenario {
     ..EXTENDS
 };
 
-/// The same beside a contender.
+/// Like `MID_EXTEND`, with a contender.
 const MID_EXTEND_CONTENDED: Scenario = Scenario {
     name: "released amid an extend, contended",
     attempts: [1, 1],
@@ -27,7 +27,7 @@ const MID_EXTEND_CONTENDED: Scenario = Scenario {
     ..MID_EXTEND
 };
 
-/// The lease could have stayed with its process.
+/// The lease could have been retained.
 pub(crate) const MID_EXTEND_RETAINED: Scenario = Scenario {
     name: "retained and ended amid an extend",
     ends_mid_extend: true,

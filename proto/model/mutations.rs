@@ -23,21 +23,21 @@ use crate::network::Kind;
 use crate::scenario::{Mutant, Scenario, at, span, ttl};
 use crate::sealed;
 
-/// Adds what is assumed of the entries to what is known.
+/// Adds a mutant's assumptions about entries to the lease state.
 pub(crate) fn believe(scenario: &Scenario, lease_state: &mut LeaseState<Arc<View>>, now: Instant) {
     if scenario.is(Mutant::SeenVouches) {
         vouch_for_seen(lease_state, now);
     }
 }
 
-/// Lets every entry vouch that was seen.
+/// Treats every observed entry as vouching for the lease.
 pub(crate) fn vouch_for_seen(lease_state: &mut LeaseState<Arc<View>>, now: Instant) {
     let newest = lease_state.record().newest().clone();
     let assumed = (Known::vouched(newest.known.seen), VoterSet::NONE);
     lease_state.acknowledge(&newest.at, &newest.placement, assumed, now);
 }
 
-/// Whether a request of `op` is left out, which follows an answer to the step `after`.
+/// Whether the mutant omits a request that `op` sends after a reply to step `after`.
 pub(crate) fn is_unsent(
     scenario: &Scenario,
     op: &Op,
@@ -54,7 +54,7 @@ pub(crate) fn is_unsent(
     }
 }
 
-/// The longest ttl that a client requests.
+/// The longest TTL that a client requests.
 pub(crate) fn max_ttl(scenario: &Scenario, view: &View) -> Duration {
     if scenario.is(Mutant::LongerTtlGranted) {
         view.longest_ttl()
@@ -105,8 +105,8 @@ pub(crate) fn asked(scenario: &Scenario, mut request: Request) -> Request {
     request
 }
 
-/// Hands an idle lease over to the next caller, and returns that caller's fence. The
-/// caller keeps it alive, so that it has it for longest.
+/// Passes an idle lease to the next caller and returns that caller's fence. The caller uses
+/// keep-alive, which gives it the longest validity.
 pub(crate) fn pass_on(
     scenario: &Scenario,
     lease: &mut Lease,
@@ -224,7 +224,7 @@ pub(crate) fn obey(
     }
 }
 
-/// Whether a coordinator continues although its transition was taken back.
+/// Whether a coordinator continues although its transition was rolled back.
 pub(crate) fn ignores_abort(scenario: &Scenario, was_joint: bool) -> bool {
     scenario.is(Mutant::AbortIgnored) || scenario.is(Mutant::UnseenAbortIgnored) && !was_joint
 }

@@ -15,9 +15,9 @@ pub(crate) enum Kind {
     Heal,
     /// A RELEASE without a waiter.
     ReleaseOutcome,
-    /// A heal by an extend whose lease is over.
+    /// A request to re-create an entry, from an extend whose lease has ended.
     LateHeal,
-    /// The RELEASE of what such an extend has kept or made.
+    /// The RELEASE of an entry that such an extend has renewed or created.
     LateRelease,
 }
 
@@ -48,7 +48,7 @@ impl Kind {
 pub(crate) struct Address {
     pub(crate) client: usize,
     pub(crate) node: usize,
-    /// The client's attempt whose token it carries.
+    /// The attempt whose token the message carries.
     pub(crate) attempt: u8,
     /// Operation of the client, counted from 0.
     pub(crate) serial: u8,
@@ -82,15 +82,15 @@ pub(crate) enum Body {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Message {
     pub(crate) address: Address,
-    /// It stays in flight although the client no longer uses its token.
+    /// Whether the message stays in flight although the client no longer uses its token.
     pub(crate) is_late: bool,
-    /// How much of it the node has carried out, where that happens in parts.
+    /// How much of a pipelined request the node has executed.
     pub(crate) progress: Option<Progress>,
     pub(crate) body: Body,
 }
 
 impl Message {
-    /// The token of a request, which the attempt made whose requests it is one of.
+    /// Returns the token of the attempt that this request belongs to.
     pub(crate) fn token(&self) -> Option<&Token> {
         match &self.body {
             Body::Ask(Request::Swap(swap)) if self.undoes() => Some(&swap.from),
@@ -104,12 +104,12 @@ impl Message {
         }
     }
 
-    /// Whether it undoes an attempt or ends a lease.
+    /// Whether the message undoes an attempt or ends a lease.
     fn undoes(&self) -> bool {
         self.address.kind == Kind::ReleaseOutcome
     }
 
-    /// Whether it removes `token` from `node`.
+    /// Whether the message removes `token` from `node`.
     pub(crate) fn releases(&self, token: &Token, node: usize) -> bool {
         let is_swap = matches!(self.body, Body::Ask(Request::Swap(_)));
         (matches!(self.body, Body::Ask(Request::Release { .. })) || is_swap && self.undoes())
@@ -117,7 +117,7 @@ impl Message {
             && self.is_about(token)
     }
 
-    /// Whether it may create an entry of `token` on a node that has none.
+    /// Whether the message may create an entry for `token` on a node that has none.
     pub(crate) fn makes(&self, token: &Token) -> bool {
         let Body::Ask(request) = &self.body else {
             return false;

@@ -1,4 +1,4 @@
-//! What an outcome implies for the claims.
+//! Checks the outcome of an operation against the claims.
 
 use ringlock_proto::lease::{Fence, Ttl};
 use ringlock_proto::operation::acquire::{Denied, DenyReason, Grant};
@@ -33,7 +33,7 @@ impl Context<'_> {
         at(self.tick)
     }
 
-    /// The ttl that a caller asks for.
+    /// The TTL that a caller asks for.
     pub(crate) fn ttl(&self) -> Ttl {
         let ticks = self.model.scenario.ttl;
         ttl(ticks, span(ticks))

@@ -1,8 +1,7 @@
-//! Semaphores: callers that take permits at nodes and give them back, under one number of
-//! permits or while it changes.
+//! Semaphores: callers acquire and release permits while the limit is fixed or changing.
 //!
-//! It is a world of its own. From its grant on, a permit is a lock like any other, which
-//! the other worlds cover. Here the question is which permit that is.
+//! This is a separate model. Once granted, a permit is an ordinary lock, which the main model
+//! covers. This model checks which permit is granted.
 
 use ringlock_proto::membership::data_loss::OnDataLoss;
 use std::collections::BTreeSet;
@@ -24,7 +23,7 @@ use crate::cluster::{FIRST_NONCE, Plan, home, key, member};
 use crate::faults::{adopt, quarantine, serves};
 use crate::scenario::{at, span, ttl};
 
-/// A bounded world.
+/// A bounded scenario.
 #[derive(Clone, Debug)]
 pub(crate) struct Crowd {
     pub(crate) name: &'static str,
@@ -32,15 +31,15 @@ pub(crate) struct Crowd {
     pub(crate) nodes: usize,
     /// How many permits each client takes at once.
     pub(crate) weights: &'static [u16],
-    /// Attempts that each may start.
+    /// The maximum number of attempts per client.
     pub(crate) attempts: u8,
     /// The number of permits.
     pub(crate) limit: u16,
-    /// Another number, under a newer view that each node adopts at any time.
+    /// The limit in a newer view, which each node may adopt at any time.
     pub(crate) next_limit: Option<u16>,
-    /// Whether what a caller has sent arrives at once when it no longer needs it.
+    /// Whether a request is delivered immediately once its caller no longer needs it.
     pub(crate) is_prompt: bool,
-    /// The last tick. A permit lasts for one.
+    /// The last tick. A permit lasts one tick.
     pub(crate) horizon: u8,
     pub(crate) coverage: &'static [Coverage],
     pub(crate) mutant: Option<PermitMutant>,
@@ -51,25 +50,24 @@ pub(crate) struct Crowd {
 pub(crate) enum PermitMutant {
     /// Each of several nodes chooses a permit itself, and the grants are counted together.
     ChosenApart,
-    /// A caller uses the number of permits of the view before.
+    /// A caller uses the previous view's limit.
     LimitOfBefore,
-    /// A node grants what is free, though it is less than was asked for.
+    /// A node grants the free permits even if they are fewer than requested.
     GrantedInPart,
-    /// A call that is given up releases the permit that it would have liked, not what the
-    /// node has chosen.
+    /// An abandoned call releases its preferred permit instead of the one that the node chose.
     ReleaseOfFirst,
 }
 
-/// What a world must encounter.
+/// A situation that a scenario must reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Coverage {
     Granted,
     Refused,
     /// All permits are in use.
     Full,
-    /// A call that was refused has got another permit.
+    /// A refused call has acquired another permit.
     GrantedNext,
-    /// Permits granted under both numbers are valid at once.
+    /// Permits granted under both limits are valid at the same time.
     OfBothViews,
 }
 
@@ -87,25 +85,25 @@ pub(crate) struct World {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Caller {
-    /// Whether it knows of the newer view.
+    /// Whether the caller knows the newer view.
     is_new: bool,
     attempts: u8,
     running: Option<PermitAttempt>,
-    /// The permits that it counts on, until when, and whether they are of the newer view.
+    /// The held permits, their expiry, and whether they were granted in the newer view.
     held: Option<(Vec<u16>, Instant, bool)>,
-    /// What is free, by the last answer.
+    /// The free permits, according to the last reply.
     free: Option<Vec<u16>>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Act {
     Tick,
-    /// A caller asks for permits, from this one on.
+    /// A caller requests permits, starting at this index.
     Acquire(usize, u16),
     Abandon(usize),
     Release(usize),
     Learn(usize),
-    /// A request arrives, and the answer to it at once.
+    /// A request is delivered, and its reply arrives immediately.
     Deliver(usize),
     Adopt(usize),
 }
@@ -143,11 +141,11 @@ impl Crowd {
     }
 }
 
-/// A crowd with its views.
+/// A scenario and its views.
 pub(crate) struct Explored {
     crowd: Crowd,
     views: [View; 2],
-    /// What was encountered. Kept outside the states, whose number it would multiply.
+    /// The coverage reached. Stored outside the states, so that it does not multiply them.
     seen: AtomicU64,
 }
 
@@ -340,7 +338,7 @@ fn token(request: &Request) -> Option<&Token> {
 }
 
 impl World {
-    /// What callers rely on: numbers, and whether they are of the newer view.
+    /// Returns each caller's valid permits, and whether they were granted in the newer view.
     fn valid(&self) -> impl Iterator<Item = (&Vec<u16>, bool)> {
         let now = at(self.tick);
         let held = self
@@ -351,13 +349,13 @@ impl World {
             .map(|(numbers, _, is_new)| (numbers, *is_new))
     }
 
-    /// How many permits are relied on that were granted under one of these views.
+    /// Counts the valid permits that were granted in the views that `is_meant` selects.
     fn in_use(&self, is_meant: impl Fn(bool) -> bool) -> usize {
         let valid = self.valid().filter(|(_, is_new)| is_meant(*is_new));
         valid.map(|(numbers, _)| numbers.len()).sum()
     }
 
-    /// Whether an entry stays that nobody uses and no request releases.
+    /// Whether an unused entry remains that no request will release.
     fn has_orphan(&self, crowd: &Crowd) -> bool {
         let is_orphan = |(to, of): (usize, &Token)| {
             let who = (of.random() / 100) as usize;
@@ -389,7 +387,7 @@ impl World {
         self.post.iter().position(is_unneeded)
     }
 
-    /// Drops releases that find nothing, so that states with the same behaviour are one.
+    /// Drops releases that would have no effect, so that equivalent states are merged.
     fn forget(&mut self) {
         let now = at(self.tick);
         let is_idle = |index: usize| {
@@ -437,7 +435,7 @@ impl Model for Explored {
         }
         for (who, caller) in world.callers.iter().enumerate() {
             let has_new = world.nodes.iter().any(|table| serves(table, 2));
-            // Callers that differ by names only begin in their order.
+            // Symmetry reduction: interchangeable callers start in index order.
             let is_next = who == 0
                 || world.callers[who - 1].attempts > 0
                 || self.crowd.weights[who] != self.crowd.weights[who - 1];
@@ -576,7 +574,7 @@ pub(crate) const PERMITS_OF_THREE: Crowd = Crowd {
     ..PERMITS
 };
 
-/// Two callers of a quorum, who ask again for what is free.
+/// Two callers and three replicas. Callers retry with the permits reported as free.
 pub(crate) const PERMITS_AGAIN_OF_THREE: Crowd = Crowd {
     name: "permits of a quorum, asked for again",
     weights: &[1, 1],
@@ -585,7 +583,7 @@ pub(crate) const PERMITS_AGAIN_OF_THREE: Crowd = Crowd {
     ..PERMITS_OF_THREE
 };
 
-/// The second permit is taken away.
+/// The limit is lowered from two to one.
 pub(crate) const PERMITS_FEWER: Crowd = Crowd {
     name: "fewer permits of one node",
     weights: &[1, 1],
@@ -595,7 +593,7 @@ pub(crate) const PERMITS_FEWER: Crowd = Crowd {
     ..PERMITS
 };
 
-/// There is one more.
+/// The limit is raised by one.
 pub(crate) const PERMITS_MORE: Crowd = Crowd {
     name: "more permits of one node",
     limit: 1,

@@ -1,9 +1,8 @@
-//! An ACQUIRE as separate commands on one connection, between which the node carries
-//! out whatever else arrives: PROTOCOL E1.
+//! Models an ACQUIRE as separate commands on one connection, which the node may interleave with
+//! other requests (PROTOCOL E1).
 //!
-//! The id of the view was read on the connection at any time before. Ids never come
-//! back, so the same id behind the commands proves that the view was served all
-//! through them.
+//! The view ID was read on the connection at some earlier time. IDs are never reused, so reading
+//! the same ID after the commands proves that the view was served throughout.
 
 use ringlock_proto::lease::Mode;
 use ringlock_proto::node::message::{CurrentHolder, Reply, Request, ViewId};
@@ -13,7 +12,7 @@ use crate::network::{Body, Message};
 use crate::scenario::{Mutant, Scenario, at};
 use crate::world::World;
 
-/// What the node has carried out.
+/// The commands that the node has executed so far.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Progress {
     found: Option<Found>,
@@ -31,14 +30,14 @@ enum Found {
 }
 
 pub(crate) enum Advance {
-    /// The node carries it out in one step.
+    /// The node executes the request atomically.
     Whole,
-    /// It has carried out one more part.
+    /// The node has executed one more command.
     Part(Progress),
     Done(Reply),
 }
 
-/// Has a node carry out the next part of a request.
+/// Executes the next command of a request on its node.
 pub(crate) fn advance(scenario: &Scenario, world: &mut World, message: &Message) -> Advance {
     let Body::Ask(Request::Acquire {
         view,
@@ -59,7 +58,7 @@ pub(crate) fn advance(scenario: &Scenario, world: &mut World, message: &Message)
     let table = &mut world.nodes[message.address.node];
     let Some(progress) = &message.progress else {
         let is_read = faults::served(table) == Some(*view);
-        // A view that was not read on the connection is asked for by the script.
+        // If the view has not been read on this connection, the request uses the script.
         return if is_read || scenario.is(Mutant::NoReadAhead) {
             Advance::Part(Progress {
                 found: None,

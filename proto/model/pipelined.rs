@@ -1,4 +1,4 @@
-//! Worlds in which nodes carry out an ACQUIRE in parts.
+//! Scenarios in which nodes execute an ACQUIRE as separate commands (*parts*).
 
 use crate::changes::{HANDOVER, OWNER_WIPED};
 use crate::properties::Seen;

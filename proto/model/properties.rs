@@ -1,4 +1,4 @@
-//! What must hold in every state, and what must have been seen in some state.
+//! Invariants that must hold in every state, and situations that some state must reach.
 
 use std::sync::atomic::Ordering;
 
@@ -21,9 +21,9 @@ pub(crate) enum Claim {
     FenceOrder,
     /// Fences are distinct, and a fence requested after a grant is higher.
     Fence,
-    /// What an attempt leaves on a node is being released.
+    /// Every entry that an attempt leaves on a node has a release pending.
     NoOrphan,
-    /// An operation has its outcome once all that it has sent is answered.
+    /// An operation finishes once all of its requests are answered.
     Ends,
     /// Two views of one epoch are never decided.
     OneDocument,
@@ -32,8 +32,8 @@ pub(crate) enum Claim {
     /// A lease whose entries are all live is not lost to a contender, and no
     /// contender blocks its extends.
     Robbed,
-    /// A transition that was taken back is not begun again by a coordinator that
-    /// worked on it before, nor is its end decided.
+    /// A rolled-back transition is never restarted by a coordinator that worked on it, and its
+    /// completion is never decided.
     AbortWins,
     /// Once another client was granted the key, no extend that begins later
     /// succeeds.
@@ -45,11 +45,11 @@ pub(crate) enum Claim {
     NeverStuck,
     /// An idle lease does not block its key for longer than `retain`.
     NotKept,
-    /// A request takes no entry away that another client has.
+    /// A request never removes another client's entry.
     NotTaken,
-    /// No reader passes a writer that has waited since before it asked.
+    /// A reader never overtakes a writer that was already waiting.
     NotPassed,
-    /// Nobody has the key during the grace of a lapsed lease.
+    /// Nobody holds the key during the grace period of a lapsed lease.
     Grace,
     /// A lease that was extended twice since the last node came back outlives the loss of
     /// the next one.
@@ -66,7 +66,7 @@ impl Claim {
         Self::Ends,
     ];
 
-    /// For leases that stay with their process.
+    /// For retained leases.
     pub(crate) const RETAINED: &'static [Self] = &[
         Self::Exclusion,
         Self::Continuity,
@@ -90,7 +90,7 @@ impl Claim {
         Self::NotPassed,
     ];
 
-    /// For leases whose entries outlast them.
+    /// For leases with a grace period.
     pub(crate) const GRACE: &'static [Self] = &[
         Self::Exclusion,
         Self::Continuity,
@@ -101,7 +101,7 @@ impl Claim {
         Self::Grace,
     ];
 
-    /// For nodes that are restarted one after the other.
+    /// For rolling restarts.
     pub(crate) const RESTARTS: &'static [Self] = &[
         Self::Exclusion,
         Self::Continuity,
@@ -142,7 +142,7 @@ impl Claim {
     /// What a cluster that continues after a data loss still guarantees.
     pub(crate) const CONTINUING: &'static [Self] = &[Self::Fence, Self::Ends, Self::OneDocument];
 
-    /// For transitions that are taken back.
+    /// For transitions that are rolled back.
     pub(crate) const ABORT: &'static [Self] = &[
         Self::Exclusion,
         Self::Continuity,
@@ -154,7 +154,7 @@ impl Claim {
         Self::AbortWins,
     ];
 
-    /// The same without clients.
+    /// For rollbacks without clients.
     pub(crate) const ABORT_VOTES: &'static [Self] =
         &[Self::OneDocument, Self::NeverStuck, Self::AbortWins];
 
@@ -163,8 +163,8 @@ impl Claim {
     pub(crate) const FORCED: &'static [Self] =
         &[Self::FenceOrder, Self::Fence, Self::NoOrphan, Self::Ousted];
 
-    /// The same where a holder extends once while the operator proceeds from node to
-    /// node. (The program checks again, for holders that extend more often.)
+    /// For a forced release in which the holder extends once while the operator goes from node to
+    /// node. (The CLI checks again, to catch holders that extend more often.)
     pub(crate) const FREED: &'static [Self] = &[
         Self::FenceOrder,
         Self::Fence,
@@ -249,7 +249,7 @@ pub(crate) fn are_apart(world: &World) -> bool {
 
 macro_rules! coverage {
     ($($(#[$doc:meta])* $name:ident: $text:literal,)*) => {
-        /// What a scenario must encounter; otherwise its bounds are too small.
+        /// Situations that a scenario must reach; otherwise its bounds are too small.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub(crate) enum Seen { $($(#[$doc])* $name,)* }
 

@@ -22,9 +22,9 @@ use crate::world::{Explored, World};
 const MAX_RECOVERY_STEPS: usize = 40;
 
 impl Explored {
-    /// Whether an undisturbed coordinator that reaches every node fails to readmit
-    /// members that lost their data, to finish the change in progress or take it
-    /// back, and to make every member serve the outcome.
+    /// Whether an undisturbed coordinator that reaches every node fails to readmit members that
+    /// lost their data, to finish or roll back the current change, and to make every member serve
+    /// the result.
     pub(crate) fn is_stuck(&self, world: &World) -> bool {
         let mut nodes: Vec<LockTable> = world.nodes.iter().map(|node| (**node).clone()).collect();
         nodes.iter_mut().for_each(|node| node.delete(&key()));
@@ -108,7 +108,7 @@ impl<'a> Recovery<'a> {
         false
     }
 
-    /// What every router does where no majority can vote, step by step.
+    /// Bootstraps the cluster step by step, as any router does when no majority can vote.
     fn start_again(&mut self) {
         let view = Arc::clone(self.transition.view());
         let statuses =
@@ -215,7 +215,7 @@ impl<'a> Recovery<'a> {
     }
 }
 
-/// Leads out of a transition if there is one; otherwise keeps the current state.
+/// Returns a goal that ends the current transition, or keeps the state if there is none.
 fn goal(view: &View, way: Way) -> Goal {
     match (view.next(), way) {
         (None, _) => Goal::Keep,

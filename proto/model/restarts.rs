@@ -1,5 +1,4 @@
-//! Nodes that an operator restarts one after the other, each without its data, and the
-//! world in which a lease that is extended outlives that.
+//! Rolling restarts with data loss, and the scenario in which a renewed lease survives them.
 
 use std::sync::Arc;
 
@@ -49,8 +48,8 @@ impl World {
                 .all(|table| faults::served(table) == newest)
     }
 
-    /// Notes an extend that begins. One that cannot succeed does not count: an earlier loss
-    /// may have left the lease without a majority.
+    /// Records the start of an extend, unless it cannot succeed: an earlier loss may have left the
+    /// lease without a majority.
     pub(crate) fn note_renewal(&mut self, scenario: &Scenario, who: usize) {
         if scenario.is_patient && who == 0 && self.is_at_rest() && self.is_vouched_without(None) {
             self.renewals = 2.min(self.renewals + 1);
@@ -87,7 +86,7 @@ impl World {
 }
 
 impl Explored {
-    /// A node is lost: from the second on, the lease outlives it.
+    /// Checks that the lease survives the loss of a node, from the second loss on.
     pub(crate) fn check_restart(&self, world: &mut World, to: usize) {
         if !self.scenario.is_patient {
             return;

@@ -1,4 +1,4 @@
-//! Worlds in which leases stay with their process between two of its callers.
+//! Scenarios in which a process retains a lease between callers.
 
 use crate::properties::{Claim, Seen};
 use crate::scenario::{Change, Scenario};

@@ -1,4 +1,4 @@
-//! A lease that stays with its process between two of its callers, and what ends it.
+//! Retains a lease between callers of one process, and ends retained leases.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::properties::{Claim, Seen};
 use crate::scenario::Mutant;
 
 impl Client {
-    /// The holder ends the lease, which stays with the process.
+    /// The holder finishes, and the process retains the lease.
     pub(crate) fn rest_lease(&mut self, context: &mut Context<'_>) {
         if let Some(lease) = &mut self.lease {
             lease.lease_state.0.end(Some(Loss::Released), context.now());
@@ -22,7 +22,7 @@ impl Client {
         }
     }
 
-    /// The next caller of the process takes the idle lease over.
+    /// The next caller in the process reuses the idle lease.
     pub(crate) fn reuse(&mut self, context: &mut Context<'_>) {
         let scenario = &context.model.scenario;
         let times = (context.ttl(), context.now());
@@ -39,7 +39,7 @@ impl Client {
         context.record_fence(fence, false);
     }
 
-    /// Releases the lease at once if it is idle, else at the end of its holder.
+    /// Releases the lease immediately if it is idle, or otherwise when its holder finishes.
     pub(crate) fn recall(&mut self, context: &mut Context<'_>) {
         let Some(lease) = &mut self.lease else { return };
         if lease.idle_since.is_some() {
@@ -53,7 +53,7 @@ impl Client {
         }
     }
 
-    /// What mutants do: releases the entries of a lease that is kept.
+    /// Releases the entries of a lease that is still held. Only mutants do this.
     pub(crate) fn release_entries(&self, context: &mut Context<'_>) {
         let Some(lease) = &self.lease else { return };
         let base = lease.record().base();

@@ -1,4 +1,4 @@
-//! The bounds of a world, and which safeguard is removed from it.
+//! The bounds of a scenario, and the safeguard that a mutant removes.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub(crate) fn span(ticks: u8) -> Duration {
     Duration::from_secs(ticks.into())
 }
 
-/// The ttl of this many ticks, limited to `max`.
+/// The TTL of this many ticks, limited to `max`.
 pub(crate) fn ttl(ticks: u8, max: Duration) -> Ttl {
     Ttl::new(span(ticks).min(max), max).unwrap()
 }
@@ -31,28 +31,27 @@ pub(crate) enum Loss {
     Wipe,
     /// Another incarnation, with or without its entries.
     Restart,
-    /// Another incarnation with an older copy of its state, under connections
-    /// that stay open: it executes requests as if nothing had happened.
+    /// A new incarnation with an older copy of the state. Connections stay open, and the server
+    /// executes requests as if nothing had happened.
     Resync,
-    /// The entry is evicted, which makes the server another incarnation under connections that
-    /// stay open.
+    /// The entry is evicted, which changes the incarnation while connections stay open.
     Evict,
     /// A failover, and then one back to the old primary, which has kept running.
     Failback,
-    /// Everything is gone, and the server has run on.
+    /// All data is lost, but the server keeps running.
     Flush,
     /// A replica that had received nothing takes the server's place.
     Promote,
-    /// A replica without the entries takes the owner's place. The owner's server runs on, and
+    /// A replica without the entries takes the owner's place. The owner's server keeps running, and
     /// client 0 stays connected to it.
     Failover,
-    /// The same with an empty server in the owner's place.
+    /// Like `Failover`, but an empty server replaces the owner.
     Replacement,
     /// Another incarnation with every write, which a process may re-stamp.
     Durable,
     /// The node is sealed, and restarts with its data or an earlier copy of them.
     Planned,
-    /// The same, while its clock is stepped ahead: its entries end early.
+    /// Like `Planned`, but the node's clock jumps forward, so its entries expire early.
     Stepped,
     /// An entry may vanish at any time: node clocks are arbitrary.
     Vanish,
@@ -86,18 +85,18 @@ pub(crate) enum Change {
 pub(crate) enum Aim {
     /// Readmit nodes that lost their data.
     Keep,
-    /// Lead from one topology to another.
+    /// Change from one topology to another.
     Reach(Plan, Plan),
-    /// Take a transition back.
+    /// Roll back a transition.
     Abort,
-    /// Take a transition back, or outdate its plan before it begins.
+    /// Roll back a transition, or invalidate its plan before it starts.
     Outdate,
 }
 
 /// Where a starter's knowledge of the cluster comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
-    /// It is a router that remembers the newest view.
+    /// A router that remembers the newest view.
     Memory,
     /// A configuration file.
     File(Plan),
@@ -107,8 +106,8 @@ pub(crate) enum Source {
     Force(Plan),
 }
 
-/// A bounded world. By default clients and nodes are alike, so that orders which
-/// differ by names only are explored once.
+/// A bounded scenario. By default, clients and nodes are symmetric, so interleavings that differ
+/// only in names are explored once.
 #[derive(Clone, Debug)]
 pub(crate) struct Scenario {
     pub(crate) name: &'static str,
@@ -118,26 +117,25 @@ pub(crate) struct Scenario {
     pub(crate) replicas: usize,
     /// Nodes in addition to the members.
     pub(crate) spares: usize,
-    /// Ticks of the longest ttl.
+    /// `max_ttl`, in ticks.
     pub(crate) max_ttl: u8,
     /// Attempts that each client may start.
     pub(crate) attempts: [u8; 2],
     /// Extends that each client may start.
     pub(crate) extends: [u8; 2],
-    /// Ticks that an attempt requests.
+    /// The TTL that an attempt requests, in ticks.
     pub(crate) ttl: u8,
-    /// Ticks that the attempt requests in addition, so that its process can hand the
-    /// lease over to later callers.
+    /// Extra ticks that an attempt requests, so that the lease can be retained for later callers.
     pub(crate) retain: u8,
-    /// Ticks for which entries outlast their lease, so that nobody has the key after a lapse.
+    /// The grace period in ticks: how long entries keep the key locked after a lapse.
     pub(crate) grace: u8,
     /// Fences that an attempt requests.
     pub(crate) fences: u16,
     /// Which clients ask for shared leases.
     pub(crate) reads: [bool; 2],
-    /// Ticks of the intent that a writer leaves with readers from its second attempt on.
+    /// How many ticks a writer reserves a key that readers hold, from its second attempt on.
     pub(crate) intent: u8,
-    /// Whether a writer may go on as a reader. It takes an extend.
+    /// Whether a writer may downgrade to a reader. A downgrade uses one extend.
     pub(crate) downgrades: bool,
     /// Whether client 0 may hand its lease over, once.
     pub(crate) hands: bool,
@@ -145,9 +143,9 @@ pub(crate) struct Scenario {
     pub(crate) dies: bool,
     /// Whether a process may sleep past the end of an idle lease.
     pub(crate) sleeps: bool,
-    /// Ticks that an extend may request.
+    /// The TTLs that an extend may request, in ticks.
     pub(crate) extend_ttls: &'static [u8],
-    /// Ticks that a view counts as confirmed.
+    /// `view_lease`, in ticks.
     pub(crate) view_lease: u8,
     pub(crate) on_data_loss: OnDataLoss,
     /// The last tick.
@@ -157,7 +155,7 @@ pub(crate) struct Scenario {
     /// Whether messages of one token to one node keep their order, as on a
     /// connection; one that is overtaken is lost with its connection.
     pub(crate) is_ordered: bool,
-    /// Whether nodes carry out an ACQUIRE in parts, as separate commands.
+    /// Whether nodes execute an ACQUIRE in parts, as separate commands.
     pub(crate) is_pipelined: bool,
     /// Total number of requests that are lost.
     pub(crate) drops: u8,
@@ -168,7 +166,7 @@ pub(crate) struct Scenario {
     pub(crate) slow: usize,
     /// Whether a client waits for the answers to its RELEASE.
     pub(crate) awaits_release: bool,
-    /// Whether a holder may end its lease amid an extend, which goes on.
+    /// Whether a holder may end its lease while an extend is still running.
     pub(crate) ends_mid_extend: bool,
     /// Whether attempts may be abandoned.
     pub(crate) abandons: bool,
@@ -177,21 +175,21 @@ pub(crate) struct Scenario {
     pub(crate) losses: u8,
     /// The only tick at which nodes are wiped, if there is only one.
     pub(crate) loss_tick: Option<u8>,
-    /// Counts that other keys of the slot have taken before.
+    /// The initial fence counters, as raised by other keys that share them.
     pub(crate) counts: [u64; 3],
     pub(crate) change: Change,
     /// The transition to this topology is in progress from the beginning.
     pub(crate) joint: Option<Plan>,
     /// The aims of each coordinator, one after the other.
     pub(crate) coordinators: &'static [&'static [Aim]],
-    /// Votes that each may call.
+    /// The number of votes that each coordinator may start.
     pub(crate) ballots: &'static [u8],
-    /// Attempts of each process that starts the cluster again where most members
-    /// lost their data.
+    /// The number of attempts for each starter: a process that bootstraps the cluster after most
+    /// members have lost their data.
     pub(crate) starters: &'static [u8],
-    /// The source of each of them; [`Source::Memory`] by default.
+    /// Each starter's source; [`Source::Memory`] by default.
     pub(crate) sources: &'static [Source],
-    /// Whether servers show them for how long they have lost no data.
+    /// Whether servers report their data age to starters.
     pub(crate) has_data_ages: bool,
     /// Whether the spares were retired by the first view, and still have its document.
     pub(crate) has_retired: bool,
@@ -254,8 +252,8 @@ impl Scenario {
         }
     }
 
-    /// Whether it matters how long a view has been served, and the votes alone do
-    /// not show it.
+    /// Whether the model must track how long a view has been served, because it matters and the
+    /// votes alone do not show it.
     pub(crate) fn is_standing_tracked(&self) -> bool {
         self.extends != [0, 0] && self.nodes != self.replicas
     }
@@ -269,8 +267,8 @@ impl Scenario {
     }
 }
 
-/// A removed safeguard. The world alters what passes between the machines and the
-/// table; neither has a hook for it.
+/// A removed safeguard. The model alters the messages between the state machines and the lock
+/// table, so the production code needs no hooks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mutant {
     /// Nodes serve requests of any view.
@@ -289,7 +287,7 @@ pub(crate) enum Mutant {
     NoEpochInFence,
     /// An extend assumes a later end than the lease's.
     ExtendAfterLapse,
-    /// An extend sets the entry's life, even to a shorter one.
+    /// An extend overwrites the entry's TTL, even with a shorter one.
     ExtendShortens,
     /// One token for all attempts of a client.
     TokenPerClient,
@@ -298,11 +296,11 @@ pub(crate) enum Mutant {
     ForkedTokens,
     /// Two proposers draw the same ballots.
     ForkedBallots,
-    /// An attempt that fails releases nothing where it had no answer.
+    /// A failed attempt sends no release to nodes that did not reply.
     SilentForgotten,
-    /// What an extend keeps or makes after the end of its lease is not released.
+    /// Entries that an extend renews or creates after its lease has ended are not released.
     LateEntryStays,
-    /// A lease that has lapsed is left to the ttl of its entries.
+    /// A lapsed lease is not released; its entries are left to expire.
     LapseUnreleased,
     /// After a write-back that fails, the rest of a joint placement is not asked.
     RestUnasked,
@@ -316,31 +314,31 @@ pub(crate) enum Mutant {
     StampSurvives,
     /// A node's identity is verified when a connection is made, and never again.
     IdentityOnce,
-    /// A server that can evict is checked ahead of a request, and not behind it.
+    /// A server that can evict is checked before a request instead of after it.
     EvictionCheckedAhead,
     /// A process that is configured to continue skips the wait of a cluster that waits.
     OwnSettingApplies,
     /// A GRANTED that arrives twice counts as the answers of two nodes.
     DoubleVote,
-    /// The new topology is in force at once, without the old one.
+    /// The new topology takes effect immediately, without a joint phase.
     NoJointPhase,
     /// A grant in a joint view needs a majority of all its nodes.
     GroupsCountedTogether,
     /// A joint view ends without a wait.
     NoJointPhaseWait,
-    /// It ends one tick early.
+    /// The joint phase ends one tick early.
     ShortJointPhaseWait,
-    /// Its end does not wait for clients that rely on the view before it.
+    /// The joint phase does not wait for clients that rely on the previous view.
     NoViewLeaseWait,
-    /// Its end waits for the shorter ttl of both topologies.
+    /// The joint phase waits only for the shorter `max_ttl` of the two topologies.
     ShorterTtlWaited,
-    /// It grants the longer ttl of both topologies.
+    /// A joint view grants the longer `max_ttl` of the two topologies.
     LongerTtlGranted,
     /// A node that lost its data is readmitted without a wait.
     NoQuarantineWait,
-    /// It is readmitted one tick early.
+    /// A node that lost its data is readmitted one tick early.
     ShortQuarantineWait,
-    /// A node that lost its data is initialised as before.
+    /// A node that lost its data is initialized as before.
     NoQuarantine,
     /// A node adopts a view whatever nonce the view lists for it.
     NonceUnchecked,
@@ -352,29 +350,29 @@ pub(crate) enum Mutant {
     PromiseIgnored,
     /// A promise does not report what was accepted.
     AcceptedIgnored,
-    /// In a joint view it suffices to create an entry again.
+    /// In a joint view, a re-created entry vouches for the lease.
     MadeVouches,
-    /// A coordinator continues although its transition was taken back.
+    /// A coordinator continues although its transition was rolled back.
     AbortIgnored,
-    /// It continues where it did not see the transition that was taken back.
+    /// A coordinator continues if it never saw the transition that was rolled back.
     UnseenAbortIgnored,
     /// An attempt in a joint view asks the new group first.
     NewGroupFirst,
-    /// A cluster is started again one tick before `max_ttl` has passed.
+    /// A bootstrap completes one tick before `max_ttl` has passed.
     ShortBootstrapWait,
     /// The longest time in quarantine counts for all members.
     LongestQuarantineCounts,
-    /// The longest time for which a member has forgotten nothing counts for all.
+    /// The highest data age of any member is applied to all members.
     LongestMemoryCounts,
-    /// It counts for members that have served, too.
+    /// The data age also shortens the wait of members that have served a view.
     MemoryOfServed,
-    /// A server that was flushed shows that it has forgotten nothing.
+    /// A flushed server reports that it has lost no data.
     FlushIgnored,
-    /// So does one that was a replica.
+    /// A former replica reports that it has lost no data.
     ReplicaIgnored,
-    /// What members show before they are quarantined counts.
+    /// A bootstrap uses data ages that were read before the members were quarantined.
     ShownBefore,
-    /// A new start ignores the epochs before it.
+    /// A bootstrap ignores earlier epochs.
     BootstrapBelow,
     /// Where most members lost their data, nothing is done.
     NoBootstrap,
@@ -384,33 +382,33 @@ pub(crate) enum Mutant {
     SeenVouches,
     /// A grant that arrives during an extend vouches, whatever its count.
     LateGrantVouches,
-    /// An ACQUIRE in parts is sent before the node was seen to serve its view.
+    /// A pipelined ACQUIRE is sent before the node was seen to serve its view.
     NoReadAhead,
-    /// It is granted whatever the node serves behind it.
+    /// A pipelined ACQUIRE is granted regardless of the view that the node serves afterward.
     NoReadBehind,
-    /// It takes its count before it makes its entry.
+    /// A pipelined ACQUIRE increments the fence counter before it creates the entry.
     CountBeforeSet,
-    /// A lease is handed over whatever time it has left.
+    /// A retained lease is reused regardless of its remaining time.
     HandOverLate,
     /// Two holders of one lease get the same fence.
     FenceTwice,
-    /// Only the owner of the key takes the counts of a block.
+    /// Only the key's owner reserves the whole block of fences.
     BlockOfOwner,
-    /// An idle lease stays until its end.
+    /// An idle lease is retained until it expires.
     RetainedTooLong,
-    /// An idle lease is handed over in the next view.
+    /// An idle lease is reused in the next view.
     RetainedOverView,
     /// A recall releases the lease, whether it is idle or not.
     RecalledInUse,
-    /// A lease that has become a reader's is kept for the next writer of its process.
+    /// A downgraded lease is retained for the next writer in its process.
     SharedRetained,
-    /// A reader takes the place of a writer.
+    /// A reader's entry overwrites a writer's.
     ReaderDisplaces,
-    /// A writer takes the place of readers.
+    /// A writer's entry overwrites those of readers.
     WriterDisplaces,
-    /// A reader's entry is healed over a writer's.
+    /// Re-creating a reader's entry overwrites a writer's entry.
     HealDisplaces,
-    /// Readers are admitted whatever writer waits.
+    /// Readers are admitted even if a writer is waiting.
     IntentIgnored,
     /// A writer that waits keeps readers from being extended.
     IntentStopsExtend,
@@ -418,11 +416,11 @@ pub(crate) enum Mutant {
     ReleaseOfAll,
     /// The write-back of a reader is answered but never delivered.
     NoWriteBackOfReaders,
-    /// A reader gets the last count, and takes none.
+    /// A reader gets the fence counter's value without incrementing it.
     ReaderTakesNoCount,
-    /// A writer knows that it has become a reader once the nodes have confirmed it.
+    /// A downgrading writer considers itself a reader only after the nodes have confirmed.
     DowngradedLate,
-    /// A holder that has handed its lease over goes on holding it.
+    /// A holder that has handed its lease over keeps holding it.
     HoldsOn,
     /// A lease that was handed over is adopted although its entry is gone.
     AdoptsFree,
@@ -430,23 +428,23 @@ pub(crate) enum Mutant {
     GivesBackFree,
     /// An adopter takes the place of any holder.
     SwapsAnyToken,
-    /// An adopter has the fence of the holder before.
+    /// An adopter keeps the previous holder's fence.
     FenceKept,
-    /// A lease counts on the whole life of its entries, with the grace.
+    /// A lease is valid for the whole TTL of its entries, including the grace period.
     GraceCounts,
-    /// A lease is released at its lapse, whatever its grace.
+    /// A lease is released when it lapses, ignoring its grace period.
     ReleasedInGrace,
-    /// A node that is back counts as settled once a lease was extended there.
+    /// A readmitted node counts as settled after one extend instead of two.
     SettledEarly,
-    /// A node that is sealed goes on serving.
+    /// A node that is sealed keeps serving.
     SealedServes,
-    /// A copy that was sealed is whole, whatever nonce the view lists.
+    /// A sealed copy is assumed to have all entries, whichever nonce the view lists.
     AnySealCounts,
     /// A seal does not say which nonce the node had.
     SealWithoutNonce,
-    /// A node that was sealed is back under the nonce that it had before.
+    /// A sealed node is readmitted under its previous nonce.
     SameNonceAgain,
-    /// A node that was sealed is whole, whatever its clock did.
+    /// A sealed node is assumed to have all entries, even after a clock step.
     StepIgnored,
     /// A process that saw a step readmits the node at once, because the node served afterward.
     SeenStepIgnored,
@@ -458,7 +456,7 @@ pub(crate) enum Mutant {
     NoViewLeaseAfterExclusion,
     /// The wait of a cluster that restarts leaves out `view_lease`.
     NoViewLeaseInRestart,
-    /// So does the wait of a first start.
+    /// The wait of a first bootstrap leaves out `view_lease`.
     NoViewLeaseInFirstStart,
     /// A bootstrap does not stop a replaced server that it can reach.
     ReplacedIgnored,
@@ -476,7 +474,7 @@ pub(crate) enum Mutant {
     SlowestClock,
     /// A server is re-stamped although it lost writes.
     RestampAfterLoss,
-    /// A bootstrap neither stops nor asks the nodes that a change adds.
+    /// A bootstrap neither stops nor queries joining nodes.
     JoiningNodesIgnored,
 }
 

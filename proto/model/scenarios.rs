@@ -1,4 +1,4 @@
-//! Worlds in which every claim must hold.
+//! Scenarios in which every claim must hold.
 
 use ringlock_proto::membership::data_loss::OnDataLoss;
 use std::time::Instant;
@@ -216,8 +216,7 @@ pub(crate) const RESTART: Scenario = Scenario {
     ..THREE
 };
 
-/// The owner becomes another incarnation, with an older state, under open
-/// connections.
+/// The owner becomes a new incarnation with older state while connections stay open.
 pub(crate) const RESYNC: Scenario = Scenario {
     name: "an owner that becomes another",
     attempts: [2, 1],
@@ -236,7 +235,7 @@ pub(crate) const RESYNC: Scenario = Scenario {
     ..BASE
 };
 
-/// One of three nodes does so.
+/// Like `RESYNC`, for one of three nodes.
 pub(crate) const RESYNC_THREE: Scenario = Scenario {
     name: "one of three becomes another",
     attempts: [2, 1],
@@ -295,7 +294,7 @@ pub(crate) const FORCED: Scenario = Scenario {
     ..THREE
 };
 
-/// The same with one extend, and late answers.
+/// Like `FORCED`, with one extend and late replies.
 pub(crate) const FORCED_SLOW: Scenario = Scenario {
     name: "released by force, late answers",
     extends: [1, 0],
@@ -312,7 +311,7 @@ pub(crate) const FORCED_LATE_GRANT: Scenario = Scenario {
     ..FORCED_SLOW
 };
 
-/// Every node is lost, and the cluster is initialised a second time.
+/// Every node is lost, and the cluster is initialized a second time.
 pub(crate) const REINITIALIZE: Scenario = Scenario {
     name: "re-initialised",
     attempts: [2, 2],
@@ -324,7 +323,7 @@ pub(crate) const REINITIALIZE: Scenario = Scenario {
     ..BASE
 };
 
-/// The same with three nodes that come back one by one.
+/// Like `REINITIALIZE`, with three nodes that return one by one.
 pub(crate) const REINITIALIZE_THREE: Scenario = Scenario {
     name: "re-initialised, quorum",
     attempts: [1, 2],

@@ -48,7 +48,7 @@ pub(crate) const SEALED: Scenario = Scenario {
     ..BASE
 };
 
-/// The same, and it may adopt a view at any later time.
+/// Like `SEALED`, but the node may adopt a view at any later time.
 pub(crate) const SEALED_LATE: Scenario = Scenario {
     name: "owner sealed, late views",
     prompt: &[1, 2],
@@ -88,7 +88,7 @@ pub(crate) const SEALED_OF_THREE: Scenario = Scenario {
     ..SEALED
 };
 
-/// The key's owner leaves the cluster, and is sealed amid that.
+/// The key's owner is sealed while it is leaving the cluster.
 pub(crate) const SEALED_IN_CHANGE: Scenario = Scenario {
     name: "owner sealed in a change",
     spares: 1,
@@ -111,7 +111,7 @@ pub(crate) const SEALED_IN_CHANGE: Scenario = Scenario {
     ..SEALED
 };
 
-/// Its clock is stepped ahead while it restarts.
+/// The node's clock jumps forward during the restart.
 pub(crate) const STEPPED: Scenario = Scenario {
     name: "owner sealed, and its clock stepped",
     horizon: 1,
@@ -123,7 +123,7 @@ pub(crate) const STEPPED: Scenario = Scenario {
 };
 
 impl World {
-    /// What can happen to a node that may be sealed.
+    /// Adds the possible steps of a node that may be sealed.
     pub(crate) fn plans(&self, scenario: &Scenario, to: usize, acts: &mut Vec<Act>) {
         if !scenario.losable.contains(&to) {
             return;

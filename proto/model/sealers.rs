@@ -1,8 +1,8 @@
-//! Callers that seal nodes at the same time.
+//! Callers that seal nodes concurrently.
 //!
-//! It is a world of its own, without locks: the question is how many nodes are sealed at once.
-//! A caller may pause between any two requests, and a sealed node may restart and be readmitted
-//! at any time.
+//! This separate model has no locks, and checks how many nodes are sealed at the same time. A
+//! caller may pause between any two requests, and a sealed node may restart and be readmitted at
+//! any time.
 
 use ringlock_proto::membership::data_loss::OnDataLoss;
 use std::sync::Arc;
@@ -30,12 +30,12 @@ const PLAN: Plan = Plan {
 
 const ONE_AT_A_TIME: &str = "one node is sealed";
 
-/// A bounded world.
+/// A bounded scenario.
 #[derive(Clone, Debug)]
 pub(crate) struct Sealers {
     /// The node that each caller seals.
     targets: &'static [usize],
-    /// The rounds that each may begin.
+    /// The maximum number of rounds per caller.
     rounds: u32,
     mutant: Option<SealMutant>,
 }

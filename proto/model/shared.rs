@@ -1,4 +1,4 @@
-//! Worlds with readers, and with writers that wait for them.
+//! Scenarios with readers, and with writers that wait for them.
 
 use crate::properties::{Claim, Seen};
 use crate::scenario::{Change, Scenario};
@@ -42,7 +42,7 @@ pub(crate) const READERS: Scenario = Scenario {
     ..SHARED
 };
 
-/// Two writers whose second attempts leave intents, which concern no writer.
+/// Two writers whose second attempts leave intents, which do not block writers.
 pub(crate) const WRITERS: Scenario = Scenario {
     name: "two writers that wait",
     reads: [false; 2],
@@ -68,7 +68,7 @@ pub(crate) const READ_WRITE_OF_THREE: Scenario = Scenario {
     ..SHARED
 };
 
-/// The same with an extend, which heals.
+/// Like `READ_WRITE_OF_THREE`, with an extend that re-creates missing entries.
 pub(crate) const READ_EXTENDS_OF_THREE: Scenario = Scenario {
     name: "a reader that extends, quorum of three",
     attempts: [1, 1],
@@ -87,7 +87,7 @@ pub(crate) const READERS_OF_THREE: Scenario = Scenario {
     ..READ_WRITE_OF_THREE
 };
 
-/// A writer that goes on as a reader, together with another reader.
+/// A writer downgrades and shares the key with another reader.
 pub(crate) const DOWNGRADE: Scenario = Scenario {
     name: "a writer that becomes a reader",
     reads: [false, true],
@@ -106,7 +106,7 @@ pub(crate) const DOWNGRADE: Scenario = Scenario {
     ..SHARED
 };
 
-/// The same in a quorum of three, whose nodes learn of it one by one.
+/// Like `DOWNGRADE`, with three replicas that learn of the downgrade one by one.
 pub(crate) const DOWNGRADE_OF_THREE: Scenario = Scenario {
     name: "a writer that becomes a reader, of three",
     nodes: 3,

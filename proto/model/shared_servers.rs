@@ -1,4 +1,4 @@
-//! Worlds with a server that evicts locks, and with clusters that continue after a data loss.
+//! Scenarios with a server that evicts locks, and with clusters that continue after a data loss.
 
 use ringlock_proto::membership::data_loss::OnDataLoss;
 
@@ -7,7 +7,7 @@ use crate::properties::{Claim, Seen};
 use crate::scenario::{Aim, Loss, Scenario, Source};
 use crate::scenarios::{BASE, each_holds};
 
-/// The only server evicts the lock under open connections, and goes on granting.
+/// The only server evicts the lock while connections stay open, and keeps granting.
 pub(crate) const EVICTED: Scenario = Scenario {
     name: "the only server evicts the lock",
     max_ttl: 1,
@@ -35,7 +35,7 @@ pub(crate) const CONTINUED: Scenario = Scenario {
     ..EVICTED
 };
 
-/// It restarts with a snapshot, and only the server remembers the cluster.
+/// The server restarts with a snapshot, and no process remembers the cluster.
 pub(crate) const CONTINUED_FROM_SNAPSHOT: Scenario = Scenario {
     name: "a snapshot is loaded, continuing",
     loss: Some(Loss::Restart),
@@ -68,7 +68,7 @@ const CONTINUED_THROUGH_EVICTIONS: Scenario = Scenario {
     ..CONTINUED
 };
 
-/// Without a data loss, the setting gives nothing up.
+/// Without a data loss, the setting weakens no guarantee.
 const CONTINUING_WITHOUT_LOSS: Scenario = Scenario {
     name: "continuing, and nothing is lost",
     horizon: 2,

@@ -24,7 +24,7 @@ pub(crate) fn mode(scenario: &Scenario, who: usize, attempt: u8) -> Mode {
     }
 }
 
-/// What mutants make of a node's `reply` to a request, and of its table.
+/// Applies the scenario's mutant to a node's `reply` and to its lock table.
 pub(crate) fn altered(
     scenario: &Scenario,
     table: &mut LockTable,
@@ -80,7 +80,7 @@ pub(crate) fn altered(
     }
 }
 
-/// Admits a reader, as an extend heals its entry.
+/// Admits a reader in the way that an extend re-creates its entry.
 fn join(table: &mut LockTable, now: Instant, request: &Request) -> Reply {
     let Request::Acquire {
         view,
@@ -110,7 +110,7 @@ fn join(table: &mut LockTable, now: Instant, request: &Request) -> Reply {
 }
 
 impl Client {
-    /// The holder lets readers in. It counts as one itself before any node does.
+    /// Downgrades the lease. The holder considers itself a reader before any node does.
     pub(crate) fn downgrade(&mut self, context: &mut Context<'_>) {
         let Some(lease) = &mut self.lease else { return };
         context.model.see(Seen::Downgraded);
@@ -120,20 +120,20 @@ impl Client {
         self.extend(context, context.model.scenario.ttl);
     }
 
-    /// Whether an attempt or a lease of it has this token, in whatever mode.
+    /// Whether the client's attempt or lease uses this token, in any mode.
     pub(crate) fn uses(&self, token: &Token) -> bool {
         let used = self.token.as_ref();
         used.is_some_and(|used| used.is_of_holder(token))
     }
 
-    /// Whether it asked to read after a writer began to wait, and has no answer yet.
+    /// Whether the client has a pending read attempt that started after a writer began to wait.
     pub(crate) fn is_behind_intent(&self) -> bool {
         self.op.as_ref().is_some_and(|op| op.is_behind_intent)
     }
 }
 
 impl World {
-    /// Whether writers that wait have the key for themselves on most nodes.
+    /// Whether waiting writers have reserved the key on a majority of nodes.
     pub(crate) fn is_reserved(&self) -> bool {
         let now = at(self.tick);
         let nodes = self.nodes.iter();
@@ -149,7 +149,7 @@ impl World {
         })
     }
 
-    /// Notes whether client `who`, which begins to read, comes after a writer that waits.
+    /// Records whether a writer is already waiting when client `who` starts a read attempt.
     pub(crate) fn note_intent(&mut self, who: usize) {
         let is_reader = |token: &Token| token.mode().is_shared();
         if self.is_reserved() && self.clients[who].token.as_ref().is_some_and(is_reader) {
@@ -157,7 +157,7 @@ impl World {
         }
     }
 
-    /// No writer waits now.
+    /// Records that no writer is waiting.
     pub(crate) fn forget_intents(&mut self) {
         for who in 0..self.clients.len() {
             if self.clients[who].is_behind_intent() && !self.is_reserved() {

@@ -114,7 +114,7 @@ impl Explored {
         Some(())
     }
 
-    /// What every step has in common.
+    /// Does the bookkeeping that follows every step.
     fn settle(&self, world: &mut World, is_of_nodes: bool) {
         world.forget();
         world.post.sort_unstable_by_key(|message| message.address);
@@ -170,7 +170,7 @@ impl Explored {
         if was_behind && world.clients[who].lease.is_some() && world.is_reserved() {
             world.accuse(Claim::NotPassed, &self.scenario);
         }
-        // Nobody releases what a dead client leaves, nor what is handed over.
+        // The entries of a dead client or a handed-over lease are not released.
         let is_dead = world.clients[who].is_dead();
         let handed = world.handed.as_ref().map(|handed| &handed.token);
         if let Some(token) = before
@@ -360,8 +360,8 @@ impl World {
         requests.any(|message| message.address.node == node && message.makes(token))
     }
 
-    /// Whether what an extend makes behind the release at `address` is looked after: the extend
-    /// still runs, or has sent a release of its own.
+    /// Whether an entry that an extend creates after the release at `address` will be cleaned up:
+    /// the extend is still running, or has sent its own release.
     fn is_released_again(&self, address: &Address) -> bool {
         let mut later = self.post.iter().map(|message| &message.address);
         let op = self.clients[address.client].op.as_ref();
@@ -376,8 +376,7 @@ impl World {
             && !requests.any(|message| message.releases(token, node))
     }
 
-    /// Drops what can no longer make a difference, so that states with the same
-    /// behaviour are one.
+    /// Drops state that can no longer have an effect, so that equivalent states are merged.
     fn forget(&mut self) {
         let clients = &self.clients;
         self.post.retain(|message| {

@@ -1,4 +1,4 @@
-//! A lease that its holder hands over, to the first that adopts it.
+//! Lease handover: the first client to adopt the lease becomes its holder.
 
 use ringlock_proto::lease::{Fence, Loss, Token};
 use ringlock_proto::node::message::{IfMissing, Reply, Request};
@@ -8,7 +8,7 @@ use crate::outcomes::Context;
 use crate::properties::{Claim, Seen};
 use crate::scenario::{Mutant, Scenario};
 
-/// What the text of a lease that was handed over contains.
+/// The contents of a lease that was serialized for handover.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Transfer {
     pub(crate) token: Token,
@@ -27,7 +27,7 @@ impl Transfer {
 }
 
 impl Client {
-    /// Whether it has a lease, with or without an extend under way.
+    /// Whether the client holds a lease, with or without an extend in progress.
     pub(crate) fn is_holder(&self) -> bool {
         self.lease
             .as_ref()
@@ -47,7 +47,7 @@ impl Client {
         self.attempt(context, token);
     }
 
-    /// Nobody has had the key since the holder of before.
+    /// Checks that nobody has held the key since the previous holder.
     pub(crate) fn check_adoption(&self, context: &mut Context<'_>) {
         context.model.see(Seen::Adopted);
         let before = context.handed.map_or(0, |handed| handed.fence);
@@ -57,7 +57,7 @@ impl Client {
     }
 }
 
-/// What mutants do to a SWAP at its node.
+/// Applies the scenario's mutant to a SWAP at its node.
 pub(crate) fn forge(scenario: &Scenario, holder: Option<&Token>, request: &mut Request) {
     let Request::Swap(swap) = request else {
         return;
@@ -70,7 +70,7 @@ pub(crate) fn forge(scenario: &Scenario, holder: Option<&Token>, request: &mut R
     }
 }
 
-/// What they do to the request that undoes an adoption.
+/// Applies the scenario's mutant to the request that undoes an adoption.
 pub(crate) fn undone(scenario: &Scenario, mut undo: Request) -> Request {
     if let (Request::Swap(swap), true) = (&mut undo, scenario.is(Mutant::GivesBackFree)) {
         swap.if_missing = IfMissing::Recreate;
@@ -78,7 +78,7 @@ pub(crate) fn undone(scenario: &Scenario, mut undo: Request) -> Request {
     undo
 }
 
-/// What they make of its answer.
+/// Applies the scenario's mutant to the reply to a SWAP.
 pub(crate) fn forged(scenario: &Scenario, request: &Request, reply: Reply) -> Reply {
     match (request, reply) {
         (Request::Swap(_), Reply::Granted { counter }) if scenario.is(Mutant::FenceKept) => {

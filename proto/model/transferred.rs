@@ -1,10 +1,10 @@
-//! Worlds in which a lease is handed over.
+//! Scenarios in which a lease is handed over.
 
 use crate::properties::Seen;
 use crate::scenario::{Change, Scenario};
 use crate::scenarios::{BASE, each_holds};
 
-/// One owner: the adopters of the lease, how often, and when.
+/// One owner: varies who adopts the lease, how often, and when.
 pub(crate) const HANDED: Scenario = Scenario {
     name: "a lease handed over",
     hands: true,
@@ -16,7 +16,7 @@ pub(crate) const HANDED: Scenario = Scenario {
     ..BASE
 };
 
-/// The same after an extend, with its late requests.
+/// A handover after an extend whose requests arrive late.
 pub(crate) const HANDED_EXTENDS: Scenario = Scenario {
     name: "a lease extended and handed over",
     extends: [1, 1],
@@ -38,7 +38,7 @@ pub(crate) const HANDED_OF_THREE: Scenario = Scenario {
     ..HANDED
 };
 
-/// The same with an extend, whose requests may arrive after the lease was handed over.
+/// Like `HANDED_OF_THREE`, with an extend whose requests may arrive after the handover.
 pub(crate) const HANDED_HEALS: Scenario = Scenario {
     name: "a lease of three extended and handed over",
     attempts: [1, 2],
@@ -58,7 +58,7 @@ pub(crate) const HANDED_HEALS: Scenario = Scenario {
     ..HANDED_OF_THREE
 };
 
-/// A newer view spreads between the two.
+/// A newer view spreads between handover and adoption.
 pub(crate) const HANDED_VIEWS: Scenario = Scenario {
     name: "a lease handed over, two views at once",
     horizon: 2,
@@ -74,7 +74,7 @@ pub(crate) const HANDED_VIEWS: Scenario = Scenario {
     ..HANDED
 };
 
-/// The owner changes between the two.
+/// The owner changes between handover and adoption.
 pub(crate) const HANDED_HANDOVER: Scenario = Scenario {
     name: "a lease handed over, owner change",
     hands: true,

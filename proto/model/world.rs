@@ -34,9 +34,9 @@ pub(crate) struct Explored {
     /// The view of epoch 2, where the scenario defines it.
     pub(crate) second: Option<Arc<View>>,
     pub(crate) library: Library,
-    /// Whether a coordinator can bring a cluster to a stable state, by cluster.
+    /// Caches, per cluster state, whether a coordinator can reach a stable state.
     pub(crate) rescued: Mutex<BTreeMap<u64, bool>>,
-    /// What was encountered. Kept outside the states, whose number it would double.
+    /// The coverage reached. Stored outside the states, so that it does not double their number.
     pub(crate) seen: AtomicU64,
 }
 
@@ -51,8 +51,8 @@ pub(crate) struct World {
     pub(crate) orders: Vec<(Order, Request)>,
     /// Views that were decided.
     pub(crate) decided: Vec<Arc<View>>,
-    /// The last tick at which a majority was seen to serve each of them, where it
-    /// takes more than the key's replicas.
+    /// For each decided view, the last tick at which a majority was seen to serve it. Tracked only
+    /// if the key's replicas are not enough for that.
     pub(crate) stood: Vec<Option<u8>>,
     /// Messages in flight, by address.
     pub(crate) post: Vec<Shared<Message>>,
@@ -62,11 +62,11 @@ pub(crate) struct World {
     pub(crate) repeats: u8,
     pub(crate) drops: u8,
     pub(crate) losses: u8,
-    /// What was saved of each node when it was sealed, where nodes are.
+    /// The snapshot of each node from when it was sealed, in scenarios with seals.
     pub(crate) copies: Vec<Option<Shared<LockTable>>>,
     /// The owner's previous server, which still runs, and the tick of the failover.
     pub(crate) replaced: Option<(Shared<LockTable>, u8)>,
-    /// What each node shows of its past, where newcomers ask for it.
+    /// Each node's history, in scenarios where starters read data ages.
     pub(crate) memories: Vec<Memory>,
     /// Nodes where client 0's lease was released by force, as a bit mask.
     pub(crate) forced: u8,
@@ -85,38 +85,38 @@ pub(crate) enum Act {
     Tick,
     /// A client starts an attempt.
     Acquire(usize),
-    /// It extends its lease for this many ticks.
+    /// A client extends its lease with a TTL of this many ticks.
     Extend(usize, u8),
-    /// It releases its lease.
+    /// A client releases its lease.
     Release(usize),
-    /// Its caller ends the lease, which stays with the process.
+    /// A caller finishes, and its process retains the lease.
     Rest(usize),
-    /// The next caller of its process takes the idle lease over.
+    /// The next caller in the process reuses the idle lease.
     Reuse(usize),
     /// A recall arrives, be it late, repeated or meant for an earlier lease. One that is
     /// lost never arrives.
     Recall(usize),
-    /// It goes on as a reader.
+    /// A writer downgrades to a reader.
     Downgrade(usize),
-    /// It hands its lease over.
+    /// A client hands its lease over.
     HandOver(usize),
-    /// It starts to adopt the lease that was handed over.
+    /// A client starts to adopt the handed-over lease.
     TakeUp(usize),
     /// The process dies.
     Die(usize),
-    /// It drops its attempt.
+    /// A client abandons its attempt.
     Abandon(usize),
-    /// It stops waiting.
+    /// A client stops waiting for replies.
     GiveUp(usize),
-    /// It learns of a newer epoch.
+    /// A client learns of a newer epoch.
     Learn(usize, u32),
-    /// A message arrives, and the answer to it at once.
+    /// A message is delivered, and its reply arrives immediately.
     Deliver(Address),
     /// A message arrives; the answer is late, or lost.
     Defer(Address),
-    /// It is lost.
+    /// A message is lost.
     Drop(Address),
-    /// It stays in flight although no client needs it.
+    /// A message stays in flight although no client needs it.
     Linger(Address),
     /// A request will arrive twice.
     Repeat(Address),
@@ -130,15 +130,15 @@ pub(crate) enum Act {
     Quarantine,
     /// A node adopts epoch 2, as the operator requests.
     Adopt(usize),
-    /// It adopts a decided view of this epoch.
+    /// A node adopts the decided view of this epoch.
     Spread(u32, usize),
     /// A coordinator observes every node.
     Observe(usize),
-    /// It acts on what it saw.
+    /// A coordinator acts on its last observation.
     Proceed(usize),
-    /// Its message arrives.
+    /// A coordinator's message arrives.
     Obey(Order),
-    /// It stops waiting for votes.
+    /// A coordinator stops waiting for votes.
     Quit(usize),
     /// A starter takes a step.
     Start(usize),
@@ -523,8 +523,8 @@ impl Explored {
 }
 
 impl World {
-    /// The first request of a token that its client no longer uses, for which it
-    /// is still open whether it arrives now, later or never.
+    /// Returns the first request with a token that its client no longer uses, for which the model
+    /// has not yet chosen whether it arrives now, later or never.
     fn undecided(&self) -> Option<Address> {
         let is_open = |message: &&Shared<Message>| {
             let client = &self.clients[message.address.client];

@@ -1,4 +1,4 @@
-//! The operators' actions: the first cluster, and random changes of it.
+//! Operator actions: creating the cluster, and changing it at random.
 
 use std::collections::BTreeMap;
 

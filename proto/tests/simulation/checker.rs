@@ -10,8 +10,8 @@ use crate::history::{Action, History, SECOND, Time};
 /// progress may have to wait for two quarantines and a transition.
 const SETTLED_WITHIN: Time = 60 * SECOND;
 
-/// Time within which every key can then be acquired: the longest ttl, some holding
-/// time, and the retries of a client that acquires hundreds.
+/// Time within which every key can then be acquired: `max_ttl`, some holding time, and the retries
+/// of a client that acquires hundreds.
 const SWEPT_WITHIN: Time = 20 * SECOND;
 
 /// A claim of the protocol.
@@ -21,8 +21,7 @@ pub(crate) enum Claim {
     Exclusion,
     /// While a lease is valid, no other client could be granted the key.
     Continuity,
-    /// A client relies only on a node that reported an entry and has not lost its
-    /// memory since.
+    /// A client relies only on a node that reported an entry and has not lost its data since.
     Reliance,
     /// A later grant has the higher fence.
     GrantOrder,
@@ -169,7 +168,7 @@ impl Checker {
         }
     }
 
-    /// Whether it was extended in time.
+    /// Returns whether the lease was extended in time.
     fn extended(&mut self, at: Time, lease: u64, began: Time) -> bool {
         self.held_leases.get_mut(&lease).is_some_and(|lease_state| {
             lease_state.extended = lease_state.extended.max(began);

@@ -1,7 +1,7 @@
-//! A client: its users' work, and how it follows the cluster's views.
+//! A simulated client: runs its users' workload and follows the cluster's views.
 //!
-//! It learns of views from STALE answers, reads their documents from the nodes
-//! that serve them, moves only to higher views, and helps nodes that are behind.
+//! The client learns of views from STALE replies, reads their documents from the nodes that serve
+//! them, moves only to higher epochs, and sends its view to lagging nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,9 +38,9 @@ pub(crate) enum Alarm {
     Fidget(u64),
     /// A user has finished.
     Finish(u64),
-    /// The nodes of an operation have had enough time to answer.
+    /// An operation's reply timeout.
     GiveUp(u64),
-    /// The node of a single request has had enough time to answer.
+    /// A single request's reply timeout.
     NodeRequest(u64),
     /// A check of the cluster, if the client is unsure of it.
     Observe,
@@ -74,7 +74,7 @@ pub(crate) struct ViewNodes {
     pub(crate) view: Arc<View>,
     pub(crate) confirmations: Confirmations,
     nodes: Vec<usize>,
-    /// A mutant: a node of the same name is the same one.
+    /// Mutant: identifies nodes by name only.
     ignores_nonces: bool,
 }
 
@@ -118,10 +118,10 @@ pub(crate) struct Client {
     pub(crate) node_requests: BTreeMap<u64, NodeRequest>,
     /// Keys to acquire one after the other, once each.
     pub(crate) sweep: Option<Vec<usize>>,
-    /// It extends continuously, to the longest ttl, and never lacks confirmation.
+    /// Whether the client extends continuously to `max_ttl`, so that its view stays confirmed.
     pub(crate) is_eager: bool,
     is_unsure: bool,
-    /// Views whose documents it has requested, and nodes that it has helped.
+    /// Views whose documents the client has requested, and lagging nodes that it has updated.
     asked: BTreeSet<ViewId>,
     helped: BTreeMap<usize, Instant>,
 }
@@ -129,7 +129,7 @@ pub(crate) struct Client {
 /// Keys that all clients contend for.
 const HOT_KEYS: usize = 8;
 
-/// Minimum interval between two helps to a node.
+/// The minimum interval between two view updates to a lagging node.
 const HELP_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Client {
@@ -340,7 +340,7 @@ impl Client {
         self.heard_stale(core, node, serving);
     }
 
-    /// Gives the view to a node that is behind: the view is decided.
+    /// Sends the view to a lagging node, which is safe because the view is decided.
     fn help(&mut self, core: &mut Core, node: usize) {
         let Some(view_nodes) = self.view_nodes.clone() else {
             return;
@@ -361,7 +361,7 @@ impl Client {
         }
     }
 
-    /// An operation of the client failed: it checks the cluster soon.
+    /// Schedules a check of the cluster after an operation has failed.
     pub(crate) fn doubt(&mut self) {
         self.is_unsure = true;
     }

@@ -33,11 +33,11 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The purpose of a coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Intent {
-    /// Readmit nodes that lost their memory.
+    /// Readmit nodes that lost their data.
     Keep,
     /// Change the cluster, or finish the change in progress.
     Change,
-    /// Take back the change in progress.
+    /// Roll back the change in progress.
     Abort,
     /// Finish the change in progress.
     Settle,
@@ -47,7 +47,7 @@ pub(crate) enum Intent {
 pub(crate) enum Stage {
     /// Asks all nodes which view they serve.
     Discover,
-    /// Reads a view that is new to it.
+    /// Reads a view that the coordinator does not know yet.
     Fetch(ViewId),
     /// Asks the nodes concerned for their status.
     Observe,
@@ -301,7 +301,7 @@ impl Coordinator {
                 self.pause(core, now + POLL_INTERVAL);
             }
             Ok(Action::Wait { until, .. }) => {
-                // It calls the next vote without another look.
+                // The coordinator starts the next vote without observing again.
                 let vote = POLL_INTERVAL.as_nanos() as Time + VOTE_TIMEOUT;
                 core.voting_until = core.voting_until.max(core.now + vote);
                 self.pause(core, until);
@@ -344,7 +344,7 @@ impl Coordinator {
         self.transition = Some(transition.with_retired(retired));
     }
 
-    /// Whether it dies now.
+    /// Decides whether the coordinator crashes now.
     pub(crate) fn dies(&mut self, core: &mut Core) -> bool {
         let dies = !core.is_healed && core.chance(0.02);
         if dies {

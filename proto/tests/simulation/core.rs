@@ -22,7 +22,7 @@ use crate::server::Server;
 /// A clock that runs at its own constant rate.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
-    /// Parts per million that it is fast.
+    /// How fast the clock runs, in parts per million above true time.
     pub(crate) fast: i64,
     pub(crate) origin: Time,
 }
@@ -30,7 +30,7 @@ pub(crate) struct Clock {
 /// Any two clocks that nothing corrects stay just within the allowed 1 %.
 pub(crate) const MAX_DRIFT: i64 = 4_900;
 
-/// What a correction adds to the rate of a server's clock, or takes off it, at most.
+/// The maximum amount by which slewing changes the rate of a server's clock.
 const MAX_SLEW: i64 = 100_000;
 
 const MILLION: i128 = 1_000_000;
@@ -49,7 +49,7 @@ impl Clock {
         }
     }
 
-    /// The clock of a server, which a time service may correct all the time.
+    /// Creates a server clock, which a time service may slew continuously.
     pub(crate) fn corrected(random: &mut SmallRng) -> Self {
         let correction = match random.random_range(0..4) {
             0 => 0,
@@ -84,7 +84,7 @@ pub(crate) enum Event {
     Wake(usize, Alarm),
     /// A fault occurs.
     Fault,
-    /// A node loses its memory.
+    /// A node loses its data.
     Lose(usize),
     /// An operator's forced release of a lease reaches a node.
     Force(usize, Key, Token),
@@ -122,10 +122,10 @@ impl Ord for Due {
     }
 }
 
-/// A request of a client or a coordinator that the world carries out.
+/// A request of a client or a coordinator that the world executes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Task {
-    /// The client of this host has seen a node without memory.
+    /// The client on this host has seen a node that lost its data.
     Readmit(usize),
     /// A client has just been granted a lease by this node.
     Granted(usize),

@@ -1,5 +1,5 @@
-//! Every operation ends once all that it has sent is answered, whatever the answers are:
-//! nothing else wakes its caller.
+//! Every operation must finish once all of its requests are answered, whatever the replies are,
+//! because nothing else wakes its caller.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -84,7 +84,7 @@ fn answer(random: &mut StdRng, request: &Request) -> Answer {
     })
 }
 
-/// Answers what the machine sends, in any order, until it has its outcome.
+/// Answers the state machine's requests in random order until it finishes.
 fn play<M: Machine + Debug>(mut machine: M, random: &mut StdRng) {
     // Either long confirmed or never: then the probes decide.
     let confirmed_at = [T0, Instant::default()][random.random_range(0..2)];

@@ -99,7 +99,7 @@ impl World {
 }
 
 impl Core {
-    /// Two sides that cannot hear each other.
+    /// Partitions the network in two.
     fn divide(&mut self) {
         let nodes = self.some(self.servers.len(), 0.35);
         let hosts = self.some(self.hosts.len(), 0.35);
@@ -175,8 +175,8 @@ impl Core {
         (0..of).filter(|_| self.chance(share)).collect()
     }
 
-    /// A node loses its memory, or comes back with an older state; but never so
-    /// many at a time that no majority could decide.
+    /// A node loses its data, or comes back with an older state; but never so many at a time that
+    /// no majority could decide.
     pub(crate) fn lose(&mut self, node: usize) {
         if !self.may_lose(node) {
             return;

@@ -16,7 +16,7 @@ pub(crate) const SECOND: Time = 1_000 * MS;
 pub(crate) enum Action {
     /// A client requests a lease on a key.
     Began { lease: u64, key: usize },
-    /// It has the lease, up to `until` by its own clock.
+    /// The lease is granted, valid until `until` on the client's clock.
     Granted {
         lease: u64,
         fence: u64,
@@ -24,7 +24,7 @@ pub(crate) enum Action {
         /// Whether no other client could have been granted the key at that moment.
         is_exclusive: bool,
     },
-    /// It has the lease for longer.
+    /// The lease is extended.
     Extended {
         lease: u64,
         /// When the extend began.
@@ -32,11 +32,11 @@ pub(crate) enum Action {
         until: Time,
         is_exclusive: bool,
     },
-    /// While it is valid, another client could be granted the key.
+    /// Another client could be granted the key while the lease is valid.
     Exposed { lease: u64 },
-    /// An operator begins to release it by force, node by node.
+    /// An operator starts to force-release the lease, node by node.
     Forced { lease: u64 },
-    /// Its holder releases it.
+    /// The holder releases the lease.
     Ended { lease: u64 },
     /// A node reports that it has the entry of a lease.
     Held { lease: u64, node: usize, nonce: u64 },

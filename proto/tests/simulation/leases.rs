@@ -1,4 +1,4 @@
-//! A client's leases, and what their users and the keeper do with them.
+//! A client's leases, and the operations of their users and of keep-alive.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ pub(crate) struct Lease {
     pub(crate) lease_state: LeaseState<Arc<ViewNodes>>,
 }
 
-/// As in the router: 5 % of the ttl, within bounds.
+/// As in the router: 5 % of the TTL, within bounds.
 pub(crate) fn node_timeout(ttl: Ttl) -> Duration {
     (ttl.get() / 20).clamp(Duration::from_millis(50), Duration::from_secs(1))
 }
@@ -275,7 +275,7 @@ impl Client {
         }
     }
 
-    /// Ends a lease because its time is over, or else because of `why`.
+    /// Ends a lease because it has expired, or otherwise because of `why`.
     fn end(&mut self, core: &mut Core, id: u64, why: Option<Loss>) {
         let now = core.local(self.host);
         let lease = self.leases.get_mut(&id);

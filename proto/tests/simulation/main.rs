@@ -1,29 +1,28 @@
-//! The protocol in a simulated world: hundreds of keys, clients that extend,
-//! stall and die, coordinators that change the cluster at the same time, and a
-//! network and servers that fail in every way that the seed determines. The
-//! driver, its machines, the views and the nodes' table are the ones that run in production.
+//! Deterministic simulation of the protocol: hundreds of keys, clients that extend, stall and
+//! crash, concurrent coordinators, and network and server faults chosen by the seed. The driver,
+//! its state machines, the views and the lock table are production code.
 //!
-//! * `world`, `core`: a run, and its shared parts
-//! * `network`, `server`: connections and nodes
-//! * `client`, `leases`, `operations`, `node_requests`: a router around the driver
-//! * `coordinator`, `votes`, `admin`: changes, and their operators
-//! * `faults`: the faults
-//! * `history`, `checker`: what happened, and whether the claims hold
-//! * `endings`: no operation waits for nothing
-//! * `change_order`: every plan has a safe order of file edits
-//! * `mutants`: one safeguard removed at a time; each must be caught
+//! - `world`, `core`: a run and its shared state
+//! - `network`, `server`: connections and nodes
+//! - `client`, `leases`, `operations`, `node_requests`: a simulated router that runs the driver
+//! - `coordinator`, `votes`, `admin`: membership changes and operators
+//! - `faults`: fault injection
+//! - `history`, `checker`: the recorded events, and the invariants (*claims*) checked on them
+//! - `endings`: every operation finishes once its requests are answered
+//! - `change_order`: every plan has a safe order of config file edits
+//! - `mutants`: one safeguard removed at a time; each must be caught
 //!
 //! `cargo test -p ringlock-proto --test simulation -- --nocapture` prints what was done.
 //! `SIMULATION_SEEDS=10000` runs more seeds.
 //! `SIMULATION_SEED=7 cargo test -p ringlock-proto --test simulation replay -- --nocapture` prints
 //! one run step by step.
 //!
-//! Bugs that it has found in the protocol (a seed gives the same run only as long as
-//! neither the simulation nor its random draws change):
+//! Protocol bugs found by the simulation (a seed reproduces a run only while the simulation and its
+//! random draws are unchanged):
 //!
-//! | seed | what happened | what holds since |
-//! |---|---|---|
-//! | 24 | Two of five nodes lost their memory during a transition that dropped another one. The transition was completed before they were readmitted: of the four nodes that were left to decide, two could not, permanently. | A transition is completed only while most of the new nodes serve it. |
+//! - Seed 24: two of five nodes lost their data during a transition that removed a third. The
+//!   transition completed before they were readmitted, so two of the four remaining acceptors could
+//!   never vote again. A transition now completes only while a majority of the new nodes serve it.
 
 #![allow(
     clippy::unwrap_used,
@@ -62,7 +61,7 @@ use crate::report::Tally;
 /// Number of seeds in every test run; `scripts/nightly.sh` has more.
 const SEEDS: u64 = 100;
 
-/// A mutant is caught within so many.
+/// Each mutant must be caught within this many seeds.
 const MAX_SEEDS: u64 = 500;
 
 fn setting(name: &str) -> Option<u64> {
@@ -70,7 +69,7 @@ fn setting(name: &str) -> Option<u64> {
     Some(value.parse().expect("a number"))
 }
 
-/// Runs seeds on all processors, either all of them or until one breaks a claim.
+/// Runs seeds on all CPUs, either to the last seed or until one violates a claim.
 fn run_all(seeds: u64, mutant: Option<Mutant>, stops: bool) -> (Tally, Vec<(u64, Vec<Violation>)>) {
     let next = AtomicU64::new(0);
     let found = std::sync::Mutex::new((Tally::default(), Vec::new()));

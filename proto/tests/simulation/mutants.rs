@@ -11,7 +11,7 @@ use crate::core::Core;
 pub(crate) enum Mutant {
     /// Coordinators move from one stable view directly to the next.
     NoJointPhase,
-    /// They wait one tenth too short, both for old leases and in quarantine.
+    /// Coordinators wait 10% too little, both for old leases and for a quarantine.
     ShortWait,
     /// Nodes execute requests of any view.
     NoViewCheck,
@@ -20,7 +20,7 @@ pub(crate) enum Mutant {
     /// A lease that is carried over assumes that a node is the same one, under
     /// any nonce.
     AnyNonce,
-    /// Servers keep entries for the ttl alone, although their clocks may be corrected.
+    /// Servers keep entries for exactly the TTL, although their clocks may be slewed.
     KeptForTheTtl,
 }
 

@@ -1,9 +1,9 @@
 //! The network: one connection from a host to a node at a time, ordered in both
 //! directions, and subject to delays, breaks and partitions.
 //!
-//! A request is sent once; what a broken connection had in flight is lost or
-//! executed later, once, and not answered. In addition, requests that are
-//! idempotent are sometimes repeated. ACQUIRE is not repeated: it counts.
+//! A request is sent once. If its connection breaks, it is either lost or executed once later,
+//! without a reply. Idempotent requests are also duplicated at times. ACQUIRE is not, because it
+//! increments the fence counter.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +33,7 @@ pub(crate) struct Message {
     boot: u32,
     pub(crate) ticket: Ticket,
     pub(crate) request: Request,
-    /// Its connection is gone, or it is a repetition: no answer is sent.
+    /// Whether the reply is dropped, because the connection is gone or the request is a duplicate.
     is_stray: bool,
 }
 
@@ -92,7 +92,7 @@ pub(crate) struct Partition {
 /// The general quality of the network.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Weather {
-    /// The usual time of a message in flight.
+    /// The typical message latency.
     usual: Time,
     /// The fraction of messages that are slow, and very slow.
     slow: f64,

@@ -14,7 +14,7 @@ use crate::client::{Alarm, Client, ViewNodes};
 use crate::core::Core;
 use crate::network::{Answered, Ticket};
 
-/// How long a node may take to answer about itself.
+/// The timeout for a query about a node's own state.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// One request and its purpose.

@@ -1,4 +1,4 @@
-//! Carries out what the driver of an operation asks for, and brings it the answers.
+//! Executes the actions that an operation's driver requests, and feeds it the replies.
 
 use std::sync::Arc;
 
@@ -51,7 +51,7 @@ impl Client {
         self.feed(core, id, Event::Start { probes });
     }
 
-    /// Passes an event to the driver of an operation, and carries out its actions.
+    /// Passes an event to the driver of an operation, and executes its actions.
     pub(crate) fn feed(&mut self, core: &mut Core, id: u64, event: Event) {
         let Some(operation) = self.operations.get_mut(&id) else {
             return;

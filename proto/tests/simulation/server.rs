@@ -1,5 +1,4 @@
-//! The nodes: the table that specifies them, on its own clock, and the faults that
-//! hit it.
+//! Simulated nodes: the reference lock table, each with its own clock and faults.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +23,7 @@ pub(crate) struct Server {
     pub(crate) table: LockTable,
     pub(crate) clock: Clock,
     pub(crate) paused_until: Time,
-    /// How often it was started.
+    /// The number of times that the server has started.
     pub(crate) boot: u32,
     /// The state on its disk.
     pub(crate) snapshot: Option<LockTable>,
@@ -139,8 +138,7 @@ impl Core {
         reply
     }
 
-    /// A server keeps entries for longer than it is asked to, because its clock may be
-    /// corrected.
+    /// Adds a margin to the requested TTL, because the server's clock may be slewed.
     fn kept(&self, request: &Request) -> Option<Request> {
         let mut kept = request.clone();
         match &mut kept {
@@ -218,7 +216,7 @@ impl Core {
         }));
     }
 
-    /// Its disk had all data, and the operator asserts so.
+    /// Restarts a server with all of its data, as the operator has declared it durable.
     pub(crate) fn reboot_durably(&mut self, node: usize) {
         let table = self.servers[node].table.clone();
         let status = self.servers[node].status.clone();
@@ -230,8 +228,8 @@ impl Core {
         }
     }
 
-    /// Whether a majority of a topology's nodes still has its memory, as `view`
-    /// lists them, after the loss of `lost`.
+    /// Whether a majority of a topology's nodes, as `view` lists them, still have their data after
+    /// the loss of `lost`.
     fn keeps_majority(&self, view: &View, topology: &Topology, lost: usize) -> bool {
         let is_whole = |node: &&Node| {
             let index = index_of(&node.name);
@@ -245,8 +243,8 @@ impl Core {
         nodes.iter().filter(is_whole).count() >= majority(nodes.len())
     }
 
-    /// Whether a node may lose its memory: a majority of the acceptors must keep
-    /// theirs, and a majority of those that may soon decide.
+    /// Whether a node may lose its data: a majority of the acceptors must keep theirs, and a
+    /// majority of those that may soon decide.
     pub(crate) fn may_lose(&self, node: usize) -> bool {
         let is_voting =
             self.voting_until > self.now || self.servers.iter().any(|server| server.has_accepted);

@@ -102,7 +102,7 @@ impl Coordinator {
         let message = |name: &str| {
             let request = match (view.index_of(name), old.index_of(name)) {
                 (Some(node), _) => adopt(&view, node),
-                // A retired node teaches clients that still use the old view.
+                // A retired node passes the new view on to clients that still use the old one.
                 (None, Some(node)) => Request::Adopt {
                     view: view.id(),
                     document: Arc::clone(view.document()),

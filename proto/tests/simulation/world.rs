@@ -210,7 +210,7 @@ impl World {
                         }
                     }
                     6 => {
-                        // Two nodes will soon be without memory.
+                        // Two nodes will soon lose their data.
                         for _ in 0..2 {
                             let node = self.core.random.random_range(0..admin::SERVERS);
                             let soon = self.core.between(0, 3 * SECOND);
