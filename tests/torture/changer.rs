@@ -17,7 +17,7 @@ use crate::settings::{PERMITS, SEMAPHORE};
 /// How long nodes may block a change: as long as faults last.
 pub(crate) const BLOCKED_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The fewest members, so that one absent member is a minority.
+/// The minimum cluster size, so that one absent member is a minority.
 const MIN_MEMBERS: usize = 5;
 
 pub(crate) async fn change(reported: Reported, log: Arc<Log>, is_over: Arc<AtomicBool>) {
@@ -89,7 +89,7 @@ fn draw(router: &Router, reported: &Reported, random: &mut StdRng) -> Change {
         some => Some(some[random.random_range(0..some.len())]),
     };
     if random.random_bool(0.2) {
-        // One permit is taken away, or given back.
+        // Lower the permit limit by one, or restore it.
         let has_all = router.permits(SEMAPHORE).limit().ok() == Some(PERMITS);
         return Change::Permits {
             prefix: SEMAPHORE.into(),

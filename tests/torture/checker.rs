@@ -1,18 +1,18 @@
-//! Whether a history satisfies every claim, and how much it tested.
+//! Checks a history against every invariant (*claim*), and reports the coverage.
 //!
-//! Pure: records in, a report out. The judgement of a claim tolerates a slow
-//! machine, and any order in which two processes record simultaneous events;
-//! each allowance is a constant with its reason.
+//! The checker is a pure function from records to a report. It tolerates a slow machine, and any
+//! order in which two processes record simultaneous events. Each tolerance is a documented
+//! constant.
 //!
-//! * `spans`, `entities`, `timeline`: the history by subject
-//! * `eras`: the total data losses across which fences need not rise
-//! * `exclusion`, `permits`, `documents`, `redis_writes`, `leases`, `quorums`, `waits`, `closing`:
-//!   claims on the workers' records
-//! * `linearizability`: the order of a key's leases, as a checker of others judges it
-//! * `observations`, `continuity`, `orphans`: claims on the observed state of servers
-//! * `availability`: which requests are granted under which faults
-//! * `resumption`: that grants resume after the last fault
-//! * `verdicts`, `report`: the findings, and their output
+//! - `spans`, `entities`, `timeline`: the history, indexed by call, key, worker and node
+//! - `eras`: the total data losses across which fences need not increase
+//! - `exclusion`, `permits`, `documents`, `redis_writes`, `leases`, `quorums`, `waits`, `closing`:
+//!   claims about the workers' records
+//! - `linearizability`: a third-party check of the order of each key's leases
+//! - `observations`, `continuity`, `orphans`: claims about the observed server state
+//! - `availability`: which requests are granted under which faults
+//! - `resumption`: grants resume after the last fault
+//! - `verdicts`, `report`: the findings and their output
 
 mod availability;
 mod closing;
@@ -46,7 +46,7 @@ use crate::checker::verdicts::Verdicts;
 pub(crate) use crate::checker::verdicts::{Claim, Violation};
 use crate::history::{Action, Record, Time};
 
-/// The most records of one call that are printed with a violation.
+/// The maximum number of records per call that are printed with a violation.
 const MAX_RECORDS: usize = 40;
 
 /// The settings of the run.
@@ -56,13 +56,13 @@ pub(crate) struct Rules {
     pub(crate) replicas: usize,
     pub(crate) max_ttl: Time,
     pub(crate) view_lease: Time,
-    /// Whether a time service corrects the servers' clocks all the time.
+    /// Whether a time service continuously slews the servers' clocks.
     pub(crate) is_slewed: bool,
     /// Whether a node may have two live servers, and CLI jobs take part. The observer sees one
     /// server of each node, and jobs report neither their views nor their deadlines, so only the
-    /// claims for which [`Claim::applies_to_deployments`] holds are judged.
+    /// claims for which [`Claim::applies_to_deployments`] holds are checked.
     pub(crate) is_deployment: bool,
-    /// Those at the start.
+    /// The initial members.
     pub(crate) nodes: Vec<String>,
     /// Which workers retain their leases.
     pub(crate) retains: fn(u32) -> bool,
@@ -70,8 +70,8 @@ pub(crate) struct Rules {
     pub(crate) permit: fn(&str) -> Option<u16>,
 }
 
-/// Judges a history. The records of one process must be in order; those of
-/// several processes need not be.
+/// Checks a history. The records of one process must be in order; those of several processes need
+/// not be.
 pub(crate) fn check(records: &[Record], rules: &Rules) -> Report {
     let timeline = Timeline::read(records, rules);
     let mut verdicts = Verdicts::default();

@@ -1,5 +1,5 @@
-//! Documents: keys that are read and written, and whose leases change hands in every
-//! other way. One record for each stay of a holder is all that is judged.
+//! Documents: keys that are locked for reading and writing, and whose leases are also downgraded
+//! and handed over. The checker sees only one record per holding period.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::log::now;
 use crate::recorder::Recorder;
 use crate::settings::{DOCUMENTS, MAX_TTL};
 
-/// A lease lasts for so much less than the longest: the rest is for its grace.
+/// The grace period. A lease's TTL is capped at `max_ttl` minus this value.
 const GRACE: Duration = Duration::from_millis(200);
 
 /// What a writer does after its work.
@@ -20,9 +20,9 @@ const GRACE: Duration = Duration::from_millis(200);
 enum Next {
     Release,
     Drop,
-    /// It reads on.
+    /// The writer downgrades to a reader.
     Downgrade,
-    /// It hands the lease over, and the next holder writes on.
+    /// The writer hands the lease over, and the next holder continues writing.
     HandOver,
 }
 
@@ -56,7 +56,7 @@ pub(crate) async fn visit(
     };
     if let Ok(guard) = acquire.await {
         stay(recorder, &guard, false, hold).await;
-        // The lease may be lost in the meantime, and nodes may be out.
+        // The lease may be lost in the meantime, and nodes may be down.
         let _ = go_on(recorder, guard, next, hold).await;
     }
 }
@@ -83,7 +83,7 @@ async fn go_on(recorder: &Recorder, guard: Guard, next: Next, hold: Duration) ->
 /// Holds a document for some time, and records for how long its holder relied on it.
 async fn stay(recorder: &Recorder, guard: &Guard, is_reader: bool, hold: Duration) {
     let from = now();
-    // A loss ends it earlier.
+    // Losing the lease ends the hold early.
     let _ = tokio::time::timeout(hold, guard.lost()).await;
     let until: Time = now().min(guard.valid_until().as_nanos());
     recorder.write(Action::Stayed {

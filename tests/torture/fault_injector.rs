@@ -17,8 +17,7 @@ use crate::testbed::{ServerSite, Testbed};
 use ringlock_test_support::proxy::Mode;
 use ringlock_test_support::wait_until;
 
-/// How long a fault is delayed until few enough nodes are in trouble; then it
-/// is left out.
+/// How long a fault may wait for enough nodes to be healthy before it is skipped.
 const MAX_FAULT_DELAY: Duration = Duration::from_secs(3);
 
 /// Longer than any planned fault lasts, including the restart of its server.
@@ -27,7 +26,7 @@ const MAX_FAULT_DURATION: Duration = Duration::from_secs(60);
 /// The longest lag of a replica.
 const MAX_LAG: Duration = Duration::from_secs(1);
 
-/// The most bytes that are cut off a log.
+/// The maximum number of bytes truncated from an append-only file.
 const MAX_CUT: u64 = 4_000;
 
 /// Injects faults into the testbed and the processes.
@@ -44,7 +43,7 @@ pub(crate) struct FaultInjector {
     /// Whether network faults are injected although the others are suspended.
     is_network_exempt: AtomicBool,
     next: Mutex<u64>,
-    /// How often there was each fault, and how many were left out.
+    /// The number of injected faults of each kind, and of skipped faults.
     counts: Mutex<BTreeMap<String, u32>>,
 }
 
@@ -67,13 +66,13 @@ impl FaultInjector {
         })
     }
 
-    /// How often there was each fault.
+    /// Returns the number of faults of each kind.
     pub(crate) fn counts(&self) -> BTreeMap<String, u32> {
         self.counts.lock().clone()
     }
 
-    /// Carries out the plan, which began at `began`, and returns once every
-    /// fault is removed; returns the failures.
+    /// Executes the plan, which began at `began`, and returns once every fault is removed; returns
+    /// the failures.
     pub(crate) fn carry_out(self: &Arc<Self>, plan: Vec<Planned>, began: Instant) -> Vec<String> {
         let (mut under_way, mut trouble) = (Vec::new(), Vec::new());
         for planned in plan {
@@ -90,7 +89,7 @@ impl FaultInjector {
                 std::thread::spawn(move || injector.one(&planned)),
             ));
         }
-        // Joins all of them in any case: they hold servers and processes.
+        // Join every thread even after a failure, because the threads own servers and processes.
         for (what, thread) in under_way {
             if thread.join().is_err() {
                 trouble.push(format!("a fault could not be put in or taken out: {what}"));
@@ -200,7 +199,7 @@ impl FaultInjector {
         id
     }
 
-    /// Waits until a node may be struck, so that a majority stays well.
+    /// Waits until a fault at `node` would leave a healthy majority.
     fn admit(&self, node: &str, planned: &Planned) -> bool {
         let deadline = Instant::now() + MAX_FAULT_DELAY;
         loop {
@@ -223,7 +222,7 @@ impl FaultInjector {
         }
     }
 
-    /// Whether `planned` may begin, if these nodes are then in trouble.
+    /// Whether `planned` may start, given the nodes that would then be unhealthy.
     fn is_tolerable(&self, troubled: &BTreeSet<String>, planned: &Planned) -> bool {
         let voters = self.testbed.fewest_voters();
         if !self.testbed.layout.is_deployment {
@@ -284,7 +283,7 @@ impl FaultInjector {
                     it.shim.as_mut().expect("a shim").step(millis);
                 };
                 step(&mut place.server.lock());
-                // For this long, earlier entries may last shorter than before.
+                // During this time, existing entries may expire early.
                 std::thread::sleep(span);
                 self.log.write(Action::Mended { id });
             }
@@ -294,8 +293,7 @@ impl FaultInjector {
             Fault::DiskFull { .. } => {
                 let empty = |it: &mut Server| {
                     disk(it, false);
-                    // A server that writes immediately ends when it cannot
-                    // write.
+                    // A server that syncs every write exits when a write fails.
                     it.spawn();
                     it.repair();
                 };
@@ -323,7 +321,7 @@ impl FaultInjector {
     }
 
     fn kill(&self, place: &ServerSite, node: &str, back: Back, planned: &Planned) {
-        // A node that lost data it promised to keep would be lying.
+        // A durable node must not lose data, or it would violate its configuration.
         let back = match back {
             Back::Truncated if self.testbed.layout.is_durable(node) => Back::Whole,
             back => back,
@@ -359,7 +357,7 @@ impl FaultInjector {
     }
 }
 
-/// A command.
+/// Builds a command from its words.
 fn words(words: &[&str]) -> Cmd {
     let mut command = Cmd::new();
     command.arg(words);

@@ -12,21 +12,21 @@ use crate::history::{Back, Fault, Time};
 use crate::layout::Layout;
 use crate::settings::{CALM, MAX_TTL, MEMBERS, Preset, Settings, VIEW_LEASE, WORKERS};
 
-/// The shortest time in which a node that lost its data is let in again.
+/// The shortest time in which a node that lost its data is readmitted.
 pub(crate) const MIN_READMISSION_DELAY: Duration =
     Duration::from_secs(5).saturating_add(VIEW_LEASE);
 
 /// One fault of the plan.
 #[derive(Clone, Debug)]
 pub(crate) struct Planned {
-    /// Since the workers began.
+    /// The start time, relative to the start of the workers.
     pub(crate) at: Duration,
     pub(crate) fault: Fault,
-    /// How long it lasts.
+    /// How long the fault lasts.
     pub(crate) span: Duration,
     /// Randomness for every other choice.
     pub(crate) chance: u64,
-    /// Whether it is one of several that together silence a majority.
+    /// Whether the fault is one of several that together silence a majority.
     pub(crate) is_crowd: bool,
 }
 
@@ -167,7 +167,7 @@ pub(crate) fn plan(settings: &Settings, has_shim: bool) -> Vec<Planned> {
     planned
 }
 
-/// Three of five members are away at once, so that no vote is possible.
+/// Plans faults that take down three of five members together, so that no vote is possible.
 fn crowds(kinds: &[Kind], layout: &Layout, end: Duration, random: &mut StdRng) -> Vec<Planned> {
     let mut planned = Vec::new();
     let mut at = Duration::from_secs(2);
@@ -190,8 +190,8 @@ fn crowds(kinds: &[Kind], layout: &Layout, end: Duration, random: &mut StdRng) -
     planned
 }
 
-/// Every member loses its data in turn, all within the longest ttl, in a random
-/// order; then nothing happens for so long that grants must have resumed.
+/// Every member loses its data in turn, all within `max_ttl`, in a random order; then nothing
+/// happens for so long that grants must have resumed.
 fn rounds(end: Duration, random: &mut StdRng) -> Vec<Planned> {
     let [max_ttl, view_lease] = [MAX_TTL, VIEW_LEASE].map(|span| span.as_nanos() as Time);
     let quiet = Duration::from_nanos(resumption_bound(max_ttl, view_lease));

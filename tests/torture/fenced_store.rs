@@ -1,5 +1,4 @@
-//! The guarded resource: it accepts a write whose fence is no lower than any
-//! that it has seen, and refuses every other.
+//! The fenced resource: accepts a write only if its fence is at least the highest one seen.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,7 +11,7 @@ use tokio::net::{UnixListener, UnixStream};
 use crate::history::{Action, Ask};
 use crate::log::Log;
 
-/// The path of its socket.
+/// Returns the path of the store's socket.
 pub(crate) fn socket(directory: &Path) -> PathBuf {
     directory.join("register.sock")
 }

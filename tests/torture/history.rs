@@ -14,24 +14,23 @@ pub(crate) const MS: Time = 1_000_000;
 /// One second.
 pub(crate) const SECOND: Time = 1_000 * MS;
 
-/// One call that requests a lease, in the whole run. Its hexadecimal digits are
-/// the holder label of its entries on the servers. The high half is the worker
-/// process, the low half counts its calls.
+/// The run-wide ID of a call that requests a lease. In hexadecimal, it is the holder label of the
+/// call's entries. The high half identifies the worker process, and the low half counts its calls.
 pub(crate) type Ask = u64;
 
-/// What stands for all calls of a worker that retains its leases, on the servers: the
-/// entry of one call serves later ones.
+/// Returns the ID that labels all entries of a worker that retains its leases, because one call's
+/// entry also serves later calls.
 pub(crate) fn any_of(worker: u32) -> Ask {
     Ask::from(worker) << 32
 }
 
-/// A record: when, by which process, what.
+/// An event, with its time and the process that recorded it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// Read when the deed was done; where it matters, [`Action`] states on which
-    /// side of the call.
+    /// The time of the event. Where it matters, [`Action`] states whether the clock is read before
+    /// or after the call.
     pub(crate) at: Time,
-    /// The worker process; 0 is the one that runs the torture.
+    /// The worker process; 0 is the supervisor.
     pub(crate) by: u32,
     pub(crate) action: Action,
 }
@@ -40,15 +39,15 @@ pub(crate) struct Record {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Action {
     // Workers: the outcome of a request.
-    /// About to request a key; read before the call. `wait` zero: one attempt.
+    /// A key is requested; timestamped before the call. A zero `wait` means one attempt.
     Asked {
         ask: Ask,
         key: String,
         ttl: Time,
         wait: Time,
     },
-    /// It holds the lease, up to `until`; read after the call. `view` and
-    /// `replicas` are those that the router uses then.
+    /// The lease is granted until `until`; timestamped after the call. `view` and `replicas` are
+    /// the router's at that time.
     Granted {
         ask: Ask,
         fence: u64,
@@ -56,7 +55,7 @@ pub(crate) enum Action {
         view: String,
         replicas: Vec<String>,
     },
-    /// It does not get it; read after the call.
+    /// The request is refused; timestamped after the call.
     Refused {
         ask: Ask,
         refusal: Refusal,
@@ -65,23 +64,23 @@ pub(crate) enum Action {
         /// The text of the error.
         error: String,
     },
-    /// The future was dropped before it was done; read after the drop.
+    /// The future was dropped before it completed; timestamped after the drop.
     Abandoned { ask: Ask },
 
-    // Workers: the course of the lease.
-    /// The lease has moved to `until`, by itself.
+    // Workers: the lease lifecycle.
+    /// Keep-alive extended the lease to `until`.
     Kept { ask: Ask, until: Time },
-    /// An extend by hand returned: with success up to `until`, or not.
+    /// A manual extend returned. `until` is the new expiry, or `None` on failure.
     Extended { ask: Ask, until: Option<Time> },
-    /// The holder learnt that it is over; read at that moment.
+    /// The holder learned that the lease is lost; timestamped at that moment.
     Lost { ask: Ask },
-    /// The holder lets go: read before the release begins, or the drop.
+    /// The holder has finished; timestamped before the release or the drop.
     Ended { ask: Ask },
     /// The release returned.
     Released { ask: Ask, how: Release },
 
     // Workers: documents, which are read and written.
-    /// A holder relied on the lease of a document; written when that is over.
+    /// A holder relied on a document's lease; recorded at the end of that period.
     Stayed {
         document: String,
         is_reader: bool,
@@ -90,18 +89,18 @@ pub(crate) enum Action {
         until: Time,
     },
 
-    // Workers: themselves.
+    // Workers: process state.
     /// The process (or its runtime) did not run from `from` to the record's
     /// time: it is not responsible for anything that was due then.
     Stalled { from: Time },
-    /// It uses another view now.
+    /// The worker's router moved to another view.
     Moved { epoch: u32 },
 
     // CLI jobs: the other records of a job are those of a worker's request.
     /// `ringlock exec` was started for this request, with this configuration.
     Launched { ask: Ask, setup: Setup },
 
-    // The guarded resource.
+    // The fenced resource.
     /// A write with this fence arrived and was taken, or refused as stale.
     /// `believed`: the holder had checked, and its lease was still valid.
     Offered {
@@ -112,7 +111,7 @@ pub(crate) enum Action {
         believed: bool,
     },
 
-    /// A holder wrote to Redis with this fence; `is_taken`: no later one had written.
+    /// A holder wrote to Redis with this fence. `is_taken` means that no later holder had written.
     Wrote {
         ask: Ask,
         key: String,
@@ -130,7 +129,7 @@ pub(crate) enum Action {
         value: u64,
     },
 
-    // The observer, which reads the servers past every proxy.
+    // The observer, which reads the servers directly, bypassing the proxies.
     /// The state of node `node`, read in one step, between `from` and the
     /// record's time: the view's id, and for each locked key the owner of the
     /// entry and its remaining time; `None` is a foreign entry.
@@ -141,8 +140,8 @@ pub(crate) enum Action {
         entries: Vec<(String, Option<Ask>, Time)>,
     },
 
-    // The faults. `Struck` is read before the fault is injected, and `Mended`
-    // after it is removed.
+    // Faults. `Struck` is timestamped before the fault is injected, and `Mended` after it is
+    // removed.
     /// Fault `id` begins.
     Struck { id: u64, fault: Fault },
     /// Fault `id` is over.
@@ -152,12 +151,12 @@ pub(crate) enum Action {
     Forgotten { calendar_epoch: u64 },
     /// A change of membership ended, or failed.
     Changed { what: String, error: Option<String> },
-    /// The most permits of the semaphore that a later call may find: written before a
-    /// change that may raise it, and after one that lowers it.
+    /// The highest permit limit that a later call may see. Recorded before a change that may raise
+    /// the limit, and after one that lowers it.
     Limited { permits: u16 },
     /// No fault occurs from here on.
     Calm,
-    /// After that, when every change is over: each key was requested once.
+    /// The final request for a key, made once after all faults and changes have ended.
     Swept { key: String, error: Option<String> },
 }
 
@@ -190,21 +189,21 @@ pub(crate) enum Fault {
     Killed { node: String, back: Back },
     /// SIGSTOP of a server.
     Frozen { node: String },
-    /// Its proxy forwards nothing, and holds what arrives.
+    /// The node's proxy buffers all traffic and forwards nothing.
     Stalled { node: String },
-    /// Its proxy has hung up and refuses connections.
+    /// The node's proxy has closed all connections and refuses new ones.
     Cut { node: String },
-    /// Its proxy drops replies: requests arrive.
+    /// The node's proxy forwards requests but drops replies.
     Deaf { node: String },
-    /// Its proxy delays everything by this many milliseconds.
+    /// The node's proxy delays all traffic by `millis`.
     Slow { node: String, millis: u64 },
     /// FLUSHALL.
     Flushed { node: String },
     /// SCRIPT FLUSH.
     ScriptsFlushed { node: String },
-    /// CLIENT KILL of all its clients.
+    /// CLIENT KILL of all the server's clients.
     Disconnected { node: String },
-    /// A replica that lagged behind has replaced it.
+    /// A lagging replica has replaced the server.
     Promoted { node: String },
     /// A replica was promoted, but only new connections reach it: the old primary keeps running.
     Superseded { node: String },
@@ -219,11 +218,11 @@ pub(crate) enum Fault {
         /// Whether the long-lived routers kept running.
         has_routers: bool,
     },
-    /// Its wall clock was stepped forward by this many milliseconds.
+    /// The server's wall clock was stepped forward by `millis`.
     Stepped { node: String, millis: u64 },
-    /// It has no memory left for writes.
+    /// The server has no memory left for writes.
     Full { node: String },
-    /// Its disk accepts no writes.
+    /// The server's disk accepts no writes.
     DiskFull { node: String },
     /// SIGSTOP of a worker.
     Paused { worker: u32 },
@@ -231,14 +230,14 @@ pub(crate) enum Fault {
     Slain { worker: u32 },
 }
 
-/// How a killed server comes back.
+/// The data with which a killed server restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Back {
-    /// With everything: it wrote each command to disk.
+    /// All data, because every command was written to disk.
     Whole,
-    /// With the data of its last write to disk, truncated.
+    /// The data on disk, truncated.
     Truncated,
-    /// With nothing.
+    /// No data.
     Empty,
 }
 
@@ -275,7 +274,7 @@ pub(crate) enum Setup {
 }
 
 impl Fault {
-    /// The node that it concerns.
+    /// Returns the affected node.
     pub(crate) fn node(&self) -> Option<&str> {
         match self {
             Self::Killed { node, .. }
@@ -310,7 +309,7 @@ impl Fault {
         )
     }
 
-    /// Whether the node cannot answer while it lasts.
+    /// Whether the fault keeps the node from replying.
     pub(crate) fn silences(&self) -> bool {
         matches!(
             self,

@@ -1,4 +1,4 @@
-//! Reads the state of the servers, past every proxy, continuously.
+//! Continuously reads the state of the servers, bypassing the proxies.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use crate::server::connect;
 use crate::settings::{KEYS, PERMITS, key, permit};
 use ringlock_test_support::proxy::Target;
 
-/// Between two looks.
+/// The interval between observations.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// A node that was not seen for this long is not well.
+/// A node that has not been observed for this long is unhealthy.
 const FRESH: Time = SECOND;
 
 /// The view's id, if its data belongs to this incarnation of the server; then
@@ -46,22 +46,22 @@ pub(crate) struct LastObservation(Mutex<Seen>);
 
 #[derive(Debug, Default)]
 struct Seen {
-    /// When that look began.
+    /// When the observation started.
     at: Time,
     view: String,
-    /// Looks that began earlier are obsolete.
+    /// Observations that began earlier are obsolete.
     since: Time,
 }
 
 impl LastObservation {
-    /// The view that it serves, if that was seen recently.
+    /// Returns the view that the node serves, if it was observed recently.
     pub(crate) fn serves(&self) -> Option<String> {
         let seen = self.0.lock();
         let is_fresh = seen.at >= seen.since && now() < seen.at + FRESH;
         (is_fresh && !seen.view.is_empty()).then(|| seen.view.clone())
     }
 
-    /// Whether a fault was in it less than `span` ago.
+    /// Whether the node had a fault less than `span` ago.
     pub(crate) fn was_struck(&self, span: Duration) -> bool {
         let since = self.0.lock().since;
         since > 0 && now() < since + span.as_nanos() as Time
@@ -129,7 +129,7 @@ impl Inside {
     }
 }
 
-/// One fact of a section of INFO; empty if it is not there.
+/// Returns one field of an INFO section, or an empty string if it is missing.
 pub(crate) fn fact(connection: &mut Connection, section: &str, name: &str) -> RedisResult<String> {
     let info: String = cmd("INFO").arg(section).query(connection)?;
     let mut lines = info.lines();
@@ -200,15 +200,15 @@ fn entry([index, entry, millis]: &[Vec<u8>; 3]) -> (String, Option<Ask>, Time) {
     (name, ask, left)
 }
 
-/// The ask in a label. A call for many keys has one label, which lists them:
-/// each is an ask of its own, counted from the first.
+/// Parses the call ID for `key` from a label. A multi-key call has one label that lists its keys,
+/// and each key has its own ID, numbered consecutively from the first.
 fn asked(label: &str, key: &str) -> Option<Ask> {
     let (first, keys) = label.split_once(' ').unwrap_or((label, key));
     let index = keys.split(' ').position(|one| one == key)?;
     Some(Ask::from_str_radix(first, 16).ok()? + index as Ask)
 }
 
-/// The label of a call for `keys`, whose asks are counted from `first`.
+/// Returns the label of a call for `keys`, whose IDs are numbered from `first`.
 pub(crate) fn label(first: Ask, keys: &[String]) -> String {
     format!("{first:x} {}", keys.join(" "))
 }

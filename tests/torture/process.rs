@@ -1,5 +1,4 @@
-//! The common parts of the processes that are killed: how they are started,
-//! configured, and stopped.
+//! Starts, configures and stops the child processes that the test may kill.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -62,7 +61,7 @@ impl Reported {
         let builder = builder.permits(SEMAPHORE, PERMITS).shared_leases();
         let retains = self.role == Role::Worker && retains(self.number);
         builder.configure(|config| {
-            // Every call names its ttl.
+            // Every call specifies its own TTL.
             config.router.ttl = if retains { MAX_TTL / 2 } else { MAX_TTL };
             config.router.retain = if retains { RETAIN } else { Duration::ZERO };
             config.router.max_ttl = MAX_TTL;
@@ -78,7 +77,7 @@ impl Reported {
         node
     }
 
-    /// Connects, with any number of attempts; `None`: the run is over first.
+    /// Retries until connected. Returns `None` if the run ends first.
     pub(crate) async fn connect(&self, is_over: &AtomicBool) -> Option<Router> {
         while !is_over.load(Ordering::Relaxed) {
             match self.builder().connect().await {
@@ -96,7 +95,7 @@ impl Reported {
 pub(crate) struct Process {
     pub(crate) number: u32,
     child: Child,
-    /// It ends when this is closed.
+    /// The child exits when its stdin is closed.
     stdin: Option<ChildStdin>,
 }
 
@@ -135,7 +134,7 @@ impl Process {
         let _ = self.child.wait();
     }
 
-    /// Whether it still runs; it never ends by itself.
+    /// Whether the process is still running. It should never exit on its own.
     pub(crate) fn is_alive(&mut self) -> bool {
         let status = self.child.try_wait();
         if let Ok(Some(status)) = status {
@@ -145,12 +144,12 @@ impl Process {
         status.is_ok_and(|status| status.is_none())
     }
 
-    /// Asks it to stop.
+    /// Asks the process to stop.
     pub(crate) fn ask_to_stop(&mut self) {
         self.stdin = None;
     }
 
-    /// Waits for it to end; false if it had to be killed, or failed.
+    /// Waits for the process to exit. Returns false if it failed or had to be killed.
     pub(crate) fn wait(&mut self, limit: Duration) -> bool {
         let deadline = Instant::now() + limit;
         loop {
@@ -172,7 +171,7 @@ impl Drop for Process {
     }
 }
 
-/// The whole life of such a process; does nothing in any other process.
+/// The main function of a child process. Does nothing in any other process.
 pub(crate) fn live() {
     let Ok(reported) = std::env::var(REPORTED) else {
         return;
@@ -182,7 +181,7 @@ pub(crate) fn live() {
     let is_over = Arc::new(AtomicBool::new(false));
     let ended = Arc::clone(&is_over);
     std::thread::spawn(move || {
-        // Until the parent closes it, or has died.
+        // Blocks until the parent closes stdin or dies.
         let _ = std::io::stdin().read(&mut [0]);
         ended.store(true, Ordering::Relaxed);
     });

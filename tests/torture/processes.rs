@@ -1,5 +1,5 @@
-//! The processes that take locks and change the membership, as managed by the
-//! process that starts, pauses and kills them.
+//! The supervisor's handles for starting, pausing and killing the processes that take locks and
+//! change the membership.
 
 use std::time::Duration;
 
@@ -9,14 +9,14 @@ use crate::history::Fault;
 use crate::process::{Process, Reported, Role};
 use crate::worker::EXIT_TIMEOUT;
 
-/// A place, and its process.
+/// A slot and the process that currently fills it.
 #[derive(Debug)]
 struct ProcessSlot {
     role: Role,
     process: Mutex<Process>,
 }
 
-/// All of them.
+/// All child processes.
 pub(crate) struct Processes {
     places: Vec<ProcessSlot>,
     next: Mutex<u32>,
@@ -54,12 +54,12 @@ impl Processes {
         Process::start(&reported)
     }
 
-    /// The place that a number in the plan refers to.
+    /// Returns the slot that a worker number in the plan refers to.
     fn place(&self, worker: u32) -> &ProcessSlot {
         &self.places[worker as usize % self.places.len()]
     }
 
-    /// SIGSTOP for `span`; `struck` gets the fault before that.
+    /// Passes the fault to `struck`, and then pauses the worker with SIGSTOP for `span`.
     pub(crate) fn pause(&self, worker: u32, span: Duration, struck: impl FnOnce(Fault)) {
         let process = self.place(worker).process.lock();
         struck(Fault::Paused {
@@ -70,7 +70,7 @@ impl Processes {
         process.go_on();
     }
 
-    /// kill -9; another replaces it.
+    /// Kills the worker with SIGKILL, and starts a replacement.
     pub(crate) fn slay(&self, worker: u32, struck: impl FnOnce(Fault)) {
         let place = self.place(worker);
         let mut process = place.process.lock();
@@ -100,7 +100,7 @@ impl Processes {
         result
     }
 
-    /// Those that ended by themselves, by number.
+    /// Returns the numbers of the processes that exited on their own.
     pub(crate) fn dead(&self) -> Vec<u32> {
         // A paused process is not dead.
         let processes = self

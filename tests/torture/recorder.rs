@@ -25,13 +25,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(15);
 /// How a lease is used.
 #[derive(Clone, Debug)]
 pub(crate) struct Manner {
-    /// How long it is held.
+    /// How long the lease is held.
     pub(crate) hold: Duration,
-    /// How often it is extended by hand in that time.
+    /// The number of manual extends during the hold.
     pub(crate) extends: u32,
     /// Whether its holder writes once more at the end of the hold.
     pub(crate) writes_late: bool,
-    /// Whether it is dropped instead of released.
+    /// Whether the guard is dropped instead of released.
     pub(crate) is_dropped: bool,
 }
 
@@ -83,12 +83,11 @@ impl Recorder {
         tokio::time::sleep_until(at).await;
     }
 
-    /// Records that keys are about to be requested; returns the first ask, from
-    /// which the others are counted.
+    /// Records that keys are about to be requested. Returns the first of their consecutive IDs.
     pub(crate) fn asked(&self, keys: &[String], ttl: Duration, wait: Duration) -> Ask {
         let count = self.asks.fetch_add(keys.len() as u32, Ordering::Relaxed);
         let first = any_of(self.number) | Ask::from(count);
-        // A lease that is kept alive may have all that its entries last for.
+        // With keep-alive, a lease may be valid for the whole TTL of its entries.
         let ttl = if retains(self.number) { MAX_TTL } else { ttl };
         for (ask, key) in (first..).zip(keys) {
             self.log.write(Action::Asked {
@@ -101,8 +100,8 @@ impl Recorder {
         first
     }
 
-    /// The label of a call for `keys`, whose asks are counted from `first`. A caller takes
-    /// over only a lease that has its own label.
+    /// Returns the label of a call for `keys`, whose IDs are numbered from `first`. A caller reuses
+    /// a retained lease only if the labels match.
     pub(crate) fn label(&self, first: Ask, keys: &[String]) -> String {
         if retains(self.number) {
             format!("{:x}", any_of(self.number))
@@ -117,7 +116,7 @@ impl Recorder {
         (route.view.to_string(), replicas)
     }
 
-    /// `key` is what the ring places: of a permit, its semaphore.
+    /// Records a grant. `key` determines the ring position; for a permit, it is the semaphore.
     fn granted_to(&self, ask: Ask, key: &[u8], fence: u64, until: u64) {
         let (view, replicas) = self.standing(key);
         self.log.write(Action::Granted {
@@ -169,7 +168,7 @@ impl Recorder {
         self.log.write(Action::Released { ask, how });
     }
 
-    /// Writes, holds it, and writes again; records what happens to the lease.
+    /// Writes, holds the lease, and writes again, recording the lease's events.
     pub(crate) async fn hold(&self, ask: Ask, guard: &Guard, manner: &Manner) {
         let mut eye = Eye::new(self, ask, guard);
         eye.during(self.offer(ask, guard)).await;
@@ -238,7 +237,7 @@ impl Recorder {
         }
     }
 
-    /// Holds a permit, and releases it. The ask of each is counted from `first`.
+    /// Holds a permit and releases it. The permits' call IDs are numbered from `first`.
     pub(crate) async fn tend_permit(&self, first: Ask, permit: PermitGuard, manner: &Manner) {
         let ask = first + Ask::from(permit.slot());
         let (fence, until) = (permit.fence().get(), permit.valid_until().as_nanos());
@@ -299,8 +298,7 @@ impl<'a> Eye<'a> {
 
     fn glance(&mut self, is_reported: bool) {
         let ask = self.ask;
-        // Recorded before the loss: the lease may have moved unnoticed until
-        // then.
+        // Recorded before the loss, because the lease may have been extended unnoticed.
         let moved = self.guard.valid_until();
         if moved > self.until {
             self.until = moved;

@@ -1,5 +1,5 @@
-//! The guarded resource in Redis, which refuses late writes by itself. Its server has no
-//! faults: the writers have them.
+//! The fenced resource in Redis, which itself rejects stale writes. Faults are injected into the
+//! writers, but not into this server.
 
 use std::path::Path;
 
@@ -32,8 +32,8 @@ pub(crate) async fn connect(directory: &Path) -> MultiplexedConnection {
     connection.expect("a server without faults")
 }
 
-/// Appends the fence to the writes of the key; returns whether it was accepted. `None`: the
-/// writer was paused, and knows no answer.
+/// Appends the fence to the key's writes, and returns whether it was accepted. Returns `None` if
+/// the writer was paused and got no reply.
 pub(crate) async fn write(mut data: MultiplexedConnection, guard: &Guard) -> Option<bool> {
     let key = guard.key().to_string();
     let mut append = pipe();

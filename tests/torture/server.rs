@@ -18,16 +18,16 @@ use crate::observer::fact;
 /// The address of every TCP listener.
 pub(crate) const HOST: &str = "127.0.0.1";
 
-/// A start, or the copying of a few keys, takes no longer on a busy machine.
+/// The time allowed for a server to start, or to replicate a few keys, on a busy machine.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long a server may take to notice that it can write again: it looks every second.
+/// How long a server may take to notice that it can write again. It checks every second.
 const RECOVERY_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// Killed on drop.
 #[derive(Debug)]
 pub(crate) struct Server {
-    /// Its own directory; each server that replaces it has one below it.
+    /// The node's directory. Each replacement server has a subdirectory.
     root: PathBuf,
     generation: u32,
     process: ServerProcess,
@@ -65,8 +65,8 @@ impl Server {
         socket(&directory(&self.root, self.generation))
     }
 
-    /// Starts it again in the same place, if it does not run. It starts without
-    /// data that it cannot load.
+    /// Restarts the server in the same directory unless it is running. Discards data that it cannot
+    /// load.
     pub(crate) fn spawn(&mut self) {
         if self.process.is_running() {
             return;
@@ -92,8 +92,8 @@ impl Server {
         self.process.kill();
     }
 
-    /// Restarts a server that still refuses to write once its disk has room. Redis 7.0
-    /// refuses for ever if the last sync failed and nothing was left to be written.
+    /// Restarts a server that still refuses to write once its disk has room. Redis 7.0 refuses
+    /// forever if the last sync failed and nothing was left to be written.
     pub(crate) fn repair(&mut self) {
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
         while self.refuses_to_write() {
@@ -112,13 +112,13 @@ impl Server {
         info.is_ok_and(|info| info.contains("aof_last_write_status:err"))
     }
 
-    /// Removes its data, while it does not run.
+    /// Removes the data of the stopped server.
     pub(crate) fn wipe(&mut self) {
         let directory = directory(&self.root, self.generation);
         let _ = fs::remove_dir_all(directory.join("appendonlydir"));
     }
 
-    /// Truncates its log by these bytes, while it does not run.
+    /// Removes `bytes` bytes from the end of the stopped server's append-only file.
     pub(crate) fn truncate(&mut self, bytes: u64) {
         let directory = directory(&self.root, self.generation).join("appendonlydir");
         let Ok(entries) = fs::read_dir(directory) else {
@@ -148,9 +148,9 @@ impl Server {
         order.exec(&mut connect(&self.socket())?)
     }
 
-    /// Another server, with this one's data of up to `lag` ago, replaces it. It
-    /// is a replica that was detached that much earlier, which is equivalent to
-    /// a link that delays everything. An error: nothing was done.
+    /// Replaces the server with a replica whose data is up to `lag` old. The replica is detached
+    /// that much earlier, which is equivalent to a delayed replication link. On error, nothing has
+    /// changed.
     pub(crate) fn promote(&mut self, lag: Duration, struck: impl FnOnce()) -> RedisResult<()> {
         let replica = self.start_replica()?;
         struck();
@@ -199,7 +199,7 @@ impl Server {
         })
     }
 
-    /// Promotes `replica`, and leads new connections to it `lag` later. Returns the old primary,
+    /// Promotes `replica`, and routes new connections to it `lag` later. Returns the old primary,
     /// which keeps running with its connections until it is dropped.
     pub(crate) fn switch_to(
         &mut self,
@@ -290,13 +290,12 @@ fn process(directory: &Path, is_durable: bool, shim: Option<&Shim>) -> ServerPro
     process
 }
 
-/// Whether a server answers. Before it has loaded its data it answers, but not
-/// this command.
+/// Checks that a server is ready, using a command that fails while data is still loading.
 fn is_ready(socket: &Path) -> RedisResult<()> {
     cmd("GET").arg("nothing").exec(&mut connect(socket)?)
 }
 
-/// A connection past every proxy.
+/// Connects directly, bypassing the proxy.
 pub(crate) fn connect(socket: &Path) -> RedisResult<Connection> {
     let connection = server::connect(socket)?;
     connection.set_read_timeout(Some(STARTUP_TIMEOUT))?;

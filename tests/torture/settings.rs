@@ -14,7 +14,7 @@ pub(crate) const MEMBERS: usize = 5;
 /// Servers, including those that may join.
 pub(crate) const SERVERS: usize = 7;
 
-/// The first of them write everything to disk before they answer.
+/// How many of the first servers write everything to disk before they reply.
 pub(crate) const DURABLE: usize = 2;
 
 pub(crate) const MAX_TTL: Duration = Duration::from_secs(3);
@@ -23,7 +23,7 @@ pub(crate) const VIEW_LEASE: Duration = Duration::from_secs(1);
 /// Concurrent worker processes.
 pub(crate) const WORKERS: usize = 3;
 
-/// How long leases stay with the worker processes that retain them.
+/// How long retaining workers keep an idle lease.
 pub(crate) const RETAIN: Duration = Duration::from_secs(1);
 
 /// Whether a worker process retains its leases: every other one does.
@@ -31,18 +31,18 @@ pub(crate) fn retains(worker: u32) -> bool {
     worker > 0 && worker.is_multiple_of(2)
 }
 
-/// Tasks of each.
+/// Tasks per worker.
 pub(crate) const TASKS: usize = 32;
 
-/// The most requests per second and worker: ten minutes of them, with all their
-/// records, are less than three million records.
+/// The maximum requests per second per worker. Ten minutes at this rate produce fewer than three
+/// million records.
 pub(crate) const RATE: u32 = 200;
 
 /// Keys, of which the first few get as many requests as all others.
 pub(crate) const KEYS: usize = 40;
 pub(crate) const HOT_KEYS: usize = 4;
 
-/// The semaphore of all workers, and the most permits that it has.
+/// The semaphore that all workers share, and its highest permit limit.
 pub(crate) const SEMAPHORE: &str = "s";
 pub(crate) const PERMITS: u16 = 3;
 
@@ -52,8 +52,8 @@ pub(crate) const DOCUMENTS: usize = 3;
 /// The final part of a run, without faults, for recovery.
 pub(crate) const CALM: Duration = Duration::from_secs(20);
 
-/// By how many parts per million the clocks of servers are fast while they are corrected,
-/// in turn: nearly what chrony does by default, and what the kernel does.
+/// The slew rates assigned to the servers in turn, in parts per million: nearly chrony's default
+/// rate, and the kernel's rate.
 pub(crate) const SLEWS: [i64; 2] = [80_000, 500];
 
 /// Which faults there are, and how often.
@@ -69,10 +69,10 @@ pub(crate) enum Preset {
     All,
     /// All kinds, with one replica.
     Single,
-    /// Most members are away for a while, again and again.
+    /// A majority of the members is repeatedly unavailable for a while.
     Majority,
-    /// All members are restarted without their data, one after the other and
-    /// faster than any is let in again; then there is a quiet time.
+    /// All members are restarted without their data, one after the other and faster than any is
+    /// readmitted; then there is a quiet time.
     Rolling,
     /// Replicas are promoted while the old primaries keep their connections; seals.
     Failover,
@@ -138,11 +138,11 @@ pub(crate) struct Settings {
     pub(crate) preset: Preset,
     /// The length of the whole run.
     pub(crate) length: Duration,
-    /// Whether the clocks of the servers are corrected all the time.
+    /// Whether the server clocks are slewed continuously.
     pub(crate) is_slewed: bool,
     /// The directory in which the history is kept, whatever the result.
     pub(crate) out: Option<PathBuf>,
-    /// Whether an existing history is judged again, without a run.
+    /// Whether an existing history is checked again, without a run.
     pub(crate) is_again: bool,
 }
 
@@ -189,7 +189,7 @@ pub(crate) fn key(index: usize) -> String {
     format!("k{index}")
 }
 
-/// The name of a permit. Its leases are judged like those of any key.
+/// The name of a permit. Its leases are checked like those of any key.
 pub(crate) fn permit(number: u16) -> String {
     let semaphore = Key::new(SEMAPHORE).expect("a key");
     semaphore.permit(Permit::Number(number)).to_string()

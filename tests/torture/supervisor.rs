@@ -199,7 +199,7 @@ async fn finish(router: &Router, log: &Log) -> Result<(), String> {
     let rebalancer = router.rebalancer().patience(2 * changer::BLOCKED_TIMEOUT);
     let mut last = Ok(());
     for _ in 0..RESUMES {
-        // The router follows by itself: it may be a moment behind.
+        // The router follows view changes in the background, and may lag briefly.
         match rebalancer.resume(|_| {}).await {
             Err(ringlock::rebalancer::RebalanceError::NothingUnderWay { .. }) => return Ok(()),
             result => {

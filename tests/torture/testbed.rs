@@ -28,7 +28,7 @@ use ringlock_test_support::shim::{self, Shim};
 /// votes, and a quarantine or two.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// One server and its surroundings.
+/// One server and its test fixtures.
 pub(crate) struct ServerSite {
     pub(crate) server: Mutex<Server>,
     pub(crate) proxy: Proxy,
@@ -166,8 +166,8 @@ impl Testbed {
         view.members().map(|member| member.name.clone()).collect()
     }
 
-    /// The nodes of the smaller topology: a joint view needs a majority of both, and
-    /// only an operator brings it back once most nodes of one have lost their data.
+    /// Returns the size of the smaller topology. A joint view needs a majority of both, and only an
+    /// operator can recover it once a majority of either has lost its data.
     pub(crate) fn fewest_voters(&self) -> usize {
         let Some(view) = self.view() else {
             return self.layout.members;
@@ -201,7 +201,7 @@ impl Testbed {
         members
     }
 
-    /// Waits until no member is in trouble; returns those that still are.
+    /// Waits until all members are healthy. Returns any that are still unhealthy.
     pub(crate) fn heal(&self) -> Vec<String> {
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
         loop {
@@ -213,7 +213,7 @@ impl Testbed {
         }
     }
 
-    /// Stops the lookers.
+    /// Stops the observers.
     pub(crate) fn stop_observers(&self) {
         self.is_over.store(true, Ordering::Relaxed);
         for observer in self.lookers.lock().drain(..) {

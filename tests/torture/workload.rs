@@ -18,10 +18,10 @@ use crate::observer;
 use crate::recorder::{Manner, Recorder, culprit};
 use crate::settings::{HOT_KEYS, KEYS, MAX_TTL, PERMITS, SEMAPHORE, key, permit};
 
-/// The shortest ttl.
+/// The shortest TTL.
 const MIN_TTL: u64 = 300;
 
-/// Keys of a call for many: as many as a label has room for.
+/// The number of keys in a multi-key call, limited by the size of a label.
 const MANY: usize = 4;
 
 pub(crate) struct LeaseHandle {
@@ -208,7 +208,7 @@ impl LeaseHandle {
         }
     }
 
-    /// Many keys, each on its own.
+    /// Locks several keys independently.
     async fn many(&mut self, ttl: Duration, wait: Duration, manner: Manner) {
         let keys = self.keys();
         let recorder = &self.recorder;
@@ -233,8 +233,7 @@ impl LeaseHandle {
         tending.join_all().await;
     }
 
-    /// A permit of the semaphore. It is an ask for each of them, of which one is
-    /// granted.
+    /// Acquires a permit of the semaphore. Records one request per permit, of which one is granted.
     async fn permit(&self, ttl: Duration, wait: Duration, manner: Manner) {
         let recorder = &self.recorder;
         let names: Vec<String> = (0..PERMITS).map(permit).collect();
@@ -250,7 +249,7 @@ impl LeaseHandle {
         }
     }
 
-    /// All of them, or none.
+    /// Locks several keys, all or nothing.
     async fn all(&mut self, ttl: Duration, wait: Duration, mut manner: Manner) {
         // Such a call holds keys while it waits for others.
         let ttl = ttl.max(Duration::from_millis(1_000));

@@ -1,4 +1,4 @@
-//! Libraries in C, for what the tests' Rust cannot do without `unsafe`.
+//! Builds C libraries for operations that would need `unsafe` in Rust.
 
 use std::path::PathBuf;
 use std::process::Command;

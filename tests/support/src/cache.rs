@@ -21,7 +21,7 @@ pub const VOLATILE: [&str; 6] = [
     "volatile-lru",
 ];
 
-/// Has the server evict every key with an expiry, and at least one.
+/// Makes the server evict every key with an expiry, and at least one key.
 pub fn evict_all(client: &mut Connection) {
     let evicted = |client: &mut Connection| {
         let stats: InfoDict = redis::cmd("INFO").arg("stats").query(client).expect("INFO");
@@ -29,7 +29,7 @@ pub fn evict_all(client: &mut Connection) {
     };
     let before = evicted(client);
     let () = client.set_ex("cache:page", "x", 600).expect("SET");
-    // One write, so that no other client meets the low limit for longer than the eviction takes.
+    // Pipelined, so that other clients see the low limit only while the eviction runs.
     let mut squeeze = redis::pipe();
     squeeze
         .cmd("CONFIG")
@@ -40,7 +40,7 @@ pub fn evict_all(client: &mut Connection) {
     assert!(evicted(client) > before, "nothing was evicted");
 }
 
-/// Has a server evict keys all the time, until it is dropped.
+/// Makes a server evict keys continuously until this value is dropped.
 #[derive(Debug)]
 pub struct MemoryPressure {
     is_over: Arc<AtomicBool>,

@@ -15,7 +15,7 @@ pub enum TestNode {
 }
 
 impl TestNode {
-    /// Makes it unreachable or unresponsive; its data stays.
+    /// Makes the node unreachable or unresponsive, without losing its data.
     pub fn stop(&self) {
         match self {
             Self::Memory(node) => node.stop(),
@@ -31,7 +31,7 @@ impl TestNode {
         }
     }
 
-    /// Restarts it with no data.
+    /// Restarts the node with no data.
     pub fn wipe(&mut self) {
         match self {
             Self::Memory(node) => node.wipe(),
@@ -50,7 +50,7 @@ impl TestNode {
         }
     }
 
-    /// The keys that are locked on it now, without ringlock's own state.
+    /// Returns the keys currently locked on the node, excluding ringlock's own state.
     pub fn locked(&self) -> Vec<String> {
         match self {
             Self::Memory(node) => node
@@ -75,7 +75,7 @@ impl TestNode {
     }
 }
 
-/// Which arm of a test runs.
+/// The backend that a test runs on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arm {
     /// On nodes in memory.
@@ -84,7 +84,7 @@ pub enum Arm {
     Redis,
 }
 
-/// Both arms.
+/// Both backends.
 pub const ARMS: [Arm; 2] = [Arm::Memory, Arm::Redis];
 
 /// Nodes `a`, `b`, … for routers to connect to.
@@ -106,7 +106,7 @@ impl Cluster {
         }
     }
 
-    /// Has the nodes show that they may have forgotten locks, so that a first start waits.
+    /// Flushes the real servers, so that they may have lost locks and the first bootstrap waits.
     pub fn forget(&self) {
         for node in &self.nodes {
             if let TestNode::Redis(server) = node {
@@ -115,12 +115,12 @@ impl Cluster {
         }
     }
 
-    /// A builder with the cluster's nodes, which initialises them at once.
+    /// Returns a builder for the cluster's nodes that initializes them immediately.
     pub fn builder(&self) -> RouterBuilder {
         self.builder_of(self.nodes.len())
     }
 
-    /// A builder with the first nodes of the cluster.
+    /// Returns a builder for the first `members` nodes.
     pub fn builder_of(&self, members: usize) -> RouterBuilder {
         let builder = Router::builder().init(Init::Now).shared_leases();
         self.nodes
@@ -133,7 +133,7 @@ impl Cluster {
             })
     }
 
-    /// A router with this many replicas per key.
+    /// Connects a router with `replicas` replicas per key.
     pub async fn router(&self, replicas: usize) -> Router {
         self.builder()
             .replicas(replicas)

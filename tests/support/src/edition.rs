@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-/// A kind of server. If it is missing, the test fails.
+/// A server product and version. A test fails if its edition is unavailable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Edition {
     /// The system's redis-server, or the program in `RINGLOCK_REDIS_SERVER`.
@@ -21,7 +21,7 @@ pub enum Edition {
 }
 
 impl Edition {
-    /// All of them: for tests in which the server's wording matters.
+    /// The editions for tests that depend on the server's wording.
     pub const ALL: [Self; 3] = [Self::System, Self::Redis62, Self::Valkey];
 
     /// [`Self::ALL`], and Redis 8 where `scripts/server.sh` finds a package manager that
@@ -42,8 +42,8 @@ impl Edition {
         editions
     }
 
-    /// The server's program. Where the system's packages have none, this
-    /// installs it below `target/`: see `scripts/server.sh`.
+    /// Returns the server binary. If the system has none, installs it under `target/`; see
+    /// `scripts/server.sh`.
     pub fn program(self) -> String {
         let (variable, package) = match self {
             Self::System => ("RINGLOCK_REDIS_SERVER", None),

@@ -1,5 +1,5 @@
-//! A fake server: it sends the answers that a test chooses, or the answers of a
-//! real server, changed or not.
+//! A fake server that sends scripted replies, or relays and optionally alters those of a real
+//! server.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -25,7 +25,7 @@ pub enum Answers {
     Nothing,
     /// These bytes, to each chunk of bytes that it receives.
     Bytes(Vec<u8>),
-    /// These bytes, and then it hangs up.
+    /// These bytes, after which the connection is closed.
     Last(Vec<u8>),
     /// The answers of a real server.
     Truth,
@@ -33,15 +33,15 @@ pub enum Answers {
 
 /// What a fake server does.
 enum Script {
-    /// It answers each chunk itself, but for [`Answers::Truth`].
+    /// The fake replies to each chunk itself, except with [`Answers::Truth`].
     Own(Answers),
     /// A real server gets the requests, and each of its replies is replaced.
     Twisted { twist: Twist, is_last: bool },
 }
 
 impl Script {
-    /// What it answers to a chunk without a real server, and whether it hangs up
-    /// then; `None`: a real server answers.
+    /// Returns the scripted reply to a chunk, and whether to close the connection afterward.
+    /// Returns `None` if a real server replies.
     fn own_answer(&self) -> Option<(Vec<u8>, bool)> {
         match self {
             Self::Own(Answers::Nothing) => Some((Vec::new(), false)),
@@ -51,8 +51,8 @@ impl Script {
         }
     }
 
-    /// What it sends for the complete replies of the real server, which it takes
-    /// from `pending`, and whether it hangs up then.
+    /// Takes the real server's complete replies from `pending`. Returns their replacement, and
+    /// whether to close the connection afterward.
     fn replace(&mut self, pending: &mut Vec<u8>) -> (Vec<u8>, bool) {
         let mut said = Vec::new();
         while let Some(len) = reply_len(pending) {
@@ -87,13 +87,13 @@ impl fmt::Debug for FakeServer {
 }
 
 impl FakeServer {
-    /// A server that gives these answers.
+    /// Starts a server that sends `answers`.
     pub async fn answering(answers: Answers) -> Self {
         Self::start(answers, None).await
     }
 
-    /// A server that gives the answers of `server`, until [`Self::answer`],
-    /// [`Self::lie`] or [`Self::say`].
+    /// Starts a server that relays the replies of `server` until [`Self::answer`], [`Self::lie`] or
+    /// [`Self::say`] is called.
     pub async fn before(server: &RedisServer) -> Self {
         Self::start(Answers::Truth, Some(server.socket())).await
     }
@@ -125,33 +125,32 @@ impl FakeServer {
         format!("redis://{}", self.address)
     }
 
-    /// Changes its answers from now on.
+    /// Sends `answers` from now on.
     pub fn answer(&self, answers: Answers) {
         *self.shared.script.lock() = Script::Own(answers);
     }
 
-    /// From now on it gives the answers of the real server.
+    /// Relays the real server's replies unchanged from now on.
     pub fn tell_the_truth(&self) {
         self.answer(Answers::Truth);
     }
 
-    /// From now on it sends what `twist` returns for each reply of the real
-    /// server.
+    /// Passes each of the real server's replies through `twist` from now on.
     pub fn lie(&self, twist: impl FnMut(Vec<u8>) -> Vec<u8> + Send + 'static) {
         let (twist, is_last) = (Box::new(twist), false);
         *self.shared.script.lock() = Script::Twisted { twist, is_last };
     }
 
-    /// From now on it sends these bytes instead of each reply of the real
-    /// server, and then hangs up if `is_last`.
+    /// Replaces each of the real server's replies with `said` from now on, and then closes the
+    /// connection if `is_last`.
     pub fn say(&self, said: &[u8], is_last: bool) {
         let said = said.to_vec();
         let twist = Box::new(move |_| said.clone());
         *self.shared.script.lock() = Script::Twisted { twist, is_last };
     }
 
-    /// Switches to another real server from now on: within open connections if
-    /// `is_sudden`, otherwise it closes them.
+    /// Switches to another real server. Open connections are redirected if `is_sudden`, and closed
+    /// otherwise.
     pub fn lead_to(&self, server: &RedisServer, is_sudden: bool) {
         self.shared.is_sudden.store(is_sudden, Ordering::SeqCst);
         self.shared.real.send_replace(Some(server.socket()));
@@ -169,7 +168,7 @@ async fn connect(socket: Option<PathBuf>) -> Option<UnixStream> {
     Some(stream.expect("the server"))
 }
 
-/// Ends when either side hangs up: the other side notices that itself.
+/// Serves a connection until either side closes it. The other side needs no notification.
 async fn serve(mut client: TcpStream, shared: Arc<Shared>) {
     let mut target = shared.real.subscribe();
     let socket = target.borrow_and_update().clone();

@@ -1,6 +1,5 @@
-//! What the tests of `ringlock` share: real servers, fake servers,
-//! a proxy with a faulty network, a clock that can be stepped, and clusters that
-//! look the same to a test whether they are real or in memory.
+//! Shared fixtures for the `ringlock` tests: real and fake servers, a fault-injecting proxy, a
+//! clock that can be stepped, and one interface for real and in-memory clusters.
 
 #![allow(
     clippy::expect_used,
@@ -37,20 +36,20 @@ pub use users::{least_user, operators_rights, queue_rights, retention_rights, sh
 /// A key to contend for.
 pub const KEY: &str = "orders/42";
 
-/// Longer than anything may take on a busy machine.
+/// A timeout long enough for any operation on a busy machine.
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How late anything may be on a shared machine.
+/// The scheduling delay tolerated on a shared machine.
 pub const MARGIN: Duration = Duration::from_secs(1);
 
-/// A ttl or `max_hold` that is soon over, but not before its lease is granted on a busy machine.
+/// A TTL or `max_hold` that expires soon, but not before the grant on a busy machine.
 pub const BRIEF_TTL: Duration = Duration::from_millis(500);
 
-/// A ttl that a test can outwait, and that is renewed in time on a busy machine.
+/// A TTL short enough to wait out, and long enough to be renewed in time on a busy machine.
 pub const RENEWED_TTL: Duration = Duration::from_millis(1_500);
 
-/// How often a test repeats something: `daily` in the tests of a change, and `whole` with
-/// `RINGLOCK_EXTENT=whole`, as in `scripts/nightly.sh`.
+/// Returns an iteration count: `daily` by default, or `whole` with `RINGLOCK_EXTENT=whole`, as in
+/// `scripts/nightly.sh`.
 pub fn amount(daily: usize, whole: usize) -> usize {
     match std::env::var_os("RINGLOCK_EXTENT") {
         Some(extent) if extent == "whole" => whole,
@@ -58,15 +57,16 @@ pub fn amount(daily: usize, whole: usize) -> usize {
     }
 }
 
-/// Call it before a subscriber is set for one thread. `tracing` asks the
-/// subscriber of the thread that first uses a callsite, as long as the process
-/// has one subscriber: a thread without one then turns the callsite off for all.
+/// Keeps callsites enabled; call this before setting a thread-local subscriber.
+///
+/// While the process has only one subscriber, `tracing` consults the thread that first reaches a
+/// callsite. If that thread has no subscriber, the callsite is disabled for all threads.
 pub fn share_callsites() {
     static SECOND: OnceLock<tracing::Dispatch> = OnceLock::new();
     SECOND.get_or_init(|| tracing::Dispatch::new(tracing::subscriber::NoSubscriber::default()));
 }
 
-/// This many milliseconds.
+/// Returns a duration of `millis` milliseconds.
 pub fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
@@ -76,15 +76,15 @@ pub fn name(index: usize) -> String {
     char::from(b'a' + index as u8).to_string()
 }
 
-/// Polls a future once: true if it waits.
+/// Polls a future once, and returns true if it is pending.
 pub async fn is_waiting<F: Future + Unpin>(future: &mut F) -> bool {
     let mut future = std::pin::Pin::new(future);
     let once = |context: &mut Context<'_>| Poll::Ready(future.as_mut().poll(context).is_pending());
     std::future::poll_fn(once).await
 }
 
-/// The seed of a random test: that of the environment variable `RINGLOCK_SEED`,
-/// or else a fresh one. It is printed, so that a failure can be repeated.
+/// Returns the seed for a randomized test: `RINGLOCK_SEED` if set, or a new one. Prints the seed so
+/// that a failure can be reproduced.
 pub fn seed() -> u64 {
     let seed = match std::env::var("RINGLOCK_SEED") {
         Ok(text) => text.parse().expect("RINGLOCK_SEED is a number"),

@@ -15,7 +15,7 @@ use crate::cluster::TestNode;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::Notify;
 
-/// The reading of the clock that the deadlines of nodes refer to.
+/// Returns the current time on the clock that node deadlines use.
 pub fn now() -> ringlock::Instant {
     let time = clock_gettime(ClockId::Boottime);
     let nanos = Duration::new(time.tv_sec.cast_unsigned(), time.tv_nsec as u32).as_nanos();
@@ -29,7 +29,7 @@ pub async fn ask(node: &dyn Node, request: Request, limit: Duration) -> Answer {
     inbox.all(limit).await.remove(0)
 }
 
-/// The node itself, to send it requests without a router.
+/// Returns a handle for sending requests to the node without a router.
 pub fn direct(node: &TestNode) -> Box<dyn Node> {
     match node {
         TestNode::Memory(node) => Box::new(node.clone()),
@@ -40,7 +40,7 @@ pub fn direct(node: &TestNode) -> Box<dyn Node> {
     }
 }
 
-/// Its status, which it must report.
+/// Returns the node's status. Panics if the node does not report it.
 pub async fn status(node: &dyn Node) -> NodeStatus {
     match ask(node, Request::Status, DEADLINE_MARGIN).await {
         Ok(Reply::Status(status)) => *status,
@@ -112,7 +112,7 @@ pub fn acquire(key: &str, token: u128) -> Request {
     }
 }
 
-/// Extends what [`acquire`] was granted, for a minute.
+/// Returns a request that extends the lock from [`acquire`] for a minute.
 pub fn extend(key: &str, token: u128, if_missing: IfMissing) -> Request {
     let minute = Duration::from_secs(60);
     Request::Extend {
@@ -126,7 +126,7 @@ pub fn extend(key: &str, token: u128, if_missing: IfMissing) -> Request {
     }
 }
 
-/// Releases what [`acquire`] was granted.
+/// Returns a request that releases the lock from [`acquire`].
 pub fn release(key: &str, token: u128) -> Request {
     Request::Release {
         key: Key::new(key).expect("a key"),
@@ -149,7 +149,7 @@ struct State {
 }
 
 impl Inbox {
-    /// For this many requests.
+    /// Creates an inbox for `requests` requests.
     pub fn new(requests: usize) -> Arc<Self> {
         let state = State {
             answers: vec![None; requests],
@@ -168,13 +168,12 @@ impl Inbox {
         ReplyTo::new(sink, u32::try_from(index).expect("few requests"))
     }
 
-    /// Requests that are not answered yet.
+    /// Returns the number of unanswered requests.
     pub fn missing(&self) -> usize {
         self.state.lock().missing
     }
 
-    /// The answers, exactly one to each request; they must be there within
-    /// `limit` and a [`DEADLINE_MARGIN`].
+    /// Waits for exactly one reply per request, for at most `limit` plus [`DEADLINE_MARGIN`].
     pub async fn all(&self, limit: Duration) -> Vec<Answer> {
         if self.missing() > 0 {
             let in_time =

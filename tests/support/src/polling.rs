@@ -1,9 +1,9 @@
-//! Waits for what sends no event.
+//! Polling for conditions that have no notification.
 
 use std::time::{Duration, Instant};
 
-/// The pause before the next look of a wait that has `begun`. It grows with the wait: a look
-/// may cost a connection or a process, and many tests wait at once.
+/// Returns the delay before the next poll of a wait that started at `begun`. The delay grows,
+/// because a poll may cost a connection or a process, and many tests wait concurrently.
 pub fn pause_since(begun: Instant) -> Duration {
     (begun.elapsed() / 4).clamp(Duration::from_millis(1), Duration::from_millis(50))
 }
@@ -16,7 +16,7 @@ pub async fn eventually(limit: Duration, what: &str, mut condition: impl FnMut()
     }
 }
 
-/// The same, blocking its thread.
+/// Like [`eventually`], but blocks the thread.
 pub fn wait_until(limit: Duration, what: &str, mut condition: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !condition() {

@@ -1,4 +1,4 @@
-//! The process of a server: how it starts, is stopped and is killed.
+//! Starts, pauses and kills server processes.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -11,16 +11,16 @@ use std::time::{Duration, Instant};
 use redis::{RedisError, RedisResult};
 use tokio::net::TcpSocket;
 
-/// The pause between two looks at a server that starts.
+/// The interval between readiness checks of a starting server.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// A redis or valkey server, or a sentinel. It is killed on drop.
+/// A Redis, Valkey or Sentinel process. It is killed on drop.
 #[derive(Debug)]
 pub struct ServerProcess {
     program: String,
     arguments: Vec<OsString>,
     environment: Vec<(String, PathBuf)>,
-    /// Where it listens; `None` for a sentinel.
+    /// The server's Unix socket; `None` for a Sentinel.
     socket: Option<PathBuf>,
     log: Option<PathBuf>,
     child: Option<Child>,
@@ -29,9 +29,9 @@ pub struct ServerProcess {
 /// Why a server did not start.
 #[derive(Debug)]
 pub enum NotStarted {
-    /// It ended.
+    /// The process exited.
     Ended(ExitStatus),
-    /// It was not ready in time, with the last error.
+    /// The server was not ready in time. Contains the last error.
     Late(RedisError),
 }
 
@@ -45,8 +45,8 @@ impl fmt::Display for NotStarted {
 }
 
 impl ServerProcess {
-    /// A server, not started yet, that keeps its data in `directory` and
-    /// listens on a unix socket there.
+    /// A server, not started yet, that keeps its data in `directory` and listens on a Unix socket
+    /// there.
     pub fn new(program: String, directory: &Path) -> Self {
         let socket = directory.join("redis.sock");
         let arguments = vec![
@@ -79,27 +79,27 @@ impl ServerProcess {
         }
     }
 
-    /// Adds these arguments, from its next start on.
+    /// Adds command-line arguments, effective from the next start.
     pub fn add(&mut self, arguments: impl IntoIterator<Item = impl Into<OsString>>) {
         self.arguments.extend(arguments.into_iter().map(Into::into));
     }
 
-    /// Sets these variables, from its next start on.
+    /// Sets environment variables, effective from the next start.
     pub fn set_environment(&mut self, environment: Vec<(String, PathBuf)>) {
         self.environment = environment;
     }
 
-    /// Appends its output to this file, from its next start on.
+    /// Appends the server's output to `log`, effective from the next start.
     pub fn set_log(&mut self, log: PathBuf) {
         self.log = Some(log);
     }
 
-    /// Starts it, this time with `more` arguments, and waits until `is_ready`, for
-    /// at most `limit`.
+    /// Starts the server, adding `more` arguments for this start only, and waits up to `limit` for
+    /// `is_ready`.
     ///
     /// # Errors
     ///
-    /// It ended, or was not ready in time.
+    /// Fails if the process exits or is not ready in time.
     pub fn start(
         &mut self,
         more: &[&str],
@@ -142,7 +142,7 @@ impl ServerProcess {
         self.child.as_ref().map(Child::id)
     }
 
-    /// Whether it runs now.
+    /// Whether the process is running.
     pub fn is_running(&mut self) -> bool {
         let child = self.child.as_mut();
         child.is_some_and(|child| child.try_wait().expect("its status").is_none())
@@ -156,21 +156,22 @@ impl ServerProcess {
         }
     }
 
-    /// Waits until it has ended by itself.
+    /// Waits for the process to exit on its own.
     pub fn wait(&mut self) {
         if let Some(mut child) = self.child.take() {
             child.wait().expect("reap the server");
         }
     }
 
-    /// SIGSTOP: it accepts bytes and answers nothing. False: it does not run.
+    /// Sends SIGSTOP, so the server accepts bytes but never replies. Returns false if it is not
+    /// running.
     pub fn freeze(&self) -> bool {
         self.child
             .as_ref()
             .is_some_and(|child| signal(child, "-STOP"))
     }
 
-    /// SIGCONT. False: it does not run.
+    /// Sends SIGCONT. Returns false if the server is not running.
     pub fn thaw(&self) -> bool {
         self.child
             .as_ref()
@@ -187,7 +188,7 @@ impl Drop for ServerProcess {
     }
 }
 
-/// Sends a signal to a child. False: the child was waited for already.
+/// Sends a signal to a child. Returns false if the child has already been reaped.
 pub fn signal(child: &Child, name: &str) -> bool {
     let pid = child.id().to_string();
     let done = Command::new("kill").args([name, &pid]).status();
@@ -224,7 +225,7 @@ fn reserve(host: &str, port: u16) -> Option<u16> {
     socket.bind(SocketAddr::new(host, port)).ok()?;
     socket.set_reuseaddr(true).expect("a port to share");
     let port = socket.local_addr().expect("its address").port();
-    // Other systems would keep the server out as well.
+    // On other systems, the reservation would also keep the server from binding.
     if cfg!(target_os = "linux") {
         std::mem::forget(socket);
     }
@@ -238,7 +239,7 @@ mod tests {
 
     use super::*;
 
-    /// Among so many, a port that was merely free would come up again.
+    /// With this many allocations, a free but unreserved port would be returned again.
     #[test]
     fn a_port_is_kept_for_its_server() {
         let kept: HashSet<u16> = (0..100).map(|_| free_port("127.0.0.1")).collect();

@@ -1,4 +1,4 @@
-//! A proxy in front of a server, with a network that can be made to fail.
+//! A proxy that injects network faults in front of a server.
 
 use std::collections::VecDeque;
 use std::os::unix::net::UnixListener as StdListener;
@@ -29,7 +29,7 @@ pub enum Mode {
     Slow(Duration),
     /// Replies are delayed.
     SlowReplies(Duration),
-    /// Nothing passes; it is held.
+    /// All traffic is held back.
     Stall,
     /// Connections are permanently dead, and neither side is notified.
     HalfOpen,
@@ -38,9 +38,9 @@ pub enum Mode {
     Deaf,
     /// Replies are held; requests pass.
     Late,
-    /// It hung up and refuses connections.
+    /// The proxy has closed all connections and refuses new ones.
     Cut,
-    /// It hangs up in the middle of the next reply and refuses connections.
+    /// The proxy disconnects in the middle of the next reply and refuses new connections.
     Torn,
 }
 
@@ -61,7 +61,7 @@ impl Mode {
 #[derive(Clone, Copy, Debug)]
 struct State {
     mode: Mode,
-    /// How often it has hung up.
+    /// The number of times that the proxy has closed its connections.
     cuts: u64,
 }
 
@@ -70,7 +70,7 @@ struct State {
 pub struct Target(Arc<Mutex<PathBuf>>);
 
 impl Target {
-    /// The server on this unix socket.
+    /// The server on this Unix socket.
     pub fn new(socket: PathBuf) -> Self {
         Self(Arc::new(Mutex::new(socket)))
     }
@@ -80,18 +80,18 @@ impl Target {
         self.0.lock().clone()
     }
 
-    /// Leads new connections to another server.
+    /// Routes new connections to another server.
     pub fn set(&self, socket: PathBuf) {
         *self.0.lock() = socket;
     }
 }
 
-/// Listens on a unix socket, in a thread of its own. It ends when dropped.
+/// Listens on a Unix socket, in a thread of its own. It ends when dropped.
 #[derive(Debug)]
 pub struct Proxy {
     socket: PathBuf,
     state: watch::Sender<State>,
-    /// The directory of the socket, if that is its own.
+    /// The socket's directory, if the proxy owns it.
     _directory: Option<TempDir>,
 }
 
@@ -265,7 +265,7 @@ mod tests {
     /// Longer than an answer takes on a busy machine.
     const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
-    /// How long a test waits for what must not come.
+    /// How long a test waits to confirm that nothing arrives.
     const SILENCE_TIMEOUT: Duration = Duration::from_millis(50);
 
     const DELAY: Duration = Duration::from_millis(50);

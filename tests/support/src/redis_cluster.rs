@@ -9,12 +9,12 @@ use crate::edition::Edition;
 use crate::polling::wait_until;
 use crate::server::{RedisServer, connect};
 
-/// Primaries of the cluster; so many servers follow as their replicas.
+/// The number of primaries. The same number of replicas follow them in the server list.
 const PRIMARIES: usize = 3;
 
 const SLOTS: usize = 16_384;
 
-/// A cluster forms, and fails over, no later than this on a busy machine.
+/// The time allowed for a cluster to form or fail over on a busy machine.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Servers of one Redis Cluster on the loopback.
@@ -54,8 +54,7 @@ impl RedisCluster {
                 known != Some((2 * PRIMARIES).to_string())
             };
             let alone: Vec<usize> = (0..2 * PRIMARIES).filter(is_alone).collect();
-            // Again and again: a handshake that takes longer than the timeout of nodes is
-            // given up.
+            // Retry, because Redis abandons a handshake that exceeds the node timeout.
             for index in alone.iter().filter(|index| **index > 0) {
                 let first = ["MEET", "127.0.0.1", &port, &bus];
                 ask::<()>(cluster.server(*index), &first);
@@ -67,7 +66,7 @@ impl RedisCluster {
             let (first, last) = (slots.start.to_string(), (slots.end - 1).to_string());
             ask::<()>(cluster.server(index), &["ADDSLOTSRANGE", &first, &last]);
             let primary: String = ask(cluster.server(index), &["MYID"]);
-            // A server that counts the others may still know one by a name of its own.
+            // A server that counts all of its peers may still know one by a temporary ID.
             wait_until(CONVERGENCE_TIMEOUT, "a replica knows its primary", || {
                 let known: String = ask(cluster.server(PRIMARIES + index), &["NODES"]);
                 known.contains(&primary)
@@ -84,12 +83,12 @@ impl RedisCluster {
         cluster
     }
 
-    /// The URL of the node that is this tag, by way of all servers.
+    /// Returns the node URL for a hash tag, with all servers as seeds.
     pub fn url(&self, tag: &str) -> String {
         format!("{}?tag={tag}", self.seeds())
     }
 
-    /// The same without a tag.
+    /// Returns the URL of all servers, without a hash tag.
     pub fn seeds(&self) -> String {
         let seeds = self
             .servers
@@ -104,7 +103,7 @@ impl RedisCluster {
         self.servers[index].1
     }
 
-    /// Tags whose slots this primary has at first.
+    /// Returns hash tags whose slots initially belong to `primary`.
     pub fn tags(&self, primary: usize) -> impl Iterator<Item = String> {
         let all = (1..).map(|number| format!("n{number}"));
         all.filter(move |tag| slots_of(primary).contains(&self.slot(tag)))
@@ -142,7 +141,7 @@ impl RedisCluster {
         ask(self.server(owner), &["GETKEYSINSLOT", &slot, "1000"])
     }
 
-    /// Has the replica of this primary take over, in agreement with it.
+    /// Performs a coordinated failover from `primary` to its replica.
     pub fn fail_over(&self, primary: usize) {
         ask::<()>(self.server(partner(primary)), &["FAILOVER"]);
         self.becomes(partner(primary), "master");
@@ -163,7 +162,7 @@ impl RedisCluster {
         self.becomes(partner(primary), "master");
     }
 
-    /// Starts a server again that was killed, as the replica of the one that took over.
+    /// Restarts a killed server as a replica of the one that took over.
     pub fn revive(&mut self, index: usize) {
         self.servers[index].0.spawn();
         let linked = || info(self.server(index), "INFO", "master_link_status");
@@ -178,8 +177,8 @@ impl RedisCluster {
         });
     }
 
-    /// Moves the tag's slot to another primary, with its keys; calls `between` when the
-    /// keys are there and the slot is not yet.
+    /// Migrates the tag's slot to another primary. Calls `between` after the keys have moved and
+    /// before the slot is reassigned.
     pub fn migrate(&self, tag: &str, to: usize, between: impl FnOnce()) {
         let slot = self.slot(tag).to_string();
         let from = self.owner(tag).expect("a server has the slot");
@@ -213,7 +212,7 @@ impl RedisCluster {
     }
 }
 
-/// The replica of a primary, and the other way round.
+/// Returns the replica of a primary, or the primary of a replica.
 fn partner(index: usize) -> usize {
     (index + PRIMARIES) % (2 * PRIMARIES)
 }
@@ -229,8 +228,8 @@ fn ask<T: FromRedisValue>(server: &RedisServer, question: &[&str]) -> T {
     answer.unwrap_or_else(|error| panic!("CLUSTER {question:?}: {error}"))
 }
 
-/// A field of a report; `None` also where the server hangs up, as it does on all clients
-/// when its role changes.
+/// Returns a field of a report. Also returns `None` if the server disconnects, as it does with all
+/// clients when its role changes.
 fn info(server: &RedisServer, report: &str, name: &str) -> Option<String> {
     let mut client = connect(&server.socket()).ok()?;
     let question = report.split(' ').collect::<Vec<_>>();

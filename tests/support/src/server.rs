@@ -1,4 +1,4 @@
-//! Servers with a directory of their own.
+//! Test servers, each in its own directory.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -13,17 +13,16 @@ use crate::users::{
     DEFAULT_PASSWORD, RESTRICTED_PASSWORD, is_least, least_user, queue_rights, retention_rights,
 };
 
-/// A start takes no longer on a busy machine.
+/// The time allowed for a server to start on a busy machine.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A separate server, on a unix socket in its own directory: the system's
-/// redis-server, or the program in the environment variable
-/// `RINGLOCK_REDIS_SERVER`. It is killed on drop.
+/// A separate server, on a Unix socket in its own directory: the system's redis-server, or the
+/// program in the environment variable `RINGLOCK_REDIS_SERVER`. It is killed on drop.
 #[derive(Debug)]
 pub struct RedisServer {
     process: ServerProcess,
     directory: TempDir,
-    /// Whether routers log in as the user with the least rights.
+    /// Whether routers log in as the least-privileged user.
     has_least_user: bool,
 }
 
@@ -63,22 +62,22 @@ impl RedisServer {
         Self::start_edition_on_tcp(Edition::System, arguments)
     }
 
-    /// The same with a server of this edition.
+    /// Like [`Self::start_on_tcp`], for the given edition.
     pub fn start_edition_on_tcp(edition: Edition, arguments: &[&str]) -> (Self, u16) {
         Self::start_on(edition, "127.0.0.1", "--port", arguments)
     }
 
-    /// The same on the loopback of IPv6.
+    /// Like [`Self::start_on_tcp`], on the IPv6 loopback address.
     pub fn start_on_ipv6(arguments: &[&str]) -> (Self, u16) {
         Self::start_on(Edition::System, "::1", "--port", arguments)
     }
 
-    /// The same with a port for TLS.
+    /// Like [`Self::start_on_tcp`], with a TLS port.
     pub fn start_on_tls(arguments: &[&str]) -> (Self, u16) {
         Self::start_on(Edition::System, "127.0.0.1", "--tls-port", arguments)
     }
 
-    /// Starts a server in cluster mode that knows no other; returns its port and that of its bus.
+    /// Starts a server in cluster mode with no peers. Returns its client port and bus port.
     pub fn start_in_cluster_mode(edition: Edition, arguments: &[&str]) -> (Self, u16, u16) {
         let (port, bus) = free_cluster_ports("127.0.0.1");
         let arguments = [&["--cluster-enabled", "yes"], arguments].concat();
@@ -97,7 +96,7 @@ impl RedisServer {
         kind: &str,
         arguments: &[&str],
     ) -> Self {
-        // A caller that asks for a port writes the url itself, including the user.
+        // A caller that asks for a port writes the URL itself, including the user.
         let mut server = Self::unstarted(edition);
         let number = port.to_string();
         let own = [kind, &number, "--bind", host, "--save", ""];
@@ -130,7 +129,7 @@ impl RedisServer {
         self.process.add(arguments);
     }
 
-    /// Where it listens.
+    /// Returns the path of the server's Unix socket.
     pub fn socket(&self) -> PathBuf {
         self.directory.path().join("redis.sock")
     }
@@ -140,7 +139,7 @@ impl RedisServer {
         self.url_as("ringlock", RESTRICTED_PASSWORD)
     }
 
-    /// The URL of the user with all rights.
+    /// The URL of the user with all permissions.
     pub fn admin_url(&self) -> String {
         self.url_as("default", DEFAULT_PASSWORD)
     }
@@ -169,7 +168,7 @@ impl RedisServer {
         started.unwrap_or_else(|error| panic!("{error}"));
     }
 
-    /// The same, up to the moment when it answers that it loads its data.
+    /// Like [`Self::spawn`], but returns once the server replies that it is loading its data.
     pub fn spawn_loading(&mut self) {
         let socket = self.socket();
         let ping = || match connect(&socket).and_then(|mut client| cmd("PING").exec(&mut client)) {
@@ -180,7 +179,7 @@ impl RedisServer {
         started.unwrap_or_else(|error| panic!("{error}"));
     }
 
-    /// Makes it take 0.2 s to load each key at its next start.
+    /// Makes the server take 0.2 s to load each key at its next start.
     pub fn delay_loading(&mut self) {
         self.process.add(["--key-load-delay", "200000"]);
     }
@@ -190,26 +189,26 @@ impl RedisServer {
         self.process.kill();
     }
 
-    /// SHUTDOWN: it keeps its data as it is configured to.
+    /// Sends SHUTDOWN. The server persists its data if configured to.
     pub fn shut_down(&mut self) {
-        // Instead of an answer the connection ends.
+        // The server closes the connection instead of replying.
         let _ = cmd("SHUTDOWN").exec(&mut self.client());
         self.process.wait();
     }
 
-    /// Kills it and starts it again; without persistence it comes back empty.
+    /// Kills and restarts the server. Without persistence, it restarts empty.
     pub fn restart(&mut self) {
         self.kill();
         self.spawn();
     }
 
-    /// FLUSHALL: it comes back empty without a restart.
+    /// Sends FLUSHALL, which empties the server without a restart.
     pub fn flush(&self) {
         let flushed = cmd("FLUSHALL").exec(&mut self.client());
         flushed.expect("FLUSHALL");
     }
 
-    /// SIGSTOP: it accepts bytes and answers nothing.
+    /// Sends SIGSTOP, so the server accepts bytes but never replies.
     pub fn freeze(&self) {
         assert!(self.process.freeze(), "a running server");
     }
@@ -233,7 +232,7 @@ impl RedisServer {
         entries.iter().map(object).collect()
     }
 
-    /// Changes a user's rules by these.
+    /// Applies ACL rules to a user.
     pub fn set_user(&self, name: &str, rules: &[&str]) {
         let mut command = cmd("ACL");
         command.arg("SETUSER").arg(name).arg(rules);
@@ -247,7 +246,7 @@ impl RedisServer {
     }
 }
 
-/// The URL of a server or proxy on this unix socket.
+/// The URL of a server or proxy on this Unix socket.
 pub fn url_of(socket: &Path) -> String {
     format!("unix://{}", socket.display())
 }

@@ -1,5 +1,5 @@
-//! A library that is preloaded into a server: a wall clock that can be stepped
-//! and corrected, and a disk that can be full. On Linux only.
+//! A library preloaded into a server to step or slew its wall clock and to simulate a full disk.
+//! Linux only.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
@@ -9,8 +9,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::c_library::compile_c;
 
-/// Compiles it into `directory`; `None` where it is not supported, with a note
-/// on stdout.
+/// Compiles the library into `directory`. If unsupported, says so on stdout and returns `None`.
 pub fn compile(directory: &Path) -> Option<PathBuf> {
     if !cfg!(target_os = "linux") {
         println!("NOT RUN: stepped clocks and full disks, which are had on Linux only");
@@ -29,7 +28,7 @@ pub struct Shim {
 }
 
 impl Shim {
-    /// With the compiled `library`, and a separate settings file for each server.
+    /// Creates a shim from the compiled `library`. Each server needs its own settings file.
     pub fn new(library: PathBuf, reported: PathBuf) -> Self {
         std::fs::write(&reported, [0; 32]).expect("a file");
         Self {
@@ -39,7 +38,7 @@ impl Shim {
         }
     }
 
-    /// The environment of a server that uses it.
+    /// Returns the environment variables that enable the shim in a server.
     pub fn environment(&self) -> Vec<(String, PathBuf)> {
         vec![
             ("LD_PRELOAD".into(), self.library.clone()),
@@ -47,14 +46,14 @@ impl Shim {
         ]
     }
 
-    /// Steps the wall clock by this much further, or back.
+    /// Steps the wall clock forward by `millis`, or backward if negative.
     pub fn step(&mut self, millis: i64) {
         self.step_millis += millis;
         self.report(0, self.step_millis);
     }
 
-    /// Corrects the wall clock from now on: it runs fast by these parts per million. Once
-    /// for each server.
+    /// Slews the wall clock, so that it runs fast by `ppm` parts per million. Call at most once per
+    /// server.
     pub fn correct(&self, ppm: i64) {
         let time = clock_gettime(ClockId::Monotonic);
         self.report(24, time.tv_sec * 1_000_000_000 + time.tv_nsec);

@@ -1,12 +1,12 @@
 //! The users of a server, as the guide's chapter on servers defines them.
 
-/// The password of the user with the least rights.
+/// The password of the least-privileged user.
 pub(crate) const RESTRICTED_PASSWORD: &str = "least";
 
 /// The password of the default user.
 pub(crate) const DEFAULT_PASSWORD: &str = "default";
 
-/// The user with the least rights, as in the guide; as arguments of a server.
+/// Returns the server arguments that define the guide's least-privileged user.
 pub fn least_user(password: &str) -> Vec<String> {
     let rules = guides_rules().remove(0);
     let words = rules.into_iter();
@@ -14,27 +14,27 @@ pub fn least_user(password: &str) -> Vec<String> {
     std::iter::once("--user".into()).chain(words).collect()
 }
 
-/// The rights that the guide adds for operators.
+/// The permissions that the guide adds for operators.
 pub fn operators_rights() -> Vec<String> {
     guides_rules().remove(1).split_off(1)
 }
 
-/// The rights that the guide adds where leases are retained.
+/// The permissions that the guide adds where leases are retained.
 pub fn retention_rights() -> Vec<String> {
     rights_for("retain")
 }
 
-/// Returns the rights that the guide adds for wait queues.
+/// Returns the permissions that the guide adds for wait queues.
 pub fn queue_rights() -> Vec<String> {
     rights_for("wait")
 }
 
-/// The rights that the guide adds where readers share keys.
+/// The permissions that the guide adds where readers share keys.
 pub fn sharing_rights() -> Vec<String> {
     rights_for("shared_leases")
 }
 
-/// The rights that the guide adds for a setting.
+/// The permissions that the guide adds for a setting.
 fn rights_for(setting: &str) -> Vec<String> {
     let guide = include_str!("../../../docs/guide/servers.md");
     let mut lines = guide.lines();
@@ -49,7 +49,7 @@ fn rights_for(setting: &str) -> Vec<String> {
         .collect()
 }
 
-/// The lines of the guide for copying, from the name on.
+/// Returns the guide's ACL lines, each starting at the user name.
 fn guides_rules() -> Vec<Vec<String>> {
     let guide = include_str!("../../../docs/guide/servers.md");
     let lines = guide.lines();
@@ -59,7 +59,7 @@ fn guides_rules() -> Vec<Vec<String>> {
         .collect()
 }
 
-/// Whether a whole run uses the least rights: `RINGLOCK_TEST_USER=least`.
+/// Whether the whole test run uses the least-privileged user (`RINGLOCK_TEST_USER=least`).
 pub(crate) fn is_least() -> bool {
     match std::env::var("RINGLOCK_TEST_USER").as_deref() {
         Err(_) | Ok("") => false,

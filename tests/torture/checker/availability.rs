@@ -15,8 +15,8 @@ use crate::history::{Fault, MS, Refusal, Time};
 /// A request with a shorter wait may be refused by chance.
 const MIN_WAIT: Time = 300 * MS;
 
-/// A call made its last attempt within this time before its end; a refusal is
-/// not judged if the machine stalled then.
+/// A call made its last attempt within this time before its end; a refusal is not checked if the
+/// machine stalled then.
 const LAST_ATTEMPT: Time = 300 * MS;
 
 /// The state of a key's nodes, all through a call.
@@ -29,9 +29,9 @@ pub(crate) struct State {
     /// Frozen, or requests or replies do not arrive.
     pub(crate) stalled: u8,
     pub(crate) slow: u8,
-    /// Anything else.
+    /// Nodes with any other fault.
     pub(crate) odd: u8,
-    /// The fault is over, but they are not back yet.
+    /// Nodes whose fault has ended, but that have not recovered yet.
     pub(crate) recovering: u8,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct Share {
     pub(crate) granted: u64,
     pub(crate) contended: u64,
     pub(crate) refused: u64,
-    /// Of those that are not contended and had no concurrent request.
+    /// Calls that were not contended and had no concurrent request.
     pub(crate) alone: u64,
     pub(crate) alone_granted: u64,
     /// How long their grants took.
@@ -110,8 +110,7 @@ impl Wrong {
         let mut state = State::default();
         for &node in &timeline.sets[call.set as usize] {
             let node = node as usize;
-            // The gravest fault that lasts throughout determines the node's
-            // state.
+            // The most severe fault that spans the whole call determines the node's state.
             let kinds = [
                 (&self.down, &mut state.down),
                 (&self.stalled, &mut state.stalled),
@@ -198,9 +197,8 @@ fn count(share: &mut Share, call: &Call, is_alone: bool) {
     }
 }
 
-/// Whether nothing but other requests could have kept the call from being
-/// granted: all through the call, a quorum of its nodes and as many of all nodes as
-/// confirm a view were well, and so was its worker.
+/// Whether only contention could have prevented the grant. Throughout the call, the worker, a
+/// quorum of the key's nodes and enough members to confirm a view were all healthy.
 fn is_well(timeline: &Timeline<'_>, observations: &Observations, call: &Call) -> bool {
     let is_well = |node: &usize| !observations.unwell[*node].touch(call.asked, call.done);
     let set = &timeline.sets[call.set as usize];
@@ -213,8 +211,8 @@ fn is_well(timeline: &Timeline<'_>, observations: &Observations, call: &Call) ->
     // Both topologies of a joint view confirm it, and each lacks one of its nodes.
     let confirming = nodes / 2 + 1 + usize::from(timeline.joint.contains(&call.view));
     let last_attempt = call.done.saturating_sub(LAST_ATTEMPT);
-    // What a clock gains by corrections while a router does not reach its server for longer than
-    // the longest ttl may as well be a step.
+    // If a router cannot reach a server for longer than `max_ttl`, the time that the server's clock
+    // gains by slewing is indistinguishable from a step.
     let is_excused = timeline.rules.is_slewed && call.met_a_hold;
     !is_excused
         && call.wait >= MIN_WAIT

@@ -1,5 +1,5 @@
-//! Views rise, stale writes are refused, everything ends well, and the history
-//! has enough to judge.
+//! Checks that epochs never decrease, stale writes are rejected, the run ends cleanly, and the
+//! history has enough coverage.
 
 use std::collections::BTreeMap;
 
@@ -8,18 +8,18 @@ use crate::checker::timeline::Timeline;
 use crate::checker::verdicts::{Claim, Verdicts};
 use crate::history::{Action, Ask, SECOND, Time};
 
-/// A run that is longer must have given every claim something to examine.
+/// A run longer than this must have exercised every claim.
 const LONG: Time = 60 * SECOND;
 
-/// In a run of this length some call is made while most nodes are well.
+/// A run of this length must include a call made while most nodes are healthy.
 const ENOUGH_TO_BE_WELL: Time = 180 * SECOND;
 
-/// The resource: for each key, the highest accepted fence, and its ask.
+/// The fenced resource: for each key, the highest accepted fence and its call.
 #[derive(Default)]
 struct Resource<'a>(BTreeMap<&'a str, (u64, Ask)>);
 
 impl<'a> Resource<'a> {
-    /// Whether a write with `fence` is stale; returns the ask that overtook it.
+    /// If a write with `fence` is stale, returns the call that overtook it.
     fn write(&mut self, key: &'a str, fence: u64, ask: Ask) -> Option<Ask> {
         let highest = self.0.entry(key).or_insert((fence, ask));
         if fence < highest.0 {
@@ -125,8 +125,7 @@ fn worth(timeline: &Timeline<'_>, verdicts: &mut Verdicts, counts: &Counts) {
             verdicts.broken(claim, timeline.horizon, &[], text);
         }
     }
-    // Most runs have no time in which most nodes are silent, and in a short run
-    // most nodes may never be well at once.
+    // Most runs never have a silent majority, and a short run may never have a healthy one.
     let is_short = timeline.horizon - start < ENOUGH_TO_BE_WELL;
     let needed = Claim::ALL
         .into_iter()

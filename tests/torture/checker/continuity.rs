@@ -10,21 +10,21 @@ use crate::checker::timeline::Timeline;
 use crate::checker::verdicts::{Claim, Verdicts};
 use crate::history::{Back, Fault, MS, Time};
 
-/// Looks within this time form one round.
+/// Observations within this time form one round.
 const ROUND: Time = 60 * MS;
 
 pub(super) struct Rounds {
-    /// The newest look of each node.
+    /// The newest observation of each node.
     newest: Vec<Option<Observation>>,
-    /// Nodes that were inspected since the last round was judged.
+    /// Nodes that were inspected since the last round was checked.
     fresh: Vec<bool>,
     /// Granted leases in the order of their grants, and how many have begun.
     grants: Vec<u32>,
     begun: usize,
-    /// Those that have begun and may be valid.
+    /// Leases that have started and may still be valid.
     valid: Vec<u32>,
-    /// For each node, the epoch that it served last, and the epoch up to which
-    /// it is doubted: with its earlier data, it serves nothing.
+    /// For each node, the last epoch served, and the epoch up to which its state is distrusted: a
+    /// node with outdated data serves no view.
     served: Vec<Option<u32>>,
     doubted: Vec<Option<u32>>,
     rounds: u64,
@@ -52,9 +52,8 @@ impl Rounds {
         }
     }
 
-    /// A node that comes back with less data than it had still has the view's
-    /// id, but routers detect that it is a different incarnation: it serves
-    /// nothing until a newer view lets it in.
+    /// A node that restarts with less data still has the view ID, but routers detect its new
+    /// incarnation. It serves nothing until a newer view readmits it.
     pub(super) fn struck(&mut self, timeline: &Timeline<'_>, fault: &Fault) {
         let truncated = Back::Truncated;
         let is_less = matches!(fault, Fault::Promoted { .. })
@@ -146,8 +145,8 @@ fn epoch(view: &str) -> Option<u32> {
     view.split(':').next()?.parse().ok()
 }
 
-/// How many more nodes would have to be free for another request for the
-/// lease's key to be granted. None where the looks cannot show it.
+/// How many more nodes would have to be free for another request for the lease's key to be granted.
+/// None where the observations cannot show it.
 fn look_at(
     timeline: &Timeline<'_>,
     verdicts: &mut Verdicts,

@@ -1,4 +1,4 @@
-//! A writer of a document has it alone, and its fence is above all that were before.
+//! Checks that a document's writer is exclusive, and that its fence exceeds all earlier ones.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) {
         else {
             continue;
         };
-        // A lease that was over when its holder woke up was relied on by nobody.
+        // Nobody relied on a lease that had expired before its holder woke up.
         if from < until {
             let stay = Stay {
                 is_reader: *is_reader,
@@ -56,9 +56,9 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) {
     verdicts.worst(Claim::Documents, format!("{readers} of them by readers"));
 }
 
-/// What contradicts the claim, if anything does.
+/// Returns the violation, if any.
 fn wrong(earlier: &[Stay], stay: &Stay) -> Option<String> {
-    // Readers do not matter to each other.
+    // Readers do not conflict with each other.
     let mut rivals = earlier
         .iter()
         .filter(|other| !(other.is_reader && stay.is_reader));
@@ -66,14 +66,13 @@ fn wrong(earlier: &[Stay], stay: &Stay) -> Option<String> {
         if stay.from < other.until {
             return Some(format!("{stay:?} begins amid {other:?}"));
         }
-        // A writer that reads on keeps its fence.
+        // A writer that downgrades keeps its fence.
         let is_above = other.fence < stay.fence || stay.is_reader && other.fence == stay.fence;
         (!is_above).then(|| format!("{stay:?} has no higher fence than {other:?}"))
     })
 }
 
-/// Whether a clock was stepped a short time before: where one node decides alone, only the
-/// fence is promised then.
+/// Whether a clock was stepped recently. With one replica, only fence order is then guaranteed.
 fn is_stepped(timeline: &Timeline<'_>, stay: &Stay) -> bool {
     timeline.rules.replicas == 1 && timeline.was_stepped(stay.from, |_| true)
 }

@@ -1,4 +1,4 @@
-//! The subjects of a history.
+//! The entities in a history: calls, workers and faults.
 
 use std::collections::HashMap;
 
@@ -6,7 +6,7 @@ use crate::checker::eras::RankedFence;
 use crate::checker::spans::Spans;
 use crate::history::{Ask, Fault, Refusal, Time};
 
-/// Names as numbers.
+/// Interns names as numbers.
 #[derive(Default)]
 pub(super) struct Names<'a> {
     ids: HashMap<&'a str, u32>,
@@ -52,36 +52,36 @@ pub(super) struct Call {
     pub(super) ttl: Time,
     pub(super) wait: Time,
     pub(super) answer: Answer,
-    /// Its refusal names a node that grants nothing because its clock was stepped.
+    /// Whether the error names a node that grants nothing because its clock was stepped.
     pub(super) met_a_hold: bool,
     /// When the answer came.
     pub(super) done: Time,
     pub(super) fence: RankedFence,
-    /// As granted.
+    /// The expiry time at the grant.
     pub(super) until: Time,
     pub(super) view: u32,
-    /// Among [`Timeline::sets`].
+    /// An index into [`Timeline::sets`].
     pub(super) set: u32,
-    /// As last extended.
+    /// The expiry time after the last extend.
     pub(super) last_until: Time,
-    /// When it was seen to be extended, and up to when.
+    /// Each observed extension: its time and the new expiry.
     pub(super) moves: Vec<(Time, Time)>,
     pub(super) ended: Option<Time>,
     pub(super) lost: Option<Time>,
-    /// When its worker was slain.
+    /// When the call's worker was killed.
     pub(super) slain: Option<Time>,
 }
 
 impl Call {
-    /// Up to when it was valid according to its holder's knowledge at `at`.
+    /// Returns the lease's expiry time, as known to its holder at `at`.
     pub(super) fn until_at(&self, at: Time) -> Time {
         let known = self.moves.partition_point(|&(moved, _)| moved <= at);
         let last = self.moves[..known].last();
         last.map_or(self.until, |&(_, until)| until.max(self.until))
     }
 
-    /// When the belief in it ended. A slain holder has no belief: it cannot do
-    /// the work that the lease protects.
+    /// Returns when the holder stopped relying on the lease. Being killed counts, because the
+    /// holder can no longer do the protected work.
     pub(super) fn end(&self) -> Time {
         let ends = [self.ended, self.lost, self.slain].into_iter().flatten();
         ends.fold(self.last_until, Time::min)
@@ -95,10 +95,10 @@ impl Call {
 /// A worker process.
 #[derive(Default)]
 pub(super) struct Worker {
-    /// When it did not run.
+    /// The periods in which the worker did not run.
     pub(super) away: Spans,
     pub(super) slain: Option<Time>,
-    /// Its last record.
+    /// The time of the worker's last record.
     pub(super) last: Time,
 }
 

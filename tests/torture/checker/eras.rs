@@ -1,7 +1,8 @@
 //! Fence order across a total data loss that no process and no server remembers.
 //!
-//! The next cluster starts at the calendar epoch. If an earlier fence had reached that epoch,
-//! fences may go down once, and a new *era* begins. Otherwise they must keep rising.
+//! The next cluster starts at the epoch derived from the current time. If an earlier fence had
+//! reached that epoch, fences may decrease once, and a new *era* begins. Otherwise they must keep
+//! increasing.
 
 use crate::history::{Action, Record, Time};
 

@@ -42,7 +42,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) {
     verdicts.worst(Claim::Exclusion, worst);
 }
 
-/// Compares the judgement of a key with that of the other checker.
+/// Compares the verdict for a key with that of the linearizability checker.
 fn agreement(timeline: &Timeline<'_>, verdicts: &mut Verdicts, grants: &[usize], is_lock: bool) {
     let leases: Vec<&Call> = grants.iter().map(|&place| &timeline.calls[place]).collect();
     let Some(last) = leases.last() else {
@@ -98,14 +98,14 @@ impl Overlaps {
     }
 }
 
-/// Whether a node of its key recently had its clock stepped: if it is the only
-/// node, only the fence is promised then.
+/// Whether one of the key's nodes recently had its clock stepped. If it is the only replica, only
+/// fence order is then guaranteed.
 fn is_stepped(timeline: &Timeline<'_>, call: &Call) -> bool {
     let set = &timeline.sets[call.set as usize];
     timeline.was_stepped(call.done, |node| set.contains(&node))
 }
 
-/// `grants` of one key, in order. Returns whether a lower fence is excused.
+/// Checks the fences of one key's ordered `grants`. Returns whether a decrease was tolerated.
 fn fences(timeline: &Timeline<'_>, verdicts: &mut Verdicts, grants: &[usize]) -> bool {
     let call = |place: usize| &timeline.calls[place];
     let key = |place: usize| timeline.keys.name(call(place).key);
@@ -126,8 +126,8 @@ fn fences(timeline: &Timeline<'_>, verdicts: &mut Verdicts, grants: &[usize]) ->
         let this = call(place);
         // A lease that was valid when it was granted follows those that were over.
         let valid_from = if this.done < this.end() { this.done } else { 0 };
-        // Whatever clocks do, a request after a grant gets a higher fence. But a lease
-        // that its worker kept may have had a rival before its next caller.
+        // Regardless of clocks, a request made after a grant gets a higher fence. But another
+        // client may have held the key before a retained lease was reused.
         let rivals = [
             (
                 granted.before(this.asked),
@@ -151,8 +151,7 @@ fn fences(timeline: &Timeline<'_>, verdicts: &mut Verdicts, grants: &[usize]) ->
     excused
 }
 
-/// The grants of a key by some moment of theirs, and which of them has the highest
-/// fence up to each.
+/// A key's grants sorted by a timestamp, each with the highest-fenced grant up to that point.
 struct Highest(Vec<(Time, usize)>);
 
 impl Highest {
@@ -170,7 +169,7 @@ impl Highest {
         Self(highest.collect())
     }
 
-    /// The one with the highest fence of those before `time`.
+    /// Returns the grant with the highest fence before `time`.
     fn before(&self, time: Time) -> Option<usize> {
         let before = self.0.partition_point(|&(moment, _)| moment < time);
         Some(self.0.get(before.checked_sub(1)?)?.1)

@@ -1,5 +1,4 @@
-//! A lease's holder knows its duration: never longer than it is valid, and it
-//! learns of the end in time.
+//! Checks that a holder never overestimates its lease's validity, and learns of its end in time.
 
 use crate::checker::entities::Call;
 use crate::checker::report::{Figures, show};
@@ -7,22 +6,22 @@ use crate::checker::timeline::Timeline;
 use crate::checker::verdicts::{Claim, Verdicts};
 use crate::history::{MS, Time};
 
-/// How late what has happened may be written down, in time during which the worker ran.
+/// The tolerated delay in recording an event, counting only time in which the worker ran.
 const LATE: Time = 25 * MS;
 
-/// The same for the report of a loss. A timer gives it, which is late on a busy machine, and
-/// after a pause, when all that fell due in it is handled at once.
+/// The tolerated delay in reporting a loss. The report comes from a timer, which fires late on a
+/// busy machine, and after a pause, when all overdue timers are handled together.
 const LATE_REPORT: Time = 2 * LATE;
 
-/// Between the library's reading of the clock and the worker's own.
+/// The tolerated gap between the library's clock reading and the worker's.
 const READING: Time = 10 * MS;
 
-/// Lost leases, as their holders learnt of it.
+/// Statistics on when holders learned of lost leases.
 #[derive(Default)]
 struct News {
     /// How late each was reported.
     late: Vec<Time>,
-    /// Reported before the lease was over.
+    /// The number of losses reported before the lease expired.
     early: u64,
 }
 
@@ -85,7 +84,7 @@ impl News {
     }
 }
 
-/// The most by which the lease was extended too late.
+/// Checks `Claim::FalseHope`, and returns the longest delay from an expiry to an extension.
 fn hopes(timeline: &Timeline<'_>, verdicts: &mut Verdicts, place: usize) -> Time {
     let call = &timeline.calls[place];
     let mut broken = |at, text| verdicts.broken(Claim::FalseHope, at, &[place], text);
@@ -119,10 +118,9 @@ fn hopes(timeline: &Timeline<'_>, verdicts: &mut Verdicts, place: usize) -> Time
     latest
 }
 
-/// Whether it was extended at `at` although it was lost. (A lease that was
-/// extended to a moment in the past was extended before.) The report of a loss
-/// and an extension may be recorded in another order than they happened, unless
-/// the loss was the end of the lease's time.
+/// Whether the lease was extended at `at` although it was lost. (An extension to a time in the past
+/// happened earlier.) A loss and an extension may be recorded out of order, unless the loss was the
+/// lease's expiry.
 fn is_raised(call: &Call, at: Time, until: Time) -> bool {
     call.lost
         .is_some_and(|lost| lost < at && (lost >= until || lost + LATE < at))

@@ -1,5 +1,5 @@
-//! The judgement of a checker that others wrote: whether the leases of a key are
-//! linearizable as those of one lock whose fences rise.
+//! Uses a third-party checker to verify that a key's leases are linearizable as one lock with
+//! increasing fences.
 
 use todc_utils::{Action, History, Specification, WGLChecker};
 
@@ -7,21 +7,21 @@ use crate::checker::entities::Call;
 use crate::checker::eras::RankedFence;
 use crate::history::Time;
 
-/// Leases that are judged together: the memory that takes grows with their square.
+/// The number of leases checked together. Memory use is quadratic in this number.
 const WINDOW: usize = 64;
 
-/// The grant of a lease with this fence, or the end of its holder's belief in it.
+/// The grant of a lease with this fence, or the moment its holder stops relying on it.
 #[derive(Clone, Copy, Debug)]
 enum Operation {
     Grant(RankedFence),
     End(RankedFence),
 }
 
-/// A lock that has one holder at most, and a higher fence for each.
+/// The specification: at most one holder at a time, each with a higher fence.
 struct Lock;
 
 impl Specification for Lock {
-    /// The fence of the holder, and the highest of all.
+    /// The current holder's fence, and the highest fence so far.
     type State = (Option<RankedFence>, RankedFence);
     type Operation = Operation;
 
@@ -40,7 +40,7 @@ impl Specification for Lock {
     }
 }
 
-/// Whether leases of one key, in the order of their grants, are those of a lock.
+/// Whether a key's leases, given in grant order, are linearizable as a lock.
 pub(super) fn is_lock(leases: &[&Call]) -> bool {
     // A lease that was over when it was granted had no holder.
     let leases: Vec<&Call> = leases
@@ -63,8 +63,8 @@ fn history(leases: &[&Call]) -> History<Operation> {
     for (index, lease) in leases.iter().enumerate() {
         let (grant, end) = (Operation::Grant(lease.fence), Operation::End(lease.fence));
         let over = lease.end();
-        // A call and its end are operations of different processes. The end is a moment;
-        // of two events of one moment, it is the first.
+        // A call and its end are modeled as operations of different processes. The end is
+        // instantaneous, and comes first if two events have the same time.
         events.extend([
             (over, 2 * index + 1, Action::Call(end)),
             (over, 2 * index + 1, Action::Response(end)),

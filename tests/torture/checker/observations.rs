@@ -1,5 +1,4 @@
-//! The observer's observations: processed look by look, and kept for other
-//! claims.
+//! Processes the observations of the servers in order, and keeps the results for other claims.
 
 use crate::checker::continuity::Rounds;
 use crate::checker::orphans::Orphans;
@@ -8,17 +7,17 @@ use crate::checker::timeline::{MARGIN, Timeline};
 use crate::checker::verdicts::Verdicts;
 use crate::history::{Action, Ask, MS, Record, SECOND, Time};
 
-/// Looks further apart than this do not show what happened in between.
+/// Observations further apart than this do not show what happened in between.
 const LOOK_GAP: Time = MARGIN;
 
 /// How long before most nodes are seen to serve another view some may already
 /// do so.
 const CHANGE: Time = SECOND;
 
-/// Sightings of a key's entries closer together than this are one.
+/// Observations of a key's entries that are closer together than this are merged.
 const OBSERVATION_GAP: Time = 500 * MS;
 
-/// How long a router may take to reconnect: its pauses grow to two seconds.
+/// How long a router may take to reconnect. Its backoff grows to two seconds.
 pub(super) const RECONNECT: Time = 3 * SECOND;
 
 /// The owner of an entry.
@@ -26,13 +25,13 @@ pub(super) const RECONNECT: Time = 3 * SECOND;
 pub(super) enum Whose {
     Nobodys,
     Stray(Ask),
-    /// By the call's place.
+    /// The call with this index.
     Of(u32),
-    /// Of some call of this worker, which retains its leases.
+    /// Any call of this worker, which retains its leases.
     Kept(u32),
 }
 
-/// One look into one node.
+/// One observation of one node.
 pub(super) struct Observation {
     pub(super) node: u32,
     pub(super) from: Time,
@@ -83,19 +82,19 @@ impl Observation {
     }
 }
 
-/// Time spans derived from the looks.
+/// Time spans derived from the observations.
 pub(super) struct Observations {
-    /// For each key, while an entry was seen on any node.
+    /// For each key, the periods in which an entry was seen on any node.
     pub(super) held: Vec<Spans>,
     /// For each node, when it was inspected.
     pub(super) looked: Vec<Vec<Time>>,
-    /// For each node, while it may not answer as most nodes do.
+    /// For each node, the periods in which it may reply differently from the majority.
     pub(super) unwell: Vec<Spans>,
-    /// Around each moment at which most nodes switched to another view.
+    /// The periods around each switch of the majority to another view.
     pub(super) changing: Spans,
 }
 
-/// Judges every look by itself and together with its neighbours.
+/// Checks each observation, both alone and together with its neighbors.
 pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Observations {
     let mut rounds = Rounds::new(timeline);
     let mut orphans = Orphans::default();
@@ -215,7 +214,7 @@ impl Observations {
         looked.get(looked.partition_point(|&at| at < from)).copied()
     }
 
-    /// Whether `node` was inspected between the two.
+    /// Whether `node` was observed between `from` and `to`.
     pub(super) fn looked(&self, node: u32, from: Time, to: Time) -> bool {
         self.next_look(node, from).is_some_and(|at| at <= to)
     }

@@ -18,12 +18,11 @@ const ROUNDING: Time = 2 * MS;
 
 #[derive(Default)]
 pub(super) struct Orphans {
-    /// Seen more than a moment after the end, on a node.
+    /// Entries that were still seen on a node some time after their call ended.
     seen: HashSet<(u32, u32)>,
     /// Reported already.
     reported: HashSet<(u32, u32)>,
-    /// For each worker that retains its leases, and each key: the call that is over last,
-    /// of those that had begun.
+    /// For each retaining worker and key, the started call that ends last.
     kept: HashMap<(u32, u32), (Time, u32)>,
     /// How many calls have begun.
     begun: usize,
@@ -48,13 +47,13 @@ impl Orphans {
                 Whose::Of(place) => self.entry(timeline, verdicts, look, (place, remaining)),
                 Whose::Kept(worker) => {
                     self.begin(timeline, look.at);
-                    // A slain worker may have died before it recorded its first call.
+                    // A killed worker may have died before it recorded its first call.
                     if let Some(&(_, place)) = self.kept.get(&(worker, key)) {
                         self.entry(timeline, verdicts, look, (place, remaining));
                     }
                 }
                 Whose::Stray(ask) => {
-                    // A slain worker may have died before it recorded the call.
+                    // A killed worker may have died before it recorded the call.
                     let worker = timeline.workers.get(&((ask >> 32) as u32));
                     self.unknown += 1;
                     if worker.is_none_or(|worker| worker.slain.is_none()) {
@@ -67,7 +66,7 @@ impl Orphans {
         }
     }
 
-    /// Takes in the calls that began before `at`.
+    /// Adds the calls that started before `at`.
     fn begin(&mut self, timeline: &Timeline<'_>, at: Time) {
         while let Some(call) = timeline.calls.get(self.begun).filter(|it| it.asked < at) {
             let last = (timeline.over(call), self.begun as u32);

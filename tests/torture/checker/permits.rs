@@ -1,5 +1,5 @@
-//! No permit is granted above a number that was lowered before the call. That none has two
-//! holders is the claim of every key.
+//! Checks that no permit exceeds a limit that was lowered before the call. Mutual exclusion per
+//! permit is checked as for any key.
 
 use crate::checker::entities::Call;
 use crate::checker::timeline::Timeline;
@@ -45,7 +45,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) {
     verdicts.worst(Claim::Permits, worst);
 }
 
-/// The highest number of permits from the call to its answer; `None`: it is not known.
+/// Returns the highest permit limit during the call, or `None` if it is unknown.
 fn limit(limits: &[(Time, u16)], call: &Call) -> Option<u16> {
     let known = limits.partition_point(|&(at, _)| at <= call.asked);
     let during = limits[known.checked_sub(1)?..].iter();

@@ -11,12 +11,11 @@ use crate::history::{Action, Fault, MS, Record, Refusal, SECOND, Time};
 /// A fault takes effect at most this long after the decision.
 const BITES_WITHIN: Time = 500 * MS;
 
-/// A node may answer again up to this long before its fault is recorded as
-/// mended: a killed one has to start.
+/// A node may reply up to this long before the end of its fault is recorded, because a killed
+/// server takes time to start.
 const MENDS_WITHIN: Time = 2 * SECOND;
 
-/// How long before and around a refusal the key must have been free for
-/// certainty.
+/// How long a key must have been free before and around a refusal to count as certainly free.
 const FREE_FOR: Time = 2 * SECOND;
 
 pub(super) fn check(timeline: &Timeline<'_>, observations: &Observations, verdicts: &mut Verdicts) {
@@ -109,15 +108,14 @@ fn unconfirmed(timeline: &Timeline<'_>, verdicts: &mut Verdicts, silent: &[Spans
     }
 }
 
-/// Whether its worker may have kept the lease from an earlier call: then no node was
-/// asked.
+/// Whether the worker may have reused a retained lease, in which case no node was contacted.
 fn is_perhaps_kept(timeline: &Timeline<'_>, call: &Call) -> bool {
     call.is_granted() && (timeline.rules.retains)(call.by)
 }
 
 fn honesty(timeline: &Timeline<'_>, observations: &Observations, verdicts: &mut Verdicts) {
     for (key, calls) in timeline.by_key.iter().enumerate() {
-        // Until when an earlier call of the key could still have an effect.
+        // The time until which an earlier call for the key could still have an effect.
         let mut in_play: Time = 0;
         for (index, &place) in calls.iter().enumerate() {
             let call = &timeline.calls[place as usize];
@@ -143,8 +141,8 @@ fn honesty(timeline: &Timeline<'_>, observations: &Observations, verdicts: &mut 
     }
 }
 
-/// Whether the looks show every possible holder of the key, and no earlier
-/// request could still arrive.
+/// Whether the observations show every possible holder of the key, and no earlier request could
+/// still arrive.
 fn is_all_seen(
     timeline: &Timeline<'_>,
     observations: &Observations,

@@ -1,4 +1,5 @@
-//! Redis accepts no late write, refuses no other, has all that it accepted, and loses no update.
+//! Checks that Redis rejects exactly the stale writes, stores every accepted write, and loses no
+//! update.
 
 use std::collections::BTreeMap;
 

@@ -54,7 +54,7 @@ impl fmt::Display for Figures {
     }
 }
 
-/// How many there were of each kind.
+/// Event counts by kind.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) asked: u64,
@@ -75,7 +75,7 @@ pub(crate) struct Counts {
     /// Writes that arrived after one with a higher fence. A resource that does
     /// not check fences accepts them all.
     pub(crate) stale: u64,
-    /// Of these, those whose holder had checked, and believed in its lease.
+    /// Stale writes whose holder had checked its lease and found it valid.
     pub(crate) stale_believed: u64,
     pub(crate) stale_refused: u64,
     /// Writes that Redis answered, and those of them that it refused.
@@ -137,7 +137,7 @@ impl Counts {
         }
     }
 
-    /// What a run must contain.
+    /// Returns the counts of the events that every run must contain.
     pub(super) fn needed(&self) -> [(&'static str, u64); 5] {
         [
             ("grant", self.granted),
@@ -169,11 +169,11 @@ fn kind(fault: &Fault) -> String {
     }
 }
 
-/// The judgement.
+/// The result of checking a history.
 #[derive(Debug)]
 pub(crate) struct Report {
     pub(crate) lasted: Time,
-    /// Whether only the claims that apply to deployments were judged.
+    /// Whether only the claims that apply to deployments were checked.
     pub(crate) is_deployment: bool,
     pub(crate) counts: Counts,
     pub(crate) claims: BTreeMap<Claim, Tally>,

@@ -6,13 +6,12 @@ use crate::checker::timeline::Timeline;
 use crate::checker::verdicts::{Claim, Verdicts};
 use crate::history::{Action, SECOND, Time};
 
-/// How much longer than `max_ttl + view_lease` it may take until something is granted
-/// after the last fault: routers reconnect within two seconds, the members are
-/// checked every half second, and a node that is let in again waits up to a
-/// second more.
+/// How much longer than `max_ttl + view_lease` it may take until something is granted after the
+/// last fault: routers reconnect within two seconds, the members are checked every half second, and
+/// a node that is readmitted waits up to a second more.
 const SLACK: Time = 5 * SECOND;
 
-/// The calls in a quiet time that are necessary to expect a grant.
+/// The minimum number of calls in a fault-free period for a grant to be expected.
 const ENOUGH: usize = 10;
 
 /// Returns the longest allowed time from the last fault to the next grant. Readmission and
@@ -60,7 +59,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) {
     verdicts.worst(Claim::Resumption, reported);
 }
 
-/// From the end of a fault to the beginning of the next, with no fault active.
+/// Returns the fault-free periods, each from the end of one fault to the start of the next.
 fn quiet(timeline: &Timeline<'_>, end: Time) -> Vec<(Time, Time)> {
     let mut spans: Vec<(Time, Time)> = timeline
         .troubles

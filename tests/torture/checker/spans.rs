@@ -2,7 +2,7 @@
 
 use crate::history::Time;
 
-/// Spans in order, with gaps between them; both ends belong to them.
+/// Sorted, disjoint time intervals, inclusive at both ends.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Spans(Vec<(Time, Time)>);
 
@@ -28,25 +28,24 @@ impl Spans {
         &rest[..rest.partition_point(|span| span.0 <= to)]
     }
 
-    /// Whether any moment from `from` to `to` is in them.
+    /// Whether any span overlaps the interval from `from` to `to`.
     pub(super) fn touch(&self, from: Time, to: Time) -> bool {
         !self.touching(from, to).is_empty()
     }
 
-    /// Whether every moment from `from` to `to` is in them.
+    /// Whether the spans cover the whole interval from `from` to `to`.
     pub(super) fn cover(&self, from: Time, to: Time) -> bool {
         let touching = self.touching(from, to);
         touching.iter().any(|span| span.0 <= from && to <= span.1)
     }
 
-    /// How much of the time from `from` to `to` is in them.
+    /// Returns how much of the interval from `from` to `to` the spans cover.
     pub(super) fn within(&self, from: Time, to: Time) -> Time {
         let part = |span: &(Time, Time)| span.1.min(to).saturating_sub(span.0.max(from));
         self.touching(from, to).iter().map(part).sum()
     }
 
-    /// The end of the last span that has any moment between the two; `from`
-    /// where there is none.
+    /// Returns the end of the last span that overlaps the interval, or `from` if none does.
     pub(super) fn end(&self, from: Time, to: Time) -> Time {
         let last = self.touching(from, to).last();
         last.map_or(from, |span| span.1)

@@ -102,7 +102,7 @@ fn stalled(from: Time, to: Time, worker: u32) -> Record {
     by(to, worker, Action::Stalled { from: from * MS })
 }
 
-/// A look at one node that has one key's entry.
+/// Returns an observation of a node that has one key's entry.
 fn look(at: Time, node: &str, serves: Option<&str>, entry: Option<(Option<Ask>, Time)>) -> Record {
     let entry = entry.map(|(whose, left)| ("k".to_owned(), whose, left * MS));
     let action = Action::Looked {
@@ -114,7 +114,7 @@ fn look(at: Time, node: &str, serves: Option<&str>, entry: Option<(Option<Ask>, 
     by(at, 0, action)
 }
 
-/// A look that finds nothing.
+/// Returns an observation of a node with no entries.
 fn free(node: &str, at: Time) -> Record {
     look(at, node, Some(VIEW), None)
 }
@@ -126,7 +126,7 @@ fn trouble(from: Time, to: Time, id: u64, fault: Fault) -> [Record; 2] {
     ]
 }
 
-/// A good end for the records so far.
+/// Returns records that end the history cleanly.
 fn rest(records: &[Record]) -> Vec<Record> {
     let end = records.iter().map(|it| it.at).max().unwrap_or(0) / MS + 1;
     let keys: BTreeSet<&String> = records

@@ -1,4 +1,4 @@
-//! The history by subject: calls, keys, workers, nodes.
+//! Indexes the history by call, key, worker and node.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -12,7 +12,7 @@ use crate::history::{Action, Ask, Fault, Record, Time};
 /// allowance for the observer and the machine.
 pub(super) const MARGIN: Time = 250 * crate::history::MS;
 
-/// The history by subject. Nodes, keys and views are numbered.
+/// The indexed history. Nodes, keys and views are numbered.
 pub(super) struct Timeline<'a> {
     pub(super) rules: &'a Rules,
     pub(super) order: Vec<&'a Record>,
@@ -30,15 +30,15 @@ pub(super) struct Timeline<'a> {
     /// Which set a view gives a key.
     pub(super) placed: HashMap<(u32, u32), u32>,
     pub(super) workers: BTreeMap<u32, Worker>,
-    /// While any process stalled that was not stopped: the machine had no time
-    /// for it, and perhaps none for the servers.
+    /// The periods in which a process stalled without being paused. The machine was overloaded, so
+    /// the servers may have stalled too.
     pub(super) stalls: Spans,
     pub(super) troubles: Vec<Trouble<'a>>,
-    /// For each node, while requests to it can be delayed in transit.
+    /// For each node, the periods in which requests to it may be delayed in transit.
     pub(super) held: Vec<Spans>,
-    /// For each node, while the time of its entries is unreliable.
+    /// For each node, the periods in which its entries' TTLs are unreliable.
     pub(super) stepped: Vec<Spans>,
-    /// Asks that have records but never began.
+    /// Calls that have records, but no start record.
     pub(super) strays: BTreeSet<Ask>,
     pub(super) eras: Eras,
     pub(super) horizon: Time,
@@ -334,13 +334,13 @@ impl<'a> Timeline<'a> {
             let Fault::Stepped { millis, .. } = trouble.fault else {
                 return None;
             };
-            // When the clock is corrected, entries from before last longer.
+            // When the clock is set back again, existing entries last longer.
             let after = max_ttl + millis * crate::history::MS;
             Some((trouble.struck, trouble.mended.saturating_add(after)))
         });
     }
 
-    /// The spans that `span` returns for each node's troubles.
+    /// Maps each node's faults to time spans with `span`.
     pub(super) fn by_node(
         &self,
         span: impl Fn(&Trouble<'_>) -> Option<(Time, Time)>,
@@ -374,8 +374,7 @@ impl<'a> Timeline<'a> {
         worker.is_some_and(|worker| worker.away.touch(from, to))
     }
 
-    /// Whether the clock of a node that `is_meant` was stepped less than the longest ttl
-    /// before `at`.
+    /// Whether a node selected by `is_meant` had its clock stepped within `max_ttl` before `at`.
     pub(super) fn was_stepped(&self, at: Time, is_meant: impl Fn(u32) -> bool) -> bool {
         let since = at.saturating_sub(self.rules.max_ttl);
         self.troubles.iter().any(|trouble| {
@@ -387,9 +386,9 @@ impl<'a> Timeline<'a> {
         })
     }
 
-    /// When a call was over: it sends no further requests.
+    /// Returns the time after which a call sends no more requests.
     pub(super) fn over(&self, call: &Call) -> Time {
-        // It may have been active after the decision to slay it.
+        // The worker may have kept running after the decision to kill it.
         let worker = self.workers.get(&call.by);
         let slain = call
             .slain

@@ -12,28 +12,25 @@ pub(super) const MAX_REPORTED: usize = 20;
 pub(crate) enum Claim {
     /// No two leases of a key are valid at once.
     Exclusion,
-    /// No permit is granted above the number of permits.
+    /// No permit is granted beyond the limit.
     Permits,
-    /// Who writes a document has it alone, with a fence above all before.
+    /// A document's writer is exclusive, and its fence exceeds all earlier ones.
     Documents,
     /// While a lease is valid, no other request for its key could be granted.
     Continuity,
     /// Fences of a key differ, and a later grant has a higher one.
     Fences,
-    /// A linearizability checker that others wrote comes to the same judgement of the
-    /// two, key by key.
+    /// A third-party linearizability checker agrees on exclusion and fences for every key.
     Agreement,
     /// The holder of a lease that is over learns of it in time.
     Loss,
-    /// No lease is granted or extended after its end, or beyond the requested
-    /// ttl.
+    /// No lease is granted or extended after its end, or beyond the requested TTL.
     FalseHope,
     /// No entry blocks a key longer than its last request asked for.
     Orphans,
     /// Nothing is granted while too few nodes can answer.
     Minority,
-    /// While a quorum is well, a request is granted, or the key has another
-    /// holder.
+    /// While a quorum is healthy, a request is granted unless the key has another holder.
     Availability,
     /// An outage is not reported as a busy key.
     Honesty,
@@ -41,15 +38,15 @@ pub(crate) enum Claim {
     Punctuality,
     /// No router returns to an earlier view.
     ViewsRise,
-    /// The guarded resource accepts no stale write.
+    /// The fenced resource accepts no stale write.
     FencedStore,
-    /// Redis accepts no late write, refuses no other, and has all that it accepted.
+    /// Redis rejects exactly the stale writes, and stores every accepted write.
     FencedRedis,
     /// Grants resume after the last fault.
     Resumption,
     /// In the end every pending operation completes.
     Liveness,
-    /// The history contains enough to judge.
+    /// The history has enough coverage.
     Worth,
 }
 
@@ -76,7 +73,7 @@ impl Claim {
         Self::Worth,
     ];
 
-    /// Whether the claim is judged in a history with CLI jobs and replaced servers.
+    /// Whether the claim is checked in a history with CLI jobs and replaced servers.
     pub(crate) fn applies_to_deployments(self) -> bool {
         matches!(
             self,
@@ -103,8 +100,7 @@ pub(crate) struct Violation {
     pub(crate) detail: String,
 }
 
-/// A violation that is not written out yet, with the calls (by their place in
-/// the story) whose records show it.
+/// An unformatted violation, with the timeline indexes of the calls whose records show it.
 pub(super) struct Finding {
     pub(super) claim: Claim,
     pub(super) at: Time,
@@ -115,10 +111,10 @@ pub(super) struct Finding {
 /// The result for one claim.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Tally {
-    /// How often it could have been broken.
+    /// The number of times that the claim was checked.
     pub(crate) examined: u64,
     pub(crate) violations: u64,
-    /// The worst figures, in words.
+    /// A description of the worst measurements.
     pub(crate) worst: String,
 }
 

@@ -6,10 +6,10 @@ use crate::checker::timeline::Timeline;
 use crate::checker::verdicts::{Claim, Verdicts};
 use crate::history::{MS, SECOND, Time};
 
-/// How late a call may return, in time during which its worker ran.
+/// How late a call may return, counting only time in which its worker ran.
 const LATE: Time = 100 * MS;
 
-/// How long after its record a call has begun, in time during which its worker ran.
+/// How long after its record a call may start, counting only time in which its worker ran.
 const BEGUN: Time = 10 * MS;
 
 /// The longest time of a single attempt: the longest wait for a node.
@@ -18,7 +18,7 @@ const ATTEMPT: Time = SECOND;
 /// The reported durations.
 #[derive(Debug, Default)]
 pub(crate) struct Waits {
-    /// How long after the end of their wait refusals came.
+    /// How long after their wait deadline calls were refused.
     pub(crate) late: Figures,
     /// From a holder's release to the next grant.
     pub(crate) released: Figures,

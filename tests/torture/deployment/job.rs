@@ -41,7 +41,7 @@ impl Job {
         command.args(["exec", &request.key, "--signal", "KILL"]);
         command.args(["--wait", &format!("{}ms", request.wait.as_millis())]);
         if matches!(setup, Setup::Urls(_)) {
-            // The default ttl exceeds this cluster's `max_ttl`.
+            // The default TTL exceeds this cluster's `max_ttl`.
             command.args(["--ttl", &format!("{}ms", MAX_TTL.as_millis())]);
         }
         command

@@ -35,8 +35,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the first jobs after an outage may run alone without a grant.
 const FIRST_JOBS_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The same for jobs that have only URLs. They assume the default `max_ttl`, so they would wait
-/// for up to a minute before they create a cluster.
+/// The corresponding timeout for jobs that have only URLs. They assume the default `max_ttl`, so
+/// they would wait for up to a minute before they create a cluster.
 const FIRST_URL_JOBS_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Which jobs may start.
@@ -50,7 +50,7 @@ enum Admission {
     },
     /// None, and running jobs are killed.
     Closed,
-    /// The same, for good.
+    /// Like `Closed`, but permanent.
     Stopped,
 }
 

@@ -19,8 +19,8 @@ const QUARANTINE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The start of 2020, in seconds since 1970.
 const EPOCH_ORIGIN: u64 = 1_577_836_800;
 
-/// Carries out an outage. Until the cluster has recovered, only network faults are mixed in:
-/// killing the last process or server that remembers the cluster would change what is promised.
+/// Executes an outage. Until the cluster has recovered, only network faults are mixed in: killing
+/// the last process or server that remembers the cluster would change what is promised.
 pub(super) fn run(
     injector: &FaultInjector,
     jobs: &Jobs<'_>,

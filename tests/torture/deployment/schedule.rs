@@ -25,7 +25,7 @@ pub(super) enum EventKind {
     TotalRestore,
     /// All servers restart empty while no router runs.
     ForgottenLoss,
-    /// All servers restart empty under the eyes of the routers.
+    /// All servers restart empty while routers are running.
     WitnessedLoss,
 }
 
@@ -99,7 +99,7 @@ pub(super) struct Outage {
     pub(super) has_routers: bool,
     /// The age of the snapshots.
     pub(super) lag: Duration,
-    /// The configuration of the jobs that run first afterwards.
+    /// The configuration of the jobs that run first afterward.
     pub(super) first: Setup,
     /// How long all kinds of jobs then run before the routers return.
     pub(super) jobs_only: Duration,

@@ -26,7 +26,7 @@ pub(super) struct Cluster {
     pub(super) layout: Layout,
     pub(super) shell: Shell,
     pub(super) journal: Journal,
-    /// The nodes whose servers are lost for good.
+    /// The nodes whose servers are lost permanently.
     pub(super) lost: BTreeSet<String>,
     /// Every server that was started, also those of lost and retired nodes.
     servers: BTreeMap<String, Server>,

@@ -13,7 +13,7 @@ pub(super) struct Scenario {
     pub(super) layout: Layout,
     /// Each fault, and the pause before it.
     pub(super) faults: Vec<(Duration, Fault)>,
-    /// In a seed that loses servers for good, a node that is neither lost nor removed.
+    /// In a seed that loses servers permanently, a node that is neither lost nor removed.
     pub(super) survivor: Option<String>,
     /// Whether announced waits are compared with the real ones.
     pub(super) checks_waits: bool,
@@ -52,7 +52,7 @@ pub(super) enum Fault {
     Change(Change, Targets, ChangeEnd),
     /// Starts this command line and interrupts it.
     Interrupt(&'static str, Interruption),
-    /// Kills servers for good. With an interruption, also starts a `force` that abandons them.
+    /// Kills servers permanently. With an interruption, also starts a `force` that abandons them.
     Lose(Targets, Option<Interruption>),
     /// Replaces the snapshots that were taken at the start.
     Snapshot,

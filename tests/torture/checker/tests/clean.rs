@@ -1,8 +1,8 @@
-//! Histories of a world in which no claim is broken, generated from a seed.
+//! Generates valid histories from a seed.
 //!
-//! Ninety seconds of five nodes, three to a key. Two are stalled for a while,
-//! one loses its data and is let in again by the next view, one is slow, a
-//! worker is paused and one is slain. Each key is generated on its own.
+//! Each covers 90 seconds on five nodes, with three replicas per key. Two nodes stall for a while,
+//! one loses its data and is readmitted by the next view, and one is slow. One worker is paused and
+//! one is killed. Each key is generated independently.
 
 use std::collections::BTreeMap;
 
@@ -373,7 +373,7 @@ impl World {
                     .iter()
                     .take_while(|it| it.from <= from);
                 let entry = |it: &Entry| {
-                    // Extended just now, for at most a ttl.
+                    // Extended just now, for at most a TTL.
                     let left = (it.to - from).min(TTL);
                     (format!("k{}", it.key), Some(it.ask), left)
                 };
@@ -388,7 +388,7 @@ impl World {
         }
     }
 
-    /// Two readers together, then a writer who reads on, and so on.
+    /// Generates two concurrent readers, then a writer that downgrades, and so on.
     fn read_and_write(&mut self) {
         for (round, from) in (SECOND..CALM).step_by(200 * MS as usize).enumerate() {
             let fence = 10 * round as u64 + 10;

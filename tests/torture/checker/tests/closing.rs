@@ -1,4 +1,4 @@
-//! Views, the resource, the end, and whether there was enough to judge.
+//! Tests the claims about views, the fenced resource, the end of a run, and coverage.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What is promised across a total data loss that nobody remembers.
+//! Tests the guarantees across a total data loss after which nothing remembers the cluster.
 
 use super::*;
 use crate::checker::eras::COUNTER_BITS;

@@ -1,4 +1,4 @@
-//! Exclusion, fences, losses, hopes, waits: the claims on the workers' records.
+//! Tests the claims about the workers' records: exclusion, fences, losses, validity and waits.
 
 use super::*;
 
@@ -230,7 +230,7 @@ fn an_expired_lease_is_not_prolonged() {
         [],
         "both at once"
     );
-    // It happened before, and is recorded later.
+    // The extension happened before the loss, but is recorded after it.
     let before = [kept(2003, a, 1999), lost(1999, a), ended(2100, a)];
     let mut records = records(1900);
     records.truncate(2);

@@ -1,4 +1,4 @@
-//! A clean history with one change: each change must be found.
+//! Mutates a valid history in one place. The checker must detect every mutation.
 
 #![allow(clippy::ptr_arg, reason = "all mutations are of one type")]
 
@@ -67,7 +67,7 @@ fn every_defect_is_found() {
     }
 }
 
-/// The place of any record for which this holds.
+/// Returns the index of a random record that matches the predicate.
 fn any(records: &[Record], rng: &mut StdRng, is: impl Fn(&Record) -> bool) -> usize {
     let places: Vec<usize> = (0..records.len()).filter(|&it| is(&records[it])).collect();
     *places.choose(rng).expect("there is one")
@@ -77,7 +77,7 @@ fn ask_of(record: &Record) -> Ask {
     crate::checker::asked_by(&record.action).expect("a record of a call")
 }
 
-/// The first record of the same call for which this holds.
+/// Finds the first record of the same call that matches the predicate.
 fn same(records: &[Record], ask: Ask, is: impl Fn(&Action) -> bool) -> Option<usize> {
     let is_of = |it: &Record| crate::checker::asked_by(&it.action) == Some(ask);
     records.iter().position(|it| is_of(it) && is(&it.action))
@@ -164,7 +164,7 @@ fn lower_fence(records: &mut Vec<Record>, rng: &mut StdRng) {
     refence(records, rng, |fence| fence - 1);
 }
 
-/// A worker that was neither paused nor slain.
+/// A worker that was neither paused nor killed.
 fn is_steady(record: &Record) -> bool {
     matches!(record.by, 1 | 4 | 5)
 }
@@ -245,7 +245,7 @@ fn minority(records: &mut Vec<Record>, rng: &mut StdRng) {
     }
 }
 
-/// The ask of any record; zero if it has none.
+/// Returns the record's call ID, or zero if it has none.
 fn it_ask(record: &Record) -> Ask {
     crate::checker::asked_by(&record.action).unwrap_or(0)
 }

@@ -111,7 +111,7 @@ fn a_node_with_earlier_data_is_not_trusted() {
     assert_eq!(broken(&truncated), []);
     let promoted = trouble(1050, 1200, 7, Fault::Promoted { node: node.clone() });
     assert_eq!(broken(&with(&all, &promoted)), []);
-    // Once it is let in again it counts.
+    // The node counts again once it is readmitted.
     let again = [serve("c", 1600, "2:w"), serve("b", 1601, "2:w")];
     let mut placed = vec![
         asked(1200, ask(3, 1), 0),
@@ -213,7 +213,7 @@ fn ask_record(at: Time) -> Record {
     call_record(at, ask, Action::Abandoned { ask })
 }
 
-/// Its entry is there for whichever call of the worker holds the key.
+/// A retained lease's entry belongs to whichever call of the worker holds the key.
 #[test]
 fn a_retained_lease_is_that_of_the_last_call() {
     let (first, second) = (ask(KEEPER, 1), ask(KEEPER, 2));
@@ -228,7 +228,7 @@ fn a_retained_lease_is_that_of_the_last_call() {
     let both = [lease(1000, first, 5), lease(2000, second, 6)].concat();
     assert_eq!(broken(&with(&both, &[seen(1500), seen(3450)])), []);
     assert_eq!(broken(&with(&both, &[seen(3451)])), [Claim::Orphans]);
-    // It guards a call that was granted without a request.
+    // The entry protects a call that was granted without a request.
     let seen_at = |node: &str| look(2050, node, Some(VIEW), Some((Some(any_of(KEEPER)), 900)));
     let on = |nodes: &[&str]| -> Vec<Record> { nodes.iter().map(|node| seen_at(node)).collect() };
     let free =

@@ -1,4 +1,4 @@
-//! Availability and honesty: the refusals, and whether they were necessary.
+//! Tests whether refusals were necessary and reported with the correct reason.
 
 use super::*;
 use crate::checker::availability::State;
