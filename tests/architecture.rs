@@ -1,6 +1,6 @@
-//! Import direction: a file imports only from its own room or from one below,
-//! and files have no import cycles. `proto` and `ring` are pure. No dependency
-//! appears in a public signature. Files stay short, and types small.
+//! Architecture checks. A file imports only from its own module or a lower layer, and imports have
+//! no cycles. `proto` and `ring` are pure. No dependency appears in a public signature. Files stay
+//! short, and types small.
 //!
 //! The files are parsed, so that comments and strings do not count. Paths
 //! inside macro calls are read from their tokens.

@@ -1,4 +1,4 @@
-//! The examples, run as their head comments say. They are built by
+//! Runs the examples as their module comments describe. They are built by
 //! `cargo test --workspace --all-features --no-run`.
 
 #![allow(

@@ -1,9 +1,9 @@
-//! A process that forks: the child's random numbers are its own, and the
-//! handles from its parent remain its parent's.
+//! Fork safety: the child generates its own random numbers, and inherited handles still belong to
+//! the parent.
 //!
-//! Each scene runs in a process with a single thread, because only the thread
-//! that forks continues in the child: this program starts itself for each
-//! scene, with the library of `ringlock_test_support::fork` preloaded.
+//! Each scenario runs in a single-threaded process, because only the forking thread continues in
+//! the child. The test binary starts itself for each scenario, with the library from
+//! `ringlock_test_support::fork` preloaded.
 
 #![allow(
     clippy::unwrap_used,

@@ -1,6 +1,5 @@
-//! Every duration and count of the public calls at its limits: nothing panics,
-//! overflows or waits forever, and each value means what its documentation
-//! says.
+//! Boundary values for every duration and count in the public API: nothing panics, overflows or
+//! hangs, and each value behaves as documented.
 
 use std::fmt::Debug;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! The dashboard shows every metric that exists, and the alerts are those of the guide.
+//! The dashboard shows every metric, and the alerts match the guide.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Leaders, one after the other.
+//! Leader election and succession.
 
 use std::time::Duration;
 

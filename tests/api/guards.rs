@@ -1,4 +1,4 @@
-//! What a guard tells about its lease.
+//! The lease information that a guard exposes.
 
 use ringlock_test_support::{ARMS, Cluster, KEY, TEST_TIMEOUT, eventually, ms};
 use tokio::time::timeout;

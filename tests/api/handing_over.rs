@@ -1,4 +1,4 @@
-//! Leases that change their process.
+//! Handing a lease over to another process.
 
 use std::time::Duration;
 

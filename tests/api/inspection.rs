@@ -1,4 +1,4 @@
-//! Who holds a key, for people: asked once, or followed.
+//! Inspecting who holds a key, by a single query or by watching.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The life of a lease: kept alive, extended, lost, released.
+//! The lease lifecycle: keep-alive, extension, loss and release.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What a lock promises its users, on in-memory nodes and on real servers.
+//! The guarantees of a lock, on in-memory nodes and on real servers.
 
 use ringlock::{MemoryNode, Router};
 use ringlock_test_support::{ARMS, Cluster, KEY, name};

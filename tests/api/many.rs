@@ -1,4 +1,4 @@
-//! Many keys in one call: each on its own, and all as one.
+//! Locking many keys in one call, either independently or all-or-nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! The reported metrics match the guide.
 //!
-//! Each test has its own recorders, on its own thread, where its routers and all
-//! their tasks run: today's exporter, and the last one for `metrics` 0.24.
+//! Each test runs its routers and their tasks on one thread, with thread-local recorders: the
+//! current exporter, and the last one that supports `metrics` 0.24.
 
 use std::collections::{BTreeMap, BTreeSet};
 

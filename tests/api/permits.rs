@@ -1,4 +1,4 @@
-//! Permits: as many callers hold one as the cluster allows, in all processes together.
+//! Semaphores: the cluster's permit limit holds across all processes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

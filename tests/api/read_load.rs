@@ -1,5 +1,4 @@
-//! Many readers and few writers, by a paused clock: how long a writer waits, and how many
-//! requests a call takes.
+//! Many readers and few writers on a paused clock: writer wait time and requests per call.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Leases that stay with their process after their callers: the next caller needs no
-//! request, and other processes get the key when they want it.
+//! Retained leases: the next caller in the process needs no request, and other processes still get
+//! the key on demand.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

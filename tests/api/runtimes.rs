@@ -1,5 +1,5 @@
-//! The results of a router's calls after its shutdown, or once the runtime that
-//! made it has ended or stalls: no call waits for something dead.
+//! Router calls after a shutdown, or after the router's runtime has stopped or stalled. No call may
+//! hang.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! `ringlock bench` becomes the program `ringlock-bench`.
+//! `ringlock bench` executes the separate `ringlock-bench` program.
 
 use std::fs;
 use std::io::Read as _;

@@ -1,5 +1,5 @@
-//! `examples/compose.yaml` has the servers that `examples/ringlock.toml` names.
-//! They are started here as the former describes them, without docker.
+//! `examples/compose.yaml` defines the servers that `examples/ringlock.toml` lists. The test starts
+//! them as the Compose file describes, without Docker.
 
 use std::collections::BTreeMap;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! What a running cluster serves, and what the file asks for since then.
+//! Drift between a running cluster's stored settings and the config file.
 
 use crate::membership::SHORT;
 use crate::testbed::{Run, Testbed};

@@ -1,5 +1,4 @@
-//! What is printed is what is there: keys of any bytes and any length, and lists that say
-//! what they lack.
+//! Output is accurate for keys of any bytes and length, and incomplete lists say what is missing.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;

@@ -1,5 +1,4 @@
-//! `exec` that dies, or is stopped: its command ends, and never runs at the
-//! same time as the next holder.
+//! If `exec` dies or is stopped, its command ends and never overlaps with the next holder.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};

@@ -1,5 +1,4 @@
-//! What packagers and shells get from the program: its version, completions and
-//! manual pages.
+//! CLI output for packagers and shells: version, completions and man pages.
 
 use std::collections::BTreeSet;
 use std::process::Command;

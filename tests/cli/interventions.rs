@@ -1,5 +1,5 @@
-//! An operator's interventions while something else runs: taking a change back,
-//! forcing, letting nodes in again.
+//! Operator interventions during other activity: rolling back a change, forcing, and readmitting
+//! nodes.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! A new node whose password differs from that of the others: the guide's runbook, and what
-//! becomes of routers for which it was not followed.
+//! Adding a node with a different password: the guide's runbook, and the effect on routers for
+//! which it was not followed.
 
 use ringlock_test_support::RedisServer;
 

@@ -1,6 +1,5 @@
-//! Clusters that lost most of their servers or data, where nothing but `ringlock exec` and
-//! `ringlock elect` runs: they come back by themselves or by the command that is named, and
-//! fences go on above those of before.
+//! Clusters that lost most of their servers or data while only `ringlock exec` and `ringlock elect`
+//! run. They recover automatically or through the suggested command, and fences keep increasing.
 
 use ringlock_test_support::RedisServer;
 use rustix::process::Signal;

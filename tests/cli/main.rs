@@ -1,5 +1,4 @@
-//! The program as its users run it: the built binary on real servers, its
-//! documents, tables and exit codes.
+//! End-to-end tests of the CLI binary on real servers: structured output, tables and exit codes.
 
 #![allow(
     clippy::expect_used,

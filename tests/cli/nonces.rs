@@ -1,4 +1,4 @@
-//! Servers that are not the node which the configuration takes them for.
+//! Servers whose identity does not match the configured node.
 
 use ringlock_test_support::RedisServer;
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! The rights that the program's user needs.
+//! The ACL permissions that the CLI's user needs.
 
 use std::io::Write;
 

@@ -1,4 +1,4 @@
-//! Permits: their number, who has them, and a command under one.
+//! Semaphores: the permit limit, listing holders, and running a command under a permit.
 
 use serde_json::Value;
 

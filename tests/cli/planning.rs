@@ -1,4 +1,4 @@
-//! `plan`: what is planned, and what is not.
+//! `plan`: which changes it plans and which it does not.
 
 use serde_json::Value;
 

@@ -1,5 +1,5 @@
-//! Servers that answer and carry nothing out: callers and operators are told why, also where
-//! the cluster waits for something else at the same time.
+//! Servers that reply but refuse every request. Callers and operators are told why, even if the
+//! cluster is also waiting for something else.
 
 use std::time::Instant;
 

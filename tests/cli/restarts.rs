@@ -1,5 +1,4 @@
-//! Servers that are restarted one after the other, as in the guide's runbook: no lease that is
-//! kept alive is lost.
+//! Rolling restarts that follow the guide's runbook lose no lease that uses keep-alive.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Locks that are taken by force from a process that may keep them without a caller.
+//! Forced release of locks that a process may retain between callers.
 
 use std::time::{Duration, Instant};
 

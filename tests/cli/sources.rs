@@ -1,5 +1,4 @@
-//! Where the program finds its configuration: files, URLs, and the README's
-//! text as it is copied.
+//! Configuration sources of the CLI: files, URLs, and text copied from the README.
 
 use std::process::{Command, Stdio};
 

@@ -1,5 +1,4 @@
-//! Shared parts of the program's tests: servers with a configuration, and runs
-//! of the built binary.
+//! Shared fixtures of the CLI tests: configured servers, and helpers that run the binary.
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read};

@@ -1,4 +1,4 @@
-//! `top`: its looks at the servers, and the terminal that it leaves behind.
+//! `top`: how it polls the servers, and the terminal state after it exits.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, ChildStdout};

@@ -1,5 +1,4 @@
-//! What the program prints at a terminal: lines that fit it, colours, and a
-//! progress bar that leaves nothing behind.
+//! CLI output on a terminal: line widths, colors, and a progress bar that clears itself.
 
 use crate::exec_terminal::Terminal;
 use crate::testbed::{TOKEN, Testbed};

@@ -1,5 +1,4 @@
-//! The first start of a cluster: it waits for locks that its servers may have forgotten, and
-//! for no others.
+//! A cluster's first bootstrap waits only for locks that its servers may have lost.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! What routers ask that have nothing to do.
+//! The requests that idle routers send.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Zones, hosts and names that only look alike: refused where a cluster begins, and left as
-//! they are where one runs.
+//! Confusable zones, hosts and names are rejected for a new cluster, and left unchanged in a
+//! running one.
 
 use ringlock::proto::membership::view::View;
 use ringlock::proto::node::message::{Reply, Request};

@@ -1,4 +1,4 @@
-//! The life of a cluster: its first start, lost nodes, new views.
+//! The cluster lifecycle: first bootstrap, lost nodes and new views.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Epochs whose fence counts are running out.
+//! Epochs whose fence counters are nearly exhausted.
 
 use std::time::Duration;
 

@@ -1,6 +1,5 @@
-//! The README and the guide, followed word by word: each command is run as it is
-//! printed, on the servers that the page starts, and has to end and to print as
-//! the page says.
+//! Tests the README and the guide. Each command runs verbatim on the servers that the page starts,
+//! and its exit status and output must match the page.
 
 #![allow(
     clippy::expect_used,

@@ -1,5 +1,4 @@
-//! What a page of the documentation tells its reader to do: commands, files, and
-//! what the commands print.
+//! Parses a documentation page into commands, files and expected output.
 
 use std::io::Write as _;
 use std::path::Path;

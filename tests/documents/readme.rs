@@ -1,4 +1,5 @@
-//! The README and then the tutorial, by a reader who has cloned this checkout and knows cargo.
+//! Follows the README and then the tutorial, as a reader who has cloned the repository and knows
+//! cargo.
 
 use std::collections::hash_map::DefaultHasher;
 use std::fs::File;

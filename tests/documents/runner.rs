@@ -1,5 +1,4 @@
-//! The runner itself: it follows a page that is right, and finds what is wrong in
-//! another.
+//! Tests of the runner itself: it passes a correct page and finds the errors in an incorrect one.
 
 use crate::page::Page;
 use crate::shape::same_shape;

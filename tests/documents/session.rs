@@ -1,5 +1,5 @@
-//! A page as its reader follows it: one shell, in a folder that is empty at the
-//! beginning, with the loopback addresses free.
+//! Runs a page as a reader would: in one shell, starting in an empty directory, with the loopback
+//! addresses unused.
 
 use std::fmt::Write as _;
 use std::io;

@@ -1,4 +1,4 @@
-//! Whether a page shows what a command prints.
+//! Compares a command's output with the output that the page shows.
 
 /// Stands for any lines, or at the end of a line for the rest of it.
 const LEFT_OUT: &str = "…";

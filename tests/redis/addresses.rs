@@ -1,4 +1,4 @@
-//! Routers that know no more than an address.
+//! Routers that are configured with only an address.
 
 use ringlock::{ConfigError, Error, Init, IntoConfig, Router, RouterBuilder};
 use ringlock_test_support::{KEY, RedisServer, ms};

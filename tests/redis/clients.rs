@@ -1,4 +1,4 @@
-//! Lock nodes that clients of the crate `redis` describe.
+//! Lock nodes configured from clients of the `redis` crate.
 
 use redis::{Client, ConnectionAddr, IntoConnectionInfo, cmd};
 use ringlock::{ConfigError, Init, NodeConfig, Router};

@@ -1,5 +1,5 @@
-//! Servers whose wall clock steps: entries there end before their time, and no
-//! other client may gain a lock through it.
+//! Wall clock steps on servers. Entries expire early, which must not let another client acquire the
+//! lock.
 
 use std::time::Duration;
 

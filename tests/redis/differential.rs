@@ -1,30 +1,31 @@
-//! The Redis node against the table that specifies every node: random requests
-//! go to both, and every reply and every state must be the same.
+//! Differential test of the Redis node against the reference lock table. Random requests go to
+//! both, and every reply and state must match.
 //!
-//! Two differences are intended, both within batches. They come from acquires by
-//! commands, which are carried out before the view is checked, where the view was
-//! the one served a moment ago. First, such an ACQUIRE takes a count although its
-//! view is no longer served: gaps are harmless, and later counts are higher, never
-//! lower. Where no view is served, there is no table to count in; the next view
-//! discards those counts, and they are not compared. Second, it creates an entry
-//! that is deleted at once. In between, the entry may block other acquires;
-//! therefore only extends follow such an acquire in a batch. What follows it
-//! also comes later than usual: an acquire that finds its own token raises the
-//! entry afterwards. Therefore a token is not used again within a batch once it
-//! is released, as no real token is. The remaining time of a rival's entry is
-//! read afterwards, and is not compared within batches; that of readers is with every
-//! encoding, where a request for an exclusive lock meets them.
+//! Two differences are intended, both within batches. If its view was served a moment ago, an
+//! ACQUIRE sent as plain commands executes before the view is checked. As a result:
 //!
-//! Single commands add two differences, also within batches. Keys that could not
-//! be set together have taken counts that are not granted. The value in place of
-//! an entry that was not released is read afterwards: the test does not compare
-//! whether it is nothing or another program's.
+//! 1. The ACQUIRE increments the fence counter even if its view is no longer served. Gaps are
+//!    harmless, because later values are higher, never lower. If no view is served, the reference
+//!    has no counters; the next view discards those values, and they are not compared.
+//! 2. The ACQUIRE creates an entry that is deleted immediately. Until then the entry may block
+//!    other acquires, so only extends follow such an acquire in a batch.
 //!
-//! Readers share a key with sorted sets, which other requests meet too. What a repeated
-//! acquire raises afterwards must still be there: no token becomes a reader's in the
-//! same batch.
+//! Follow-up commands also run later than usual: an acquire that finds its own token extends the
+//! entry afterward. A released token is therefore not reused within a batch, just as real tokens
+//! never are. The remaining TTL of another holder's entry is read afterward too, and is not
+//! compared within batches. When an exclusive request finds readers, their TTL is read afterward in
+//! every encoding.
 //!
-//! `RINGLOCK_SEED` repeats a run.
+//! The single-command encoding adds two differences, also within batches. Keys that could not be
+//! set together consume counter values that are never granted. If a release removes no entry, the
+//! key's value is read afterward, so the test does not compare whether it is missing or belongs to
+//! another program.
+//!
+//! Readers share a key through a sorted set, which other requests encounter too. The entry that a
+//! repeated acquire extends afterward must still exist, so no token is downgraded in the same
+//! batch.
+//!
+//! `RINGLOCK_SEED` reproduces a run.
 
 mod generator;
 mod pair;

@@ -1,5 +1,5 @@
-//! Servers that have evicted keys: each released version stamps them in another form, and
-//! routers of all versions work beside each other.
+//! Servers that have evicted keys. Each released version stamps them in a different format, and
+//! routers of all versions must interoperate.
 
 use redis::Commands;
 use ringlock::node::redis::{RedisNode, RedisOptions};

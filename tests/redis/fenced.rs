@@ -1,4 +1,4 @@
-//! Writes that only the holder can make, by the connections of the crate `redis`.
+//! Fenced writes over connections of the `redis` crate.
 
 mod contract;
 mod differential;

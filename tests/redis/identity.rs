@@ -1,5 +1,5 @@
-//! A server that was suitable at connect becomes another server, or one that
-//! evicts, under the open connections.
+//! A server that passed the checks at connect time changes its identity or starts evicting while
+//! connections stay open.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -1,5 +1,5 @@
-//! Refusals of servers are reported by their meaning: the same on every
-//! edition, whatever the wording. And scripts that a server no longer has.
+//! Server errors are classified the same way on every server version, whatever their wording. Also
+//! covers scripts that are missing from the script cache.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -1,5 +1,5 @@
-//! Nodes that are hash tags of a Redis Cluster: what becomes of locks when another
-//! server takes a slot over.
+//! Nodes that are hash tags of a Redis Cluster: the effect on locks when a slot moves to another
+//! server.
 
 mod load;
 

@@ -1,6 +1,6 @@
-//! A process that gets no processor for a while blames no server for that time.
+//! A process that is starved of CPU does not count that time against any server.
 //!
-//! Each runtime here has one thread: while that sleeps, the router's tasks stand still too.
+//! Each runtime here has one thread, so sleeping on it also stalls the router's tasks.
 
 use std::task::Poll;
 use std::time::{Duration, Instant};

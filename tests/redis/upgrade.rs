@@ -1,5 +1,5 @@
-//! The recordings of version 0.1, frozen in `recordings/`: today's code reads
-//! them, continues where 0.1 left off, and writes the same, byte by byte.
+//! Compatibility with the frozen recordings of version 0.1 in `recordings/`. The current code reads
+//! them, continues where 0.1 left off, and writes identical bytes.
 //!
 //! `RINGLOCK_RECORD=1` writes the recordings again. CONTRIBUTING.md states when that is
 //! permitted.

@@ -1,4 +1,5 @@
-//! Every change, while some leases are held and others come and go.
+//! Every kind of membership change, while some leases are held and others are acquired and
+//! released.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Leases that stay with their process end with their view.
+//! Retained leases end when the view changes.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The next request, drawn from few values.
+//! Generates random requests from a small set of values.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A server behind a node, beside the table that it must match.
+//! A Redis node and its server, paired with the reference lock table.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Transactions, rights and fence keys: what the differential test does not draw.
+//! Cases that the differential test does not generate: transactions, ACLs and fence keys.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Another server answers suddenly, or after a reconnect: of another cluster,
-//! or another member of the same one.
+//! A different server starts replying, mid-connection or after a reconnect. It belongs to another
+//! cluster, or is another member of the same cluster.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! A server that lies: the router does not believe it, the other nodes work as
-//! before, and once it is truthful again it is used again.
+//! A server that sends false replies. The router rejects them, keeps using the other nodes, and
+//! uses the server again once its replies are correct.
 
 use std::time::Instant;
 

@@ -1,5 +1,5 @@
-//! A password appears nowhere: not in errors, debug output, logs, panics, the
-//! program's output, the holder's label, or the data on servers.
+//! A password appears nowhere: not in errors, debug output, logs, panics, the CLI's output, the
+//! holder's label, or the data on servers.
 
 use std::fmt::{self, Write};
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Load on both modes at once, while servers of the cluster take slots over in every way.
+//! Load in both modes at once, while slots move between cluster servers in every way.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
