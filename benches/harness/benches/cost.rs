@@ -14,23 +14,36 @@ use ringlock_bench::{Fault, arguments, cost};
 use tokio::runtime::Builder;
 
 fn main() -> Result<(), Fault> {
-    let runtime = match arguments::number_or("--workers", 0.0, 0.0) as usize {
+    let [workers, retain, counts @ ..] = arguments::parse([
+        (
+            "workers",
+            "Worker threads; 0 for a single-threaded runtime",
+            0.0,
+            0.0,
+        ),
+        ("retain", "Lease retention in seconds", 0.0, 0.0),
+        ("nodes", "Number of nodes", 1.0, 1.0),
+        ("replicas", "Replicas per key", 1.0, 1.0),
+        ("tasks", "Concurrent tasks", 256.0, 4.0),
+        ("pairs", "Pairs per task", 1000.0, 5.0),
+    ]);
+    let runtime = match workers as usize {
         0 => Builder::new_current_thread().enable_all().build()?,
         workers => {
             let mut several = Builder::new_multi_thread();
             several.worker_threads(workers).enable_all().build()?
         }
     };
-    runtime.block_on(measure())
+    runtime.block_on(measure(
+        counts.map(|count| count as usize),
+        Duration::from_secs_f64(retain),
+    ))
 }
 
-async fn measure() -> Result<(), Fault> {
-    let number = |name, measured, quick| arguments::number_or(name, measured, quick) as usize;
-    let nodes = number("--nodes", 1.0, 1.0);
-    let replicas = number("--replicas", 1.0, 1.0);
-    let tasks = number("--tasks", 256.0, 4.0);
-    let pairs = number("--pairs", 1000.0, 5.0);
-    let retain = Duration::from_secs_f64(arguments::number_or("--retain", 0.0, 0.0));
+async fn measure(
+    [nodes, replicas, tasks, pairs]: [usize; 4],
+    retain: Duration,
+) -> Result<(), Fault> {
     let (_servers, router) = cost::start_retaining(nodes, replicas, retain).await?;
     let begin = Instant::now();
     cost::pairs(&router, tasks, pairs).await?;

@@ -53,24 +53,6 @@ pub fn is_measurement() -> bool {
     std::env::args().any(|argument| argument == "--bench")
 }
 
-/// The number that follows the option `name`; a wrong one ends the program.
-fn number(name: &str) -> Option<f64> {
-    let mut arguments = std::env::args().skip_while(|argument| argument != name);
-    arguments.next()?;
-    let number = arguments.next().and_then(|text| text.parse().ok());
-    Some(number.unwrap_or_else(|| {
-        eprintln!("error: {name} takes a number");
-        std::process::exit(2)
-    }))
-}
-
-/// The number that follows the option `name`, or else this one: of a measurement, or
-/// of a quick run.
-pub fn number_or(name: &str, measured: f64, quick: f64) -> f64 {
-    let default = || if is_measurement() { measured } else { quick };
-    number(name).unwrap_or_else(default)
-}
-
 /// Returns `RINGLOCK_SEED`, or else a random seed. Prints the seed so a failure can be reproduced.
 pub fn seed() -> u64 {
     let given = std::env::var("RINGLOCK_SEED").ok();
