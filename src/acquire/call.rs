@@ -286,6 +286,13 @@ impl AcquireCall<'_> {
         let leases = &self.call.leases;
         let max = leases.defaults.max_local_handoffs;
         let ticket = turn.as_mut()?;
+        // A call that cannot join the queue must not keep the key from those that have.
+        if ticket.streak.is_long()
+            && !self.may_queue()
+            && fifo::may_have_waiters(&leases.nodes(), self.key, true)
+        {
+            ticket.streak.yield_now();
+        }
         if !ticket.streak.is_due(max) {
             return None;
         }

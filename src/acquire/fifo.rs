@@ -7,7 +7,7 @@
 //!
 //! A waiter is in one of three states:
 //! - **Competing**: it is the head, its node has not answered yet, or there is no usable queue.
-//! - **Behind**: it makes no attempt, and evicts a head that leaves the key free.
+//! - **Behind**: it makes no attempt, and evicts a head that does not take the free key.
 //! - **Attempting**: it keeps its place, and reads its position again if the attempt fails.
 
 use std::time::Duration;
@@ -44,17 +44,16 @@ const REJOIN_INTERVAL: Duration = Duration::from_secs(1);
 /// many short calls of one process would each wait for a whole hold of every other process.
 pub(super) const BACKLOG_DELAY: Duration = Duration::from_secs(1);
 
-/// Returns true if this process has seen signs of a queue for `key`. If not, and with `probe`, asks
+/// Returns true if this process has seen signs of a queue for `key`. With `probe`, also asks
 /// the nodes so that the next call knows.
 pub(super) fn may_have_waiters(view_nodes: &ViewNodes, key: &Key, probe: bool) -> bool {
     let placement = view_nodes.view.place(key);
     let nodes = placement.nodes().iter();
-    let all = nodes.filter_map(|&node| view_nodes.handle(node).node.wait_queues());
-    let is_known = all.clone().any(|queues| queues.may_have_waiters(key));
-    if probe && !is_known {
-        all.for_each(|queues| queues.probe(key));
+    let mut all = nodes.filter_map(|&node| view_nodes.handle(node).node.wait_queues());
+    if probe {
+        all.clone().for_each(|queues| queues.probe(key));
     }
-    is_known
+    all.any(|queues| queues.may_have_waiters(key))
 }
 
 /// The waits of one call between its attempts at one key. Dropping it leaves the queue.
@@ -167,7 +166,6 @@ impl<'a> Waiter<'a> {
 
     /// Waits until no waiter is known to be ahead, and evicts stalled heads meanwhile (U4).
     async fn reach_head(&mut self, view_nodes: &ViewNodes) {
-        let mut is_moving = true;
         // A node that stops answering must not keep the waiter from a free key.
         let timeout = head_timeout(self.profile.unwrap_or_default());
         while let Some(status @ QueueStatus::Behind(position)) = clock::within(
@@ -180,8 +178,8 @@ impl<'a> Waiter<'a> {
             tokio::select! {
                 biased;
                 _ = entry.changed_from(status) => continue,
-                is_stalled = head_stalls(view_nodes, self.key, position, is_moving) => {
-                    if !is_stalled {
+                is_overdue = until_head_is_overdue(view_nodes, self.key, position) => {
+                    if !is_overdue {
                         return;
                     }
                 }
@@ -190,7 +188,6 @@ impl<'a> Waiter<'a> {
             // current head gets its own timeout.
             entry.evict(position.head);
             entry.refresh();
-            is_moving = false;
         }
     }
 
@@ -239,29 +236,20 @@ fn head_timeout(head: WaiterProfile) -> Duration {
     HEAD_TIMEOUT + HEAD_ROUND_TRIPS * head.rtt
 }
 
-/// Returns true once `key` has been read as free twice, the head's timeout apart, or false if it
+/// Waits until `key` has been free and the head has had time to take it. Returns false if the key
 /// cannot be watched. Sends nothing while one holder keeps the key.
-async fn head_stalls(
-    view_nodes: &ViewNodes,
-    key: &Key,
-    position: Position,
-    mut is_moving: bool,
-) -> bool {
-    let timeout = head_timeout(WaiterProfile::from_id(position.head));
-    let between = u32::try_from(position.ahead - 1).unwrap_or(u32::MAX);
-    let pause = (HEAD_CHECK_INTERVAL * between).min(MAX_HEAD_CHECK_INTERVAL);
+///
+/// The key may be held again by then. That proves nothing about the head: a caller outside the
+/// queue may have taken it.
+async fn until_head_is_overdue(view_nodes: &ViewNodes, key: &Key, position: Position) -> bool {
     let conflict = Conflict::busy_everywhere(&view_nodes.view.place(key));
-    loop {
-        if std::mem::replace(&mut is_moving, true) {
-            clock::sleep_until(clock::now() + pause).await;
-        }
-        let is_watched = conflict.until_read_free(view_nodes, key).await.is_some();
-        clock::sleep_until(clock::now() + timeout).await;
-        if !is_watched {
-            return false;
-        }
-        if conflict.until_read_free(view_nodes, key).await == Some(WatchEvent::Free) {
-            return true;
-        }
+    let event = conflict.until_read_free(view_nodes, key).await;
+    let mut delay = head_timeout(WaiterProfile::from_id(position.head));
+    if event == Some(WatchEvent::Changed) {
+        // The key was in use, so the queue is probably moving.
+        let between = u32::try_from(position.ahead - 1).unwrap_or(u32::MAX);
+        delay += (HEAD_CHECK_INTERVAL * between).min(MAX_HEAD_CHECK_INTERVAL);
     }
+    clock::sleep_until(clock::now() + delay).await;
+    event.is_some()
 }

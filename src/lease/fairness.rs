@@ -94,6 +94,12 @@ impl Streak {
         Duration::from_micros(self.rtt.into())
     }
 
+    /// Makes the next pause due, as a recall does.
+    pub(crate) fn yield_now(&mut self) {
+        self.exhaust();
+        self.demand = Demand::Recalled;
+    }
+
     pub(crate) fn is_recalled(self) -> bool {
         self.demand == Demand::Recalled
     }

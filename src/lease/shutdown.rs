@@ -16,6 +16,9 @@ use crate::proto::time::Instant;
 /// How long a shutdown waits for the replies to its releases.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a shutdown waits for calls to leave the wait queues. Other waiters evict the rest.
+const QUEUE_EXIT_TIMEOUT: Duration = Duration::from_millis(100);
+
 /// How often the counters are read.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -57,6 +60,7 @@ impl Leases {
         }
         self.shut();
         let deadline = clock::now() + RELEASE_TIMEOUT;
+        self.wait_for_queues().await;
         while !self.active_calls.is_empty() && clock::now() < deadline {
             clock::sleep_until(clock::now() + POLL_INTERVAL).await;
         }
@@ -80,12 +84,26 @@ impl Leases {
             clock::sleep_until(clock::now() + POLL_INTERVAL).await;
             revoked.extend(self.end_leases(Some(Loss::Shutdown)));
         }
+        self.wait_for_queues().await;
         revoked.sort_unstable();
         revoked.dedup();
         let all_released = self.is_idle() && self.context.scheduler.drained(deadline).await;
         ShutdownReport {
             revoked,
             all_released,
+        }
+    }
+
+    /// Waits briefly until this router's calls have left the wait queues (U2).
+    async fn wait_for_queues(&self) {
+        let (view_nodes, deadline) = (self.nodes(), clock::now() + QUEUE_EXIT_TIMEOUT);
+        for handle in view_nodes.handles() {
+            let queues = handle.node.wait_queues();
+            while queues.as_ref().is_some_and(|queues| queues.is_in_use())
+                && clock::now() < deadline
+            {
+                clock::sleep_until(clock::now() + POLL_INTERVAL).await;
+            }
         }
     }
 

@@ -51,6 +51,11 @@ pub trait WaitQueues: Send + Sync {
     /// Removes a registered waiter from the queue of `key`, and unregisters it.
     fn leave(&self, key: &Key, waiter: WaiterId);
 
+    /// Returns true if this process could leave waiters behind on a server by exiting now.
+    fn is_in_use(&self) -> bool {
+        false
+    }
+
     /// Asks the node in the background whether `key` has a queue.
     fn probe(&self, _key: &Key) {}
 

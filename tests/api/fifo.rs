@@ -432,3 +432,55 @@ async fn a_call_tries_once_more_before_its_deadline() {
     timeout(ms(20), &mut call).await.unwrap_err();
     drop(call.await.unwrap());
 }
+
+#[tokio::test]
+async fn a_dead_head_is_evicted_while_another_client_keeps_taking_the_key() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let router = cluster.router(1).await;
+    let (mut client, name) = (server(&cluster).client(), format!("ringlock:{KEY}"));
+    let dead = format!("{:032x}", 1);
+    let () = client.set_ex(&name, "foreign", 30).unwrap();
+    let () = client.zadd(queue_name(), &dead, 1).unwrap();
+    let waiter = start_waiter(router).await;
+    let evicted = async {
+        while client.zrank(queue_name(), &dead) == Ok(Some(0)) {
+            let () = client.del(&name).unwrap();
+            tokio::time::sleep(ms(20)).await;
+            let () = client.set_ex(&name, "foreign", 30).unwrap();
+            tokio::time::sleep(ms(300)).await;
+        }
+    };
+    timeout(PROMPTLY, evicted).await.expect("evicted");
+    waiter.abort();
+}
+
+#[tokio::test]
+async fn a_shutdown_leaves_no_waiter_behind() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let _holder = hold(&cluster.router(1).await).await;
+    let router = cluster.router(1).await;
+    let _waiter = tokio::spawn(router.acquire(KEY).wait(WAIT).into_future());
+    until_queued(&[&cluster.nodes[0]], 1).await;
+    assert!(router.shutdown().await);
+    // From here on the router's tasks do not run, as after an exit.
+    let started = std::time::Instant::now();
+    while queued_at(server(&cluster)) > 0 {
+        assert!(
+            started.elapsed() < BEFORE_FALLBACK,
+            "the waiter is still queued"
+        );
+    }
+}
+
+#[cfg(feature = "test-util")]
+#[tokio::test(start_paused = true)]
+async fn a_caller_that_does_not_queue_yields_to_those_that_do() {
+    let cluster = Cluster::start(Arm::Memory, 1);
+    let router = cluster.router(1).await;
+    let guard = router.try_acquire(KEY).await.unwrap();
+    let waiter = tokio::spawn(cluster.router(1).await.acquire(KEY).into_future());
+    tokio::time::sleep(ms(200)).await;
+    drop(guard);
+    assert!(router.try_acquire(KEY).await.unwrap_err().is_contention());
+    drop(waiter.await.unwrap().unwrap());
+}

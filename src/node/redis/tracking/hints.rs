@@ -211,10 +211,7 @@ impl Hints {
 
     /// Clears everything that was read, because the server no longer tracks those keys.
     pub(crate) fn forget(&mut self) {
-        self.waiter_hints.known.clear();
-        self.intents.known.clear();
-        self.last_reads.clear();
-        self.due.clear();
+        *self = Self::default();
     }
 }
 

@@ -66,6 +66,8 @@ pub(super) struct Queues {
     contended: HashSet<Key>,
     /// Commands that have not been sent yet: a few per waiter.
     pub(super) outbox: Vec<QueueCommand>,
+    /// Removals that the server has not confirmed yet.
+    pub(super) pending_removals: usize,
     /// Whether the script and the subscription have been requested on this connection.
     is_set_up: bool,
     /// When to try again, if the server has ever denied a command.
@@ -85,6 +87,7 @@ impl Queues {
             by_key: HashMap::new(),
             contended: HashSet::new(),
             outbox: Vec::new(),
+            pending_removals: 0,
             is_set_up: false,
             denied_until: None,
             new_denial: None,
@@ -130,6 +133,7 @@ impl Queues {
     }
 
     pub(super) fn evict(&mut self, key: &Key, waiter: WaiterId) {
+        self.pending_removals += 1;
         self.send(QueueCommand::Remove(key.clone(), waiter));
     }
 
@@ -165,6 +169,7 @@ impl Queues {
     pub(super) fn on_disconnect(&mut self) {
         self.waiters.clear();
         self.outbox.clear();
+        self.pending_removals = 0;
         self.is_set_up = false;
     }
 
@@ -236,6 +241,9 @@ impl Queues {
         mut reply: Replies<'_>,
         now: Instant,
     ) -> Result<(), NodeError> {
+        if matches!(request, QueueCommand::Remove(..)) {
+            self.pending_removals = self.pending_removals.saturating_sub(1);
+        }
         match (request, reply.next()) {
             (request, Some(Value::Error(line))) => {
                 self.on_error(request, &ErrorReply::parse(line), now);
@@ -244,17 +252,18 @@ impl Queues {
                 self.contended.remove(&key);
                 self.waiters.set_status(waiter, QueueStatus::Unused);
             }
-            (QueueCommand::Join(_, waiter, _), Some(Value::List(3))) => {
+            (QueueCommand::Join(key, waiter, _), Some(Value::List(3))) => {
+                self.mark_contended(&key);
                 // If the subscription was denied, nothing could wake the waiter.
                 match parse_position(reply).filter(|_| !self.is_denied(now)) {
                     Some(position) => self.waiters.set_position(waiter, position),
                     None => _ = self.waiters.set_status(waiter, QueueStatus::Unavailable),
                 }
             }
+            (QueueCommand::Probe(key), Some(Value::Int(0))) => _ = self.contended.remove(&key),
             (QueueCommand::Probe(key), Some(Value::Int(1))) => self.mark_contended(&key),
             (QueueCommand::LoadScript, Some(Value::Bulk(_)))
             | (QueueCommand::SkipTracking, Some(Value::Status(_)))
-            | (QueueCommand::Probe(_), Some(Value::Int(0)))
             | (QueueCommand::Remove(..), Some(Value::List(0))) => {}
             _ => return Err(malformed_reply("a command of the wait queue")),
         }

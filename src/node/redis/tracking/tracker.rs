@@ -361,6 +361,11 @@ impl WaitQueues for Tracker {
         }
     }
 
+    fn is_in_use(&self) -> bool {
+        let queues = &self.state.lock().queues;
+        queues.has_waiters() || queues.pending_removals > 0
+    }
+
     fn may_have_waiters(&self, key: &Key) -> bool {
         let state = self.state.lock();
         !state.is_unreachable && state.queues.is_contended(key) && state.can_queue()
