@@ -142,6 +142,11 @@ fn compare(run: &mut Run, load: &str, own: &Entry, other: &Entry) {
         }),
     ];
     let name = &other.about.contender;
+    if own.measurement().failures + other.measurement().failures > 0 {
+        return run.note(format!(
+            "{load}: no ratio against {name}, because calls failed"
+        ));
+    }
     for (what, unit, figure) in figures {
         let (own, other) = (own.series(figure), other.series(figure));
         run.compare(Comparison::new(

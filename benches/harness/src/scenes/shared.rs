@@ -44,8 +44,14 @@ pub(crate) async fn shared(run: &mut Run) -> Result<(), Fault> {
     for pair in entries.chunks(contenders.len()) {
         let (shared, exclusive) = (cost(&pair[0]), cost(&pair[1]));
         let tasks = tasks_of(pair[0].load.tasks);
+        if pair.iter().any(|entry| entry.measurement().failures > 0) {
+            run.note(format!("{SHARED}, {tasks}: no ratio, because calls failed"));
+            continue;
+        }
         run.compare(Comparison::new(
-            format!("server CPU of a shared lease, {tasks}, against an exclusive one"),
+            format!(
+                "server CPU of a shared lease of a free key, {tasks}, against an exclusive one"
+            ),
             ratios(&shared, &exclusive),
             format!(
                 "{:.1} against {:.1} µs",
