@@ -29,7 +29,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let client = redis::Client::open(url.unwrap_or("redis://127.0.0.1:7009".into()))?;
     let data = client.get_multiplexed_async_connection().await?;
 
-    // The lock is on the same server. `Init::Now` is safe because nothing is locked there yet.
+    // The lock is on the same server. `Init::Now` is safe only if no client has held a lock within
+    // the last `max_ttl`.
     let router = Router::builder().client("a", &client)?.init(Init::Now);
     let router = router.connect().await?;
     tokio::try_join!(

@@ -251,7 +251,8 @@ pub enum Init {
     /// takes up to `max_ttl`, plus `view_lease` if there are several nodes.
     #[default]
     Wait,
-    /// Initialize the cluster immediately. The operator guarantees that nothing was locked.
+    /// Initialize the cluster immediately. The operator guarantees that no client has held a lock
+    /// within the last `max_ttl`.
     Now,
     /// Refuse to connect.
     Never,

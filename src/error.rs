@@ -207,11 +207,11 @@ pub enum Error {
         /// The CLI commands that bring the cluster in line with the configuration.
         remedy: String,
     },
-    /// The cluster is new or all its nodes lost their state, and this router is not allowed to
-    /// initialize it.
-    #[error("the cluster is not initialized: {detail}")]
+    /// The cluster is new, or its servers restarted or lost their data, and this router cannot
+    /// bootstrap it.
+    #[error("the cluster needs a bootstrap: {detail}")]
     Uninitialised {
-        /// What prevents the initialization, and how to proceed.
+        /// What prevents the bootstrap, and how to proceed.
         detail: String,
     },
     /// Some nodes are unreachable and the rest serve no view, so the router cannot tell whether a
@@ -375,7 +375,7 @@ fn no_thread(error: &Arc<std::io::Error>, f: &mut fmt::Formatter<'_>) -> fmt::Re
 fn refuses_init(node: &NodeCause, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     write!(
         f,
-        "the cluster is not initialized: node {} refuses initialization",
+        "the cluster needs a bootstrap: node {} refuses it",
         node.node
     )?;
     append_source(f, node)

@@ -21,9 +21,9 @@ use proc_macro2::{TokenStream, TokenTree};
 use syn::visit::{self, Visit};
 use syn::{Attribute, File, Item, Macro, UseTree, Visibility};
 
-/// The rooms of `src/`, lowest first. Rooms of one row do not import each
+/// The top-level modules of `src/` by layer, lowest first. Modules in one layer do not import each
 /// other.
-const FLOORS: [&[&str]; 14] = [
+const LAYERS: [&[&str]; 14] = [
     &["proto"],
     &["clock"],
     &["config"],
@@ -327,7 +327,6 @@ fn exposed(item: &Item, foreign: &BTreeSet<String>) -> Vec<String> {
     found
 }
 
-/// Imports of a room that is not below.
 /// The type of an `impl` block, and the number of its functions.
 fn functions(item: &Item) -> Option<(String, usize)> {
     let Item::Impl(own) = item else { return None };
@@ -340,13 +339,13 @@ fn functions(item: &Item) -> Option<(String, usize)> {
     own.trait_.is_none().then_some((name, count))
 }
 
-/// The types with the most functions, each in its room.
+/// The types with the most functions, each in its module.
 fn largest_types(sources: &[Source]) -> Vec<(usize, String)> {
     let mut types = BTreeMap::<String, usize>::new();
     for source in sources {
-        let room = source.module.first().map_or("", String::as_str);
+        let module = source.module.first().map_or("", String::as_str);
         for (name, count) in &source.functions {
-            *types.entry(format!("{room}::{name}")).or_default() += count;
+            *types.entry(format!("{module}::{name}")).or_default() += count;
         }
     }
     let mut types: Vec<_> = types
@@ -357,15 +356,16 @@ fn largest_types(sources: &[Source]) -> Vec<(usize, String)> {
     types
 }
 
+/// Imports of another module that is not in a lower layer.
 fn upward(source: &Source) -> Vec<String> {
-    let floor = |room: &str| FLOORS.iter().position(|rooms| rooms.contains(&room));
+    let layer = |module: &str| LAYERS.iter().position(|modules| modules.contains(&module));
     let Some(own) = source.module.first() else {
         return Vec::new();
     };
     let wrong = source.imports().filter(|path| {
-        path.first().is_some_and(|room| {
-            room != own
-                && floor(room).is_some_and(|other| floor(own).is_none_or(|own| other >= own))
+        path.first().is_some_and(|module| {
+            module != own
+                && layer(module).is_some_and(|other| layer(own).is_none_or(|own| other >= own))
         })
     });
     wrong.map(|path| path.join("::")).collect()
@@ -493,7 +493,7 @@ fn proto_and_ring_are_pure() {
 fn no_dependency_shows_in_a_public_signature() {
     let mut library = library();
     // The crate `redis` is what this part is for.
-    library.retain(|source| source.module.first().is_none_or(|room| room != "redis"));
+    library.retain(|source| source.module.first().is_none_or(|top| top != "redis"));
     for sources in [library, sources("proto/src"), sources("ring/src")] {
         assert_eq!(findings(&sources, |source| source.exposed.clone()), "");
     }

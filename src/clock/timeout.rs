@@ -9,9 +9,9 @@ use std::time::Duration;
 use crate::clock;
 use crate::proto::time::Instant;
 
-/// The interval at which a timeout checks for a stall. Only a delay beyond one further interval is
-/// discounted. Each stall therefore consumes two intervals, and the timeout always expires
-/// eventually.
+/// The interval at which a timeout checks for a stall. If two checks are more than two intervals
+/// apart, the deadline is postponed by the excess. The first two intervals still count, so the
+/// timeout expires even if the process stalls repeatedly.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A timeout whose deadline is postponed when this process stalls.

@@ -100,7 +100,7 @@ pub(crate) async fn establish(
             Round::Refused(cause) if is_permanent(&cause) => return Err(Error::InitRefused(cause)),
             Round::Refused(cause) => Some(Error::InitRefused(cause)),
             Round::Silent { causes, .. } if causes.is_empty() => Some(Error::Uninitialised {
-                detail: "another router is initializing it and has not finished".into(),
+                detail: "another router is bootstrapping it and has not finished".into(),
             }),
             Round::Silent { answered, causes } => {
                 if let Some(cause) = causes.iter().find(|cause| cause.is_evicting()) {
@@ -182,7 +182,7 @@ async fn first_start(
 ) -> Result<Round, Error> {
     if options.init == Init::Never {
         return Err(Error::Uninitialised {
-            detail: "the configured nodes have no state, and init = \"never\": if they are all the nodes of the cluster, connect once with init = \"wait\" (or \"now\" if nothing was locked); if not, list the other nodes too".into(),
+            detail: "the configured nodes have no state, and init = \"never\": if they are all the nodes of the cluster, connect once with init = \"wait\" (or \"now\" if no client has held a lock within the last max_ttl); if not, list the other nodes too".into(),
         });
     }
     options.topology.check_new().map_err(ConfigError::from)?;
@@ -197,7 +197,7 @@ async fn first_start(
     start(options, goal, registry, statuses).await
 }
 
-/// Restarts the cluster of the `stored` view with the file's topology. `None` if the stored
+/// Bootstraps the cluster of the `stored` view with the file's topology. `None` if the stored
 /// topology must be kept.
 async fn restart_as_configured(
     options: &ConnectOptions,
@@ -217,7 +217,7 @@ async fn restart_as_configured(
     }))
 }
 
-/// Returns the goal of restarting the cluster of the `stored` view as the file describes it.
+/// Returns the goal of bootstrapping the cluster of the `stored` view as the file describes it.
 fn configured_goal(options: &ConnectOptions, stored: &View, seeds: &[NodeHandle]) -> Option<Goal> {
     options.on_mismatch?;
     let mut topology = options.topology.clone();
@@ -353,8 +353,8 @@ async fn join_by_restart(
     })
 }
 
-/// Bootstraps the cluster of `view` if most of its members, `handles`, have lost their data and
-/// all answer (B8).
+/// Bootstraps the cluster of `view` if half or more of its members, `handles`, have lost their data
+/// and all answer (B8).
 ///
 /// Cancel safe: any process may continue at any point.
 pub(crate) async fn restart(

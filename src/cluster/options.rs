@@ -27,8 +27,8 @@ pub(crate) struct ConnectOptions {
 }
 
 impl ConnectOptions {
-    /// Returns the goal of restarting the cluster of `view`. A list of URLs says nothing about the
-    /// cluster, so its default times count only if the view may be from an old snapshot.
+    /// Returns the goal of bootstrapping the cluster of `view`. A list of URLs says nothing about
+    /// the cluster, so its default times count only if the view may be from an old snapshot.
     pub(crate) fn restart_goal(&self, view: &View, may_be_outdated: bool) -> Goal {
         let is_waiting = self.on_mismatch.is_some() || may_be_outdated;
         let min_wait = is_waiting.then(|| Goal::wait_for(&self.topology));

@@ -43,7 +43,7 @@ impl fmt::Display for ConnectProgress {
             }
             Self::FirstStart { wait } => write!(
                 f,
-                "new cluster: waiting {:?} until any locks that its servers may have forgotten have expired; if nothing was locked on them, `ringlock init --now` skips the wait",
+                "bootstrapping the cluster: waiting {:?} until any locks that its servers may have forgotten have expired; if no client has held a lock within the last max_ttl, `ringlock init --now` skips the wait",
                 whole_millis(*wait)
             ),
             Self::Waiting { remaining } => write!(
@@ -94,7 +94,7 @@ impl Listener {
     }
 
     /// Reports the start of a wait, once. `is_first` is true for a new cluster, and false for one
-    /// in which a majority lost its data.
+    /// in which half or more of the members lost their data.
     pub(crate) fn report_wait_start(&self, wait: Duration, is_first: bool) {
         if wait.is_zero() || self.is_reported.swap(true, Ordering::Relaxed) {
             return;

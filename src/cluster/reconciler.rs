@@ -24,7 +24,7 @@
 //! | a node has a newer view | switch to that view | G10, B6 |
 //! | the cluster was recreated, but not at a higher epoch | propose a higher epoch | V5 |
 //! | a joining node denies this router's user | roll back the change | P5 |
-//! | a majority lost its data, and all members respond | bootstrap, if allowed | B8, T6 |
+//! | half or more lost their data, and all members respond | bootstrap, if allowed | B8, T6 |
 //! | any other | execute the next step of the [`Transition`] | M1, M2, V3, B16 |
 //!
 //! In the last row, a member that lost its data goes through these steps:
@@ -107,7 +107,7 @@ struct Reconciler {
     membership: Weak<Membership>,
     /// The random delay before a proposal, which lets another router propose first.
     proposal_timer: ProposalTimer,
-    /// The running bootstrap, if any, after a majority of the members lost their data.
+    /// The running bootstrap, if any, after half or more of the members lost their data.
     start: JoinSet<Result<Outcome, Error>>,
     /// The earliest time for the next bootstrap, set when one fails.
     start_at: Instant,
@@ -450,8 +450,8 @@ impl Reconciler {
 
     /// Spawns a bootstrap, unless one is running or has just failed.
     ///
-    /// Called when a majority lost its data and all members respond (B8). The new epoch is above
-    /// this router's, so that fencing tokens keep increasing (T4).
+    /// Called when half or more of the members lost their data and all members respond (B8). The
+    /// new epoch is above this router's, so that fencing tokens keep increasing (T4).
     fn spawn_bootstrap(&mut self, view_nodes: &ViewNodes) {
         debug_assert!(self.start.len() <= 1, "one bootstrap at a time");
         if !self.start.is_empty() || clock::now() < self.start_at {

@@ -129,13 +129,13 @@ pub enum KeptOut {
     /// Too few of the nodes that kept their data are reachable. The node is readmitted once enough
     /// of them respond.
     TooFewAnswer,
-    /// A majority of the nodes lost their data. The cluster is being reinitialized automatically.
+    /// Half or more of the nodes lost their data. The cluster is being bootstrapped automatically.
     StartsAnew {
         /// The expected time until the cluster serves again, if known.
         remaining: Option<Duration>,
     },
-    /// A majority of the nodes lost their data. The cluster is reinitialized automatically once the
-    /// listed nodes are reachable too.
+    /// Half or more of the nodes lost their data. The cluster is bootstrapped automatically once
+    /// the listed nodes are reachable too.
     Awaits {
         /// The names of the unreachable nodes.
         nodes: Vec<String>,
@@ -148,7 +148,7 @@ pub enum KeptOut {
         /// The server's error.
         error: NodeError,
     },
-    /// A majority of the nodes lost their data, and recovery needs an operator.
+    /// Half or more of the nodes lost their data, and recovery needs an operator.
     NeedsForce {
         /// The reason, and the command or step that recovers the cluster.
         reason: String,
@@ -178,26 +178,26 @@ impl fmt::Display for KeptOut {
             Self::TooFewAnswer => f.write_str(
                 "lost its data, and will be readmitted when most nodes of the cluster answer",
             ),
-            Self::StartsAnew { remaining: None } => {
-                f.write_str("most nodes lost their data: the cluster is about to be reinitialized")
-            }
+            Self::StartsAnew { remaining: None } => f.write_str(
+                "half or more of the nodes lost their data: the cluster is about to be bootstrapped",
+            ),
             Self::StartsAnew {
                 remaining: Some(span),
             } => write!(
                 f,
-                "most nodes lost their data: the cluster will be reinitialized in {:?}",
+                "half or more of the nodes lost their data: the cluster will be bootstrapped in {:?}",
                 whole_millis(*span)
             ),
             Self::Awaits { nodes } => write!(
                 f,
-                "most nodes lost their data: the cluster will be reinitialized when {} can be reached too; if that never happens, see `ringlock force`",
+                "half or more of the nodes lost their data: the cluster will be bootstrapped when {} can be reached too; if that never happens, see `ringlock force`",
                 nodes.join(", ")
             ),
             Self::Refused { node, error } => write!(
                 f,
                 "cannot serve, because the server of node {node} refuses ringlock's writes: {error}"
             ),
-            Self::NeedsForce { reason } => write!(f, "most nodes lost their data and {reason}"),
+            Self::NeedsForce { reason } => write!(f, "half or more of the nodes lost their data and {reason}"),
         }
     }
 }

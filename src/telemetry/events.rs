@@ -230,7 +230,7 @@ pub(crate) fn moved(from: ViewId, to: ViewId, is_joint: bool) {
     info!(target: VIEW, event = "moved", %from, %to, joint = is_joint, "the cluster has a new view");
 }
 
-/// The start of a cluster waits for what `progress` says.
+/// A bootstrap waits for what `progress` says.
 pub(crate) fn first_start_waits(wait: Duration, progress: &impl fmt::Display) {
     warn!(target: VIEW, event = "first_start_waits", wait_ms = wait.as_millis() as u64, "{progress}");
 }
@@ -242,17 +242,17 @@ pub(crate) fn nodes_awaited(causes: &impl fmt::Display) {
 
 /// A new cluster has its first view.
 pub(crate) fn first_start(view: ViewId, adopted: usize, nodes: usize) {
-    info!(target: VIEW, event = "first_start", %view, adopted, nodes, "first start");
+    info!(target: VIEW, event = "first_start", %view, adopted, nodes, "bootstrapped");
 }
 
 /// A cluster that lost everything has no view yet.
 pub(crate) fn first_start_failed(error: &Error) {
-    error!(target: VIEW, event = "first_start_failed", error = %Plain(error), "first start failed");
+    error!(target: VIEW, event = "first_start_failed", error = %Plain(error), "bootstrap failed");
 }
 
-const LOST: &str = "most nodes lost their data: the cluster will be reinitialized once all earlier locks have expired";
+const LOST: &str = "half or more of the nodes lost their data: the cluster will be bootstrapped once all earlier locks have expired";
 
-/// Most nodes lost their data, and all answer.
+/// Half or more of the nodes lost their data, and all answer.
 pub(crate) fn majority_lost(view: ViewId) {
     error!(target: VIEW, event = "majority_lost", %view, "{LOST}");
     notice::print_without_subscriber(&LOST);

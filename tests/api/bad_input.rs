@@ -354,7 +354,7 @@ async fn a_node_that_cannot_be_reached() {
         assert_reported!(
             refused(builder.node("a", server.url())).await,
             Error::Unreachable { answered: 1, .. },
-            ["b: ", "a first start needs all of them", why]
+            ["b: ", "a bootstrap needs all of them", why]
         );
     }
 }

@@ -167,7 +167,7 @@ async fn an_adoption_that_fails_gives_the_lease_back() {
 }
 
 #[tokio::test]
-async fn an_invalid_lease_token_is_refused() {
+async fn an_invalid_serialized_lease_is_refused() {
     let cluster = Cluster::start(Arm::Memory, 1);
     let router = cluster.router(1).await;
     let text = router.acquire(KEY).await.unwrap().hand_over().unwrap();

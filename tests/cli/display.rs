@@ -276,6 +276,8 @@ fn a_valkey_cluster_has_databases() {
         testbed.run(&["init", "--now"]).code == 0
     });
     let (doctor, _) = testbed.both(&["doctor"], 0);
+    // This check names no server's mode.
+    let doctor = doctor.replace("no standalone server is listed twice", "");
     assert!(
         doctor.contains("cluster") && !doctor.contains("standalone"),
         "{doctor}"

@@ -212,7 +212,7 @@ fn no_view_is_said_only_where_none_is_served() {
     assert_eq!(names(&json["knowledge"]["silent"]), ["a"]);
     let fresh = Testbed::new(1, 1);
     let (human, json) = fresh.both(&["status"], 4);
-    assert!(human.contains("the cluster is not initialized"), "{human}");
+    assert!(human.contains("because no node is serving"), "{human}");
     assert_eq!(json["knowledge"]["view"], "none");
     assert_eq!(states(&json), [("a", "absent")]);
 }

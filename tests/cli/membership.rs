@@ -224,7 +224,7 @@ fn a_first_start_may_be_interrupted() {
     let testbed = Testbed::new(1, 1);
     let run = testbed.interrupt(&["init"], "have expired");
     assert_eq!(run.code, 130, "{run:?}");
-    assert!(run.stderr.contains("not initialized yet"), "{run:?}");
+    assert!(run.stderr.contains("bootstrap has not finished"), "{run:?}");
     assert_eq!(testbed.run(&["init", "--now"]).code, 0);
 }
 

@@ -47,7 +47,7 @@ fn fences_that_went_down_in_a_total_data_loss_are_raised() {
     let (doctor, checks) = testbed.both(&["doctor"], 0);
     assert_eq!(checks["verdict"], "ok", "{doctor}");
     for text in [text, doctor] {
-        let sentence = format!("ahead of the current time until {until}");
+        let sentence = format!("until {until}, a total data loss");
         assert!(text.contains(&sentence), "{text}");
     }
 
@@ -103,10 +103,10 @@ fn the_epoch_is_ahead_until_the_slowest_clock_has_passed_it() {
     let (text, status) = testbed.both(&["status"], 0);
     assert_eq!(status["epoch"], old_epoch);
     assert!(status["epoch_ahead_until"].is_null(), "{status}");
-    assert!(!text.contains("current time"), "{text}");
+    assert!(!text.contains("total data loss"), "{text}");
     let (doctor, _) = testbed.both(&["doctor"], 0);
     assert!(
-        doctor.contains("the epoch is not ahead of the current time"),
+        doctor.contains("tokens would keep increasing after a total data loss"),
         "{doctor}"
     );
 

@@ -161,7 +161,7 @@ fn ring_reports_the_shares_and_draws_them() {
 fn status_reports_each_nodes_state() {
     let mut testbed = Testbed::new(3, 3);
     let (human, json) = testbed.both(&["status"], 4);
-    assert!(human.contains("the cluster is not initialized"), "{human}");
+    assert!(human.contains("because no node is serving"), "{human}");
     assert_eq!(
         (&json["view"], &json["nodes"][0]["state"]),
         (&Value::Null, &"absent".into())
@@ -309,7 +309,7 @@ fn doctor_finds_nothing_in_a_healthy_cluster() {
     assert_eq!(
         found(&json, "warn"),
         [("view", None)],
-        "the cluster is not initialized yet: {human}"
+        "no node is serving yet: {human}"
     );
     testbed.init();
     let (human, json) = testbed.both(&["doctor"], 0);

@@ -845,7 +845,7 @@ async fn a_lost_cluster_reports_the_nodes_it_waits_for() {
         fails_with(
             &router,
             &key,
-            &["reinitialized when d can be reached", "ringlock force"],
+            &["bootstrapped when d can be reached", "ringlock force"],
         )
         .await;
         // The cluster is not started without that node.
@@ -926,7 +926,7 @@ async fn a_total_outage_is_not_a_new_cluster() {
         assert_eq!(causes.len(), 3);
         assert!(error.is_transient());
         let text = error.to_string();
-        assert!(!text.contains("initialized"), "{text}");
+        assert!(!text.contains("bootstrap"), "{text}");
         for part in ["a: ", "b: ", "c: "] {
             assert!(text.contains(part), "{text}");
             assert!(reported.lock().contains(part), "{}", reported.lock());

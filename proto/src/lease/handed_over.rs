@@ -29,12 +29,12 @@ pub struct HandedOver {
 pub enum HandedOverError {
     /// The string has an unsupported format version.
     #[error(
-        "the lease token has a format that this version of ringlock cannot read: upgrade ringlock"
+        "the serialized lease has a format that this version of ringlock cannot read: upgrade ringlock"
     )]
     Form,
     /// The string is not a serialized lease, or is incomplete.
     #[error(
-        "the lease token is invalid or truncated: pass the whole string that Guard::hand_over returned"
+        "the serialized lease is invalid or truncated: pass the whole string that Guard::hand_over returned"
     )]
     Malformed,
 }

@@ -1,5 +1,5 @@
-//! Installs a view without Paxos: at a cluster's first start, after a majority of the members lost
-//! their data, or through `force` (PROTOCOL §7).
+//! Installs a view without Paxos: at a cluster's first start, after half or more of the members
+//! lost their data, or through `force` (PROTOCOL §7).
 //!
 //! The procedure has three steps:
 //!

@@ -6,7 +6,7 @@
 //! * It asks for no safety that either topology lacks, or the process would not connect (see
 //!   [`Shortfall`]): it has the lower number of replicas, no label that conflicts, and
 //!   `on_data_loss = "continue"` if either topology has it.
-//! * It is safe if the process has to restart the cluster from its file (D12): it has the longer
+//! * It is safe if the process has to bootstrap the cluster from its file (D12): it has the longer
 //!   `max_ttl` and `view_lease`, and the lower number of permits.
 //!
 //! Everything else changes after the plan has been applied.

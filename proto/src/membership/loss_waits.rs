@@ -28,8 +28,9 @@ pub fn expiry_wait(view: &View) -> Duration {
     wait_if_enabled(view, view.longest_ttl())
 }
 
-/// Returns the wait of a bootstrap that restarts the cluster of `view`, and must also cover the
-/// leases of a cluster that waits for `other` (T3).
+/// Returns how long a bootstrap of the cluster of `view` waits for earlier leases to expire (T3).
+/// Leases may also have been granted under different settings: `other` is the wait that those
+/// require, and the longer wait applies.
 pub fn restart_wait(view: &View, other: Duration) -> Duration {
     let own = view.longest_ttl() + view_lease_among(view.len(), view.longest_view_lease());
     wait_if_enabled(view, own.max(other))
@@ -55,7 +56,8 @@ fn wait_if_enabled(view: &View, wait: Duration) -> Duration {
 
 #[doc(hidden)]
 impl View {
-    /// Returns `Continue` if either topology continues. Evictions are ignored under such a view.
+    /// Returns `Continue` if the current topology, or the next one during a membership change, has
+    /// `on_data_loss = "continue"`. Evictions are ignored under such a view.
     pub fn on_data_loss(&self) -> OnDataLoss {
         let next = self.next().map(Topology::on_data_loss);
         let next = next.filter(|&next| next == OnDataLoss::Continue);

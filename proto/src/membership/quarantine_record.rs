@@ -37,7 +37,7 @@ pub struct Requirements {
 }
 
 impl Requirements {
-    /// Returns the requirements for restarting the cluster of `view`.
+    /// Returns the requirements for bootstrapping the cluster of `view`.
     pub fn from_view(view: &View) -> Self {
         Self {
             epoch: view.id().epoch,
@@ -47,10 +47,12 @@ impl Requirements {
         }
     }
 
-    /// Combines two sets of requirements: the longer wait, and the other values of the later one.
+    /// Combines two sets of requirements. The result has the longer of the two waits. Its other
+    /// fields come from the set with the higher epoch; ties go to a forced set, then to more
+    /// members.
     #[must_use]
     pub fn merge(self, other: Self) -> Self {
-        let age = |requirements: &Self| {
+        let rank = |requirements: &Self| {
             (
                 requirements.epoch,
                 requirements.is_forced,
@@ -59,7 +61,7 @@ impl Requirements {
         };
         Self {
             wait: self.wait.max(other.wait),
-            ..std::cmp::max_by_key(self, other, age)
+            ..std::cmp::max_by_key(self, other, rank)
         }
     }
 

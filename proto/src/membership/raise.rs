@@ -45,7 +45,7 @@ pub enum RaiseRefusal {
         fence: Fence,
     },
     /// The new epoch would exceed [`RaiseLimit::OneYear`].
-    #[error("fence {fence} is more than one year ahead of the current time ({days} days)")]
+    #[error("fence {fence} is more than one year ahead of the time-based epoch ({days} days)")]
     FarAhead {
         /// The fence.
         fence: Fence,

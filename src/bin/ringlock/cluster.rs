@@ -364,8 +364,8 @@ impl ClusterSnapshot<'_> {
         server_report.seen.as_ref().ok().map(|seen| &seen.status)
     }
 
-    /// Returns true if most members of the view have lost their data and all answer, so that a
-    /// bootstrap brings the cluster back.
+    /// Returns true if half or more of the view's members have lost their data and all answer, so
+    /// that a bootstrap brings the cluster back.
     pub(crate) fn has_lost_majority(&self) -> bool {
         let outlook = |view| vote_outlook(view, |name| self.status(name));
         self.view.as_ref().map(outlook) == Some(VoteOutlook::NeedsBootstrap)

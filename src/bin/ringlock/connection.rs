@@ -20,7 +20,7 @@ const MIN_ANNOUNCED_WAIT: Duration = Duration::from_secs(1);
 
 /// The advice for when no node serves a view. An empty server cannot tell that its cluster has
 /// other nodes, so the operator must check that (D12).
-pub(crate) const INIT_ADVICE: &str = "if the cluster has other nodes, list them too, because initializing only some creates a second cluster; with all nodes listed, check them with `ringlock doctor` and run `ringlock init`";
+pub(crate) const INIT_ADVICE: &str = "if the cluster has other nodes, list them too, because bootstrapping only some creates a second cluster; with all nodes listed, check them with `ringlock doctor` and run `ringlock init`";
 
 /// Connects a router that never initializes a cluster, adopts the served view, and fails fast in an
 /// outage.
@@ -34,7 +34,7 @@ pub(crate) async fn connect(mut config: Config) -> Result<Router, Failure> {
     Router::connect(config).await.map_err(|error| match error {
         // The error would blame a setting that the user did not choose.
         Error::Uninitialised { detail } if !is_forbidden && detail.contains("init = \"never\"") => {
-            let message = "the cluster is not initialized: no node serves a view";
+            let message = "no node serves a view: the cluster is new, or its servers restarted or lost their data";
             Failure::new(Exit::Failed, message).next(INIT_ADVICE)
         }
         Error::Uninitialised { .. } => {

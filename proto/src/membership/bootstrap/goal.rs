@@ -50,9 +50,9 @@ impl Goal {
         topology.max_ttl() + view_lease_among(topology.nodes.len(), topology.view_lease())
     }
 
-    /// Creates the goal for restarting the cluster of `view` after a majority lost its data.
-    /// `min_wait` is the [wait](Self::wait_for) for the configuration, which may be newer than the
-    /// view.
+    /// Creates the goal for bootstrapping the cluster of `view` after half or more of the members
+    /// lost their data. `min_wait` is the [wait](Self::wait_for) for the configuration, which may
+    /// be newer than the view.
     pub fn restart(view: &View, min_wait: Duration) -> Self {
         let mut requirements = Requirements::from_view(view);
         requirements.wait = restart_wait(view, min_wait);

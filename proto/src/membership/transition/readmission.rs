@@ -187,7 +187,7 @@ impl Transition {
     }
 
     /// Returns true if the server was quarantined by a process that knows only an earlier view.
-    /// That process may be about to restart the cluster as it was then (T5).
+    /// That process may be about to bootstrap the cluster as it was then (T5).
     fn is_outdated(&self, listed: &str, status: &NodeStatus) -> bool {
         let current = min_record_epoch(&self.view, listed);
         let recorded = QuarantineRecord::from_status(status).map(|record| record.requirements);

@@ -15,7 +15,7 @@ use crate::init_policy;
 const READMIT: &str = "ringlock readmit --wait";
 const READMITS: &str =
     "readmits the nodes and waits until they serve; a running router also readmits them";
-const INITIALIZES: &str = "starts the cluster; list all its nodes, because initializing only some creates a second cluster";
+const BOOTSTRAPS: &str = "bootstraps the cluster; list all its nodes, because bootstrapping only some creates a second cluster";
 
 /// The repair steps for an operator.
 #[derive(Debug, Default, Serialize)]
@@ -77,7 +77,7 @@ impl ClusterSnapshot<'_> {
             || self.has_lost_majority() && self.view.as_ref().is_some_and(is_complete)
         {
             if init == Init::Never || stored.is_none() {
-                advice.run("ringlock init", INITIALIZES);
+                advice.run("ringlock init", BOOTSTRAPS);
             } else {
                 advice.run(READMIT, READMITS);
             }

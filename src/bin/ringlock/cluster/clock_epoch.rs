@@ -25,6 +25,6 @@ impl ClusterSnapshot<'_> {
 /// Explains a result of [`ClusterSnapshot::epoch_ahead_until`].
 pub(crate) fn epoch_ahead_text(until: &str) -> String {
     format!(
-        "the epoch is ahead of the current time until {until}: after a total data loss or a restore of older snapshots before then, use `ringlock raise-fences`"
+        "until {until}, a total data loss or a restore of older snapshots could make fencing tokens decrease; if either happens, use `ringlock raise-fences`"
     )
 }

@@ -34,8 +34,9 @@ pub(crate) struct Options {
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     ttl: Option<Duration>,
 
-    /// How long to delay the next election after a leader loses its term. If this is at least
-    /// --grace, two commands never run at once.
+    /// How long to delay the next election after a leader's term expires. Set it to at least
+    /// --grace to give the command time to exit. Commands can still overlap, for example after a
+    /// forced release: only storage that checks RINGLOCK_FENCE is protected in every case.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     lock_delay: Option<Duration>,
 

@@ -106,8 +106,9 @@ pub(crate) struct Options {
     #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with = "permits")]
     pub(crate) at_least: Option<Duration>,
 
-    /// How long other clients must wait for the lock after it is lost. If this is at least --grace,
-    /// the command never overlaps with the next holder's.
+    /// How long other clients must wait for the lock after its lease expires. Set it to at least
+    /// --grace to give the command time to exit. Commands can still overlap, for example after a
+    /// forced release: only storage that checks RINGLOCK_FENCE is protected in every case.
     #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with = "permits")]
     pub(crate) lock_delay: Option<Duration>,
 
@@ -323,7 +324,7 @@ fn report(
     match &ended.lost {
         Some(lost) => {
             let message = format!(
-                "the lock of {} was lost while the command ran: {lost}",
+                "the lock on {} was lost while the command ran: {lost}",
                 ended.key
             );
             let next = "check the command's last writes; a resource that checks fencing tokens has rejected any stale ones";

@@ -17,14 +17,14 @@ use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output};
 use crate::progress::ProgressReporter;
 
-/// Initialize a new cluster, or restart one whose nodes lost their data.
+/// Initialize a new cluster, or bootstrap one whose nodes lost their data.
 ///
 /// The command uses the configured settings, and waits until every earlier lock on the nodes has
 /// expired. List all nodes: empty servers cannot tell that they were part of a larger cluster, and
 /// would form a second one.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// Do not wait for max_ttl: you promise that nothing is locked.
+    /// Skip the wait: you promise that no client has held a lock within the last max_ttl.
     #[arg(long)]
     now: bool,
 
@@ -118,7 +118,7 @@ pub(crate) async fn connect(mut config: Config, output: Output) -> Result<Router
     tokio::select! {
         router = builder.connect() => Ok(router?),
         exit = interrupts.recv() => {
-            let message = "interrupted: the cluster is not initialized yet";
+            let message = "interrupted: the bootstrap has not finished";
             Err(Failure::new(exit, message)
                 .next("run the command again: the wait continues and does not start over"))
         }

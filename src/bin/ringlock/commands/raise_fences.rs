@@ -27,7 +27,7 @@ pub(crate) struct Options {
     #[arg(value_name = "FENCE", allow_negative_numbers = true, value_parser = parse_fence)]
     above: Fence,
 
-    /// Accept a fencing token whose epoch is more than one year ahead of the current time.
+    /// Accept a fencing token whose epoch is more than one year ahead of the time-based epoch.
     #[arg(long)]
     allow_far_ahead: bool,
 
@@ -70,7 +70,7 @@ pub(crate) async fn run(
     let mut interrupts = Interrupts::listen()?;
     let raise = async {
         if Cluster::new(&config)?.snapshot().await?.has_lost_majority() {
-            let message = "most nodes lost their data, so they cannot vote to raise the fences";
+            let message = "half or more of the nodes lost their data, so they cannot vote to raise the fences";
             let next = "run `ringlock init`, then repeat the command";
             return Err(Failure::new(Exit::Failed, message).next(next));
         }

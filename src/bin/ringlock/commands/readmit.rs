@@ -28,8 +28,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// nodes are serving and renewed leases are stored on them, so that the next server can be
 /// restarted, and with 4 if some nodes are unavailable.
 ///
-/// With --wait it also restarts a cluster in which most nodes lost their data, unless init or
-/// RINGLOCK_INIT is never. If no server has a stored view, that needs a configuration file.
+/// With --wait it also bootstraps a cluster in which half or more of the nodes lost their data,
+/// unless init or RINGLOCK_INIT is never. If no server has a stored view, that needs a
+/// configuration file.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     /// The nodes to readmit; all members by default. --wait waits for an unreachable server only if
@@ -96,7 +97,7 @@ pub(crate) async fn run(
     })
 }
 
-/// Restarts the cluster if too few nodes have kept their data for a vote.
+/// Bootstraps the cluster if too few nodes have kept their data for a vote.
 async fn bootstrap_if_lost(config: &Config, is_file: bool, output: Output) -> Result<(), Failure> {
     let cluster = Cluster::new(config)?;
     let snapshot = cluster.snapshot().await?;
@@ -104,7 +105,7 @@ async fn bootstrap_if_lost(config: &Config, is_file: bool, output: Output) -> Re
         return Ok(());
     }
     if config.router.init == Init::Never {
-        let message = "most of the configured nodes lost their data, and init = \"never\"";
+        let message = "half or more of the configured nodes lost their data, and init = \"never\"";
         return Err(Failure::new(Exit::Failed, message).next(INIT_ADVICE));
     }
     let mut seen = (snapshot.server_reports.iter()).filter_map(|it| it.seen.as_ref().ok());

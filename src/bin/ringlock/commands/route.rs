@@ -66,7 +66,7 @@ pub(crate) async fn run(
     let router = Router::connect(config).await.map_err(|error| match error {
         Error::Uninitialised { .. } => Failure::new(Exit::Failed, "no node serves a view yet")
             .next(
-                "`ringlock init` or the first router that connects initializes the cluster; \
+                "`ringlock init` or the first router that connects bootstraps the cluster; \
                  `ringlock ring` shows the shares as configured, `ringlock doctor` shows what is \
                  wrong",
             ),

@@ -19,7 +19,9 @@ use crate::locks_view::{LockView, LocksView};
 use crate::output::{Exit, Failure, Output, millis, span};
 use crate::progress::ProgressReporter;
 
-/// Seal nodes for a planned restart or failover; exit code 0 means that it is safe to proceed.
+/// Seal nodes for a planned restart or failover.
+///
+/// Exit code 0 means that the server may be stopped, and must return within the printed budget.
 ///
 /// The command waits until every other node is serving and has settled, so that no lease on those
 /// nodes is lost in the restart. Concurrent seals run one at a time, and repeating a seal is
@@ -46,7 +48,9 @@ pub(crate) struct Options {
 
     /// The total time to wait for the other nodes, including unreachable ones. With several
     /// replicas it must exceed half of max_ttl, and max_ttl after another restart. Without it, the
-    /// command gives up only when a node has been unresponsive or overdue for --patience.
+    /// command gives up only when a node has been unresponsive or overdue, or has rejected writes,
+    /// for --patience. A node is overdue if it is still sealed or not serving after max_ttl +
+    /// view_lease.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     timeout: Option<Duration>,
 

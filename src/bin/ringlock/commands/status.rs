@@ -62,7 +62,7 @@ struct Status {
     view: Option<String>,
     epoch: Option<u32>,
     /// The time, in RFC 3339, until which a total data loss would lower the fencing tokens; `null`
-    /// if the epoch is not ahead of the current time.
+    /// if the epoch is not ahead of the time-based epoch.
     epoch_ahead_until: Option<String>,
     /// What the cluster does after a data loss; `null` if no view is served.
     on_data_loss: Option<OnDataLoss>,
@@ -355,7 +355,7 @@ pub(crate) fn without_view(knowledge: &ViewState) -> String {
             silent.join(", ")
         ),
         ViewState::Served | ViewState::None => {
-            "no key can be locked yet, because the cluster is not initialized: any router that connects initializes it, unless `ringlock doctor` reports a problem"
+            "no key can be locked yet, because no node is serving: the cluster is new, or its servers restarted or lost their data; a router that connects bootstraps it, unless `ringlock doctor` reports a problem"
                 .into()
         }
     }

@@ -15,7 +15,7 @@ use crate::proto::node::message::{FenceCounterId, NodeError, Request, ViewId};
 use crate::proto::time::Instant;
 
 /// A connection that owes a reply and is silent for this long is closed (C7).
-const STALL_TIMEOUT: Duration = Duration::from_secs(3);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Commands of one kind, answered together.
 #[derive(Debug)]
@@ -147,7 +147,7 @@ impl GroupKind {
 impl CommandGroup {
     pub(crate) fn new(kind: GroupKind, requests: Vec<PendingRequest>, sent_at: Instant) -> Self {
         let deadlines = requests.iter().map(|pending| pending.deadline);
-        let given_up = sent_at + STALL_TIMEOUT;
+        let given_up = sent_at + SILENCE_TIMEOUT;
         Self {
             due: deadlines.fold(given_up, Instant::min),
             kind,
@@ -217,7 +217,7 @@ impl CommandGroup {
     /// Fails the requests that have timed out; their replies will be discarded. The server last
     /// sent data at `heard_at`. Returns true if the connection is stuck.
     pub(crate) fn expire(&mut self, now: Instant, heard_at: Instant) -> bool {
-        self.given_up = self.given_up.max(heard_at + STALL_TIMEOUT);
+        self.given_up = self.given_up.max(heard_at + SILENCE_TIMEOUT);
         if now >= self.due {
             self.due = self.given_up;
             for pending in &mut self.requests {

@@ -1,4 +1,19 @@
 //! Pending requests, and the errors that a node produces locally.
+//!
+//! # Timeouts
+//!
+//! - A request times out at its `deadline`, which for a lock request starts as the node timeout.
+//!   While the server answers other requests, the deadline moves to one node timeout after the
+//!   server last sent data. A stall of this process does not count as silence of the server.
+//! - `latest` caps that postponement, in real time. It is the caller's time limit, or two node
+//!   timeouts if there is none, and at most half the TTL. A request without a `ReplyTimeout` is
+//!   not postponed in this way.
+//! - `limit` equals `latest` if the caller set a time limit, and is `None` otherwise. It caps the
+//!   extra time for a reply that awaits an identity check; see [`PendingRequest::await_check`].
+//! - `SILENCE_TIMEOUT` applies to the connection, which is closed if the server owes a reply and
+//!   sends nothing for that long. A request that times out leaves the connection open.
+//! - `StallAwareTimeout` moves none of these. It bounds waits outside the pipeline, such as
+//!   connecting, and ends `node::call` if the runtime that enforces the deadline is not running.
 
 use std::time::Duration;
 
@@ -9,8 +24,9 @@ use crate::proto::time::Instant;
 
 const NO_ANSWER: &str = "no answer within the node timeout";
 
-/// The time allowed for an identity check even beyond the caller's limit (C5). After a stall, a
-/// process finds timely replies whose check has become too old.
+/// The time allowed for an identity check even beyond the caller's limit (C5). A reply can arrive
+/// in time while this process is stalled. When the process reads it, the last identity check is too
+/// old to vouch for it, so a new check needs time to complete.
 const MIN_CHECK_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// A request that has not been answered yet.

@@ -289,11 +289,11 @@ impl Exchange<'_> {
             .flatten()
             .map(|len| &reported[len..]);
         let second = rest.and_then(|rest| Replies::new(rest).next());
-        let is_reported = matches!(
+        let has_pushes = matches!(
             (Replies::new(&reported).next(), second),
             (Some(Value::List(_)), Some(Value::Status(_)))
         );
-        Ok((is_reported, identity))
+        Ok((has_pushes, identity))
     }
 
     /// Sends `ahead` and then asks for the server's identity; returns the

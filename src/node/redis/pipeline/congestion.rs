@@ -15,8 +15,8 @@ pub(crate) const MAX_NEARBY_BATCHES: u32 = 16;
 /// The largest window for any server, in batches.
 pub(crate) const MAX_DISTANT_BATCHES: u32 = 64;
 
-/// How often a fast server completes a full batch. A window of one batch per such interval of the
-/// round trip keeps the server busy; more would only queue there.
+/// The time that a fast server needs for a full batch. Keeping `rtt / BATCH_INTERVAL` batches in
+/// flight keeps the server busy; any more would only queue there.
 const BATCH_INTERVAL: Duration = Duration::from_micros(50);
 
 /// A server that has never replied faster than this is distant.

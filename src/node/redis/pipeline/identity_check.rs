@@ -40,7 +40,7 @@ const MAX_ROUND_TRIP: Duration = Duration::from_millis(40);
 /// connection was made.
 ///
 /// # Errors
-/// It is another server by now, or one that must not hold locks.
+/// Fails if the server's incarnation has changed, or if the server is no longer suitable for locks.
 pub(crate) fn verify(
     replies: &[u8],
     with_policy: bool,
@@ -75,7 +75,7 @@ pub(crate) fn verify(
 /// Schedules the writer's identity checks.
 #[derive(Debug)]
 pub(crate) struct Checks {
-    is_reported: bool,
+    has_pushes: bool,
     check_at: Instant,
 }
 
@@ -87,11 +87,11 @@ pub(crate) enum Check {
 }
 
 impl Checks {
-    /// Creates the schedule for a server last checked at `verified_at`. `is_reported` says whether
+    /// Creates the schedule for a server last checked at `verified_at`. `has_pushes` says whether
     /// the server pushes invalidations.
-    pub(crate) fn new(is_reported: bool, verified_at: Instant) -> Self {
+    pub(crate) fn new(has_pushes: bool, verified_at: Instant) -> Self {
         Self {
-            is_reported,
+            has_pushes,
             check_at: verified_at + CHECK_INTERVAL,
         }
     }
@@ -108,7 +108,7 @@ impl Checks {
         if is_due {
             self.check_at = now + CHECK_INTERVAL;
         }
-        if !self.is_reported || expected > MAX_ROUND_TRIP || evictions.need_check_behind() {
+        if !self.has_pushes || expected > MAX_ROUND_TRIP || evictions.need_check_behind() {
             return Some(Check::Behind {
                 with_policy: is_due,
             });
@@ -125,7 +125,7 @@ pub(crate) fn check(with_policy: bool, now: Instant) -> CommandGroup {
 /// Decides which replies the reader trusts, and holds the others.
 #[derive(Debug)]
 pub(crate) struct ReplyTrust {
-    is_reported: bool,
+    has_pushes: bool,
     /// When the newest check that passed was requested.
     verified_at: Instant,
     /// A push or a refusal has arrived since then.
@@ -140,9 +140,9 @@ pub(crate) struct ReplyTrust {
 
 impl ReplyTrust {
     /// See [`Checks::new`].
-    pub(crate) fn new(is_reported: bool, verified_at: Instant) -> Self {
+    pub(crate) fn new(has_pushes: bool, verified_at: Instant) -> Self {
         Self {
-            is_reported,
+            has_pushes,
             verified_at,
             is_unverified: false,
             check_is_stale: false,
@@ -169,7 +169,7 @@ impl ReplyTrust {
         let is_stale = now > self.verified_at + MAX_AGE || evictions.need_check_behind();
         !self.held.is_empty()
             || group.kind.relies_on_identity()
-                && (!self.is_reported || self.is_unverified || is_stale)
+                && (!self.has_pushes || self.is_unverified || is_stale)
     }
 
     pub(crate) fn hold(&mut self, group: CommandGroup, replies: &[u8]) {

@@ -272,16 +272,16 @@ pub(super) fn check_cluster(config: &Config, snapshot: &ClusterSnapshot<'_>, rep
         }
     }
     if !is_double {
-        report.ok("own server", None, "no two nodes share a server");
+        report.ok("own server", None, "no standalone server is listed twice");
     }
     slots(config, snapshot, report);
     families(snapshot, report);
     super::views::check(config, snapshot, report);
     let Some(view) = &snapshot.view else { return };
-    // The epoch of every recently created cluster is ahead of the current time, so this is not a
-    // warning.
+    // The epoch of every recently created cluster is ahead of the time-based epoch, so this is not
+    // a warning.
     let fences = snapshot.epoch_ahead_until().map_or_else(
-        || "the epoch is not ahead of the current time: fencing tokens keep increasing after a total data loss".into(),
+        || "fencing tokens would keep increasing after a total data loss".into(),
         |until| epoch_ahead_text(&until),
     );
     report.ok("fences", None, fences);

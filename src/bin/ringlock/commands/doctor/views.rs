@@ -94,7 +94,7 @@ fn without_view(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Re
                 "view",
                 None,
                 "no node serves a view, and init = \"never\"",
-                "if the cluster has other nodes, list them too, because initializing only some creates a second cluster; then run `ringlock init`, with --now if nothing was locked",
+                "if the cluster has other nodes, list them too, because bootstrapping only some creates a second cluster; then run `ringlock init`, with --now if no client has held a lock within the last max_ttl",
             ),
             _ if is_used => report.fail(
                 "view",
@@ -106,8 +106,8 @@ fn without_view(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Re
             Init::Wait | Init::Now => report.warn(
                 "view",
                 None,
-                "the cluster is not initialized yet",
-                "`ringlock init` or the first router that connects initializes the cluster",
+                "no node is serving: the cluster is new, or its servers restarted or lost their data",
+                "`ringlock init` or the first router that connects bootstraps the cluster",
             ),
         }
 }

@@ -188,15 +188,15 @@ pub(super) async fn count_moving_locks(
         .iter()
         .filter(|key| names(&from, key) != names(&to, key));
     let mut text = format!(
-        "held locks  {} of {} scanned move",
+        "held locks  {} would move, out of {} scanned",
         moves.count(),
         keys.len()
     );
     if is_cut {
-        text += "; there are more";
+        text += "; more locks exist than were scanned";
     }
     if silent > 0 {
-        text += &format!("; {silent} nodes did not answer");
+        text += &format!("; {silent} of the nodes could not be scanned");
     }
     Ok(text)
 }
