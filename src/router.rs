@@ -77,7 +77,7 @@ impl Router {
     /// - A new cluster is initialized as [`Init`](crate::Init) specifies. By default this takes up
     ///   to `max_ttl`. There is no wait if every server has been up for longer than that, and has
     ///   never been flushed or been a replica.
-    /// - If a majority of the nodes lost their data, the call waits for `max_ttl + view_lease`
+    /// - If half or more of the nodes lost their data, the call waits for `max_ttl + view_lease`
     ///   (`max_ttl` with one node), starting when all nodes are reachable.
     ///
     /// [`RouterBuilder::on_progress`] reports the reason for a wait. With neither that callback nor

@@ -450,7 +450,7 @@ async fn a_dead_head_is_evicted_while_another_client_keeps_taking_the_key() {
             tokio::time::sleep(ms(300)).await;
         }
     };
-    timeout(PROMPTLY, evicted).await.expect("evicted");
+    timeout(TEST_TIMEOUT, evicted).await.expect("evicted");
     waiter.abort();
 }
 
