@@ -34,6 +34,7 @@ impl Election {
     }
 
     /// Sets how long nobody else is elected after a leader loses its term; see [`Acquire::grace`].
+    /// It does not apply after a forced release.
     #[must_use]
     pub fn grace(self, time: Duration) -> Self {
         Self(self.0.grace(time))
