@@ -45,15 +45,13 @@ const REJOIN_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) const BACKLOG_DELAY: Duration = Duration::from_secs(1);
 
 /// Returns true if this process has seen signs of a queue for `key`. With `probe`, also asks
-/// the nodes so that the next call knows.
+/// the node so that the next call knows.
 pub(super) fn may_have_waiters(view_nodes: &ViewNodes, key: &Key, probe: bool) -> bool {
     let placement = view_nodes.view.place(key);
     let nodes = placement.nodes().iter();
     let mut all = nodes.filter_map(|&node| view_nodes.handle(node).node.wait_queues());
-    if probe {
-        all.clone().for_each(|queues| queues.probe(key));
-    }
-    all.any(|queues| queues.may_have_waiters(key))
+    // Only the node that `Waiter` would join counts: nothing clears the signs of the others.
+    all.find_map(|queues| queues.may_have_waiters(key, probe)) == Some(true)
 }
 
 /// The waits of one call between its attempts at one key. Dropping it leaves the queue.

@@ -56,11 +56,9 @@ pub trait WaitQueues: Send + Sync {
         false
     }
 
-    /// Asks the node in the background whether `key` has a queue.
-    fn probe(&self, _key: &Key) {}
-
-    /// Returns true if this process has seen signs of a queue for `key`. Sends nothing.
-    fn may_have_waiters(&self, key: &Key) -> bool;
+    /// Returns whether this process has seen signs of a queue for `key`, or `None` if the node
+    /// cannot keep queues at the moment. With `probe`, also asks the node in the background.
+    fn may_have_waiters(&self, key: &Key, probe: bool) -> Option<bool>;
 }
 
 /// A place in the queue of a key. Dropping it leaves the queue.

@@ -61,7 +61,7 @@ impl WaitQueues for MemoryQueues {
         self.evict(key, waiter);
     }
 
-    fn may_have_waiters(&self, key: &Key) -> bool {
-        self.0.lock().queues.contains_key(key)
+    fn may_have_waiters(&self, key: &Key, _probe: bool) -> Option<bool> {
+        Some(self.0.lock().queues.contains_key(key))
     }
 }

@@ -80,6 +80,11 @@ struct LastRead {
 }
 
 impl MarkerCache {
+    /// Returns true if `key` has no marker, and the server will report a new one.
+    pub(super) fn is_tracked_as_absent(&self, key: &Key) -> bool {
+        self.known.get(key) == Some(&Marker::Absent)
+    }
+
     /// Returns the cached state of `key`, and whether the caller must query the server.
     pub(super) fn interest(&mut self, key: &Key, now: Instant) -> (Interest, bool) {
         match self.known.get(key) {

@@ -355,19 +355,22 @@ impl WaitQueues for Tracker {
         self.update_queues(|queues| queues.leave(key, waiter));
     }
 
-    fn probe(&self, key: &Key) {
-        if self.state.lock().can_queue() {
-            self.update_queues(|queues| queues.outbox.push(QueueCommand::Probe(key.clone())));
-        }
-    }
-
     fn is_in_use(&self) -> bool {
         let queues = &self.state.lock().queues;
         queues.has_waiters() || queues.pending_removals > 0
     }
 
-    fn may_have_waiters(&self, key: &Key) -> bool {
-        let state = self.state.lock();
-        !state.is_unreachable && state.queues.is_contended(key) && state.can_queue()
+    fn may_have_waiters(&self, key: &Key, probe: bool) -> Option<bool> {
+        let mut state = self.state.lock();
+        if !state.can_queue() {
+            return None;
+        }
+        let is_contended = state.queues.is_contended(key);
+        // A join writes the waiter hint, so a tracked hint announces a new queue by itself.
+        if probe && (is_contended || !state.hints.waiter_hints.is_tracked_as_absent(key)) {
+            state.queues.outbox.push(QueueCommand::Probe(key.clone()));
+            self.changed.notify_one();
+        }
+        (!state.is_unreachable).then_some(is_contended)
     }
 }
