@@ -484,3 +484,18 @@ async fn a_caller_that_does_not_queue_yields_to_those_that_do() {
     assert!(router.try_acquire(KEY).await.unwrap_err().is_contention());
     drop(waiter.await.unwrap().unwrap());
 }
+
+#[tokio::test]
+async fn a_denial_inside_the_script_does_not_stall_the_waiters() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    server(&cluster).set_user("default", &["-zrem"]);
+    let holder = hold(&cluster.router(1).await).await;
+    let mut waiters = Vec::new();
+    for _ in 0..3 {
+        waiters.push(start_waiter(cluster.router(1).await).await);
+    }
+    drop(holder);
+    for waiter in waiters {
+        timeout(BEFORE_FALLBACK, waiter).await.unwrap().unwrap();
+    }
+}

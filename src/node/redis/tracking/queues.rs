@@ -16,7 +16,7 @@ use crate::node::redis::resp::parser::{Replies, Value};
 use crate::node::redis::tracking::hints::WAITER_HINT_TTL;
 use crate::node::wait_queue::{Join, QueueStatus, Waiters};
 use crate::proto::lease::Key;
-use crate::proto::node::message::NodeError;
+use crate::proto::node::message::{NodeError, NodeErrorKind};
 use crate::proto::node::wait_queue::{Position, WaiterId, WaiterProfile};
 use crate::proto::time::Instant;
 use crate::runtime::random;
@@ -275,7 +275,9 @@ impl Queues {
         if is_setup || error.is_unloaded() {
             self.is_set_up = false;
         }
-        if error.is_denial() || is_setup && !error.explain().kind().is_transient() {
+        // The kind also covers a denial inside the script, which has no error code of its own.
+        let kind = error.explain().kind();
+        if kind == NodeErrorKind::Denied || is_setup && !kind.is_transient() {
             self.waiters.set_unavailable();
             let earlier = self.denied_until.replace(now + DENIAL_RETRY_DELAY);
             if earlier.is_none() {
