@@ -20,7 +20,7 @@
 //!
 //! # In programs with async code
 //!
-//! A call blocks its thread for up to its `wait` time, so make it inside
+//! A call blocks its thread for up to its `wait` time. In an async program, make it inside
 //! `tokio::task::spawn_blocking`. Calling directly from an async task also works and blocks no
 //! longer, but it stalls the other tasks on that thread. If one of those tasks holds the key, the
 //! call fails with [`Error::TimedOut`].

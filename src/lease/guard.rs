@@ -29,7 +29,8 @@ use crate::telemetry::events;
 ///
 /// The lease is valid while [`remaining`](Self::remaining) is above zero, under the assumptions in
 /// the crate documentation. The fencing token, [`fence`](Self::fence), protects your data even if
-/// they fail: send it with every write, and have the resource reject a token lower than one it has
+/// the process pauses or a clock is wrong: send it with every read and write, and have the resource
+/// reject a token lower than one it has
 /// seen.
 ///
 /// Dropping the guard releases the lease in the background; the release is repeated
@@ -144,7 +145,8 @@ impl Guard {
         &self.lease.key
     }
 
-    /// Returns the fencing token, a number that increases with every grant of the key.
+    /// Returns the fencing token, a number that increases with every exclusive grant of the key.
+    /// The tokens of shared leases are not ordered among themselves.
     #[doc(alias("fencing token", "fencing_token"))]
     pub fn fence(&self) -> Fence {
         self.fence
@@ -387,14 +389,15 @@ impl Guard {
         Ok(released)
     }
 
-    /// Serializes the lease to a token that another process, or this one after a restart, passes to
+    /// Serializes the lease to a string that another process, or this one after a restart, passes
+    /// to
     /// [`Router::adopt`](crate::Router::adopt). Nobody else gets the key in between.
     ///
     /// The lease ends for this holder at once. The key stays locked for the
     /// [`remaining`](Self::remaining) time, so [extend](Self::extend) the lease first if delivery
     /// is slow. If nobody adopts the lease in that time, the key becomes free.
     ///
-    /// The token is printable ASCII without spaces, at most 4 KB. Anyone who has it can adopt the
+    /// The string is printable ASCII without spaces, at most 4 KB. Anyone who has it can adopt the
     /// lease, so treat it like a password.
     ///
     /// ```

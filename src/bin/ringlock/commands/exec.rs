@@ -124,7 +124,7 @@ pub(crate) struct Options {
     #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = duration)]
     pub(crate) grace: Duration,
 
-    /// Initialize the cluster if no node serves a view, even if the configuration or RINGLOCK_INIT
+    /// Bootstrap the cluster if no node serves a view, even if the configuration or RINGLOCK_INIT
     /// says never.
     #[arg(long)]
     pub(crate) init: bool,

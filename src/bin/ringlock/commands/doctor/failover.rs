@@ -51,7 +51,7 @@ pub(super) async fn check(snapshot: &mut ClusterSnapshot<'_>, report: &mut Repor
         report.ok(CHECK, None, detail);
     } else if 2 * exposed < members {
         let detail = format!(
-            "{can_fail_over} of {members} nodes can fail over, and a majority can exclude an old primary"
+            "{can_fail_over} of {members} nodes can fail over, and a majority excludes an old primary"
         );
         report.ok(CHECK, None, detail);
     } else {
