@@ -353,7 +353,8 @@ impl Acquire {
     }
 
     /// Sets a grace period in which nobody else gets the key after the lease expires, reaches
-    /// `max_hold` or loses its process. A release still frees the key at once. Use it for resources
+    /// `max_hold` or loses its process. A release, including a forced one, still frees the key at
+    /// once. Use it for resources
     /// that cannot check fencing tokens: the former holder's in-flight writes get this long to
     /// arrive.
     ///

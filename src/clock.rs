@@ -3,6 +3,10 @@
 #[cfg(any(target_os = "linux", target_os = "android"))]
 mod corrections;
 pub(crate) mod paused;
+#[cfg_attr(
+    not(feature = "redis"),
+    allow(dead_code, reason = "only connections to servers record stalls")
+)]
 pub(crate) mod stall;
 mod timeout;
 

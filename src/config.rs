@@ -130,7 +130,8 @@ pub struct RouterConfig {
     #[serde(with = "duration")]
     pub max_hold: Duration,
     /// How many times in a row this router's callers may acquire a key while other processes wait
-    /// for it. The router then briefly yields the key. The maximum is 16, and 0 is treated as 1.
+    /// for it. A router that knows of a wait queue normally rejoins it after each release. The
+    /// maximum is 16, and 0 is treated as 1.
     #[serde(alias = "hand_overs")]
     pub max_local_handoffs: u32,
     /// The former name of `max_local_handoffs` in code. The lower of the two values applies.
@@ -251,8 +252,7 @@ pub enum Init {
     /// takes up to `max_ttl`, plus `view_lease` if there are several nodes.
     #[default]
     Wait,
-    /// Initialize the cluster immediately. The operator guarantees that no client has held a lock
-    /// within the last `max_ttl`.
+    /// Initialize the cluster immediately. The operator guarantees that this cluster has never granted a lock.
     Now,
     /// Refuse to connect.
     Never,

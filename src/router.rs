@@ -75,7 +75,8 @@ impl Router {
     /// server may have lost locks, the call waits for those locks to expire:
     ///
     /// - A new cluster is initialized as [`Init`](crate::Init) specifies. By default this takes up
-    ///   to `max_ttl`. There is no wait if every server has been up for longer than that, and has
+    ///   to `max_ttl`, plus `view_lease` with several nodes. Outside Sentinel and Redis Cluster
+    ///   there is normally no wait if every server has been up for longer than that, and has
     ///   never been flushed or been a replica.
     /// - If half or more of the nodes lost their data, the call waits for `max_ttl + view_lease`
     ///   (`max_ttl` with one node), starting when all nodes are reachable.

@@ -4,10 +4,6 @@
 
 pub(crate) mod fork;
 pub(crate) mod identity_hasher;
-#[cfg_attr(
-    not(feature = "redis"),
-    allow(dead_code, reason = "only connections to servers notice it")
-)]
 pub(crate) mod lifecycle;
 pub(crate) mod random;
 pub(crate) mod shrink;

@@ -182,7 +182,7 @@ async fn first_start(
 ) -> Result<Round, Error> {
     if options.init == Init::Never {
         return Err(Error::Uninitialised {
-            detail: "the configured nodes have no state, and init = \"never\": if they are all the nodes of the cluster, connect once with init = \"wait\" (or \"now\" if no client has held a lock within the last max_ttl); if not, list the other nodes too".into(),
+            detail: "the configured nodes have no state, and init = \"never\": if they are all the nodes of the cluster, connect once with init = \"wait\" (or \"now\" if this cluster has never granted a lock); if not, list the other nodes too".into(),
         });
     }
     options.topology.check_new().map_err(ConfigError::from)?;

@@ -43,7 +43,7 @@ impl fmt::Display for ConnectProgress {
             }
             Self::FirstStart { wait } => write!(
                 f,
-                "bootstrapping the cluster: waiting {:?} until any locks that its servers may have forgotten have expired; if no client has held a lock within the last max_ttl, `ringlock init --now` skips the wait",
+                "bootstrapping the cluster: waiting {:?} until any locks that its servers may have forgotten have expired; if this cluster has never granted a lock, `ringlock init --now` skips the wait",
                 whole_millis(*wait)
             ),
             Self::Waiting { remaining } => write!(

@@ -24,7 +24,7 @@ use crate::progress::ProgressReporter;
 /// would form a second one.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// Skip the wait: you promise that no client has held a lock within the last max_ttl.
+    /// Skip the wait: you promise that this cluster has never granted a lock.
     #[arg(long)]
     now: bool,
 

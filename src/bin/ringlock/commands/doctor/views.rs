@@ -94,7 +94,7 @@ fn without_view(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Re
                 "view",
                 None,
                 "no node serves a view, and init = \"never\"",
-                "if the cluster has other nodes, list them too, because bootstrapping only some creates a second cluster; then run `ringlock init`, with --now if no client has held a lock within the last max_ttl",
+                "if the cluster has other nodes, list them too, because bootstrapping only some creates a second cluster; then run `ringlock init`, with --now if this cluster has never granted a lock",
             ),
             _ if is_used => report.fail(
                 "view",
