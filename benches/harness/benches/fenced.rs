@@ -23,14 +23,14 @@ use ringlock_bench::{Fault, arguments};
 use tokio::task::JoinSet;
 
 #[derive(Clone, Copy, Debug)]
-enum Way {
+enum WriteMode {
     Pipeline,
     Transaction,
     FencedPipeline(Fence),
     FencedTransaction(Fence),
 }
 
-impl Way {
+impl WriteMode {
     /// Writes once; returns how many writes the server has counted.
     async fn write(self, data: &mut MultiplexedConnection) -> RedisResult<u64> {
         let (key, count) = match self {
@@ -56,7 +56,7 @@ impl Way {
 /// Returns the microseconds per write with concurrent tasks.
 async fn round(
     data: &MultiplexedConnection,
-    way: Way,
+    way: WriteMode,
     tasks: u64,
     writes: u64,
 ) -> Result<f64, Fault> {
@@ -96,10 +96,10 @@ async fn main() -> Result<ExitCode, Fault> {
     let mut data = client.get_multiplexed_async_connection().await?;
     let (first, second) = (Fence::try_from(1_u64)?, Fence::try_from(2_u64)?);
     let ways = [
-        Way::Pipeline,
-        Way::Transaction,
-        Way::FencedPipeline(second),
-        Way::FencedTransaction(second),
+        WriteMode::Pipeline,
+        WriteMode::Transaction,
+        WriteMode::FencedPipeline(second),
+        WriteMode::FencedTransaction(second),
     ];
     println!(
         "median of {rounds} rounds, microseconds per write, and the ratio to a plain transaction\n"
@@ -125,7 +125,10 @@ async fn main() -> Result<ExitCode, Fault> {
         println!("{tasks:>6}{plain:>12.1}{atomic:>13.1}{fenced:>20}{both:>20}");
     }
     let mut is_refused = true;
-    for way in [Way::FencedPipeline(first), Way::FencedTransaction(first)] {
+    for way in [
+        WriteMode::FencedPipeline(first),
+        WriteMode::FencedTransaction(first),
+    ] {
         is_refused &= way
             .write(&mut data)
             .await
