@@ -42,7 +42,7 @@ const SLOW_REPLY_DELAY: Duration = Duration::from_millis(100);
 const LATE_MARGIN: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Trouble {
+enum NodeFault {
     Down,
     Stalled,
     Slow,
@@ -98,9 +98,9 @@ async fn work(router: &Router, span: Duration) -> Seen {
 }
 
 /// One scene; false if it fails.
-async fn scene(trouble: Trouble, count: usize, span: Duration) -> bool {
+async fn scene(trouble: NodeFault, count: usize, span: Duration) -> bool {
     let mut servers = Server::start_all(NODES).expect("servers");
-    let slow = if trouble == Trouble::Slow { count } else { 0 };
+    let slow = if trouble == NodeFault::Slow { count } else { 0 };
     let before = |server: &Server| {
         Proxy::delaying_replies(&server.address(), SLOW_REPLY_DELAY).expect("a proxy")
     };
@@ -112,9 +112,9 @@ async fn scene(trouble: Trouble, count: usize, span: Duration) -> bool {
     drop(router.try_acquire("first").await.expect("a lease"));
     for server in servers.iter_mut().take(count) {
         match trouble {
-            Trouble::Down => server.kill(),
-            Trouble::Stalled => server.freeze().expect("SIGSTOP"),
-            Trouble::Slow => {}
+            NodeFault::Down => server.kill(),
+            NodeFault::Stalled => server.freeze().expect("SIGSTOP"),
+            NodeFault::Slow => {}
         }
     }
     let mut seen = work(&router, span).await;
@@ -131,14 +131,14 @@ async fn scene(trouble: Trouble, count: usize, span: Duration) -> bool {
         seen.refused,
         1e3 * seen.latest.as_secs_f64(),
     );
-    if trouble == Trouble::Stalled {
+    if trouble == NodeFault::Stalled {
         for server in servers.iter().take(count) {
             server.thaw().expect("SIGCONT");
         }
     }
     let is_minority = count <= NODES / 2;
     let expected = match trouble {
-        Trouble::Slow => seen.refused == 0,
+        NodeFault::Slow => seen.refused == 0,
         _ if is_minority => seen.refused == 0,
         _ => seen.had.is_empty(),
     };
@@ -159,9 +159,9 @@ async fn main() -> ExitCode {
         "", "calls", "had", "p50 ms", "p95 ms", "refused", "latest ms"
     );
     let mut is_good = true;
-    for trouble in [Trouble::Down, Trouble::Stalled, Trouble::Slow] {
+    for trouble in [NodeFault::Down, NodeFault::Stalled, NodeFault::Slow] {
         for count in 0..=3 {
-            if count > 0 || trouble == Trouble::Down {
+            if count > 0 || trouble == NodeFault::Down {
                 is_good &= scene(trouble, count, span).await;
             }
         }
