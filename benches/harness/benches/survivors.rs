@@ -46,7 +46,7 @@ const TASKS: usize = 8;
 const CALL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug)]
-enum Death {
+enum FailureMode {
     Killed,
     Silent,
 }
@@ -85,7 +85,7 @@ async fn work(router: Router, key: String, end: Instant) -> Duration {
 /// The longest time without a grant.
 async fn scene(
     (nodes, dead, replicas): (usize, usize, usize),
-    death: Death,
+    death: FailureMode,
     span: Duration,
 ) -> Duration {
     let mut servers = Server::start_all(nodes).expect("servers");
@@ -103,8 +103,8 @@ async fn scene(
     tokio::time::sleep(span / 20).await;
     for server in servers.iter_mut().take(dead) {
         match death {
-            Death::Killed => server.kill(),
-            Death::Silent => server.freeze().expect("SIGSTOP"),
+            FailureMode::Killed => server.kill(),
+            FailureMode::Silent => server.freeze().expect("SIGSTOP"),
         }
     }
     let longest = tasks.join_all().await.into_iter().max();
@@ -123,8 +123,8 @@ async fn main() -> ExitCode {
     let mut is_good = true;
     for shape @ (nodes, dead, replicas) in CLUSTERS {
         let (killed, silent) = tokio::join!(
-            scene(shape, Death::Killed, span),
-            scene(shape, Death::Silent, span)
+            scene(shape, FailureMode::Killed, span),
+            scene(shape, FailureMode::Silent, span)
         );
         let of = format!("{dead} of {nodes}");
         let [killed, silent] = [killed, silent].map(|longest| longest.as_secs_f64());
