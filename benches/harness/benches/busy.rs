@@ -348,11 +348,11 @@ async fn hold(router: &ringlock::Router, leases: usize) -> Vec<Guard> {
 async fn load(router: &ringlock::Router, tasks: usize, span: Duration) {
     let (pairs, failures) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
     let is_over = Arc::new(AtomicBool::new(false));
-    let mut crowd = JoinSet::new();
+    let mut waiter_group = JoinSet::new();
     for _ in 0..tasks {
         let (router, pairs, failures) = (router.clone(), Arc::clone(&pairs), Arc::clone(&failures));
         let is_over = Arc::clone(&is_over);
-        crowd.spawn(async move {
+        waiter_group.spawn(async move {
             let mut longest = Duration::ZERO;
             while !is_over.load(Ordering::Relaxed) {
                 let began = Instant::now();
@@ -387,7 +387,12 @@ async fn load(router: &ringlock::Router, tasks: usize, span: Duration) {
     let done = (pairs.load(Ordering::Relaxed) - before) as f64;
     let (cpu, took) = (cpu_time() - cpu, start.elapsed());
     is_over.store(true, Ordering::Relaxed);
-    let longest = crowd.join_all().await.into_iter().max().unwrap_or_default();
+    let longest = waiter_group
+        .join_all()
+        .await
+        .into_iter()
+        .max()
+        .unwrap_or_default();
     println!(
         "{} {} {} {}",
         done / took.as_secs_f64(),

@@ -19,7 +19,6 @@ pub mod cluster;
 pub mod contenders;
 mod control;
 pub mod cost;
-mod crowd;
 pub mod keys;
 pub mod load;
 mod monitor;
@@ -38,6 +37,7 @@ mod scenes;
 pub mod servers;
 mod stage;
 pub mod statistics;
+mod waiter_group;
 mod worker;
 mod workloads;
 

@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use super::contenders::routed::Routed;
 use super::contenders::signal::SignalList;
-use super::crowd::{Crowd, Log, gather};
 use super::keys::KeySpace;
 use super::load::Locker;
 use super::process::Process;
+use super::waiter_group::{Log, WaiterGroup, gather};
 use crate::Fault;
 
 /// The argument that starts a worker. The task arrives on standard input, because its URL may
@@ -72,14 +72,14 @@ async fn serve<L: Locker>(locker: &L, task: &Task) -> Result<(), Fault> {
     // Between the turns there is nothing else to do: reading may block.
     for order in std::io::stdin().lock().lines() {
         let Order { begin, end } = serde_json::from_str(&order?)?;
-        let crowd = Crowd {
+        let waiter_group = WaiterGroup {
             first: task.first,
             waiters: task.waiters,
             hold: Duration::from_micros(task.hold_us),
             begin,
             end,
         };
-        let log = gather(locker, crowd).await?;
+        let log = gather(locker, waiter_group).await?;
         writeln!(out, "{}", serde_json::to_string(&log)?)?;
     }
     Ok(())

@@ -5,7 +5,6 @@ use std::time::Duration;
 use crate::Fault;
 use crate::contenders::routed::Routed;
 use crate::contenders::signal::SignalList;
-use crate::crowd::{Commands, Crowd, CrowdStats, gather};
 use crate::keys::KeySpace;
 use crate::load::Locker;
 use crate::monitor::Monitor;
@@ -15,6 +14,7 @@ use crate::report::comparison::Comparison;
 use crate::resources::{nanos, now};
 use crate::run::Run;
 use crate::statistics::{median, ratios};
+use crate::waiter_group::{Commands, WaiterGroup, WaiterStats, gather};
 
 const WAITERS: usize = 32;
 
@@ -41,8 +41,9 @@ pub(crate) async fn hot(run: &mut Run) -> Result<(), Fault> {
     requests(run, &own).await?;
     record(run, "ringlock", 1, WAITERS, &owns);
     record(run, "BLPOP port", 1, WAITERS, &lists);
-    let of =
-        |turns: &[CrowdStats], of: fn(&CrowdStats) -> f64| turns.iter().map(of).collect::<Vec<_>>();
+    let of = |turns: &[WaiterStats], of: fn(&WaiterStats) -> f64| {
+        turns.iter().map(of).collect::<Vec<_>>()
+    };
     run.compare(Comparison::new(
         format!("hot key, {WAITERS} waiters: p99 / p50 of the wait"),
         of(&owns, |turn| turn.p99_ms / turn.p50_ms),
@@ -66,12 +67,12 @@ pub(crate) async fn hot(run: &mut Run) -> Result<(), Fault> {
     Ok(())
 }
 
-async fn turn<L: Locker>(run: &mut Run, locker: &L) -> Result<CrowdStats, Fault> {
+async fn turn<L: Locker>(run: &mut Run, locker: &L) -> Result<WaiterStats, Fault> {
     let begin = now();
     // After each waiter's first lease, every waiter waits for all the others.
     let counted = begin + nanos(run.plan.warm_up + run.hot_hold * WAITERS as u32);
     let end = counted + nanos(run.plan.span * 2);
-    let crowd = Crowd {
+    let waiter_group = WaiterGroup {
         first: 0,
         waiters: WAITERS,
         hold: run.hot_hold,
@@ -80,9 +81,9 @@ async fn turn<L: Locker>(run: &mut Run, locker: &L) -> Result<CrowdStats, Fault>
     };
     let probe = run.stage.nodes[0].probe.clone();
     let before = probe.as_deref().map(Probe::info).transpose()?;
-    let mut history = gather(locker, crowd).await?.into_history()?;
+    let mut history = gather(locker, waiter_group).await?.into_history()?;
     let after = probe.as_deref().map(Probe::info).transpose()?;
-    let stats = CrowdStats::new(&mut history, counted, end);
+    let stats = WaiterStats::new(&mut history, counted, end);
     run.report.faults.add(&stats.faults);
     Ok(match (before, after) {
         (Some(before), Some(after)) => {
@@ -102,18 +103,18 @@ async fn requests(run: &mut Run, own: &Routed) -> Result<(), Fault> {
     let monitor = Monitor::start(&address)?;
     let before = probe[0].work()?;
     let begin = now();
-    let crowd = Crowd {
+    let waiter_group = WaiterGroup {
         first: 0,
         waiters: WAITERS,
         hold: run.hot_hold,
         begin,
         end: begin + nanos(run.plan.span * 2),
     };
-    let mut history = gather(own, crowd).await?.into_history()?;
+    let mut history = gather(own, waiter_group).await?.into_history()?;
     let executed = probe[0].work()?.since(&before).commands;
     tokio::time::sleep(Duration::from_millis(5)).await;
     let sent = monitor.stop()?;
-    let stats = CrowdStats::new(&mut history, begin, u64::MAX);
+    let stats = WaiterStats::new(&mut history, begin, u64::MAX);
     run.report.faults.add(&stats.faults);
     // The first holder has no predecessor: its grant is a change too.
     let changes = stats.changes + 1.0;
@@ -136,12 +137,12 @@ pub(crate) fn record(
     contender: &str,
     processes: usize,
     waiters: usize,
-    turns: &[CrowdStats],
+    turns: &[WaiterStats],
 ) {
     if turns.is_empty() {
         return;
     }
-    let of = |of: fn(&CrowdStats) -> f64| median(&turns.iter().map(of).collect::<Vec<_>>());
+    let of = |of: fn(&WaiterStats) -> f64| median(&turns.iter().map(of).collect::<Vec<_>>());
     let commands = turns.iter().filter_map(|turn| turn.commands.as_ref());
     let commands: Vec<f64> = commands.map(Commands::per_change).collect();
     run.report.hand_offs.push(HandOff {

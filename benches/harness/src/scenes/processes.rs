@@ -11,7 +11,6 @@ use crate::Fault;
 use crate::checker::Grant;
 use crate::contenders::routed::Routed;
 use crate::control::{Control, Wiring};
-use crate::crowd::{Commands, CrowdStats};
 use crate::keys::KeySpace;
 use crate::load::{Locker, ReleaseOutcome};
 use crate::monitor::Monitor;
@@ -19,6 +18,7 @@ use crate::report::comparison::Comparison;
 use crate::resources::{nanos, now};
 use crate::run::Run;
 use crate::statistics::{median, ratios};
+use crate::waiter_group::{Commands, WaiterStats};
 use crate::worker::{Protocol, Task, Worker};
 
 const PROCESSES: usize = 4;
@@ -48,7 +48,7 @@ pub(crate) async fn processes(run: &mut Run) -> Result<(), Fault> {
     }
     hot::record(run, "ringlock", PROCESSES, WAITERS, &owns);
     hot::record(run, "BLPOP port", PROCESSES, WAITERS, &lists);
-    let changes = |turns: &[CrowdStats]| -> Vec<f64> {
+    let changes = |turns: &[WaiterStats]| -> Vec<f64> {
         turns.iter().map(|turn| turn.changes_per_s).collect()
     };
     run.compare(Comparison::new(
@@ -79,7 +79,7 @@ async fn control(run: &mut Run) -> Result<(), Fault> {
             worker.order(begin, end)?;
         }
         let mut history = histories(&mut workers)?;
-        let stats = CrowdStats::new(&mut history, begin, end);
+        let stats = WaiterStats::new(&mut history, begin, end);
         Ok((history.len() as u64, stats.faults.overlaps))
     };
     let control = Control::run("processes", "ringlock".into(), turn).await?;
@@ -102,7 +102,7 @@ fn start(run: &Run, protocol: Protocol, wiring: Wiring) -> Result<Vec<Worker>, F
 }
 
 /// Runs all processes at once, from the same instant on.
-fn turn(run: &mut Run, workers: &mut [Worker]) -> Result<CrowdStats, Fault> {
+fn turn(run: &mut Run, workers: &mut [Worker]) -> Result<WaiterStats, Fault> {
     let begin = now() + nanos(START_DELAY);
     let counted = begin + nanos(run.plan.warm_up);
     let end = counted + nanos(run.plan.span * 2);
@@ -113,16 +113,16 @@ fn turn(run: &mut Run, workers: &mut [Worker]) -> Result<CrowdStats, Fault> {
     }
     let mut history = histories(workers)?;
     let after = probe.info()?.all_calls();
-    let stats = CrowdStats::new(&mut history, counted, end);
+    let stats = WaiterStats::new(&mut history, counted, end);
     run.report.faults.add(&stats.faults);
     Ok(stats.with_commands(&history, &before, after))
 }
 
 /// Reports fairness and the server's cost per holder change.
-fn fairness(run: &mut Run, owns: &[CrowdStats], lists: &[CrowdStats]) {
+fn fairness(run: &mut Run, owns: &[WaiterStats], lists: &[WaiterStats]) {
     let what = format!("hot key, {PROCESSES} processes x {WAITERS} waiters");
     let others = PROCESSES * WAITERS - 1;
-    let of = |turns: &[CrowdStats], figure: fn(&CrowdStats) -> f64| -> Vec<f64> {
+    let of = |turns: &[WaiterStats], figure: fn(&WaiterStats) -> f64| -> Vec<f64> {
         turns.iter().map(figure).collect()
     };
     let [own_p99, list_p99] = [owns, lists].map(|turns| of(turns, |turn| turn.p99_ms));
@@ -135,7 +135,7 @@ fn fairness(run: &mut Run, owns: &[CrowdStats], lists: &[CrowdStats]) {
             median(&list_p99)
         ),
     ));
-    let mut compare = |text: String, figure: fn(&CrowdStats) -> f64, note: String| {
+    let mut compare = |text: String, figure: fn(&WaiterStats) -> f64, note: String| {
         let its = median(&of(lists, figure));
         run.compare(Comparison::new(
             format!("{what}: {text}"),
@@ -158,7 +158,7 @@ fn fairness(run: &mut Run, owns: &[CrowdStats], lists: &[CrowdStats]) {
         |turn| turn.changes_per_s * turn.hold_us / 1e6,
         "; the upper bound is 1".into(),
     );
-    let breakdown = |turns: &[CrowdStats]| {
+    let breakdown = |turns: &[WaiterStats]| {
         let commands = turns.last().and_then(|turn| turn.commands.as_ref());
         commands.map_or_else(String::new, Commands::breakdown)
     };
@@ -215,7 +215,7 @@ async fn polls(run: &mut Run, parent: &Routed, workers: &mut [Worker]) -> Result
         to,
         done,
     });
-    let stats = CrowdStats::new(&mut history, begin, u64::MAX);
+    let stats = WaiterStats::new(&mut history, begin, u64::MAX);
     run.report.faults.add(&stats.faults);
     run.compare(Comparison::new(
         "polls per process and second while another process holds the key",

@@ -8,11 +8,11 @@ use super::hot;
 use crate::Fault;
 use crate::contenders::routed::Routed;
 use crate::control::{Control, Wiring};
-use crate::crowd::{CrowdStats, Log};
 use crate::keys::KeySpace;
 use crate::report::comparison::Comparison;
 use crate::resources::{nanos, now};
 use crate::run::Run;
+use crate::waiter_group::{Log, WaiterStats};
 use crate::worker::{Protocol, Task, Worker};
 
 const STARVATION: &str = "starvation";
@@ -79,13 +79,13 @@ fn start(run: &Run, wiring: Wiring) -> Result<Vec<Worker>, Fault> {
     }))
 }
 
-fn turn(workers: &mut [Worker], duration: Duration) -> Result<(Log, CrowdStats), Fault> {
+fn turn(workers: &mut [Worker], duration: Duration) -> Result<(Log, WaiterStats), Fault> {
     let begin = now();
     let end = begin + nanos(duration);
     for worker in workers.iter_mut() {
         worker.order(begin, end)?;
     }
     let mut log = Worker::collect(workers)?;
-    let stats = CrowdStats::new(&mut log.history, begin, end);
+    let stats = WaiterStats::new(&mut log.history, begin, end);
     Ok((log, stats))
 }

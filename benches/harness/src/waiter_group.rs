@@ -16,7 +16,7 @@ use crate::Fault;
 
 /// The load that one process generates.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Crowd {
+pub(crate) struct WaiterGroup {
     /// The number of the first waiter, among all processes.
     pub(crate) first: usize,
     pub(crate) waiters: usize,
@@ -57,14 +57,14 @@ impl Log {
 }
 
 /// Runs the waiters, each acquiring the key in a loop until the turn ends.
-pub(crate) async fn gather<L: Locker>(locker: &L, crowd: Crowd) -> Result<Log, Fault> {
+pub(crate) async fn gather<L: Locker>(locker: &L, waiter_group: WaiterGroup) -> Result<Log, Fault> {
     let mut waiters = JoinSet::new();
     let locker = Arc::new(locker.clone());
-    let pause = crowd.begin.saturating_sub(now());
+    let pause = waiter_group.begin.saturating_sub(now());
     tokio::time::sleep(Duration::from_nanos(pause)).await;
-    for index in 0..crowd.waiters {
+    for index in 0..waiter_group.waiters {
         let locker = Arc::clone(&locker);
-        waiters.spawn(async move { wait(&*locker, index, crowd).await });
+        waiters.spawn(async move { wait(&*locker, index, waiter_group).await });
     }
     let mut log = Log::default();
     while let Some(own) = waiters.join_next().await {
@@ -73,10 +73,14 @@ pub(crate) async fn gather<L: Locker>(locker: &L, crowd: Crowd) -> Result<Log, F
     Ok(log)
 }
 
-async fn wait<L: Locker>(locker: &L, index: usize, crowd: Crowd) -> Result<Log, Fault> {
+async fn wait<L: Locker>(
+    locker: &L,
+    index: usize,
+    waiter_group: WaiterGroup,
+) -> Result<Log, Fault> {
     let mut own = Log::default();
     let mut asked = now();
-    while asked < crowd.end {
+    while asked < waiter_group.end {
         let lease = match locker.acquire(index, 0).await {
             Err(fault)
                 if fault
@@ -91,12 +95,12 @@ async fn wait<L: Locker>(locker: &L, index: usize, crowd: Crowd) -> Result<Log, 
         };
         let from = now();
         let fence = L::fence(&lease).and_then(NonZeroU64::new);
-        hold(crowd.hold).await;
+        hold(waiter_group.hold).await;
         let to = now();
         let was_late = locker.release(lease).await? == ReleaseOutcome::Late;
         let done = now();
         own.history.push(Grant {
-            holder: (crowd.first + index) as u32,
+            holder: (waiter_group.first + index) as u32,
             key: 0,
             was_late,
             fence,
@@ -112,7 +116,7 @@ async fn wait<L: Locker>(locker: &L, index: usize, crowd: Crowd) -> Result<Log, 
 
 /// Statistics of one turn.
 #[derive(Clone, Debug)]
-pub(crate) struct CrowdStats {
+pub(crate) struct WaiterStats {
     /// Grants to a waiter other than the previous holder, per second.
     pub(crate) changes_per_s: f64,
     pub(crate) changes: f64,
@@ -151,7 +155,7 @@ impl Commands {
     }
 }
 
-impl CrowdStats {
+impl WaiterStats {
     /// Sorts and checks all of `history`, and summarizes the grants between `begin` and `end`.
     pub(crate) fn new(history: &mut [Grant], begin: u64, end: u64) -> Self {
         let checker = Checker::new(1);
@@ -272,7 +276,7 @@ mod tests {
         };
         let (a, b, c) = (grant(1, 10), grant(1, 20), grant(1, 30));
         let mut history = [a, b, c, grant(3, 40), late];
-        let stats = CrowdStats::new(&mut history, 0, 1_000_000_000);
+        let stats = WaiterStats::new(&mut history, 0, 1_000_000_000);
         assert_eq!(stats.bypasses, 3.0);
         // 3, 1 and 1 grants: 5 * 5 / (3 * 11).
         assert!((stats.jain - 25.0 / 33.0).abs() < 1e-9, "{}", stats.jain);
@@ -287,7 +291,7 @@ mod tests {
     #[test]
     fn only_changes_of_the_holder_count() {
         let mut history = [grant(1, 10), grant(1, 20), grant(2, 30), grant(1, 40)];
-        let stats = CrowdStats::new(&mut history, 0, 1_000_000_000);
+        let stats = WaiterStats::new(&mut history, 0, 1_000_000_000);
         assert_eq!(stats.changes, 2.0);
         assert_eq!(stats.p50_ms, 5e-6);
         assert!(stats.faults.is_clean());
