@@ -450,14 +450,14 @@ mod tests {
 
     /// Grants every acquire.
     #[derive(Clone)]
-    struct Careless {
+    struct AlwaysGrants {
         /// Added to the fence at each grant.
         step: i64,
         fence: Arc<AtomicU64>,
         released: ReleaseOutcome,
     }
 
-    impl Locker for Careless {
+    impl Locker for AlwaysGrants {
         type Lease = u64;
 
         async fn acquire(&self, _: usize, _: usize) -> Result<u64, Fault> {
@@ -475,7 +475,7 @@ mod tests {
     }
 
     fn play(tasks: usize, step: i64, released: ReleaseOutcome, pace: Pace) -> (Turn, Faults) {
-        let locker = Careless {
+        let locker = AlwaysGrants {
             step,
             fence: Arc::new(AtomicU64::new(1 << 32)),
             released,
