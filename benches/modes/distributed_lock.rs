@@ -13,7 +13,7 @@ use ringlock_bench::contenders::TTL_MS;
 use ringlock_bench::contenders::retrying::{Busy, Retrying};
 use ringlock_bench::keys::KeySpace;
 use ringlock_bench::load::{Locker, ReleaseOutcome};
-use ringlock_bench::peers::{Kind, Making, Peer, Site};
+use ringlock_bench::peers::{ConnectFuture, Kind, Peer, Site};
 
 pub(crate) const PEER: Peer = Peer {
     name: "distributed-lock",
@@ -22,7 +22,7 @@ pub(crate) const PEER: Peer = Peer {
     make,
 };
 
-fn make(site: Site) -> Making {
+fn make(site: Site) -> ConnectFuture {
     Box::pin(site.contender(async |urls, keys| {
         let ttl = Duration::from_millis(TTL_MS);
         let mut provider = RedisLockProvider::builder();

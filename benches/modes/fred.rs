@@ -12,7 +12,7 @@ use ringlock_bench::contenders::retrying::{Busy, Retrying};
 use ringlock_bench::contenders::{TTL_MS, token};
 use ringlock_bench::keys::KeySpace;
 use ringlock_bench::load::{Locker, ReleaseOutcome};
-use ringlock_bench::peers::{Kind, Making, Peer, Site};
+use ringlock_bench::peers::{ConnectFuture, Kind, Peer, Site};
 
 pub(crate) const PEER: Peer = Peer {
     name: "bare fred crate",
@@ -21,7 +21,7 @@ pub(crate) const PEER: Peer = Peer {
     make,
 };
 
-fn make(site: Site) -> Making {
+fn make(site: Site) -> ConnectFuture {
     Box::pin(site.contender(async |urls, keys| {
         let url = urls.first().ok_or("no node to connect to")?;
         let client = Builder::from_config(Config::from_url(url)?)

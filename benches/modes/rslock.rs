@@ -7,7 +7,7 @@ use ringlock_bench::Fault;
 use ringlock_bench::contenders::{TTL_MS, client};
 use ringlock_bench::keys::KeySpace;
 use ringlock_bench::load::{Locker, ReleaseOutcome};
-use ringlock_bench::peers::{Kind, Making, Peer, Site};
+use ringlock_bench::peers::{ConnectFuture, Kind, Peer, Site};
 use rslock::{Lock, LockManager};
 
 /// rslock's default maximum retry delay.
@@ -20,7 +20,7 @@ pub(crate) const PEER: Peer = Peer {
     make,
 };
 
-fn make(site: Site) -> Making {
+fn make(site: Site) -> ConnectFuture {
     Box::pin(site.contender(async |urls, keys| {
         let clients = urls.iter().map(|url| client(url));
         let mut manager = LockManager::from_clients(clients.collect::<Result<_, _>>()?);

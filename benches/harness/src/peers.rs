@@ -19,11 +19,11 @@ pub struct Peer {
     /// Whether the peer renews held locks in the background by default.
     pub renews: bool,
     /// Connects a contender.
-    pub make: fn(Site) -> Making,
+    pub make: fn(Site) -> ConnectFuture,
 }
 
 /// A contender that is being connected.
-pub type Making = Boxed<'static, Result<Arc<dyn Contender>, Fault>>;
+pub type ConnectFuture = Boxed<'static, Result<Arc<dyn Contender>, Fault>>;
 
 /// The kind of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
