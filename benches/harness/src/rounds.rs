@@ -25,7 +25,7 @@ pub(crate) struct Plan {
 
 /// One contender under one load, and the results of its rounds.
 pub(crate) struct Entry {
-    pub(crate) about: About,
+    pub(crate) about: MeasurementId,
     pub(crate) load: Load,
     pub(crate) contender: Arc<dyn Contender>,
     /// The servers that the contender uses.
@@ -37,7 +37,7 @@ pub(crate) struct Entry {
 
 /// Identifies a measurement.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct About {
+pub(crate) struct MeasurementId {
     pub(crate) scene: &'static str,
     pub(crate) contender: String,
     pub(crate) nodes: usize,
@@ -45,7 +45,7 @@ pub(crate) struct About {
     pub(crate) replicas: usize,
 }
 
-impl About {
+impl MeasurementId {
     pub(crate) fn new(
         scene: &'static str,
         contender: impl Into<String>,
@@ -84,7 +84,7 @@ pub(crate) type Figure = fn(&Round) -> f64;
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Measurement {
     #[serde(flatten)]
-    pub(crate) about: About,
+    pub(crate) about: MeasurementId,
     pub(crate) tasks: usize,
     pub(crate) load: String,
     pub(crate) pairs_per_s: f64,
@@ -104,7 +104,7 @@ pub(crate) struct Measurement {
 
 impl Entry {
     pub(crate) fn new(
-        about: About,
+        about: MeasurementId,
         load: Load,
         contender: Arc<dyn Contender>,
         probes: &[Arc<Probe>],
@@ -237,7 +237,7 @@ pub(crate) async fn compete(
             order.reverse();
         }
         for entry in order {
-            let About {
+            let MeasurementId {
                 scene, contender, ..
             } = &entry.about;
             progress.set_message(format!("{scene}: {contender}, {} tasks", entry.load.tasks));

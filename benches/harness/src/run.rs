@@ -11,7 +11,7 @@ use crate::load::{Contender, Load, Pace};
 use crate::peers::Peer;
 use crate::report::Report;
 use crate::report::comparison::Comparison;
-use crate::rounds::{About, Entry, Plan, compete};
+use crate::rounds::{Entry, MeasurementId, Plan, compete};
 use crate::stage::Stage;
 
 /// State shared by all scenes of a run.
@@ -58,14 +58,14 @@ impl Run {
         load: Load,
     ) -> Result<Entry, Fault> {
         let (_, contender) = self.stage.routed(nodes, replicas).await?;
-        let about = About::new(scene, mode_name(replicas), nodes, replicas);
+        let about = MeasurementId::new(scene, mode_name(replicas), nodes, replicas);
         self.entry(about, load, contender)
     }
 
     /// Creates an entry for `contender` on the first `about.nodes` nodes.
     pub(crate) fn entry(
         &self,
-        about: About,
+        about: MeasurementId,
         load: Load,
         contender: Arc<dyn Contender>,
     ) -> Result<Entry, Fault> {

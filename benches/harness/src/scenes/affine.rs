@@ -16,7 +16,7 @@ use crate::keys::KeySpace;
 use crate::load::{Checked, Locker, ReleaseOutcome};
 use crate::report::comparison::Comparison;
 use crate::resources::cpu_time;
-use crate::rounds::About;
+use crate::rounds::MeasurementId;
 use crate::run::Run;
 use crate::statistics::{median, ratios};
 
@@ -154,7 +154,7 @@ async fn compare(run: &mut Run, pattern: Pattern) -> Result<(), Fault> {
         let (all, keys) = routers(run, pattern, ("affine", retain)).await?;
         let own = pattern.own;
         let contender = Checked::new(Routers { all, own }, keys);
-        let about = About::new(
+        let about = MeasurementId::new(
             AFFINE,
             format!(
                 "{name}: {}, {} routers in one process",

@@ -15,7 +15,7 @@ use crate::load::{Boxed, Checked, Contender, Load, Sample, Turn};
 use crate::peers::{Kind, Site};
 use crate::proxy::Proxy;
 use crate::report::comparison::Comparison;
-use crate::rounds::{About, Entry};
+use crate::rounds::{Entry, MeasurementId};
 use crate::run::Run;
 use crate::statistics::{median, ratios};
 
@@ -55,7 +55,7 @@ pub(crate) async fn delay(run: &mut Run) -> Result<(), Fault> {
     }
     let mut entries = Vec::new();
     for (name, contender) in contenders {
-        let about = About::new(DELAYED, name, 5, 5);
+        let about = MeasurementId::new(DELAYED, name, 5, 5);
         entries.push(Entry::new(about, run.load(1), contender, &[])?);
     }
     run.compete(run.plan, &mut entries).await?;

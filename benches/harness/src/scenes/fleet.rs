@@ -16,7 +16,7 @@ use crate::probe::Probe;
 use crate::proxy::Proxy;
 use crate::report::comparison::Comparison;
 use crate::resources::raise_open_file_limit;
-use crate::rounds::{About, Entry, Figure};
+use crate::rounds::{Entry, Figure, MeasurementId};
 use crate::run::Run;
 use crate::servers::Server;
 use crate::statistics::{median, ratios};
@@ -115,7 +115,7 @@ pub(crate) async fn fleet(run: &mut Run) -> Result<(), Fault> {
             ..run.load(ROUTERS * tasks_per_router)
         };
         for (name, contender, probes) in &contenders {
-            let about = About::new(FLEET, *name, 1, 1);
+            let about = MeasurementId::new(FLEET, *name, 1, 1);
             entries.push(Entry::new(about, load, Arc::clone(contender), probes)?);
         }
     }

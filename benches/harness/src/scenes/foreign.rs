@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::throughput::best_against_best;
 use crate::Fault;
 use crate::contenders::foreign::{Foreign, PROGRAMS};
-use crate::rounds::About;
+use crate::rounds::MeasurementId;
 use crate::run::Run;
 
 const FOREIGN: &str = "other languages";
@@ -31,7 +31,7 @@ pub(crate) async fn foreign(run: &mut Run) -> Result<(), Fault> {
         let keys = run.stage.key_space(program.name);
         let contender = Arc::new(Foreign::new(program, &run.stage.urls(1), keys));
         for &tasks in &run.tasks {
-            let about = About::new(FOREIGN, program.name, 1, 1);
+            let about = MeasurementId::new(FOREIGN, program.name, 1, 1);
             entries.push(run.entry(about, run.load(tasks), contender.clone())?);
         }
     }

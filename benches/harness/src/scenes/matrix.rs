@@ -8,7 +8,7 @@ use crate::keys::KeySpace;
 use crate::load::{Checked, Contender, Load, Pace};
 use crate::report::Balance;
 use crate::report::modes::SIDE_BY_SIDE;
-use crate::rounds::{About, Plan};
+use crate::rounds::{MeasurementId, Plan};
 use crate::run::{Run, mode_name};
 
 const OPEN: &str = "open loop";
@@ -114,7 +114,7 @@ pub(crate) async fn hot_share(run: &mut Run) -> Result<(), Fault> {
             let contender: Arc<dyn Contender> =
                 Arc::new(Checked::new(routed.with_keys(&keys), keys));
             let name = format!("{} hot {share}", mode_name(replicas));
-            let about = About::new(HOT_SHARE, name, most, replicas);
+            let about = MeasurementId::new(HOT_SHARE, name, most, replicas);
             entries.push(run.entry(about, run.load(SHARE_TASKS), contender)?);
         }
     }

@@ -24,7 +24,7 @@ use crate::keys::KeySpace;
 use crate::load::{Boxed, Checked, Contender, Load, Turn};
 use crate::probe::Probe;
 use crate::report::scale::{Bottleneck, Method, Point, Scale};
-use crate::rounds::{About, Entry, Plan, compete};
+use crate::rounds::{Entry, MeasurementId, Plan, compete};
 use crate::run::{Run, mode_name};
 use crate::servers::Server;
 use crate::statistics::median;
@@ -146,7 +146,7 @@ async fn timed_entry(
         span: run.plan.span * TURN_FACTOR,
         ..run.load(IN_FLIGHT_PER_SERVER * size / replicas)
     };
-    let about = About::new(SCALE, mode_name(replicas), size, replicas);
+    let about = MeasurementId::new(SCALE, mode_name(replicas), size, replicas);
     let entry = Entry::new(about, load, cluster.clone(), &nodes.probes[..size])?;
     Ok((entry, cluster))
 }
@@ -177,7 +177,7 @@ async fn test_exclusion(run: &mut Run, nodes: &Arc<Nodes>, replicas: usize) -> R
             hold: CONTENDED_HOLD,
             ..run.load(CONTENDING_TASKS)
         };
-        let about = About::new(SCALE, mode_name(replicas), size, replicas);
+        let about = MeasurementId::new(SCALE, mode_name(replicas), size, replicas);
         Entry::new(about, load, cluster, &[])
     };
     let mut contended = [entry(run, Wiring::Shared).await?];

@@ -9,7 +9,7 @@ use crate::contenders::routed::Routed;
 use crate::keys::KeySpace;
 use crate::load::{Checked, Contender, Locker, ReleaseOutcome};
 use crate::report::comparison::Comparison;
-use crate::rounds::{About, Entry};
+use crate::rounds::{Entry, MeasurementId};
 use crate::run::{Run, tasks_of};
 use crate::statistics::{median, ratios};
 
@@ -35,7 +35,7 @@ pub(crate) async fn shared(run: &mut Run) -> Result<(), Fault> {
     let mut entries = Vec::new();
     for &tasks in &run.tasks {
         for (name, contender) in &contenders {
-            let about = About::new(SHARED, *name, 1, 1);
+            let about = MeasurementId::new(SHARED, *name, 1, 1);
             entries.push(run.entry(about, run.load(tasks), Arc::clone(contender))?);
         }
     }

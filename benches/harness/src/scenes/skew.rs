@@ -11,7 +11,7 @@ use crate::load::{Checked, Contender};
 use crate::peers::Site;
 use crate::report::comparison::Comparison;
 use crate::resources::memory;
-use crate::rounds::{About, Entry, best};
+use crate::rounds::{Entry, MeasurementId, best};
 use crate::run::{Run, mode_name, tasks_of};
 use crate::statistics::{median, ratios};
 
@@ -88,7 +88,7 @@ async fn compare(
 ) -> Result<(), Fault> {
     let mut entries = Vec::new();
     for (name, contender) in contenders {
-        let about = About::new(SKEW, name.clone(), nodes, 1);
+        let about = MeasurementId::new(SKEW, name.clone(), nodes, 1);
         entries.push(run.entry(about, run.load(tasks), Arc::clone(contender))?);
     }
     let lockers = entries.len();

@@ -10,7 +10,7 @@ use crate::contenders::routed::Routed;
 use crate::load::{Checked, Contender};
 use crate::peers::{Kind, Peer, Site};
 use crate::report::comparison::Comparison;
-use crate::rounds::{About, Entry, best};
+use crate::rounds::{Entry, MeasurementId, best};
 use crate::run::{Run, tasks_of};
 use crate::statistics::ratios;
 
@@ -137,7 +137,7 @@ pub(crate) async fn bare_entry(
     tasks: usize,
 ) -> Result<Entry, Fault> {
     let contender = run.stage.bare(nodes).await?;
-    let about = About::new(scene, "bare redis crate", nodes, 1);
+    let about = MeasurementId::new(scene, "bare redis crate", nodes, 1);
     run.entry(about, run.load(tasks), contender)
 }
 
@@ -158,7 +158,7 @@ pub(crate) fn ceiling_entry(
     let keys = run.stage.key_space("ceiling");
     let namespace = run.stage.namespace("ceiling");
     let contender = Arc::new(Ceiling::connect(addresses, &namespace, keys)?);
-    let about = About::new(scene, "ceiling", nodes, 0);
+    let about = MeasurementId::new(scene, "ceiling", nodes, 0);
     run.entry(about, run.load(tasks), contender).map(Some)
 }
 
@@ -170,7 +170,7 @@ async fn one_thread_entry(run: &Run, scene: &'static str, tasks: usize) -> Resul
         let routed = Routed::connect(&urls, 1, &namespace, &keys).await?;
         Ok(Arc::new(Checked::new(routed, keys)) as Arc<dyn Contender>)
     });
-    let about = About::new(scene, "ringlock, one thread", 1, 1);
+    let about = MeasurementId::new(scene, "ringlock, one thread", 1, 1);
     run.entry(about, run.load(tasks), Arc::new(contender.await?))
 }
 
@@ -187,7 +187,7 @@ pub(crate) async fn peer_entries(
         let site = Site::together(run.stage.urls(nodes), keys);
         let contender = (peer.make)(site).await?;
         for &tasks in &run.tasks {
-            let about = About::new(scene, peer.name, nodes, nodes);
+            let about = MeasurementId::new(scene, peer.name, nodes, nodes);
             entries.push(run.entry(about, run.load(tasks), Arc::clone(&contender))?);
         }
     }

@@ -17,7 +17,7 @@ use crate::load::{Checked, Contender, Load, Locker, ReleaseOutcome};
 use crate::monitor::Monitor;
 use crate::occupancy::{Counted, Occupancy};
 use crate::report::comparison::Comparison;
-use crate::rounds::{About, Entry, Figure, Plan};
+use crate::rounds::{Entry, Figure, MeasurementId, Plan};
 use crate::run::{Run, mode_name};
 use crate::workloads::{ALL, Rows, Workload};
 
@@ -129,7 +129,7 @@ async fn entry(
         contender: Checked::new(locker, workers),
         occupancy,
     });
-    let about = About::new(workload.name, name, nodes, mode.replicas);
+    let about = MeasurementId::new(workload.name, name, nodes, mode.replicas);
     let load = Load {
         hold: WORK,
         span: plan.span,

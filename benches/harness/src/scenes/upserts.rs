@@ -15,7 +15,7 @@ use crate::keys::KeySpace;
 use crate::load::{Checked, Contender, Load};
 use crate::peers::{Kind, Site};
 use crate::report::comparison::Comparison;
-use crate::rounds::{About, Entry, Figure, Plan};
+use crate::rounds::{Entry, Figure, MeasurementId, Plan};
 use crate::run::{Run, mode_name};
 
 const UPSERTS: &str = "upserts";
@@ -129,7 +129,7 @@ fn entry(
     (nodes, replicas): (usize, usize),
     locker: Arc<dyn Contender>,
 ) -> Result<Entry, Fault> {
-    let about = About::new(UPSERTS, contender, nodes, replicas);
+    let about = MeasurementId::new(UPSERTS, contender, nodes, replicas);
     let load = Load {
         hold: WORK,
         span: plan.span,
