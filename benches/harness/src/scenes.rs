@@ -34,11 +34,11 @@ pub(crate) struct Scene {
     help: &'static str,
     /// Whether the scene runs when `--only` is absent.
     pub(crate) is_default: bool,
-    pub(crate) play: for<'r> fn(&'r mut Run) -> Playing<'r>,
+    pub(crate) play: for<'r> fn(&'r mut Run) -> SceneFuture<'r>,
 }
 
 /// A running scene.
-pub(crate) type Playing<'r> = Pin<Box<dyn Future<Output = Result<(), Fault>> + 'r>>;
+pub(crate) type SceneFuture<'r> = Pin<Box<dyn Future<Output = Result<(), Fault>> + 'r>>;
 
 /// All scenes, in execution order.
 const SCENES: [Scene; 22] = [
