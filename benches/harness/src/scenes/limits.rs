@@ -153,21 +153,21 @@ struct Sharing<L> {
     occupancy: Arc<Occupancy>,
 }
 
-struct Stay<L> {
+struct HeldLease<L> {
     lock: usize,
     weight: u32,
     lease: L,
 }
 
 impl<L: Locker> Locker for Sharing<L> {
-    type Lease = Stay<L::Lease>;
+    type Lease = HeldLease<L::Lease>;
 
     async fn acquire(&self, task: usize, key: usize) -> Result<Self::Lease, Fault> {
         let lock = key % LOCKS;
         let lease = self.locker.acquire(task, lock).await?;
         let weight = (self.weigh)(task);
         self.occupancy.enter(lock, weight);
-        Ok(Stay {
+        Ok(HeldLease {
             lock,
             weight,
             lease,
