@@ -32,11 +32,11 @@ struct Cut {
     /// The number of polls …
     polls: usize,
     /// … and what happens then.
-    then: Then,
+    then: CancelTime,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Then {
+enum CancelTime {
     AtOnce,
     /// Some or all answers have arrived by then.
     After(Duration),
@@ -66,11 +66,11 @@ async fn cut_off<F: Future>(future: F, cut: Cut) -> Option<F::Output> {
         }
         match cut.then {
             _ if poll < cut.polls => wakes.0.notified().await,
-            Then::AtOnce => {}
-            Then::After(pause) => {
+            CancelTime::AtOnce => {}
+            CancelTime::After(pause) => {
                 let _ = timeout(pause, std::future::pending::<()>()).await;
             }
-            Then::OnceWoken => wakes.0.notified().await,
+            CancelTime::OnceWoken => wakes.0.notified().await,
         }
     }
     None
@@ -332,7 +332,12 @@ fn seed() -> u64 {
 
 fn cuts(polls: usize, random: &mut StdRng) -> [Cut; 3] {
     let pause = Duration::from_micros(random.random_range(50..2_000));
-    [Then::AtOnce, Then::After(pause), Then::OnceWoken].map(|then| Cut { polls, then })
+    [
+        CancelTime::AtOnce,
+        CancelTime::After(pause),
+        CancelTime::OnceWoken,
+    ]
+    .map(|then| Cut { polls, then })
 }
 
 async fn drop_every_call_everywhere(arm: Arm) {
@@ -459,7 +464,7 @@ async fn polls_of_connect(ground: &Ground) -> usize {
     });
     let to_the_end = Cut {
         polls: MAX_POLLS,
-        then: Then::AtOnce,
+        then: CancelTime::AtOnce,
     };
     let router = cut_off(counted, to_the_end).await.expect("it ends");
     drop(router.unwrap());
