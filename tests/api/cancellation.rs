@@ -378,13 +378,13 @@ async fn a_dropped_call_leaves_nothing_on_servers() {
 }
 
 /// Servers for any number of clusters that no router has connected to yet.
-struct Ground {
+struct FreshServers {
     arm: Arm,
     nodes: usize,
     servers: Cluster,
 }
 
-impl Ground {
+impl FreshServers {
     fn new(arm: Arm, nodes: usize) -> Self {
         let servers = match arm {
             Arm::Memory => 0,
@@ -455,7 +455,7 @@ enum Either {
 }
 
 /// The number of polls of a connect that is not cut off.
-async fn polls_of_connect(ground: &Ground) -> usize {
+async fn polls_of_connect(ground: &FreshServers) -> usize {
     let mut polls = 0;
     let mut connecting = Box::pin(ground.fresh("uncut")().connect());
     let counted = std::future::poll_fn(|context| {
@@ -474,7 +474,7 @@ async fn polls_of_connect(ground: &Ground) -> usize {
 /// Taking over from a dead router takes seconds: cuts run concurrently,
 /// each in its own cluster.
 async fn drop_connect_everywhere(arm: Arm, nodes: usize) {
-    let ground = Ground::new(arm, nodes);
+    let ground = FreshServers::new(arm, nodes);
     let polls = polls_of_connect(&ground).await;
     let mut random = StdRng::seed_from_u64(seed());
     let mut runs = JoinSet::new();
