@@ -473,12 +473,12 @@ async fn scoped_work_that_panics_or_is_dropped_releases() {
 /// An in-memory node at which something happens just before it gets an extend,
 /// as another thread might do at that moment.
 #[derive(Debug)]
-struct Ambush {
+struct InterferingNode {
     node: MemoryNode,
     victim: Arc<Mutex<Option<Guard>>>,
 }
 
-impl Node for Ambush {
+impl Node for InterferingNode {
     fn submit(&self, request: Request, deadline: Instant, reply: ReplyTo) {
         if matches!(request, Request::Extend { .. }) {
             drop(self.victim.lock().take());
@@ -620,7 +620,7 @@ async fn a_guard_dropped_during_an_extend_leaves_nothing_locked() {
         let nodes: Vec<MemoryNode> = (0..5).map(|i| MemoryNode::new(name(i))).collect();
         let mut builder = Router::builder().replicas(replicas);
         for node in &nodes {
-            let ambush = Ambush {
+            let ambush = InterferingNode {
                 node: node.clone(),
                 victim: Arc::clone(&victim),
             };
