@@ -11,12 +11,12 @@ use crate::testbed::{Job, Testbed, names, until};
 use ringlock_test_support::ms;
 
 /// Two routers that take one key from each other, until this is dropped.
-struct Fight {
+struct ContendingRouters {
     is_over: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Fight {
+impl ContendingRouters {
     fn over(key: &'static str, testbed: &Testbed) -> Self {
         let config = Config::load(testbed.file()).unwrap();
         let is_over = Arc::new(AtomicBool::new(false));
@@ -44,7 +44,7 @@ impl Fight {
     }
 }
 
-impl Drop for Fight {
+impl Drop for ContendingRouters {
     fn drop(&mut self) {
         self.is_over.store(true, Ordering::Relaxed);
         let ended = self.thread.take().map(JoinHandle::join);
@@ -61,7 +61,7 @@ fn a_hot_key_and_its_node_are_found() {
     let testbed = Testbed::new(3, 1);
     testbed.init();
     let owner = testbed.run(&["route", "orders/42", "--json"]).json();
-    let fight = Fight::over("orders/42", &testbed);
+    let fight = ContendingRouters::over("orders/42", &testbed);
     let (human, json) = testbed.both(&["status", "--hot", "--for", "5s"], 0);
     drop(fight);
     for node in nodes(&json) {
@@ -97,7 +97,7 @@ fn a_hot_key_and_its_node_are_found() {
 fn the_arc_is_reported_in_quorum_mode() {
     let testbed = Testbed::new(3, 3);
     testbed.init();
-    let fight = Fight::over("orders/42", &testbed);
+    let fight = ContendingRouters::over("orders/42", &testbed);
     let (human, json) = testbed.both(&["status", "--hot", "--for", "1s"], 0);
     drop(fight);
     for node in nodes(&json) {
