@@ -9,10 +9,10 @@ use ringlock_test_support::{Arm, Cluster, RedisServer, TEST_TIMEOUT, TestNode, m
 use crate::testbed::Testbed;
 
 /// Makes a server refuse.
-type Provoke = fn(&mut RedisServer);
+type InjectFault = fn(&mut RedisServer);
 
 /// What makes a server refuse, and a word of the reason.
-const KINDS: [(Provoke, &str); 5] = [
+const KINDS: [(InjectFault, &str); 5] = [
     (too_few_replicas, "min-replicas-to-write"),
     (no_memory, "raise its maxmemory"),
     (full_disk, "cannot persist"),
