@@ -11,12 +11,12 @@ use crate::membership::JOINT;
 use crate::testbed::{Job, TOKEN, TTL, Testbed};
 
 /// A running `top --json`.
-struct Looks {
+struct TopProcess {
     child: Child,
     lines: BufReader<ChildStdout>,
 }
 
-impl Looks {
+impl TopProcess {
     fn begin(testbed: &Testbed) -> Self {
         Self::with(testbed, &["--every", "500ms"])
     }
@@ -57,7 +57,7 @@ impl Looks {
     }
 }
 
-impl Drop for Looks {
+impl Drop for TopProcess {
     fn drop(&mut self) {
         // It may have ended already.
         let _ = self.child.kill();
@@ -69,7 +69,7 @@ impl Drop for Looks {
 fn it_follows_nodes_that_fail_and_return() {
     let mut testbed = Testbed::new(3, 1);
     testbed.init();
-    let mut looks = Looks::begin(&testbed);
+    let mut looks = TopProcess::begin(&testbed);
     looks.until_states(["serving"; 3]);
     testbed.servers[1].kill();
     looks.until_states(["serving", "unreachable", "serving"]);
@@ -85,7 +85,7 @@ fn it_follows_nodes_that_fail_and_return() {
 fn it_shows_keys_and_what_the_nodes_do() {
     let testbed = Testbed::new(3, 1);
     testbed.init();
-    let mut looks = Looks::begin(&testbed);
+    let mut looks = TopProcess::begin(&testbed);
     looks.until("there are rates", |look| {
         look["nodes"][0]["attempts_per_second"].is_number()
     });
@@ -131,11 +131,11 @@ fn it_shows_keys_and_what_the_nodes_do() {
 fn polling_cost_is_bounded() {
     let testbed = Testbed::new(1, 1);
     testbed.init();
-    let mut looks = Looks::with(&testbed, &[]);
+    let mut looks = TopProcess::with(&testbed, &[]);
     let followed = |look: &Value| look["keys"].as_array().unwrap().len();
     // The second look follows the first one sooner, and the one after the keys were set
     // counts that too.
-    let rate = |looks: &mut Looks| {
+    let rate = |looks: &mut TopProcess| {
         let looks = (0..4).map(|_| looks.until("it looks", |_| true));
         let look = looks.last().unwrap();
         assert!(followed(&look) <= 128, "{look:#}");
@@ -157,7 +157,7 @@ fn polling_cost_is_bounded() {
 #[test]
 fn it_follows_a_change_of_membership() {
     let testbed = Testbed::short(3, 3, 1);
-    let mut looks = Looks::begin(&testbed);
+    let mut looks = TopProcess::begin(&testbed);
     let file = testbed.plan(&["reweight", "a", "3"]);
     let run = testbed.interrupt(&["apply", &file], JOINT);
     assert_eq!(run.code, 130, "{run:?}");
