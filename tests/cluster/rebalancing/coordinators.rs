@@ -237,7 +237,7 @@ const ABORTABLE_TTL: Duration = Duration::from_secs(3);
 
 /// Takes a change back in the joint view. Returns the error of the change, the
 /// report of the abort, and how many epochs there were.
-async fn take_back(begins: Begins, by: TakesBack) -> (RebalanceError, Report, usize) {
+async fn take_back(begins: StartCommand, by: TakesBack) -> (RebalanceError, Report, usize) {
     let scene = Scene::with_max_ttl(ABORTABLE_TTL);
     let context = format!("{begins:?} {by:?}");
     let routers = [
@@ -246,7 +246,7 @@ async fn take_back(begins: Begins, by: TakesBack) -> (RebalanceError, Report, us
     ];
     let rebalancer = routers[0].rebalancer();
     let plan = rebalancer.plan([replacement()]).await.unwrap();
-    if begins == Begins::Resume {
+    if begins == StartCommand::Resume {
         // The coordinator that began it dies in the joint view.
         let (joint, seen) = tokio::sync::oneshot::channel();
         let mut joint = Some(joint);
@@ -269,8 +269,8 @@ async fn take_back(begins: Begins, by: TakesBack) -> (RebalanceError, Report, us
     };
     let changed = async {
         match begins {
-            Begins::Apply => rebalancer.apply(&plan, watch).await,
-            Begins::Resume => rebalancer.resume(watch).await,
+            StartCommand::Apply => rebalancer.apply(&plan, watch).await,
+            StartCommand::Resume => rebalancer.resume(watch).await,
         }
     };
     let taken_back = async {
@@ -299,7 +299,7 @@ async fn take_back(begins: Begins, by: TakesBack) -> (RebalanceError, Report, us
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Begins {
+enum StartCommand {
     Apply,
     Resume,
 }
@@ -314,7 +314,7 @@ enum TakesBack {
 #[tokio::test(start_paused = true)]
 #[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn an_abort_wins_over_a_running_change() {
-    use Begins::{Apply, Resume};
+    use StartCommand::{Apply, Resume};
     use TakesBack::{Abort, OutdatePlans, Two};
     let cases = [
         (Apply, Abort),
