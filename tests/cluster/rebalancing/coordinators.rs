@@ -237,7 +237,7 @@ const ABORTABLE_TTL: Duration = Duration::from_secs(3);
 
 /// Takes a change back in the joint view. Returns the error of the change, the
 /// report of the abort, and how many epochs there were.
-async fn take_back(begins: StartCommand, by: TakesBack) -> (RebalanceError, Report, usize) {
+async fn take_back(begins: StartCommand, by: RollbackCommand) -> (RebalanceError, Report, usize) {
     let scene = Scene::with_max_ttl(ABORTABLE_TTL);
     let context = format!("{begins:?} {by:?}");
     let routers = [
@@ -277,9 +277,9 @@ async fn take_back(begins: StartCommand, by: TakesBack) -> (RebalanceError, Repo
         seen.await.unwrap();
         let other = routers[1].rebalancer();
         match by {
-            TakesBack::Abort => other.abort(|_| {}).await,
-            TakesBack::OutdatePlans => other.outdate_plans(|_| {}).await,
-            TakesBack::Two => {
+            RollbackCommand::Abort => other.abort(|_| {}).await,
+            RollbackCommand::OutdatePlans => other.outdate_plans(|_| {}).await,
+            RollbackCommand::Two => {
                 let third = scene.router(&Fate::immortal()).await;
                 let third = third.rebalancer();
                 let (one, two) = tokio::join!(other.abort(|_| {}), third.abort(|_| {}));
@@ -305,7 +305,7 @@ enum StartCommand {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum TakesBack {
+enum RollbackCommand {
     Abort,
     OutdatePlans,
     Two,
@@ -314,8 +314,8 @@ enum TakesBack {
 #[tokio::test(start_paused = true)]
 #[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn an_abort_wins_over_a_running_change() {
+    use RollbackCommand::{Abort, OutdatePlans, Two};
     use StartCommand::{Apply, Resume};
-    use TakesBack::{Abort, OutdatePlans, Two};
     let cases = [
         (Apply, Abort),
         (Resume, Abort),
