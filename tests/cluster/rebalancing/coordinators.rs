@@ -12,7 +12,7 @@ use ringlock::node::Node;
 use ringlock::rebalancer::{Phase, RebalanceError, Report};
 use ringlock::{Change, Init, MemoryNode, NodeConfig, Plan, Router};
 
-use crate::rebalancing::crashing_router::{Fate, Record, Spy};
+use crate::rebalancing::crashing_router::{CrashPoint, Record, Spy};
 use ringlock_test_support::{ms, name, seed};
 
 /// As short as possible: there are very many changes.
@@ -41,11 +41,15 @@ impl Scene {
     }
 
     /// A router in a process with this fate.
-    async fn router(&self, fate: &Arc<Fate>) -> Router {
+    async fn router(&self, crash_point: &Arc<CrashPoint>) -> Router {
         let crashing_router = |node: &MemoryNode| {
-            let (fate, record) = (Arc::clone(fate), Arc::clone(&self.record));
+            let (crash_point, record) = (Arc::clone(crash_point), Arc::clone(&self.record));
             let node = node.clone();
-            Arc::new(Spy { node, fate, record }) as Arc<dyn Node>
+            Arc::new(Spy {
+                node,
+                crash_point,
+                record,
+            }) as Arc<dyn Node>
         };
         let builder = Router::builder().init(Init::Now).replicas(3);
         let nodes = self.nodes.iter().enumerate();
@@ -68,7 +72,7 @@ impl Scene {
     /// returns its members.
     async fn settled(&self, context: &str) -> Vec<String> {
         assert_eq!(self.record.doubles(), [], "{context}");
-        let router = self.router(&Fate::immortal()).await;
+        let router = self.router(&CrashPoint::immortal()).await;
         let error = router.rebalancer().resume(|_| {}).await.unwrap_err();
         let is_stable = matches!(error, RebalanceError::NothingUnderWay { .. });
         assert!(is_stable, "{context}: {error}");
@@ -107,17 +111,17 @@ enum Successor {
 async fn die_at(dies_at: u64, is_done: bool, successor: Successor) -> bool {
     let context = format!("death at step {dies_at}, done: {is_done}, then {successor:?}");
     let scene = Scene::with_max_ttl(LONG_TTL);
-    let other = scene.router(&Fate::immortal()).await;
+    let other = scene.router(&CrashPoint::immortal()).await;
     let guard = other.acquire("held").keep_alive().await.unwrap();
     let plan = other.rebalancer().plan([replacement()]).await.unwrap();
     // It connects before its steps are counted.
-    let fate = Fate::new(dies_at, is_done);
-    let doomed = scene.router(&fate).await;
+    let crash_point = CrashPoint::new(dies_at, is_done);
+    let doomed = scene.router(&crash_point).await;
     let end = {
         let rebalancer = doomed.rebalancer();
         let applied = rebalancer.apply(&plan, |_| {});
         let died = async {
-            while !fate.is_dead() {
+            while !crash_point.is_dead() {
                 tokio::time::sleep(ms(10)).await;
             }
         };
@@ -210,7 +214,7 @@ async fn a_coordinator_dies_at_every_step() {
 #[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn a_dropped_change_can_be_rolled_back() {
     let scene = Scene::new();
-    let router = scene.router(&Fate::immortal()).await;
+    let router = scene.router(&CrashPoint::immortal()).await;
     let rebalancer = router.rebalancer();
     let plan = rebalancer.plan([replacement()]).await.unwrap();
     let (reached, seen) = tokio::sync::oneshot::channel();
@@ -241,8 +245,8 @@ async fn take_back(begins: StartCommand, by: RollbackCommand) -> (RebalanceError
     let scene = Scene::with_max_ttl(ABORTABLE_TTL);
     let context = format!("{begins:?} {by:?}");
     let routers = [
-        scene.router(&Fate::immortal()).await,
-        scene.router(&Fate::immortal()).await,
+        scene.router(&CrashPoint::immortal()).await,
+        scene.router(&CrashPoint::immortal()).await,
     ];
     let rebalancer = routers[0].rebalancer();
     let plan = rebalancer.plan([replacement()]).await.unwrap();
@@ -280,7 +284,7 @@ async fn take_back(begins: StartCommand, by: RollbackCommand) -> (RebalanceError
             RollbackCommand::Abort => other.abort(|_| {}).await,
             RollbackCommand::OutdatePlans => other.outdate_plans(|_| {}).await,
             RollbackCommand::Two => {
-                let third = scene.router(&Fate::immortal()).await;
+                let third = scene.router(&CrashPoint::immortal()).await;
                 let third = third.rebalancer();
                 let (one, two) = tokio::join!(other.abort(|_| {}), third.abort(|_| {}));
                 match two {
@@ -354,7 +358,7 @@ async fn an_aborting_coordinator_dies_at_every_step() {
 async fn abort_dies_at(step: u64, is_done: bool) -> bool {
     let context = format!("death at step {step}, done: {is_done}");
     let scene = Scene::with_max_ttl(ABORTABLE_TTL);
-    let router = scene.router(&Fate::immortal()).await;
+    let router = scene.router(&CrashPoint::immortal()).await;
     let rebalancer = router.rebalancer();
     let plan = rebalancer.plan([replacement()]).await.unwrap();
     let (joint, seen) = tokio::sync::oneshot::channel();
@@ -366,11 +370,11 @@ async fn abort_dies_at(step: u64, is_done: bool) -> bool {
     });
     let taken_back = async {
         seen.await.unwrap();
-        let fate = Fate::new(step, is_done);
-        let doomed = scene.router(&fate).await;
+        let crash_point = CrashPoint::new(step, is_done);
+        let doomed = scene.router(&crash_point).await;
         let doomed = doomed.rebalancer();
         let dies = async {
-            while !fate.is_dead() {
+            while !crash_point.is_dead() {
                 tokio::time::sleep(ms(1)).await;
             }
         };
@@ -398,8 +402,8 @@ async fn race(seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
     let scene = Scene::new();
     let routers = [
-        scene.router(&Fate::immortal()).await,
-        scene.router(&Fate::immortal()).await,
+        scene.router(&CrashPoint::immortal()).await,
+        scene.router(&CrashPoint::immortal()).await,
     ];
     let is_same = random.random_ratio(1, 3);
     let first = [Change::Add(joining("d")), replacement()][random.random_range(0..2)].clone();

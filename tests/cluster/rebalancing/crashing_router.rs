@@ -34,14 +34,14 @@ impl Record {
 /// When a process dies, in steps: requests that change what nodes serve or have
 /// promised.
 #[derive(Debug)]
-pub(crate) struct Fate {
+pub(crate) struct CrashPoint {
     steps: AtomicU64,
     dies_at: u64,
     /// Whether the last step is still carried out.
     is_done: bool,
 }
 
-impl Fate {
+impl CrashPoint {
     pub(crate) fn new(dies_at: u64, is_done: bool) -> Arc<Self> {
         Arc::new(Self {
             steps: AtomicU64::new(0),
@@ -63,7 +63,7 @@ impl Fate {
 #[derive(Debug)]
 pub(crate) struct Spy {
     pub(crate) node: MemoryNode,
-    pub(crate) fate: Arc<Fate>,
+    pub(crate) crash_point: Arc<CrashPoint>,
     pub(crate) record: Arc<Record>,
 }
 
@@ -77,12 +77,12 @@ impl Node for Spy {
                 | Request::Accept { .. }
                 | Request::Adopt { .. }
         );
-        let was_dead = self.fate.is_dead();
+        let was_dead = self.crash_point.is_dead();
         if is_step {
-            self.fate.steps.fetch_add(1, Ordering::SeqCst);
+            self.crash_point.steps.fetch_add(1, Ordering::SeqCst);
         }
-        let is_last = !was_dead && self.fate.is_dead();
-        if was_dead || is_last && !self.fate.is_done {
+        let is_last = !was_dead && self.crash_point.is_dead();
+        if was_dead || is_last && !self.crash_point.is_done {
             return;
         }
         if let Request::Adopt { view, .. } = &request {
