@@ -180,8 +180,8 @@ async fn by_a_router_that_is_behind() {
 
 /// The state of a node.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Plight {
-    Well,
+enum NodeCondition {
+    Healthy,
     Stopped,
     Emptied,
 }
@@ -190,24 +190,24 @@ enum Plight {
 /// each refusal has its own override.
 #[tokio::test]
 async fn it_refuses_what_needs_no_force() {
-    use Plight::{Emptied, Stopped, Well};
+    use NodeCondition::{Emptied, Healthy, Stopped};
     for arm in ARMS {
-        for (plights, abandoned, refusal) in [
-            ([Well, Well, Well], vec![2], "answers"),
+        for (conditions, abandoned, refusal) in [
+            ([Healthy, Healthy, Healthy], vec![2], "answers"),
             // A dead node is outvoted; one without its data no longer votes.
-            ([Well, Well, Stopped], vec![2], "vote"),
-            ([Well, Well, Emptied], vec![2], "answers"),
+            ([Healthy, Healthy, Stopped], vec![2], "vote"),
+            ([Healthy, Healthy, Emptied], vec![2], "answers"),
             // No vote is possible, but clients may lock on an abandoned node.
-            ([Well, Stopped, Stopped], vec![0, 1], "answers"),
-            ([Well, Emptied, Emptied], vec![1, 2], "answers"),
+            ([Healthy, Stopped, Stopped], vec![0, 1], "answers"),
+            ([Healthy, Emptied, Emptied], vec![1, 2], "answers"),
         ] {
-            let context = format!("{arm:?} {plights:?} {abandoned:?}");
+            let context = format!("{arm:?} {conditions:?} {abandoned:?}");
             let mut cluster = Cluster::start(arm, 3);
             let router = connect(&cluster, 3, 3).await;
             let view = router.route("k").unwrap().view;
-            for (node, plight) in cluster.nodes.iter_mut().zip(plights) {
-                match plight {
-                    Well => {}
+            for (node, condition) in cluster.nodes.iter_mut().zip(conditions) {
+                match condition {
+                    Healthy => {}
                     Stopped => node.stop(),
                     Emptied => node.wipe(),
                 }
@@ -242,7 +242,7 @@ async fn it_refuses_what_needs_no_force() {
                 };
                 assert!(is_reported, "{context}: {error}");
             }
-            if plights == [Well; 3] {
+            if conditions == [Healthy; 3] {
                 // With one override the other refusal appears; nothing is
                 // changed.
                 let forced = words(false, true);
