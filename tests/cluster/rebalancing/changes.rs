@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ringlock::{Change, Guard, NodeConfig, Router};
 
-use crate::rebalancing::workload::{Crew, HeldLease};
+use crate::rebalancing::workload::{HeldLease, RunningWorkload};
 use crate::rebalancing::{apply, newcomer, spares};
 use ringlock_test_support::node::now;
 use ringlock_test_support::{
@@ -115,7 +115,7 @@ async fn every_change_under_load(arm: Arm, replicas: usize) {
         let acquire = routers[key % 2].acquire(format!("held-{key}")).ttl(ttl);
         held.push((acquire.keep_alive().await.unwrap(), now().as_nanos()));
     }
-    let workload = Crew::start(&routers, 4, TTL, seed);
+    let workload = RunningWorkload::start(&routers, 4, TTL, seed);
     for (index, (what, change)) in every_change(&cluster, port, replicas)
         .into_iter()
         .enumerate()

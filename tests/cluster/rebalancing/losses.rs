@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use ringlock::rebalancer::Phase;
 use ringlock::{Cause, Change, Error, Router};
 
-use crate::rebalancing::workload::{Crew, fault};
+use crate::rebalancing::workload::{RunningWorkload, fault};
 use crate::rebalancing::{
     MAX_TTL, VIEW_LEASE, apply, builder, connect, epoch, key_of, newcomer, patient,
 };
@@ -35,7 +35,7 @@ async fn a_quorum_does_not_mind() {
         let connect = || patient(&cluster, 3).replicas(3).connect();
         let routers = [connect().await.unwrap(), connect().await.unwrap()];
         let first = epoch(&routers[0]);
-        let workload = Crew::start(&routers, 8, MAX_TTL, seed);
+        let workload = RunningWorkload::start(&routers, 8, MAX_TTL, seed);
         let mut held = Vec::new();
         for key in 0..20 {
             let guard = routers[key % 2].acquire(format!("held-{key}"));
@@ -159,7 +159,7 @@ async fn restart_during_the_change(arm: Arm, replicas: usize, lost: usize) {
     let builder = if replicas > 1 { patient } else { builder };
     let connect = || builder(&cluster, 3).replicas(replicas).connect();
     let routers = [connect().await.unwrap(), connect().await.unwrap()];
-    let workload = Crew::start(&routers, 8, MAX_TTL, seed);
+    let workload = RunningWorkload::start(&routers, 8, MAX_TTL, seed);
     let mut held = Vec::new();
     for key in 0..20 {
         let guard = routers[key % 2].acquire(format!("held-{key}"));

@@ -12,7 +12,7 @@ use ringlock_test_support::{
 };
 use tokio::task::JoinHandle;
 
-use crate::rebalancing::workload::Crew;
+use crate::rebalancing::workload::RunningWorkload;
 use crate::rebalancing::{epoch, key_of};
 
 const SERVERS: usize = 5;
@@ -118,7 +118,7 @@ async fn restarts(
         let guard = routers[key % 2].acquire(format!("held-{key}"));
         held.push(guard.keep_alive().await.unwrap());
     }
-    let workload = Crew::start(&routers, amount(6, 16), MAX_TTL, seed);
+    let workload = RunningWorkload::start(&routers, amount(6, 16), MAX_TTL, seed);
     // The leases are renewed, and the workload runs, before the first restart.
     tokio::time::sleep(MAX_TTL + ms(200)).await;
     let mut out = Vec::new();

@@ -65,7 +65,7 @@ fn a_fault_is_detected() {
 
 /// The running tasks.
 #[derive(Debug)]
-pub(crate) struct Crew {
+pub(crate) struct RunningWorkload {
     is_over: Arc<AtomicBool>,
     tasks: JoinSet<(Vec<HeldLease>, Vec<String>)>,
 }
@@ -77,7 +77,7 @@ pub(crate) struct Work {
     pub(crate) errors: Vec<String>,
 }
 
-impl Crew {
+impl RunningWorkload {
     /// Starts tasks that lock random keys for `ttl` and a moment, with these
     /// routers in turn.
     pub(crate) fn start(routers: &[Router], tasks: usize, ttl: Duration, seed: u64) -> Self {
