@@ -13,13 +13,13 @@ use tempfile::TempDir;
 const MAX_TTL: Duration = Duration::from_secs(3);
 
 /// A server whose clock can be stepped.
-struct Clockwork {
+struct SteppableServer {
     server: RedisServer,
     shim: Shim,
     _directory: TempDir,
 }
 
-impl Clockwork {
+impl SteppableServer {
     fn start() -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let library = shim::compile(directory.path()).expect("a library, on Linux");
@@ -32,7 +32,7 @@ impl Clockwork {
     }
 }
 
-async fn router(servers: &[Clockwork], replicas: usize) -> Router {
+async fn router(servers: &[SteppableServer], replicas: usize) -> Router {
     let builder = Router::builder().init(Init::Now).replicas(replicas);
     let builder = servers
         .iter()
@@ -85,7 +85,7 @@ async fn until_benched(router: &Router, nodes: usize) -> Error {
     ignore = "the library that steps a server's clock is made for Linux"
 )]
 async fn a_step_forward_gives_no_lock_away() {
-    let mut servers = [Clockwork::start()];
+    let mut servers = [SteppableServer::start()];
     let holder = router(&servers, 1).await;
     let rival = router(&servers, 1).await;
     let guard = holder.acquire(KEY).await.unwrap();
@@ -109,7 +109,7 @@ async fn a_step_forward_gives_no_lock_away() {
 /// Returns the result of a lock on a server whose clock was stepped by `step_ms` after the
 /// router had been idle for [`MAX_TTL`].
 async fn lock_after_idle_step(view_lease: Duration, step_ms: i64) -> Result<(), Error> {
-    let mut clockwork = Clockwork::start();
+    let mut clockwork = SteppableServer::start();
     let builder = Router::builder().init(Init::Now);
     let builder = builder.node("a", clockwork.server.url());
     let builder = builder.configure(|config| {
@@ -148,7 +148,7 @@ async fn an_idle_router_detects_steps_above_11_percent_of_its_view_lease() {
     ignore = "the library that steps a server's clock is made for Linux"
 )]
 async fn a_clock_that_is_corrected_gives_no_lock_away_and_keeps_no_key() {
-    let clockwork = Clockwork::start();
+    let clockwork = SteppableServer::start();
     clockwork.shim.correct(83_333);
     let servers = [clockwork];
     let holder = router(&servers, 1).await;
@@ -174,7 +174,7 @@ async fn a_clock_that_is_corrected_gives_no_lock_away_and_keeps_no_key() {
     ignore = "the library that steps a server's clock is made for Linux"
 )]
 async fn one_step_of_three_is_tolerated_and_two_stop_all() {
-    let mut servers: Vec<_> = (0..3).map(|_| Clockwork::start()).collect();
+    let mut servers: Vec<_> = (0..3).map(|_| SteppableServer::start()).collect();
     let router = router(&servers, 3).await;
 
     let held = router.acquire(KEY).await.unwrap();
@@ -212,7 +212,7 @@ async fn one_step_of_three_is_tolerated_and_two_stop_all() {
     ignore = "the library that steps a server's clock is made for Linux"
 )]
 async fn a_step_back_keeps_nobody_out() {
-    let mut servers = [Clockwork::start()];
+    let mut servers = [SteppableServer::start()];
     let router = router(&servers, 1).await;
     servers[0].shim.step(-60_000);
     let deadline = now() + ms(1_500);
@@ -230,7 +230,7 @@ async fn a_step_back_keeps_nobody_out() {
     ignore = "the library that steps a server's clock is made for Linux"
 )]
 async fn a_step_of_a_sealed_server_delays_its_return() {
-    let mut servers = [(); 3].map(|()| Clockwork::start());
+    let mut servers = [(); 3].map(|()| SteppableServer::start());
     let holder = router(&servers, 1).await;
     let mut keys = (0..).map(|number| format!("key-{number}"));
     let key = keys.find(|key| *holder.route(key).unwrap().owner == *"a");
