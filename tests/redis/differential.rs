@@ -42,7 +42,7 @@ use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{Inbox, ask, now};
 use ringlock_test_support::{RedisServer, amount, seed};
 
-use generator::{Dice, KEYS, MANY_KEYS, document};
+use generator::{Generator, KEYS, MANY_KEYS, document};
 use pair::{Pair, REQUEST_TIMEOUT};
 
 /// Prints the counts.
@@ -119,7 +119,7 @@ const FORGETFUL: [&str; 4] = ["--save", "", "--appendonly", "no"];
 async fn one_by_one(edition: Edition, encoding: Encoding) {
     let server = RedisServer::start_edition(edition, &FORGETFUL);
     let (started, seed) = (Instant::now(), seed());
-    let mut dice = Dice::new(seed, false);
+    let mut dice = Generator::new(seed, false);
     let mut pair = Pair::new(edition, encoding, server);
     while pair.requests < amount(2_500, 25_000) || lacks_replies(&pair) {
         let step = dice.step(&pair.status());
@@ -140,7 +140,7 @@ async fn one_by_one(edition: Edition, encoding: Encoding) {
 /// order of requests for different keys: each key has its own slot, so that no
 /// key affects another's counts.
 async fn in_batches(edition: Edition, encoding: Encoding) {
-    let mut dice = Dice::new(seed(), true);
+    let mut dice = Generator::new(seed(), true);
     let mut pair = batches(edition, encoding, &mut dice, |pair| {
         pair.requests < amount(6_000, 60_000)
     })
@@ -154,7 +154,7 @@ async fn in_batches(edition: Edition, encoding: Encoding) {
 
 /// The same, mostly by readers and by writers that wait for them.
 async fn with_readers(edition: Edition, encoding: Encoding) {
-    let mut dice = Dice::new(seed(), true);
+    let mut dice = Generator::new(seed(), true);
     dice.are_readers = true;
     batches(edition, encoding, &mut dice, |pair| {
         pair.of_readers < amount(4_000, 100_000)
@@ -166,7 +166,7 @@ async fn with_readers(edition: Edition, encoding: Encoding) {
 async fn batches(
     edition: Edition,
     encoding: Encoding,
-    dice: &mut Dice,
+    dice: &mut Generator,
     goes_on: impl Fn(&Pair) -> bool,
 ) -> Pair {
     let server = RedisServer::start_edition(edition, &FORGETFUL);
@@ -228,7 +228,7 @@ async fn with_restarts(edition: Edition, encoding: Encoding) {
     let durable = ["--appendonly", "yes", "--appendfsync", "always"];
     let server = RedisServer::start_edition(edition, &durable);
     let (started, seed) = (Instant::now(), seed());
-    let mut dice = Dice::new(seed, false);
+    let mut dice = Generator::new(seed, false);
     let mut pair = Pair::new(edition, encoding, server);
     while pair.requests < 1_400 || lacks_replies(&pair) {
         for _ in 0..300 {

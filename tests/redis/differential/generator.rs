@@ -37,7 +37,7 @@ pub(super) enum Step {
 }
 
 /// Draws steps from few values, so that they collide often.
-pub(super) struct Dice {
+pub(super) struct Generator {
     pub(super) rng: StdRng,
     pub(super) keys: u8,
     pub(super) ttls: u32,
@@ -49,7 +49,7 @@ pub(super) struct Dice {
     pub(super) are_readers: bool,
 }
 
-impl Dice {
+impl Generator {
     pub(super) fn new(seed: u64, slot_per_key: bool) -> Self {
         let rng = StdRng::seed_from_u64(seed);
         Self {

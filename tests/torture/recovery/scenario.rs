@@ -119,7 +119,7 @@ pub(super) struct Interruption {
 
 impl Scenario {
     pub(super) fn from_seed(seed: u64) -> Self {
-        let mut dice = Dice(StdRng::seed_from_u64(seed));
+        let mut dice = Generator(StdRng::seed_from_u64(seed));
         let checks_waits = seed % 4 == 3;
         let layout = dice.layout(checks_waits);
         let mut scenario = Self {
@@ -155,9 +155,9 @@ impl Scenario {
     }
 }
 
-struct Dice(StdRng);
+struct Generator(StdRng);
 
-impl Dice {
+impl Generator {
     fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         *choices.choose(&mut self.0).expect("a choice")
     }
