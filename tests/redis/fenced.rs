@@ -281,8 +281,8 @@ fn blocking_connections_and_the_leases_of_blocking_code() -> Result<(), Box<dyn 
 
 #[test]
 fn what_a_script_cannot_do_is_refused_before_anything_is_sent() {
-    struct Nobody;
-    impl redis::ConnectionLike for Nobody {
+    struct UnusedConnection;
+    impl redis::ConnectionLike for UnusedConnection {
         fn req_packed_command(&mut self, _: &[u8]) -> RedisResult<Value> {
             panic!("a command was sent")
         }
@@ -317,7 +317,10 @@ fn what_a_script_cannot_do_is_refused_before_anything_is_sent() {
             .arg(1)
             .cmd(parts.next().unwrap());
         pipe.arg(parts.collect::<Vec<_>>());
-        let error = pipe.fenced("data", fence(1)).exec(&mut Nobody).unwrap_err();
+        let error = pipe
+            .fenced("data", fence(1))
+            .exec(&mut UnusedConnection)
+            .unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Client);
         assert!(error.to_string().contains(advice), "{error}");
     }
