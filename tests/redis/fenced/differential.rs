@@ -141,7 +141,7 @@ enum Situation {
 
 /// What is drawn for a case besides its commands.
 #[derive(Clone, Copy, Debug)]
-struct Circumstances {
+struct CaseSetup {
     situation: Situation,
     has_fence: bool,
     has_script: bool,
@@ -159,7 +159,7 @@ struct Outcome {
 /// Runs a batch on the seeded data. Returns also whether it was refused as stale.
 async fn outcome(
     (admin, data): (&mut Connection, &mut Data),
-    (batch, circumstances): (&Batch, Circumstances),
+    (batch, circumstances): (&Batch, CaseSetup),
     number: Option<u64>,
 ) -> (Outcome, bool) {
     reset(admin, circumstances.has_fence);
@@ -227,7 +227,7 @@ async fn compare_on_one_server(edition: Edition) {
         let mut connections = connections(port, "app").await;
         for case in 0..cases() {
             let batch = Batch::random(&mut rng);
-            let circumstances = Circumstances {
+            let circumstances = CaseSetup {
                 situation,
                 has_fence: rng.random(),
                 has_script: rng.random_bool(0.9),
@@ -248,7 +248,7 @@ async fn compare_on_one_server(edition: Edition) {
             assert_eq!(plain, fenced, "{story}");
 
             if case % 5 == 0 {
-                let circumstances = Circumstances {
+                let circumstances = CaseSetup {
                     has_fence: true,
                     watch: None,
                     ..circumstances
