@@ -204,13 +204,13 @@ fn is_granted(answer: &Answer) -> bool {
 }
 
 /// Requests the lock continuously, and counts the answers.
-struct Hammer {
+struct AcquireLoop {
     is_over: Arc<AtomicBool>,
     asked: Arc<AtomicUsize>,
     tasks: tokio::task::JoinSet<()>,
 }
 
-impl Hammer {
+impl AcquireLoop {
     fn on(nodes: &[Arc<RedisNode>], tag: &str) -> Self {
         let mut hammer = Self {
             is_over: Arc::default(),
@@ -284,7 +284,7 @@ async fn nobody_gains(edition: Edition, disruption: Disruption, reported: Report
         assert!(is_granted(&answer), "{tag}: {answer:?}");
     }
     // The hammer's writes would rule out a partial resync.
-    let hammer = is_busy.then(|| Hammer::on(&holders, &tag));
+    let hammer = is_busy.then(|| AcquireLoop::on(&holders, &tag));
     pair.upset(disruption).await;
     match hammer {
         Some(hammer) => hammer.end().await,
