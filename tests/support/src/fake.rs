@@ -16,7 +16,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use crate::server::RedisServer;
 
 /// Returns the bytes to send instead of a reply of the real server.
-type Twist = Box<dyn FnMut(Vec<u8>) -> Vec<u8> + Send>;
+type RewriteReply = Box<dyn FnMut(Vec<u8>) -> Vec<u8> + Send>;
 
 /// What a fake server answers.
 #[derive(Clone, Debug)]
@@ -36,7 +36,7 @@ enum Script {
     /// The fake replies to each chunk itself, except with [`Answers::Truth`].
     Own(Answers),
     /// A real server gets the requests, and each of its replies is replaced.
-    Twisted { twist: Twist, is_last: bool },
+    Twisted { twist: RewriteReply, is_last: bool },
 }
 
 impl Script {
