@@ -80,14 +80,14 @@ impl Share {
 }
 
 /// For each node, when it had which kind of fault.
-struct Wrong {
+struct FaultSpans {
     down: Vec<Spans>,
     stalled: Vec<Spans>,
     slow: Vec<Spans>,
     odd: Vec<Spans>,
 }
 
-impl Wrong {
+impl FaultSpans {
     fn new(timeline: &Timeline<'_>) -> Self {
         let kind = |is: fn(&Fault) -> bool| {
             timeline.by_node(|it| is(it.fault).then_some((it.struck, it.mended)))
@@ -145,7 +145,7 @@ pub(super) fn check(
     observations: &Observations,
     verdicts: &mut Verdicts,
 ) -> BTreeMap<State, Share> {
-    let wrong = Wrong::new(timeline);
+    let wrong = FaultSpans::new(timeline);
     let mut shares: BTreeMap<State, Share> = BTreeMap::new();
     let mut slowest = 0;
     for calls in &timeline.by_key {
