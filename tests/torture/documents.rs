@@ -86,7 +86,7 @@ async fn stay(recorder: &Recorder, guard: &Guard, is_reader: bool, hold: Duratio
     // Losing the lease ends the hold early.
     let _ = tokio::time::timeout(hold, guard.lost()).await;
     let until: Time = now().min(guard.valid_until().as_nanos());
-    recorder.write(Action::Stayed {
+    recorder.write(Action::HeldDocument {
         document: guard.key().to_string(),
         is_reader,
         fence: guard.fence().get(),

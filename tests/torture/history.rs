@@ -81,7 +81,7 @@ pub(crate) enum Action {
 
     // Workers: documents, which are read and written.
     /// A holder relied on a document's lease; recorded at the end of that period.
-    Stayed {
+    HeldDocument {
         document: String,
         is_reader: bool,
         fence: u64,

@@ -9,7 +9,7 @@ use crate::history::{Action, Time};
 
 /// How long a holder relied on a lease of a document.
 #[derive(Clone, Copy, Debug)]
-struct Stay {
+struct DocumentHold {
     is_reader: bool,
     fence: RankedFence,
     from: Time,
@@ -17,9 +17,9 @@ struct Stay {
 }
 
 pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) {
-    let mut documents: BTreeMap<&str, Vec<Stay>> = BTreeMap::new();
+    let mut documents: BTreeMap<&str, Vec<DocumentHold>> = BTreeMap::new();
     for record in &timeline.order {
-        let Action::Stayed {
+        let Action::HeldDocument {
             document,
             is_reader,
             fence,
@@ -31,7 +31,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) {
         };
         // Nobody relied on a lease that had expired before its holder woke up.
         if from < until {
-            let stay = Stay {
+            let stay = DocumentHold {
                 is_reader: *is_reader,
                 fence: timeline.eras.rank(*fence, *from),
                 from: *from,
@@ -57,7 +57,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) {
 }
 
 /// Returns the violation, if any.
-fn wrong(earlier: &[Stay], stay: &Stay) -> Option<String> {
+fn wrong(earlier: &[DocumentHold], stay: &DocumentHold) -> Option<String> {
     // Readers do not conflict with each other.
     let mut rivals = earlier
         .iter()
@@ -73,6 +73,6 @@ fn wrong(earlier: &[Stay], stay: &Stay) -> Option<String> {
 }
 
 /// Whether a clock was stepped recently. With one replica, only fence order is then guaranteed.
-fn is_stepped(timeline: &Timeline<'_>, stay: &Stay) -> bool {
+fn is_stepped(timeline: &Timeline<'_>, stay: &DocumentHold) -> bool {
     timeline.rules.replicas == 1 && timeline.was_stepped(stay.from, |_| true)
 }

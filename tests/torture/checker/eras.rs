@@ -26,7 +26,7 @@ impl Eras {
         let mut highest = 0;
         for record in records {
             match record.action {
-                Action::Granted { fence, .. } | Action::Stayed { fence, .. } => {
+                Action::Granted { fence, .. } | Action::HeldDocument { fence, .. } => {
                     highest = fence.max(highest);
                 }
                 Action::Forgotten { calendar_epoch }

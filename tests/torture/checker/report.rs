@@ -125,7 +125,7 @@ impl Counts {
             Action::Struck { fault, .. } => *self.faults.entry(kind(fault)).or_default() += 1,
             Action::Ended { .. }
             | Action::Stalled { .. }
-            | Action::Stayed { .. }
+            | Action::HeldDocument { .. }
             | Action::Stored { .. }
             | Action::Moved { .. }
             | Action::Mended { .. }

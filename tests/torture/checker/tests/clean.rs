@@ -400,7 +400,7 @@ impl World {
             ];
             for (is_reader, fence, [begin, end]) in stays {
                 let [from, until] = [begin, end].map(|at| from + at * MS);
-                let action = Action::Stayed {
+                let action = Action::HeldDocument {
                     document: "d".into(),
                     is_reader,
                     fence,

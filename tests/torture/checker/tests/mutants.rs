@@ -313,14 +313,14 @@ fn change_writer(
     let is_one = |it: &Record| {
         matches!(
             it.action,
-            Action::Stayed {
+            Action::HeldDocument {
                 is_reader: false,
                 ..
             }
         )
     };
     let place = any(records, rng, is_one);
-    if let Action::Stayed { fence, until, .. } = &mut records[place].action {
+    if let Action::HeldDocument { fence, until, .. } = &mut records[place].action {
         change(fence, until);
     }
 }
