@@ -125,10 +125,12 @@ fn violations(timeline: &Timeline<'_>, verdicts: &Verdicts) -> Vec<Violation> {
             .map(|&call| timeline.calls[call].asked)
             .min();
         let from = from.unwrap_or(finding.at);
-        let is_of_then = |it: &&entities::Trouble<'_>| it.struck <= finding.at && from <= it.mended;
-        let troubles = timeline.troubles.iter().filter(is_of_then);
+        let is_of_then =
+            |it: &&entities::InjectedFault<'_>| it.struck <= finding.at && from <= it.mended;
+        let injected_faults = timeline.injected_faults.iter().filter(is_of_then);
         lines.extend(
-            troubles.map(|it| format!("  {:?} from {} to {}", it.fault, it.struck, it.mended)),
+            injected_faults
+                .map(|it| format!("  {:?} from {} to {}", it.fault, it.struck, it.mended)),
         );
         Violation {
             claim: finding.claim,

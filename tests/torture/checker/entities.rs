@@ -103,7 +103,7 @@ pub(super) struct Worker {
 }
 
 /// A fault of a node or a worker.
-pub(super) struct Trouble<'a> {
+pub(super) struct InjectedFault<'a> {
     pub(super) fault: &'a Fault,
     pub(super) struck: Time,
     pub(super) mended: Time,

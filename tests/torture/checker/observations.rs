@@ -184,8 +184,8 @@ impl Gathering {
             spans.push((last, Time::MAX));
             unwell.push(spans);
         }
-        for trouble in &timeline.troubles {
-            let Some(node) = trouble
+        for injected_fault in &timeline.injected_faults {
+            let Some(node) = injected_fault
                 .fault
                 .node()
                 .and_then(|node| timeline.nodes.find(node))
@@ -193,9 +193,9 @@ impl Gathering {
                 continue;
             };
             let good = &self.good[node as usize];
-            let next = good.get(good.partition_point(|&at| at < trouble.mended));
+            let next = good.get(good.partition_point(|&at| at < injected_fault.mended));
             let well = next.map_or(Time::MAX, |&at| at + RECONNECT);
-            unwell[node as usize].push((trouble.struck, well));
+            unwell[node as usize].push((injected_fault.struck, well));
         }
         let changing = |&at: &Time| (at.saturating_sub(CHANGE), at + RECONNECT);
         Observations {

@@ -1,7 +1,7 @@
 //! Nothing is granted by a minority, and an outage is not reported as a busy
 //! key.
 
-use crate::checker::entities::{Answer, Call, Trouble};
+use crate::checker::entities::{Answer, Call, InjectedFault};
 use crate::checker::observations::Observations;
 use crate::checker::spans::Spans;
 use crate::checker::timeline::Timeline;
@@ -19,7 +19,7 @@ const MENDS_WITHIN: Time = 2 * SECOND;
 const FREE_FOR: Time = 2 * SECOND;
 
 pub(super) fn check(timeline: &Timeline<'_>, observations: &Observations, verdicts: &mut Verdicts) {
-    let silent = timeline.by_node(|trouble| silence(timeline, observations, trouble));
+    let silent = timeline.by_node(|injected_fault| silence(timeline, observations, injected_fault));
     let is_change = |record: &&&Record| matches!(record.action, Action::Changed { .. });
     let change = timeline
         .order
@@ -44,20 +44,23 @@ pub(super) fn check(timeline: &Timeline<'_>, observations: &Observations, verdic
 fn silence(
     timeline: &Timeline<'_>,
     observations: &Observations,
-    trouble: &Trouble<'_>,
+    injected_fault: &InjectedFault<'_>,
 ) -> Option<(Time, Time)> {
-    if !trouble.fault.silences() {
+    if !injected_fault.fault.silences() {
         return None;
     }
-    let from = trouble.struck + BITES_WITHIN;
-    let mut to = match trouble.mended {
+    let from = injected_fault.struck + BITES_WITHIN;
+    let mut to = match injected_fault.mended {
         Time::MAX => Time::MAX,
         mended => mended.saturating_sub(MENDS_WITHIN),
     };
-    let is_deep = matches!(trouble.fault, Fault::Killed { .. } | Fault::Frozen { .. });
+    let is_deep = matches!(
+        injected_fault.fault,
+        Fault::Killed { .. } | Fault::Frozen { .. }
+    );
     if is_deep {
         // The observer bypasses the proxies, but not this fault.
-        let node = timeline.nodes.find(trouble.fault.node()?)?;
+        let node = timeline.nodes.find(injected_fault.fault.node()?)?;
         to = observations
             .next_look(node, from)
             .map_or(to, |look| look.min(to));

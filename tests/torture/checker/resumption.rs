@@ -62,7 +62,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) {
 /// Returns the fault-free periods, each from the end of one fault to the start of the next.
 fn quiet(timeline: &Timeline<'_>, end: Time) -> Vec<(Time, Time)> {
     let mut spans: Vec<(Time, Time)> = timeline
-        .troubles
+        .injected_faults
         .iter()
         .map(|it| (it.struck, it.mended))
         .collect();

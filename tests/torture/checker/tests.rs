@@ -119,7 +119,7 @@ fn free(node: &str, at: Time) -> Record {
     look(at, node, Some(VIEW), None)
 }
 
-fn trouble(from: Time, to: Time, id: u64, fault: Fault) -> [Record; 2] {
+fn injected_fault(from: Time, to: Time, id: u64, fault: Fault) -> [Record; 2] {
     [
         by(from, 0, Action::Struck { id, fault }),
         by(to, 0, Action::Mended { id }),

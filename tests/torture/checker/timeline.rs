@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use crate::checker::Rules;
-use crate::checker::entities::{Answer, Call, Names, Trouble, Worker};
+use crate::checker::entities::{Answer, Call, InjectedFault, Names, Worker};
 use crate::checker::eras::{Eras, RankedFence};
 use crate::checker::spans::Spans;
 use crate::history::{Action, Ask, Fault, Record, Time};
@@ -33,7 +33,7 @@ pub(super) struct Timeline<'a> {
     /// The periods in which a process stalled without being paused. The machine was overloaded, so
     /// the servers may have stalled too.
     pub(super) stalls: Spans,
-    pub(super) troubles: Vec<Trouble<'a>>,
+    pub(super) injected_faults: Vec<InjectedFault<'a>>,
     /// For each node, the periods in which requests to it may be delayed in transit.
     pub(super) held: Vec<Spans>,
     /// For each node, the periods in which its entries' TTLs are unreliable.
@@ -54,7 +54,7 @@ struct Reading<'a> {
     /// For each node, when it was last inspected, and the gaps.
     looked: HashMap<&'a str, Time>,
     blind: Vec<(&'a str, (Time, Time))>,
-    troubles: HashMap<u64, usize>,
+    injected_faults: HashMap<u64, usize>,
 }
 
 impl<'a> Timeline<'a> {
@@ -78,7 +78,7 @@ impl<'a> Timeline<'a> {
             placed: HashMap::new(),
             workers: BTreeMap::new(),
             stalls: Spans::default(),
-            troubles: Vec::new(),
+            injected_faults: Vec::new(),
             held: Vec::new(),
             stepped: Vec::new(),
             strays: BTreeSet::new(),
@@ -172,8 +172,8 @@ impl<'a> Timeline<'a> {
         match action {
             Action::Struck { id, fault } => self.struck(reading, at, *id, fault),
             Action::Mended { id } => {
-                if let Some(&place) = reading.troubles.get(id) {
-                    self.troubles[place].mended = at;
+                if let Some(&place) = reading.injected_faults.get(id) {
+                    self.injected_faults[place].mended = at;
                 }
             }
             Action::Swept { key, .. } => {
@@ -289,8 +289,10 @@ impl<'a> Timeline<'a> {
             fault,
             Fault::Flushed { .. } | Fault::ScriptsFlushed { .. } | Fault::Disconnected { .. }
         );
-        reading.troubles.insert(id, self.troubles.len());
-        self.troubles.push(Trouble {
+        reading
+            .injected_faults
+            .insert(id, self.injected_faults.len());
+        self.injected_faults.push(InjectedFault {
             fault,
             struck: at,
             mended: if is_momentary { at } else { Time::MAX },
@@ -298,18 +300,21 @@ impl<'a> Timeline<'a> {
     }
 
     fn finish(&mut self, mut reading: Reading<'a>) {
-        for trouble in &self.troubles {
-            match trouble.fault {
+        for injected_fault in &self.injected_faults {
+            match injected_fault.fault {
                 Fault::Paused { worker } => {
                     let away = reading.away.entry(*worker).or_default();
-                    away.push((trouble.struck, trouble.mended));
+                    away.push((injected_fault.struck, injected_fault.mended));
                 }
                 Fault::Slain { worker } => {
                     // A stall is recorded at its end, which the worker may not have seen.
                     let away = reading.away.entry(*worker).or_default();
-                    away.push((trouble.struck.saturating_sub(MARGIN), trouble.struck));
+                    away.push((
+                        injected_fault.struck.saturating_sub(MARGIN),
+                        injected_fault.struck,
+                    ));
                     let worker = self.workers.entry(*worker).or_default();
-                    worker.slain = Some(trouble.struck);
+                    worker.slain = Some(injected_fault.struck);
                 }
                 _ => {}
             }
@@ -323,30 +328,35 @@ impl<'a> Timeline<'a> {
         }
         let max_ttl = self.rules.max_ttl;
         let blind = reading.blind.iter().map(|&(node, span)| (Some(node), span));
-        let holding = self.troubles.iter().filter(|trouble| {
-            trouble.fault.silences() || matches!(trouble.fault, Fault::Slow { .. })
+        let holding = self.injected_faults.iter().filter(|injected_fault| {
+            injected_fault.fault.silences() || matches!(injected_fault.fault, Fault::Slow { .. })
         });
         let holding = holding.map(|it| (it.fault.node(), (it.struck, it.mended)));
         let late =
             |(node, (from, to)): (_, (Time, Time))| (node, (from, to.saturating_add(MARGIN)));
         self.held = self.spread(blind.chain(holding).map(late));
-        self.stepped = self.by_node(|trouble| {
-            let Fault::Stepped { millis, .. } = trouble.fault else {
+        self.stepped = self.by_node(|injected_fault| {
+            let Fault::Stepped { millis, .. } = injected_fault.fault else {
                 return None;
             };
             // When the clock is set back again, existing entries last longer.
             let after = max_ttl + millis * crate::history::MS;
-            Some((trouble.struck, trouble.mended.saturating_add(after)))
+            Some((
+                injected_fault.struck,
+                injected_fault.mended.saturating_add(after),
+            ))
         });
     }
 
     /// Maps each node's faults to time spans with `span`.
     pub(super) fn by_node(
         &self,
-        span: impl Fn(&Trouble<'_>) -> Option<(Time, Time)>,
+        span: impl Fn(&InjectedFault<'_>) -> Option<(Time, Time)>,
     ) -> Vec<Spans> {
-        let of = |trouble: &Trouble<'a>| Some((trouble.fault.node(), span(trouble)?));
-        self.spread(self.troubles.iter().filter_map(of))
+        let of = |injected_fault: &InjectedFault<'a>| {
+            Some((injected_fault.fault.node(), span(injected_fault)?))
+        };
+        self.spread(self.injected_faults.iter().filter_map(of))
     }
 
     fn spread<'b>(
@@ -377,12 +387,15 @@ impl<'a> Timeline<'a> {
     /// Whether a node selected by `is_meant` had its clock stepped within `max_ttl` before `at`.
     pub(super) fn was_stepped(&self, at: Time, is_meant: impl Fn(u32) -> bool) -> bool {
         let since = at.saturating_sub(self.rules.max_ttl);
-        self.troubles.iter().any(|trouble| {
-            let node = trouble.fault.node().and_then(|node| self.nodes.find(node));
-            matches!(trouble.fault, Fault::Stepped { .. })
+        self.injected_faults.iter().any(|injected_fault| {
+            let node = injected_fault
+                .fault
+                .node()
+                .and_then(|node| self.nodes.find(node));
+            matches!(injected_fault.fault, Fault::Stepped { .. })
                 && node.is_some_and(&is_meant)
-                && trouble.struck <= at
-                && since <= trouble.mended
+                && injected_fault.struck <= at
+                && since <= injected_fault.mended
         })
     }
 

@@ -105,7 +105,7 @@ fn grants_that_do_not_resume_are_detected() {
     let killed = |from, id, node: &str| {
         let node = node.to_owned();
         let back = crate::history::Back::Empty;
-        trouble(from, from + 100, id, Fault::Killed { node, back })
+        injected_fault(from, from + 100, id, Fault::Killed { node, back })
     };
     let got = |number, at| {
         let ask = ask(1, number);
@@ -211,7 +211,7 @@ fn what_is_reported_shows_the_records_and_has_an_end() {
         ended(1100, b),
     ];
     let worker = 1;
-    records.extend(trouble(1050, 1060, 7, Fault::Paused { worker }));
+    records.extend(injected_fault(1050, 1060, 7, Fault::Paused { worker }));
     let reported = report(&records, 3);
     let detail = &reported.violations[0].detail;
     assert_eq!(detail.matches("Granted").count(), 2, "{detail}");

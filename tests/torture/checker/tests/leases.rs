@@ -61,7 +61,7 @@ fn killed_processes_hold_nothing() {
     records.retain(|record| record.at != 1700 * MS || record.by != 1);
     let worker = 1;
     assert_eq!(broken(&records), [Claim::Exclusion]);
-    records.extend(trouble(1590, 1650, 7, Fault::Slain { worker }));
+    records.extend(injected_fault(1590, 1650, 7, Fault::Slain { worker }));
     assert_eq!(broken(&records), []);
 }
 
@@ -77,7 +77,7 @@ fn a_stepped_clock_is_tolerated_for_one_node_only() {
     let node = "a".to_owned();
     let step = |node: &str, at| {
         let node = node.to_owned();
-        trouble(at, at + 1, 7, Fault::Stepped { node, millis: 800 })
+        injected_fault(at, at + 1, 7, Fault::Stepped { node, millis: 800 })
     };
     assert_eq!(claims(&report(&with(&records, &step("a", 1650)), 1)), []);
     assert_eq!(
@@ -164,12 +164,12 @@ fn a_stopped_process_cannot_be_reported() {
         broken(&with(&late, &[stalled(1980, 2180, 2)])),
         [Claim::Loss]
     );
-    let pause = |to| trouble(1980, to, 7, Fault::Paused { worker: 1 });
+    let pause = |to| injected_fault(1980, to, 7, Fault::Paused { worker: 1 });
     assert_eq!(broken(&with(&late, &pause(2150))), []);
     assert_eq!(broken(&with(&late, &pause(2149))), [Claim::Loss]);
     let mut slain = runs_out(None);
     slain.pop();
-    let slay = |at| trouble(at, at + 500, 7, Fault::Slain { worker: 1 });
+    let slay = |at| injected_fault(at, at + 500, 7, Fault::Slain { worker: 1 });
     assert_eq!(broken(&with(&slain, &slay(2005))), []);
     let later = [by(2300, 1, Action::Moved { epoch: 1 })];
     let late = with(&with(&slain, &later), &slay(2400));
@@ -268,9 +268,9 @@ fn a_call_that_comes_back_late_is_detected() {
     let stall = [stalled(1400, 1501, 1), stalled(1500, 1502, 1)];
     assert_eq!(broken(&with(&records(500, 1602), &stall)), []);
     let worker = 1;
-    let pause = trouble(1400, 3000, 7, Fault::Paused { worker });
+    let pause = injected_fault(1400, 3000, 7, Fault::Paused { worker });
     assert_eq!(broken(&with(&records(500, 3050), &pause)), []);
-    let before_it_began = trouble(1005, 3000, 7, Fault::Paused { worker });
+    let before_it_began = injected_fault(1005, 3000, 7, Fault::Paused { worker });
     for (done, expected) in [(3600, &[][..]), (3601, &[Claim::Punctuality])] {
         assert_eq!(
             broken(&with(&records(500, done), &before_it_began)),
@@ -284,7 +284,7 @@ fn a_call_that_comes_back_late_is_detected() {
     let abandoned = call_record(1500, a, Action::Abandoned { ask: a });
     assert_eq!(broken(&with(&never, &[abandoned])), []);
     never.pop();
-    let slain = trouble(1400, 3000, 7, Fault::Slain { worker });
+    let slain = injected_fault(1400, 3000, 7, Fault::Slain { worker });
     assert_eq!(broken(&with(&never, &slain)), []);
 }
 

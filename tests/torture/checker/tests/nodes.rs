@@ -101,7 +101,7 @@ fn a_node_with_earlier_data_is_not_trusted() {
     let node = "c".to_owned();
     let killed = |back| {
         let node = node.clone();
-        trouble(1050, 1200, 7, Fault::Killed { node, back })
+        injected_fault(1050, 1200, 7, Fault::Killed { node, back })
     };
     assert_eq!(
         broken(&with(&all, &killed(Back::Whole))),
@@ -109,7 +109,7 @@ fn a_node_with_earlier_data_is_not_trusted() {
     );
     let truncated = with(&all, &killed(Back::Truncated));
     assert_eq!(broken(&truncated), []);
-    let promoted = trouble(1050, 1200, 7, Fault::Promoted { node: node.clone() });
+    let promoted = injected_fault(1050, 1200, 7, Fault::Promoted { node: node.clone() });
     assert_eq!(broken(&with(&all, &promoted)), []);
     // The node counts again once it is readmitted.
     let again = [serve("c", 1600, "2:w"), serve("b", 1601, "2:w")];
@@ -130,7 +130,7 @@ fn a_node_with_earlier_data_is_not_trusted() {
 fn a_stepped_node_is_not_counted() {
     let gap = [own("a", 1100), free("b", 1101), free("c", 1102)];
     let node = "c".to_owned();
-    let step = trouble(1050, 1051, 7, Fault::Stepped { node, millis: 5000 });
+    let step = injected_fault(1050, 1051, 7, Fault::Stepped { node, millis: 5000 });
     assert_eq!(broken(&with(&with(&lease(), &gap), &step)), []);
 }
 
@@ -153,7 +153,10 @@ fn an_orphan_that_outlives_its_ttl_is_detected() {
     // Requests in flight are delayed.
     let stall = |node: &str, from, to| {
         let node = node.to_owned();
-        with(&released(), &trouble(from, to, 7, Fault::Stalled { node }))
+        with(
+            &released(),
+            &injected_fault(from, to, 7, Fault::Stalled { node }),
+        )
     };
     assert_eq!(of(&stall("a", 1050, 3000), 4600), []);
     assert_eq!(of(&stall("a", 1050, 3000), 4601), [Claim::Orphans]);
@@ -176,7 +179,7 @@ fn an_orphan_that_outlives_its_ttl_is_detected() {
         [Claim::Orphans],
         "it always answered"
     );
-    let pause = trouble(1099, 2000, 7, Fault::Paused { worker: 1 });
+    let pause = injected_fault(1099, 2000, 7, Fault::Paused { worker: 1 });
     assert_eq!(of(&with(&released(), &pause), 3350), []);
     assert_eq!(of(&with(&released(), &pause), 3351), [Claim::Orphans]);
 }
@@ -191,7 +194,7 @@ fn every_kind_of_end_is_one() {
     let abandoned = || ask_record(1100);
     assert_eq!(of(&[asked(1000, a, 0), abandoned()]), [Claim::Orphans]);
     assert_eq!(of(&lease()), [Claim::Orphans]);
-    let slain = trouble(1050, 1060, 7, Fault::Slain { worker: 1 });
+    let slain = injected_fault(1050, 1060, 7, Fault::Slain { worker: 1 });
     assert_eq!(of(&with(&lease()[..2], &slain)), [Claim::Orphans]);
     assert_eq!(of(&with(&[asked(1000, a, 0)], &slain)), [Claim::Orphans]);
     let kept = [kept(1900, a, 2880), ended(2870, a)];
@@ -246,7 +249,7 @@ fn an_entry_that_lasts_too_long_is_detected() {
     let of = |left, node: &str| {
         let seen = look(1100, "a", Some(VIEW), Some((Some(ask(1, 1)), left)));
         let node = node.to_owned();
-        let step = trouble(1000, 1001, 7, Fault::Stepped { node, millis: 900 });
+        let step = injected_fault(1000, 1001, 7, Fault::Stepped { node, millis: 900 });
         broken(&with(&with(&lease(), &[seen]), &step))
     };
     assert_eq!(of(1000, "b"), []);
@@ -259,7 +262,7 @@ fn a_minority_does_not_grant() {
     let a = ask(1, 1);
     let silence = |id, node: &str, from, to| {
         let node = node.to_owned();
-        trouble(from, to, id, Fault::Stalled { node })
+        injected_fault(from, to, id, Fault::Stalled { node })
     };
     let grant = [asked(3000, a, 0), granted(3010, a, 5, 3990), ended(3100, a)];
     let refusal = [asked(3000, a, 0), refused(3010, a, Refusal::NoQuorum)];
@@ -285,7 +288,7 @@ fn a_minority_does_not_grant() {
     assert_eq!(broken(&with(&grant, &elsewhere)), []);
     let killed = |id, node: &str| {
         let (node, back) = (node.to_owned(), Back::Empty);
-        trouble(1000, 9000, id, Fault::Killed { node, back })
+        injected_fault(1000, 9000, id, Fault::Killed { node, back })
     };
     let both = [killed(1, "a"), killed(2, "b")].concat();
     assert_eq!(broken(&with(&grant, &both)), [Claim::Minority]);
@@ -296,7 +299,7 @@ fn a_killed_node_that_is_looked_at_is_there() {
     let a = ask(1, 1);
     let killed = |id, node: &str| {
         let (node, back) = (node.to_owned(), Back::Whole);
-        trouble(1000, 9000, id, Fault::Killed { node, back })
+        injected_fault(1000, 9000, id, Fault::Killed { node, back })
     };
     let grant = [asked(3000, a, 0), granted(3010, a, 5, 3990), ended(3100, a)];
     let both = with(&grant, &[killed(1, "a"), killed(2, "b")].concat());
@@ -315,7 +318,7 @@ fn a_view_that_nobody_could_confirm_grants_nothing() {
     let a = ask(1, 1);
     let silence = |id, node: &str, from| {
         let node = node.to_owned();
-        trouble(from, 9000, id, Fault::Stalled { node })
+        injected_fault(from, 9000, id, Fault::Stalled { node })
     };
     let grant = [asked(3000, a, 0), granted(3010, a, 5, 3990), ended(3100, a)];
     let of = |from| {

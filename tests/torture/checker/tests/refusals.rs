@@ -24,7 +24,7 @@ fn a_call_that_could_be_granted_is_not_refused() {
     assert_eq!(broken(&call(200, Refusal::NoQuorum)), [], "it did not wait");
     let kill = |id, node: &str, from, to| {
         let (node, back) = (node.to_owned(), Back::Whole);
-        trouble(from, to, id, Fault::Killed { node, back })
+        injected_fault(from, to, id, Fault::Killed { node, back })
     };
     let kills = |nodes: &[&str], from, to| {
         let each = (1..)
@@ -82,7 +82,7 @@ fn a_call_that_could_be_granted_is_not_refused() {
 fn availability_is_reported_by_state() {
     let kill = |id, node: &str, from| {
         let (node, back) = (node.to_owned(), Back::Whole);
-        trouble(from, 15_000, id, Fault::Killed { node, back })
+        injected_fault(from, 15_000, id, Fault::Killed { node, back })
     };
     let state = |records: &[Record]| {
         let report = report(records, 3);
@@ -104,7 +104,7 @@ fn availability_is_reported_by_state() {
         "not the key's"
     );
     let node = "a".to_owned();
-    let slow = trouble(9000, 15_000, 4, Fault::Slow { node, millis: 50 });
+    let slow = injected_fault(9000, 15_000, 4, Fault::Slow { node, millis: 50 });
     let both = State { slow: 1, ..down(2) };
     assert_eq!(state(&with(&two, &slow)), both);
     assert_eq!(both.to_string(), "2 down, 1 slow");
@@ -131,7 +131,7 @@ fn an_outage_is_not_reported_as_a_busy_key() {
         "one that was too short to be seen"
     );
     let node = "b".to_owned();
-    let stall = trouble(5000, 9500, 7, Fault::Stalled { node });
+    let stall = injected_fault(5000, 9500, 7, Fault::Stalled { node });
     assert_eq!(
         broken(&with(&refusal, &stall)),
         [],
