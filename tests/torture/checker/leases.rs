@@ -18,7 +18,7 @@ const READING: Time = 10 * MS;
 
 /// Statistics on when holders learned of lost leases.
 #[derive(Default)]
-struct News {
+struct LossReports {
     /// How late each was reported.
     late: Vec<Time>,
     /// The number of losses reported before the lease expired.
@@ -26,7 +26,7 @@ struct News {
 }
 
 pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Figures {
-    let mut news = News::default();
+    let mut news = LossReports::default();
     let mut latest = 0;
     for place in 0..timeline.calls.len() {
         if timeline.calls[place].is_granted() {
@@ -45,7 +45,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Figures
     late
 }
 
-impl News {
+impl LossReports {
     fn look(&mut self, timeline: &Timeline<'_>, verdicts: &mut Verdicts, place: usize) {
         let call = &timeline.calls[place];
         let until = call.last_until;
