@@ -5,7 +5,7 @@
 //! whose clock was stepped, does not count.
 
 use crate::checker::entities::Call;
-use crate::checker::observations::{Observation, Whose};
+use crate::checker::observations::{EntryOwner, Observation};
 use crate::checker::timeline::Timeline;
 use crate::checker::verdicts::{Claim, Verdicts};
 use crate::history::{Back, Fault, MS, Time};
@@ -169,9 +169,9 @@ fn look_at(
     }
     verdicts.examined(Claim::Continuity, 1);
     let is_free = |look: &&Observation| {
-        let is_own = look
-            .entry(call.key)
-            .is_some_and(|(whose, _)| [Whose::Of(place), Whose::Kept(call.by)].contains(&whose));
+        let is_own = look.entry(call.key).is_some_and(|(whose, _)| {
+            [EntryOwner::Of(place), EntryOwner::Kept(call.by)].contains(&whose)
+        });
         !is_own && !timeline.stepped[look.node as usize].touch(look.from, look.at)
     };
     let free: Vec<&Observation> = serving().filter(is_free).collect();
@@ -195,10 +195,10 @@ fn report(timeline: &Timeline<'_>, look: &Observation, key: u32) -> String {
     let serves = look.serves.map(|view| timeline.views.name(view));
     let entry = look.entry(key).map(|(whose, remaining)| {
         let whose = match whose {
-            Whose::Of(place) => format!("{:x}", timeline.calls[place as usize].ask),
-            Whose::Stray(ask) => format!("{ask:x}"),
-            Whose::Kept(worker) => format!("worker {worker}"),
-            Whose::Nobodys => "another".to_owned(),
+            EntryOwner::Of(place) => format!("{:x}", timeline.calls[place as usize].ask),
+            EntryOwner::Stray(ask) => format!("{ask:x}"),
+            EntryOwner::Kept(worker) => format!("worker {worker}"),
+            EntryOwner::Foreign => "another".to_owned(),
         };
         (whose, remaining)
     });

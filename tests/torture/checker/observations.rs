@@ -22,8 +22,8 @@ pub(super) const RECONNECT: Time = 3 * SECOND;
 
 /// The owner of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Whose {
-    Nobodys,
+pub(super) enum EntryOwner {
+    Foreign,
     Stray(Ask),
     /// The call with this index.
     Of(u32),
@@ -38,7 +38,7 @@ pub(super) struct Observation {
     pub(super) at: Time,
     pub(super) serves: Option<u32>,
     /// Key, owner, remaining time; in order of key.
-    pub(super) entries: Vec<(u32, Whose, Time)>,
+    pub(super) entries: Vec<(u32, EntryOwner, Time)>,
 }
 
 impl Observation {
@@ -53,17 +53,17 @@ impl Observation {
             return None;
         };
         let whose = |ask: Option<Ask>| match ask {
-            None => Whose::Nobodys,
-            Some(ask) if ask as u32 == 0 => Whose::Kept((ask >> 32) as u32),
+            None => EntryOwner::Foreign,
+            Some(ask) if ask as u32 == 0 => EntryOwner::Kept((ask >> 32) as u32),
             Some(ask) => {
                 let place = timeline.place(ask);
-                place.map_or(Whose::Stray(ask), |place| Whose::Of(place as u32))
+                place.map_or(EntryOwner::Stray(ask), |place| EntryOwner::Of(place as u32))
             }
         };
         let entry = |(key, ask, remaining): &(String, Option<Ask>, Time)| {
             Some((timeline.keys.find(key)?, whose(*ask), *remaining))
         };
-        let mut entries: Vec<(u32, Whose, Time)> = entries.iter().filter_map(entry).collect();
+        let mut entries: Vec<(u32, EntryOwner, Time)> = entries.iter().filter_map(entry).collect();
         entries.sort_unstable_by_key(|&(key, ..)| key);
         Some(Self {
             node: timeline.nodes.find(node)?,
@@ -74,7 +74,7 @@ impl Observation {
         })
     }
 
-    pub(super) fn entry(&self, key: u32) -> Option<(Whose, Time)> {
+    pub(super) fn entry(&self, key: u32) -> Option<(EntryOwner, Time)> {
         let place = self.entries.binary_search_by_key(&key, |&(key, ..)| key);
         place
             .ok()

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ringlock::proto::time::with_slew_margin;
 
 use crate::checker::entities::Call;
-use crate::checker::observations::{Observation, Whose};
+use crate::checker::observations::{EntryOwner, Observation};
 use crate::checker::report::show;
 use crate::checker::timeline::{MARGIN, Timeline};
 use crate::checker::verdicts::{Claim, Verdicts};
@@ -43,16 +43,16 @@ impl Orphans {
         }
         for &(key, whose, remaining) in &look.entries {
             match whose {
-                Whose::Nobodys => {}
-                Whose::Of(place) => self.entry(timeline, verdicts, look, (place, remaining)),
-                Whose::Kept(worker) => {
+                EntryOwner::Foreign => {}
+                EntryOwner::Of(place) => self.entry(timeline, verdicts, look, (place, remaining)),
+                EntryOwner::Kept(worker) => {
                     self.begin(timeline, look.at);
                     // A killed worker may have died before it recorded its first call.
                     if let Some(&(_, place)) = self.kept.get(&(worker, key)) {
                         self.entry(timeline, verdicts, look, (place, remaining));
                     }
                 }
-                Whose::Stray(ask) => {
+                EntryOwner::Stray(ask) => {
                     // A killed worker may have died before it recorded the call.
                     let worker = timeline.workers.get(&((ask >> 32) as u32));
                     self.unknown += 1;
