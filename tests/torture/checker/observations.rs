@@ -98,7 +98,7 @@ pub(super) struct Observations {
 pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Observations {
     let mut rounds = Rounds::new(timeline);
     let mut orphans = Orphans::default();
-    let mut gathering = Gathering::new(timeline);
+    let mut gathering = ObservationsBuilder::new(timeline);
     for record in &timeline.order {
         if let Action::Struck { fault, .. } = &record.action {
             rounds.struck(timeline, fault);
@@ -116,7 +116,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Observa
 }
 
 /// `Observations` under construction.
-struct Gathering {
+struct ObservationsBuilder {
     held: Vec<Vec<(Time, Time)>>,
     looked: Vec<Vec<Time>>,
     serves: Vec<Option<u32>>,
@@ -126,7 +126,7 @@ struct Gathering {
     changes: Vec<Time>,
 }
 
-impl Gathering {
+impl ObservationsBuilder {
     fn new(timeline: &Timeline<'_>) -> Self {
         let nodes = timeline.nodes.len();
         Self {
