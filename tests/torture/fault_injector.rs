@@ -9,7 +9,7 @@ use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use redis::Cmd;
 
 use crate::fault_schedule::Planned;
-use crate::history::{Action, Back, Fault};
+use crate::history::{Action, Fault, RestoredData};
 use crate::log::Log;
 use crate::processes::Processes;
 use crate::server::Server;
@@ -320,19 +320,19 @@ impl FaultInjector {
         self.log.write(Action::Mended { id });
     }
 
-    fn kill(&self, place: &ServerSite, node: &str, back: Back, planned: &Planned) {
+    fn kill(&self, place: &ServerSite, node: &str, back: RestoredData, planned: &Planned) {
         // A durable node must not lose data, or it would violate its configuration.
         let back = match back {
-            Back::Truncated if self.testbed.layout.is_durable(node) => Back::Whole,
+            RestoredData::Truncated if self.testbed.layout.is_durable(node) => RestoredData::Whole,
             back => back,
         };
         let node = node.into();
         let strike = |server: &mut Server| {
             server.kill();
             match back {
-                Back::Whole => {}
-                Back::Truncated => server.truncate(1 + planned.chance % MAX_CUT),
-                Back::Empty => server.wipe(),
+                RestoredData::Whole => {}
+                RestoredData::Truncated => server.truncate(1 + planned.chance % MAX_CUT),
+                RestoredData::Empty => server.wipe(),
             }
         };
         let fault = Fault::Killed { node, back };

@@ -8,7 +8,7 @@ use rand::seq::index;
 use rand::{RngExt, SeedableRng};
 
 use crate::checker::resumption_bound;
-use crate::history::{Back, Fault, Time};
+use crate::history::{Fault, RestoredData, Time};
 use crate::layout::Layout;
 use crate::settings::{CALM, MAX_TTL, MEMBERS, Preset, Settings, VIEW_LEASE, WORKERS};
 
@@ -204,7 +204,7 @@ fn rounds(end: Duration, random: &mut StdRng) -> Vec<Planned> {
                 at,
                 fault: Fault::Killed {
                     node: ringlock_test_support::name(node),
-                    back: Back::Empty,
+                    back: RestoredData::Empty,
                 },
                 span,
                 chance: random.random(),
@@ -239,7 +239,11 @@ fn fault(kind: Kind, node: String, layout: &Layout, random: &mut StdRng) -> Faul
     let worker = random.random_range(0..=WORKERS as u32);
     match kind {
         Kind::Kill => {
-            let back = [Back::Whole, Back::Truncated, Back::Empty];
+            let back = [
+                RestoredData::Whole,
+                RestoredData::Truncated,
+                RestoredData::Empty,
+            ];
             let back = back[random.random_range(0..back.len())];
             Fault::Killed { node, back }
         }
@@ -261,7 +265,7 @@ fn fault(kind: Kind, node: String, layout: &Layout, random: &mut StdRng) -> Faul
         // An operator promises that no replica takes a durable server's place.
         Kind::Promote if layout.is_durable(&node) => Fault::Killed {
             node,
-            back: Back::Whole,
+            back: RestoredData::Whole,
         },
         Kind::Promote => Fault::Promoted { node },
         Kind::Step => {

@@ -186,7 +186,7 @@ pub(crate) enum Release {
 pub(crate) enum Fault {
     /// kill -9; the server comes back with all its data, with a truncated log,
     /// or with none.
-    Killed { node: String, back: Back },
+    Killed { node: String, back: RestoredData },
     /// SIGSTOP of a server.
     Frozen { node: String },
     /// The node's proxy buffers all traffic and forwards nothing.
@@ -232,7 +232,7 @@ pub(crate) enum Fault {
 
 /// The data with which a killed server restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Back {
+pub(crate) enum RestoredData {
     /// All data, because every command was written to disk.
     Whole,
     /// The data on disk, truncated.
@@ -303,7 +303,7 @@ impl Fault {
             self,
             Self::Flushed { .. }
                 | Self::Killed {
-                    back: Back::Truncated | Back::Empty,
+                    back: RestoredData::Truncated | RestoredData::Empty,
                     ..
                 }
         )

@@ -8,7 +8,7 @@ use crate::checker::entities::Call;
 use crate::checker::observations::{EntryOwner, Observation};
 use crate::checker::timeline::Timeline;
 use crate::checker::verdicts::{Claim, Verdicts};
-use crate::history::{Back, Fault, MS, Time};
+use crate::history::{Fault, MS, RestoredData, Time};
 
 /// Observations within this time form one round.
 const ROUND: Time = 60 * MS;
@@ -55,7 +55,7 @@ impl Rounds {
     /// A node that restarts with less data still has the view ID, but routers detect its new
     /// incarnation. It serves nothing until a newer view readmits it.
     pub(super) fn struck(&mut self, timeline: &Timeline<'_>, fault: &Fault) {
-        let truncated = Back::Truncated;
+        let truncated = RestoredData::Truncated;
         let is_less = matches!(fault, Fault::Promoted { .. })
             || matches!(fault, Fault::Killed { back, .. } if *back == truncated);
         let node = fault.node().and_then(|node| timeline.nodes.find(node));

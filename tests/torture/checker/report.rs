@@ -6,7 +6,7 @@ use std::fmt;
 use crate::checker::availability::{Share, State};
 use crate::checker::verdicts::{Claim, Tally, Violation};
 use crate::checker::waits::Waits;
-use crate::history::{Action, Back, Fault, MS, Refusal, Release, SECOND, Time};
+use crate::history::{Action, Fault, MS, Refusal, Release, RestoredData, SECOND, Time};
 
 /// A human-readable duration.
 pub(super) fn show(time: Time) -> String {
@@ -152,14 +152,16 @@ impl Counts {
 fn kind(fault: &Fault) -> String {
     match fault {
         Fault::Killed {
-            back: Back::Whole, ..
+            back: RestoredData::Whole,
+            ..
         } => "killed, back whole".to_owned(),
         Fault::Killed {
-            back: Back::Truncated,
+            back: RestoredData::Truncated,
             ..
         } => "killed, back truncated".to_owned(),
         Fault::Killed {
-            back: Back::Empty, ..
+            back: RestoredData::Empty,
+            ..
         } => "killed, back empty".to_owned(),
         other => {
             let text = format!("{other:?}");

@@ -11,7 +11,7 @@ use rand::{RngExt, SeedableRng};
 use ringlock_test_support::amount;
 
 use super::*;
-use crate::history::{Back, Release};
+use crate::history::{Release, RestoredData};
 
 const KEYS: usize = 6;
 const END: Time = 90 * SECOND;
@@ -102,7 +102,7 @@ impl World {
 
     fn strike(&mut self) {
         let node = |name: &str| name.to_owned();
-        let back = Back::Empty;
+        let back = RestoredData::Empty;
         let faults = [
             (STALLED, Fault::Stalled { node: node("b") }),
             (STALLED, Fault::Stalled { node: node("c") }),

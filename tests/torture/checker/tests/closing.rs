@@ -104,7 +104,7 @@ fn redis_must_refuse_late_writes_and_no_others() {
 fn grants_that_do_not_resume_are_detected() {
     let killed = |from, id, node: &str| {
         let node = node.to_owned();
-        let back = crate::history::Back::Empty;
+        let back = crate::history::RestoredData::Empty;
         injected_fault(from, from + 100, id, Fault::Killed { node, back })
     };
     let got = |number, at| {

@@ -2,7 +2,7 @@
 //! servers.
 
 use super::*;
-use crate::history::Back;
+use crate::history::RestoredData;
 
 /// One lease from 1002 to 1990, of which a, b and c have an entry.
 fn lease() -> Vec<Record> {
@@ -104,10 +104,10 @@ fn a_node_with_earlier_data_is_not_trusted() {
         injected_fault(1050, 1200, 7, Fault::Killed { node, back })
     };
     assert_eq!(
-        broken(&with(&all, &killed(Back::Whole))),
+        broken(&with(&all, &killed(RestoredData::Whole))),
         [Claim::Continuity]
     );
-    let truncated = with(&all, &killed(Back::Truncated));
+    let truncated = with(&all, &killed(RestoredData::Truncated));
     assert_eq!(broken(&truncated), []);
     let promoted = injected_fault(1050, 1200, 7, Fault::Promoted { node: node.clone() });
     assert_eq!(broken(&with(&all, &promoted)), []);
@@ -287,7 +287,7 @@ fn a_minority_does_not_grant() {
     let elsewhere = [silence(1, "d", 1000, 9000), silence(2, "c", 1000, 9000)].concat();
     assert_eq!(broken(&with(&grant, &elsewhere)), []);
     let killed = |id, node: &str| {
-        let (node, back) = (node.to_owned(), Back::Empty);
+        let (node, back) = (node.to_owned(), RestoredData::Empty);
         injected_fault(1000, 9000, id, Fault::Killed { node, back })
     };
     let both = [killed(1, "a"), killed(2, "b")].concat();
@@ -298,7 +298,7 @@ fn a_minority_does_not_grant() {
 fn a_killed_node_that_is_looked_at_is_there() {
     let a = ask(1, 1);
     let killed = |id, node: &str| {
-        let (node, back) = (node.to_owned(), Back::Whole);
+        let (node, back) = (node.to_owned(), RestoredData::Whole);
         injected_fault(1000, 9000, id, Fault::Killed { node, back })
     };
     let grant = [asked(3000, a, 0), granted(3010, a, 5, 3990), ended(3100, a)];

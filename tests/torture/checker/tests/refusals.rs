@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::checker::availability::State;
-use crate::history::Back;
+use crate::history::RestoredData;
 
 /// All five are inspected five times a second, and serve one view.
 fn calm_looks() -> Vec<Record> {
@@ -23,7 +23,7 @@ fn a_call_that_could_be_granted_is_not_refused() {
     assert_eq!(broken(&call(500, Refusal::TooSlow)), [Claim::Availability]);
     assert_eq!(broken(&call(200, Refusal::NoQuorum)), [], "it did not wait");
     let kill = |id, node: &str, from, to| {
-        let (node, back) = (node.to_owned(), Back::Whole);
+        let (node, back) = (node.to_owned(), RestoredData::Whole);
         injected_fault(from, to, id, Fault::Killed { node, back })
     };
     let kills = |nodes: &[&str], from, to| {
@@ -81,7 +81,7 @@ fn a_call_that_could_be_granted_is_not_refused() {
 #[test]
 fn availability_is_reported_by_state() {
     let kill = |id, node: &str, from| {
-        let (node, back) = (node.to_owned(), Back::Whole);
+        let (node, back) = (node.to_owned(), RestoredData::Whole);
         injected_fault(from, 15_000, id, Fault::Killed { node, back })
     };
     let state = |records: &[Record]| {
