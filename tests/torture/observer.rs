@@ -100,17 +100,17 @@ struct Observer {
     target: Target,
     log: Arc<Log>,
     observation: Arc<LastObservation>,
-    connection: Option<Inside>,
+    connection: Option<ServerConnection>,
 }
 
 /// A connection to a server.
-struct Inside {
+struct ServerConnection {
     socket: PathBuf,
     run_id: String,
     connection: Connection,
 }
 
-impl Inside {
+impl ServerConnection {
     fn connect(socket: PathBuf) -> RedisResult<Self> {
         let mut connection = connect(&socket)?;
         let run_id = fact(&mut connection, "server", "run_id")?;
@@ -151,7 +151,7 @@ impl Observer {
         let socket = self.target.get();
         let mut inside = match self.connection.take() {
             Some(inside) if inside.socket == socket => inside,
-            _ => Inside::connect(socket)?,
+            _ => ServerConnection::connect(socket)?,
         };
         let mut look = cmd("EVAL");
         look.arg(LOOK).arg(KEYS + usize::from(PERMITS) + 2);
