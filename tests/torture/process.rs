@@ -200,7 +200,7 @@ pub(crate) fn live() {
 /// Records when this process stalls.
 pub(crate) fn watch_over(log: Arc<Log>) {
     std::thread::spawn(move || {
-        let mut heart = Heart::new(log);
+        let mut heart = StallDetector::new(log);
         loop {
             std::thread::sleep(HEARTBEAT_INTERVAL);
             heart.beat();
@@ -209,12 +209,12 @@ pub(crate) fn watch_over(log: Arc<Log>) {
 }
 
 /// Detects when its process stalled.
-struct Heart {
+struct StallDetector {
     log: Arc<Log>,
     last: u64,
 }
 
-impl Heart {
+impl StallDetector {
     fn new(log: Arc<Log>) -> Self {
         Self { log, last: now() }
     }
@@ -230,7 +230,7 @@ impl Heart {
 
 /// Records when the runtime stalls, and when the router moves to another view.
 pub(crate) async fn beat(log: Arc<Log>, router: Router) {
-    let mut heart = Heart::new(Arc::clone(&log));
+    let mut heart = StallDetector::new(Arc::clone(&log));
     let mut epoch = 0;
     loop {
         tokio::time::sleep(HEARTBEAT_INTERVAL).await;
