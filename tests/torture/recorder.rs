@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(15);
 
 /// How a lease is used.
 #[derive(Clone, Debug)]
-pub(crate) struct Manner {
+pub(crate) struct LeaseUsage {
     /// How long the lease is held.
     pub(crate) hold: Duration,
     /// The number of manual extends during the hold.
@@ -157,11 +157,11 @@ impl Recorder {
     }
 
     /// Holds a granted lease, and releases it.
-    pub(crate) async fn tend(&self, ask: Ask, guard: Guard, manner: &Manner) {
+    pub(crate) async fn tend(&self, ask: Ask, guard: Guard, usage: &LeaseUsage) {
         self.granted(ask, &guard);
-        self.hold(ask, &guard, manner).await;
+        self.hold(ask, &guard, usage).await;
         self.ended(ask);
-        if manner.is_dropped {
+        if usage.is_dropped {
             return drop(guard);
         }
         let how = release(guard.release().await);
@@ -169,15 +169,15 @@ impl Recorder {
     }
 
     /// Writes, holds the lease, and writes again, recording the lease's events.
-    pub(crate) async fn hold(&self, ask: Ask, guard: &Guard, manner: &Manner) {
+    pub(crate) async fn hold(&self, ask: Ask, guard: &Guard, usage: &LeaseUsage) {
         let mut eye = Eye::new(self, ask, guard);
         eye.during(self.offer(ask, guard)).await;
         let mut increment = None;
-        if manner.writes_late {
+        if usage.writes_late {
             increment = Some(eye.during(Increment::read(self.data.clone(), guard)).await);
         }
-        let share = manner.hold / (manner.extends + 1);
-        for extends in (0..=manner.extends).rev() {
+        let share = usage.hold / (usage.extends + 1);
+        for extends in (0..=usage.extends).rev() {
             eye.during(tokio::time::sleep(share)).await;
             if extends > 0 {
                 let extended = eye.during(guard.extend()).await;
@@ -213,21 +213,21 @@ impl Recorder {
         first: Ask,
         keys: &[String],
         set: GuardSet,
-        manner: &Manner,
+        usage: &LeaseUsage,
     ) {
         let asks = || (first..).zip(keys);
         for ((ask, _), (key, fence)) in asks().zip(set.fences()) {
             let until = set.valid_until().as_nanos();
             self.granted_to(ask, key.as_bytes(), fence.get(), until);
         }
-        let lost = tokio::time::timeout(manner.hold, set.lost()).await;
+        let lost = tokio::time::timeout(usage.hold, set.lost()).await;
         if let Ok((key, _)) = &lost {
             let of_key = |(_, other): &(Ask, &String)| other.as_bytes() == key.as_bytes();
             let (ask, _) = asks().find(of_key).expect("a key of the set");
             self.log.write(Action::Lost { ask });
         }
         asks().for_each(|(ask, _)| self.ended(ask));
-        if manner.is_dropped {
+        if usage.is_dropped {
             return drop(set);
         }
         let how = release(set.release().await);
@@ -238,18 +238,18 @@ impl Recorder {
     }
 
     /// Holds a permit and releases it. The permits' call IDs are numbered from `first`.
-    pub(crate) async fn tend_permit(&self, first: Ask, permit: PermitGuard, manner: &Manner) {
+    pub(crate) async fn tend_permit(&self, first: Ask, permit: PermitGuard, usage: &LeaseUsage) {
         let ask = first + Ask::from(permit.slot());
         let (fence, until) = (permit.fence().get(), permit.valid_until().as_nanos());
         self.granted_to(ask, SEMAPHORE.as_bytes(), fence, until);
-        if tokio::time::timeout(manner.hold, permit.lost())
+        if tokio::time::timeout(usage.hold, permit.lost())
             .await
             .is_ok()
         {
             self.log.write(Action::Lost { ask });
         }
         self.ended(ask);
-        if manner.is_dropped {
+        if usage.is_dropped {
             return drop(permit);
         }
         let how = release(permit.release().await);

@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use crate::documents;
 use crate::history::Ask;
 use crate::observer;
-use crate::recorder::{Manner, Recorder, culprit};
+use crate::recorder::{LeaseUsage, Recorder, culprit};
 use crate::settings::{HOT_KEYS, KEYS, MAX_TTL, PERMITS, SEMAPHORE, key, permit};
 
 /// The shortest TTL.
@@ -50,46 +50,46 @@ impl LeaseHandle {
         };
         let wait = self.millis(0..most);
         let key = self.key();
-        let mut manner = self.brief();
+        let mut usage = self.brief();
         let acquire = self.recorder.router.acquire(&key).ttl(ttl).wait(wait);
         match self.random.random_range(0..100) {
-            0..8 => self.permit(ttl, wait, manner).await,
+            0..8 => self.permit(ttl, wait, usage).await,
             8..16 => {
                 let recorder = Arc::clone(&self.recorder);
-                documents::visit(&recorder, &mut self.random, ttl, wait, manner.hold).await;
+                documents::visit(&recorder, &mut self.random, ttl, wait, usage.hold).await;
             }
-            16..36 => self.take(&key, ttl, wait, acquire, manner).await,
+            16..36 => self.take(&key, ttl, wait, acquire, usage).await,
             36..52 => {
                 let acquire = self.recorder.router.try_acquire(&key).ttl(ttl);
-                self.take(&key, ttl, Duration::ZERO, acquire, manner).await;
+                self.take(&key, ttl, Duration::ZERO, acquire, usage).await;
             }
             52..62 => {
-                manner.hold = ttl.mul_f64(self.random.random_range(0.5..2.5));
-                manner.writes_late = true;
-                self.take(&key, ttl, wait, acquire.keep_alive(), manner)
+                usage.hold = ttl.mul_f64(self.random.random_range(0.5..2.5));
+                usage.writes_late = true;
+                self.take(&key, ttl, wait, acquire.keep_alive(), usage)
                     .await;
             }
             62..68 => {
-                manner.extends = self.random.random_range(1..4);
-                manner.hold = ttl.mul_f64(self.random.random_range(0.3..1.5));
-                self.take(&key, ttl, wait, acquire, manner).await;
+                usage.extends = self.random.random_range(1..4);
+                usage.hold = ttl.mul_f64(self.random.random_range(0.3..1.5));
+                self.take(&key, ttl, wait, acquire, usage).await;
             }
-            68..78 => self.abandon(&key, ttl, wait, acquire, manner).await,
-            78..84 => self.with(&key, ttl, wait, acquire, manner).await,
-            84..88 => self.many(ttl, wait, manner).await,
-            88..92 => self.all(ttl, wait, manner).await,
+            68..78 => self.abandon(&key, ttl, wait, acquire, usage).await,
+            78..84 => self.with(&key, ttl, wait, acquire, usage).await,
+            84..88 => self.many(ttl, wait, usage).await,
+            88..92 => self.all(ttl, wait, usage).await,
             92..95 => {
-                manner.hold = ttl.mul_f64(1.5);
+                usage.hold = ttl.mul_f64(1.5);
                 let limit = ttl.mul_f64(self.random.random_range(0.3..1.2));
                 let acquire = acquire.keep_alive().max_hold(limit);
-                self.take(&key, ttl, wait, acquire, manner).await;
+                self.take(&key, ttl, wait, acquire, usage).await;
             }
             // The holder sleeps past its lease, and writes then.
             _ => {
                 let ttl = self.millis(MIN_TTL..800);
-                manner.hold = ttl.mul_f64(self.random.random_range(1.0..3.0));
-                manner.writes_late = true;
-                self.take(&key, ttl, wait, acquire.ttl(ttl), manner).await;
+                usage.hold = ttl.mul_f64(self.random.random_range(1.0..3.0));
+                usage.writes_late = true;
+                self.take(&key, ttl, wait, acquire.ttl(ttl), usage).await;
             }
         }
     }
@@ -118,13 +118,13 @@ impl LeaseHandle {
         keys
     }
 
-    fn brief(&mut self) -> Manner {
+    fn brief(&mut self) -> LeaseUsage {
         let most = if self.random.random_bool(0.9) {
             20
         } else {
             250
         };
-        Manner {
+        LeaseUsage {
             hold: self.millis(0..most),
             extends: 0,
             writes_late: self.random.random_bool(0.2),
@@ -138,12 +138,12 @@ impl LeaseHandle {
         ttl: Duration,
         wait: Duration,
         acquire: Acquire,
-        manner: Manner,
+        usage: LeaseUsage,
     ) {
         let ask = self.recorder.asked(&[key.into()], ttl, wait);
         let label = self.recorder.label(ask, &[key.into()]);
         match acquire.label(&label).await {
-            Ok(guard) => self.recorder.tend(ask, guard, &manner).await,
+            Ok(guard) => self.recorder.tend(ask, guard, &usage).await,
             Err(error) => self.recorder.refused(ask, key, &error),
         }
     }
@@ -156,7 +156,7 @@ impl LeaseHandle {
         ttl: Duration,
         wait: Duration,
         acquire: Acquire,
-        manner: Manner,
+        usage: LeaseUsage,
     ) {
         let limit = self.millis(0..60);
         let mut polls = match self.random.random_range(0..12) {
@@ -177,7 +177,7 @@ impl LeaseHandle {
             tokio::time::timeout(limit, polled).await.ok().flatten()
         };
         match acquired {
-            Some(Ok(guard)) => self.recorder.tend(ask, guard, &manner).await,
+            Some(Ok(guard)) => self.recorder.tend(ask, guard, &usage).await,
             Some(Err(error)) => self.recorder.refused(ask, key, &error),
             None => self.recorder.abandoned(ask),
         }
@@ -189,7 +189,7 @@ impl LeaseHandle {
         ttl: Duration,
         wait: Duration,
         acquire: Acquire,
-        manner: Manner,
+        usage: LeaseUsage,
     ) {
         let recorder = &self.recorder;
         let ask = recorder.asked(&[key.into()], ttl, wait);
@@ -199,7 +199,7 @@ impl LeaseHandle {
             .with(async |guard| {
                 has_run = true;
                 recorder.granted(ask, guard);
-                recorder.hold(ask, guard, &manner).await;
+                recorder.hold(ask, guard, &usage).await;
                 recorder.ended(ask);
             })
             .await;
@@ -209,7 +209,7 @@ impl LeaseHandle {
     }
 
     /// Locks several keys independently.
-    async fn many(&mut self, ttl: Duration, wait: Duration, manner: Manner) {
+    async fn many(&mut self, ttl: Duration, wait: Duration, usage: LeaseUsage) {
         let keys = self.keys();
         let recorder = &self.recorder;
         let first = recorder.asked(&keys, ttl, wait);
@@ -224,8 +224,8 @@ impl LeaseHandle {
             let ask = ask_of(first, &keys, &key);
             match result {
                 Ok(guard) => {
-                    let (recorder, manner) = (Arc::clone(recorder), manner.clone());
-                    tending.spawn(async move { recorder.tend(ask, guard, &manner).await });
+                    let (recorder, usage) = (Arc::clone(recorder), usage.clone());
+                    tending.spawn(async move { recorder.tend(ask, guard, &usage).await });
                 }
                 Err(error) => recorder.refused(ask, &key, &error),
             }
@@ -234,7 +234,7 @@ impl LeaseHandle {
     }
 
     /// Acquires a permit of the semaphore. Records one request per permit, of which one is granted.
-    async fn permit(&self, ttl: Duration, wait: Duration, manner: Manner) {
+    async fn permit(&self, ttl: Duration, wait: Duration, usage: LeaseUsage) {
         let recorder = &self.recorder;
         let names: Vec<String> = (0..PERMITS).map(permit).collect();
         let first = recorder.asked(&names, ttl, wait);
@@ -245,21 +245,21 @@ impl LeaseHandle {
         let others = (0..PERMITS).filter(|&number| Some(number) != slot);
         others.for_each(|number| recorder.abandoned(first + Ask::from(number)));
         if let Some(permit) = permit {
-            recorder.tend_permit(first, permit, &manner).await;
+            recorder.tend_permit(first, permit, &usage).await;
         }
     }
 
     /// Locks several keys, all or nothing.
-    async fn all(&mut self, ttl: Duration, wait: Duration, mut manner: Manner) {
+    async fn all(&mut self, ttl: Duration, wait: Duration, mut usage: LeaseUsage) {
         // Such a call holds keys while it waits for others.
         let ttl = ttl.max(Duration::from_millis(1_000));
-        manner.hold = manner.hold.min(Duration::from_millis(50));
+        usage.hold = usage.hold.min(Duration::from_millis(50));
         let keys = self.keys();
         let recorder = &self.recorder;
         let first = recorder.asked(&keys, ttl, wait);
         let acquire = recorder.router.acquire_all(&keys).ttl(ttl).wait(wait);
         match acquire.label(&recorder.label(first, &keys)).await {
-            Ok(set) => recorder.tend_all(first, &keys, set, &manner).await,
+            Ok(set) => recorder.tend_all(first, &keys, set, &usage).await,
             Err(error) => {
                 // The error concerns one key; the other requests are abandoned.
                 let culprit = culprit(&error);
