@@ -170,24 +170,30 @@ impl Recorder {
 
     /// Writes, holds the lease, and writes again, recording the lease's events.
     pub(crate) async fn hold(&self, ask: Ask, guard: &Guard, usage: &LeaseUsage) {
-        let mut eye = Eye::new(self, ask, guard);
-        eye.during(self.offer(ask, guard)).await;
+        let mut lease_observer = LeaseObserver::new(self, ask, guard);
+        lease_observer.during(self.offer(ask, guard)).await;
         let mut increment = None;
         if usage.writes_late {
-            increment = Some(eye.during(Increment::read(self.data.clone(), guard)).await);
+            increment = Some(
+                lease_observer
+                    .during(Increment::read(self.data.clone(), guard))
+                    .await,
+            );
         }
         let share = usage.hold / (usage.extends + 1);
         for extends in (0..=usage.extends).rev() {
-            eye.during(tokio::time::sleep(share)).await;
+            lease_observer.during(tokio::time::sleep(share)).await;
             if extends > 0 {
-                let extended = eye.during(guard.extend()).await;
+                let extended = lease_observer.during(guard.extend()).await;
                 let until = extended.ok().map(|()| guard.valid_until().as_nanos());
                 self.log.write(Action::Extended { ask, until });
             }
         }
         if let Some(increment) = increment {
-            eye.during(self.offer(ask, guard)).await;
-            eye.during(increment.write(self.data.clone(), guard)).await;
+            lease_observer.during(self.offer(ask, guard)).await;
+            lease_observer
+                .during(increment.write(self.data.clone(), guard))
+                .await;
         }
     }
 
@@ -258,7 +264,7 @@ impl Recorder {
 }
 
 /// Observes a lease, whatever its holder does at the same time.
-struct Eye<'a> {
+struct LeaseObserver<'a> {
     recorder: &'a Recorder,
     ask: Ask,
     guard: &'a Guard,
@@ -267,7 +273,7 @@ struct Eye<'a> {
     is_lost: bool,
 }
 
-impl<'a> Eye<'a> {
+impl<'a> LeaseObserver<'a> {
     fn new(recorder: &'a Recorder, ask: Ask, guard: &'a Guard) -> Self {
         Self {
             recorder,
