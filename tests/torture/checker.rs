@@ -144,7 +144,7 @@ fn violations(timeline: &Timeline<'_>, verdicts: &Verdicts) -> Vec<Violation> {
 }
 
 /// The call that a record is about.
-fn asked_by(action: &Action) -> Option<crate::history::Ask> {
+fn asked_by(action: &Action) -> Option<crate::history::CallId> {
     match action {
         Action::Asked { ask, .. }
         | Action::Launched { ask, .. }

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 
-use crate::history::{Action, Ask};
+use crate::history::{Action, CallId};
 use crate::log::Log;
 
 /// Returns the path of the store's socket.
@@ -46,7 +46,7 @@ async fn serve(client: UnixStream, highest: Arc<Mutex<BTreeMap<String, u64>>>, l
 fn take(
     highest: &Mutex<BTreeMap<String, u64>>,
     log: &Log,
-    ask: Ask,
+    ask: CallId,
     key: String,
     fence: u64,
     believed: bool,
@@ -69,7 +69,7 @@ fn take(
 /// the process that runs it is gone.
 pub(crate) async fn offer(
     socket: &Path,
-    ask: Ask,
+    ask: CallId,
     key: &str,
     fence: u64,
     believed: bool,

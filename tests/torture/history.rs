@@ -16,12 +16,12 @@ pub(crate) const SECOND: Time = 1_000 * MS;
 
 /// The run-wide ID of a call that requests a lease. In hexadecimal, it is the holder label of the
 /// call's entries. The high half identifies the worker process, and the low half counts its calls.
-pub(crate) type Ask = u64;
+pub(crate) type CallId = u64;
 
 /// Returns the ID that labels all entries of a worker that retains its leases, because one call's
 /// entry also serves later calls.
-pub(crate) fn any_of(worker: u32) -> Ask {
-    Ask::from(worker) << 32
+pub(crate) fn any_of(worker: u32) -> CallId {
+    CallId::from(worker) << 32
 }
 
 /// An event, with its time and the process that recorded it.
@@ -41,7 +41,7 @@ pub(crate) enum Action {
     // Workers: the outcome of a request.
     /// A key is requested; timestamped before the call. A zero `wait` means one attempt.
     Asked {
-        ask: Ask,
+        ask: CallId,
         key: String,
         ttl: Time,
         wait: Time,
@@ -49,7 +49,7 @@ pub(crate) enum Action {
     /// The lease is granted until `until`; timestamped after the call. `view` and `replicas` are
     /// the router's at that time.
     Granted {
-        ask: Ask,
+        ask: CallId,
         fence: u64,
         until: Time,
         view: String,
@@ -57,7 +57,7 @@ pub(crate) enum Action {
     },
     /// The request is refused; timestamped after the call.
     Refused {
-        ask: Ask,
+        ask: CallId,
         refusal: Refusal,
         view: String,
         replicas: Vec<String>,
@@ -65,19 +65,19 @@ pub(crate) enum Action {
         error: String,
     },
     /// The future was dropped before it completed; timestamped after the drop.
-    Abandoned { ask: Ask },
+    Abandoned { ask: CallId },
 
     // Workers: the lease lifecycle.
     /// Keep-alive extended the lease to `until`.
-    Kept { ask: Ask, until: Time },
+    Kept { ask: CallId, until: Time },
     /// A manual extend returned. `until` is the new expiry, or `None` on failure.
-    Extended { ask: Ask, until: Option<Time> },
+    Extended { ask: CallId, until: Option<Time> },
     /// The holder learned that the lease is lost; timestamped at that moment.
-    Lost { ask: Ask },
+    Lost { ask: CallId },
     /// The holder has finished; timestamped before the release or the drop.
-    Ended { ask: Ask },
+    Ended { ask: CallId },
     /// The release returned.
-    Released { ask: Ask, how: Release },
+    Released { ask: CallId, how: Release },
 
     // Workers: documents, which are read and written.
     /// A holder relied on a document's lease; recorded at the end of that period.
@@ -98,13 +98,13 @@ pub(crate) enum Action {
 
     // CLI jobs: the other records of a job are those of a worker's request.
     /// `ringlock exec` was started for this request, with this configuration.
-    Launched { ask: Ask, setup: Setup },
+    Launched { ask: CallId, setup: Setup },
 
     // The fenced resource.
     /// A write with this fence arrived and was taken, or refused as stale.
     /// `believed`: the holder had checked, and its lease was still valid.
     Offered {
-        ask: Ask,
+        ask: CallId,
         key: String,
         fence: u64,
         is_taken: bool,
@@ -113,7 +113,7 @@ pub(crate) enum Action {
 
     /// A holder wrote to Redis with this fence. `is_taken` means that no later holder had written.
     Wrote {
-        ask: Ask,
+        ask: CallId,
         key: String,
         fence: u64,
         is_taken: bool,
@@ -137,7 +137,7 @@ pub(crate) enum Action {
         node: String,
         from: Time,
         serves: Option<String>,
-        entries: Vec<(String, Option<Ask>, Time)>,
+        entries: Vec<(String, Option<CallId>, Time)>,
     },
 
     // Faults. `Struck` is timestamped before the fault is injected, and `Mended` after it is

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use redis::{Connection, RedisResult, cmd};
 use ringlock::Holder;
 
-use crate::history::{Action, Ask, MS, SECOND, Time};
+use crate::history::{Action, CallId, MS, SECOND, Time};
 use crate::log::{Log, now};
 use crate::server::connect;
 use crate::settings::{KEYS, PERMITS, key, permit};
@@ -184,7 +184,7 @@ impl Observer {
     }
 }
 
-fn entry([index, entry, millis]: &[Vec<u8>; 3]) -> (String, Option<Ask>, Time) {
+fn entry([index, entry, millis]: &[Vec<u8>; 3]) -> (String, Option<CallId>, Time) {
     let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<i64>().ok();
     let index = number(index).expect("an index") as usize;
     let name = match index.checked_sub(KEYS) {
@@ -202,14 +202,14 @@ fn entry([index, entry, millis]: &[Vec<u8>; 3]) -> (String, Option<Ask>, Time) {
 
 /// Parses the call ID for `key` from a label. A multi-key call has one label that lists its keys,
 /// and each key has its own ID, numbered consecutively from the first.
-fn asked(label: &str, key: &str) -> Option<Ask> {
+fn asked(label: &str, key: &str) -> Option<CallId> {
     let (first, keys) = label.split_once(' ').unwrap_or((label, key));
     let index = keys.split(' ').position(|one| one == key)?;
-    Some(Ask::from_str_radix(first, 16).ok()? + index as Ask)
+    Some(CallId::from_str_radix(first, 16).ok()? + index as CallId)
 }
 
 /// Returns the label of a call for `keys`, whose IDs are numbered from `first`.
-pub(crate) fn label(first: Ask, keys: &[String]) -> String {
+pub(crate) fn label(first: CallId, keys: &[String]) -> String {
     format!("{first:x} {}", keys.join(" "))
 }
 

@@ -11,7 +11,7 @@ use redis::aio::MultiplexedConnection;
 use ringlock::{Error, Guard, GuardSet, Loss, PermitGuard, Released, Router};
 use tokio::time::Instant;
 
-use crate::history::{Action, Ask, Refusal, Release, any_of};
+use crate::history::{Action, CallId, Refusal, Release, any_of};
 use crate::log::Log;
 use crate::observer;
 use crate::process::Reported;
@@ -84,9 +84,9 @@ impl Recorder {
     }
 
     /// Records that keys are about to be requested. Returns the first of their consecutive IDs.
-    pub(crate) fn asked(&self, keys: &[String], ttl: Duration, wait: Duration) -> Ask {
+    pub(crate) fn asked(&self, keys: &[String], ttl: Duration, wait: Duration) -> CallId {
         let count = self.asks.fetch_add(keys.len() as u32, Ordering::Relaxed);
-        let first = any_of(self.number) | Ask::from(count);
+        let first = any_of(self.number) | CallId::from(count);
         // With keep-alive, a lease may be valid for the whole TTL of its entries.
         let ttl = if retains(self.number) { MAX_TTL } else { ttl };
         for (ask, key) in (first..).zip(keys) {
@@ -102,7 +102,7 @@ impl Recorder {
 
     /// Returns the label of a call for `keys`, whose IDs are numbered from `first`. A caller reuses
     /// a retained lease only if the labels match.
-    pub(crate) fn label(&self, first: Ask, keys: &[String]) -> String {
+    pub(crate) fn label(&self, first: CallId, keys: &[String]) -> String {
         if retains(self.number) {
             format!("{:x}", any_of(self.number))
         } else {
@@ -117,7 +117,7 @@ impl Recorder {
     }
 
     /// Records a grant. `key` determines the ring position; for a permit, it is the semaphore.
-    fn granted_to(&self, ask: Ask, key: &[u8], fence: u64, until: u64) {
+    fn granted_to(&self, ask: CallId, key: &[u8], fence: u64, until: u64) {
         let (view, replicas) = self.standing(key);
         self.log.write(Action::Granted {
             ask,
@@ -128,12 +128,12 @@ impl Recorder {
         });
     }
 
-    pub(crate) fn granted(&self, ask: Ask, guard: &Guard) {
+    pub(crate) fn granted(&self, ask: CallId, guard: &Guard) {
         let (fence, until) = (guard.fence().get(), guard.valid_until().as_nanos());
         self.granted_to(ask, guard.key().as_bytes(), fence, until);
     }
 
-    pub(crate) fn refused(&self, ask: Ask, key: &str, error: &Error) {
+    pub(crate) fn refused(&self, ask: CallId, key: &str, error: &Error) {
         let (view, replicas) = self.standing(key.as_bytes());
         self.log.write(Action::Refused {
             ask,
@@ -148,16 +148,16 @@ impl Recorder {
         self.log.write(action);
     }
 
-    pub(crate) fn abandoned(&self, ask: Ask) {
+    pub(crate) fn abandoned(&self, ask: CallId) {
         self.log.write(Action::Abandoned { ask });
     }
 
-    pub(crate) fn ended(&self, ask: Ask) {
+    pub(crate) fn ended(&self, ask: CallId) {
         self.log.write(Action::Ended { ask });
     }
 
     /// Holds a granted lease, and releases it.
-    pub(crate) async fn tend(&self, ask: Ask, guard: Guard, usage: &LeaseUsage) {
+    pub(crate) async fn tend(&self, ask: CallId, guard: Guard, usage: &LeaseUsage) {
         self.granted(ask, &guard);
         self.hold(ask, &guard, usage).await;
         self.ended(ask);
@@ -169,7 +169,7 @@ impl Recorder {
     }
 
     /// Writes, holds the lease, and writes again, recording the lease's events.
-    pub(crate) async fn hold(&self, ask: Ask, guard: &Guard, usage: &LeaseUsage) {
+    pub(crate) async fn hold(&self, ask: CallId, guard: &Guard, usage: &LeaseUsage) {
         let mut lease_observer = LeaseObserver::new(self, ask, guard);
         lease_observer.during(self.offer(ask, guard)).await;
         let mut increment = None;
@@ -197,7 +197,7 @@ impl Recorder {
         }
     }
 
-    async fn offer(&self, ask: Ask, guard: &Guard) {
+    async fn offer(&self, ask: CallId, guard: &Guard) {
         let (key, fence) = (guard.key().to_string(), guard.fence().get());
         let believed = !guard.remaining().is_zero();
         // If nothing accepts the write, the run is over.
@@ -216,7 +216,7 @@ impl Recorder {
     /// the set is.
     pub(crate) async fn tend_all(
         &self,
-        first: Ask,
+        first: CallId,
         keys: &[String],
         set: GuardSet,
         usage: &LeaseUsage,
@@ -228,7 +228,7 @@ impl Recorder {
         }
         let lost = tokio::time::timeout(usage.hold, set.lost()).await;
         if let Ok((key, _)) = &lost {
-            let of_key = |(_, other): &(Ask, &String)| other.as_bytes() == key.as_bytes();
+            let of_key = |(_, other): &(CallId, &String)| other.as_bytes() == key.as_bytes();
             let (ask, _) = asks().find(of_key).expect("a key of the set");
             self.log.write(Action::Lost { ask });
         }
@@ -244,8 +244,8 @@ impl Recorder {
     }
 
     /// Holds a permit and releases it. The permits' call IDs are numbered from `first`.
-    pub(crate) async fn tend_permit(&self, first: Ask, permit: PermitGuard, usage: &LeaseUsage) {
-        let ask = first + Ask::from(permit.slot());
+    pub(crate) async fn tend_permit(&self, first: CallId, permit: PermitGuard, usage: &LeaseUsage) {
+        let ask = first + CallId::from(permit.slot());
         let (fence, until) = (permit.fence().get(), permit.valid_until().as_nanos());
         self.granted_to(ask, SEMAPHORE.as_bytes(), fence, until);
         if tokio::time::timeout(usage.hold, permit.lost())
@@ -266,7 +266,7 @@ impl Recorder {
 /// Observes a lease, whatever its holder does at the same time.
 struct LeaseObserver<'a> {
     recorder: &'a Recorder,
-    ask: Ask,
+    ask: CallId,
     guard: &'a Guard,
     until: ringlock::Instant,
     lost: Pin<Box<dyn Future<Output = Loss> + Send>>,
@@ -274,7 +274,7 @@ struct LeaseObserver<'a> {
 }
 
 impl<'a> LeaseObserver<'a> {
-    fn new(recorder: &'a Recorder, ask: Ask, guard: &'a Guard) -> Self {
+    fn new(recorder: &'a Recorder, ask: CallId, guard: &'a Guard) -> Self {
         Self {
             recorder,
             ask,

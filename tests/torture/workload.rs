@@ -13,7 +13,7 @@ use ringlock::{Acquire, PermitGuard};
 use tokio::task::JoinSet;
 
 use crate::documents;
-use crate::history::Ask;
+use crate::history::CallId;
 use crate::observer;
 use crate::recorder::{LeaseUsage, Recorder, culprit};
 use crate::settings::{HOT_KEYS, KEYS, MAX_TTL, PERMITS, SEMAPHORE, key, permit};
@@ -243,7 +243,7 @@ impl LeaseHandle {
         let permit = acquire.label(&observer::label(first, &names)).await.ok();
         let slot = permit.as_ref().map(PermitGuard::slot);
         let others = (0..PERMITS).filter(|&number| Some(number) != slot);
-        others.for_each(|number| recorder.abandoned(first + Ask::from(number)));
+        others.for_each(|number| recorder.abandoned(first + CallId::from(number)));
         if let Some(permit) = permit {
             recorder.tend_permit(first, permit, &usage).await;
         }
@@ -275,7 +275,7 @@ impl LeaseHandle {
     }
 }
 
-fn ask_of(first: Ask, keys: &[String], key: &str) -> Ask {
+fn ask_of(first: CallId, keys: &[String], key: &str) -> CallId {
     let index = keys.iter().position(|one| one == key);
-    first + index.expect("a key of the call") as Ask
+    first + index.expect("a key of the call") as CallId
 }

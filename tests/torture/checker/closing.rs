@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use crate::checker::report::Counts;
 use crate::checker::timeline::Timeline;
 use crate::checker::verdicts::{Claim, Verdicts};
-use crate::history::{Action, Ask, SECOND, Time};
+use crate::history::{Action, CallId, SECOND, Time};
 
 /// A run longer than this must have exercised every claim.
 const LONG: Time = 60 * SECOND;
@@ -16,11 +16,11 @@ const ENOUGH_TO_BE_WELL: Time = 180 * SECOND;
 
 /// The fenced resource: for each key, the highest accepted fence and its call.
 #[derive(Default)]
-struct Resource<'a>(BTreeMap<&'a str, (u64, Ask)>);
+struct Resource<'a>(BTreeMap<&'a str, (u64, CallId)>);
 
 impl<'a> Resource<'a> {
     /// If a write with `fence` is stale, returns the call that overtook it.
-    fn write(&mut self, key: &'a str, fence: u64, ask: Ask) -> Option<Ask> {
+    fn write(&mut self, key: &'a str, fence: u64, ask: CallId) -> Option<CallId> {
         let highest = self.0.entry(key).or_insert((fence, ask));
         if fence < highest.0 {
             return Some(highest.1);

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use crate::checker::eras::RankedFence;
 use crate::checker::spans::Spans;
-use crate::history::{Ask, Fault, Refusal, Time};
+use crate::history::{CallId, Fault, Refusal, Time};
 
 /// Interns names as numbers.
 #[derive(Default)]
@@ -45,7 +45,7 @@ pub(super) enum Answer {
 
 /// One call that requests a lease, and the lease.
 pub(super) struct Call {
-    pub(super) ask: Ask,
+    pub(super) ask: CallId,
     pub(super) by: u32,
     pub(super) key: u32,
     pub(super) asked: Time,

@@ -5,7 +5,7 @@ use crate::checker::orphans::Orphans;
 use crate::checker::spans::Spans;
 use crate::checker::timeline::{MARGIN, Timeline};
 use crate::checker::verdicts::Verdicts;
-use crate::history::{Action, Ask, MS, Record, SECOND, Time};
+use crate::history::{Action, CallId, MS, Record, SECOND, Time};
 
 /// Observations further apart than this do not show what happened in between.
 const LOOK_GAP: Time = MARGIN;
@@ -24,7 +24,7 @@ pub(super) const RECONNECT: Time = 3 * SECOND;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum EntryOwner {
     Foreign,
-    Stray(Ask),
+    Stray(CallId),
     /// The call with this index.
     Of(u32),
     /// Any call of this worker, which retains its leases.
@@ -52,7 +52,7 @@ impl Observation {
         else {
             return None;
         };
-        let whose = |ask: Option<Ask>| match ask {
+        let whose = |ask: Option<CallId>| match ask {
             None => EntryOwner::Foreign,
             Some(ask) if ask as u32 == 0 => EntryOwner::Kept((ask >> 32) as u32),
             Some(ask) => {
@@ -60,7 +60,7 @@ impl Observation {
                 place.map_or(EntryOwner::Stray(ask), |place| EntryOwner::Of(place as u32))
             }
         };
-        let entry = |(key, ask, remaining): &(String, Option<Ask>, Time)| {
+        let entry = |(key, ask, remaining): &(String, Option<CallId>, Time)| {
             Some((timeline.keys.find(key)?, whose(*ask), *remaining))
         };
         let mut entries: Vec<(u32, EntryOwner, Time)> = entries.iter().filter_map(entry).collect();

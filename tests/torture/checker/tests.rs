@@ -11,7 +11,7 @@ mod refusals;
 use std::collections::BTreeSet;
 
 use crate::checker::{Claim, Report, Rules, check};
-use crate::history::{Action, Ask, Fault, MS, Record, Refusal, SECOND, Time, any_of};
+use crate::history::{Action, CallId, Fault, MS, Record, Refusal, SECOND, Time, any_of};
 
 const TTL: Time = SECOND;
 const NODES: [&str; 5] = ["a", "b", "c", "d", "e"];
@@ -41,15 +41,15 @@ fn by(at: Time, by: u32, action: Action) -> Record {
     Record { at, by, action }
 }
 
-fn ask(worker: u32, number: u64) -> Ask {
+fn ask(worker: u32, number: u64) -> CallId {
     u64::from(worker) << 32 | number
 }
 
-fn call_record(at: Time, ask: Ask, action: Action) -> Record {
+fn call_record(at: Time, ask: CallId, action: Action) -> Record {
     by(at, (ask >> 32) as u32, action)
 }
 
-fn asked(at: Time, ask: Ask, wait: Time) -> Record {
+fn asked(at: Time, ask: CallId, wait: Time) -> Record {
     let action = Action::Asked {
         ask,
         key: "k".into(),
@@ -63,7 +63,7 @@ fn set(replicas: usize) -> Vec<String> {
     NODES[..replicas].iter().map(ToString::to_string).collect()
 }
 
-fn granted(at: Time, ask: Ask, fence: u64, until: Time) -> Record {
+fn granted(at: Time, ask: CallId, fence: u64, until: Time) -> Record {
     let action = Action::Granted {
         ask,
         fence,
@@ -74,7 +74,7 @@ fn granted(at: Time, ask: Ask, fence: u64, until: Time) -> Record {
     call_record(at, ask, action)
 }
 
-fn refused(at: Time, ask: Ask, refusal: Refusal) -> Record {
+fn refused(at: Time, ask: CallId, refusal: Refusal) -> Record {
     let action = Action::Refused {
         ask,
         refusal,
@@ -85,16 +85,16 @@ fn refused(at: Time, ask: Ask, refusal: Refusal) -> Record {
     call_record(at, ask, action)
 }
 
-fn kept(at: Time, ask: Ask, until: Time) -> Record {
+fn kept(at: Time, ask: CallId, until: Time) -> Record {
     let until = until * MS;
     call_record(at, ask, Action::Kept { ask, until })
 }
 
-fn lost(at: Time, ask: Ask) -> Record {
+fn lost(at: Time, ask: CallId) -> Record {
     call_record(at, ask, Action::Lost { ask })
 }
 
-fn ended(at: Time, ask: Ask) -> Record {
+fn ended(at: Time, ask: CallId) -> Record {
     call_record(at, ask, Action::Ended { ask })
 }
 
@@ -103,7 +103,12 @@ fn stalled(from: Time, to: Time, worker: u32) -> Record {
 }
 
 /// Returns an observation of a node that has one key's entry.
-fn look(at: Time, node: &str, serves: Option<&str>, entry: Option<(Option<Ask>, Time)>) -> Record {
+fn look(
+    at: Time,
+    node: &str,
+    serves: Option<&str>,
+    entry: Option<(Option<CallId>, Time)>,
+) -> Record {
     let entry = entry.map(|(whose, left)| ("k".to_owned(), whose, left * MS));
     let action = Action::Looked {
         node: node.into(),

@@ -6,7 +6,7 @@ use crate::checker::Rules;
 use crate::checker::entities::{Answer, Call, InjectedFault, Names, Worker};
 use crate::checker::eras::{Eras, RankedFence};
 use crate::checker::spans::Spans;
-use crate::history::{Action, Ask, Fault, Record, Time};
+use crate::history::{Action, CallId, Fault, Record, Time};
 
 /// How long a request may take to arrive where nothing delays it; also an
 /// allowance for the observer and the machine.
@@ -17,7 +17,7 @@ pub(super) struct Timeline<'a> {
     pub(super) rules: &'a Rules,
     pub(super) order: Vec<&'a Record>,
     pub(super) calls: Vec<Call>,
-    places: HashMap<Ask, u32>,
+    places: HashMap<CallId, u32>,
     /// The calls for a key, in the order in which they began.
     pub(super) by_key: Vec<Vec<u32>>,
     pub(super) keys: Names<'a>,
@@ -39,7 +39,7 @@ pub(super) struct Timeline<'a> {
     /// For each node, the periods in which its entries' TTLs are unreliable.
     pub(super) stepped: Vec<Spans>,
     /// Calls that have records, but no start record.
-    pub(super) strays: BTreeSet<Ask>,
+    pub(super) strays: BTreeSet<CallId>,
     pub(super) eras: Eras,
     pub(super) horizon: Time,
 }
@@ -96,7 +96,7 @@ impl<'a> Timeline<'a> {
         timeline
     }
 
-    pub(super) fn place(&self, ask: Ask) -> Option<usize> {
+    pub(super) fn place(&self, ask: CallId) -> Option<usize> {
         self.places.get(&ask).map(|&place| place as usize)
     }
 
@@ -191,7 +191,7 @@ impl<'a> Timeline<'a> {
         id
     }
 
-    fn asked(&mut self, record: &Record, ask: Ask, key: &'a str, (ttl, wait): (Time, Time)) {
+    fn asked(&mut self, record: &Record, ask: CallId, key: &'a str, (ttl, wait): (Time, Time)) {
         let key = self.key(key);
         let place = self.calls.len() as u32;
         self.places.insert(ask, place);
@@ -218,7 +218,7 @@ impl<'a> Timeline<'a> {
         });
     }
 
-    fn call(&mut self, ask: Ask) -> Option<&mut Call> {
+    fn call(&mut self, ask: CallId) -> Option<&mut Call> {
         let Some(place) = self.place(ask) else {
             self.strays.insert(ask);
             return None;
@@ -226,13 +226,19 @@ impl<'a> Timeline<'a> {
         self.calls.get_mut(place)
     }
 
-    fn answered(&mut self, ask: Ask, at: Time, answer: Answer) -> Option<&mut Call> {
+    fn answered(&mut self, ask: CallId, at: Time, answer: Answer) -> Option<&mut Call> {
         let call = self.call(ask)?;
         (call.answer, call.done) = (answer, at);
         Some(call)
     }
 
-    fn went_by(&mut self, reading: &mut Reading<'a>, ask: Ask, view: &'a str, set: &'a [String]) {
+    fn went_by(
+        &mut self,
+        reading: &mut Reading<'a>,
+        ask: CallId,
+        view: &'a str,
+        set: &'a [String],
+    ) {
         let view = self.views.id(view);
         if set.len() > self.rules.replicas {
             self.joint.insert(view);
@@ -255,7 +261,7 @@ impl<'a> Timeline<'a> {
         }
     }
 
-    fn moved(&mut self, ask: Ask, at: Time, until: Option<Time>) {
+    fn moved(&mut self, ask: CallId, at: Time, until: Option<Time>) {
         if let (Some(call), Some(until)) = (self.call(ask), until) {
             call.moves.push((at, until));
             call.last_until = call.last_until.max(until);

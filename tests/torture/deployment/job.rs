@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::deployment::cli::Cli;
 use crate::deployment::schedule::Request;
-use crate::history::{Action, Ask, Refusal, Setup, Time};
+use crate::history::{Action, CallId, Refusal, Setup, Time};
 use crate::log::{Log, now};
 use crate::settings::MAX_TTL;
 
@@ -28,14 +28,20 @@ const CONTENDED: i32 = 6;
 
 /// A running job. It is killed on drop.
 pub(super) struct Job {
-    ask: Ask,
+    ask: CallId,
     child: Child,
     heartbeats: PathBuf,
     stderr: PathBuf,
 }
 
 impl Job {
-    pub(super) fn launch(cli: &Cli, log: &Log, ask: Ask, setup: &Setup, request: &Request) -> Self {
+    pub(super) fn launch(
+        cli: &Cli,
+        log: &Log,
+        ask: CallId,
+        setup: &Setup,
+        request: &Request,
+    ) -> Self {
         let (heartbeats, stderr) = (cli.scratch_file("beats"), cli.scratch_file("err"));
         let mut command = cli.command(setup);
         command.args(["exec", &request.key, "--signal", "KILL"]);

@@ -12,7 +12,7 @@ use crate::anchors::Anchor;
 use crate::deployment::cli::Cli;
 use crate::deployment::job::Job;
 use crate::deployment::schedule::{Request, Schedule};
-use crate::history::{Ask, Setup, any_of};
+use crate::history::{CallId, Setup, any_of};
 use crate::log::Log;
 use crate::server::has_state;
 use crate::settings::{KEYS, MAX_TTL, VIEW_LEASE};
@@ -162,7 +162,8 @@ impl<'a> Jobs<'a> {
             },
             _ => (schedule.request(), None),
         };
-        let ask = any_of(JOBS_PROCESS) | Ask::from(self.launched.fetch_add(1, Ordering::Relaxed));
+        let ask =
+            any_of(JOBS_PROCESS) | CallId::from(self.launched.fetch_add(1, Ordering::Relaxed));
         let mut job = Job::launch(self.cli, &self.log, ask, setup, &request);
         while job.is_running() {
             let mut gate = self.gate.lock();

@@ -28,7 +28,7 @@ const SLOW: [Time; 2] = [50 * SECOND, 58 * SECOND];
 /// A node's entry for a key, from when to when.
 struct Entry {
     key: usize,
-    ask: Ask,
+    ask: CallId,
     node: usize,
     from: Time,
     to: Time,
@@ -136,7 +136,7 @@ impl World {
         }
     }
 
-    fn ask(&mut self, at: Time, key: usize, wait: Time) -> Ask {
+    fn ask(&mut self, at: Time, key: usize, wait: Time) -> CallId {
         let worker = self.worker(at);
         let count = self.asks.entry(worker).or_default();
         *count += 1;
@@ -156,7 +156,7 @@ impl World {
         ask
     }
 
-    fn refuse(&mut self, at: Time, key: usize, ask: Ask, refusal: Refusal) {
+    fn refuse(&mut self, at: Time, key: usize, ask: CallId, refusal: Refusal) {
         let action = Action::Refused {
             ask,
             refusal,
@@ -217,7 +217,7 @@ impl World {
     }
 
     /// Generates one lease; returns its end.
-    fn lease(&mut self, key: usize, ask: Ask, at: Time, open: &[usize]) -> Time {
+    fn lease(&mut self, key: usize, ask: CallId, at: Time, open: &[usize]) -> Time {
         let worker = (ask >> 32) as u32;
         let slow = if open.contains(&4) && is_within(at, SLOW) {
             40 * MS
@@ -288,7 +288,7 @@ impl World {
     fn leave(
         &mut self,
         key: usize,
-        ask: Ask,
+        ask: CallId,
         expiry: BTreeMap<usize, (Time, Time)>,
         released: Option<Time>,
     ) {
@@ -309,7 +309,7 @@ impl World {
         }
     }
 
-    fn release(&mut self, at: Time, worker: u32, ask: Ask, key: usize) {
+    fn release(&mut self, at: Time, worker: u32, ask: CallId, key: usize) {
         self.record(at, worker, Action::Ended { ask });
         let how = Release::InTime;
         self.record(at + 3 * MS, worker, Action::Released { ask, how });
@@ -331,7 +331,7 @@ impl World {
         }
     }
 
-    fn write(&mut self, at: Time, key: usize, ask: Ask, fence: u64) {
+    fn write(&mut self, at: Time, key: usize, ask: CallId, fence: u64) {
         let key = format!("k{key}");
         let is_taken = fence > 1 || self.fence == 1;
         let action = Action::Offered {

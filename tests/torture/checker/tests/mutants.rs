@@ -73,17 +73,17 @@ fn any(records: &[Record], rng: &mut StdRng, is: impl Fn(&Record) -> bool) -> us
     *places.choose(rng).expect("there is one")
 }
 
-fn ask_of(record: &Record) -> Ask {
+fn ask_of(record: &Record) -> CallId {
     crate::checker::asked_by(&record.action).expect("a record of a call")
 }
 
 /// Finds the first record of the same call that matches the predicate.
-fn same(records: &[Record], ask: Ask, is: impl Fn(&Action) -> bool) -> Option<usize> {
+fn same(records: &[Record], ask: CallId, is: impl Fn(&Action) -> bool) -> Option<usize> {
     let is_of = |it: &Record| crate::checker::asked_by(&it.action) == Some(ask);
     records.iter().position(|it| is_of(it) && is(&it.action))
 }
 
-fn key_of(records: &[Record], ask: Ask) -> String {
+fn key_of(records: &[Record], ask: CallId) -> String {
     let place = same(records, ask, |action| {
         matches!(action, Action::Asked { .. })
     });
@@ -98,8 +98,8 @@ fn is_grant(record: &Record) -> bool {
 }
 
 /// The end of a lease that was released at least this long after its grant.
-fn held_for(records: &[Record], rng: &mut StdRng, least: Time) -> (Ask, Time, Time) {
-    let ends: Vec<(Ask, Time, Time)> = records
+fn held_for(records: &[Record], rng: &mut StdRng, least: Time) -> (CallId, Time, Time) {
+    let ends: Vec<(CallId, Time, Time)> = records
         .iter()
         .filter_map(|record| {
             let Action::Ended { ask } = record.action else {
@@ -246,7 +246,7 @@ fn minority(records: &mut Vec<Record>, rng: &mut StdRng) {
 }
 
 /// Returns the record's call ID, or zero if it has none.
-fn it_ask(record: &Record) -> Ask {
+fn it_ask(record: &Record) -> CallId {
     crate::checker::asked_by(&record.action).unwrap_or(0)
 }
 
