@@ -146,7 +146,7 @@ fn violations(timeline: &Timeline<'_>, verdicts: &Verdicts) -> Vec<Violation> {
 /// The call that a record is about.
 fn asked_by(action: &Action) -> Option<crate::history::CallId> {
     match action {
-        Action::Asked { ask, .. }
+        Action::Requested { ask, .. }
         | Action::Launched { ask, .. }
         | Action::Granted { ask, .. }
         | Action::Refused { ask, .. }

@@ -40,7 +40,7 @@ pub(crate) struct Record {
 pub(crate) enum Action {
     // Workers: the outcome of a request.
     /// A key is requested; timestamped before the call. A zero `wait` means one attempt.
-    Asked {
+    Requested {
         ask: CallId,
         key: String,
         ttl: Time,

@@ -90,7 +90,7 @@ impl Recorder {
         // With keep-alive, a lease may be valid for the whole TTL of its entries.
         let ttl = if retains(self.number) { MAX_TTL } else { ttl };
         for (ask, key) in (first..).zip(keys) {
-            self.log.write(Action::Asked {
+            self.log.write(Action::Requested {
                 ask,
                 key: key.clone(),
                 ttl: ttl.as_nanos() as u64,

@@ -89,7 +89,7 @@ pub(crate) struct Counts {
 impl Counts {
     pub(super) fn take(&mut self, action: &Action) {
         match action {
-            Action::Asked { .. } => self.asked += 1,
+            Action::Requested { .. } => self.asked += 1,
             Action::Granted { .. } => self.granted += 1,
             Action::Refused { refusal, .. } => *self.refused.entry(*refusal).or_default() += 1,
             Action::Abandoned { .. } => self.abandoned += 1,

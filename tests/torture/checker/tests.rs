@@ -50,7 +50,7 @@ fn call_record(at: Time, ask: CallId, action: Action) -> Record {
 }
 
 fn asked(at: Time, ask: CallId, wait: Time) -> Record {
-    let action = Action::Asked {
+    let action = Action::Requested {
         ask,
         key: "k".into(),
         ttl: TTL,
@@ -137,7 +137,7 @@ fn rest(records: &[Record]) -> Vec<Record> {
     let keys: BTreeSet<&String> = records
         .iter()
         .filter_map(|record| match &record.action {
-            Action::Asked { key, .. } => Some(key),
+            Action::Requested { key, .. } => Some(key),
             _ => None,
         })
         .collect();

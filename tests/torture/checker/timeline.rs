@@ -103,7 +103,7 @@ impl<'a> Timeline<'a> {
     fn take(&mut self, reading: &mut Reading<'a>, record: &'a Record) {
         let at = record.at;
         match &record.action {
-            Action::Asked {
+            Action::Requested {
                 ask,
                 key,
                 ttl,

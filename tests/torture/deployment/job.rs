@@ -58,7 +58,7 @@ impl Job {
         command
             .env(JOB, job)
             .stderr(File::create(&stderr).expect("a file"));
-        log.write(Action::Asked {
+        log.write(Action::Requested {
             ask,
             key: request.key.clone(),
             ttl: MAX_TTL.as_nanos() as Time,

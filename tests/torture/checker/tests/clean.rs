@@ -146,7 +146,7 @@ impl World {
         self.record(
             at,
             worker,
-            Action::Asked {
+            Action::Requested {
                 ask,
                 key,
                 ttl,

@@ -85,10 +85,10 @@ fn same(records: &[Record], ask: CallId, is: impl Fn(&Action) -> bool) -> Option
 
 fn key_of(records: &[Record], ask: CallId) -> String {
     let place = same(records, ask, |action| {
-        matches!(action, Action::Asked { .. })
+        matches!(action, Action::Requested { .. })
     });
     match &records[place.unwrap()].action {
-        Action::Asked { key, .. } => key.clone(),
+        Action::Requested { key, .. } => key.clone(),
         _ => unreachable!("that is how it was found"),
     }
 }
@@ -120,7 +120,7 @@ fn second_holder(records: &mut Vec<Record>, rng: &mut StdRng) {
     let key = key_of(records, held);
     let other = ask(8, 1);
     let mut asked = asked(0, other, 0);
-    if let Action::Asked { key: name, .. } = &mut asked.action {
+    if let Action::Requested { key: name, .. } = &mut asked.action {
         *name = key;
     }
     let mut granted = granted(0, other, 1 << 40, 0);
@@ -223,7 +223,7 @@ fn minority(records: &mut Vec<Record>, rng: &mut StdRng) {
     };
     let place = any(records, rng, |it| {
         let asked = same(records, it_ask(it), |action| {
-            matches!(action, Action::Asked { .. })
+            matches!(action, Action::Requested { .. })
         });
         is_outage(it) && asked.is_some_and(|asked| times.contains(&records[asked].at))
     });
@@ -253,10 +253,10 @@ fn it_ask(record: &Record) -> CallId {
 fn needless(records: &mut Vec<Record>, rng: &mut StdRng) {
     let waited = |it: &Record| {
         let asked = same(records, it_ask(it), |action| {
-            matches!(action, Action::Asked { .. })
+            matches!(action, Action::Requested { .. })
         });
         asked.is_some_and(|asked| match records[asked].action {
-            Action::Asked { wait, .. } => wait > 300 * MS && records[asked].at > CALM,
+            Action::Requested { wait, .. } => wait > 300 * MS && records[asked].at > CALM,
             _ => false,
         })
     };
@@ -264,7 +264,7 @@ fn needless(records: &mut Vec<Record>, rng: &mut StdRng) {
     let place = any(records, rng, |it| is_calm(it) && waited(it));
     let granted = records[place].clone();
     let ask = ask_of(&granted);
-    records.retain(|it| it_ask(it) != ask || matches!(it.action, Action::Asked { .. }));
+    records.retain(|it| it_ask(it) != ask || matches!(it.action, Action::Requested { .. }));
     if let Action::Granted { view, replicas, .. } = granted.action {
         let refusal = Refusal::TooSlow;
         let error = String::new();
@@ -286,7 +286,7 @@ fn nobody(records: &mut Vec<Record>, rng: &mut StdRng) {
     let at = rng.random_range(70_000..80_000);
     let other = ask(8, 1);
     let mut asked = asked(at, other, 0);
-    if let Action::Asked { key, .. } = &mut asked.action {
+    if let Action::Requested { key, .. } = &mut asked.action {
         *key = "quiet".into();
     }
     records.extend([asked, refused(at + 3, other, Refusal::Contended)]);
