@@ -133,7 +133,7 @@ pub(crate) enum Action {
     /// The state of node `node`, read in one step, between `from` and the
     /// record's time: the view's id, and for each locked key the owner of the
     /// entry and its remaining time; `None` is a foreign entry.
-    Looked {
+    Observed {
         node: String,
         from: Time,
         serves: Option<String>,

@@ -173,7 +173,7 @@ impl Observer {
             let mut known = self.observation.0.lock();
             (known.at, known.view) = (from, view.clone());
         }
-        let action = Action::Looked {
+        let action = Action::Observed {
             node: self.node.clone(),
             from,
             serves: (!view.is_empty()).then_some(view),

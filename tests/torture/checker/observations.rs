@@ -43,7 +43,7 @@ pub(super) struct Observation {
 
 impl Observation {
     fn read(timeline: &Timeline<'_>, record: &Record) -> Option<Self> {
-        let Action::Looked {
+        let Action::Observed {
             node,
             from,
             serves,

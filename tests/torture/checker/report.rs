@@ -102,7 +102,7 @@ impl Counts {
                 Release::TooLate => self.released_late += 1,
                 Release::Failed => self.release_failed += 1,
             },
-            Action::Looked { .. } => self.observations += 1,
+            Action::Observed { .. } => self.observations += 1,
             Action::Changed { error: None, .. } => self.changes += 1,
             Action::Changed { .. } => self.changes_failed += 1,
             Action::Offered { is_taken, .. } => {

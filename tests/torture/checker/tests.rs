@@ -110,7 +110,7 @@ fn look(
     entry: Option<(Option<CallId>, Time)>,
 ) -> Record {
     let entry = entry.map(|(whose, left)| ("k".to_owned(), whose, left * MS));
-    let action = Action::Looked {
+    let action = Action::Observed {
         node: node.into(),
         from: at * MS - MS / 2,
         serves: serves.map(str::to_owned),

@@ -154,7 +154,7 @@ impl<'a> Timeline<'a> {
                 away.push((*from, at));
                 reading.stalls.push((*from, at));
             }
-            Action::Looked { node, .. } => {
+            Action::Observed { node, .. } => {
                 // A node that does not answer the observer delays other requests
                 // as well, whatever the reason.
                 let last = reading.looked.insert(node, at).unwrap_or(at);
@@ -269,7 +269,7 @@ impl<'a> Timeline<'a> {
     }
 
     fn named(&mut self, action: &'a Action) {
-        let Action::Looked {
+        let Action::Observed {
             node,
             serves,
             entries,

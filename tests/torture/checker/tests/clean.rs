@@ -377,7 +377,7 @@ impl World {
                     let left = (it.to - from).min(TTL);
                     (format!("k{}", it.key), Some(it.ask), left)
                 };
-                let action = Action::Looked {
+                let action = Action::Observed {
                     node: (*name).to_owned(),
                     from,
                     serves: (!is_lost).then(|| view(from).to_owned()),

@@ -136,7 +136,7 @@ fn no_entries(records: &mut Vec<Record>, rng: &mut StdRng) {
     let (held, granted, end) = held_for(records, rng, 400 * MS);
     let (from, to) = (granted + 50 * MS, end - 50 * MS);
     for record in records.iter_mut().filter(|it| (from..to).contains(&it.at)) {
-        if let Action::Looked { entries, .. } = &mut record.action {
+        if let Action::Observed { entries, .. } = &mut record.action {
             entries.retain(|(_, whose, _)| *whose != Some(held));
         }
     }
@@ -207,9 +207,9 @@ fn orphan(records: &mut Vec<Record>, rng: &mut StdRng) {
     let is_over = |it: &Record| matches!(it.action, Action::Ended { .. } | Action::Refused { .. });
     let ask = ask_of(&records[any(records, rng, |it| is_early(it) && is_over(it))]);
     let key = key_of(records, ask);
-    let is_look = |it: &Record| it.at > CALM && matches!(it.action, Action::Looked { .. });
+    let is_look = |it: &Record| it.at > CALM && matches!(it.action, Action::Observed { .. });
     let place = any(records, rng, is_look);
-    if let Action::Looked { entries, .. } = &mut records[place].action {
+    if let Action::Observed { entries, .. } = &mut records[place].action {
         entries.retain(|(other, ..)| *other != key);
         entries.push((key, Some(ask), MS));
     }

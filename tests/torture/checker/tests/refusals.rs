@@ -68,7 +68,7 @@ fn a_call_that_could_be_granted_is_not_refused() {
 
     let mut other_view = refusal.clone();
     for record in &mut other_view {
-        if let (9000.., Action::Looked { serves, .. }) = (record.at / MS, &mut record.action) {
+        if let (9000.., Action::Observed { serves, .. }) = (record.at / MS, &mut record.action) {
             *serves = Some("2:w".into());
         }
     }
@@ -138,7 +138,7 @@ fn an_outage_is_not_reported_as_a_busy_key() {
         "something may have come late"
     );
     let mut blind = refusal;
-    blind.retain(|it| !matches!(&it.action, Action::Looked { node, .. } if node == "c"));
+    blind.retain(|it| !matches!(&it.action, Action::Observed { node, .. } if node == "c"));
     assert_eq!(broken(&blind), [], "not all were looked at");
     assert_eq!(examined(&blind, Claim::Honesty), 0);
 }
