@@ -195,7 +195,7 @@ impl FaultInjector {
         let name = format!("{fault:?}");
         let name = name.split(' ').next().unwrap_or_default().to_owned();
         *self.counts.lock().entry(name).or_default() += 1;
-        self.log.write(Action::Struck { id, fault });
+        self.log.write(Action::FaultStarted { id, fault });
         id
     }
 

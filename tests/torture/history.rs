@@ -140,10 +140,10 @@ pub(crate) enum Action {
         entries: Vec<(String, Option<CallId>, Time)>,
     },
 
-    // Faults. `Struck` is timestamped before the fault is injected, and `Mended` after it is
+    // Faults. `FaultStarted` is timestamped before the fault is injected, and `Mended` after it is
     // removed.
     /// Fault `id` begins.
-    Struck { id: u64, fault: Fault },
+    FaultStarted { id: u64, fault: Fault },
     /// Fault `id` is over.
     Mended { id: u64 },
     /// Every server is empty, and no running process remembers the cluster. Fences may restart

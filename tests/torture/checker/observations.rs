@@ -100,7 +100,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Observa
     let mut orphans = Orphans::default();
     let mut gathering = ObservationsBuilder::new(timeline);
     for record in &timeline.order {
-        if let Action::Struck { fault, .. } = &record.action {
+        if let Action::FaultStarted { fault, .. } = &record.action {
             rounds.struck(timeline, fault);
         }
         let Some(look) = Observation::read(timeline, record) else {

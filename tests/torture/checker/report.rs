@@ -122,7 +122,7 @@ impl Counts {
                 let (all, lost) = &mut self.counter_updates[usize::from(*is_control)];
                 (*all, *lost) = (*all + updates, *lost + updates.saturating_sub(*value));
             }
-            Action::Struck { fault, .. } => *self.faults.entry(kind(fault)).or_default() += 1,
+            Action::FaultStarted { fault, .. } => *self.faults.entry(kind(fault)).or_default() += 1,
             Action::Ended { .. }
             | Action::Stalled { .. }
             | Action::HeldDocument { .. }

@@ -170,7 +170,7 @@ impl<'a> Timeline<'a> {
     /// Faults of nodes and workers, and keys that are named.
     fn befell(&mut self, reading: &mut Reading<'a>, at: Time, action: &'a Action) {
         match action {
-            Action::Struck { id, fault } => self.struck(reading, at, *id, fault),
+            Action::FaultStarted { id, fault } => self.struck(reading, at, *id, fault),
             Action::Mended { id } => {
                 if let Some(&place) = reading.injected_faults.get(id) {
                     self.injected_faults[place].mended = at;

@@ -15,7 +15,7 @@ pub(crate) fn gaps(settings: &Settings, records: &[Record]) -> Vec<String> {
     let mut jobs = HashMap::new();
     for record in records {
         match &record.action {
-            Action::Struck { fault, .. } => match event_kind(fault, layout.members) {
+            Action::FaultStarted { fault, .. } => match event_kind(fault, layout.members) {
                 Some(kind) => events.push(kind),
                 // Events kill workers too.
                 None => has_planned_fault |= !matches!(fault, Fault::Slain { .. }),
@@ -97,7 +97,7 @@ fn a_run_without_faults_or_grants_has_gaps() {
         out: None,
         is_again: false,
     };
-    let struck = |fault| (0, Action::Struck { id: 1, fault });
+    let struck = |fault| (0, Action::FaultStarted { id: 1, fault });
     let granted = |ask| Action::Granted {
         ask,
         fence: 1,

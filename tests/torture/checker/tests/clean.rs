@@ -124,7 +124,7 @@ impl World {
             ),
         ];
         for (id, ([from, to], fault)) in (1..).zip(faults) {
-            self.record(from, 0, Action::Struck { id, fault });
+            self.record(from, 0, Action::FaultStarted { id, fault });
             self.record(to, 0, Action::Mended { id });
         }
         for worker in 1..=4 {
