@@ -132,7 +132,7 @@ impl FaultInjector {
     pub(crate) fn replace_worker(&self, worker: u32) {
         let mut id = 0;
         self.processes.slay(worker, |fault| id = self.struck(fault));
-        self.log.write(Action::Mended { id });
+        self.log.write(Action::FaultEnded { id });
     }
 
     fn skip(&self) {
@@ -167,7 +167,7 @@ impl FaultInjector {
                 let mut id = 0;
                 let struck = |fault| id = self.struck(fault);
                 self.processes.pause(*worker, planned.span, struck);
-                self.log.write(Action::Mended { id });
+                self.log.write(Action::FaultEnded { id });
             }
             Fault::Slain { worker } => self.replace_worker(*worker),
             fault => {
@@ -274,7 +274,7 @@ impl FaultInjector {
                     return;
                 }
                 place.proxy.hang_up();
-                self.log.write(Action::Mended { id });
+                self.log.write(Action::FaultEnded { id });
             }
             Fault::Stepped { millis, .. } => {
                 let id = self.struck(fault);
@@ -285,7 +285,7 @@ impl FaultInjector {
                 step(&mut place.server.lock());
                 // During this time, existing entries may expire early.
                 std::thread::sleep(span);
-                self.log.write(Action::Mended { id });
+                self.log.write(Action::FaultEnded { id });
             }
             Fault::Full { .. } => {
                 self.during(place, fault, span, |it| limit(it, 1), |it| limit(it, 0));
@@ -317,7 +317,7 @@ impl FaultInjector {
         begin(&mut server);
         std::thread::sleep(span);
         end(&mut server);
-        self.log.write(Action::Mended { id });
+        self.log.write(Action::FaultEnded { id });
     }
 
     fn kill(&self, place: &ServerSite, node: &str, back: RestoredData, planned: &Planned) {
@@ -344,7 +344,7 @@ impl FaultInjector {
         place.proxy.set(mode);
         std::thread::sleep(planned.span);
         place.proxy.set(Mode::Pass);
-        self.log.write(Action::Mended { id });
+        self.log.write(Action::FaultEnded { id });
     }
 
     fn order(&self, place: &ServerSite, fault: Fault, orders: &[Cmd]) {
@@ -353,7 +353,7 @@ impl FaultInjector {
         for order in orders {
             server.order(order).expect("an order");
         }
-        self.log.write(Action::Mended { id });
+        self.log.write(Action::FaultEnded { id });
     }
 }
 

@@ -140,12 +140,12 @@ pub(crate) enum Action {
         entries: Vec<(String, Option<CallId>, Time)>,
     },
 
-    // Faults. `FaultStarted` is timestamped before the fault is injected, and `Mended` after it is
+    // Faults. `FaultStarted` is timestamped before the fault is injected, and `FaultEnded` after it is
     // removed.
     /// Fault `id` begins.
     FaultStarted { id: u64, fault: Fault },
     /// Fault `id` is over.
-    Mended { id: u64 },
+    FaultEnded { id: u64 },
     /// Every server is empty, and no running process remembers the cluster. Fences may restart
     /// at `calendar_epoch`, the number of hours since 2020.
     Forgotten { calendar_epoch: u64 },

@@ -128,7 +128,7 @@ impl Counts {
             | Action::HeldDocument { .. }
             | Action::Stored { .. }
             | Action::Moved { .. }
-            | Action::Mended { .. }
+            | Action::FaultEnded { .. }
             | Action::Limited { .. }
             | Action::Launched { .. }
             | Action::Forgotten { .. }

@@ -127,7 +127,7 @@ fn free(node: &str, at: Time) -> Record {
 fn injected_fault(from: Time, to: Time, id: u64, fault: Fault) -> [Record; 2] {
     [
         by(from, 0, Action::FaultStarted { id, fault }),
-        by(to, 0, Action::Mended { id }),
+        by(to, 0, Action::FaultEnded { id }),
     ]
 }
 

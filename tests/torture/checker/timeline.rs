@@ -171,7 +171,7 @@ impl<'a> Timeline<'a> {
     fn befell(&mut self, reading: &mut Reading<'a>, at: Time, action: &'a Action) {
         match action {
             Action::FaultStarted { id, fault } => self.struck(reading, at, *id, fault),
-            Action::Mended { id } => {
+            Action::FaultEnded { id } => {
                 if let Some(&place) = reading.injected_faults.get(id) {
                     self.injected_faults[place].mended = at;
                 }

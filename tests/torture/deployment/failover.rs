@@ -66,7 +66,7 @@ pub(super) fn seal(
             let _withdrawn = (with == Restart::Empty).then(|| anchors.withdraw(&event.node));
             restart(place, with, event.lag);
         }
-        injector.log.write(Action::Mended { id });
+        injector.log.write(Action::FaultEnded { id });
         Ok(())
     })
 }
@@ -116,7 +116,7 @@ fn promote(
             id
         }
     };
-    injector.log.write(Action::Mended { id });
+    injector.log.write(Action::FaultEnded { id });
     Ok(())
 }
 

@@ -47,7 +47,7 @@ pub(super) fn run(
     } else {
         without_routers(injector, jobs, outage)
     };
-    injector.log.write(Action::Mended { id });
+    injector.log.write(Action::FaultEnded { id });
     result.and_then(|()| wait_until_healthy(injector))
 }
 
@@ -78,7 +78,7 @@ fn without_routers(
     testbed.disconnect();
     let record = |fault| {
         let id = injector.struck(fault);
-        injector.log.write(Action::Mended { id });
+        injector.log.write(Action::FaultEnded { id });
     };
     injector.processes.suspend_all(record, || {
         restart_servers(testbed, outage);

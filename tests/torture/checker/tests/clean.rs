@@ -125,7 +125,7 @@ impl World {
         ];
         for (id, ([from, to], fault)) in (1..).zip(faults) {
             self.record(from, 0, Action::FaultStarted { id, fault });
-            self.record(to, 0, Action::Mended { id });
+            self.record(to, 0, Action::FaultEnded { id });
         }
         for worker in 1..=4 {
             self.record(MS, worker, Action::Moved { epoch: 1 });
