@@ -169,7 +169,7 @@ impl FaultInjector {
                 self.processes.pause(*worker, planned.span, struck);
                 self.log.write(Action::FaultEnded { id });
             }
-            Fault::Slain { worker } => self.replace_worker(*worker),
+            Fault::WorkerKilled { worker } => self.replace_worker(*worker),
             fault => {
                 let node = fault.node().expect("a node");
                 if self.admit(node, planned) {

@@ -275,6 +275,6 @@ fn fault(kind: Kind, node: String, layout: &Layout, random: &mut StdRng) -> Faul
         Kind::Fill => Fault::Full { node },
         Kind::FillDisk => Fault::DiskFull { node },
         Kind::Pause => Fault::Paused { worker },
-        Kind::Slay => Fault::Slain { worker },
+        Kind::Slay => Fault::WorkerKilled { worker },
     }
 }

@@ -227,7 +227,7 @@ pub(crate) enum Fault {
     /// SIGSTOP of a worker.
     Paused { worker: u32 },
     /// kill -9 of a worker; another replaces it with another number.
-    Slain { worker: u32 },
+    WorkerKilled { worker: u32 },
 }
 
 /// The data with which a killed server restarts.
@@ -293,7 +293,7 @@ impl Fault {
             | Self::Stepped { node, .. }
             | Self::Full { node }
             | Self::DiskFull { node } => Some(node),
-            Self::Paused { .. } | Self::Slain { .. } | Self::Outage { .. } => None,
+            Self::Paused { .. } | Self::WorkerKilled { .. } | Self::Outage { .. } => None,
         }
     }
 

@@ -74,7 +74,7 @@ impl Processes {
     pub(crate) fn slay(&self, worker: u32, struck: impl FnOnce(Fault)) {
         let place = self.place(worker);
         let mut process = place.process.lock();
-        struck(Fault::Slain {
+        struck(Fault::WorkerKilled {
             worker: process.number,
         });
         process.slay();
@@ -91,7 +91,7 @@ impl Processes {
         }
         let result = during();
         for (place, process) in self.places.iter().zip(&mut processes) {
-            record(Fault::Slain {
+            record(Fault::WorkerKilled {
                 worker: process.number,
             });
             process.slay();

@@ -312,7 +312,7 @@ impl<'a> Timeline<'a> {
                     let away = reading.away.entry(*worker).or_default();
                     away.push((injected_fault.struck, injected_fault.mended));
                 }
-                Fault::Slain { worker } => {
+                Fault::WorkerKilled { worker } => {
                     // A stall is recorded at its end, which the worker may not have seen.
                     let away = reading.away.entry(*worker).or_default();
                     away.push((

@@ -18,7 +18,7 @@ pub(crate) fn gaps(settings: &Settings, records: &[Record]) -> Vec<String> {
             Action::FaultStarted { fault, .. } => match event_kind(fault, layout.members) {
                 Some(kind) => events.push(kind),
                 // Events kill workers too.
-                None => has_planned_fault |= !matches!(fault, Fault::Slain { .. }),
+                None => has_planned_fault |= !matches!(fault, Fault::WorkerKilled { .. }),
             },
             Action::Launched { ask, setup } => {
                 jobs.insert(ask, setup_kind(setup));

@@ -114,7 +114,7 @@ impl World {
                 },
             ),
             (PAUSED, Fault::Paused { worker: 2 }),
-            ([SLAIN, SLAIN + SECOND], Fault::Slain { worker: 3 }),
+            ([SLAIN, SLAIN + SECOND], Fault::WorkerKilled { worker: 3 }),
             (
                 SLOW,
                 Fault::Slow {

@@ -61,7 +61,12 @@ fn killed_processes_hold_nothing() {
     records.retain(|record| record.at != 1700 * MS || record.by != 1);
     let worker = 1;
     assert_eq!(broken(&records), [Claim::Exclusion]);
-    records.extend(injected_fault(1590, 1650, 7, Fault::Slain { worker }));
+    records.extend(injected_fault(
+        1590,
+        1650,
+        7,
+        Fault::WorkerKilled { worker },
+    ));
     assert_eq!(broken(&records), []);
 }
 
@@ -169,7 +174,7 @@ fn a_stopped_process_cannot_be_reported() {
     assert_eq!(broken(&with(&late, &pause(2149))), [Claim::Loss]);
     let mut slain = runs_out(None);
     slain.pop();
-    let slay = |at| injected_fault(at, at + 500, 7, Fault::Slain { worker: 1 });
+    let slay = |at| injected_fault(at, at + 500, 7, Fault::WorkerKilled { worker: 1 });
     assert_eq!(broken(&with(&slain, &slay(2005))), []);
     let later = [by(2300, 1, Action::Moved { epoch: 1 })];
     let late = with(&with(&slain, &later), &slay(2400));
@@ -284,7 +289,7 @@ fn a_call_that_comes_back_late_is_detected() {
     let abandoned = call_record(1500, a, Action::Abandoned { ask: a });
     assert_eq!(broken(&with(&never, &[abandoned])), []);
     never.pop();
-    let slain = injected_fault(1400, 3000, 7, Fault::Slain { worker });
+    let slain = injected_fault(1400, 3000, 7, Fault::WorkerKilled { worker });
     assert_eq!(broken(&with(&never, &slain)), []);
 }
 
