@@ -155,7 +155,7 @@ pub(crate) enum Action {
     /// the limit, and after one that lowers it.
     Limited { permits: u16 },
     /// No fault occurs from here on.
-    Calm,
+    FaultsStopped,
     /// The final request for a key, made once after all faults and changes have ended.
     Swept { key: String, error: Option<String> },
 }

@@ -139,7 +139,7 @@ fn torture(settings: &Settings, directory: &Path, sockets: &Path) -> Vec<String>
     };
     let rest = (began + settings.length).saturating_duration_since(Instant::now() + CALM);
     std::thread::sleep(rest);
-    log.write(Action::Calm);
+    log.write(Action::FaultsStopped);
     println!("calm after {:?}", began.elapsed());
     let mut failed = processes.dismiss(Role::Changer);
     let Some(router) = testbed.router() else {

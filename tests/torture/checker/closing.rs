@@ -70,7 +70,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Counts 
                     verdicts.broken(Claim::FencedStore, at, &calls, text);
                 }
             }
-            Action::Calm => calm = Some(at),
+            Action::FaultsStopped => calm = Some(at),
             Action::Swept { key, error } => {
                 swept.insert(key, error.as_deref());
             }

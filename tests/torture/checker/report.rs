@@ -132,7 +132,7 @@ impl Counts {
             | Action::Limited { .. }
             | Action::Launched { .. }
             | Action::Forgotten { .. }
-            | Action::Calm
+            | Action::FaultsStopped
             | Action::Swept { .. } => {}
         }
     }

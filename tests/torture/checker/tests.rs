@@ -145,7 +145,7 @@ fn rest(records: &[Record]) -> Vec<Record> {
         let key = key.clone();
         by(end + 1, 0, Action::Swept { key, error: None })
     };
-    let calm = by(end, 0, Action::Calm);
+    let calm = by(end, 0, Action::FaultsStopped);
     [calm]
         .into_iter()
         .chain(keys.into_iter().map(swept))

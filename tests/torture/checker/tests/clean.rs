@@ -414,7 +414,7 @@ impl World {
     }
 
     fn close(&mut self) {
-        self.record(END, 0, Action::Calm);
+        self.record(END, 0, Action::FaultsStopped);
         for key in 0..KEYS {
             let key = format!("k{key}");
             let accepted = self

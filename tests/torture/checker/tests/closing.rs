@@ -157,7 +157,7 @@ fn a_key_that_cannot_be_acquired_at_the_end_is_detected() {
         let key = "k".to_owned();
         by(1200, 0, Action::Swept { key, error })
     };
-    let calm = by(1150, 0, Action::Calm);
+    let calm = by(1150, 0, Action::FaultsStopped);
     let of = |more: &[Record]| claims(&check(&with(&records, more), &rules(3)));
     assert_eq!(of(&[calm.clone(), swept(None)]), []);
     assert_eq!(of(&[calm.clone(), swept(Some("no"))]), [Claim::Liveness]);
