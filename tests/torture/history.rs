@@ -157,7 +157,7 @@ pub(crate) enum Action {
     /// No fault occurs from here on.
     FaultsStopped,
     /// The final request for a key, made once after all faults and changes have ended.
-    Swept { key: String, error: Option<String> },
+    FinalAcquire { key: String, error: Option<String> },
 }
 
 /// Why there was no lease.

@@ -225,7 +225,7 @@ async fn sweep(router: &Router, log: &Arc<Log>) {
                 .wait(SWEEP_TIMEOUT)
                 .label("sweep");
             let error = acquire.await.err().map(|error| error.to_string());
-            log.write(Action::Swept { key, error });
+            log.write(Action::FinalAcquire { key, error });
         });
     }
     let permits = router.permits(SEMAPHORE);
@@ -234,7 +234,7 @@ async fn sweep(router: &Router, log: &Arc<Log>) {
     let error = all.err().map(|error| error.to_string());
     for key in (0..PERMITS).map(permit) {
         let error = error.clone();
-        log.write(Action::Swept { key, error });
+        log.write(Action::FinalAcquire { key, error });
     }
     tasks.join_all().await;
     router.clone().shutdown().await;

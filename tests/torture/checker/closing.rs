@@ -71,7 +71,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Counts 
                 }
             }
             Action::FaultsStopped => calm = Some(at),
-            Action::Swept { key, error } => {
+            Action::FinalAcquire { key, error } => {
                 swept.insert(key, error.as_deref());
             }
             _ => {}

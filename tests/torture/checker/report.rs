@@ -133,7 +133,7 @@ impl Counts {
             | Action::Launched { .. }
             | Action::Forgotten { .. }
             | Action::FaultsStopped
-            | Action::Swept { .. } => {}
+            | Action::FinalAcquire { .. } => {}
         }
     }
 

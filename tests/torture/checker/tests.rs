@@ -143,7 +143,7 @@ fn rest(records: &[Record]) -> Vec<Record> {
         .collect();
     let swept = |key: &String| {
         let key = key.clone();
-        by(end + 1, 0, Action::Swept { key, error: None })
+        by(end + 1, 0, Action::FinalAcquire { key, error: None })
     };
     let calm = by(end, 0, Action::FaultsStopped);
     [calm]

@@ -176,7 +176,7 @@ impl<'a> Timeline<'a> {
                     self.injected_faults[place].mended = at;
                 }
             }
-            Action::Swept { key, .. } => {
+            Action::FinalAcquire { key, .. } => {
                 self.key(key);
             }
             _ => {}

@@ -433,7 +433,7 @@ impl World {
             fences.sort_unstable();
             let of = key.clone();
             self.record(END, 0, Action::Stored { key: of, fences });
-            self.record(END + SECOND, 0, Action::Swept { key, error: None });
+            self.record(END + SECOND, 0, Action::FinalAcquire { key, error: None });
         }
     }
 }

@@ -155,7 +155,7 @@ fn a_key_that_cannot_be_acquired_at_the_end_is_detected() {
     let swept = |error: Option<&str>| {
         let error = error.map(str::to_owned);
         let key = "k".to_owned();
-        by(1200, 0, Action::Swept { key, error })
+        by(1200, 0, Action::FinalAcquire { key, error })
     };
     let calm = by(1150, 0, Action::FaultsStopped);
     let of = |more: &[Record]| claims(&check(&with(&records, more), &rules(3)));

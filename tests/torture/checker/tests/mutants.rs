@@ -366,7 +366,9 @@ fn stale(records: &mut Vec<Record>, rng: &mut StdRng) {
 }
 
 fn unswept(records: &mut Vec<Record>, rng: &mut StdRng) {
-    let place = any(records, rng, |it| matches!(it.action, Action::Swept { .. }));
+    let place = any(records, rng, |it| {
+        matches!(it.action, Action::FinalAcquire { .. })
+    });
     records.remove(place);
 }
 
