@@ -31,7 +31,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Figures
     for place in 0..timeline.calls.len() {
         if timeline.calls[place].is_granted() {
             news.look(timeline, verdicts, place);
-            latest = latest.max(hopes(timeline, verdicts, place));
+            latest = latest.max(check_bounds(timeline, verdicts, place));
         }
     }
     let late = Figures::from_times(news.late);
@@ -41,7 +41,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Figures
         format!("told late by {late}; {early} told before the end"),
     );
     let worst = format!("prolonged up to {} after the end was due", show(latest));
-    verdicts.worst(Claim::FalseHope, worst);
+    verdicts.worst(Claim::LeaseBounds, worst);
     late
 }
 
@@ -84,10 +84,10 @@ impl LossReports {
     }
 }
 
-/// Checks `Claim::FalseHope`, and returns the longest delay from an expiry to an extension.
-fn hopes(timeline: &Timeline<'_>, verdicts: &mut Verdicts, place: usize) -> Time {
+/// Checks `Claim::LeaseBounds`, and returns the longest delay from an expiry to an extension.
+fn check_bounds(timeline: &Timeline<'_>, verdicts: &mut Verdicts, place: usize) -> Time {
     let call = &timeline.calls[place];
-    let mut broken = |at, text| verdicts.broken(Claim::FalseHope, at, &[place], text);
+    let mut broken = |at, text| verdicts.broken(Claim::LeaseBounds, at, &[place], text);
     if call.until <= call.done && timeline.running(call.by, call.until, call.done) > READING
         || call.until <= call.asked
     {
@@ -114,7 +114,7 @@ fn hopes(timeline: &Timeline<'_>, verdicts: &mut Verdicts, place: usize) -> Time
         }
         until = until.max(next);
     }
-    verdicts.examined(Claim::FalseHope, 1 + call.moves.len() as u64);
+    verdicts.examined(Claim::LeaseBounds, 1 + call.moves.len() as u64);
     latest
 }
 

@@ -25,7 +25,7 @@ pub(crate) enum Claim {
     /// The holder of a lease that is over learns of it in time.
     Loss,
     /// No lease is granted or extended after its end, or beyond the requested TTL.
-    FalseHope,
+    LeaseBounds,
     /// No entry blocks a key longer than its last request asked for.
     Orphans,
     /// Nothing is granted while too few nodes can answer.
@@ -59,7 +59,7 @@ impl Claim {
         Self::Fences,
         Self::Agreement,
         Self::Loss,
-        Self::FalseHope,
+        Self::LeaseBounds,
         Self::Orphans,
         Self::Minority,
         Self::Availability,

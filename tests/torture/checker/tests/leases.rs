@@ -195,10 +195,10 @@ fn an_expired_lease_is_not_granted() {
         ]
     };
     assert_eq!(broken(&records(1990)), []);
-    assert_eq!(broken(&records(1280)), [Claim::FalseHope]);
+    assert_eq!(broken(&records(1280)), [Claim::LeaseBounds]);
     assert_eq!(
         broken(&records(2301)),
-        [Claim::FalseHope],
+        [Claim::LeaseBounds],
         "for longer than asked"
     );
     let stall = [stalled(1270, 1299, 1)];
@@ -218,17 +218,17 @@ fn an_expired_lease_is_not_prolonged() {
     };
     assert_eq!(broken(&records(1989)), []);
     assert_eq!(broken(&records(2015)), [], "written down a moment later");
-    assert_eq!(broken(&records(2016)), [Claim::FalseHope]);
+    assert_eq!(broken(&records(2016)), [Claim::LeaseBounds]);
     assert_eq!(broken(&with(&records(2016), &[stalled(2000, 2010, 1)])), []);
     // The holder learns that its time is up, and then the lease goes on.
     assert_eq!(
         broken(&with(&records(2003), &[lost(1995, a)])),
-        [Claim::FalseHope]
+        [Claim::LeaseBounds]
     );
     // Most nodes report another holder.
     assert_eq!(
         broken(&with(&records(1950), &[lost(1900, a)])),
-        [Claim::FalseHope]
+        [Claim::LeaseBounds]
     );
     assert_eq!(
         broken(&with(&records(1910), &[lost(1900, a)])),
@@ -252,7 +252,7 @@ fn an_expired_lease_is_not_prolonged() {
     assert_eq!(broken(&with(&records(1900), &extended(1500, 2400))), []);
     assert_eq!(
         broken(&with(&records(1900), &extended(1500, 3501))),
-        [Claim::FalseHope]
+        [Claim::LeaseBounds]
     );
 }
 
