@@ -37,7 +37,7 @@ pub(super) fn check(timeline: &Timeline<'_>, observations: &Observations, verdic
     let worst = "calls that too few nodes could have granted".to_owned();
     verdicts.worst(Claim::Minority, worst);
     let worst = "refusals that tell of a holder, where every node was looked at".to_owned();
-    verdicts.worst(Claim::Honesty, worst);
+    verdicts.worst(Claim::ErrorKinds, worst);
 }
 
 /// When the node was certainly silent.
@@ -132,13 +132,13 @@ fn honesty(timeline: &Timeline<'_>, observations: &Observations, verdicts: &mut 
             {
                 continue;
             }
-            verdicts.examined(Claim::Honesty, 1);
+            verdicts.examined(Claim::ErrorKinds, 1);
             if is_alone && !observations.held[key].touch(since, call.done) {
                 let text = format!(
                     "{:?} is told to be held, by nobody",
                     timeline.keys.name(call.key)
                 );
-                verdicts.broken(Claim::Honesty, call.done, &[place as usize], text);
+                verdicts.broken(Claim::ErrorKinds, call.done, &[place as usize], text);
             }
         }
     }

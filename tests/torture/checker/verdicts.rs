@@ -33,7 +33,7 @@ pub(crate) enum Claim {
     /// While a quorum is healthy, a request is granted unless the key has another holder.
     Availability,
     /// An outage is not reported as a busy key.
-    Honesty,
+    ErrorKinds,
     /// Every call returns when its wait is over.
     Punctuality,
     /// No router returns to an earlier view.
@@ -63,7 +63,7 @@ impl Claim {
         Self::Orphans,
         Self::Minority,
         Self::Availability,
-        Self::Honesty,
+        Self::ErrorKinds,
         Self::Punctuality,
         Self::ViewsRise,
         Self::FencedStore,

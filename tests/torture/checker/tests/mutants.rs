@@ -36,7 +36,7 @@ const MUTANTS: [(&str, Claim, Mutate); 21] = [
     ("an entry that stays", Claim::Orphans, orphan),
     ("a minority that grants", Claim::Minority, minority),
     ("a refusal without need", Claim::Availability, needless),
-    ("a holder that is not there", Claim::Honesty, nobody),
+    ("a holder that is not there", Claim::ErrorKinds, nobody),
     ("a call that comes back late", Claim::Punctuality, late),
     ("a router that goes back", Claim::ViewsRise, back),
     ("a stale write that is taken", Claim::FencedStore, stale),

@@ -115,7 +115,7 @@ fn availability_is_reported_by_state() {
 #[test]
 fn an_outage_is_not_reported_as_a_busy_key() {
     let refusal = call(500, Refusal::Contended);
-    assert_eq!(broken(&refusal), [Claim::Honesty]);
+    assert_eq!(broken(&refusal), [Claim::ErrorKinds]);
     assert_eq!(broken(&call(500, Refusal::NoQuorum)), [Claim::Availability]);
     let held = look(10_300, "b", Some(VIEW), Some((None, 500)));
     assert_eq!(broken(&with(&refusal, &[held])), []);
@@ -140,5 +140,5 @@ fn an_outage_is_not_reported_as_a_busy_key() {
     let mut blind = refusal;
     blind.retain(|it| !matches!(&it.action, Action::Observed { node, .. } if node == "c"));
     assert_eq!(broken(&blind), [], "not all were looked at");
-    assert_eq!(examined(&blind, Claim::Honesty), 0);
+    assert_eq!(examined(&blind, Claim::ErrorKinds), 0);
 }
