@@ -35,7 +35,7 @@ pub(crate) enum Claim {
     /// An outage is not reported as a busy key.
     ErrorKinds,
     /// Every call returns when its wait is over.
-    Punctuality,
+    Deadlines,
     /// No router returns to an earlier view.
     ViewsRise,
     /// The fenced resource accepts no stale write.
@@ -64,7 +64,7 @@ impl Claim {
         Self::Minority,
         Self::Availability,
         Self::ErrorKinds,
-        Self::Punctuality,
+        Self::Deadlines,
         Self::ViewsRise,
         Self::FencedStore,
         Self::FencedRedis,

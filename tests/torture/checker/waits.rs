@@ -46,7 +46,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Waits {
         let over = timeline.running(call.by, begun.saturating_add(patience), done);
         let is_answered = call.answer != Answer::None;
         if is_answered {
-            verdicts.examined(Claim::Punctuality, 1);
+            verdicts.examined(Claim::Deadlines, 1);
         }
         if is_answered && call.wait > 0 && over > 0 {
             late.push(over);
@@ -58,11 +58,11 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Waits {
                 "did not come back for"
             };
             let text = format!("{what} {} after its wait", show(over));
-            verdicts.broken(Claim::Punctuality, call.asked, &[place], text);
+            verdicts.broken(Claim::Deadlines, call.asked, &[place], text);
         }
     }
     let late = Figures::from_times(late);
-    verdicts.worst(Claim::Punctuality, format!("back after the wait by {late}"));
+    verdicts.worst(Claim::Deadlines, format!("back after the wait by {late}"));
     let (released, lapsed) = hand_offs(timeline);
     Waits {
         late,

@@ -267,16 +267,16 @@ fn a_call_that_comes_back_late_is_detected() {
         ]
     };
     assert_eq!(broken(&records(500, 1600)), []);
-    assert_eq!(broken(&records(500, 1601)), [Claim::Punctuality]);
+    assert_eq!(broken(&records(500, 1601)), [Claim::Deadlines]);
     assert_eq!(broken(&records(0, 2100)), []);
-    assert_eq!(broken(&records(0, 2101)), [Claim::Punctuality]);
+    assert_eq!(broken(&records(0, 2101)), [Claim::Deadlines]);
     let stall = [stalled(1400, 1501, 1), stalled(1500, 1502, 1)];
     assert_eq!(broken(&with(&records(500, 1602), &stall)), []);
     let worker = 1;
     let pause = injected_fault(1400, 3000, 7, Fault::Paused { worker });
     assert_eq!(broken(&with(&records(500, 3050), &pause)), []);
     let before_it_began = injected_fault(1005, 3000, 7, Fault::Paused { worker });
-    for (done, expected) in [(3600, &[][..]), (3601, &[Claim::Punctuality])] {
+    for (done, expected) in [(3600, &[][..]), (3601, &[Claim::Deadlines])] {
         assert_eq!(
             broken(&with(&records(500, done), &before_it_began)),
             expected
@@ -285,7 +285,7 @@ fn a_call_that_comes_back_late_is_detected() {
 
     let mut never = records(500, 1600);
     never.remove(1);
-    assert_eq!(broken(&never), [Claim::Punctuality]);
+    assert_eq!(broken(&never), [Claim::Deadlines]);
     let abandoned = call_record(1500, a, Action::Abandoned { ask: a });
     assert_eq!(broken(&with(&never, &[abandoned])), []);
     never.pop();

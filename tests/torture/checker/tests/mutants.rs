@@ -37,7 +37,7 @@ const MUTANTS: [(&str, Claim, Mutate); 21] = [
     ("a minority that grants", Claim::Minority, minority),
     ("a refusal without need", Claim::Availability, needless),
     ("a holder that is not there", Claim::ErrorKinds, nobody),
-    ("a call that comes back late", Claim::Punctuality, late),
+    ("a call that comes back late", Claim::Deadlines, late),
     ("a router that goes back", Claim::ViewsRise, back),
     ("a stale write that is taken", Claim::FencedStore, stale),
     (
