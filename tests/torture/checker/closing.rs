@@ -109,7 +109,7 @@ fn liveness(
 }
 
 fn worth(timeline: &Timeline<'_>, verdicts: &mut Verdicts, counts: &Counts) {
-    let claim = Claim::Worth;
+    let claim = Claim::Coverage;
     if !timeline.strays.is_empty() {
         let text = format!("records of calls that nobody made: {:x?}", timeline.strays);
         verdicts.broken(claim, timeline.horizon, &[], text);

@@ -47,7 +47,7 @@ pub(crate) enum Claim {
     /// In the end every pending operation completes.
     Liveness,
     /// The history has enough coverage.
-    Worth,
+    Coverage,
 }
 
 impl Claim {
@@ -70,7 +70,7 @@ impl Claim {
         Self::FencedRedis,
         Self::Resumption,
         Self::Liveness,
-        Self::Worth,
+        Self::Coverage,
     ];
 
     /// Whether the claim is checked in a history with CLI jobs and replaced servers.
@@ -86,7 +86,7 @@ impl Claim {
                 | Self::FencedStore
                 | Self::FencedRedis
                 | Self::Liveness
-                | Self::Worth
+                | Self::Coverage
         )
     }
 }

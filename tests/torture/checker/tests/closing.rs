@@ -178,7 +178,11 @@ fn a_long_run_without_observations_proves_nothing() {
     };
     assert_eq!(broken(&records(2000)), []);
     let report = report(&records(70_000), 3);
-    assert!(claims(&report).iter().all(|&claim| claim == Claim::Worth));
+    assert!(
+        claims(&report)
+            .iter()
+            .all(|&claim| claim == Claim::Coverage)
+    );
     let about = |text: &str| report.violations.iter().any(|it| it.detail.contains(text));
     assert!(about("no look in") && about("Continuity had nothing"));
     assert!(!about("no grant in") && !about("Exclusion had nothing"));
@@ -190,7 +194,7 @@ fn a_long_run_without_observations_proves_nothing() {
 #[test]
 fn a_torn_history_is_detected() {
     let a = ask(1, 1);
-    assert_eq!(broken(&[granted(1002, a, 5, 1990)]), [Claim::Worth]);
+    assert_eq!(broken(&[granted(1002, a, 5, 1990)]), [Claim::Coverage]);
 }
 
 #[test]

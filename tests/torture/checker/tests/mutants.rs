@@ -46,7 +46,7 @@ const MUTANTS: [(&str, Claim, Mutate); 21] = [
         late_in_redis,
     ),
     ("a key that cannot be had", Claim::Liveness, unswept),
-    ("no losses at all", Claim::Worth, lossless),
+    ("no losses at all", Claim::Coverage, lossless),
 ];
 
 #[test]
