@@ -33,7 +33,7 @@ pub(crate) enum Claim {
     /// Each epoch has exactly one document.
     OneDocument,
     /// A client never returns to an earlier view.
-    ViewsRise,
+    ViewOrder,
     /// No grant or extend succeeds for a lease that is over.
     InTime,
     /// No entry blocks a key longer than its last request asked for.
@@ -199,7 +199,7 @@ impl Checker {
         let known = self.views.insert(client, epoch);
         if known.is_some_and(|known| known >= epoch) {
             let detail = format!("client {client} goes from {known:?} to {epoch}");
-            self.broken(Claim::ViewsRise, at, detail);
+            self.broken(Claim::ViewOrder, at, detail);
         }
     }
 
@@ -453,7 +453,7 @@ mod tests {
         assert_eq!(claims(&two), [Claim::OneDocument]);
         let moved = |epoch| Action::Moved { client: 0, epoch };
         assert_eq!(claims(&[(0, moved(2)), (1, moved(5))]), []);
-        assert_eq!(claims(&[(0, moved(2)), (1, moved(1))]), [Claim::ViewsRise]);
+        assert_eq!(claims(&[(0, moved(2)), (1, moved(1))]), [Claim::ViewOrder]);
     }
 
     #[test]

@@ -41,11 +41,11 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Counts 
         counts.take(&record.action);
         match &record.action {
             Action::Moved { epoch } => {
-                verdicts.examined(Claim::ViewsRise, 1);
+                verdicts.examined(Claim::ViewOrder, 1);
                 if let Some(known) = views.insert(record.by, *epoch).filter(|it| it >= epoch) {
                     let by = record.by;
                     let text = format!("worker {by} goes from epoch {known} to {epoch}");
-                    verdicts.broken(Claim::ViewsRise, at, &[], text);
+                    verdicts.broken(Claim::ViewOrder, at, &[], text);
                 }
             }
             Action::Offered {

@@ -37,7 +37,7 @@ pub(crate) enum Claim {
     /// Every call returns when its wait is over.
     Deadlines,
     /// No router returns to an earlier view.
-    ViewsRise,
+    ViewOrder,
     /// The fenced resource accepts no stale write.
     FencedStore,
     /// Redis rejects exactly the stale writes, and stores every accepted write.
@@ -65,7 +65,7 @@ impl Claim {
         Self::Availability,
         Self::ErrorKinds,
         Self::Deadlines,
-        Self::ViewsRise,
+        Self::ViewOrder,
         Self::FencedStore,
         Self::FencedRedis,
         Self::Resumption,
@@ -82,7 +82,7 @@ impl Claim {
                 | Self::Documents
                 | Self::Fences
                 | Self::Agreement
-                | Self::ViewsRise
+                | Self::ViewOrder
                 | Self::FencedStore
                 | Self::FencedRedis
                 | Self::Liveness

@@ -11,11 +11,11 @@ fn views_rise() {
     );
     assert_eq!(
         broken(&[moved(1, 1, 2), moved(2, 1, 1)]),
-        [Claim::ViewsRise]
+        [Claim::ViewOrder]
     );
     assert_eq!(
         broken(&[moved(1, 1, 2), moved(2, 1, 2)]),
-        [Claim::ViewsRise]
+        [Claim::ViewOrder]
     );
 }
 

@@ -38,7 +38,7 @@ const MUTANTS: [(&str, Claim, Mutate); 21] = [
     ("a refusal without need", Claim::Availability, needless),
     ("a holder that is not there", Claim::ErrorKinds, nobody),
     ("a call that comes back late", Claim::Deadlines, late),
-    ("a router that goes back", Claim::ViewsRise, back),
+    ("a router that goes back", Claim::ViewOrder, back),
     ("a stale write that is taken", Claim::FencedStore, stale),
     (
         "a late write that Redis takes",
