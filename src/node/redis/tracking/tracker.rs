@@ -76,7 +76,7 @@ pub(super) struct State {
 pub(super) enum TrackingCommand {
     /// Reads a key so that the server tracks it. The flag marks a reread after an invalidation that
     /// may be spurious.
-    Watch(Key, Again),
+    Watch(Key, IsReread),
     /// Reads whether a watched key that readers hold has a writer's intent, which bars new readers.
     Reserved(Key),
     /// Counts the members of a key that has an intent: its readers, plus the intent.
@@ -95,7 +95,7 @@ pub(super) enum TrackingCommand {
     Queue(QueueCommand),
 }
 
-pub(super) type Again = bool;
+pub(super) type IsReread = bool;
 
 impl State {
     fn new(namespace: &str) -> Self {
