@@ -211,7 +211,7 @@ fn servers_answer_as_the_table_says() {
 
 #[test]
 fn the_decoder_understands_each_answer() {
-    use ReplyAction::{Again, Answer, AskReaders, AskRemaining, Raise};
+    use ReplyAction::{Answer, AskReaders, AskRemaining, Raise, Retry};
     let granted = || Answer(Ok(Reply::Granted { counter: 9 }));
     let released = || Answer(Ok(Reply::Released));
     let missing = || Answer(Ok(Reply::Missing));
@@ -221,7 +221,7 @@ fn the_decoder_understands_each_answer() {
     let deleted = || [missing(), released(), missing(), missing()];
     let expected = [
         [granted(), Raise(9), held(), AskReaders],
-        [granted(), Again, Again, Again],
+        [granted(), Retry, Retry, Retry],
         deleted(),
         deleted(),
         [missing(), missing(), foreign(), missing()],

@@ -32,7 +32,7 @@ pub(crate) enum ReplyAction {
     /// The release deleted nothing: ask what the key holds.
     AskFound,
     /// Nothing was done: send it again in another form.
-    Again,
+    Retry,
 }
 
 use ReplyAction::Answer as Is;
@@ -210,10 +210,10 @@ fn set(
             None => values.next()?,
             // As if each SET had found nothing.
             Some(Value::Int(1)) => Value::Nil,
-            Some(Value::Int(0)) if is_served => return Some(ReplyAction::Again),
+            Some(Value::Int(0)) if is_served => return Some(ReplyAction::Retry),
             Some(Value::Int(0)) => return Some(Is(Ok(Reply::Stale(serving)))),
             Some(Value::Error(line)) if ErrorReply::parse(line).is_denial() => {
-                return Some(ReplyAction::Again);
+                return Some(ReplyAction::Retry);
             }
             Some(error @ Value::Error(_)) => error,
             Some(_) => return None,
@@ -280,7 +280,7 @@ fn deleted(requests: &[PendingRequest], mut values: Replies<'_>) -> Option<Actio
             Value::Int(0) if pending.reply.is_nobody() => Is(Ok(Reply::Missing)),
             Value::Int(0) => ReplyAction::AskFound,
             Value::Error(line) => match ErrorReply::parse(line) {
-                error if error.is_denial() => ReplyAction::Again,
+                error if error.is_denial() => ReplyAction::Retry,
                 error if error.is_wrong_type() => Is(Ok(Reply::Missing)),
                 error => Is(Err(error.explain())),
             },
@@ -380,7 +380,7 @@ mod tests {
         let replies = |set: &str, id: &str| set_together(&format!("{set}:9\r\n{id}"));
         let counts = [8, 9].map(|counter| Is(Ok(Reply::Granted { counter })));
         assert_eq!(replies(":1\r\n", &serving), counts);
-        let again = || ReplyAction::Again;
+        let again = || ReplyAction::Retry;
         assert_eq!(replies(":0\r\n", &serving), [again(), again()]);
         let undo = || ReplyAction::Undo(None);
         assert_eq!(replies(":1\r\n", "$-1\r\n"), [undo(), undo()]);
@@ -439,7 +439,7 @@ mod tests {
         }
         // A refusal of the user is no refusal of the keys.
         let denied = format!("-NOPERM not you\r\n:9\r\n$34\r\n{VIEW}\r\n");
-        let again = || ReplyAction::Again;
+        let again = || ReplyAction::Retry;
         assert_eq!(set_together(&denied), [again(), again()]);
     }
 
@@ -481,7 +481,7 @@ mod tests {
         let answers = deleted(":1\r\n-WRONGTYPE no string\r\n");
         assert_eq!(answers, [Is(Ok(Reply::Released)), missing()]);
         let answers = deleted("-NOPERM not you\r\n:0\r\n");
-        assert_eq!(answers, [ReplyAction::Again, missing()]);
+        assert_eq!(answers, [ReplyAction::Retry, missing()]);
         assert!(matches!(
             &deleted("-READONLY replica\r\n:1\r\n")[..],
             [Is(Err(error)), Is(Ok(Reply::Released))] if error.kind() == NodeErrorKind::Unsuitable

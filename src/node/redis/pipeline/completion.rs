@@ -246,7 +246,7 @@ fn batch(
     let mut shared = Vec::new();
     let are_together = matches!(group.kind, GroupKind::AcquireTogether(..));
     if are_together {
-        completion.joined = Some(!actions.contains(&ReplyAction::Again));
+        completion.joined = Some(!actions.contains(&ReplyAction::Retry));
     }
     let mut absent = Vec::new();
     let mut held = Vec::new();
@@ -284,8 +284,8 @@ fn batch(
                 continue;
             }
             // Its caller has already received a timeout.
-            ReplyAction::Again if are_together && pending.reply.is_nobody() => continue,
-            ReplyAction::Again => {
+            ReplyAction::Retry if are_together && pending.reply.is_nobody() => continue,
+            ReplyAction::Retry => {
                 completion.again.push(std::mem::take(pending));
                 continue;
             }
@@ -343,7 +343,7 @@ fn served(kind: &GroupKind, actions: &[ReplyAction]) -> Option<Option<ViewId>> {
         | ReplyAction::AskRemaining(_)
         | ReplyAction::AskReaders
         | ReplyAction::Raise(_) => Some(Some(view)),
-        ReplyAction::Answer(Err(_)) | ReplyAction::AskFound | ReplyAction::Again => None,
+        ReplyAction::Answer(Err(_)) | ReplyAction::AskFound | ReplyAction::Retry => None,
     })
 }
 
