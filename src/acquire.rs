@@ -354,9 +354,8 @@ impl Acquire {
 
     /// Sets a grace period in which nobody else gets the key after the lease expires, reaches
     /// `max_hold` or loses its process. A release, including a forced one, still frees the key at
-    /// once. Use it for resources
-    /// that cannot check fencing tokens: the former holder's in-flight writes get this long to
-    /// arrive.
+    /// once. Use it for resources that cannot check fencing tokens: the former holder's in-flight
+    /// writes get this long to arrive.
     ///
     /// The entries last for the TTL plus the grace period. A sum above the cluster's `max_ttl` is
     /// rejected with [`Error::Ttl`], and an extend to a longer TTL is capped to fit.

@@ -252,7 +252,8 @@ pub enum Init {
     /// takes up to `max_ttl`, plus `view_lease` if there are several nodes.
     #[default]
     Wait,
-    /// Initialize the cluster immediately. The operator guarantees that this cluster has never granted a lock.
+    /// Initialize the cluster immediately. The operator guarantees that this cluster has never
+    /// granted a lock.
     Now,
     /// Refuse to connect.
     Never,

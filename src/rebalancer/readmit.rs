@@ -20,9 +20,8 @@ impl Rebalancer {
     /// reachable member does. `progress` reports the remaining time.
     ///
     /// In quorum mode, the call waits another `max_ttl` if a member is readmitted during the call,
-    /// but not for one that was readmitted earlier. By then keep-alive has
-    /// restored held leases on the readmitted nodes. Call `prepare_restart` before you restart the
-    /// next server.
+    /// but not for one that was readmitted earlier. By then keep-alive has restored held leases on
+    /// the readmitted nodes. Call `prepare_restart` before you restart the next server.
     ///
     /// # Errors
     /// - [`RebalanceError::UnknownNode`]: a named node is not a member.

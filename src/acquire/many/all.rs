@@ -18,8 +18,7 @@ use crate::telemetry::stats::CallMetrics;
 
 /// A builder for an all-or-nothing acquire of several keys. Change any settings, then await it.
 ///
-/// The call waits for busy keys in byte order. While the call waits for a busy key, it holds the
-/// keys before
+/// The call waits for busy keys in byte order. While it waits for a key, it holds the keys before
 /// that one and none after it. Leases that are granted early are extended until all are granted.
 /// During an outage of one key's nodes, the call releases all other keys.
 ///

@@ -65,7 +65,7 @@ pub(crate) async fn processes(run: &mut Run) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Runs the same crowd with each process in a cluster of its own.
+/// Runs the same waiters with each process in a cluster of its own.
 async fn control(run: &mut Run) -> Result<(), Fault> {
     if run.hot_hold.is_zero() {
         run.note("holds of no duration cannot overlap: set --hot-hold to test mutual exclusion");
