@@ -65,7 +65,7 @@ pub(crate) struct Options {
     pub(crate) delay: Duration,
 
     /// Each server's share of one core in the scale scene, from 0.01 to 1.
-    #[arg(long, default_value = "0.05", value_name = "SHARE", value_parser = cpu_share)]
+    #[arg(long, default_value = "0.03", value_name = "SHARE", value_parser = cpu_share)]
     pub(crate) server_cpu: f64,
 
     /// Create no cgroups: the scale scene derives capacity from server CPU time instead.
