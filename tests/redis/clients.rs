@@ -1,7 +1,7 @@
 //! Lock nodes configured from clients of the `redis` crate.
 
 use redis::{Client, ConnectionAddr, IntoConnectionInfo, cmd};
-use ringlock::{ConfigError, Init, NodeConfig, Router};
+use ringlock::{Init, NodeConfig, Router};
 use ringlock_test_support::{KEY, RedisServer};
 
 const PASSWORD: &str = "p@ss/w?rd#${HOME}%41";
@@ -72,7 +72,7 @@ fn certificates_that_cannot_be_read_are_set_elsewhere() {
     let any = Client::open("rediss://localhost:7001/#insecure").unwrap();
     for client in [with_certificates, any] {
         let refused = Router::builder().client("a", &client).unwrap_err();
-        assert!(matches!(refused, ConfigError::Url { .. }));
+        assert!(matches!(refused, ringlock::ConfigError::Url { .. }));
         let shown = refused.to_string();
         assert!(shown.contains("of TlsConfig"), "{shown}");
     }
