@@ -32,3 +32,4 @@ mod tls;
 mod traffic;
 mod transport;
 mod upgrade;
+mod wait_queue;
