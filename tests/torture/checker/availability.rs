@@ -175,7 +175,7 @@ pub(super) fn check(
         }
     }
     let worst = format!(
-        "granted within {} to who was alone and most nodes were well",
+        "granted within {} when uncontended and a quorum was healthy",
         show(slowest)
     );
     verdicts.worst(Claim::Availability, worst);

@@ -97,7 +97,7 @@ impl Rounds {
         let closest = self.closest.map_or_else(String::new, |closest| {
             format!(", at least {closest} short of another grant")
         });
-        let worst = format!("{} rounds of looks{closest}", self.rounds);
+        let worst = format!("{} rounds of observations{closest}", self.rounds);
         verdicts.worst(Claim::Continuity, worst);
     }
 

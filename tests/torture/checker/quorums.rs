@@ -36,7 +36,7 @@ pub(super) fn check(timeline: &Timeline<'_>, observations: &Observations, verdic
     honesty(timeline, observations, verdicts);
     let worst = "calls that too few nodes could have granted".to_owned();
     verdicts.worst(Claim::Minority, worst);
-    let worst = "refusals that tell of a holder, where every node was looked at".to_owned();
+    let worst = "refusals that name a holder, where every node was observed".to_owned();
     verdicts.worst(Claim::ErrorKinds, worst);
 }
 
