@@ -74,13 +74,13 @@ impl FaultInjector {
     /// Executes the plan, which began at `began`, and returns once every fault is removed; returns
     /// the failures.
     pub(crate) fn carry_out(self: &Arc<Self>, plan: Vec<Planned>, began: Instant) -> Vec<String> {
-        let (mut under_way, mut injected_fault) = (Vec::new(), Vec::new());
+        let (mut under_way, mut problems) = (Vec::new(), Vec::new());
         for planned in plan {
             let due = began + planned.at;
             std::thread::sleep(due.saturating_duration_since(Instant::now()));
             let dead = self.processes.dead();
             if !dead.is_empty() {
-                injected_fault.push(format!("processes ended by themselves: {dead:?}"));
+                problems.push(format!("processes ended by themselves: {dead:?}"));
                 break;
             }
             let injector = Arc::clone(self);
@@ -92,10 +92,10 @@ impl FaultInjector {
         // Join every thread even after a failure, because the threads own servers and processes.
         for (what, thread) in under_way {
             if thread.join().is_err() {
-                injected_fault.push(format!("a fault could not be put in or taken out: {what}"));
+                problems.push(format!("a fault could not be put in or taken out: {what}"));
             }
         }
-        injected_fault
+        problems
     }
 
     /// Waits until no planned fault is active, and skips new ones while the guard lives.

@@ -34,7 +34,7 @@ pub(crate) fn run(settings: &Settings) {
     let (directory, kept) = directory(settings);
     let layout = settings.layout();
     println!("{settings:?}, {layout:?}, history in {directory:?}");
-    let mut injected_fault = if settings.is_again {
+    let mut problems = if settings.is_again {
         Vec::new()
     } else {
         torture(settings, &directory, sockets.path())
@@ -59,18 +59,18 @@ pub(crate) fn run(settings: &Settings) {
     let examined = |claim| report.claims.get(&claim).map_or(0, |it| it.examined);
     let is_rolling = settings.preset == Preset::Rolling;
     if is_rolling && examined(Claim::Resumption) == 0 {
-        injected_fault.push("no round was followed by a quiet time".into());
+        problems.push("no round was followed by a quiet time".into());
     }
     if layout.is_deployment {
-        injected_fault.extend(deployment::coverage_gaps(settings, &records));
+        problems.extend(deployment::coverage_gaps(settings, &records));
     }
-    let is_well = injected_fault.is_empty() && report.violations.is_empty();
+    let is_well = problems.is_empty() && report.violations.is_empty();
     if let (Some(kept), false) = (kept, is_well) {
         println!("the history is kept in {:?}", kept.keep());
     }
     assert!(
         is_well,
-        "{} violations; {injected_fault:?}; seed {}",
+        "{} violations; {problems:?}; seed {}",
         report.violations.len(),
         settings.seed
     );
@@ -132,7 +132,7 @@ fn torture(settings: &Settings, directory: &Path, sockets: &Path) -> Vec<String>
         Arc::clone(&processes),
         Arc::clone(&log),
     );
-    let mut injected_fault = if settings.preset.is_deployment() {
+    let mut problems = if settings.preset.is_deployment() {
         deployment::run(settings, (directory, sockets), &injector, plan)
     } else {
         injector.carry_out(plan, began)
@@ -144,19 +144,19 @@ fn torture(settings: &Settings, directory: &Path, sockets: &Path) -> Vec<String>
     let mut failed = processes.dismiss(Role::Changer);
     let Some(router) = testbed.router() else {
         testbed.stop_observers();
-        return injected_fault;
+        return problems;
     };
     if let Err(error) = runtime.block_on(finish(&router, &log)) {
-        injected_fault.push(format!("the last change cannot be finished: {error}"));
+        problems.push(format!("the last change cannot be finished: {error}"));
     }
     let troubled = testbed.heal();
     if !troubled.is_empty() {
-        injected_fault.push(format!("members that do not heal: {troubled:?}"));
+        problems.push(format!("members that do not heal: {troubled:?}"));
     }
     println!("healed after {:?}", began.elapsed());
     failed.extend(processes.dismiss(Role::Worker));
     if !failed.is_empty() {
-        injected_fault.push(format!("processes that did not end well: {failed:?}"));
+        problems.push(format!("processes that did not end well: {failed:?}"));
     }
     redis_store::record(&data, &log);
     runtime.block_on(sweep(&router, &log));
@@ -166,7 +166,7 @@ fn torture(settings: &Settings, directory: &Path, sockets: &Path) -> Vec<String>
         began.elapsed(),
         injector.counts()
     );
-    injected_fault
+    problems
 }
 
 fn processes(

@@ -348,11 +348,11 @@ async fn hold(router: &ringlock::Router, leases: usize) -> Vec<Guard> {
 async fn load(router: &ringlock::Router, tasks: usize, span: Duration) {
     let (pairs, failures) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
     let is_over = Arc::new(AtomicBool::new(false));
-    let mut waiter_group = JoinSet::new();
+    let mut callers = JoinSet::new();
     for _ in 0..tasks {
         let (router, pairs, failures) = (router.clone(), Arc::clone(&pairs), Arc::clone(&failures));
         let is_over = Arc::clone(&is_over);
-        waiter_group.spawn(async move {
+        callers.spawn(async move {
             let mut longest = Duration::ZERO;
             while !is_over.load(Ordering::Relaxed) {
                 let began = Instant::now();
@@ -387,7 +387,7 @@ async fn load(router: &ringlock::Router, tasks: usize, span: Duration) {
     let done = (pairs.load(Ordering::Relaxed) - before) as f64;
     let (cpu, took) = (cpu_time() - cpu, start.elapsed());
     is_over.store(true, Ordering::Relaxed);
-    let longest = waiter_group
+    let longest = callers
         .join_all()
         .await
         .into_iter()
