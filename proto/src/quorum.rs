@@ -237,7 +237,8 @@ impl Placement {
     /// Returns the nodes, the owner first.
     #[inline]
     pub fn nodes(&self) -> &[NodeIndex] {
-        &self.nodes[..self.voters().len()]
+        // Voters are numbered without gaps, and counting bits is slow on baseline x86-64.
+        &self.nodes[..self.voters().0.trailing_ones() as usize]
     }
 
     /// Returns the voter for `node`, or `None` if the node is not in the placement.
@@ -267,13 +268,13 @@ impl Placement {
     /// Returns true if `yes` has a majority of every group.
     #[inline]
     pub fn has_quorum(&self, yes: VoterSet) -> bool {
-        self.verdict(yes, VoterSet::NONE) == Verdict::Won
+        self.groups().all(|group| yes.has_majority_of(group))
     }
 
     /// Returns true if some group cannot reach a majority without `no`.
     #[inline]
     pub fn is_blocked_by(&self, no: VoterSet) -> bool {
-        self.verdict(VoterSet::NONE, no) == Verdict::Lost
+        !no.is_empty() && self.verdict(VoterSet::NONE, no) == Verdict::Lost
     }
 }
 

@@ -233,14 +233,16 @@ impl AcquireCall<'_> {
     /// Returns true if this process has just held the key and others may be queued for it (U3).
     /// An attempt would follow the release on the same connection, and overtake all of them.
     pub(super) fn must_queue(&self, turn: &Turn) -> bool {
+        let leases = &self.call.leases;
+        let max = leases.defaults.max_local_handoffs;
         let streak = turn.as_ref().map(|ticket| ticket.streak);
-        let Some(streak) = streak.filter(|streak| streak.has_begun() && self.may_queue()) else {
+        let Some(streak) = streak.filter(|streak| streak.may_delay_others(max) && self.may_queue())
+        else {
             return false;
         };
-        let leases = &self.call.leases;
         let extends_turn = || {
             !streak.is_long()
-                && !streak.is_due(leases.defaults.max_local_handoffs)
+                && !streak.is_due(max)
                 && clock::now() >= self.limits.started + fifo::BACKLOG_DELAY
         };
         streak.is_recalled()

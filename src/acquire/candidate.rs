@@ -69,7 +69,10 @@ impl AcquireCall<'_> {
         };
         context.counters.attempts.increment();
         let reserve = reserve.then(|| Box::new(Reserve::new(rare.at_least, rare.grace)));
-        let ttl = Ttl::new(ttl.get() + self.time_to_join(), Duration::MAX).unwrap_or(ttl);
+        let ttl = match self.time_to_join() {
+            Duration::ZERO => ttl,
+            extra => Ttl::new(ttl.get() + extra, Duration::MAX).unwrap_or(ttl),
+        };
         let terms = Terms {
             // The view may have changed since the call started.
             ttl: ttl.at_most(view_nodes.view.max_ttl()),

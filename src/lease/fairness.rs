@@ -84,9 +84,10 @@ impl Streak {
         }
     }
 
-    /// Returns true if this process has just held the key.
-    pub(crate) fn has_begun(self) -> bool {
-        self.grants > 0
+    /// Returns true if this process has just held the key, and has a reason to look for a wait
+    /// queue. A short streak on a key that has never been busy skips the lookup.
+    pub(crate) fn may_delay_others(self, max_local_handoffs: u32) -> bool {
+        self.grants > 0 && self.demand != Demand::None || self.is_due(max_local_handoffs)
     }
 
     /// Returns how long the last grant took.
@@ -274,17 +275,18 @@ impl RecentStreaks {
         }
     }
 
-    /// Removes and returns the key's streak, or returns an empty one if it has expired.
+    /// Removes and returns the key's streak, or returns an empty one if it has expired. A key that
+    /// was contended stays so.
     pub(crate) fn resume(&mut self, hash: u64, now: Instant) -> Streak {
         let set = self.set(hash);
         let Some(slot) = set.iter_mut().find(|slot| slot.hash == hash) else {
             return Streak::default();
         };
         let Remembered { streak, until, .. } = std::mem::take(slot);
-        if now < until {
-            streak
-        } else {
-            Streak::default()
+        match streak.demand {
+            _ if now < until => streak,
+            Demand::Contended => Streak::contended(),
+            _ => Streak::default(),
         }
     }
 }
@@ -310,6 +312,19 @@ mod tests {
         streaks.keep(7, streak(3), NOW);
         assert_eq!(streaks.resume(7, NOW).grants, 3);
         assert_eq!(streaks.resume(7, NOW).grants, 0);
+    }
+
+    #[test]
+    fn a_contended_key_is_checked_for_waiters_in_its_next_streak() {
+        for (mut first, expected) in [(Streak::contended(), true), (Streak::default(), false)] {
+            let mut streaks = RecentStreaks::default();
+            first.count(Duration::ZERO);
+            streaks.keep(7, first, NOW);
+            let mut next = streaks.resume(7, NOW + MAX_YIELD_DELAY);
+            assert!(!next.may_delay_others(16));
+            next.count(Duration::ZERO);
+            assert_eq!(next.may_delay_others(16), expected);
+        }
     }
 
     #[test]

@@ -32,6 +32,7 @@ impl ProcessOrigin {
     }
 
     /// Returns true if the current process is a forked child of the one that created the object.
+    #[inline]
     pub(crate) fn is_forked_child(&self) -> bool {
         match &self.0 {
             Mark::Handler(handler) => handler.clone().detected_fork(),

@@ -61,6 +61,7 @@ impl Lifecycle {
     }
 
     /// Fails in a forked child of the process that created the router.
+    #[inline]
     pub(crate) fn check_origin(&self) -> Result<(), Error> {
         if self.origin.is_forked_child() {
             Err(Error::Forked)

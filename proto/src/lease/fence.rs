@@ -32,6 +32,7 @@ pub struct Fence(NonZeroU64);
 
 impl Fence {
     /// Creates a fence. Returns `None` if either part is out of range, or if both are zero.
+    #[inline]
     pub fn new(epoch: u32, counter: u64) -> Option<Self> {
         let is_in_bounds = epoch < EPOCH_LIMIT && counter < COUNTER_LIMIT;
         let number = NonZeroU64::new(u64::from(epoch) << COUNTER_BITS | counter);
@@ -71,12 +72,14 @@ pub struct FenceBlock {
 impl FenceBlock {
     /// Creates the block of `count` fences that ends at `last`. Returns `None` if `count` is zero
     /// or exceeds the counter of `last`.
+    #[inline]
     pub fn new(last: Fence, count: u16) -> Option<Self> {
         let spare = count.checked_sub(1)?;
         (last.counter() > spare.into()).then_some(Self { last, spare })
     }
 
     /// Returns the fence of the current holder.
+    #[inline]
     pub fn current(self) -> Fence {
         // The counter is above `spare`, so that the number stays above zero and in
         // its epoch.

@@ -73,6 +73,7 @@ impl Ttl {
 
     /// Returns the TTL, capped at `max` where the cluster's limit has become shorter.
     #[must_use]
+    #[inline]
     pub fn at_most(self, max: Duration) -> Self {
         let max = u32::try_from(max.as_millis()).unwrap_or(u32::MAX);
         Self {

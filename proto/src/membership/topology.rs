@@ -390,6 +390,7 @@ impl Layout {
     }
 
     /// Returns the position of `key`, and its number of replicas.
+    #[inline]
     pub(crate) fn position(&self, key: &Key) -> RingPosition {
         let replicas = self.topology.replicas_of(key.route());
         let position = self.ring.position(key.route());
@@ -401,6 +402,7 @@ impl Layout {
     }
 
     /// Returns the replica set at `position`, owner first.
+    #[inline]
     pub(crate) fn set(&self, position: &RingPosition) -> &[NodeIndex] {
         self.sets[&position.replicas].of_segment(position.segment)
     }

@@ -344,6 +344,7 @@ impl View {
 
     /// Returns the maximum TTL that may be granted. A joint view uses the shorter of its two
     /// limits, so that a wait based on either topology covers every lease (V4).
+    #[inline]
     pub fn max_ttl(&self) -> Duration {
         self.min_over_topologies(Topology::max_ttl)
     }
@@ -355,6 +356,7 @@ impl View {
 
     /// Returns how long a confirmation of the view is valid; in a joint view, the shorter of both
     /// values.
+    #[inline]
     pub fn view_lease(&self) -> Duration {
         self.min_over_topologies(Topology::view_lease)
     }

@@ -5,7 +5,9 @@ use crate::node::redis::codec::command_group::{CommandGroup, CounterIncrements, 
 use crate::node::redis::codec::request::PendingRequest;
 use crate::node::redis::codec::scripts::{Script, call_with_source};
 use crate::node::redis::codec::stamp;
-use crate::node::redis::resp::encoder::{array, bulk, bulk_number, command, number};
+use crate::node::redis::resp::encoder::{
+    array, bulk, bulk_number, bulk_with_prefix, command, number,
+};
 use crate::proto::lease::{Key, Token, Ttl};
 use crate::proto::node::message::{FenceCounterId, IfMissing, Request, ViewId};
 
@@ -164,6 +166,8 @@ impl Dialect {
     }
 
     fn set_each(&self, requests: &[PendingRequest], out: &mut Vec<u8>) {
+        // The last TTL, and where its options are in `out`. Most requests have the same one.
+        let (mut last_ttl, mut options) = (None, 0..0);
         for pending in requests {
             let Request::Acquire {
                 key, token, ttl, ..
@@ -175,8 +179,14 @@ impl Dialect {
             out.extend_from_slice(b"*7\r\n$3\r\nSET\r\n");
             self.key(key, out);
             stored(out, token);
-            out.extend_from_slice(b"$2\r\nNX\r\n$3\r\nGET\r\n$2\r\nPX\r\n");
-            bulk_number(out, ttl.kept_millis());
+            if last_ttl.replace(ttl) == Some(ttl) {
+                out.extend_from_within(options.clone());
+            } else {
+                options.start = out.len();
+                out.extend_from_slice(b"$2\r\nNX\r\n$3\r\nGET\r\n$2\r\nPX\r\n");
+                bulk_number(out, ttl.kept_millis());
+                options.end = out.len();
+            }
         }
     }
 
@@ -326,10 +336,7 @@ impl Dialect {
             None => &self.key_prefix,
             Some(_) => &self.permits,
         };
-        number(out, b'$', prefix.len() + key.as_bytes().len());
-        out.extend_from_slice(prefix);
-        out.extend_from_slice(key.as_bytes());
-        out.extend_from_slice(b"\r\n");
+        bulk_with_prefix(out, prefix, key.as_bytes());
     }
 }
 

@@ -18,6 +18,15 @@ pub(crate) fn bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
+/// Appends one bulk string that consists of `prefix` and `rest`.
+#[inline]
+pub(crate) fn bulk_with_prefix(out: &mut Vec<u8>, prefix: &[u8], rest: &[u8]) {
+    number(out, b'$', prefix.len() + rest.len());
+    out.extend_from_slice(prefix);
+    out.extend_from_slice(rest);
+    out.extend_from_slice(b"\r\n");
+}
+
 // Inlined, so that the headers of constant words are constants too.
 #[inline(always)]
 pub(crate) fn number(out: &mut Vec<u8>, kind: u8, number: usize) {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::node::redis::resp::encoder::command;
+use crate::node::redis::resp::encoder::{array, bulk, bulk_number, bulk_with_prefix, command};
 use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply};
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::node::redis::tracking::hints::WAITER_HINT_TTL;
@@ -190,9 +190,9 @@ impl Queues {
     }
 
     pub(super) fn encode(&self, request: &QueueCommand, hint_prefix: &[u8], out: &mut Vec<u8>) {
-        let queue = |key: &Key| [&self.key_prefix, key.as_bytes()].concat();
         let mut call = |key: &Key, verb: &str, waiter: &WaiterId, rest: &[&[u8]]| {
-            let (queue, hint) = (queue(key), [hint_prefix, key.as_bytes()].concat());
+            let [queue, hint] =
+                [&self.key_prefix, hint_prefix].map(|prefix| [prefix, key.as_bytes()].concat());
             let (hash, id) = (SCRIPT_HASH.as_bytes(), format!("{waiter:0ID_DIGITS$x}"));
             let start: [&[u8]; 5] = [b"EVALSHA", hash, b"2", &queue, &hint];
             command(
@@ -225,8 +225,10 @@ impl Queues {
             }
             QueueCommand::SkipTracking => command(out, &[b"CLIENT", b"CACHING", b"NO"]),
             QueueCommand::Probe(key) => {
-                let ttl = QUEUE_TTL.as_millis().to_string();
-                command(out, &[b"PEXPIRE", &queue(key), ttl.as_bytes()]);
+                array(out, 3);
+                bulk(out, b"PEXPIRE");
+                bulk_with_prefix(out, &self.key_prefix, key.as_bytes());
+                bulk_number(out, QUEUE_TTL.as_millis() as u64);
             }
         }
     }
