@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use ringlock::Router;
 use ringlock_bench::contenders::client;
-use ringlock_bench::proxy::Proxy;
+use ringlock_bench::proxy::{self, Proxy};
 use ringlock_bench::servers::Server;
 use ringlock_bench::statistics::{median, ratios};
 use ringlock_bench::{arguments, cluster};
@@ -95,7 +95,7 @@ async fn two_slow(plan: &Plan, servers: &[Server]) {
         let delay = Duration::from_millis(delay);
         servers
             .iter()
-            .map(|server| Proxy::delaying_replies(&server.address(), delay).unwrap())
+            .map(|server| Proxy::tcp(&server.address(), proxy::Mode::SlowReplies(delay)).unwrap())
             .collect()
     };
     let fast: Vec<Proxy> = delayed(1, servers);

@@ -23,7 +23,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use ringlock::Router;
-use ringlock_bench::proxy::Proxy;
+use ringlock_bench::proxy::{self, Proxy};
 use ringlock_bench::servers::Server;
 use ringlock_bench::statistics::percentile;
 use ringlock_bench::{arguments, cluster};
@@ -102,7 +102,11 @@ async fn scene(trouble: NodeFault, count: usize, span: Duration) -> bool {
     let mut servers = Server::start_all(NODES).expect("servers");
     let slow = if trouble == NodeFault::Slow { count } else { 0 };
     let before = |server: &Server| {
-        Proxy::delaying_replies(&server.address(), SLOW_REPLY_DELAY).expect("a proxy")
+        Proxy::tcp(
+            &server.address(),
+            proxy::Mode::SlowReplies(SLOW_REPLY_DELAY),
+        )
+        .expect("a proxy")
     };
     let proxies: Vec<Proxy> = servers.iter().take(slow).map(before).collect();
     let direct = servers.iter().skip(slow).map(Server::socket_url);

@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use ringlock::{Guard, Router};
-use ringlock_bench::proxy::Proxy;
+use ringlock_bench::proxy::{self, Proxy};
 use ringlock_bench::resources::memory;
 use ringlock_bench::servers::Server;
 use ringlock_bench::statistics::percentile;
@@ -270,7 +270,11 @@ async fn main() -> ExitCode {
     let plan = Plan::from_arguments();
     let servers = Server::start_all(NODES).expect("servers");
     let throttled = |server: &Server| {
-        Proxy::throttled(&server.address(), plan.bytes_per_second).expect("a proxy")
+        Proxy::tcp(
+            &server.address(),
+            proxy::Mode::Throttled(plan.bytes_per_second),
+        )
+        .expect("a proxy")
     };
     let proxies: Vec<Proxy> = servers.iter().map(throttled).collect();
     let builder = cluster::builder(proxies.iter().map(Proxy::url))

@@ -28,7 +28,6 @@ pub mod peers;
 pub mod probe;
 pub mod process;
 mod program;
-pub mod proxy;
 mod report;
 pub mod resources;
 mod rounds;
@@ -55,6 +54,7 @@ use options::{Effort, Options};
 use peers::Peer;
 pub use program::{run_bench, run_program};
 use report::{Machine, Report};
+pub use ringlock_test_support::proxy;
 use run::Run;
 use stage::Stage;
 

@@ -13,7 +13,7 @@ use super::control::Wiring;
 use super::keys::KeySpace;
 use super::load::{Checked, Contender};
 use super::probe::Probe;
-use super::proxy::Proxy;
+use super::proxy::{self, Proxy};
 use super::servers::Server;
 use crate::Fault;
 
@@ -76,9 +76,9 @@ impl Stage {
             if !delay.is_zero() {
                 let address = node.address.as_deref();
                 let address = address.ok_or("--delay needs nodes of the form redis://host:port")?;
-                let proxy = Proxy::delaying(address, delay)?;
+                let proxy = Proxy::tcp(address, proxy::Mode::Slow(delay))?;
                 node.url = proxy.url();
-                node.address = Some(proxy.address().to_string());
+                node.address = Some(proxy.address());
                 proxies.push(proxy);
             }
             stage_nodes.push(node);

@@ -1,7 +1,11 @@
-//! A proxy that injects network faults in front of a server.
+//! A proxy that delays traffic or injects network faults in front of a server.
+
+mod timer;
+mod transport;
 
 use std::collections::VecDeque;
-use std::os::unix::net::UnixListener as StdListener;
+use std::io;
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,13 +13,20 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
+use self::timer::Timer;
+use self::transport::{Listener, Route, Stream};
 use crate::server::url_of;
 
-/// Chunks that a connection buffers each way; then it stops reading.
-const QUEUE: usize = 256;
+/// Bytes that a connection buffers each way; then it stops reading.
+const MAX_BUFFERED: usize = 4 * 1024 * 1024;
+
+/// How much idle time a throttled connection may make up for by sending faster.
+const MAX_BURST: Duration = Duration::from_millis(5);
+
+/// Bytes that a throttled connection buffers. Few, so that the client feels the backpressure.
+const MAX_THROTTLED: usize = 1024;
 
 /// The largest chunk, in bytes.
 const CHUNK: usize = 16 * 1024;
@@ -29,6 +40,8 @@ pub enum Mode {
     Slow(Duration),
     /// Replies are delayed.
     SlowReplies(Duration),
+    /// Each connection sends at most this many bytes per second to the server.
+    Throttled(u32),
     /// All traffic is held back.
     Stall,
     /// Connections are permanently dead, and neither side is notified.
@@ -49,11 +62,23 @@ impl Mode {
         matches!(self, Self::Cut | Self::Torn)
     }
 
-    fn delay(self, is_reply: bool) -> Duration {
+    /// Returns when a chunk of `len` bytes that was just read is due, given the previous one's time.
+    fn due(self, is_reply: bool, len: usize, previous: Instant) -> Instant {
+        let now = Instant::now();
         match self {
-            Self::Slow(delay) => delay,
-            Self::SlowReplies(delay) if is_reply => delay,
-            _ => Duration::ZERO,
+            Self::Slow(delay) => now + delay,
+            Self::SlowReplies(delay) if is_reply => now + delay,
+            Self::Throttled(rate) if !is_reply => {
+                previous.max(now - MAX_BURST) + Duration::from_secs(len as u64) / rate
+            }
+            _ => now,
+        }
+    }
+
+    fn max_buffered(self, is_reply: bool) -> usize {
+        match self {
+            Self::Throttled(_) if !is_reply => MAX_THROTTLED,
+            _ => MAX_BUFFERED,
         }
     }
 }
@@ -86,10 +111,10 @@ impl Target {
     }
 }
 
-/// Listens on a Unix socket, in a thread of its own. It ends when dropped.
+/// Listens on a Unix socket or a loopback port, in its own thread. It ends when dropped.
 #[derive(Debug)]
 pub struct Proxy {
-    socket: PathBuf,
+    route: Route,
     state: watch::Sender<State>,
     /// The socket's directory, if the proxy owns it.
     _directory: Option<TempDir>,
@@ -114,25 +139,58 @@ impl Proxy {
 
     /// A proxy on `socket` in front of `target`.
     pub fn on(socket: PathBuf, target: Target, mode: Mode) -> Self {
+        Self::spawn(Route::Unix(socket, target), mode).expect("a proxy")
+    }
+
+    /// Starts a proxy on a free loopback port, in front of `target` (`host:port`).
+    ///
+    /// # Errors
+    /// The process is out of ports or file descriptors.
+    pub fn tcp(target: &str, mode: Mode) -> io::Result<Self> {
+        Self::spawn(
+            Route::Tcp((Ipv4Addr::LOCALHOST, 0).into(), target.into()),
+            mode,
+        )
+    }
+
+    fn spawn(mut route: Route, mode: Mode) -> io::Result<Self> {
         let (state, reported) = watch::channel(State { mode, cuts: 0 });
-        let listener = StdListener::bind(&socket).expect("a socket");
-        listener.set_nonblocking(true).expect("a socket");
         let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .expect("a runtime");
-        let path = socket.clone();
-        std::thread::spawn(move || runtime.block_on(listen(listener, path, target, reported)));
-        Self {
-            socket,
+            .enable_io()
+            .build()?;
+        let bound = {
+            let _context = runtime.enter();
+            route.bind()
+        };
+        match bound.map(|listener| listen(listener, route.clone(), reported)) {
+            Ok(task) => drop(std::thread::spawn(move || runtime.block_on(task))),
+            Err(error) => {
+                // A plain drop would panic if the caller is asynchronous.
+                runtime.shutdown_background();
+                return Err(error);
+            }
+        }
+        Ok(Self {
+            route,
             state,
             _directory: None,
+        })
+    }
+
+    /// Returns the listening address: `host:port`, or the socket's path.
+    pub fn address(&self) -> String {
+        match &self.route {
+            Route::Unix(socket, _) => socket.display().to_string(),
+            Route::Tcp(address, _) => address.to_string(),
         }
     }
 
     /// The node URL.
     pub fn url(&self) -> String {
-        url_of(&self.socket)
+        match &self.route {
+            Route::Unix(socket, _) => url_of(socket),
+            Route::Tcp(address, _) => format!("redis://{address}"),
+        }
     }
 
     /// Changes the behavior of the network, for open connections too.
@@ -149,13 +207,8 @@ impl Proxy {
     }
 }
 
-async fn listen(
-    listener: StdListener,
-    socket: PathBuf,
-    target: Target,
-    mut state: watch::Receiver<State>,
-) {
-    let mut listener = UnixListener::from_std(listener).expect("a socket");
+async fn listen(mut listener: Listener, mut route: Route, mut state: watch::Receiver<State>) {
+    let timer = Timer::start();
     let served = state.clone();
     loop {
         loop {
@@ -165,14 +218,13 @@ async fn listen(
             };
             // A client whose connection was closed may connect again before the
             // listener is gone.
-            if let Ok((client, _)) = client
+            if let Ok(client) = client
                 && !state.borrow().mode.refuses()
             {
-                tokio::spawn(serve(client, target.get(), served.clone()));
+                tokio::spawn(serve(client, route.clone(), timer.clone(), served.clone()));
             }
         }
         drop(listener);
-        let _ = std::fs::remove_file(&socket);
         // The proxy was dropped; waiting would succeed with the last mode.
         if state.has_changed().is_err() {
             return;
@@ -180,19 +232,19 @@ async fn listen(
         if state.wait_for(|state| !state.mode.refuses()).await.is_err() {
             return;
         }
-        listener = UnixListener::bind(&socket).expect("a socket");
+        listener = route.bind().expect("a socket");
     }
 }
 
-async fn serve(client: UnixStream, target: PathBuf, state: watch::Receiver<State>) {
-    let Ok(server) = UnixStream::connect(target).await else {
+async fn serve(client: Box<dyn Stream>, route: Route, timer: Timer, state: watch::Receiver<State>) {
+    let Ok(server) = route.connect_to_server().await else {
         return;
     };
-    let (from_client, to_client) = client.into_split();
-    let (from_server, to_server) = server.into_split();
+    let (from_client, to_client) = tokio::io::split(client);
+    let (from_server, to_server) = tokio::io::split(server);
     tokio::select! {
-        () = pump(from_client, to_server, false, state.clone()) => {}
-        () = pump(from_server, to_client, true, state) => {}
+        () = pump(from_client, to_server, false, &timer, state.clone()) => {}
+        () = pump(from_server, to_client, true, &timer, state) => {}
     }
 }
 
@@ -201,11 +253,13 @@ async fn pump(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
     is_reply: bool,
+    timer: &Timer,
     mut state: watch::Receiver<State>,
 ) {
     let cuts = state.borrow().cuts;
     let mut hung_up = state.clone();
-    let mut queue = VecDeque::new();
+    let mut queue = VecDeque::<(oneshot::Receiver<()>, Vec<u8>)>::new();
+    let (mut buffered, mut due) = (0, Instant::now());
     let mut buffer = vec![0; CHUNK];
     let (mut is_dead, mut has_swallowed) = (false, false);
     loop {
@@ -217,23 +271,25 @@ async fn pump(
         is_dead |= mode == Mode::HalfOpen;
         if is_dead {
             queue.clear();
+            buffered = 0;
         }
-        let due = queue.front().map_or_else(Instant::now, |(due, _)| *due);
+        let room = mode
+            .max_buffered(is_reply)
+            .saturating_sub(buffered)
+            .min(CHUNK);
         let is_held = mode == Mode::Stall || is_reply && mode == Mode::Late;
         let is_passing = !queue.is_empty() && !is_held;
         tokio::select! {
+            // A new mode applies to every chunk that has not been forwarded yet.
+            biased;
             changed = state.changed() => {
                 if changed.is_err() {
                     return;
                 }
             }
-            read = from.read(&mut buffer), if queue.len() < QUEUE => {
-                let Ok(read @ 1..) = read else { return };
-                let due = Instant::now() + mode.delay(is_reply);
-                queue.push_back((due, buffer[..read].to_vec()));
-            }
-            () = tokio::time::sleep_until(due.into()), if is_passing => {
+            _ = async { (&mut queue[0].0).await }, if is_passing => {
                 let Some((_, bytes)) = queue.pop_front() else { continue };
+                buffered -= bytes.len();
                 let passed = match mode {
                     Mode::Deaf if is_reply => {
                         has_swallowed = true;
@@ -250,6 +306,12 @@ async fn pump(
                     return;
                 }
             }
+            read = from.read(&mut buffer[..room]), if room > 0 => {
+                let Ok(read @ 1..) = read else { return };
+                due = mode.due(is_reply, read, due);
+                buffered += read;
+                queue.push_back((timer.at(due), buffer[..read].to_vec()));
+            }
         }
     }
 }
@@ -257,7 +319,7 @@ async fn pump(
 #[cfg(test)]
 mod tests {
     use std::io::{ErrorKind, Read, Write};
-    use std::os::unix::net::UnixStream;
+    use std::os::unix::net::{UnixListener as StdListener, UnixStream};
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
@@ -361,6 +423,26 @@ mod tests {
     fn delays_are_kept() {
         assert!(round_trip(Mode::SlowReplies(DELAY)) >= DELAY);
         assert!(round_trip(Mode::Slow(DELAY)) >= 2 * DELAY);
+    }
+
+    #[test]
+    fn tcp_traffic_arrives_intact_and_never_early() {
+        let text: String = (0..10_000).map(|number| format!("{number:05}")).collect();
+        for (mode, minimum) in [
+            (Mode::Slow(DELAY), 2 * DELAY),
+            (Mode::Throttled(1_000_000), DELAY - MAX_BURST),
+        ] {
+            let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+            let proxy = Proxy::tcp(&server.local_addr().unwrap().to_string(), mode).unwrap();
+            let mut client = std::net::TcpStream::connect(proxy.address()).unwrap();
+            let (accepted, _) = server.accept().unwrap();
+            std::thread::spawn(move || io::copy(&mut &accepted, &mut &accepted));
+            let (start, mut echo) = (Instant::now(), vec![0; text.len()]);
+            client.write_all(text.as_bytes()).unwrap();
+            client.read_exact(&mut echo).unwrap();
+            assert!(start.elapsed() >= minimum, "{mode:?}");
+            assert_eq!(echo, text.as_bytes());
+        }
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::contenders::routed::Routed;
 use crate::keys::KeySpace;
 use crate::load::{Boxed, Checked, Contender, Load, Sample, Turn};
 use crate::peers::{Kind, Site};
-use crate::proxy::Proxy;
+use crate::proxy::{self, Proxy};
 use crate::report::comparison::Comparison;
 use crate::rounds::{Entry, MeasurementId};
 use crate::run::Run;
@@ -34,14 +34,17 @@ pub(crate) async fn delay(run: &mut Run) -> Result<(), Fault> {
     }
     let mut proxies = Vec::new();
     for (address, delay) in addresses.iter().zip(DELAYS) {
-        proxies.push(Proxy::delaying(address, Duration::from_millis(delay))?);
+        proxies.push(Proxy::tcp(
+            address,
+            proxy::Mode::Slow(Duration::from_millis(delay)),
+        )?);
     }
     let urls: Vec<String> = proxies.iter().map(Proxy::url).collect();
     let keys = Arc::new(KeySpace::new("lock:", run.stage.keys, 0.0));
     let namespace = run.stage.namespace("delayed");
     let routed = Routed::connect(&urls, 5, &namespace, &keys).await?;
     let ping: Arc<dyn Contender> = Arc::new(Ping {
-        address: proxies[0].address(),
+        address: proxies[0].address().parse()?,
     });
     let mut contenders = vec![
         ("PING of a fast node", ping),

@@ -13,7 +13,7 @@ use crate::keys::KeySpace;
 use crate::load::{Contender, Load, Pace};
 use crate::peers::{Kind, Peer, Site};
 use crate::probe::Probe;
-use crate::proxy::Proxy;
+use crate::proxy::{self, Proxy};
 use crate::report::comparison::Comparison;
 use crate::resources::raise_open_file_limit;
 use crate::rounds::{Entry, Figure, MeasurementId};
@@ -100,7 +100,10 @@ pub(crate) async fn fleet(run: &mut Run) -> Result<(), Fault> {
     for (client, server) in clients.into_iter().zip(&servers) {
         run.progress
             .set_message(format!("fleet: connecting {}", client.name()));
-        let proxy = Proxy::delaying_replies(&server.address(), ROUND_TRIP_DELAY)?;
+        let proxy = Proxy::tcp(
+            &server.address(),
+            proxy::Mode::SlowReplies(ROUND_TRIP_DELAY),
+        )?;
         let contender = client.connect(proxy.url()).await?;
         // Untimed: some clients connect or load their scripts on first use.
         contender.turn(&run.load(ROUTERS)).await?;

@@ -9,7 +9,7 @@ use crate::contenders::routed::{Routed, outcome};
 use crate::keys::KeySpace;
 use crate::load::{Locker as _, ReleaseOutcome};
 use crate::probe::Probe;
-use crate::proxy::Proxy;
+use crate::proxy::{self, Proxy};
 use crate::report::comparison::Comparison;
 use crate::run::Run;
 use crate::statistics::ratios;
@@ -22,7 +22,7 @@ pub(crate) async fn round_trips(run: &mut Run) -> Result<(), Fault> {
         run.note("round-trips: skipped, because it needs a node of the form redis://host:port");
         return Ok(());
     };
-    let proxy = Proxy::delaying(address, ROUND_TRIP_DELAY / 2)?;
+    let proxy = Proxy::tcp(address, proxy::Mode::Slow(ROUND_TRIP_DELAY / 2))?;
     let (urls, probe) = ([proxy.url()], Probe::connect(&proxy.url())?);
     let keys = Arc::new(KeySpace::new("lock:", KEYS, 0.0));
     let namespace = run.stage.own_namespace("round-trips");
