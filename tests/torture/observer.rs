@@ -140,14 +140,14 @@ pub(crate) fn fact(connection: &mut Connection, section: &str, name: &str) -> Re
 impl Observer {
     fn run(mut self, is_over: &AtomicBool) {
         while !is_over.load(Ordering::Relaxed) {
-            if self.look().is_err() {
+            if self.observe().is_err() {
                 self.connection = None;
             }
             std::thread::sleep(POLL_INTERVAL);
         }
     }
 
-    fn look(&mut self) -> RedisResult<()> {
+    fn observe(&mut self) -> RedisResult<()> {
         let socket = self.target.get();
         let mut inside = match self.connection.take() {
             Some(inside) if inside.socket == socket => inside,

@@ -22,7 +22,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) {
             claims.map(|claim| verdicts.tally(claim).violations)
         };
         let (before, excused) = (violations(verdicts), overlaps.excused);
-        overlaps.look(timeline, verdicts, &grants);
+        overlaps.examine(timeline, verdicts, &grants);
         let is_excused = fences(timeline, verdicts, &grants) || overlaps.excused > excused;
         if !is_excused {
             let is_lock = violations(verdicts) == before;
@@ -67,7 +67,7 @@ struct Overlaps {
 }
 
 impl Overlaps {
-    fn look(&mut self, timeline: &Timeline<'_>, verdicts: &mut Verdicts, grants: &[usize]) {
+    fn examine(&mut self, timeline: &Timeline<'_>, verdicts: &mut Verdicts, grants: &[usize]) {
         // Of the earlier leases, the one that ends last.
         let mut rival: Option<usize> = None;
         for &place in grants {

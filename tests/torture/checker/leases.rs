@@ -30,7 +30,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Figures
     let mut latest = 0;
     for place in 0..timeline.calls.len() {
         if timeline.calls[place].is_granted() {
-            news.look(timeline, verdicts, place);
+            news.examine(timeline, verdicts, place);
             latest = latest.max(check_bounds(timeline, verdicts, place));
         }
     }
@@ -46,7 +46,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Figures
 }
 
 impl LossReports {
-    fn look(&mut self, timeline: &Timeline<'_>, verdicts: &mut Verdicts, place: usize) {
+    fn examine(&mut self, timeline: &Timeline<'_>, verdicts: &mut Verdicts, place: usize) {
         let call = &timeline.calls[place];
         let until = call.last_until;
         let running = |to: Time| timeline.running(call.by, until, to);

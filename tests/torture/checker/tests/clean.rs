@@ -55,7 +55,7 @@ pub(super) fn history(seed: u64) -> Vec<Record> {
         world.play(key);
     }
     world.read_and_write();
-    world.look();
+    world.observe();
     world.close();
     world.records
 }
@@ -136,7 +136,7 @@ impl World {
         }
     }
 
-    fn ask(&mut self, at: Time, key: usize, wait: Time) -> CallId {
+    fn request(&mut self, at: Time, key: usize, wait: Time) -> CallId {
         let worker = self.worker(at);
         let count = self.asks.entry(worker).or_default();
         *count += 1;
@@ -182,7 +182,7 @@ impl World {
         let (mut at, mut free_at) = (SECOND, SECOND);
         while at < END - 5 * SECOND {
             let wait = [0, 500, 1000][self.rng.random_range(0..3)] * MS;
-            let ask = self.ask(at, key, wait);
+            let ask = self.request(at, key, wait);
             if nodes(key)
                 .into_iter()
                 .filter(|&node| answers(node, at))
@@ -321,7 +321,7 @@ impl World {
         if self.rng.random_bool(0.3) {
             // Another call tries while it is held, and another one gives up.
             let before = at.saturating_sub(6 * MS);
-            let other = self.ask(before, key, 0);
+            let other = self.request(before, key, 0);
             if self.rng.random_bool(0.5) {
                 self.refuse(before + 2 * MS, key, other, Refusal::Contended);
             } else {
@@ -351,7 +351,7 @@ impl World {
         self.record(at, 9, action);
     }
 
-    fn look(&mut self) {
+    fn observe(&mut self) {
         let mut ticks: Vec<Time> = Vec::new();
         while ticks.last().is_none_or(|&last| last < END) {
             let pause = self.some(30, 50);
