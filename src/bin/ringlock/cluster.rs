@@ -196,18 +196,18 @@ async fn inspect_all(nodes: &[Node]) -> Vec<ServerReport<'_>> {
 }
 
 async fn inspect(server: &Server) -> Result<Inspection<'_>, NodeError> {
-    let mut look = server.open().await?;
-    let facts = look.facts().await?;
-    let (status, document) = look.status(&facts).await?;
+    let mut inspector = server.open().await?;
+    let facts = inspector.facts().await?;
+    let (status, document) = inspector.status(&facts).await?;
     let (served_for, quarantined_for) = match status.standing() {
-        NodeState::Serving(_) => (look.served_for().await?, None),
-        NodeState::Quarantined => (None, look.quarantined_for().await?),
+        NodeState::Serving(_) => (inspector.served_for().await?, None),
+        NodeState::Quarantined => (None, inspector.quarantined_for().await?),
         NodeState::Absent => (None, None),
     };
-    let refusal = look.refusal().await?;
-    let lock_denial = look.lock_denial().await?;
+    let refusal = inspector.refusal().await?;
+    let lock_denial = inspector.lock_denial().await?;
     Ok(Inspection {
-        look,
+        inspector,
         facts,
         status,
         document,
@@ -259,7 +259,7 @@ impl<'a> ServerReport<'a> {
 
     /// Returns the server's address, if it was resolved through Sentinel or Redis Cluster.
     pub(crate) fn resolved_address(&self) -> Option<String> {
-        self.seen.as_ref().ok()?.look.place()
+        self.seen.as_ref().ok()?.inspector.place()
     }
 
     /// Returns the node's incarnation, which differs between two Redis Cluster hash tags even on
@@ -280,7 +280,7 @@ pub(crate) fn format_address(address: &str, place: Option<&str>) -> String {
 /// A server's reported state, and the connection that it was read from.
 #[derive(Debug)]
 pub(crate) struct Inspection<'a> {
-    pub(crate) look: Inspector<'a>,
+    pub(crate) inspector: Inspector<'a>,
     pub(crate) facts: Facts,
     pub(crate) status: NodeStatus,
     document: Option<Arc<str>>,

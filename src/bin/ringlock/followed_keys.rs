@@ -128,7 +128,7 @@ impl FollowedKeys {
         let samples = snapshot.server_reports.iter_mut().map(async |report| {
             let seen = report.seen.as_mut().ok()?;
             let from = cursors.get(&report.name).cloned().unwrap_or_default();
-            let (keys, next) = seen.look.sample(from, max).await.ok()?;
+            let (keys, next) = seen.inspector.sample(from, max).await.ok()?;
             Some((report.name.clone(), keys, next))
         });
         let samples = join_all(samples).await;

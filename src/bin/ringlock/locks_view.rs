@@ -46,7 +46,7 @@ impl ClusterSnapshot<'_> {
         let skipped = self.remove_unsuitable();
         let answers = self.query_all(async |server_report| {
             let seen = server_report.seen.as_mut().ok()?;
-            Some(seen.look.find(keys).await)
+            Some(seen.inspector.find(keys).await)
         });
         let answers = answers.await;
         let mut locks = LocksView {
@@ -147,7 +147,7 @@ impl ClusterSnapshot<'_> {
         let counts = self.query_all(async |server_report| {
             let seen = server_report.seen.as_mut().ok()?;
             seen.serving().filter(|serving| *serving == id)?;
-            seen.look.counters(id, &slots).await.ok()?
+            seen.inspector.counters(id, &slots).await.ok()?
         });
         let counts = counts.await;
         let has_reported = |node: NodeIndex| {

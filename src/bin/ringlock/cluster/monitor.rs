@@ -80,9 +80,9 @@ impl<'a> Monitor<'a> {
 impl Inspection<'_> {
     /// Polls the server again.
     async fn refresh(&mut self) -> Result<(), NodeError> {
-        self.facts = self.look.facts().await?;
-        (self.status, self.document) = self.look.status(&self.facts).await?;
-        self.served_for = self.look.served_for().await?;
+        self.facts = self.inspector.facts().await?;
+        (self.status, self.document) = self.inspector.status(&self.facts).await?;
+        self.served_for = self.inspector.served_for().await?;
         Ok(())
     }
 }

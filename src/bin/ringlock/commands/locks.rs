@@ -181,9 +181,9 @@ async fn scan(
     let limit = options.limit as usize;
     let until = Instant::now() + options.time;
     let search = snapshot.query_all(async |server_report| {
-        let look = &mut server_report.seen.as_mut().ok()?.look;
-        let begun = look.scan(prefix, limit).await;
-        Some(finish(look, begun, until).await)
+        let inspector = &mut server_report.seen.as_mut().ok()?.inspector;
+        let begun = inspector.scan(prefix, limit).await;
+        Some(finish(inspector, begun, until).await)
     });
     let scans = with_slow_notice(search, options.time, output).await;
     let permits = scan_permits(snapshot, prefix, limit, until).await;
@@ -243,13 +243,13 @@ async fn with_slow_notice<T>(
 
 /// Continues a scan until it completes or times out.
 async fn finish(
-    look: &mut Inspector<'_>,
+    inspector: &mut Inspector<'_>,
     begun: Result<Scan, NodeError>,
     until: Instant,
 ) -> Result<Scan, NodeError> {
     let mut scan = begun?;
     while scan.is_unfinished() && Instant::now() < until {
-        scan = look.continue_scan(scan).await?;
+        scan = inspector.continue_scan(scan).await?;
     }
     Ok(scan)
 }
@@ -266,9 +266,9 @@ pub(crate) async fn scan_permits(
         return Vec::new();
     }
     let scans = snapshot.query_all(async |server_report| {
-        let look = &mut server_report.seen.as_mut().ok()?.look;
-        let begun = look.scan_permits(prefix, limit).await;
-        Some(finish(look, begun, until).await)
+        let inspector = &mut server_report.seen.as_mut().ok()?.inspector;
+        let begun = inspector.scan_permits(prefix, limit).await;
+        Some(finish(inspector, begun, until).await)
     });
     scans.await
 }

@@ -211,10 +211,10 @@ async fn delete_recreated(
         let mut taken = taken.iter();
         taken.any(|known| known.entry.is_of_lease(&holding.entry))
     };
-    for look in 1.. {
+    for round in 1.. {
         let mut again = snapshot.find(std::slice::from_ref(key)).await.all;
         again.retain(is_taken);
-        if again.is_empty() || look > MAX_RECHECKS {
+        if again.is_empty() || round > MAX_RECHECKS {
             return again.into_iter().flat_map(|holding| holding.on).collect();
         }
         let entries = entries(snapshot, &again);
@@ -248,7 +248,7 @@ async fn delete_entries(
         let seen = server_report.seen.as_mut().ok()?;
         let mut released = Ok(None);
         for entry in &entries[index] {
-            released = seen.look.release(key, entry).await.map(Some);
+            released = seen.inspector.release(key, entry).await.map(Some);
             if released.is_err() {
                 break;
             }

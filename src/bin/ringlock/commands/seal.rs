@@ -221,7 +221,7 @@ async fn expiring_locks(
     let mut scans = Vec::new();
     for report in &mut snapshot.server_reports {
         scans.push(match &mut report.seen {
-            Ok(seen) => Some(seen.look.scan(b"", MAX_LOCKS).await),
+            Ok(seen) => Some(seen.inspector.scan(b"", MAX_LOCKS).await),
             Err(error) => Some(Err(error.clone())),
         });
     }
@@ -287,7 +287,7 @@ async fn persistence_warning(report: &mut ServerReport<'_>) -> Option<String> {
     if seen.facts.info("aof_enabled") == Some("1") {
         return None;
     }
-    match seen.look.setting("save").await {
+    match seen.inspector.setting("save").await {
         Ok(Some(points)) if points.trim().is_empty() => {
             Some("it has no append-only file and no save points".into())
         }

@@ -106,14 +106,14 @@ pub(crate) async fn servers(snapshot: &mut ClusterSnapshot<'_>, report: &mut Rep
         if server_report.node.server.address().contains("+cluster://") {
             coverage(name, seen, report).await;
         }
-        match seen.look.load_scripts().await {
+        match seen.inspector.load_scripts().await {
             Ok(()) => report.ok("scripts", Some(name), "scripts can be loaded"),
             Err(error) => {
                 let remedy = "let the user run EVALSHA and SCRIPT LOAD";
                 report.fail("scripts", Some(name), error.to_string(), remedy);
             }
         }
-        match seen.look.try_writes().await {
+        match seen.inspector.try_writes().await {
             // The role check reports this.
             Err(error) if error.kind() == NodeErrorKind::Unsuitable => {}
             // Without a prefix, the user's patterns name the application's keys.
@@ -215,7 +215,7 @@ async fn durable(name: &str, seen: &mut Inspection<'_>, report: &mut Report) {
         report.fail("durable", Some(name), reason, remedy);
         return;
     }
-    match seen.look.setting("appendfsync").await {
+    match seen.inspector.setting("appendfsync").await {
         Ok(Some(value)) if value == "always" => {
             report.ok("durable", Some(name), "appendfsync is always");
         }
@@ -234,7 +234,7 @@ async fn durable(name: &str, seen: &mut Inspection<'_>, report: &mut Report) {
 
 /// Checks whether the primary serves its slots when others are lost.
 async fn coverage(name: &str, seen: &mut Inspection<'_>, report: &mut Report) {
-    match partial_coverage(&mut seen.look).await {
+    match partial_coverage(&mut seen.inspector).await {
         Ok(()) => report.ok(
             "coverage",
             Some(name),
@@ -246,8 +246,10 @@ async fn coverage(name: &str, seen: &mut Inspection<'_>, report: &mut Report) {
 
 /// Checks that a Redis Cluster primary keeps serving its slots when other primaries are down. The
 /// error holds the problem and its fix.
-pub(crate) async fn partial_coverage(look: &mut Inspector<'_>) -> Result<(), (String, String)> {
-    match look.setting(FULL_COVERAGE).await {
+pub(crate) async fn partial_coverage(
+    inspector: &mut Inspector<'_>,
+) -> Result<(), (String, String)> {
+    match inspector.setting(FULL_COVERAGE).await {
         Ok(Some(value)) if value == "yes" => Err((
             format!("{FULL_COVERAGE} is yes: the loss of one primary stops every key"),
             format!("CONFIG SET {FULL_COVERAGE} no, and the same in the server's configuration"),

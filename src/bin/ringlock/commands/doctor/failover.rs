@@ -100,7 +100,7 @@ async fn check_settings(seen: &mut Inspection<'_>, is_clustered: bool) -> Result
 }
 
 async fn numeric_setting(seen: &mut Inspection<'_>, name: &str) -> Result<u64, String> {
-    let value = seen.look.setting(name).await.ok().flatten();
+    let value = seen.inspector.setting(name).await.ok().flatten();
     let number = value.and_then(|value| value.parse().ok());
     number.ok_or_else(|| format!("{name} cannot be read"))
 }

@@ -54,10 +54,10 @@ pub(super) async fn run(
     };
     let servers = tags.iter().map(server).collect::<Result<Vec<_>, _>>()?;
     let seen = async {
-        let mut look = servers[0].open().await?;
-        let primaries = look.primaries(&servers).await?;
+        let mut inspector = servers[0].open().await?;
+        let primaries = inspector.primaries(&servers).await?;
         // Servers usually share their settings, so one is checked here; `doctor` checks each.
-        Ok::<_, NodeError>((primaries, partial_coverage(&mut look).await))
+        Ok::<_, NodeError>((primaries, partial_coverage(&mut inspector).await))
     };
     let (primaries, coverage) = seen.await.map_err(|error| {
         Failure::new(Exit::Failed, error.to_string())

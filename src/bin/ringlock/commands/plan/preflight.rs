@@ -90,7 +90,7 @@ pub(super) async fn logins(
         // Without a password the connection succeeds, and the server rejects only the first
         // command.
         let refusal = match as_others.open().await {
-            Ok(mut look) => look.facts().await.err(),
+            Ok(mut inspector) => inspector.facts().await.err(),
             Err(error) => Some(error),
         };
         let Some(_) = refusal.filter(|error| error.kind() == NodeErrorKind::Denied) else {
@@ -169,7 +169,7 @@ pub(super) async fn count_moving_locks(
 ) -> Result<String, Failure> {
     let scans = snapshot.query_all(async |server_report| {
         let seen = server_report.seen.as_mut().ok()?;
-        Some(seen.look.scan(b"", MAX_KEYS).await)
+        Some(seen.inspector.scan(b"", MAX_KEYS).await)
     });
     let scans = scans.await;
     let denied = scans.iter().flatten().find_map(|scan| {

@@ -96,9 +96,9 @@ pub(super) async fn observe(snapshot: &mut ClusterSnapshot<'_>, time: Duration) 
     let looks = (time.as_millis() / POLL_INTERVAL.as_millis()) as u32;
     let looks = looks.clamp(2, MAX_POLLS);
     let mut keys = FollowedKeys::new(MAX_FOLLOWED_KEYS);
-    for look in 0..looks {
+    for poll in 0..looks {
         keys.poll(snapshot).await;
-        let next = began + time * (look + 1) / looks;
+        let next = began + time * (poll + 1) / looks;
         tokio::time::sleep(next.saturating_duration_since(Instant::now())).await;
     }
     let after = read_counters(snapshot, id).await;
@@ -119,7 +119,7 @@ pub(crate) async fn read_counters(
 ) -> Vec<TimedPulse> {
     let felt = snapshot.query_all(async |server_report| {
         let seen = server_report.seen.as_mut().ok()?;
-        let pulse = seen.look.pulse(view?).await.ok()?;
+        let pulse = seen.inspector.pulse(view?).await.ok()?;
         Some((Instant::now(), pulse))
     });
     felt.await
