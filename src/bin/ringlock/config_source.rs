@@ -177,16 +177,17 @@ impl ConfigSource {
 /// Inspects the nodes. Once one reports a view, nodes that do not reply within [`STRAGGLER_TIMEOUT`] are
 /// skipped: the command itself waits for them.
 async fn first_reports(seeds: &[Node]) -> Vec<ServerReport<'_>> {
-    let mut looks: FuturesUnordered<_> = seeds.iter().map(ServerReport::from_node).collect();
+    let mut pending_reports: FuturesUnordered<_> =
+        seeds.iter().map(ServerReport::from_node).collect();
     let mut reports = Vec::new();
     while newest(&reports).is_none() {
-        match looks.next().await {
+        match pending_reports.next().await {
             Some(report) => reports.push(report),
             None => return reports,
         }
     }
     let rest = async {
-        while let Some(report) = looks.next().await {
+        while let Some(report) = pending_reports.next().await {
             reports.push(report);
         }
     };
