@@ -55,7 +55,7 @@ struct Trace {
     report: FollowedKey,
     /// The lease that was found last.
     last: Option<Entry>,
-    looks: u32,
+    poll_count: u32,
     /// Bitmaps with one bit per poll, newest lowest: whether the key was locked, and whether its
     /// lease had changed.
     locked: u32,
@@ -104,14 +104,16 @@ impl FollowedKeys {
     fn make_room(&mut self) {
         self.traces.retain(|_, trace| {
             let is_free = trace.locked.trailing_zeros() >= MAX_FREE_POLLS;
-            trace.changed != 0 || trace.looks < MAX_FREE_POLLS || !is_free
+            trace.changed != 0 || trace.poll_count < MAX_FREE_POLLS || !is_free
         });
         if self.traces.len() < self.most {
             return;
         }
         let quiet = self.traces.iter().filter(|(_, trace)| trace.changed == 0);
-        let mut quiet: Vec<(u32, Key)> = quiet.map(|(key, it)| (it.looks, key.clone())).collect();
-        quiet.sort_by_key(|(looks, _)| Reverse(*looks));
+        let mut quiet: Vec<(u32, Key)> = quiet
+            .map(|(key, it)| (it.poll_count, key.clone()))
+            .collect();
+        quiet.sort_by_key(|(poll_count, _)| Reverse(*poll_count));
         for (_, key) in quiet.into_iter().take(REPLACED_PER_POLL) {
             self.traces.remove(&key);
         }
@@ -165,7 +167,7 @@ fn main_lock<'a>(found: &'a LocksView, key: &Key) -> Option<&'a LockView> {
 
 impl Trace {
     fn record(&mut self, lock: Option<&LockView>) {
-        self.looks += 1;
+        self.poll_count += 1;
         self.locked <<= 1;
         self.changed <<= 1;
         let report = &mut self.report;
