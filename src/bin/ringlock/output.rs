@@ -16,7 +16,7 @@ use crate::table::fold;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Exit {
-    Well = 0,
+    Success = 0,
     CheckFailed = 1,
     Usage = 2,
     Failed = 3,
@@ -33,7 +33,7 @@ pub(crate) enum Exit {
 
 /// Every exit code and what it means.
 pub(crate) const EXITS: [(Exit, &str); 13] = [
-    (Exit::Well, "success"),
+    (Exit::Success, "success"),
     (
         Exit::CheckFailed,
         "bench: holders overlapped, a fence decreased, or a release was late",

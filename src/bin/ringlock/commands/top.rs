@@ -80,7 +80,7 @@ async fn documents(mut overviews: Overviews, output: Output) -> Result<Exit, Fai
             written => written?,
         }
     }
-    Ok(Exit::Well)
+    Ok(Exit::Success)
 }
 
 /// Draws each overview and handles key presses.
@@ -121,7 +121,7 @@ fn handle_key(
     match key.code {
         KeyCode::Char('c') if is_control => return Ok(Some(Exit::Interrupted)),
         KeyCode::Char('z') if is_control => terminal.suspend()?,
-        KeyCode::Char('q') | KeyCode::Esc => return Ok(Some(Exit::Well)),
+        KeyCode::Char('q') | KeyCode::Esc => return Ok(Some(Exit::Success)),
         KeyCode::Char('p' | ' ') => screen.pause(),
         KeyCode::Char('s') => screen.sort(),
         KeyCode::Up | KeyCode::Char('k') => screen.scroll(-1),

@@ -86,8 +86,8 @@ impl Content {
 }
 
 fn main(overview: &Overview, ring: &Markup) -> Markup {
-    let (is_well, summary) = (overview.is_healthy(), &overview.summary);
-    let title = if is_well {
+    let (healthy, summary) = (overview.is_healthy(), &overview.summary);
+    let title = if healthy {
         "ringlock".into()
     } else {
         format!("⚠ {summary} – ringlock")
@@ -96,7 +96,7 @@ fn main(overview: &Overview, ring: &Markup) -> Markup {
         main data-title=(title) {
             header {
                 h1 { "ringlock" }
-                p.well[is_well].bad[!is_well] { (summary) }
+                p.well[healthy].bad[!healthy] { (summary) }
             }
             @if let Some(change) = &overview.change { (change_section(change)) }
             section.ring {

@@ -102,11 +102,11 @@ pub(super) async fn observe(snapshot: &mut ClusterSnapshot<'_>, time: Duration) 
         tokio::time::sleep(next.saturating_duration_since(Instant::now())).await;
     }
     let after = read_counters(snapshot, id).await;
-    let felt: Vec<(TimedPulse, TimedPulse)> = before.into_iter().zip(after).collect();
+    let pulse_pairs: Vec<(TimedPulse, TimedPulse)> = before.into_iter().zip(after).collect();
     Hot {
         looked_for_ms: u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX),
         looks,
-        nodes: nodes(&names, view.as_ref(), &felt),
+        nodes: nodes(&names, view.as_ref(), &pulse_pairs),
         sampled_keys: keys.total,
         keys: hottest(&keys, looks),
     }
@@ -117,12 +117,12 @@ pub(crate) async fn read_counters(
     snapshot: &mut ClusterSnapshot<'_>,
     view: Option<ViewId>,
 ) -> Vec<TimedPulse> {
-    let felt = snapshot.query_all(async |server_report| {
+    let pulse_pairs = snapshot.query_all(async |server_report| {
         let seen = server_report.seen.as_mut().ok()?;
         let pulse = seen.inspector.pulse(view?).await.ok()?;
         Some((Instant::now(), pulse))
     });
-    felt.await
+    pulse_pairs.await
 }
 
 /// Returns the keys that changed holders or were locked at every poll.
@@ -150,9 +150,9 @@ fn growth((before, after): &(TimedPulse, TimedPulse)) -> Option<Growth> {
 pub(crate) fn nodes(
     names: &[String],
     view: Option<&View>,
-    felt: &[(TimedPulse, TimedPulse)],
+    pulse_pairs: &[(TimedPulse, TimedPulse)],
 ) -> Vec<Node> {
-    let grown: Vec<Option<Growth>> = felt.iter().map(growth).collect();
+    let grown: Vec<Option<Growth>> = pulse_pairs.iter().map(growth).collect();
     let total: u64 = grown.iter().flatten().flat_map(BTreeMap::values).sum();
     let expected = view.and_then(|view| expected(names, view, &grown));
     let of_all = |count: f64| (total > 0).then(|| count / total as f64);
@@ -165,7 +165,7 @@ pub(crate) fn nodes(
         let is_hot = attempts.zip(due).is_some_and(|(attempts, due)| {
             attempts >= MIN_ATTEMPTS && attempts as f64 > HOT_RATIO * due
         });
-        let rate = Rate::from_readings(&felt[index]);
+        let rate = Rate::from_readings(&pulse_pairs[index]);
         Node {
             node: name.clone(),
             attempts_per_second: rate
