@@ -300,17 +300,17 @@ async fn a_user_without_a_password_elsewhere() {
         for name in ["a", "b"] {
             let node = config.reach_at(name, &address);
             let inspected = Server::from_config(&config, &node).unwrap().unwrap();
-            let look = inspected.open().await.unwrap();
+            let inspector = inspected.open().await.unwrap();
             assert_eq!(users(&server), ["bob"], "{name} at {address}");
-            drop(look);
+            drop(inspector);
             eventually(TEST_TIMEOUT, "it has hung up", || users(&server).is_empty()).await;
         }
         let bob = Credentials::from_url(&format!("redis://bob@127.0.0.1:{port}")).unwrap();
         for credentials in [bob, Credentials::new(Some("bob"), None)] {
             let inspected = Server::at(&address, credentials, &options()).unwrap();
-            let look = inspected.open().await.unwrap();
+            let inspector = inspected.open().await.unwrap();
             assert_eq!(users(&server), ["bob"], "{address}");
-            drop(look);
+            drop(inspector);
             eventually(TEST_TIMEOUT, "it has hung up", || users(&server).is_empty()).await;
         }
     }

@@ -150,12 +150,12 @@ impl Server {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn check_tracking(&self) -> Result<(), NodeError> {
-        let mut look = self.open().await?;
+        let mut inspector = self.open().await?;
         let write = |out: &mut Vec<u8>| {
             command(out, &[b"HELLO", b"3"]);
             command(out, &[b"CLIENT", b"TRACKING", b"ON"]);
         };
-        let answers = look.ask(write, 2).await?;
+        let answers = inspector.ask(write, 2).await?;
         ErrorReply::first(&answers).map_or(Ok(()), |error| Err(error.explain()))
     }
 
