@@ -44,7 +44,7 @@ pub(crate) struct Hints {
     pub(super) intents: MarkerCache,
     /// The last read of each key that has a waiter.
     last_reads: HashMap<Key, LastRead>,
-    looks_purge: usize,
+    reads_purge_at: usize,
     /// The keys to reread, by due time. Each key appears once.
     due: BTreeMap<(Instant, u64), Key>,
     numbers: u64,
@@ -139,14 +139,17 @@ impl Hints {
     /// Records that a read found `key` held, with the value `stored`.
     pub(crate) fn held(&mut self, key: &Key, stored: &[u8], now: Instant) {
         let value = self.hasher.hash_one(stored);
-        let before = self.last_reads.get(key).filter(|look| look.value == value);
-        let look = LastRead {
+        let before = self
+            .last_reads
+            .get(key)
+            .filter(|last_read| last_read.value == value);
+        let last_read = LastRead {
             value,
-            futile_reads: before.map_or(0, |look| look.futile_reads.saturating_add(1)),
+            futile_reads: before.map_or(0, |last_read| last_read.futile_reads.saturating_add(1)),
             at: now,
             is_due: false,
         };
-        self.last_reads.insert(key.clone(), look);
+        self.last_reads.insert(key.clone(), last_read);
     }
 
     /// Records that a read found `key` free.
@@ -157,20 +160,20 @@ impl Hints {
     /// Handles an invalidation of `key`. Returns true if waiters should be notified. After a futile
     /// read the invalidation may be spurious, so this schedules a reread instead.
     pub(crate) fn changed(&mut self, key: &Key, now: Instant) -> bool {
-        let Some(look) = self
+        let Some(last_read) = self
             .last_reads
             .get_mut(key)
-            .filter(|look| look.futile_reads > 0)
+            .filter(|last_read| last_read.futile_reads > 0)
         else {
             return true;
         };
-        if !look.is_due {
-            look.is_due = true;
+        if !last_read.is_due {
+            last_read.is_due = true;
             let bound = Backoff::CONTENTION;
-            let apart = bound.wait(look.futile_reads, u32::MAX) / 2
-                + bound.wait(look.futile_reads, rand::random()) / 2;
+            let apart = bound.wait(last_read.futile_reads, u32::MAX) / 2
+                + bound.wait(last_read.futile_reads, rand::random()) / 2;
             self.due
-                .insert(((look.at + apart).max(now), self.numbers), key.clone());
+                .insert(((last_read.at + apart).max(now), self.numbers), key.clone());
             self.numbers += 1;
         }
         false
@@ -207,10 +210,10 @@ impl Hints {
 
     /// Drops the recorded reads of keys without waiters, once the table has grown enough.
     pub(crate) fn purge(&mut self, is_watched: impl Fn(&Key) -> bool) {
-        if self.last_reads.len() >= self.looks_purge {
+        if self.last_reads.len() >= self.reads_purge_at {
             self.last_reads
-                .retain(|key, look| look.is_due || is_watched(key));
-            self.looks_purge = 2 * self.last_reads.len() + MIN_PURGE_SIZE;
+                .retain(|key, last_read| last_read.is_due || is_watched(key));
+            self.reads_purge_at = 2 * self.last_reads.len() + MIN_PURGE_SIZE;
         }
     }
 
@@ -322,7 +325,7 @@ mod tests {
         for millis in 10_000..20_000 {
             assert_eq!(hints.take_due_rereads(at(millis), |_| false), []);
         }
-        hints.looks_purge = 0;
+        hints.reads_purge_at = 0;
         hints.purge(|_| false);
         assert!(hints.last_reads.is_empty() && hints.due.is_empty());
     }

@@ -67,9 +67,9 @@ impl<'a> TrackingConnection<'a> {
         loop {
             self.ask().await?;
             let stalled_at = self.asked.front().map(|&(_, at)| at + REPLY_TIMEOUT);
-            let next_look = self.tracker.state.lock().hints.next_reread_at();
+            let next_reread = self.tracker.state.lock().hints.next_reread_at();
             let ends_at = stalled_at.unwrap_or(self.idle_at);
-            let timer = clock::sleep_until(next_look.map_or(ends_at, |at| at.min(ends_at)));
+            let timer = clock::sleep_until(next_reread.map_or(ends_at, |at| at.min(ends_at)));
             tokio::select! {
                 biased;
                 read = self.stream.read_buf(&mut self.read) => {
@@ -112,8 +112,8 @@ impl<'a> TrackingConnection<'a> {
         let is_watched = |key: &Key| watchlist.contains(key);
         let wanted = {
             let mut state = self.tracker.state.lock();
-            let looks = state.hints.take_due_rereads(now, is_watched);
-            let again = looks
+            let rereads = state.hints.take_due_rereads(now, is_watched);
+            let again = rereads
                 .into_iter()
                 .map(|key| TrackingCommand::Watch(key, true));
             // Joins go first, so a waiter learns its position before it reads the key.
