@@ -380,12 +380,12 @@ impl Rebalancer {
     async fn refreshed(&self) -> Result<Arc<ViewNodes>, RebalanceError> {
         self.leases.lifecycle().check()?;
         let view_nodes = self.leases.nodes();
-        let look = view_nodes.refresh.poll(None);
-        let look = StallAwareTimeout::new(2 * STEP_TIMEOUT)
-            .limit(look)
+        let refreshed = view_nodes.refresh.poll(None);
+        let refreshed = StallAwareTimeout::new(2 * STEP_TIMEOUT)
+            .limit(refreshed)
             .await
             .flatten();
-        if let Some(error) = look.and_then(|look| look.error) {
+        if let Some(error) = refreshed.and_then(|refreshed| refreshed.error) {
             return Err(error.into());
         }
         Ok(self.leases.nodes())

@@ -133,10 +133,10 @@ impl ViewNodes {
         }
         let limit = clock::now() + REFRESH_TIMEOUT;
         let deadline = deadline.map_or(limit, |deadline| deadline.min(limit));
-        let look = self.refresh.poll(Some(deadline)).await.unwrap_or_default();
-        match look.error {
+        let refreshed = self.refresh.poll(Some(deadline)).await.unwrap_or_default();
+        match refreshed.error {
             Some(error) if self.newest().is_none() => Err(error),
-            _ => Ok(look.made_progress || self.newest().is_some()),
+            _ => Ok(refreshed.made_progress || self.newest().is_some()),
         }
     }
 

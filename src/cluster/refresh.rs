@@ -65,9 +65,9 @@ impl RefreshSignal {
         let needed = self.begun.load(Ordering::Acquire) + 1;
         let mut over = self.outcome.subscribe();
         self.wake();
-        let done = over.wait_for(|look| look.number >= needed);
-        let look = clock::within(deadline, done).await?.ok()?;
-        Some(look.clone())
+        let done = over.wait_for(|refreshed| refreshed.number >= needed);
+        let refreshed = clock::within(deadline, done).await?.ok()?;
+        Some(refreshed.clone())
     }
 
     /// Waits for a refresh request. Returns false if none arrives by `due`.
