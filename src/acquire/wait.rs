@@ -254,17 +254,17 @@ impl Conflict {
         view_nodes: &ViewNodes,
         keys: &[Key],
         mut watching: AnyWatch,
-        looks: u32,
+        free_reads: u32,
     ) -> WatchEvent {
         let mut seen = WatchEvent::Free;
-        let mut to_go = looks;
+        let mut to_go = free_reads;
         loop {
             let event = watching.await;
             match event {
                 WatchEvent::Lost => return WatchEvent::Lost,
                 WatchEvent::Changed => {
                     seen = WatchEvent::Changed;
-                    to_go = looks;
+                    to_go = free_reads;
                 }
                 WatchEvent::Free => to_go = to_go.saturating_sub(1),
             }
@@ -428,7 +428,7 @@ impl RetryPacer {
             conflict.recall(view_nodes, keys);
             // W9: do not reread. A key that is reserved by a writer's intent still exists, although
             // that writer can acquire it.
-            let looks = if conflict.is_shared {
+            let free_reads = if conflict.is_shared {
                 0
             } else {
                 self.required_free_reads()
@@ -436,7 +436,7 @@ impl RetryPacer {
             let freed = async {
                 tokio::select! {
                     biased;
-                    event = conflict.freed(view_nodes, keys, watching, looks) => event,
+                    event = conflict.freed(view_nodes, keys, watching, free_reads) => event,
                     () = left.as_mut() => WatchEvent::Changed,
                 }
             };
@@ -516,15 +516,15 @@ impl RetryPacer {
         // G9: back off at random. After a split vote, all contenders are notified at once and would
         // collide again. A client that reads from another server than it writes to always finds the
         // key free, and would spin.
-        let is_in_vain = conflict.was_split || self.next_event == Some(WatchEvent::Free);
-        self.futile_attempts = if is_in_vain {
+        let is_futile = conflict.was_split || self.next_event == Some(WatchEvent::Free);
+        self.futile_attempts = if is_futile {
             self.futile_attempts + 1
         } else {
             0
         };
         let not_before = match self.futile_attempts {
             0 => began,
-            in_vain => began + Backoff::SPLIT.wait(in_vain, rand::random()),
+            futile_wakeups => began + Backoff::SPLIT.wait(futile_wakeups, rand::random()),
         };
         self.next_event = clock::within(Some(until), freed).await;
         if self.next_event != Some(WatchEvent::Lost) {
