@@ -54,7 +54,7 @@ pub(crate) enum Outcome {
 }
 
 /// Describes who is waiting for a bootstrap.
-pub(crate) struct Audience<'a> {
+pub(crate) struct BootstrapCaller<'a> {
     /// Receives the remaining time.
     pub(crate) listener: &'a Listener,
     /// Whether a caller waits. Otherwise a follower sends nothing until its leader is overdue.
@@ -69,7 +69,7 @@ pub(crate) async fn run(
     servers: &[NodeHandle],
     statuses: Vec<NodeStatus>,
     registry: &NodeRegistry,
-    audience: Audience<'_>,
+    caller: BootstrapCaller<'_>,
     mut on_wait: impl FnMut(Duration),
 ) -> Result<Outcome, Error> {
     let names = servers.iter().map(|server| server.name.to_string());
@@ -124,10 +124,10 @@ pub(crate) async fn run(
         };
         if let Some(until) = wait_until {
             let now = clock::now();
-            if let Some(remaining) = announce_wait(&bootstrap, audience.listener, now) {
+            if let Some(remaining) = announce_wait(&bootstrap, caller.listener, now) {
                 on_wait(remaining);
             }
-            let wake_at = next_poll(&bootstrap, &audience, now);
+            let wake_at = next_poll(&bootstrap, &caller, now);
             watch_for_failover(&mut bootstrap, servers, wake_at.min(until)).await;
         }
         match observe(&mut bootstrap, servers).await {
@@ -171,14 +171,14 @@ fn announce_wait(bootstrap: &Bootstrap, listener: &Listener, now: Instant) -> Op
 }
 
 /// Returns when to check the servers again during a wait.
-fn next_poll(bootstrap: &Bootstrap, audience: &Audience<'_>, now: Instant) -> Instant {
+fn next_poll(bootstrap: &Bootstrap, caller: &BootstrapCaller<'_>, now: Instant) -> Instant {
     let due = bootstrap.wait_deadline().filter(|due| now < *due);
     match due {
         _ if bootstrap.is_leader() => now + POLL_INTERVAL,
         // The leader is about to send the view.
-        None if audience.is_waiting => now + RETRY_DELAY,
+        None if caller.is_waiting => now + RETRY_DELAY,
         None => now + POLL_INTERVAL,
-        Some(due) if audience.is_waiting => due.min(now + POLL_INTERVAL),
+        Some(due) if caller.is_waiting => due.min(now + POLL_INTERVAL),
         Some(due) => due + RETRY_DELAY.mul_f64(rand::random()),
     }
 }

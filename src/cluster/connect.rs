@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use crate::clock::{self, StallAwareTimeout};
-use crate::cluster::bootstrap::{self, Audience, Outcome, RETRY_DELAY};
+use crate::cluster::bootstrap::{self, BootstrapCaller, Outcome, RETRY_DELAY};
 use crate::cluster::config_check;
 use crate::cluster::driver;
 use crate::cluster::nodes::NodeHandle;
@@ -34,8 +34,8 @@ const MAY_NOT_RESTART: &str =
     "every node has lost its data and init = \"never\": connect once with init = \"wait\"";
 
 /// The audience of a bootstrap during a connect.
-fn audience(options: &ConnectOptions) -> Audience<'_> {
-    Audience {
+fn caller(options: &ConnectOptions) -> BootstrapCaller<'_> {
+    BootstrapCaller {
         listener: &options.listener,
         is_waiting: true,
     }
@@ -240,7 +240,7 @@ async fn start(
     statuses: Vec<NodeStatus>,
 ) -> Result<Round, Error> {
     let seeds = registry.seeds();
-    let outcome = bootstrap::run(goal, &seeds, statuses, registry, audience(options), drop).await?;
+    let outcome = bootstrap::run(goal, &seeds, statuses, registry, caller(options), drop).await?;
     Ok(match outcome {
         Outcome::Started(view) => Round::Connected(view, seeds),
         Outcome::Refused(cause) => Round::Refused(cause),
@@ -340,7 +340,7 @@ async fn join_by_restart(
 ) -> Result<Round, Error> {
     let mut handles = registry.members_to_ask(&known)?;
     let goal = options.restart_goal(&known, may_be_outdated);
-    let outcome = restart(&known, &handles, goal, registry, audience(options)).await?;
+    let outcome = restart(&known, &handles, goal, registry, caller(options)).await?;
     Ok(match outcome {
         Outcome::Started(view) => {
             handles.truncate(view.len());
@@ -362,7 +362,7 @@ pub(crate) async fn restart(
     handles: &[NodeHandle],
     mut goal: Goal,
     registry: &NodeRegistry,
-    audience: Audience<'_>,
+    caller: BootstrapCaller<'_>,
 ) -> Result<Outcome, Error> {
     let snapshot = ClusterSnapshot::poll_all(handles).await;
     let is_lost = vote_outlook(view, |name| snapshot.status(name)) == VoteOutlook::NeedsBootstrap
@@ -381,7 +381,7 @@ pub(crate) async fn restart(
         goal.cover(&stored);
     }
     // T6: of a joint view the old topology is restarted, and the joining nodes are stopped too.
-    bootstrap::run(goal, handles, statuses, registry, audience, drop).await
+    bootstrap::run(goal, handles, statuses, registry, caller, drop).await
 }
 
 /// Returns true if waiting cannot make the node accept a bootstrap.

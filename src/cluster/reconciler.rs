@@ -62,7 +62,7 @@ use parking_lot::Mutex;
 use tokio::task::{JoinError, JoinSet};
 
 use crate::clock;
-use crate::cluster::bootstrap::{Audience, Outcome};
+use crate::cluster::bootstrap::{BootstrapCaller, Outcome};
 use crate::cluster::membership::Membership;
 use crate::cluster::nodes::{NodeHandle, Outlook, ViewNodes};
 use crate::cluster::options::ConnectOptions;
@@ -470,11 +470,11 @@ impl Reconciler {
         // The wait can last `max_ttl + view_lease` (T3). Use a separate task, so that callers still
         // get the results of checks in the meantime.
         self.start.spawn(async move {
-            let audience = Audience {
+            let caller = BootstrapCaller {
                 listener: &listener,
                 is_waiting: !waits_after_loss(&view),
             };
-            connect::restart(&view, &handles, goal, &registry, audience).await
+            connect::restart(&view, &handles, goal, &registry, caller).await
         });
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::{Change, Moves, Phase, Progress, RebalanceError, Rebalancer, Report, plan};
 use crate::clock;
-use crate::cluster::bootstrap::{self, Audience, Outcome};
+use crate::cluster::bootstrap::{self, BootstrapCaller, Outcome};
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::progress::Listener;
 use crate::cluster::snapshot::{ClusterSnapshot, send_all};
@@ -155,7 +155,7 @@ impl Rebalancer {
         let statuses = snapshot.complete().unwrap_or_default();
         stop_abandoned(&answering).await;
         events::forced(&abandoned);
-        let audience = Audience {
+        let caller = BootstrapCaller {
             listener: &Listener::silent(),
             is_waiting: true,
         };
@@ -168,7 +168,7 @@ impl Rebalancer {
             });
         };
         let registry = membership.registry();
-        let view = match bootstrap::run(goal, &left, statuses, registry, audience, on_wait).await? {
+        let view = match bootstrap::run(goal, &left, statuses, registry, caller, on_wait).await? {
             Outcome::Started(view) => *view,
             Outcome::Refused(cause) => {
                 let nodes = vec![(cause.node.to_string(), Obstacle::Refuses)];
