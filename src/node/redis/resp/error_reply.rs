@@ -30,7 +30,7 @@ enum Pattern {
 
 /// What happens to the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ConnectionFate {
+enum ConnectionEffect {
     Stays,
     /// The server is not what it was at connect, and must be verified again.
     Ends,
@@ -42,24 +42,24 @@ struct Rule {
     sign: Pattern,
     kind: NodeErrorKind,
     advice: &'static str,
-    fate: ConnectionFate,
+    effect: ConnectionEffect,
 }
 
 const fn rule(
     sign: Pattern,
     kind: NodeErrorKind,
-    fate: ConnectionFate,
+    effect: ConnectionEffect,
     advice: &'static str,
 ) -> Rule {
     Rule {
         sign,
         kind,
         advice,
-        fate,
+        effect,
     }
 }
 
-use ConnectionFate::{Ends, Stays};
+use ConnectionEffect::{Ends, Stays};
 use NodeErrorKind::{Denied, NotReady, Overloaded, Unsuitable, WrongType};
 use Pattern::{Codes, Words};
 
@@ -215,7 +215,7 @@ impl<'a> ErrorReply<'a> {
 
     /// Whether the server must be verified again.
     pub(crate) fn is_fatal(&self) -> bool {
-        self.rule().is_some_and(|rule| rule.fate == Ends)
+        self.rule().is_some_and(|rule| rule.effect == Ends)
     }
 
     /// Returns true if the key has the wrong type.
