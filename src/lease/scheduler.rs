@@ -106,7 +106,7 @@ impl Scheduler {
 
     /// Runs each item when it is due, until the scheduler is closed.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut agenda = TimerQueue::default();
+        let mut timer_queue = TimerQueue::default();
         loop {
             let Inbox {
                 arrived,
@@ -118,19 +118,19 @@ impl Scheduler {
             }
             let now = clock::now();
             if has_new_view {
-                agenda.on_view_change(now);
+                timer_queue.on_view_change(now);
             }
             for Entry { due, item } in arrived {
-                agenda.add(due, item);
+                timer_queue.add(due, item);
             }
-            while let Some(items) = agenda.take_due(now) {
+            while let Some(items) = timer_queue.take_due(now) {
                 for item in items {
                     if let Some(due) = Arc::clone(&item).run(now) {
-                        agenda.add(due, item);
+                        timer_queue.add(due, item);
                     }
                 }
             }
-            clock::within(agenda.next(), self.wake.notified()).await;
+            clock::within(timer_queue.next(), self.wake.notified()).await;
         }
     }
 }
