@@ -165,7 +165,7 @@ impl Reconciler {
         // observation (V4), so recreating it would restart them.
         let mut transition = Transition::new(Goal::Keep, Arc::clone(&view_nodes.view));
         let mut due = idle_until(&view_nodes);
-        let (mut fruitless, mut polled_at, mut has_next_step) = (0, clock::now(), false);
+        let (mut futile_polls, mut polled_at, mut has_next_step) = (0, clock::now(), false);
         drop(view_nodes);
         loop {
             let Some(view_nodes) = self.view_nodes() else {
@@ -212,8 +212,8 @@ impl Reconciler {
             let is_fruitful = next_step.made_progress || next_step.newer.is_some();
             // Back off while requested checks achieve nothing. Otherwise, during an outage, failing
             // calls would make every router poll every node at the maximum rate.
-            fruitless = if is_wanted && !is_fruitful {
-                MAX_BACKOFF_EXPONENT.min(fruitless + 1)
+            futile_polls = if is_wanted && !is_fruitful {
+                MAX_BACKOFF_EXPONENT.min(futile_polls + 1)
             } else {
                 0
             };
@@ -234,7 +234,7 @@ impl Reconciler {
             clock::sleep_until(polled_at + MIN_POLL_INTERVAL).await;
             // Cut the backoff short when a step is due or a sealed node reconnects. A sealed node
             // extends no lease until it is readmitted (M7), so a delay could cost leases.
-            let next = due.min(polled_at + MIN_POLL_INTERVAL * (1 << fruitless));
+            let next = due.min(polled_at + MIN_POLL_INTERVAL * (1 << futile_polls));
             clock::within(Some(next), node_returns).await;
         }
     }
