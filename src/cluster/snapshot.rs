@@ -144,10 +144,10 @@ impl<'p> ClusterSnapshot<'p> {
             let status = match answer {
                 Ok(Reply::Status(status)) => Some(status),
                 other => {
-                    let misfit = || NodeError::new(NodeErrorKind::Protocol, "no status");
+                    let protocol_error = || NodeError::new(NodeErrorKind::Protocol, "no status");
                     snapshot.silent.push(NodeCause {
                         node: Arc::clone(&handle.name),
-                        cause: Cause::Failed(other.err().unwrap_or_else(misfit)),
+                        cause: Cause::Failed(other.err().unwrap_or_else(protocol_error)),
                     });
                     None
                 }

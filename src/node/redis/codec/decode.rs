@@ -370,8 +370,8 @@ mod tests {
     }
 
     fn are_misfits(actions: &[ReplyAction]) -> bool {
-        let is_misfit = |action: &ReplyAction| matches!(action, Is(Err(error)) if error.kind() == NodeErrorKind::Protocol);
-        actions.len() == 2 && actions.iter().all(is_misfit)
+        let is_protocol_error = |action: &ReplyAction| matches!(action, Is(Err(error)) if error.kind() == NodeErrorKind::Protocol);
+        actions.len() == 2 && actions.iter().all(is_protocol_error)
     }
 
     #[test]
@@ -467,8 +467,8 @@ mod tests {
         let released = || Is(Ok(Reply::Released));
         assert_eq!(replies(all), [released(), released()]);
         assert_eq!(replies(some), [released(), Is(Ok(Reply::Foreign))]);
-        for misfit in ["$1\r\n1\r\n", ":0\r\n", "$-1\r\n", "*1\r\n$1\r\n0\r\n"] {
-            assert!(are_misfits(&replies(misfit)), "{misfit:?}");
+        for protocol_error in ["$1\r\n1\r\n", ":0\r\n", "$-1\r\n", "*1\r\n$1\r\n0\r\n"] {
+            assert!(are_misfits(&replies(protocol_error)), "{protocol_error:?}");
         }
         assert!(are_misfits(&replies("*2\r\n$1\r\n0\r\n*0\r\n")));
     }
@@ -510,8 +510,11 @@ mod tests {
         assert_eq!(found(Some(foreign)), Ok(Reply::Foreign));
         let list = Value::Error(b"WRONGTYPE no string");
         assert_eq!(found(Some(list)), Ok(Reply::Missing));
-        for misfit in [None, Some(Value::Int(1)), Some(Value::List(0))] {
-            assert_eq!(found(misfit).unwrap_err().kind(), NodeErrorKind::Protocol);
+        for protocol_error in [None, Some(Value::Int(1)), Some(Value::List(0))] {
+            assert_eq!(
+                found(protocol_error).unwrap_err().kind(),
+                NodeErrorKind::Protocol
+            );
         }
     }
 }

@@ -315,8 +315,8 @@ mod tests {
         assert_eq!(reported(&[replica, NONE], "a/b"), unsuitable);
         let evicts = "maxmemory_policy:allkeys-lru\r\n";
         assert_eq!(reported(&[ROLE, NONE, evicts], "a/b"), unsuitable);
-        let misfit = Err(NodeErrorKind::Protocol);
-        assert_eq!(reported(&["role:master\r\n", NONE], "a/b"), misfit);
+        let protocol_error = Err(NodeErrorKind::Protocol);
+        assert_eq!(reported(&["role:master\r\n", NONE], "a/b"), protocol_error);
         let refused = verify(b"-NOPERM no\r\n", false, b"a/b", &Evictions::default()).unwrap_err();
         assert_eq!(refused.kind(), NodeErrorKind::Denied);
     }
