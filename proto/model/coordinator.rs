@@ -50,7 +50,7 @@ struct Vote {
     /// The current view.
     view: Arc<View>,
     /// The view that was proposed.
-    motion: Arc<View>,
+    proposal: Arc<View>,
     waits: Vec<usize>,
 }
 
@@ -241,9 +241,9 @@ impl Explored {
             }
             Action::Propose(view) if coordinator.ballots < scenario.ballots[who] => {
                 let view = self.without_exclusion(world, *view)?;
-                let motion = Arc::new(mutations::motion(scenario, view));
-                self.library.shelve(&motion);
-                self.call_vote(world, (who, coordinator), motion);
+                let proposal = Arc::new(mutations::proposal(scenario, view));
+                self.library.shelve(&proposal);
+                self.call_vote(world, (who, coordinator), proposal);
                 if scenario.is_vote_brief {
                     self.hold(world, who);
                     self.quit(world, who);
@@ -270,12 +270,12 @@ impl Explored {
         &self,
         world: &mut World,
         (who, mut coordinator): (usize, Coordinator),
-        motion: Arc<View>,
+        proposal: Arc<View>,
     ) {
         coordinator.ballots += 1;
         if self.scenario.is(Mutant::CompareAndSet) {
-            self.decide(world, &motion);
-            self.hear(world, (who, &mut coordinator), motion);
+            self.decide(world, &proposal);
+            self.hear(world, (who, &mut coordinator), proposal);
             world.coordinators[who] = Shared::new(coordinator);
             return;
         }
@@ -290,8 +290,8 @@ impl Explored {
         };
         let view = Arc::clone(coordinator.transition.view());
         let paper = Proposal {
-            view: motion.id(),
-            document: Arc::clone(motion.document()),
+            view: proposal.id(),
+            document: Arc::clone(proposal.document()),
         };
         let mut decision = Proposer::new(view.id(), view.acceptors(), ballot, paper);
         let mut call = decision.start();
@@ -304,7 +304,7 @@ impl Explored {
         coordinator.vote = Some(Vote {
             decision,
             view,
-            motion,
+            proposal,
             waits: Vec::new(),
         });
         self.carry_on(world, (who, coordinator), call);
@@ -356,11 +356,11 @@ impl Explored {
             return;
         };
         match ruling {
-            BallotOutcome::Decided(motion) => {
-                if motion.view != vote.motion.id() {
+            BallotOutcome::Decided(proposal) => {
+                if proposal.view != vote.proposal.id() {
                     self.see(Seen::Forced);
                 }
-                let view = self.library.read(motion.view, &motion.document);
+                let view = self.library.read(proposal.view, &proposal.document);
                 self.decide(world, &view);
                 self.hear(world, (who, coordinator), view);
             }

@@ -155,7 +155,7 @@ pub(crate) fn clock(scenario: &Scenario, view: &View, tick: u8) -> Instant {
 }
 
 /// The view that is put to the vote in place of `view`.
-pub(crate) fn motion(scenario: &Scenario, view: View) -> View {
+pub(crate) fn proposal(scenario: &Scenario, view: View) -> View {
     match view.next() {
         Some(next) if scenario.is(Mutant::NoJointPhase) => {
             let mut nonces = view.nonces();

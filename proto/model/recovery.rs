@@ -168,16 +168,16 @@ impl<'a> Recovery<'a> {
         None
     }
 
-    fn vote(&mut self, motion: View) {
+    fn vote(&mut self, proposal: View) {
         self.round += 1;
         let ballot = Ballot {
             round: self.round,
             proposer: 99,
         };
-        self.model.library.shelve(&Arc::new(motion.clone()));
+        self.model.library.shelve(&Arc::new(proposal.clone()));
         let paper = Proposal {
-            view: motion.id(),
-            document: Arc::clone(motion.document()),
+            view: proposal.id(),
+            document: Arc::clone(proposal.document()),
         };
         let view = Arc::clone(self.transition.view());
         let mut decision = Proposer::new(view.id(), view.acceptors(), ballot, paper);
@@ -191,8 +191,8 @@ impl<'a> Recovery<'a> {
             }
         }
         match call.outcome {
-            Some(BallotOutcome::Decided(motion)) => {
-                let view = self.model.library.read(motion.view, &motion.document);
+            Some(BallotOutcome::Decided(proposal)) => {
+                let view = self.model.library.read(proposal.view, &proposal.document);
                 self.move_to(view);
             }
             Some(BallotOutcome::Preempted(ballot)) => self.round = ballot.round,

@@ -50,7 +50,7 @@ pub(crate) async fn decide(
     handles: &[NodeHandle],
     proposal: &View,
 ) -> Result<Vote, Error> {
-    let motion = Proposal {
+    let proposal = Proposal {
         view: proposal.id(),
         document: Arc::clone(proposal.document()),
     };
@@ -60,10 +60,10 @@ pub(crate) async fn decide(
             round,
             proposer: random::unique_id(),
         };
-        let decision = Proposer::new(view.id(), view.acceptors(), ballot, motion.clone());
+        let decision = Proposer::new(view.id(), view.acceptors(), ballot, proposal.clone());
         match run_ballot(decision, handles).await {
-            BallotOutcome::Decided(motion) => {
-                let decided = View::read(motion.view, &motion.document)?;
+            BallotOutcome::Decided(proposal) => {
+                let decided = View::read(proposal.view, &proposal.document)?;
                 return Ok(Vote::Decided(Box::new(decided)));
             }
             BallotOutcome::Overtaken(_) => return Ok(Vote::Overtaken),

@@ -24,7 +24,7 @@ impl Coordinator {
         };
         let current = transition.view();
         let view = core.skipped(view);
-        let motion = Proposal {
+        let proposal = Proposal {
             view: view.id(),
             document: Arc::clone(view.document()),
         };
@@ -35,7 +35,7 @@ impl Coordinator {
         if view.next().is_none() {
             core.voting_until = core.now + VOTE_TIMEOUT;
         }
-        let decision = Proposer::new(current.id(), current.acceptors(), ballot, motion);
+        let decision = Proposer::new(current.id(), current.acceptors(), ballot, proposal);
         let call = decision.start();
         self.decision = Some(decision);
         self.vote = 0;
@@ -68,7 +68,7 @@ impl Coordinator {
         }
         match call.outcome {
             None => {}
-            Some(BallotOutcome::Decided(motion)) => self.decided(core, &motion),
+            Some(BallotOutcome::Decided(proposal)) => self.decided(core, &proposal),
             Some(BallotOutcome::Preempted(ballot)) => {
                 self.ballot = ballot.round + 1;
                 self.pause_for(core, POLL_INTERVAL / 3);
@@ -78,9 +78,9 @@ impl Coordinator {
         }
     }
 
-    fn decided(&mut self, core: &mut Core, motion: &Proposal) {
-        let view = core.read(motion.view, &motion.document).unwrap();
-        core.note(Action::Decided(motion.view));
+    fn decided(&mut self, core: &mut Core, proposal: &Proposal) {
+        let view = core.read(proposal.view, &proposal.document).unwrap();
+        core.note(Action::Decided(proposal.view));
         core.tasks.push(Task::Decided(self.host));
         self.ballot = 0;
         let Some(transition) = &mut self.transition else {
