@@ -340,8 +340,8 @@ impl Explored {
                     .push((Order { from, kind, to }, request.clone()));
             }
         }
-        if let Some(ruling) = call.outcome {
-            self.rule(world, (who, &mut coordinator), ruling);
+        if let Some(ballot_outcome) = call.outcome {
+            self.rule(world, (who, &mut coordinator), ballot_outcome);
         }
         world.coordinators[who] = Shared::new(coordinator);
     }
@@ -350,12 +350,12 @@ impl Explored {
         &self,
         world: &mut World,
         (who, coordinator): (usize, &mut Coordinator),
-        ruling: BallotOutcome,
+        ballot_outcome: BallotOutcome,
     ) {
         let Some(vote) = coordinator.vote.take() else {
             return;
         };
-        match ruling {
+        match ballot_outcome {
             BallotOutcome::Decided(proposal) => {
                 if proposal.view != vote.proposal.id() {
                     self.see(Seen::Forced);

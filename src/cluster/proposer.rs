@@ -93,8 +93,8 @@ async fn run_ballot(mut decision: Proposer, handles: &[NodeHandle]) -> BallotOut
         let mut answers: FuturesUnordered<_> = acceptors.into_iter().map(ask).collect();
         while let Some((from, answer)) = answers.next().await {
             call = decision.on(from, answer);
-            if let Some(ruling) = call.outcome.take() {
-                return ruling;
+            if let Some(ballot_outcome) = call.outcome.take() {
+                return ballot_outcome;
             }
             if call.ask.is_some() {
                 break;

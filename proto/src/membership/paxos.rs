@@ -211,7 +211,7 @@ impl Proposer {
         }
         // A later view takes precedence: retrying a finished instance with a higher ballot is
         // futile.
-        let ruling = match (self.overtaken, self.preempted_by) {
+        let ballot_outcome = match (self.overtaken, self.preempted_by) {
             (Some(view), _) => BallotOutcome::Overtaken(view),
             (None, Some(ballot)) => BallotOutcome::Preempted(ballot),
             (None, None) => BallotOutcome::TooFew {
@@ -219,7 +219,7 @@ impl Proposer {
                 refusals: std::mem::take(&mut self.refusals),
             },
         };
-        self.close(ruling)
+        self.close(ballot_outcome)
     }
 
     /// Starts phase 2 after a majority has promised.
@@ -249,11 +249,11 @@ impl Proposer {
         }
     }
 
-    fn close(&mut self, ruling: BallotOutcome) -> Outgoing {
+    fn close(&mut self, ballot_outcome: BallotOutcome) -> Outgoing {
         self.stage = Stage::Over;
         Outgoing {
             ask: None,
-            outcome: Some(ruling),
+            outcome: Some(ballot_outcome),
         }
     }
 }
@@ -374,16 +374,16 @@ mod tests {
         // A node that accepts need not have promised.
         script.waits_on(2, Reply::Done);
         script.waits_on(3, Reply::Done);
-        let ruling = script.rules(0, Ok(Reply::Done));
-        assert_eq!(ruling, BallotOutcome::Decided(proposal(1)));
+        let ballot_outcome = script.rules(0, Ok(Reply::Done));
+        assert_eq!(ballot_outcome, BallotOutcome::Decided(proposal(1)));
     }
 
     #[test]
     fn a_single_node_decides_alone() {
         let mut script = Script::new(1);
         script.proposes(1, 0, Reply::Promised(None));
-        let ruling = script.rules(0, Ok(Reply::Done));
-        assert_eq!(ruling, BallotOutcome::Decided(proposal(1)));
+        let ballot_outcome = script.rules(0, Ok(Reply::Done));
+        assert_eq!(ballot_outcome, BallotOutcome::Decided(proposal(1)));
     }
 
     #[test]
@@ -394,8 +394,8 @@ mod tests {
         script.proposes(1, 2, Reply::Promised(None));
         script.waits_on(0, Reply::Done);
         script.waits_on(1, Reply::Done);
-        let ruling = script.rules(3, Ok(Reply::Done));
-        assert_eq!(ruling, BallotOutcome::Decided(proposal(1)));
+        let ballot_outcome = script.rules(3, Ok(Reply::Done));
+        assert_eq!(ballot_outcome, BallotOutcome::Decided(proposal(1)));
     }
 
     #[test]
@@ -417,8 +417,8 @@ mod tests {
             script.proposes(30, 2, accepted(second.0, second.1));
             script.waits_on(0, Reply::Done);
             script.waits_on(1, Reply::Done);
-            let ruling = script.rules(2, Ok(Reply::Done));
-            assert_eq!(ruling, BallotOutcome::Decided(proposal(30)));
+            let ballot_outcome = script.rules(2, Ok(Reply::Done));
+            assert_eq!(ballot_outcome, BallotOutcome::Decided(proposal(30)));
         }
     }
 
@@ -443,8 +443,8 @@ mod tests {
         script.waits_on(4, Reply::Promised(None));
         script.waits_on(0, Reply::Done);
         script.waits_on(1, Reply::Done);
-        let ruling = script.rules(2, Ok(Reply::Done));
-        assert_eq!(ruling, BallotOutcome::Decided(proposal(1)));
+        let ballot_outcome = script.rules(2, Ok(Reply::Done));
+        assert_eq!(ballot_outcome, BallotOutcome::Decided(proposal(1)));
     }
 
     #[test]
@@ -455,8 +455,8 @@ mod tests {
         script.proposes(1, 0, Reply::Promised(None));
         assert_eq!(script.hears(1, silence()), Outgoing::default());
         script.waits_on(2, Reply::Done);
-        let ruling = script.rules(0, Ok(Reply::Done));
-        assert_eq!(ruling, BallotOutcome::Decided(proposal(1)));
+        let ballot_outcome = script.rules(0, Ok(Reply::Done));
+        assert_eq!(ballot_outcome, BallotOutcome::Decided(proposal(1)));
     }
 
     #[test]
@@ -475,8 +475,8 @@ mod tests {
         script.waits_on(1, serves(Some(later)));
         script.waits_on(2, Reply::Done);
         script.waits_on(3, Reply::Done);
-        let ruling = script.rules(4, Ok(Reply::Done));
-        assert_eq!(ruling, BallotOutcome::Decided(proposal(1)));
+        let ballot_outcome = script.rules(4, Ok(Reply::Done));
+        assert_eq!(ballot_outcome, BallotOutcome::Decided(proposal(1)));
     }
 
     #[test]
@@ -484,13 +484,13 @@ mod tests {
         let mut script = Script::new(5);
         script.waits_on(0, Reply::Preempted(ballot(7)));
         script.waits_on(1, Reply::Preempted(ballot(9)));
-        let ruling = script.rules(2, Ok(Reply::Preempted(ballot(8))));
-        assert_eq!(ruling, BallotOutcome::Preempted(ballot(9)));
+        let ballot_outcome = script.rules(2, Ok(Reply::Preempted(ballot(8))));
+        assert_eq!(ballot_outcome, BallotOutcome::Preempted(ballot(9)));
 
         let mut script = Script::promised_by(3, 2);
         script.waits_on(0, Reply::Preempted(ballot(7)));
-        let ruling = script.rules(1, silence());
-        assert_eq!(ruling, BallotOutcome::Preempted(ballot(7)));
+        let ballot_outcome = script.rules(1, silence());
+        assert_eq!(ballot_outcome, BallotOutcome::Preempted(ballot(7)));
     }
 
     #[test]
@@ -499,13 +499,13 @@ mod tests {
         let mut script = Script::new(5);
         script.waits_on(0, serves(Some(view(7))));
         script.waits_on(1, serves(Some(view(6))));
-        let ruling = script.rules(2, Ok(Reply::Preempted(ballot(9))));
-        assert_eq!(ruling, BallotOutcome::Overtaken(view(7)));
+        let ballot_outcome = script.rules(2, Ok(Reply::Preempted(ballot(9))));
+        assert_eq!(ballot_outcome, BallotOutcome::Overtaken(view(7)));
 
         let mut script = Script::promised_by(3, 2);
         script.waits_on(0, serves(Some(view(6))));
-        let ruling = script.rules(1, Ok(Reply::Preempted(ballot(9))));
-        assert_eq!(ruling, BallotOutcome::Overtaken(view(6)));
+        let ballot_outcome = script.rules(1, Ok(Reply::Preempted(ballot(9))));
+        assert_eq!(ballot_outcome, BallotOutcome::Overtaken(view(6)));
     }
 
     #[test]
@@ -525,7 +525,7 @@ mod tests {
         script.waits_on(2, serves(Some(twin)));
         script.waits_on(3, serves(None));
         let timeout = silence().unwrap_err();
-        let ruling = script.rules(4, Err(timeout.clone()));
+        let ballot_outcome = script.rules(4, Err(timeout.clone()));
         let refusals = [
             (1, Refusal::Stale(Some(earlier))),
             (2, Refusal::Stale(Some(twin))),
@@ -537,7 +537,7 @@ mod tests {
             voted: 1,
             refusals: refusals.into(),
         };
-        assert_eq!(ruling, expected);
+        assert_eq!(ballot_outcome, expected);
     }
 
     #[test]
@@ -548,13 +548,13 @@ mod tests {
         script.proposes(1, 0, Reply::Promised(None));
         script.waits_on(2, Reply::Done);
         script.waits_on(1, serves(None));
-        let ruling = script.rules(0, Ok(serves(None)));
+        let ballot_outcome = script.rules(0, Ok(serves(None)));
         let refusals = [1, 0].map(|node| (NodeIndex::new(node), Refusal::Stale(None)));
         let expected = BallotOutcome::TooFew {
             voted: 1,
             refusals: refusals.into(),
         };
-        assert_eq!(ruling, expected);
+        assert_eq!(ballot_outcome, expected);
     }
 
     #[test]
@@ -569,11 +569,14 @@ mod tests {
             incarnation: "run-1".into(),
         };
         let mut script = Script::new(1);
-        let ruling = script.rules(0, Ok(Reply::Refused(Box::new(status.clone()))));
-        assert!(matches!(ruling, BallotOutcome::TooFew { voted: 0, .. }));
+        let ballot_outcome = script.rules(0, Ok(Reply::Refused(Box::new(status.clone()))));
+        assert!(matches!(
+            ballot_outcome,
+            BallotOutcome::TooFew { voted: 0, .. }
+        ));
         status.stamped = Some("run-1".into());
-        let ruling = Script::new(1).rules(0, Ok(Reply::Refused(Box::new(status))));
-        assert!(matches!(ruling, BallotOutcome::Overtaken(_)));
+        let ballot_outcome = Script::new(1).rules(0, Ok(Reply::Refused(Box::new(status))));
+        assert!(matches!(ballot_outcome, BallotOutcome::Overtaken(_)));
     }
 
     #[test]
@@ -586,8 +589,11 @@ mod tests {
         }
         let mut script = Script::promised_by(3, 2);
         script.waits_on(0, Reply::Released);
-        let ruling = script.rules(1, Ok(Reply::Stale(None)));
-        assert!(matches!(ruling, BallotOutcome::TooFew { voted: 0, .. }));
+        let ballot_outcome = script.rules(1, Ok(Reply::Stale(None)));
+        assert!(matches!(
+            ballot_outcome,
+            BallotOutcome::TooFew { voted: 0, .. }
+        ));
     }
 
     #[test]
@@ -600,8 +606,8 @@ mod tests {
         script.proposes(1, 1, Reply::Promised(None));
         script.waits_on(0, Reply::Done);
         script.waits_on(3, Reply::Done);
-        let ruling = script.rules(1, Ok(Reply::Done));
-        assert_eq!(ruling, BallotOutcome::Decided(proposal(1)));
+        let ballot_outcome = script.rules(1, Ok(Reply::Done));
+        assert_eq!(ballot_outcome, BallotOutcome::Decided(proposal(1)));
     }
 
     #[test]
