@@ -26,9 +26,9 @@ fn builder_says_what_is_wrong() {
         RingError::DuplicateName { name: name() }
     );
     assert_eq!(error_of(ring(&["b", &nobody])), RingError::EmptyName);
-    let usurper = ring(&["a"]).member(Member::new("b").with_anchor("a"));
+    let conflicting = ring(&["a"]).member(Member::new("b").with_anchor("a"));
     assert_eq!(
-        error_of(usurper),
+        error_of(conflicting),
         RingError::DuplicateAnchor {
             anchor: name(),
             first: name(),

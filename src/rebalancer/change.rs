@@ -157,13 +157,13 @@ fn join(topology: &mut Topology, node: &NodeConfig, address: String) -> Result<(
 /// Returns an anchor for a returning node whose ring position is occupied by its replacement: the
 /// replacement's own, unused position. Returns `None` if the node's position is free.
 fn free_anchor(topology: &Topology, node: &NodeConfig) -> Option<String> {
-    let usurper = |place: &str| {
+    let conflicting = |place: &str| {
         let mut nodes = topology.nodes.iter();
         nodes.find(|other| other.anchor.as_deref() == Some(place))
     };
     // The loop terminates because no two nodes share a position.
-    let mut last = usurper(&node.name)?;
-    while let Some(next) = usurper(&last.name) {
+    let mut last = conflicting(&node.name)?;
+    while let Some(next) = conflicting(&last.name) {
         last = next;
     }
     Some(last.name.clone())
