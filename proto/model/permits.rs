@@ -25,7 +25,7 @@ use crate::scenario::{at, span, ttl};
 
 /// A bounded scenario.
 #[derive(Clone, Debug)]
-pub(crate) struct Crowd {
+pub(crate) struct PermitScenario {
     pub(crate) name: &'static str,
     /// Nodes, all of which must be asked: 1 or 3.
     pub(crate) nodes: usize,
@@ -108,7 +108,7 @@ pub(crate) enum Act {
     Adopt(usize),
 }
 
-impl Crowd {
+impl PermitScenario {
     fn view(&self, epoch: u32) -> View {
         let plan = Plan {
             nodes: (0, self.nodes),
@@ -143,17 +143,17 @@ impl Crowd {
 
 /// A scenario and its views.
 pub(crate) struct Explored {
-    crowd: Crowd,
+    permit_scenario: PermitScenario,
     views: [View; 2],
     /// The coverage reached. Stored outside the states, so that it does not multiply them.
     seen: AtomicU64,
 }
 
 impl Explored {
-    fn new(crowd: Crowd) -> Self {
-        let views = [crowd.view(1), crowd.view(2)];
+    fn new(permit_scenario: PermitScenario) -> Self {
+        let views = [permit_scenario.view(1), permit_scenario.view(2)];
         Self {
-            crowd,
+            permit_scenario,
             views,
             seen: AtomicU64::new(0),
         }
@@ -171,11 +171,11 @@ impl Explored {
         let caller = &mut world.callers[who];
         let view = &self.views[usize::from(caller.is_new)];
         let mut limit = view.permits(&key()).unwrap();
-        if self.crowd.is(PermitMutant::LimitOfBefore) {
-            limit = self.crowd.limit;
+        if self.permit_scenario.is(PermitMutant::LimitOfBefore) {
+            limit = self.permit_scenario.limit;
         }
         let placement = view.place(&key());
-        let permit = if self.crowd.is(PermitMutant::ChosenApart) {
+        let permit = if self.permit_scenario.is(PermitMutant::ChosenApart) {
             Permit::Any
         } else {
             PermitAttempt::permit(&placement, first)
@@ -185,7 +185,7 @@ impl Explored {
             view: view.id(),
             view_lease: view.view_lease(),
             key: key().permit(permit),
-            token: self.crowd.token(who, caller.attempts),
+            token: self.permit_scenario.token(who, caller.attempts),
             previous_token: None,
             ttl: ttl(1, span(2)),
             fences: 1,
@@ -195,7 +195,7 @@ impl Explored {
         let choice = PermitChoice {
             limit,
             first,
-            weight: self.crowd.weights[who],
+            weight: self.permit_scenario.weights[who],
         };
         caller.running = Some(PermitAttempt::new(params, choice));
         self.feed(world, who, Event::Start { probes: Vec::new() });
@@ -227,7 +227,7 @@ impl Explored {
             let Request::AcquireAny(any) = attempt.request(Step::Main, voter) else {
                 panic!("an attempt asks for permits")
             };
-            let key = if self.crowd.is(PermitMutant::ReleaseOfFirst) {
+            let key = if self.permit_scenario.is(PermitMutant::ReleaseOfFirst) {
                 key().permit(Permit::Number(any.first))
             } else {
                 any.key
@@ -272,7 +272,7 @@ impl Explored {
         let Some((numbers, ..)) = caller.held.take() else {
             return;
         };
-        let token = self.crowd.token(who, caller.attempts);
+        let token = self.permit_scenario.token(who, caller.attempts);
         for number in numbers {
             for to in 0..world.nodes.len() {
                 let (key, token) = (key().permit(Permit::Number(number)), token.clone());
@@ -287,7 +287,7 @@ impl Explored {
         let table = &mut world.nodes[to];
         let mut reply = table.apply(now, &request);
         if let (Request::AcquireAny(any), Reply::Full(in_use)) = (&request, &reply)
-            && self.crowd.is(PermitMutant::GrantedInPart)
+            && self.permit_scenario.is(PermitMutant::GrantedInPart)
             && !in_use.free.is_empty()
         {
             let mut part = any.clone();
@@ -323,7 +323,7 @@ impl Explored {
         let view = &self.views[usize::from(caller.is_new)];
         let limit = view.permits(&key()).unwrap();
         match &caller.free {
-            _ if self.crowd.nodes == 1 => vec![0],
+            _ if self.permit_scenario.nodes == 1 => vec![0],
             Some(free) => free.clone(),
             None => (0..limit).collect(),
         }
@@ -356,12 +356,12 @@ impl World {
     }
 
     /// Whether an unused entry remains that no request will release.
-    fn has_orphan(&self, crowd: &Crowd) -> bool {
+    fn has_orphan(&self, permit_scenario: &PermitScenario) -> bool {
         let is_orphan = |(to, of): (usize, &Token)| {
             let who = (of.random() / 100) as usize;
             let caller = &self.callers[who];
             let is_used = caller.running.is_some() || caller.held.is_some();
-            let is_own = is_used && *of == crowd.token(who, caller.attempts);
+            let is_own = is_used && *of == permit_scenario.token(who, caller.attempts);
             let mut post = self.post.iter();
             !is_own
                 && !post.any(|(from, node, request)| {
@@ -378,11 +378,11 @@ impl World {
     }
 
     /// The first request in flight whose caller no longer uses its token.
-    fn unneeded(&self, crowd: &Crowd) -> Option<usize> {
+    fn unneeded(&self, permit_scenario: &PermitScenario) -> Option<usize> {
         let is_unneeded = |(who, _, request): &(usize, usize, Request)| {
             let caller = &self.callers[*who];
             let is_used = caller.running.is_some() || caller.held.is_some();
-            !(is_used && token(request) == Some(&crowd.token(*who, caller.attempts)))
+            !(is_used && token(request) == Some(&permit_scenario.token(*who, caller.attempts)))
         };
         self.post.iter().position(is_unneeded)
     }
@@ -421,8 +421,8 @@ impl Model for Explored {
         };
         vec![World {
             tick: 0,
-            nodes: (0..self.crowd.nodes).map(table).collect(),
-            callers: vec![Caller::default(); self.crowd.weights.len()],
+            nodes: (0..self.permit_scenario.nodes).map(table).collect(),
+            callers: vec![Caller::default(); self.permit_scenario.weights.len()],
             post: Vec::new(),
             fences: vec![0; 4],
             is_fence_low: false,
@@ -430,7 +430,7 @@ impl Model for Explored {
     }
 
     fn actions(&self, world: &World, acts: &mut Vec<Act>) {
-        if world.tick < self.crowd.horizon {
+        if world.tick < self.permit_scenario.horizon {
             acts.push(Act::Tick);
         }
         for (who, caller) in world.callers.iter().enumerate() {
@@ -438,12 +438,12 @@ impl Model for Explored {
             // Symmetry reduction: interchangeable callers start in index order.
             let is_next = who == 0
                 || world.callers[who - 1].attempts > 0
-                || self.crowd.weights[who] != self.crowd.weights[who - 1];
+                || self.permit_scenario.weights[who] != self.permit_scenario.weights[who - 1];
             if caller.running.is_some() {
                 acts.push(Act::Abandon(who));
             } else if caller.held.is_some() {
                 acts.push(Act::Release(who));
-            } else if caller.attempts < self.crowd.attempts && is_next {
+            } else if caller.attempts < self.permit_scenario.attempts && is_next {
                 let choices = self.choices(caller).into_iter();
                 acts.extend(choices.map(|first| Act::Acquire(who, first)));
             }
@@ -457,7 +457,7 @@ impl Model for Explored {
                 acts.push(Act::Deliver(index));
             }
         }
-        if self.crowd.next_limit.is_some() {
+        if self.permit_scenario.next_limit.is_some() {
             let old = |to: &usize| !serves(&world.nodes[*to], 2);
             acts.extend((0..world.nodes.len()).filter(old).map(Act::Adopt));
         }
@@ -492,8 +492,8 @@ impl Model for Explored {
             self.see(Coverage::OfBothViews);
         }
         next.forget();
-        while self.crowd.is_prompt
-            && let Some(index) = next.unneeded(&self.crowd)
+        while self.permit_scenario.is_prompt
+            && let Some(index) = next.unneeded(&self.permit_scenario)
         {
             self.deliver(&mut next, index);
         }
@@ -503,9 +503,9 @@ impl Model for Explored {
     fn properties(&self) -> Vec<Property<Self>> {
         let mut properties = vec![
             Property::always("S1p at most as many", |model: &Self, world: &World| {
-                let crowd = &model.crowd;
-                let next = crowd.next_limit.unwrap_or(crowd.limit);
-                world.in_use(|_| true) <= crowd.limit.max(next).into()
+                let permit_scenario = &model.permit_scenario;
+                let next = permit_scenario.next_limit.unwrap_or(permit_scenario.limit);
+                world.in_use(|_| true) <= permit_scenario.limit.max(next).into()
                     && world.in_use(|is_new| is_new) <= next.into()
             }),
             Property::always("S1 one holder of each", |_, world: &World| {
@@ -515,10 +515,10 @@ impl Model for Explored {
             }),
             Property::always("S2 fences in order", |_, world: &World| !world.is_fence_low),
             Property::always("L1 no orphans", |model: &Self, world: &World| {
-                !world.has_orphan(&model.crowd)
+                !world.has_orphan(&model.permit_scenario)
             }),
         ];
-        let coverage = self.crowd.coverage.iter();
+        let coverage = self.permit_scenario.coverage.iter();
         properties.extend(coverage.map(|case| match case {
             Coverage::Granted => Property::sometimes("granted", |model: &Self, _| {
                 model.has_seen(Coverage::Granted)
@@ -541,7 +541,7 @@ impl Model for Explored {
 }
 
 /// Three callers of one node with two permits, one of whom wants both.
-pub(crate) const PERMITS: Crowd = Crowd {
+pub(crate) const PERMITS: PermitScenario = PermitScenario {
     name: "permits of one node",
     nodes: 1,
     weights: &[1, 1, 2],
@@ -555,7 +555,7 @@ pub(crate) const PERMITS: Crowd = Crowd {
 };
 
 /// Two callers who ask twice.
-pub(crate) const PERMITS_AGAIN: Crowd = Crowd {
+pub(crate) const PERMITS_AGAIN: PermitScenario = PermitScenario {
     name: "permits of one node, asked for again",
     weights: &[1, 2],
     attempts: 2,
@@ -564,7 +564,7 @@ pub(crate) const PERMITS_AGAIN: Crowd = Crowd {
 };
 
 /// Three callers of a quorum with two permits.
-pub(crate) const PERMITS_OF_THREE: Crowd = Crowd {
+pub(crate) const PERMITS_OF_THREE: PermitScenario = PermitScenario {
     name: "permits of a quorum",
     nodes: 3,
     weights: &[1, 1, 1],
@@ -575,7 +575,7 @@ pub(crate) const PERMITS_OF_THREE: Crowd = Crowd {
 };
 
 /// Two callers and three replicas. Callers retry with the permits reported as free.
-pub(crate) const PERMITS_AGAIN_OF_THREE: Crowd = Crowd {
+pub(crate) const PERMITS_AGAIN_OF_THREE: PermitScenario = PermitScenario {
     name: "permits of a quorum, asked for again",
     weights: &[1, 1],
     attempts: 2,
@@ -584,7 +584,7 @@ pub(crate) const PERMITS_AGAIN_OF_THREE: Crowd = Crowd {
 };
 
 /// The limit is lowered from two to one.
-pub(crate) const PERMITS_FEWER: Crowd = Crowd {
+pub(crate) const PERMITS_FEWER: PermitScenario = PermitScenario {
     name: "fewer permits of one node",
     weights: &[1, 1],
     attempts: 2,
@@ -594,7 +594,7 @@ pub(crate) const PERMITS_FEWER: Crowd = Crowd {
 };
 
 /// The limit is raised by one.
-pub(crate) const PERMITS_MORE: Crowd = Crowd {
+pub(crate) const PERMITS_MORE: PermitScenario = PermitScenario {
     name: "more permits of one node",
     limit: 1,
     next_limit: Some(2),
@@ -603,7 +603,7 @@ pub(crate) const PERMITS_MORE: Crowd = Crowd {
 
 /// The second permit is taken away in a quorum, whose nodes adopt the view one after the
 /// other.
-pub(crate) const PERMITS_FEWER_OF_THREE: Crowd = Crowd {
+pub(crate) const PERMITS_FEWER_OF_THREE: PermitScenario = PermitScenario {
     name: "fewer permits of a quorum",
     weights: &[1, 1],
     next_limit: Some(1),
@@ -611,19 +611,19 @@ pub(crate) const PERMITS_FEWER_OF_THREE: Crowd = Crowd {
     ..PERMITS_OF_THREE
 };
 
-fn holds(crowd: Crowd) {
+fn holds(permit_scenario: PermitScenario) {
     let begun = Clock::now();
     let row = format!(
         "{:38} {} nodes, weights {:?}, {} attempts, permits {} {:?}, {} ticks",
-        crowd.name,
-        crowd.nodes,
-        crowd.weights,
-        crowd.attempts,
-        crowd.limit,
-        crowd.next_limit,
-        crowd.horizon,
+        permit_scenario.name,
+        permit_scenario.nodes,
+        permit_scenario.weights,
+        permit_scenario.attempts,
+        permit_scenario.limit,
+        permit_scenario.next_limit,
+        permit_scenario.horizon,
     );
-    let checker = Explored::new(crowd)
+    let checker = Explored::new(permit_scenario)
         .checker()
         .finish_when(HasDiscoveries::AnyFailures)
         .spawn_bfs()
@@ -637,12 +637,12 @@ fn holds(crowd: Crowd) {
 }
 
 /// Asserts that a claim breaks without a safeguard.
-pub(crate) fn is_caught(mutant: PermitMutant, crowd: Crowd) {
+pub(crate) fn is_caught(mutant: PermitMutant, permit_scenario: PermitScenario) {
     let begun = Clock::now();
-    let name = crowd.name;
-    let mutated = Crowd {
+    let name = permit_scenario.name;
+    let mutated = PermitScenario {
         mutant: Some(mutant),
-        ..crowd
+        ..permit_scenario
     };
     let checker = Explored::new(mutated)
         .checker()
@@ -666,11 +666,11 @@ pub(crate) fn is_caught(mutant: PermitMutant, crowd: Crowd) {
 }
 
 macro_rules! each_holds {
-    ($($(#[$attribute:meta])* $test:ident: $crowd:ident,)*) => {
+    ($($(#[$attribute:meta])* $test:ident: $permit_scenario:ident,)*) => {
         $(#[test]
         $(#[$attribute])*
         fn $test() {
-            holds($crowd);
+            holds($permit_scenario);
         })*
     };
 }
