@@ -135,7 +135,7 @@ impl Client {
                 }
                 let record = lease.record();
                 if record.fence().map_or(0, Fence::get) < op.before {
-                    context.broken = Some(Claim::Ousted);
+                    context.broken = Some(Claim::NoExtendAfterGrant);
                 }
                 assert!(*until >= record.valid_until(), "an extend never shortens");
                 if record.fence().map(Fence::epoch) != Some(epoch) {

@@ -37,7 +37,7 @@ pub(crate) enum Claim {
     AbortWins,
     /// Once another client was granted the key, no extend that begins later
     /// succeeds.
-    Ousted,
+    NoExtendAfterGrant,
     /// A lease that an operator released on every node has no quorum again.
     Freed,
     /// Whatever has happened, a coordinator that reaches all nodes brings the
@@ -160,8 +160,12 @@ impl Claim {
 
     /// Under an operator's forced release, which ends a lease that its holder still
     /// considers valid.
-    pub(crate) const FORCED: &'static [Self] =
-        &[Self::FenceOrder, Self::Fence, Self::NoOrphan, Self::Ousted];
+    pub(crate) const FORCED: &'static [Self] = &[
+        Self::FenceOrder,
+        Self::Fence,
+        Self::NoOrphan,
+        Self::NoExtendAfterGrant,
+    ];
 
     /// For a forced release in which the holder extends once while the operator goes from node to
     /// node. (The CLI checks again, to catch holders that extend more often.)
@@ -170,7 +174,7 @@ impl Claim {
         Self::Fence,
         Self::NoOrphan,
         Self::Ends,
-        Self::Ousted,
+        Self::NoExtendAfterGrant,
         Self::Freed,
     ];
 
@@ -203,7 +207,7 @@ impl Claim {
             }),
             Self::Robbed => unbroken!(Robbed, "L2 not robbed"),
             Self::AbortWins => unbroken!(AbortWins, "an abort wins"),
-            Self::Ousted => unbroken!(Ousted, "S1f forced out stays out"),
+            Self::NoExtendAfterGrant => unbroken!(NoExtendAfterGrant, "S1f forced out stays out"),
             Self::Freed => unbroken!(Freed, "S1f forced out is free"),
             Self::NeverStuck => unbroken!(NeverStuck, "never stuck"),
             Self::NotTaken => unbroken!(NotTaken, "L5 not taken"),

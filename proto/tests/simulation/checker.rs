@@ -29,7 +29,7 @@ pub(crate) enum Claim {
     Fences,
     /// Once another client was granted the key of a lease that was released by
     /// force, no extend of that lease that begins later succeeds.
-    Ousted,
+    NoExtendAfterGrant,
     /// Each epoch has exactly one document.
     OneDocument,
     /// A client never returns to an earlier view.
@@ -243,7 +243,7 @@ impl Checker {
                             broken(Claim::Exclusion, at, other, lease);
                         }
                     } else if at < rival.extended {
-                        broken(Claim::Ousted, at, other, lease);
+                        broken(Claim::NoExtendAfterGrant, at, other, lease);
                     }
                     if fence == lower || fence < lower && lease_state.began > before {
                         broken(Claim::Fences, at, other, lease);
@@ -366,7 +366,7 @@ mod tests {
         deeds.push((7, extended(4)));
         assert_eq!(claims(&deeds), []);
         deeds.push((9, extended(6)));
-        assert_eq!(claims(&deeds), [Claim::Ousted]);
+        assert_eq!(claims(&deeds), [Claim::NoExtendAfterGrant]);
     }
 
     #[test]
