@@ -154,16 +154,16 @@ impl Client {
                     .filter_map(|(node, _)| placement.voter(*node))
                     .collect();
                 let is_in_time = context.now() < lease.record().valid_until();
-                let is_robbed = is_in_time && !lease.has_gap && placement.is_blocked_by(rivals);
-                if is_robbed && context.model.scenario.claims.contains(&Claim::Robbed) {
-                    context.broken = Some(Claim::Robbed);
+                let is_preempted = is_in_time && !lease.has_gap && placement.is_blocked_by(rivals);
+                if is_preempted && context.model.scenario.claims.contains(&Claim::NoPreemption) {
+                    context.broken = Some(Claim::NoPreemption);
                 }
             }
             ExtendOutcome::Lost { .. } => {
                 context.model.see(Seen::Lost);
-                let is_robbed = !lease.has_gap && context.now() < lease.record().valid_until();
-                if is_robbed && context.model.scenario.claims.contains(&Claim::Robbed) {
-                    context.broken = Some(Claim::Robbed);
+                let is_preempted = !lease.has_gap && context.now() < lease.record().valid_until();
+                if is_preempted && context.model.scenario.claims.contains(&Claim::NoPreemption) {
+                    context.broken = Some(Claim::NoPreemption);
                 }
             }
         }

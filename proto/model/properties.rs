@@ -31,7 +31,7 @@ pub(crate) enum Claim {
     OneCluster,
     /// A lease whose entries are all live is not lost to a contender, and no
     /// contender blocks its extends.
-    Robbed,
+    NoPreemption,
     /// A rolled-back transition is never restarted by a coordinator that worked on it, and its
     /// completion is never decided.
     AbortWins,
@@ -85,7 +85,7 @@ impl Claim {
         Self::Fence,
         Self::NoOrphan,
         Self::Ends,
-        Self::Robbed,
+        Self::NoPreemption,
         Self::NotTaken,
         Self::NotPassed,
     ];
@@ -128,7 +128,7 @@ impl Claim {
         Self::NoOrphan,
         Self::Ends,
         Self::OneDocument,
-        Self::Robbed,
+        Self::NoPreemption,
     ];
 
     /// Where a client may be connected to a server that the others no longer use.
@@ -150,7 +150,7 @@ impl Claim {
         Self::NoOrphan,
         Self::Ends,
         Self::OneDocument,
-        Self::Robbed,
+        Self::NoPreemption,
         Self::AbortWins,
     ];
 
@@ -205,7 +205,7 @@ impl Claim {
                 let first = live.next();
                 live.all(|view| Some(view.cluster()) == first.map(|first| first.cluster()))
             }),
-            Self::Robbed => unbroken!(Robbed, "L2 not robbed"),
+            Self::NoPreemption => unbroken!(NoPreemption, "L2 not robbed"),
             Self::AbortWins => unbroken!(AbortWins, "an abort wins"),
             Self::NoExtendAfterGrant => unbroken!(NoExtendAfterGrant, "S1f forced out stays out"),
             Self::Freed => unbroken!(Freed, "S1f forced out is free"),
