@@ -431,7 +431,7 @@ impl Explored {
         };
         // The model's clients never use a lower epoch, but new processes would.
         if !world.fences.are_none() && view.id().epoch <= self.first.id().epoch {
-            world.accuse(Claim::FenceOrder, &self.scenario);
+            world.record_violation(Claim::FenceOrder, &self.scenario);
         }
         self.decide(world, &view);
         let node = member(&view, to).unwrap();

@@ -95,7 +95,7 @@ impl Explored {
         if world.losses > 0 && is_held {
             self.see(Seen::RestartedNext);
             if !world.is_vouched_without(Some(to)) {
-                world.accuse(Claim::Outlasts, &self.scenario);
+                world.record_violation(Claim::Outlasts, &self.scenario);
             }
         }
         world.renewals = 0;

@@ -168,7 +168,7 @@ impl Explored {
         world.post.extend(outbox.into_iter().map(Shared::new));
         world.broken = world.broken.or(broken);
         if was_behind && world.clients[who].lease.is_some() && world.is_reserved() {
-            world.accuse(Claim::NotPassed, &self.scenario);
+            world.record_violation(Claim::NotPassed, &self.scenario);
         }
         // The entries of a dead client or a handed-over lease are not released.
         let is_dead = world.clients[who].is_dead();
@@ -180,7 +180,7 @@ impl Explored {
         {
             let mut nodes = 0..world.nodes.len();
             if nodes.any(|node| world.is_left_on(node, &token)) {
-                world.accuse(Claim::NoOrphan, &self.scenario);
+                world.record_violation(Claim::NoOrphan, &self.scenario);
             }
         }
     }
@@ -205,7 +205,7 @@ impl Explored {
             && world.is_coming(address.node, token)
             && !world.is_released_again(&address)
         {
-            world.accuse(Claim::NoOrphan, &self.scenario);
+            world.record_violation(Claim::NoOrphan, &self.scenario);
         }
         let others = world.others(&self.scenario, &message);
         let advance = pipeline::advance(&self.scenario, world, &message);
@@ -226,7 +226,7 @@ impl Explored {
             .iter()
             .all(|other| world.is_entry(address.node, other))
         {
-            world.accuse(Claim::NotTaken, &self.scenario);
+            world.record_violation(Claim::NotTaken, &self.scenario);
         }
         if matches!(reply, Reply::Made { .. }) {
             self.see(Seen::Healed);
@@ -341,7 +341,7 @@ fn position(world: &World, address: Address) -> Option<usize> {
 }
 
 impl World {
-    pub(crate) fn accuse(&mut self, claim: Claim, scenario: &Scenario) {
+    pub(crate) fn record_violation(&mut self, claim: Claim, scenario: &Scenario) {
         if scenario.claims.contains(&claim) {
             self.broken = self.broken.or(Some(claim));
         }
