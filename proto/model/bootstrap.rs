@@ -409,7 +409,7 @@ impl Explored {
             view = View::stable(1, view.topology().clone(), &view.nonces()).unwrap();
         }
         let view = Arc::new(view);
-        self.library.shelve(&view);
+        self.library.store_document(&view);
         view
     }
 

@@ -107,7 +107,7 @@ impl Library {
         Arc::clone(view.or_insert_with(|| Arc::new(View::read(id, document).unwrap())))
     }
 
-    pub(crate) fn shelve(&self, view: &Arc<View>) {
+    pub(crate) fn store_document(&self, view: &Arc<View>) {
         self.0.lock().insert(view.id(), Arc::clone(view));
     }
 

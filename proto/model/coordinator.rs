@@ -242,7 +242,7 @@ impl Explored {
             Action::Propose(view) if coordinator.ballots < scenario.ballots[who] => {
                 let view = self.without_exclusion(world, *view)?;
                 let proposal = Arc::new(mutations::proposal(scenario, view));
-                self.library.shelve(&proposal);
+                self.library.store_document(&proposal);
                 self.call_vote(world, (who, coordinator), proposal);
                 if scenario.is_vote_brief {
                     self.hold(world, who);

@@ -134,7 +134,7 @@ impl<'a> Recovery<'a> {
             faults::adopt(&mut self.nodes[home], &next, home);
         }
         let next = Arc::new(next);
-        self.model.library.shelve(&next);
+        self.model.library.store_document(&next);
         self.transition = Transition::new(self::goal(&next, self.way), next);
     }
 
@@ -174,7 +174,9 @@ impl<'a> Recovery<'a> {
             round: self.round,
             proposer: 99,
         };
-        self.model.library.shelve(&Arc::new(proposal.clone()));
+        self.model
+            .library
+            .store_document(&Arc::new(proposal.clone()));
         let paper = Proposal {
             view: proposal.id(),
             document: Arc::clone(proposal.document()),

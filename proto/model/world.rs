@@ -277,7 +277,7 @@ impl Explored {
     pub(crate) fn new(scenario: Scenario) -> Self {
         let views = given(&scenario);
         let library = Library::default();
-        views.iter().for_each(|view| library.shelve(view));
+        views.iter().for_each(|view| library.store_document(view));
         let mut views = views.into_iter();
         Self {
             scenario,
