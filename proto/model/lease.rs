@@ -38,14 +38,14 @@ pub(crate) struct Lease {
 pub(crate) struct Hashed(pub(crate) LeaseState<Arc<View>>);
 
 impl Hashed {
-    fn essence(&self) -> impl Eq + Hash {
+    fn comparison_key(&self) -> impl Eq + Hash {
         (self.0.record(), self.0.ended(), self.0.kept_until())
     }
 }
 
 impl PartialEq for Hashed {
     fn eq(&self, other: &Self) -> bool {
-        self.essence() == other.essence()
+        self.comparison_key() == other.comparison_key()
     }
 }
 
@@ -53,7 +53,7 @@ impl Eq for Hashed {}
 
 impl Hash for Hashed {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.essence().hash(state);
+        self.comparison_key().hash(state);
     }
 }
 
