@@ -161,7 +161,7 @@ impl Client {
 
     /// Fires the lease's timer; during an extend, the next reply does that. Releases an idle lease
     /// once no caller could reuse it.
-    pub(crate) fn look_at_clock(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn read_clock(&mut self, context: &mut Context<'_>) {
         let (scenario, now) = (&context.model.scenario, context.now());
         if self.op.is_some() {
             return;

@@ -41,7 +41,7 @@ pub(crate) struct Coordinator {
     /// The number of nonces assigned.
     nonces: u8,
     /// Whether the coordinator has observed the nodes since it last acted.
-    has_looked: bool,
+    has_read_nodes: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -79,14 +79,14 @@ impl Coordinator {
             ballots: 0,
             round: 0,
             nonces: 0,
-            has_looked: false,
+            has_read_nodes: false,
         }
     }
 
     /// Returns whether the coordinator may observe now, and whether it may act.
     pub(crate) fn may(&self) -> (bool, bool) {
         let is_idle = self.vote.is_none();
-        (is_idle, is_idle && self.has_looked)
+        (is_idle, is_idle && self.has_read_nodes)
     }
 
     pub(crate) fn is_voting(&self) -> bool {
@@ -164,7 +164,7 @@ impl Explored {
     }
 
     /// Reads every node.
-    pub(crate) fn look(&self, world: &mut World, who: usize) {
+    pub(crate) fn read_nodes(&self, world: &mut World, who: usize) {
         let now = mutations::coordinator_clock(world.tick);
         let mut coordinator = (*world.coordinators[who]).clone();
         let mut everybody: Vec<usize> = Vec::new();
@@ -190,7 +190,7 @@ impl Explored {
             coordinator.transition.on_status(now, name(node), status);
             sealed::watch(&self.scenario, &mut coordinator.transition, name(node), now);
         }
-        coordinator.has_looked = !self.scenario.is_eager;
+        coordinator.has_read_nodes = !self.scenario.is_eager;
         world.coordinators[who] = Shared::new(coordinator);
     }
 
@@ -198,7 +198,7 @@ impl Explored {
     pub(crate) fn act(&self, world: &mut World, who: usize) -> Option<()> {
         let scenario = &self.scenario;
         let mut coordinator = (*world.coordinators[who]).clone();
-        coordinator.has_looked = false;
+        coordinator.has_read_nodes = false;
         let now = mutations::clock(scenario, coordinator.transition.view(), world.tick);
         let mut nonces = coordinator.nonces;
         let next = coordinator.transition.next(now, || {

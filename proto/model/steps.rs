@@ -98,7 +98,7 @@ impl Explored {
             }
             Act::Spread(epoch, to) => self.spread(world, epoch, to),
             Act::Observe(who) => {
-                self.look(world, who);
+                self.read_nodes(world, who);
                 if self.scenario.is_eager {
                     // Even if nothing follows, the observation counts.
                     let _ = self.act(world, who);
@@ -147,7 +147,7 @@ impl Explored {
             table.update(|table| table.sweep(now));
         }
         for who in 0..world.clients.len() {
-            self.turn(world, who, Client::look_at_clock);
+            self.turn(world, who, Client::read_clock);
         }
     }
 

@@ -456,8 +456,8 @@ impl Explored {
 
     fn acts_of_coordinators(&self, world: &World, acts: &mut Vec<Act>) {
         for (who, coordinator) in world.coordinators.iter().enumerate() {
-            let (may_look, may_act) = coordinator.may();
-            if may_look {
+            let (may_read, may_act) = coordinator.may();
+            if may_read {
                 acts.push(Act::Observe(who));
             }
             if may_act && !self.scenario.is_eager {
