@@ -35,7 +35,7 @@ pub(crate) enum Alarm {
     /// A lease must be kept alive, or may be over.
     Tend(u64),
     /// A user extends a lease at a random time.
-    Fidget(u64),
+    ManualExtend(u64),
     /// A user has finished.
     Finish(u64),
     /// An operation's reply timeout.
@@ -169,7 +169,7 @@ impl Client {
             Alarm::Work => self.work(core),
             Alarm::Retry(plan) => self.attempt(core, plan),
             Alarm::Tend(lease) => self.tend(core, lease),
-            Alarm::Fidget(lease) => self.fidget(core, lease),
+            Alarm::ManualExtend(lease) => self.extend_manually(core, lease),
             Alarm::Finish(lease) => self.finish(core, lease),
             Alarm::GiveUp(operation) => self.give_up(core, operation),
             Alarm::NodeRequest(node_request) => self.run_node_request(core, node_request),

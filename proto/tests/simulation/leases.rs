@@ -94,7 +94,7 @@ impl Client {
         };
         core.wake(self.host, due, Alarm::Tend(id));
         if plan.fidgets {
-            core.wake(self.host, now + plan.hold / 3, Alarm::Fidget(id));
+            core.wake(self.host, now + plan.hold / 3, Alarm::ManualExtend(id));
         }
         if self.sweep.is_some() {
             core.swept += 1;
@@ -232,7 +232,7 @@ impl Client {
         }
     }
 
-    pub(crate) fn fidget(&mut self, core: &mut Core, id: u64) {
+    pub(crate) fn extend_manually(&mut self, core: &mut Core, id: u64) {
         let Some(lease) = self.leases.get(&id) else {
             return;
         };
@@ -252,7 +252,7 @@ impl Client {
         self.extend(core, id, ttl);
         let pause = Duration::from_millis(core.between(5, most_pause));
         let at = core.local(self.host) + pause;
-        core.wake(self.host, at, Alarm::Fidget(id));
+        core.wake(self.host, at, Alarm::ManualExtend(id));
     }
 
     /// The user has finished with a lease.
