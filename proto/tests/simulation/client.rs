@@ -33,7 +33,7 @@ pub(crate) enum Alarm {
     /// Another attempt.
     Retry(Plan),
     /// A lease must be kept alive, or may be over.
-    Tend(u64),
+    CheckLease(u64),
     /// A user extends a lease at a random time.
     ManualExtend(u64),
     /// A user has finished.
@@ -168,7 +168,7 @@ impl Client {
         match alarm {
             Alarm::Work => self.work(core),
             Alarm::Retry(plan) => self.attempt(core, plan),
-            Alarm::Tend(lease) => self.tend(core, lease),
+            Alarm::CheckLease(lease) => self.check_lease(core, lease),
             Alarm::ManualExtend(lease) => self.extend_manually(core, lease),
             Alarm::Finish(lease) => self.finish(core, lease),
             Alarm::GiveUp(operation) => self.give_up(core, operation),

@@ -92,7 +92,7 @@ impl Client {
             // Its user waits for the loss.
             lease.lease_state.valid_until()
         };
-        core.wake(self.host, due, Alarm::Tend(id));
+        core.wake(self.host, due, Alarm::CheckLease(id));
         if plan.fidgets {
             core.wake(self.host, now + plan.hold / 3, Alarm::ManualExtend(id));
         }
@@ -215,7 +215,7 @@ impl Client {
     }
 
     /// The timer of a lease has fired.
-    pub(crate) fn tend(&mut self, core: &mut Core, id: u64) {
+    pub(crate) fn check_lease(&mut self, core: &mut Core, id: u64) {
         self.end(core, id, None);
         let now = core.local(self.host);
         let Some(lease) = self.leases.get_mut(&id) else {
@@ -225,7 +225,7 @@ impl Client {
         let due = lease.lease_state.take_due(now, node_timeout(ttl));
         if let Some(next) = lease.lease_state.wake_at(now) {
             let next = next.max(now + Duration::from_millis(1));
-            core.wake(self.host, next, Alarm::Tend(id));
+            core.wake(self.host, next, Alarm::CheckLease(id));
         }
         if due == Some(TimerAction::Extend) && lease.plan.keeps_alive {
             self.extend(core, id, ttl.get());

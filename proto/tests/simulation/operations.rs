@@ -87,7 +87,7 @@ impl Client {
                     core.send(self.host, at.server(node), ticket, request);
                 }
                 Action::Release(node, undo) => self.release_at(core, about, (at, node), undo),
-                Action::Wake(due) => core.wake(self.host, due, Alarm::Tend(about)),
+                Action::Wake(due) => core.wake(self.host, due, Alarm::CheckLease(about)),
                 // A confirmation is a short extend, and holders begin those at random.
                 Action::Confirm(_) => {}
                 Action::End(_) => self.settle(core, about),
