@@ -15,7 +15,7 @@ use ringlock_proto::time::Instant;
 use crate::client::Alarm;
 use crate::history::{Action, History, MS, Time};
 use crate::mutants::Mutant;
-use crate::network::{Answered, Host, Message, Partition, Weather};
+use crate::network::{Answered, Host, Message, NetworkConditions, Partition};
 use crate::report::Tally;
 use crate::server::Server;
 
@@ -141,7 +141,7 @@ pub(crate) struct Core {
     pub(crate) servers: Vec<Server>,
     pub(crate) hosts: Vec<Host>,
     pub(crate) partitions: Vec<Partition>,
-    pub(crate) weather: Weather,
+    pub(crate) conditions: NetworkConditions,
     pub(crate) keys: Vec<Key>,
     pub(crate) history: History,
     pub(crate) tally: Tally,
@@ -169,14 +169,14 @@ pub(crate) struct Core {
 impl Core {
     pub(crate) fn new(seed: u64, mutant: Option<Mutant>, is_traced: bool) -> Self {
         let mut random = SmallRng::seed_from_u64(seed);
-        let weather = Weather::drawn(&mut random);
+        let conditions = NetworkConditions::drawn(&mut random);
         Self {
             now: 0,
             random,
             servers: Vec::new(),
             hosts: Vec::new(),
             partitions: Vec::new(),
-            weather,
+            conditions,
             keys: Vec::new(),
             history: History::default(),
             tally: Tally::default(),

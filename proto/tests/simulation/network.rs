@@ -91,7 +91,7 @@ pub(crate) struct Partition {
 
 /// The general quality of the network.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Weather {
+pub(crate) struct NetworkConditions {
     /// The typical message latency.
     usual: Time,
     /// The fraction of messages that are slow, and very slow.
@@ -102,7 +102,7 @@ pub(crate) struct Weather {
     repeats: f64,
 }
 
-impl Weather {
+impl NetworkConditions {
     pub(crate) fn drawn(random: &mut SmallRng) -> Self {
         Self {
             usual: [MS / 4, MS, 8 * MS][random.random_range(0..3)],
@@ -112,7 +112,7 @@ impl Weather {
         }
     }
 
-    pub(crate) fn calm() -> Self {
+    pub(crate) fn reliable() -> Self {
         Self {
             usual: MS,
             slow: 0.0,
@@ -138,7 +138,7 @@ impl Core {
 
     pub(crate) fn send(&mut self, host: usize, node: usize, ticket: Ticket, request: Request) {
         self.tally.requests += 1;
-        if self.weather.breaks > 0.0 && self.chance(self.weather.breaks) {
+        if self.conditions.breaks > 0.0 && self.chance(self.conditions.breaks) {
             self.tally.fault(Fault::Break);
             self.break_link(host, node);
         }
@@ -152,7 +152,7 @@ impl Core {
             is_stray: false,
         };
         let is_repeatable = !matches!(message.request, Request::Acquire { .. });
-        if is_repeatable && self.weather.repeats > 0.0 && self.chance(self.weather.repeats) {
+        if is_repeatable && self.conditions.repeats > 0.0 && self.chance(self.conditions.repeats) {
             self.tally.fault(Fault::Repeat);
             let again = Message {
                 is_stray: true,
@@ -179,7 +179,7 @@ impl Core {
     }
 
     fn delay(&mut self) -> Time {
-        let Weather { usual, slow, .. } = self.weather;
+        let NetworkConditions { usual, slow, .. } = self.conditions;
         if slow > 0.0 && self.chance(slow) {
             self.tally.fault(Fault::Delay);
             return match self.random.random_range(0..10) {

@@ -12,7 +12,7 @@ use crate::coordinator::{Coordinator, Intent};
 use crate::core::{Clock, Core, Event, Task};
 use crate::history::{Action, History, MS, SECOND, Time};
 use crate::mutants::Mutant;
-use crate::network::{Answered, Role, Weather};
+use crate::network::{Answered, NetworkConditions, Role};
 use crate::report::{Fault, Tally};
 use crate::server::{Server, index_of};
 
@@ -235,7 +235,7 @@ impl World {
         let core = &mut self.core;
         core.is_healed = true;
         core.partitions.clear();
-        core.weather = Weather::calm();
+        core.conditions = NetworkConditions::reliable();
         for server in &mut core.servers {
             server.paused_until = 0;
         }
