@@ -281,9 +281,9 @@ impl Checker {
 mod tests {
     use super::*;
 
-    fn claims(deeds: &[(Time, Action)]) -> Vec<Claim> {
+    fn claims(timed_actions: &[(Time, Action)]) -> Vec<Claim> {
         let history = History {
-            records: deeds.to_vec(),
+            records: timed_actions.to_vec(),
             keys: 2,
         };
         let broken = check(&history).into_iter();
@@ -314,7 +314,7 @@ mod tests {
 
     #[test]
     fn one_holder_after_the_other_is_fine() {
-        let deeds = [
+        let timed_actions = [
             (0, began(1, 0)),
             (1, granted(1, 5, 10)),
             (2, began(2, 0)),
@@ -326,23 +326,23 @@ mod tests {
             (30, began(4, 0)),
             (31, granted(4, 7, 40)),
         ];
-        assert_eq!(claims(&deeds), []);
+        assert_eq!(claims(&timed_actions), []);
     }
 
     #[test]
     fn two_holders_at_once_are_detected() {
-        let mut deeds = vec![
+        let mut timed_actions = vec![
             (0, began(1, 0)),
             (1, granted(1, 5, 10)),
             (2, began(2, 0)),
             (9, granted(2, 6, 30)),
         ];
-        assert_eq!(claims(&deeds), [Claim::Exclusion]);
+        assert_eq!(claims(&timed_actions), [Claim::Exclusion]);
         // Extended before the other grant, held beyond it.
-        deeds[3] = (12, granted(2, 6, 30));
-        assert_eq!(claims(&deeds), []);
-        deeds.insert(3, (9, extended(1, 20)));
-        assert_eq!(claims(&deeds), [Claim::Exclusion]);
+        timed_actions[3] = (12, granted(2, 6, 30));
+        assert_eq!(claims(&timed_actions), []);
+        timed_actions.insert(3, (9, extended(1, 20)));
+        assert_eq!(claims(&timed_actions), [Claim::Exclusion]);
     }
 
     #[test]
@@ -353,7 +353,7 @@ mod tests {
             until: 30,
             is_exclusive: false,
         };
-        let mut deeds = vec![
+        let mut timed_actions = vec![
             (0, began(1, 0)),
             (1, granted(1, 5, 20)),
             (2, Action::Forced { lease: 1 }),
@@ -361,24 +361,24 @@ mod tests {
             (5, granted(2, 6, 30)),
             (6, Action::Ended { lease: 2 }),
         ];
-        assert_eq!(claims(&deeds), []);
+        assert_eq!(claims(&timed_actions), []);
         // Begun before the other client was granted the key, and after.
-        deeds.push((7, extended(4)));
-        assert_eq!(claims(&deeds), []);
-        deeds.push((9, extended(6)));
-        assert_eq!(claims(&deeds), [Claim::NoExtendAfterGrant]);
+        timed_actions.push((7, extended(4)));
+        assert_eq!(claims(&timed_actions), []);
+        timed_actions.push((9, extended(6)));
+        assert_eq!(claims(&timed_actions), [Claim::NoExtendAfterGrant]);
     }
 
     #[test]
     fn a_release_that_comes_too_late_permits_no_overlap() {
-        let deeds = [
+        let timed_actions = [
             (0, began(1, 0)),
             (1, granted(1, 5, 20)),
             (2, began(2, 0)),
             (9, granted(2, 6, 30)),
             (10, Action::Ended { lease: 1 }),
         ];
-        assert_eq!(claims(&deeds), [Claim::Exclusion]);
+        assert_eq!(claims(&timed_actions), [Claim::Exclusion]);
     }
 
     #[test]
@@ -401,16 +401,16 @@ mod tests {
     fn an_expired_lease_is_not_granted_or_extended() {
         let late = [(0, began(1, 0)), (11, granted(1, 5, 10))];
         assert_eq!(claims(&late), [Claim::InTime]);
-        let mut deeds = vec![
+        let mut timed_actions = vec![
             (0, began(1, 0)),
             (1, granted(1, 5, 10)),
             (10, extended(1, 20)),
         ];
-        assert_eq!(claims(&deeds), [Claim::InTime]);
-        deeds[2].0 = 9;
-        assert_eq!(claims(&deeds), []);
-        deeds.insert(2, (8, Action::Ended { lease: 1 }));
-        assert_eq!(claims(&deeds), [Claim::InTime]);
+        assert_eq!(claims(&timed_actions), [Claim::InTime]);
+        timed_actions[2].0 = 9;
+        assert_eq!(claims(&timed_actions), []);
+        timed_actions.insert(2, (8, Action::Ended { lease: 1 }));
+        assert_eq!(claims(&timed_actions), [Claim::InTime]);
     }
 
     #[test]
@@ -421,14 +421,14 @@ mod tests {
             until: 20,
             is_exclusive: false,
         };
-        let deeds = [(0, began(1, 0)), (1, granted(1, 5, 10)), (8, gap)];
-        assert_eq!(claims(&deeds), [Claim::Continuity]);
+        let timed_actions = [(0, began(1, 0)), (1, granted(1, 5, 10)), (8, gap)];
+        assert_eq!(claims(&timed_actions), [Claim::Continuity]);
 
         let exposed = |at| (at, Action::Exposed { lease: 1 });
-        let deeds = [(0, began(1, 0)), (1, granted(1, 5, 10)), exposed(9)];
-        assert_eq!(claims(&deeds), [Claim::Continuity]);
-        let deeds = [(0, began(1, 0)), (1, granted(1, 5, 10)), exposed(10)];
-        assert_eq!(claims(&deeds), []);
+        let timed_actions = [(0, began(1, 0)), (1, granted(1, 5, 10)), exposed(9)];
+        assert_eq!(claims(&timed_actions), [Claim::Continuity]);
+        let timed_actions = [(0, began(1, 0)), (1, granted(1, 5, 10)), exposed(10)];
+        assert_eq!(claims(&timed_actions), []);
     }
 
     #[test]
@@ -471,18 +471,18 @@ mod tests {
     fn a_stuck_operation_is_detected() {
         let swept = |key| Action::Swept { key };
         let settled = SETTLED_WITHIN;
-        let mut deeds = vec![
+        let mut timed_actions = vec![
             (0, Action::Healed),
             (settled, Action::Settled),
             (settled, swept(0)),
             (settled + SWEPT_WITHIN, swept(1)),
         ];
-        assert_eq!(claims(&deeds), []);
-        deeds[3].0 += 1;
-        assert_eq!(claims(&deeds), [Claim::Liveness]);
-        deeds.pop();
-        assert_eq!(claims(&deeds), [Claim::Liveness]);
-        deeds[1].0 += 1;
-        assert_eq!(claims(&deeds), [Claim::Liveness]);
+        assert_eq!(claims(&timed_actions), []);
+        timed_actions[3].0 += 1;
+        assert_eq!(claims(&timed_actions), [Claim::Liveness]);
+        timed_actions.pop();
+        assert_eq!(claims(&timed_actions), [Claim::Liveness]);
+        timed_actions[1].0 += 1;
+        assert_eq!(claims(&timed_actions), [Claim::Liveness]);
     }
 }
