@@ -149,7 +149,7 @@ impl Client {
     }
 
     pub(crate) fn start(&mut self, core: &mut Core, users: usize) {
-        self.look(core);
+        self.poll_nodes(core);
         for _ in 0..users {
             self.rest(core, 300);
         }
@@ -173,7 +173,7 @@ impl Client {
             Alarm::Finish(lease) => self.finish(core, lease),
             Alarm::GiveUp(operation) => self.give_up(core, operation),
             Alarm::NodeRequest(node_request) => self.run_node_request(core, node_request),
-            Alarm::Observe => self.look(core),
+            Alarm::Observe => self.poll_nodes(core),
             Alarm::Round(_) => {}
         }
     }
@@ -366,7 +366,7 @@ impl Client {
         self.is_unsure = true;
     }
 
-    fn look(&mut self, core: &mut Core) {
+    fn poll_nodes(&mut self, core: &mut Core) {
         let is_eager = self.is_eager && !core.is_healed;
         if std::mem::take(&mut self.is_unsure) || self.view_nodes.is_none() || is_eager {
             self.asked.clear();

@@ -120,7 +120,7 @@ impl Coordinator {
         }
         if stage == Stage::Send {
             // The status requests follow the messages on the same connections.
-            return self.look(core);
+            return self.poll_nodes(core);
         }
         let at = core.local(self.host) + REPLY_TIMEOUT;
         core.wake(self.host, at, Alarm::Round(self.round));
@@ -225,7 +225,7 @@ impl Coordinator {
             (_, None) => self.discover(core),
             // The wait is over: no observation is needed to know that.
             (Stage::Wait, Some(_)) => self.decide(core),
-            (_, Some(_)) => self.look(core),
+            (_, Some(_)) => self.poll_nodes(core),
         }
     }
 
@@ -254,7 +254,7 @@ impl Coordinator {
                 self.transition = Some(Transition::new(goal, view));
             }
         }
-        self.look(core);
+        self.poll_nodes(core);
     }
 
     fn goal_at(&self, core: &mut Core, view: &View) -> Option<Goal> {
@@ -270,7 +270,7 @@ impl Coordinator {
         }
     }
 
-    pub(crate) fn look(&mut self, core: &mut Core) {
+    pub(crate) fn poll_nodes(&mut self, core: &mut Core) {
         self.seen.clear();
         let names = self.transition.iter().flat_map(Transition::nodes_to_poll);
         let requests = names.map(|name| (index_of(&name), Request::Status));

@@ -45,7 +45,7 @@ impl Server {
             status: NodeStatus::default(),
             has_accepted: false,
         };
-        server.look();
+        server.poll_nodes();
         server
     }
 
@@ -55,7 +55,7 @@ impl Server {
         Instant::from_nanos(nanos / MS * MS)
     }
 
-    fn look(&mut self) {
+    fn poll_nodes(&mut self) {
         if let Reply::Status(status) = self.table.apply(Instant::default(), &Request::Status) {
             self.status = *status;
         }
@@ -116,7 +116,7 @@ impl Core {
             | Request::Adopt { .. }
             | Request::Restamp { .. } => {
                 let before = server.served();
-                server.look();
+                server.poll_nodes();
                 let after = server.served();
                 if after != before {
                     server.has_accepted = false;
@@ -206,7 +206,7 @@ impl Core {
         };
         server.snapshot = None;
         server.has_accepted = false;
-        server.look();
+        server.poll_nodes();
         self.landed.retain(|(at, _), _| *at != node);
         let server = &self.servers[node];
         let live = server.table.live(server.now(now));

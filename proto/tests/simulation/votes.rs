@@ -73,7 +73,7 @@ impl Coordinator {
                 self.ballot = ballot.round + 1;
                 self.pause_for(core, POLL_INTERVAL / 3);
             }
-            Some(BallotOutcome::Overtaken(_)) => self.look(core),
+            Some(BallotOutcome::Overtaken(_)) => self.poll_nodes(core),
             Some(BallotOutcome::TooFew { .. }) => self.pause_for(core, POLL_INTERVAL),
         }
     }

@@ -95,7 +95,7 @@ impl World {
             Event::Check => self.check(),
         }
         if std::mem::take(&mut self.core.is_served_again) {
-            self.look_at_leases();
+            self.inspect_leases();
         }
         for task in std::mem::take(&mut self.core.tasks) {
             self.grant(task);
@@ -104,7 +104,7 @@ impl World {
 
     /// Leases must be safe from every view that is served from now on, whether or not
     /// another client asks for their keys. A dead client's leases are as valid as any.
-    fn look_at_leases(&mut self) {
+    fn inspect_leases(&mut self) {
         for client in &self.clients {
             for (lease, key) in client.valid(&self.core) {
                 if !self.core.is_exclusive(lease, &self.core.keys[key]) {
