@@ -115,10 +115,10 @@ fn names<'m>(members: impl IntoIterator<Item = &'m Member>) -> Vec<&'m str> {
 }
 
 /// The first `n` of a walk that the rules for hosts and zones let in.
-fn lawful_replicas<'m>(walk: impl Iterator<Item = &'m Member>, n: usize) -> Vec<&'m Member> {
+fn valid_replicas<'m>(walk: impl Iterator<Item = &'m Member>, n: usize) -> Vec<&'m Member> {
     let mut set = Vec::<&Member>::new();
     for member in walk {
-        if set.len() < n && lawful([&set[..], &[member]].concat(), n) {
+        if set.len() < n && is_valid_set([&set[..], &[member]].concat(), n) {
             set.push(member);
         }
     }
@@ -126,7 +126,7 @@ fn lawful_replicas<'m>(walk: impl Iterator<Item = &'m Member>, n: usize) -> Vec<
 }
 
 /// Whether `set`, as part of a replica set of `n`, keeps the rules for hosts and zones.
-fn lawful(set: Vec<&Member>, n: usize) -> bool {
+fn is_valid_set(set: Vec<&Member>, n: usize) -> bool {
     let pairs = || (0..set.len()).flat_map(|i| (0..i).map(move |j| (i, j)));
     let host_shared =
         pairs().any(|(i, j)| set[i].host().is_some() && set[i].host() == set[j].host());
@@ -272,7 +272,7 @@ proptest! {
         // Two replicas survive no loss at all, so that no member with a zone can be among them, not
         // even as the owner.
         let startable = n != 2 || members.iter().all(|member| member.zone().is_none());
-        let possible = startable && subsets.filter(|set| set.len() == n).any(|set| lawful(set, n));
+        let possible = startable && subsets.filter(|set| set.len() == n).any(|set| is_valid_set(set, n));
         match ring.replica_sets(n) {
             Err(RingError::NotEnoughMembers { .. } | RingError::NotEnoughHosts { .. } | RingError::ZoneRule { .. }) => {
                 prop_assert!(!possible);
@@ -281,11 +281,11 @@ proptest! {
             Ok(sets) => {
                 prop_assert!(possible);
                 for position in telling_positions(twin.points.iter().map(|point| point.0), &positions) {
-                    let set = lawful_replicas(twin.walk(position), n);
+                    let set = valid_replicas(twin.walk(position), n);
                     prop_assert_eq!(set.len(), n);
                     prop_assert_eq!(Some(set[0]), twin.walk(position).next());
                     prop_assert_eq!(names_at(&sets, position), names(set.clone()), "at {}", position);
-                    prop_assert!(lawful(set, n));
+                    prop_assert!(is_valid_set(set, n));
                 }
                 prop_assert_eq!(sets.loads().iter().sum::<u128>(), WHOLE * n as u128);
             }
@@ -318,7 +318,7 @@ proptest! {
         for &until in &cuts {
             let range = KeyRange { after: previous, until };
             previous = until;
-            let [was, is] = [&old_twin, &new_twin].map(|twin| names(lawful_replicas(twin.walk(until), n)));
+            let [was, is] = [&old_twin, &new_twin].map(|twin| names(valid_replicas(twin.walk(until), n)));
             let [was_set, is_set] = [&was, &is].map(|set| set.iter().copied().collect::<BTreeSet<_>>());
             if was[0] != is[0] {
                 *owners.entry((was[0].to_owned(), is[0].to_owned())).or_default() += range.width();
