@@ -239,7 +239,7 @@ async fn work(reported: &str) {
     }
     let _ = ready.acquire_many(plan.leases as u32).await.unwrap();
     for _ in 0..plan.tasks {
-        tasks.spawn(bustle(router.clone(), resting.clone()));
+        tasks.spawn(run_load(router.clone(), resting.clone()));
     }
     let rivals = (0..plan.leases).map(|lease| kept_key((index + 1) % WORKERS, lease));
     tasks.spawn(challenge(router.clone(), rivals.collect(), resting.clone()));
@@ -326,7 +326,7 @@ async fn challenge(router: Router, keys: Vec<String>, resting: watch::Receiver<b
 }
 
 /// Acquires and releases random keys.
-async fn bustle(router: Router, resting: watch::Receiver<bool>) -> Tally {
+async fn run_load(router: Router, resting: watch::Receiver<bool>) -> Tally {
     let mut held_leases = Vec::new();
     let mut failures = 0;
     while !*resting.borrow() {

@@ -104,7 +104,7 @@ async fn the_sleeper() {
             }
             ("bustle", key) => {
                 println!("> bustling");
-                bustle(&router, guard.as_ref().unwrap(), key).await;
+                run_load(&router, guard.as_ref().unwrap(), key).await;
             }
             ("lock", key) => {
                 let acquired = router.acquire(key).wait(ms(5_000)).await;
@@ -119,7 +119,7 @@ async fn the_sleeper() {
 
 /// Locks a free key and extends the held lease, again and again, until that
 /// lease is lost; then reports every grant after a long pause.
-async fn bustle(router: &Router, guard: &Guard, key: &str) {
+async fn run_load(router: &Router, guard: &Guard, key: &str) {
     let mut belated = Vec::new();
     let mut before = now();
     loop {
