@@ -98,9 +98,13 @@ async fn work(router: &Router, span: Duration) -> Seen {
 }
 
 /// One scene; false if it fails.
-async fn scene(trouble: NodeFault, count: usize, span: Duration) -> bool {
+async fn scene(node_fault: NodeFault, count: usize, span: Duration) -> bool {
     let mut servers = Server::start_all(NODES).expect("servers");
-    let slow = if trouble == NodeFault::Slow { count } else { 0 };
+    let slow = if node_fault == NodeFault::Slow {
+        count
+    } else {
+        0
+    };
     let before = |server: &Server| {
         Proxy::tcp(
             &server.address(),
@@ -115,7 +119,7 @@ async fn scene(trouble: NodeFault, count: usize, span: Duration) -> bool {
     let router = builder.connect().await.expect("a router");
     drop(router.try_acquire("first").await.expect("a lease"));
     for server in servers.iter_mut().take(count) {
-        match trouble {
+        match node_fault {
             NodeFault::Down => server.kill(),
             NodeFault::Stalled => server.freeze().expect("SIGSTOP"),
             NodeFault::Slow => {}
@@ -127,7 +131,7 @@ async fn scene(trouble: NodeFault, count: usize, span: Duration) -> bool {
     let [p50, p95] = [0.5, 0.95].map(|share| percentile(&mut seen.had, share));
     println!(
         "{count} {:<8} {:>8} {:>8.2} % {:>9.2} {:>9.2} {:>9} {:>11.1}",
-        format!("{trouble:?}").to_lowercase(),
+        format!("{node_fault:?}").to_lowercase(),
         total,
         100.0 * share,
         1e3 * p50.as_secs_f64(),
@@ -135,13 +139,13 @@ async fn scene(trouble: NodeFault, count: usize, span: Duration) -> bool {
         seen.refused,
         1e3 * seen.latest.as_secs_f64(),
     );
-    if trouble == NodeFault::Stalled {
+    if node_fault == NodeFault::Stalled {
         for server in servers.iter().take(count) {
             server.thaw().expect("SIGCONT");
         }
     }
     let is_minority = count <= NODES / 2;
-    let expected = match trouble {
+    let expected = match node_fault {
         NodeFault::Slow => seen.refused == 0,
         _ if is_minority => seen.refused == 0,
         _ => seen.had.is_empty(),
@@ -163,10 +167,10 @@ async fn main() -> ExitCode {
         "", "calls", "had", "p50 ms", "p95 ms", "refused", "latest ms"
     );
     let mut is_good = true;
-    for trouble in [NodeFault::Down, NodeFault::Stalled, NodeFault::Slow] {
+    for node_fault in [NodeFault::Down, NodeFault::Stalled, NodeFault::Slow] {
         for count in 0..=3 {
-            if count > 0 || trouble == NodeFault::Down {
-                is_good &= scene(trouble, count, span).await;
+            if count > 0 || node_fault == NodeFault::Down {
+                is_good &= scene(node_fault, count, span).await;
             }
         }
     }

@@ -147,7 +147,7 @@ impl Record {
 }
 
 /// Kills connections and data until the run is over; returns how often.
-fn trouble(servers: &Mutex<Vec<Server>>, record: &Record, span: Duration) -> (u32, u32) {
+fn node_fault(servers: &Mutex<Vec<Server>>, record: &Record, span: Duration) -> (u32, u32) {
     let (start, mut kills, mut losses) = (Instant::now(), 0, 0);
     while !record.is_over.load(Ordering::Relaxed) {
         std::thread::sleep(Duration::from_millis(50));
@@ -277,7 +277,7 @@ async fn main() -> ExitCode {
     let (record, tasks) = spawn_tasks(&routers, &mut random);
     let troubling = std::thread::spawn({
         let (record, servers) = (Arc::clone(&record), Arc::clone(&servers));
-        move || trouble(&servers, &record, span)
+        move || node_fault(&servers, &record, span)
     });
 
     let (megabytes, has_stalled) = observe(&record, span).await;
