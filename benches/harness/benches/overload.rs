@@ -247,9 +247,9 @@ async fn flood(
 /// How long until a free key is granted as quickly as before, ten times in a
 /// row.
 async fn recovery(router: &Router, usual: Duration, keys: &Arc<AtomicU64>) -> Duration {
-    let relief = Instant::now();
+    let overload_ended_at = Instant::now();
     let mut in_a_row = 0;
-    while in_a_row < 10 && relief.elapsed() < 10 * RECOVERY_TIMEOUT {
+    while in_a_row < 10 && overload_ended_at.elapsed() < 10 * RECOVERY_TIMEOUT {
         let key = keys.fetch_add(1, Ordering::Relaxed);
         let start = Instant::now();
         let acquired = router
@@ -262,7 +262,7 @@ async fn recovery(router: &Router, usual: Duration, keys: &Arc<AtomicU64>) -> Du
             in_a_row = if is_default { in_a_row + 1 } else { 0 };
         }
     }
-    relief.elapsed()
+    overload_ended_at.elapsed()
 }
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]

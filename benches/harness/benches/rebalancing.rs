@@ -632,7 +632,7 @@ fn report(
         "moved",
         "joint"
     );
-    let mut undue = 0;
+    let mut unexpected_total = 0;
     for (index, step) in steps.iter().enumerate() {
         // The effects of a change may appear some time after it.
         let next = steps.get(index + 1).map_or(end, |next| next.begun);
@@ -641,8 +641,8 @@ fn report(
         let its: Vec<_> = lost.iter().filter(|lease| is_of(lease.to)).collect();
         // With a single owner, a lease is lost with that owner.
         let is_due = |lease: &&&&Grant| plan.replicas == 1 && lease.lost_with == step.dead;
-        let unduly = its.len() - its.iter().filter(is_due).count();
-        undue += unduly;
+        let unexpected_losses = its.len() - its.iter().filter(is_due).count();
+        unexpected_total += unexpected_losses;
         let calm = plan.calm.as_nanos() as u64;
         let (p50_before, p99_before) = latencies(history, step.begun - calm, step.begun);
         let (p50, p99) = latencies(history, step.begun, step.over);
@@ -658,13 +658,13 @@ fn report(
             count(&overlaps),
             count(&reversals),
             its.len(),
-            unduly,
+            unexpected_losses,
             took / plan.max_ttl.as_secs_f64(),
         );
     }
     let total = history.len();
     println!(
-        "\nin all: {total} leases, {} overlaps, {} reversals, {} lost, {undue} unduly, {failures} acquires failed",
+        "\nin all: {total} leases, {} overlaps, {} reversals, {} lost, {unexpected_total} unduly, {failures} acquires failed",
         overlaps.len(),
         reversals.len(),
         lost.len(),
@@ -674,5 +674,5 @@ fn report(
         .iter()
         .filter(|lease| lease.to < steps[0].begun)
         .count();
-    overlaps.is_empty() && reversals.is_empty() && undue + early == 0 && failures == 0
+    overlaps.is_empty() && reversals.is_empty() && unexpected_total + early == 0 && failures == 0
 }
