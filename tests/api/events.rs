@@ -224,8 +224,8 @@ fn in_memory(nodes: &[MemoryNode], replicas: usize) -> RouterBuilder {
 }
 
 /// A key that would forge a line of a log.
-const SLY: &[u8] = b"orders/\x1b[2J\n42";
-const SLY_SHOWN: &str = "orders/\\x1b[2J\\n42";
+const CONTROL_KEY: &[u8] = b"orders/\x1b[2J\n42";
+const CONTROL_KEY_ESCAPED: &str = "orders/\\x1b[2J\\n42";
 
 #[test]
 fn a_lease_is_reported_from_its_grant_to_its_end() {
@@ -235,8 +235,8 @@ fn a_lease_is_reported_from_its_grant_to_its_end() {
             .connect()
             .await
             .unwrap();
-        let guard = router.acquire(SLY).await.unwrap();
-        router.try_acquire(SLY).await.unwrap_err();
+        let guard = router.acquire(CONTROL_KEY).await.unwrap();
+        router.try_acquire(CONTROL_KEY).await.unwrap_err();
         guard.release().await.unwrap();
 
         let guard = router.acquire("gone").await.unwrap();
@@ -255,7 +255,7 @@ fn a_lease_is_reported_from_its_grant_to_its_end() {
     });
     let lease = "ringlock::lease";
     let granted = &listener.matching(lease, "granted")[0];
-    assert_eq!(granted.fields["key"], SLY_SHOWN);
+    assert_eq!(granted.fields["key"], CONTROL_KEY_ESCAPED);
     assert_eq!(granted.fields["ttl_ms"], "500");
     assert_eq!(listener.matching(lease, "released").len(), 3);
     assert_eq!(
@@ -279,7 +279,10 @@ fn a_lease_is_reported_from_its_grant_to_its_end() {
         "granted contended granted granted granted abandoned"
     );
     let first = &spans[0].fields;
-    assert_eq!((&*first["key"], &*first["mode"]), (SLY_SHOWN, "sharded"));
+    assert_eq!(
+        (&*first["key"], &*first["mode"]),
+        (CONTROL_KEY_ESCAPED, "sharded")
+    );
     assert_eq!(
         (&*first["attempts"], &first["fence"]),
         ("1", &granted.fields["fence"])
