@@ -455,9 +455,9 @@ enum Either {
 }
 
 /// The number of polls of a connect that is not cut off.
-async fn polls_of_connect(ground: &FreshServers) -> usize {
+async fn polls_of_connect(fresh_servers: &FreshServers) -> usize {
     let mut polls = 0;
-    let mut connecting = Box::pin(ground.fresh("uncut")().connect());
+    let mut connecting = Box::pin(fresh_servers.fresh("uncut")().connect());
     let counted = std::future::poll_fn(|context| {
         polls += 1;
         connecting.as_mut().poll(context)
@@ -474,15 +474,15 @@ async fn polls_of_connect(ground: &FreshServers) -> usize {
 /// Taking over from a dead router takes seconds: cuts run concurrently,
 /// each in its own cluster.
 async fn drop_connect_everywhere(arm: Arm, nodes: usize) {
-    let ground = FreshServers::new(arm, nodes);
-    let polls = polls_of_connect(&ground).await;
+    let fresh_servers = FreshServers::new(arm, nodes);
+    let polls = polls_of_connect(&fresh_servers).await;
     let mut random = StdRng::seed_from_u64(seed());
     let mut runs = JoinSet::new();
     // One thread of a busy machine serves no more routers within their ttl.
     let turns = Arc::new(Semaphore::new(8));
     for cut in (0..=polls).flat_map(|polls| cuts(polls, &mut random)) {
         let namespace: String = format!("{}-{:?}", cut.polls, cut.then);
-        let (builder, turns) = (ground.fresh(&namespace), Arc::clone(&turns));
+        let (builder, turns) = (fresh_servers.fresh(&namespace), Arc::clone(&turns));
         runs.spawn(async move {
             let _turn = turns.acquire().await.unwrap();
             let first = cut_off(builder().connect(), cut).await;
@@ -502,7 +502,7 @@ async fn drop_connect_everywhere(arm: Arm, nodes: usize) {
     let cut_short = is_over.iter().filter(|&&is_over| !is_over).count();
     println!("{arm:?} {nodes} nodes: connect has {polls} polls; {cut_short} cut short");
     assert!(cut_short > polls, "{cut_short} of {}", is_over.len());
-    ground.assert_closed().await;
+    fresh_servers.assert_closed().await;
 }
 
 #[tokio::test]
