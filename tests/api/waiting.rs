@@ -473,12 +473,12 @@ async fn a_crowd_gets_through() {
     for arm in ARMS {
         let cluster = Cluster::start(arm, 3);
         let inside = Arc::new(AtomicUsize::new(0));
-        let mut crowd = JoinSet::new();
+        let mut contenders = JoinSet::new();
         for _ in 0..2 {
             let router = cluster.router(3).await;
             for _ in 0..40 {
                 let (router, inside) = (router.clone(), Arc::clone(&inside));
-                crowd.spawn(async move {
+                contenders.spawn(async move {
                     let acquire = router.acquire(KEY).wait(6 * TEST_TIMEOUT);
                     let guard = acquire.retry_delay(ms(4)).await.unwrap();
                     assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0);
@@ -489,7 +489,7 @@ async fn a_crowd_gets_through() {
                 });
             }
         }
-        while let Some(one) = crowd.join_next().await {
+        while let Some(one) = contenders.join_next().await {
             one.unwrap();
         }
     }

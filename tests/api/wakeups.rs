@@ -202,7 +202,7 @@ async fn needless_wake_ups_do_not_cause_each_other() {
         }
         (guards, waiters)
     };
-    let (_guards, crowd) = hold_and_wait(0..WAITERS).await;
+    let (_guards, contenders) = hold_and_wait(0..WAITERS).await;
     eventually(TEST_TIMEOUT, "all have tried", || {
         router.stats().attempts >= WAITERS as u64
     })
@@ -233,7 +233,7 @@ async fn needless_wake_ups_do_not_cause_each_other() {
     println!("{rate:.0} commands/s of {WAITERS} waiters; from release to grant {took:?}");
     assert_eq!(took.len(), RELEASED, "wake-ups were lost");
     assert!(took[RELEASED / 2] < MARGIN, "{took:?}");
-    crowd.iter().for_each(JoinHandle::abort);
+    contenders.iter().for_each(JoinHandle::abort);
 }
 
 /// No client releases an entry that another client left to expire.
@@ -429,7 +429,7 @@ async fn all_waiters_in_two_queues_get_the_key() {
         for replicas in [1, 3] {
             let cluster = Cluster::start(arm, replicas);
             let grants = Grants::new();
-            let mut crowd = JoinSet::new();
+            let mut contenders = JoinSet::new();
             let routers = [
                 cluster.router(replicas).await,
                 cluster.router(replicas).await,
@@ -437,13 +437,13 @@ async fn all_waiters_in_two_queues_get_the_key() {
             for (side, router) in routers.iter().enumerate() {
                 for _ in 0..WAITERS {
                     let (router, grants) = (router.clone(), Arc::clone(&grants));
-                    crowd.spawn(async move {
+                    contenders.spawn(async move {
                         let guard = router.acquire(KEY).wait(12 * TEST_TIMEOUT).await.unwrap();
                         grants.take(side, guard, Duration::ZERO).await;
                     });
                 }
             }
-            while let Some(one) = crowd.join_next().await {
+            while let Some(one) = contenders.join_next().await {
                 one.unwrap();
             }
             let list = grants.list.lock().unwrap();
@@ -471,12 +471,12 @@ async fn two_queues_share_a_key() {
         for hold in [Duration::ZERO, ms(1)] {
             let cluster = Cluster::start(arm, 1);
             let grants = Grants::new();
-            let mut crowd = JoinSet::new();
+            let mut contenders = JoinSet::new();
             for side in 0..2 {
                 let router = cluster.router(1).await;
                 for _ in 0..WORKERS {
                     let (router, grants) = (router.clone(), Arc::clone(&grants));
-                    crowd.spawn(async move {
+                    contenders.spawn(async move {
                         loop {
                             let guard = router.acquire(KEY).wait(12 * TEST_TIMEOUT).await.unwrap();
                             if grants.take(side, guard, hold).await >= GRANTS {
@@ -486,7 +486,7 @@ async fn two_queues_share_a_key() {
                     });
                 }
             }
-            while let Some(one) = crowd.join_next().await {
+            while let Some(one) = contenders.join_next().await {
                 one.unwrap();
             }
             let list = grants.list.lock().unwrap();

@@ -42,7 +42,7 @@ fn slots(held: &[PermitGuard]) -> BTreeSet<u16> {
 }
 
 /// Callers of both routers, each of which asserts that nobody else has its slot.
-fn crowd(routers: &[Router], is_over: &Arc<AtomicBool>) -> JoinSet<usize> {
+fn contenders(routers: &[Router], is_over: &Arc<AtomicBool>) -> JoinSet<usize> {
     let in_use = Arc::new(Mutex::new(BTreeMap::new()));
     let mut callers = JoinSet::new();
     for caller in 0..8 {
@@ -81,7 +81,7 @@ async fn a_number_that_changes(cluster: Cluster, arm: Arm, replicas: usize) {
     ];
     let [one, other] = &routers;
     let is_over = Arc::default();
-    let mut callers = crowd(&routers, &is_over);
+    let mut callers = contenders(&routers, &is_over);
     let mut held = take_all(one).await;
     assert_eq!(slots(&held), (0..3).collect());
 
