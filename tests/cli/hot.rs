@@ -25,7 +25,7 @@ impl ContendingRouters {
         let thread = std::thread::spawn(move || {
             let mut runtime = tokio::runtime::Builder::new_current_thread();
             let runtime = runtime.enable_all().build().unwrap();
-            let fighter = async |label: &str| {
+            let contender = async |label: &str| {
                 let router = Router::connect(config.clone()).await.unwrap();
                 while !ended.load(Ordering::Relaxed) {
                     if let Ok(guard) = router.acquire(key).label(label).wait(ms(500)).await {
@@ -36,7 +36,7 @@ impl ContendingRouters {
                 }
                 router.shutdown().await;
             };
-            runtime.block_on(async { tokio::join!(fighter("web-1"), fighter("web-2")) });
+            runtime.block_on(async { tokio::join!(contender("web-1"), contender("web-2")) });
         });
         until("they fight", || grants.load(Ordering::Relaxed) > 20);
         let thread = Some(thread);
@@ -61,9 +61,9 @@ fn a_hot_key_and_its_node_are_found() {
     let testbed = Testbed::new(3, 1);
     testbed.init();
     let owner = testbed.run(&["route", "orders/42", "--json"]).json();
-    let fight = ContendingRouters::over("orders/42", &testbed);
+    let contention = ContendingRouters::over("orders/42", &testbed);
     let (human, json) = testbed.both(&["status", "--hot", "--for", "5s"], 0);
-    drop(fight);
+    drop(contention);
     for node in nodes(&json) {
         let is_owner = node["node"] == owner["owner"];
         assert_eq!(node["is_hot"], is_owner, "{json:#}");
@@ -97,9 +97,9 @@ fn a_hot_key_and_its_node_are_found() {
 fn the_arc_is_reported_in_quorum_mode() {
     let testbed = Testbed::new(3, 3);
     testbed.init();
-    let fight = ContendingRouters::over("orders/42", &testbed);
+    let contention = ContendingRouters::over("orders/42", &testbed);
     let (human, json) = testbed.both(&["status", "--hot", "--for", "1s"], 0);
-    drop(fight);
+    drop(contention);
     for node in nodes(&json) {
         assert_eq!(node["is_hot"], false, "all have the same share: {json:#}");
         let share = node["share"].as_f64().unwrap();
