@@ -69,28 +69,28 @@ impl Drop for TopProcess {
 fn it_follows_nodes_that_fail_and_return() {
     let mut testbed = Testbed::new(3, 1);
     testbed.init();
-    let mut looks = TopProcess::begin(&testbed);
-    looks.until_states(["serving"; 3]);
+    let mut top_process = TopProcess::begin(&testbed);
+    top_process.until_states(["serving"; 3]);
     testbed.servers[1].kill();
-    looks.until_states(["serving", "unreachable", "serving"]);
+    top_process.until_states(["serving", "unreachable", "serving"]);
     testbed.servers[2].freeze();
-    looks.until_states(["serving", "unreachable", "unreachable"]);
+    top_process.until_states(["serving", "unreachable", "unreachable"]);
     testbed.servers[2].thaw();
-    looks.until_states(["serving", "unreachable", "serving"]);
+    top_process.until_states(["serving", "unreachable", "serving"]);
     testbed.servers[1].spawn();
-    looks.until_states(["serving", "absent", "serving"]);
+    top_process.until_states(["serving", "absent", "serving"]);
 }
 
 #[test]
 fn it_shows_keys_and_what_the_nodes_do() {
     let testbed = Testbed::new(3, 1);
     testbed.init();
-    let mut looks = TopProcess::begin(&testbed);
-    looks.until("there are rates", |look| {
+    let mut top_process = TopProcess::begin(&testbed);
+    top_process.until("there are rates", |look| {
         look["nodes"][0]["attempts_per_second"].is_number()
     });
     // The first rates are those of a moment, in which the commands of one look are many.
-    let look = looks.until("it looks again", |_| true);
+    let look = top_process.until("it looks again", |_| true);
     assert_eq!(look["keys"], Value::Array(Vec::new()), "{look:#}");
     for node in look["nodes"].as_array().unwrap() {
         assert_eq!(
@@ -104,7 +104,7 @@ fn it_shows_keys_and_what_the_nodes_do() {
     }
     let options = ["orders/42\n", "--ttl", TTL];
     let holder = Job::start(&testbed, &options, "echo held; cat");
-    let look = looks.until("the key is held", |look| look["keys"][0].is_object());
+    let look = top_process.until("the key is held", |look| look["keys"][0].is_object());
     let key = &look["keys"][0];
     assert_eq!(
         (&key["key"], &key["changes"]),
@@ -115,7 +115,7 @@ fn it_shows_keys_and_what_the_nodes_do() {
     let owner = key["nodes"][0].clone();
     let waiting = testbed.command(&["exec", options[0], "--ttl", TTL, "--", "true"]);
     let mut waiting = { waiting }.spawn().unwrap();
-    looks.until("a router waits for it", |look| {
+    top_process.until("a router waits for it", |look| {
         let nodes = look["nodes"].as_array().unwrap();
         nodes
             .iter()
@@ -123,7 +123,7 @@ fn it_shows_keys_and_what_the_nodes_do() {
     });
     assert_eq!(holder.end(true).code, 0);
     assert!(waiting.wait().unwrap().success());
-    looks.until("it is free", |look| look["keys"][0].is_null());
+    top_process.until("it is free", |look| look["keys"][0].is_null());
 }
 
 /// With the default pause, on a server with few and with very many locks.
@@ -131,25 +131,25 @@ fn it_shows_keys_and_what_the_nodes_do() {
 fn polling_cost_is_bounded() {
     let testbed = Testbed::new(1, 1);
     testbed.init();
-    let mut looks = TopProcess::with(&testbed, &[]);
+    let mut top_process = TopProcess::with(&testbed, &[]);
     let followed = |look: &Value| look["keys"].as_array().unwrap().len();
     // The second look follows the first one sooner, and the one after the keys were set
     // counts that too.
-    let rate = |looks: &mut TopProcess| {
-        let looks = (0..4).map(|_| looks.until("it looks", |_| true));
-        let look = looks.last().unwrap();
+    let rate = |top_process: &mut TopProcess| {
+        let top_process = (0..4).map(|_| top_process.until("it looks", |_| true));
+        let look = top_process.last().unwrap();
         assert!(followed(&look) <= 128, "{look:#}");
         look["nodes"][0]["commands_per_second"].as_f64().unwrap()
     };
-    let idle = rate(&mut looks);
+    let idle = rate(&mut top_process);
     // At once: looks that count these commands must not pile up unread.
     let mut locks = redis::pipe();
     for key in 0..2_000 {
         locks.pset_ex(format!("ringlock:{key}"), TOKEN, 60_000);
     }
     locks.exec(&mut testbed.servers[0].client()).unwrap();
-    looks.until("it follows so many keys", |look| followed(look) == 128);
-    let busy = rate(&mut looks);
+    top_process.until("it follows so many keys", |look| followed(look) == 128);
+    let busy = rate(&mut top_process);
     println!("{idle:.0} commands a second without locks, {busy:.0} with very many");
     assert!(idle <= 12.0 && busy <= 150.0, "{idle} {busy}");
 }
@@ -157,11 +157,11 @@ fn polling_cost_is_bounded() {
 #[test]
 fn it_follows_a_change_of_membership() {
     let testbed = Testbed::short(3, 3, 1);
-    let mut looks = TopProcess::begin(&testbed);
+    let mut top_process = TopProcess::begin(&testbed);
     let file = testbed.plan(&["reweight", "a", "3"]);
     let run = testbed.interrupt(&["apply", &file], JOINT);
     assert_eq!(run.code, 130, "{run:?}");
-    let look = looks.until("it waits for leases", |look| {
+    let look = top_process.until("it waits for leases", |look| {
         look["change"]["remaining_ms"].is_number()
     });
     let change = &look["change"];
@@ -176,38 +176,38 @@ fn it_follows_a_change_of_membership() {
         "{change}"
     );
     assert!((0.0..=1.0).contains(&change["progress"].as_f64().unwrap()));
-    looks.until("the wait is over", |look| {
+    top_process.until("the wait is over", |look| {
         let stage = look["change"]["stage"].as_str();
         stage.is_some_and(|stage| stage.contains("can be committed"))
     });
     assert_eq!(testbed.run(&["resume"]).code, 0);
-    let look = looks.until("it is finished", |look| look["change"].is_null());
+    let look = top_process.until("it is finished", |look| look["change"].is_null());
     assert!(is_of(&look, since + 1), "{look:#}");
 }
 
 #[test]
 fn it_ends_with_its_reader() {
     let testbed = Testbed::new(1, 1);
-    let mut looks = testbed.command(&["top", "--json", "--every", "500ms"]);
-    let mut looks = looks.spawn().unwrap();
-    drop(looks.stdout.take());
-    assert_eq!(looks.wait().unwrap().code(), Some(0));
+    let mut top_process = testbed.command(&["top", "--json", "--every", "500ms"]);
+    let mut top_process = top_process.spawn().unwrap();
+    drop(top_process.stdout.take());
+    assert_eq!(top_process.wait().unwrap().code(), Some(0));
 }
 
 #[test]
 fn in_yaml_each_poll_is_a_document() {
     let testbed = Testbed::new(1, 1);
     testbed.init();
-    let mut looks = testbed.command(&["top", "-o", "yaml", "--every", "500ms"]);
-    let mut looks = looks.spawn().unwrap();
-    let lines = BufReader::new(looks.stdout.take().unwrap()).lines();
+    let mut top_process = testbed.command(&["top", "-o", "yaml", "--every", "500ms"]);
+    let mut top_process = top_process.spawn().unwrap();
+    let lines = BufReader::new(top_process.stdout.take().unwrap()).lines();
     let mut lines = lines.map(Result::unwrap);
     assert_eq!(lines.next().as_deref(), Some("---"));
     let first: Vec<_> = lines.by_ref().take_while(|line| line != "---").collect();
     assert!(first.iter().any(|line| line == "nodes:"), "{first:#?}");
     assert!(lines.next().is_some(), "it goes on");
     drop(lines);
-    assert_eq!(looks.wait().unwrap().code(), Some(0));
+    assert_eq!(top_process.wait().unwrap().code(), Some(0));
 }
 
 #[test]
