@@ -11,16 +11,16 @@ use crate::testbed::{Testbed, names};
 
 /// A joint phase that lasts for five seconds: long enough to take it back on a busy
 /// machine.
-const UNHURRIED: &str = "max_ttl = \"4s\"\nview_lease = \"1s\"";
+const LONG_TIMES: &str = "max_ttl = \"4s\"\nview_lease = \"1s\"";
 
 /// What an apply prints while a new node is away.
 const BLOCKED: &str = "d does not answer";
 
 impl Testbed {
     /// Servers of which the first `members` are a cluster with slow changes.
-    fn unhurried(servers: usize, members: usize) -> Self {
+    fn with_long_times(servers: usize, members: usize) -> Self {
         let testbed = Self::new(servers, 1);
-        testbed.configure(&testbed.urls()[..members], 1, UNHURRIED);
+        testbed.configure(&testbed.urls()[..members], 1, LONG_TIMES);
         let run = testbed.run(&["init", "--now"]);
         assert_eq!(run.code, 0, "{run:?}");
         testbed
@@ -39,7 +39,7 @@ impl Testbed {
 #[test]
 fn an_abort_stops_an_apply_that_runs() {
     for way in ["apply", "resume"] {
-        let testbed = Testbed::unhurried(3, 3);
+        let testbed = Testbed::with_long_times(3, 3);
         let first = testbed.epoch();
         let file = testbed.plan(&["reweight", "a", "3"]);
         let running = match way {
@@ -69,7 +69,7 @@ fn an_abort_stops_an_apply_that_runs() {
 
 #[test]
 fn a_change_that_is_only_prepared_is_stopped_too() {
-    let mut testbed = Testbed::unhurried(4, 3);
+    let mut testbed = Testbed::with_long_times(4, 3);
     let first = testbed.epoch();
     let file = testbed.plan(&["add", "d", "--url", &testbed.servers[3].url()]);
     testbed.servers[3].kill();
@@ -92,7 +92,7 @@ fn a_change_that_is_only_prepared_is_stopped_too() {
 /// SIGTERM leaves a change in the same state as SIGINT.
 #[test]
 fn a_terminated_change_says_how_to_continue() {
-    let testbed = Testbed::unhurried(3, 3);
+    let testbed = Testbed::with_long_times(3, 3);
     let file = testbed.plan(&["reweight", "a", "3"]);
     let run = testbed.signal(&["apply", &file], JOINT, Signal::TERM);
     assert_eq!(run.code, 143, "{run:?}");
