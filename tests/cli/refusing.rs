@@ -83,7 +83,7 @@ async fn refused(router: &Router, key: &str, reason: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_reason_is_named_to_callers_and_operators() {
-    for (provoke, reason) in KINDS {
+    for (inject_fault, reason) in KINDS {
         for (nodes, is_emptied) in [(1, false), (1, true), (3, true)] {
             let what = format!("{reason}, {nodes} nodes, emptied: {is_emptied}");
             println!("{what}");
@@ -102,7 +102,7 @@ async fn the_reason_is_named_to_callers_and_operators() {
             if is_emptied {
                 server.flush();
             }
-            provoke(server);
+            inject_fault(server);
             let servers = cluster.nodes.into_iter().map(|node| match node {
                 TestNode::Redis(server) => server,
                 TestNode::Memory(_) => unreachable!("the arm has servers only"),

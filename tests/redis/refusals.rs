@@ -125,7 +125,7 @@ fn start(edition: Edition) -> (RedisServer, String) {
 
 /// Makes the server refuse; returns the thread of the script that keeps it
 /// busy.
-fn provoke(cause: &Cause, server: &RedisServer) -> Option<JoinHandle<()>> {
+fn inject_fault(cause: &Cause, server: &RedisServer) -> Option<JoinHandle<()>> {
     let mut admin = server.client();
     match cause {
         Cause::Commands(begin, _) => run(&mut admin, begin),
@@ -217,7 +217,7 @@ async fn refusals_are_reported_by_what_they_mean() {
                 ask(&node, acquire("held", 1), LONG).await.expect(&at);
                 ask(&node, acquire("kept", 2), LONG).await.expect(&at);
                 let mut admin = server.client();
-                let script = provoke(&case.cause, &server);
+                let script = inject_fault(&case.cause, &server);
                 let requests = [acquire("free", 3), extend("held", 1), release("kept", 2)];
                 for (request, is_refused) in requests.into_iter().zip(case.refused) {
                     if is_refused {
