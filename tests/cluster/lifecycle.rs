@@ -264,14 +264,14 @@ async fn taken_over(arm: Arm) {
         let builder = short(cluster.builder()).init(Init::Wait);
         builder.configure(|config| config.router.max_ttl = ms(2_000))
     };
-    let doomed = tokio::spawn(builder().connect());
+    let victim = tokio::spawn(builder().connect());
     status_until(&cluster.nodes[0], "quarantined", |status| {
         status.nonce.is_some()
     })
     .await;
-    doomed.abort();
+    victim.abort();
     assert!(
-        doomed.await.unwrap_err().is_cancelled(),
+        victim.await.unwrap_err().is_cancelled(),
         "{arm:?}: too late"
     );
     let dead = status(&cluster.nodes[0]).await;

@@ -72,7 +72,7 @@ impl Scene {
     /// returns its members.
     async fn settled(&self, context: &str) -> Vec<String> {
         assert_eq!(self.record.doubles(), [], "{context}");
-        let router = self.router(&CrashPoint::immortal()).await;
+        let router = self.router(&CrashPoint::never_crashing()).await;
         let error = router.rebalancer().resume(|_| {}).await.unwrap_err();
         let is_stable = matches!(error, RebalanceError::NothingUnderWay { .. });
         assert!(is_stable, "{context}: {error}");
@@ -111,14 +111,14 @@ enum Successor {
 async fn die_at(dies_at: u64, is_done: bool, successor: Successor) -> bool {
     let context = format!("death at step {dies_at}, done: {is_done}, then {successor:?}");
     let scene = Scene::with_max_ttl(LONG_TTL);
-    let other = scene.router(&CrashPoint::immortal()).await;
+    let other = scene.router(&CrashPoint::never_crashing()).await;
     let guard = other.acquire("held").keep_alive().await.unwrap();
     let plan = other.rebalancer().plan([replacement()]).await.unwrap();
     // It connects before its steps are counted.
     let crash_point = CrashPoint::new(dies_at, is_done);
-    let doomed = scene.router(&crash_point).await;
+    let victim = scene.router(&crash_point).await;
     let end = {
-        let rebalancer = doomed.rebalancer();
+        let rebalancer = victim.rebalancer();
         let applied = rebalancer.apply(&plan, |_| {});
         let died = async {
             while !crash_point.is_dead() {
@@ -130,7 +130,7 @@ async fn die_at(dies_at: u64, is_done: bool, successor: Successor) -> bool {
             () = died => None,
         }
     };
-    drop(doomed);
+    drop(victim);
     if let Some(result) = end {
         result.unwrap();
         return false;
@@ -214,7 +214,7 @@ async fn a_coordinator_dies_at_every_step() {
 #[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn a_dropped_change_can_be_rolled_back() {
     let scene = Scene::new();
-    let router = scene.router(&CrashPoint::immortal()).await;
+    let router = scene.router(&CrashPoint::never_crashing()).await;
     let rebalancer = router.rebalancer();
     let plan = rebalancer.plan([replacement()]).await.unwrap();
     let (reached, seen) = tokio::sync::oneshot::channel();
@@ -245,8 +245,8 @@ async fn take_back(begins: StartCommand, by: RollbackCommand) -> (RebalanceError
     let scene = Scene::with_max_ttl(ABORTABLE_TTL);
     let context = format!("{begins:?} {by:?}");
     let routers = [
-        scene.router(&CrashPoint::immortal()).await,
-        scene.router(&CrashPoint::immortal()).await,
+        scene.router(&CrashPoint::never_crashing()).await,
+        scene.router(&CrashPoint::never_crashing()).await,
     ];
     let rebalancer = routers[0].rebalancer();
     let plan = rebalancer.plan([replacement()]).await.unwrap();
@@ -284,7 +284,7 @@ async fn take_back(begins: StartCommand, by: RollbackCommand) -> (RebalanceError
             RollbackCommand::Abort => other.abort(|_| {}).await,
             RollbackCommand::OutdatePlans => other.outdate_plans(|_| {}).await,
             RollbackCommand::Two => {
-                let third = scene.router(&CrashPoint::immortal()).await;
+                let third = scene.router(&CrashPoint::never_crashing()).await;
                 let third = third.rebalancer();
                 let (one, two) = tokio::join!(other.abort(|_| {}), third.abort(|_| {}));
                 match two {
@@ -358,7 +358,7 @@ async fn an_aborting_coordinator_dies_at_every_step() {
 async fn abort_dies_at(step: u64, is_done: bool) -> bool {
     let context = format!("death at step {step}, done: {is_done}");
     let scene = Scene::with_max_ttl(ABORTABLE_TTL);
-    let router = scene.router(&CrashPoint::immortal()).await;
+    let router = scene.router(&CrashPoint::never_crashing()).await;
     let rebalancer = router.rebalancer();
     let plan = rebalancer.plan([replacement()]).await.unwrap();
     let (joint, seen) = tokio::sync::oneshot::channel();
@@ -371,8 +371,8 @@ async fn abort_dies_at(step: u64, is_done: bool) -> bool {
     let taken_back = async {
         seen.await.unwrap();
         let crash_point = CrashPoint::new(step, is_done);
-        let doomed = scene.router(&crash_point).await;
-        let doomed = doomed.rebalancer();
+        let victim = scene.router(&crash_point).await;
+        let victim = victim.rebalancer();
         let dies = async {
             while !crash_point.is_dead() {
                 tokio::time::sleep(ms(1)).await;
@@ -380,7 +380,7 @@ async fn abort_dies_at(step: u64, is_done: bool) -> bool {
         };
         tokio::select! {
             // The result of the change shows the outcome.
-            _ = doomed.abort(|_| {}) => {}
+            _ = victim.abort(|_| {}) => {}
             () = dies => {}
         }
     };
@@ -402,8 +402,8 @@ async fn race(seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
     let scene = Scene::new();
     let routers = [
-        scene.router(&CrashPoint::immortal()).await,
-        scene.router(&CrashPoint::immortal()).await,
+        scene.router(&CrashPoint::never_crashing()).await,
+        scene.router(&CrashPoint::never_crashing()).await,
     ];
     let is_same = random.random_ratio(1, 3);
     let first = [Change::Add(joining("d")), replacement()][random.random_range(0..2)].clone();

@@ -50,7 +50,7 @@ impl CrashPoint {
         })
     }
 
-    pub(crate) fn immortal() -> Arc<Self> {
+    pub(crate) fn never_crashing() -> Arc<Self> {
         Self::new(u64::MAX, true)
     }
 
