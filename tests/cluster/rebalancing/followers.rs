@@ -91,7 +91,7 @@ async fn a_password_is_shared() {
 
 /// A router that relies on its view for long, and so does not check it by
 /// itself.
-async fn drowsy(cluster: &Cluster, replicas: usize) -> Router {
+async fn rarely_polling(cluster: &Cluster, replicas: usize) -> Router {
     let builder = builder(cluster, 3).replicas(replicas);
     let builder = builder.configure(|config| {
         config.router.ttl = ms(2_000);
@@ -113,14 +113,14 @@ async fn single_attempts_and_extends_over_a_change() {
     for arm in ARMS {
         for replicas in [1, 3] {
             let cluster = Cluster::start(arm, 4);
-            let leader = drowsy(&cluster, replicas).await;
+            let leader = rarely_polling(&cluster, replicas).await;
             let first = epoch(&leader);
             let keys: Vec<String> = (0..12).map(|key| format!("held-{key}")).collect();
             let mut routers = Vec::new();
             let mut held = Vec::new();
             // Each call has its own router, which has not seen the change yet.
             for _ in 0..4 {
-                routers.push(drowsy(&cluster, replicas).await);
+                routers.push(rarely_polling(&cluster, replicas).await);
             }
             for key in &keys {
                 held.push(routers[0].acquire(key).await.unwrap());

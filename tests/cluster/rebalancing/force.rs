@@ -153,13 +153,13 @@ fn by_a_router_that_slept_through_another_force() {
 #[tokio::test]
 async fn by_a_router_that_is_behind() {
     let cluster = Cluster::start(Arm::Memory, 4);
-    let drowsy = || {
+    let rarely_polling = || {
         builder(&cluster, 3).configure(|config| {
             config.router.view_lease = ms(20_000);
         })
     };
-    let behind = drowsy().connect().await.unwrap();
-    let other = drowsy().connect().await.unwrap();
+    let behind = rarely_polling().connect().await.unwrap();
+    let other = rarely_polling().connect().await.unwrap();
     let known = epoch(&behind);
     apply(&other, [Change::Add(newcomer(&cluster, 3))]).await;
     let view = other.route("k").unwrap().view;

@@ -120,7 +120,7 @@ async fn the_sleeper() {
 /// Locks a free key and extends the held lease, again and again, until that
 /// lease is lost; then reports every grant after a long pause.
 async fn run_load(router: &Router, guard: &Guard, key: &str) {
-    let mut belated = Vec::new();
+    let mut late_grants = Vec::new();
     let mut before = now();
     loop {
         let (free, extended) = tokio::join!(router.try_acquire(key), guard.extend());
@@ -132,17 +132,17 @@ async fn run_load(router: &Router, guard: &Guard, key: &str) {
             if let Ok(free) = &free
                 && !free.remaining().is_zero()
             {
-                belated.push("a lock of before");
+                late_grants.push("a lock of before");
             }
             if extended.is_ok() && !guard.remaining().is_zero() {
-                belated.push("an extend of before");
+                late_grants.push("an extend of before");
             }
         }
         if let Some(loss) = guard.loss() {
-            let asleep = if belated.is_empty() {
+            let asleep = if late_grants.is_empty() {
                 "nothing".into()
             } else {
-                belated.join(", ")
+                late_grants.join(", ")
             };
             println!("> lost: {loss}; belated: {asleep}");
             return;
