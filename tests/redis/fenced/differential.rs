@@ -159,19 +159,19 @@ struct Outcome {
 /// Runs a batch on the seeded data. Returns also whether it was refused as stale.
 async fn outcome(
     (admin, data): (&mut Connection, &mut Data),
-    (batch, circumstances): (&Batch, CaseSetup),
+    (batch, case_setup): (&Batch, CaseSetup),
     number: Option<u64>,
 ) -> (Outcome, bool) {
-    reset(admin, circumstances.has_fence);
-    if !circumstances.has_script {
+    reset(admin, case_setup.has_fence);
+    if !case_setup.has_script {
         run(admin, "SCRIPT FLUSH");
     }
     let touch = |admin: &mut Connection| run(admin, "SET {r}:w 1");
-    if let Some(is_changed) = circumstances.watch {
+    if let Some(is_changed) = case_setup.watch {
         data.run("WATCH @w").await;
         is_changed.then(|| touch(admin));
     }
-    if circumstances.situation == Situation::Full {
+    if case_setup.situation == Situation::Full {
         run(admin, "CONFIG SET maxmemory 1");
     }
     let reply = data.send(batch, number).await;
@@ -227,20 +227,20 @@ async fn compare_on_one_server(edition: Edition) {
         let mut connections = connections(port, "app").await;
         for case in 0..cases() {
             let batch = Batch::random(&mut rng);
-            let circumstances = CaseSetup {
+            let case_setup = CaseSetup {
                 situation,
                 has_fence: rng.random(),
                 has_script: rng.random_bool(0.9),
                 watch: rng.random_bool(0.3).then(|| rng.random()),
             };
             let data = &mut connections[case % 4];
-            let mut outcome = async |circumstances, number| {
-                outcome((&mut admin, data), (&batch, circumstances), number).await
+            let mut outcome = async |case_setup, number| {
+                outcome((&mut admin, data), (&batch, case_setup), number).await
             };
-            let story = format!("{edition:?}, {case}, {circumstances:?}{}", batch.describe());
-            let (mut plain, _) = outcome(circumstances, None).await;
-            let (fenced, _) = outcome(circumstances, Some(STORED + rng.random_range(0..2))).await;
-            let is_dirty = batch.is_transaction() && circumstances.watch == Some(true);
+            let story = format!("{edition:?}, {case}, {case_setup:?}{}", batch.describe());
+            let (mut plain, _) = outcome(case_setup, None).await;
+            let (fenced, _) = outcome(case_setup, Some(STORED + rng.random_range(0..2))).await;
+            let is_dirty = batch.is_transaction() && case_setup.watch == Some(true);
             if is_dirty && plain.reply == "aborted" && fenced.reply == "nil" {
                 // The script finds an invalid command, and a changed key keeps it from running.
                 plain.reply = "nil".into();
@@ -248,12 +248,12 @@ async fn compare_on_one_server(edition: Edition) {
             assert_eq!(plain, fenced, "{story}");
 
             if case % 5 == 0 {
-                let circumstances = CaseSetup {
+                let case_setup = CaseSetup {
                     has_fence: true,
                     watch: None,
-                    ..circumstances
+                    ..case_setup
                 };
-                let (stale, is_late) = outcome(circumstances, Some(STORED - 1)).await;
+                let (stale, is_late) = outcome(case_setup, Some(STORED - 1)).await;
                 // A full server may refuse to queue anything.
                 let is_full = situation == Situation::Full && stale.reply == "aborted";
                 assert!(is_late || is_full, "{story}: {}", stale.reply);
