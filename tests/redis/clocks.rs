@@ -37,8 +37,8 @@ async fn router(servers: &[SteppableServer], replicas: usize) -> Router {
     let builder = servers
         .iter()
         .enumerate()
-        .fold(builder, |builder, (index, clockwork)| {
-            builder.node(name(index), clockwork.server.url())
+        .fold(builder, |builder, (index, steppable)| {
+            builder.node(name(index), steppable.server.url())
         });
     let builder = builder.configure(|config| {
         config.router.ttl = MAX_TTL;
@@ -109,9 +109,9 @@ async fn a_step_forward_gives_no_lock_away() {
 /// Returns the result of a lock on a server whose clock was stepped by `step_ms` after the
 /// router had been idle for [`MAX_TTL`].
 async fn lock_after_idle_step(view_lease: Duration, step_ms: i64) -> Result<(), Error> {
-    let mut clockwork = SteppableServer::start();
+    let mut steppable = SteppableServer::start();
     let builder = Router::builder().init(Init::Now);
-    let builder = builder.node("a", clockwork.server.url());
+    let builder = builder.node("a", steppable.server.url());
     let builder = builder.configure(|config| {
         config.router.ttl = MAX_TTL;
         config.router.max_ttl = MAX_TTL;
@@ -120,7 +120,7 @@ async fn lock_after_idle_step(view_lease: Duration, step_ms: i64) -> Result<(), 
     let router = builder.connect().await.expect("a router");
     // The idle time is the subject of the test.
     tokio::time::sleep(MAX_TTL + ms(500)).await;
-    clockwork.shim.step(step_ms);
+    steppable.shim.step(step_ms);
     router.try_acquire(KEY).await.map(drop)
 }
 
@@ -148,9 +148,9 @@ async fn an_idle_router_detects_steps_above_11_percent_of_its_view_lease() {
     ignore = "the library that steps a server's clock is made for Linux"
 )]
 async fn a_clock_that_is_corrected_gives_no_lock_away_and_keeps_no_key() {
-    let clockwork = SteppableServer::start();
-    clockwork.shim.correct(83_333);
-    let servers = [clockwork];
+    let steppable = SteppableServer::start();
+    steppable.shim.correct(83_333);
+    let servers = [steppable];
     let holder = router(&servers, 1).await;
     let rival = router(&servers, 1).await;
     let guard = holder.acquire(KEY).await.unwrap();
@@ -180,10 +180,10 @@ async fn one_step_of_three_is_tolerated_and_two_stop_all() {
     let held = router.acquire(KEY).await.unwrap();
     // A grant needs two replies. A third entry that was written after the step would survive it.
     eventually(TEST_TIMEOUT, "every server has the entry", || {
-        servers.iter().all(|clockwork| {
+        servers.iter().all(|steppable| {
             let mut exists = redis::cmd("EXISTS");
             let exists = exists.arg(format!("ringlock:{KEY}"));
-            exists.query(&mut clockwork.server.client()).unwrap()
+            exists.query(&mut steppable.server.client()).unwrap()
         })
     })
     .await;
