@@ -119,10 +119,10 @@ const FORGETFUL: [&str; 4] = ["--save", "", "--appendonly", "no"];
 async fn one_by_one(edition: Edition, encoding: Encoding) {
     let server = RedisServer::start_edition(edition, &FORGETFUL);
     let (started, seed) = (Instant::now(), seed());
-    let mut dice = Generator::new(seed, false);
+    let mut generator = Generator::new(seed, false);
     let mut pair = Pair::new(edition, encoding, server);
     while pair.requests < amount(2_500, 25_000) || lacks_replies(&pair) {
-        let step = dice.step(&pair.status());
+        let step = generator.step(&pair.status());
         pair.take(step).await;
         if pair.requests.is_multiple_of(50) {
             pair.compare_states().await;
@@ -140,8 +140,8 @@ async fn one_by_one(edition: Edition, encoding: Encoding) {
 /// order of requests for different keys: each key has its own slot, so that no
 /// key affects another's counts.
 async fn in_batches(edition: Edition, encoding: Encoding) {
-    let mut dice = Generator::new(seed(), true);
-    let mut pair = batches(edition, encoding, &mut dice, |pair| {
+    let mut generator = Generator::new(seed(), true);
+    let mut pair = batches(edition, encoding, &mut generator, |pair| {
         pair.requests < amount(6_000, 60_000)
     })
     .await;
@@ -154,9 +154,9 @@ async fn in_batches(edition: Edition, encoding: Encoding) {
 
 /// The same, mostly by readers and by writers that wait for them.
 async fn with_readers(edition: Edition, encoding: Encoding) {
-    let mut dice = Generator::new(seed(), true);
-    dice.are_readers = true;
-    batches(edition, encoding, &mut dice, |pair| {
+    let mut generator = Generator::new(seed(), true);
+    generator.are_readers = true;
+    batches(edition, encoding, &mut generator, |pair| {
         pair.of_readers < amount(4_000, 100_000)
     })
     .await;
@@ -166,7 +166,7 @@ async fn with_readers(edition: Edition, encoding: Encoding) {
 async fn batches(
     edition: Edition,
     encoding: Encoding,
-    dice: &mut Generator,
+    generator: &mut Generator,
     goes_on: impl Fn(&Pair) -> bool,
 ) -> Pair {
     let server = RedisServer::start_edition(edition, &FORGETFUL);
@@ -178,26 +178,26 @@ async fn batches(
         let mut requests = Vec::new();
         let mut is_tainted = false;
         let mut repeated = HashSet::new();
-        if encoding == Encoding::Command && !dice.are_readers {
+        if encoding == Encoding::Command && !generator.are_readers {
             // Where most keys are held, setting them together is soon given up.
             let is_easy = pair.requests < amount(4_500, 30_000);
-            dice.keys = if is_easy { MANY_KEYS } else { KEYS };
-            dice.ttls = dice.pick(&[1, 5]);
+            generator.keys = if is_easy { MANY_KEYS } else { KEYS };
+            generator.ttls = generator.pick(&[1, 5]);
         }
-        if dice.keys == MANY_KEYS {
+        if generator.keys == MANY_KEYS {
             requests = pair.releases();
             requests.iter().for_each(|request| {
                 pair.expect(request.clone());
             });
         }
-        let most = if dice.keys == MANY_KEYS { 30 } else { 400 };
-        for _ in 0..dice.rng.random_range(1..most) {
-            let request = dice.request(&pair.status());
+        let most = if generator.keys == MANY_KEYS { 30 } else { 400 };
+        for _ in 0..generator.rng.random_range(1..most) {
+            let request = generator.request(&pair.status());
             let taints = is_late && pair.is_stale(&request);
             let is_extend = matches!(request, Request::Extend { .. });
             // Few requests taint the batch; otherwise most would be extends.
             if (is_tainted && !is_extend)
-                || (taints && dice.rng.random_range(0..50) > 0)
+                || (taints && generator.rng.random_range(0..50) > 0)
                 || pair.revives(&request, &repeated)
             {
                 continue;
@@ -228,18 +228,18 @@ async fn with_restarts(edition: Edition, encoding: Encoding) {
     let durable = ["--appendonly", "yes", "--appendfsync", "always"];
     let server = RedisServer::start_edition(edition, &durable);
     let (started, seed) = (Instant::now(), seed());
-    let mut dice = Generator::new(seed, false);
+    let mut generator = Generator::new(seed, false);
     let mut pair = Pair::new(edition, encoding, server);
     while pair.requests < 1_400 || lacks_replies(&pair) {
         for _ in 0..300 {
-            let step = dice.step(&pair.status());
+            let step = generator.step(&pair.status());
             pair.take(step).await;
         }
         pair.compare_states().await;
         pair.restart().await;
         pair.compare_states().await;
         for _ in 0..50 {
-            let step = dice.step(&pair.status());
+            let step = generator.step(&pair.status());
             pair.take(step).await;
         }
         pair.settle().await;

@@ -184,12 +184,15 @@ async fn locks_under_load() {
 async fn locks_under_load_for_minutes() {
     let minutes: f64 = std::env::var("TORTURE_MINUTES").map_or(1.0, |text| text.parse().unwrap());
     let end = Instant::now() + Duration::from_secs_f64(60.0 * minutes);
-    let mut dice = StdRng::seed_from_u64(seed());
-    let edition = [Edition::System, Edition::Valkey][dice.random_range(0..2)];
+    let mut generator = StdRng::seed_from_u64(seed());
+    let edition = [Edition::System, Edition::Valkey][generator.random_range(0..2)];
     println!("{edition:?}");
     let mut load = Load::start(edition).await;
     while Instant::now() < end {
-        let (event, node) = (EVENTS[dice.random_range(0..4)], dice.random_range(0..3));
+        let (event, node) = (
+            EVENTS[generator.random_range(0..4)],
+            generator.random_range(0..3),
+        );
         let home = load.cluster.owner(&load.tags[node]);
         load.meets(event, node).await;
         if let (Event::LosesSlot, Some(home)) = (event, home) {

@@ -119,38 +119,44 @@ pub(super) struct Interruption {
 
 impl Scenario {
     pub(super) fn from_seed(seed: u64) -> Self {
-        let mut dice = Generator(StdRng::seed_from_u64(seed));
+        let mut generator = Generator(StdRng::seed_from_u64(seed));
         let checks_waits = seed % 4 == 3;
-        let layout = dice.layout(checks_waits);
+        let layout = generator.layout(checks_waits);
         let mut scenario = Self {
             layout,
             faults: Vec::new(),
             survivor: None,
             checks_waits,
-            trusts_router: checks_waits || (layout.has_router && dice.chance(0.5)),
-            gives_up_early: dice.chance(0.5),
+            trusts_router: checks_waits || (layout.has_router && generator.chance(0.5)),
+            gives_up_early: generator.chance(0.5),
             interruptions: Vec::new(),
         };
         if checks_waits {
             // With a single fault, the operator observes every wait from its beginning.
-            scenario.faults.push((Duration::ZERO, dice.fault(&layout)));
-            return scenario;
-        }
-        for _ in 0..dice.pick(&[1, 2, 2, 3]) {
-            scenario.faults.push((dice.pause(), dice.fault(&layout)));
-            if dice.chance(0.5) {
-                scenario.faults.push((dice.pause(), dice.interlude()));
-            }
-        }
-        if layout.nodes > 1 && dice.chance(0.3) {
-            scenario.survivor = Some(name(dice.0.random_range(0..layout.nodes)));
-            let position = dice.0.random_range(0..=scenario.faults.len());
             scenario
                 .faults
-                .insert(position, (dice.pause(), dice.loss()));
+                .push((Duration::ZERO, generator.fault(&layout)));
+            return scenario;
         }
-        let interruptions = 0..dice.pick(&[0, 0, 1, 2]);
-        scenario.interruptions = interruptions.map(|_| dice.interruption()).collect();
+        for _ in 0..generator.pick(&[1, 2, 2, 3]) {
+            scenario
+                .faults
+                .push((generator.pause(), generator.fault(&layout)));
+            if generator.chance(0.5) {
+                scenario
+                    .faults
+                    .push((generator.pause(), generator.interlude()));
+            }
+        }
+        if layout.nodes > 1 && generator.chance(0.3) {
+            scenario.survivor = Some(name(generator.0.random_range(0..layout.nodes)));
+            let position = generator.0.random_range(0..=scenario.faults.len());
+            scenario
+                .faults
+                .insert(position, (generator.pause(), generator.loss()));
+        }
+        let interruptions = 0..generator.pick(&[0, 0, 1, 2]);
+        scenario.interruptions = interruptions.map(|_| generator.interruption()).collect();
         scenario
     }
 }
