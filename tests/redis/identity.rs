@@ -130,8 +130,8 @@ impl Pair {
         run(&self.primary, &["REPLICAOF", "NO", "ONE"]);
     }
 
-    /// Performs `upset`.
-    async fn upset(&self, disruption: Disruption) {
+    /// Performs `disrupt`.
+    async fn disrupt(&self, disruption: Disruption) {
         match disruption {
             Resync | ResyncFromDisk | ResyncSwapped => self.back_and_forth().await,
             PartialResync => {
@@ -212,15 +212,18 @@ struct AcquireLoop {
 
 impl AcquireLoop {
     fn on(nodes: &[Arc<RedisNode>], tag: &str) -> Self {
-        let mut hammer = Self {
+        let mut acquire_loop = Self {
             is_over: Arc::default(),
             asked: Arc::default(),
             tasks: tokio::task::JoinSet::new(),
         };
         for node in nodes {
             let (node, tag) = (Arc::clone(node), tag.to_owned());
-            let (is_over, asked) = (Arc::clone(&hammer.is_over), Arc::clone(&hammer.asked));
-            hammer.tasks.spawn(async move {
+            let (is_over, asked) = (
+                Arc::clone(&acquire_loop.is_over),
+                Arc::clone(&acquire_loop.asked),
+            );
+            acquire_loop.tasks.spawn(async move {
                 for token in 1_000.. {
                     if is_over.load(Ordering::Relaxed) {
                         return;
@@ -236,7 +239,7 @@ impl AcquireLoop {
                 }
             });
         }
-        hammer
+        acquire_loop
     }
 
     async fn end(mut self) {
@@ -284,10 +287,10 @@ async fn nobody_gains(edition: Edition, disruption: Disruption, reported: Report
         assert!(is_granted(&answer), "{tag}: {answer:?}");
     }
     // The hammer's writes would rule out a partial resync.
-    let hammer = is_busy.then(|| AcquireLoop::on(&holders, &tag));
-    pair.upset(disruption).await;
-    match hammer {
-        Some(hammer) => hammer.end().await,
+    let acquire_loop = is_busy.then(|| AcquireLoop::on(&holders, &tag));
+    pair.disrupt(disruption).await;
+    match acquire_loop {
+        Some(acquire_loop) => acquire_loop.end().await,
         None if holder(server).is_some() != (disruption == RoleOnly) => panic!("{tag}: no upset"),
         None if disruption.is_pushed() || reported == Reported::Denied => {}
         None => tokio::time::sleep(MAX_DETECTION_DELAY).await,
@@ -537,7 +540,7 @@ async fn durable_servers_are_no_exception() {
         pair.part().await;
         let node = RedisNode::new(&server.url(), durable()).unwrap();
         assert!(is_granted(&ask(&node, acquire(KEY, 1), LONG).await));
-        pair.upset(disruption).await;
+        pair.disrupt(disruption).await;
         tokio::time::sleep(MAX_DETECTION_DELAY).await;
         let deadline = now() + DEADLINE_MARGIN;
         loop {
