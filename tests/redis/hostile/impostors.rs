@@ -29,9 +29,9 @@ fn servers() -> Vec<RedisServer> {
 }
 
 /// A router that reaches its node `a` through the liar.
-async fn behind(liar: &FakeServer, servers: &[RedisServer]) -> Router {
+async fn behind(fake_server: &FakeServer, servers: &[RedisServer]) -> Router {
     builder()
-        .node("a", liar.url())
+        .node("a", fake_server.url())
         .node("b", servers[1].url())
         .node("c", servers[2].url())
         .connect()
@@ -51,8 +51,8 @@ async fn a_server_of_another_cluster_grants_nothing() {
         let (ours, theirs) = (servers(), servers());
         let straight = cluster(&ours).await;
         let strangers = cluster(&theirs).await;
-        let liar = FakeServer::before(&ours[0]).await;
-        let router = behind(&liar, &ours).await;
+        let fake_server = FakeServer::before(&ours[0]).await;
+        let router = behind(&fake_server, &ours).await;
         let key = key_of(&router, "a", "k");
         let view = router.route(&key).unwrap().view;
         let held = straight
@@ -60,7 +60,7 @@ async fn a_server_of_another_cluster_grants_nothing() {
             .ttl(Duration::from_secs(30))
             .await
             .unwrap();
-        liar.lead_to(&theirs[0], is_sudden);
+        fake_server.lead_to(&theirs[0], is_sudden);
         for _ in 0..5 {
             let error = router.try_acquire(&key).await.unwrap_err();
             assert!(!matches!(error, Error::Closed), "{error}");
@@ -90,15 +90,15 @@ async fn a_server_of_another_cluster_grants_nothing() {
 async fn another_member_grants_nothing_after_a_reconnect() {
     let ours = servers();
     let straight = cluster(&ours).await;
-    let liar = FakeServer::before(&ours[0]).await;
-    let router = behind(&liar, &ours).await;
+    let fake_server = FakeServer::before(&ours[0]).await;
+    let router = behind(&fake_server, &ours).await;
     let key = key_of(&router, "a", "k");
     let held = straight
         .try_acquire(&key)
         .ttl(Duration::from_secs(30))
         .await
         .unwrap();
-    liar.lead_to(&ours[1], false);
+    fake_server.lead_to(&ours[1], false);
     let begun = Instant::now();
     loop {
         let error = router
@@ -125,7 +125,7 @@ async fn another_member_grants_nothing_after_a_reconnect() {
         .unwrap();
     held.extend().await.unwrap();
     // Once the route is correct again, the node is usable again.
-    liar.lead_to(&ours[0], false);
+    fake_server.lead_to(&ours[0], false);
     let begun = Instant::now();
     loop {
         match router.try_acquire(&key).await {
@@ -150,10 +150,10 @@ async fn another_member_grants_nothing_after_a_reconnect() {
 async fn another_member_is_refused_at_the_first_connect() {
     let ours = servers();
     drop(cluster(&ours).await);
-    let liar = FakeServer::before(&ours[1]).await;
+    let fake_server = FakeServer::before(&ours[1]).await;
     let nowhere = "redis://127.0.0.1:1";
     let error = builder()
-        .node("a", liar.url())
+        .node("a", fake_server.url())
         .node("b", nowhere)
         .node("c", ours[2].url())
         .connect()

@@ -12,7 +12,7 @@ use ringlock_test_support::{RedisServer, ms, pause_since};
 /// Three nodes, the first of which may lie, and a router with one replica for
 /// each key.
 struct Testbed {
-    liar: FakeServer,
+    fake_server: FakeServer,
     router: Router,
     _servers: Vec<RedisServer>,
 }
@@ -20,18 +20,18 @@ struct Testbed {
 impl Testbed {
     async fn new() -> Self {
         let servers: Vec<RedisServer> = (0..3).map(|_| RedisServer::start()).collect();
-        let liar = FakeServer::before(&servers[0]).await;
+        let fake_server = FakeServer::before(&servers[0]).await;
         let router = Router::builder()
             .init(Init::Now)
             .configure(|config| config.router.connect_timeout = ms(500))
-            .node("a", liar.url())
+            .node("a", fake_server.url())
             .node("b", servers[1].url())
             .node("c", servers[2].url())
             .connect()
             .await
             .unwrap();
         Self {
-            liar,
+            fake_server,
             router,
             _servers: servers,
         }
@@ -77,7 +77,7 @@ impl Testbed {
     }
 
     async fn recovers(&self, tag: &str) {
-        self.liar.tell_the_truth();
+        self.fake_server.tell_the_truth();
         let (liars, _) = self.keys(tag);
         let begun = Instant::now();
         let guard = loop {
@@ -124,7 +124,7 @@ async fn it_is_disconnected_and_reconnected() {
         ),
     ];
     for (tag, said, is_last) in lies {
-        testbed.liar.say(said, is_last);
+        testbed.fake_server.say(said, is_last);
         testbed.refused(tag).await;
         testbed.recovers(tag).await;
     }
@@ -153,7 +153,7 @@ async fn its_errors_are_shown_escaped_and_cut() {
         ("length", long.as_bytes(), "long long"),
     ];
     for (tag, said, shown) in errors {
-        testbed.liar.say(said, false);
+        testbed.fake_server.say(said, false);
         let text = testbed.refused(tag).await;
         assert!(text.contains(shown), "{tag}: {text}");
         assert!(!text.contains(['\u{202e}', '\u{2066}', '\u{1b}']), "{text}");
@@ -165,12 +165,12 @@ async fn its_errors_are_shown_escaped_and_cut() {
 #[tokio::test]
 async fn a_quorum_does_without_it() {
     let servers: Vec<RedisServer> = (0..3).map(|_| RedisServer::start()).collect();
-    let liar = FakeServer::before(&servers[0]).await;
+    let fake_server = FakeServer::before(&servers[0]).await;
     let builder = || {
         Router::builder()
             .init(Init::Now)
             .replicas(3)
-            .node("a", liar.url())
+            .node("a", fake_server.url())
             .node("b", servers[1].url())
             .node("c", servers[2].url())
     };
@@ -184,7 +184,7 @@ async fn a_quorum_does_without_it() {
         b"$-1\r\n",
         b"?\r\n",
     ] {
-        liar.say(said, false);
+        fake_server.say(said, false);
         for router in [router.clone(), builder().connect().await.unwrap()] {
             let guard = router.acquire("k").await.unwrap();
             assert!(guard.fence().get() > fence, "fences go on growing");

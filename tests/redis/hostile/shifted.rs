@@ -18,9 +18,9 @@ use ringlock_test_support::node::{
 };
 use ringlock_test_support::{RedisServer, ms, seed};
 
-fn drop_next(liar: &FakeServer) {
+fn drop_next(fake_server: &FakeServer) {
     let mut is_left_out = false;
-    liar.lie(move |reply| {
+    fake_server.lie(move |reply| {
         let is_first = !std::mem::replace(&mut is_left_out, true);
         if is_first { Vec::new() } else { reply }
     });
@@ -33,16 +33,16 @@ async fn a_grant_is_not_taken_for_the_one_before() {
     let server = RedisServer::start();
     drop(serving(&server.url(), RedisOptions::default()).await);
     for encoding in [Encoding::Script, Encoding::Pipeline, Encoding::Command] {
-        let liar = FakeServer::before(&server).await;
+        let fake_server = FakeServer::before(&server).await;
         let options = RedisOptions::default().encoding(encoding);
         let honest = RedisNode::new(&server.url(), options.clone()).unwrap();
         let held = format!("held by another {encoding:?}");
         ask(&honest, acquire(&held, 1), DEADLINE_MARGIN)
             .await
             .unwrap();
-        let node = RedisNode::new(&liar.url(), options).unwrap();
+        let node = RedisNode::new(&fake_server.url(), options).unwrap();
         ask(&node, Request::Status, DEADLINE_MARGIN).await.unwrap();
-        drop_next(&liar);
+        drop_next(&fake_server);
         let lost = ask(&node, acquire("first", 2), ms(100)).await.unwrap_err();
         assert!(
             matches!(
@@ -62,7 +62,7 @@ async fn a_grant_is_not_taken_for_the_one_before() {
         let is_granted = matches!(answers[0], Ok(Reply::Granted { .. }));
         assert!(!is_granted, "{encoding:?}: {answers:?}");
         // The node works again with the next connection.
-        liar.tell_the_truth();
+        fake_server.tell_the_truth();
         let again = acquire(&format!("again {encoding:?}"), 3);
         let deadline = std::time::Instant::now() + DEADLINE_MARGIN;
         while !matches!(
@@ -80,8 +80,8 @@ async fn a_vote_is_not_taken_for_the_one_before() {
     use ringlock::proto::node::message::Ballot;
     let server = RedisServer::start();
     drop(serving(&server.url(), RedisOptions::default()).await);
-    let liar = FakeServer::before(&server).await;
-    let node = RedisNode::new(&liar.url(), RedisOptions::default()).unwrap();
+    let fake_server = FakeServer::before(&server).await;
+    let node = RedisNode::new(&fake_server.url(), RedisOptions::default()).unwrap();
     ask(&node, Request::Status, DEADLINE_MARGIN).await.unwrap();
     let ballot = |round| Ballot { round, proposer: 1 };
     let prepare = Request::Prepare {
@@ -89,7 +89,7 @@ async fn a_vote_is_not_taken_for_the_one_before() {
         ballot: ballot(9),
     };
     ask(&node, prepare, DEADLINE_MARGIN).await.unwrap();
-    drop_next(&liar);
+    drop_next(&fake_server);
     ask(&node, Request::Status, ms(100)).await.unwrap_err();
     // Refused, because a higher ballot was promised; behind it, a request that
     // succeeds.
@@ -156,13 +156,13 @@ async fn twisted(
     rng: &mut StdRng,
 ) -> usize {
     const REQUESTS: usize = 40;
-    let liar = FakeServer::before(server).await;
+    let fake_server = FakeServer::before(server).await;
     let options = RedisOptions::default().encoding(encoding);
-    let node = RedisNode::new(&liar.url(), options).unwrap();
+    let node = RedisNode::new(&fake_server.url(), options).unwrap();
     ask(&node, Request::Status, DEADLINE_MARGIN).await.unwrap();
     let most = if encoding == Encoding::Script { 4 } else { 3 };
     let (how, until) = (rng.random_range(0..most), rng.random_range(0..30));
-    liar.lie(twist(how, until));
+    fake_server.lie(twist(how, until));
     // Each key is requested with one of two tokens, and none is released: a
     // token that gets a grant must have the key in the end.
     let inbox = Inbox::new(REQUESTS);
