@@ -120,7 +120,8 @@ async fn at_random() {
         let mut believed = 0;
         for round in 0..60 {
             let encodings = [Encoding::Script, Encoding::Pipeline, Encoding::Command];
-            believed += twisted(&server, encodings[round % 3], round, &mut rng).await;
+            believed +=
+                with_rewritten_replies(&server, encodings[round % 3], round, &mut rng).await;
         }
         assert!(believed > 60, "hardly anything was granted: {believed}");
         println!("{believed} grants, all of them true");
@@ -129,7 +130,7 @@ async fn at_random() {
 
 /// After `until` replies, one is dropped, duplicated, added or swapped with the
 /// next.
-fn twist(how: i32, mut until: i32) -> impl FnMut(Vec<u8>) -> Vec<u8> + Send {
+fn rewrite(how: i32, mut until: i32) -> impl FnMut(Vec<u8>) -> Vec<u8> + Send {
     let mut held_back = None;
     move |reply| {
         until -= 1;
@@ -149,7 +150,7 @@ fn twist(how: i32, mut until: i32) -> impl FnMut(Vec<u8>) -> Vec<u8> + Send {
     }
 }
 
-async fn twisted(
+async fn with_rewritten_replies(
     server: &RedisServer,
     encoding: Encoding,
     round: usize,
@@ -162,7 +163,7 @@ async fn twisted(
     ask(&node, Request::Status, DEADLINE_MARGIN).await.unwrap();
     let most = if encoding == Encoding::Script { 4 } else { 3 };
     let (how, until) = (rng.random_range(0..most), rng.random_range(0..30));
-    fake_server.lie(twist(how, until));
+    fake_server.lie(rewrite(how, until));
     // Each key is requested with one of two tokens, and none is released: a
     // token that gets a grant must have the key in the end.
     let inbox = Inbox::new(REQUESTS);

@@ -36,7 +36,10 @@ enum Script {
     /// The fake replies to each chunk itself, except with [`Answers::Truth`].
     Own(Answers),
     /// A real server gets the requests, and each of its replies is replaced.
-    Twisted { twist: RewriteReply, is_last: bool },
+    Rewritten {
+        rewrite: RewriteReply,
+        is_last: bool,
+    },
 }
 
 impl Script {
@@ -47,7 +50,7 @@ impl Script {
             Self::Own(Answers::Nothing) => Some((Vec::new(), false)),
             Self::Own(Answers::Bytes(bytes)) => Some((bytes.clone(), false)),
             Self::Own(Answers::Last(bytes)) => Some((bytes.clone(), true)),
-            Self::Own(Answers::Truth) | Self::Twisted { .. } => None,
+            Self::Own(Answers::Truth) | Self::Rewritten { .. } => None,
         }
     }
 
@@ -59,10 +62,10 @@ impl Script {
             let reply: Vec<u8> = pending.drain(..len).collect();
             match self {
                 Self::Own(_) => said.extend(reply),
-                Self::Twisted { twist, .. } => said.extend(twist(reply)),
+                Self::Rewritten { rewrite, .. } => said.extend(rewrite(reply)),
             }
         }
-        (said, matches!(self, Self::Twisted { is_last: true, .. }))
+        (said, matches!(self, Self::Rewritten { is_last: true, .. }))
     }
 }
 
@@ -135,18 +138,18 @@ impl FakeServer {
         self.answer(Answers::Truth);
     }
 
-    /// Passes each of the real server's replies through `twist` from now on.
-    pub fn lie(&self, twist: impl FnMut(Vec<u8>) -> Vec<u8> + Send + 'static) {
-        let (twist, is_last) = (Box::new(twist), false);
-        *self.shared.script.lock() = Script::Twisted { twist, is_last };
+    /// Passes each of the real server's replies through `rewrite` from now on.
+    pub fn lie(&self, rewrite: impl FnMut(Vec<u8>) -> Vec<u8> + Send + 'static) {
+        let (rewrite, is_last) = (Box::new(rewrite), false);
+        *self.shared.script.lock() = Script::Rewritten { rewrite, is_last };
     }
 
     /// Replaces each of the real server's replies with `said` from now on, and then closes the
     /// connection if `is_last`.
     pub fn say(&self, said: &[u8], is_last: bool) {
         let said = said.to_vec();
-        let twist = Box::new(move |_| said.clone());
-        *self.shared.script.lock() = Script::Twisted { twist, is_last };
+        let rewrite = Box::new(move |_| said.clone());
+        *self.shared.script.lock() = Script::Rewritten { rewrite, is_last };
     }
 
     /// Switches to another real server. Open connections are redirected if `is_sudden`, and closed
