@@ -108,7 +108,7 @@ fn violations(timeline: &Timeline<'_>, verdicts: &Verdicts) -> Vec<Violation> {
     let reported = verdicts.findings.iter().flat_map(|finding| &finding.calls);
     let mut of_call: HashMap<usize, Vec<&Record>> = reported.map(|&it| (it, Vec::new())).collect();
     for &record in &timeline.order {
-        let place = asked_by(&record.action).and_then(|ask| timeline.place(ask));
+        let place = asked_by(&record.action).and_then(|call_id| timeline.place(call_id));
         if let Some(records) = place.and_then(|place| of_call.get_mut(&place)) {
             records.push(record);
         }
@@ -146,18 +146,18 @@ fn violations(timeline: &Timeline<'_>, verdicts: &Verdicts) -> Vec<Violation> {
 /// The call that a record is about.
 fn asked_by(action: &Action) -> Option<crate::history::CallId> {
     match action {
-        Action::Requested { ask, .. }
-        | Action::Launched { ask, .. }
-        | Action::Granted { ask, .. }
-        | Action::Refused { ask, .. }
-        | Action::Abandoned { ask }
-        | Action::Kept { ask, .. }
-        | Action::Extended { ask, .. }
-        | Action::Lost { ask }
-        | Action::Ended { ask }
-        | Action::Released { ask, .. }
-        | Action::Wrote { ask, .. }
-        | Action::Offered { ask, .. } => Some(*ask),
+        Action::Requested { call_id, .. }
+        | Action::Launched { call_id, .. }
+        | Action::Granted { call_id, .. }
+        | Action::Refused { call_id, .. }
+        | Action::Abandoned { call_id }
+        | Action::Kept { call_id, .. }
+        | Action::Extended { call_id, .. }
+        | Action::Lost { call_id }
+        | Action::Ended { call_id }
+        | Action::Released { call_id, .. }
+        | Action::Wrote { call_id, .. }
+        | Action::Offered { call_id, .. } => Some(*call_id),
         _ => None,
     }
 }

@@ -37,8 +37,8 @@ async fn serve(client: UnixStream, highest: Arc<Mutex<BTreeMap<String, u64>>>, l
     if client.read_line(&mut line).await.is_err() || !line.ends_with('\n') {
         return;
     }
-    let (ask, key, fence, believed) = serde_json::from_str(&line).expect("a write");
-    let is_taken = take(&highest, &log, ask, key, fence, believed);
+    let (call_id, key, fence, believed) = serde_json::from_str(&line).expect("a write");
+    let is_taken = take(&highest, &log, call_id, key, fence, believed);
     let _ = client.write_all(&[u8::from(is_taken)]).await;
 }
 
@@ -46,7 +46,7 @@ async fn serve(client: UnixStream, highest: Arc<Mutex<BTreeMap<String, u64>>>, l
 fn take(
     highest: &Mutex<BTreeMap<String, u64>>,
     log: &Log,
-    ask: CallId,
+    call_id: CallId,
     key: String,
     fence: u64,
     believed: bool,
@@ -56,7 +56,7 @@ fn take(
     let is_taken = fence >= *known;
     *known = fence.max(*known);
     log.write(Action::Offered {
-        ask,
+        call_id,
         key,
         fence,
         is_taken,
@@ -69,13 +69,13 @@ fn take(
 /// the process that runs it is gone.
 pub(crate) async fn offer(
     socket: &Path,
-    ask: CallId,
+    call_id: CallId,
     key: &str,
     fence: u64,
     believed: bool,
 ) -> Option<bool> {
     let mut register = UnixStream::connect(socket).await.ok()?;
-    let mut line = serde_json::to_vec(&(ask, key, fence, believed)).expect("plain data");
+    let mut line = serde_json::to_vec(&(call_id, key, fence, believed)).expect("plain data");
     line.push(b'\n');
     register.write_all(&line).await.ok()?;
     Some(register.read_u8().await.ok()? == 1)

@@ -41,7 +41,7 @@ pub(crate) enum Action {
     // Workers: the outcome of a request.
     /// A key is requested; timestamped before the call. A zero `wait` means one attempt.
     Requested {
-        ask: CallId,
+        call_id: CallId,
         key: String,
         ttl: Time,
         wait: Time,
@@ -49,7 +49,7 @@ pub(crate) enum Action {
     /// The lease is granted until `until`; timestamped after the call. `view` and `replicas` are
     /// the router's at that time.
     Granted {
-        ask: CallId,
+        call_id: CallId,
         fence: u64,
         until: Time,
         view: String,
@@ -57,7 +57,7 @@ pub(crate) enum Action {
     },
     /// The request is refused; timestamped after the call.
     Refused {
-        ask: CallId,
+        call_id: CallId,
         refusal: Refusal,
         view: String,
         replicas: Vec<String>,
@@ -65,19 +65,22 @@ pub(crate) enum Action {
         error: String,
     },
     /// The future was dropped before it completed; timestamped after the drop.
-    Abandoned { ask: CallId },
+    Abandoned { call_id: CallId },
 
     // Workers: the lease lifecycle.
     /// Keep-alive extended the lease to `until`.
-    Kept { ask: CallId, until: Time },
+    Kept { call_id: CallId, until: Time },
     /// A manual extend returned. `until` is the new expiry, or `None` on failure.
-    Extended { ask: CallId, until: Option<Time> },
+    Extended {
+        call_id: CallId,
+        until: Option<Time>,
+    },
     /// The holder learned that the lease is lost; timestamped at that moment.
-    Lost { ask: CallId },
+    Lost { call_id: CallId },
     /// The holder has finished; timestamped before the release or the drop.
-    Ended { ask: CallId },
+    Ended { call_id: CallId },
     /// The release returned.
-    Released { ask: CallId, how: Release },
+    Released { call_id: CallId, how: Release },
 
     // Workers: documents, which are read and written.
     /// A holder relied on a document's lease; recorded at the end of that period.
@@ -98,13 +101,13 @@ pub(crate) enum Action {
 
     // CLI jobs: the other records of a job are those of a worker's request.
     /// `ringlock exec` was started for this request, with this configuration.
-    Launched { ask: CallId, setup: Setup },
+    Launched { call_id: CallId, setup: Setup },
 
     // The fenced resource.
     /// A write with this fence arrived and was taken, or refused as stale.
     /// `believed`: the holder had checked, and its lease was still valid.
     Offered {
-        ask: CallId,
+        call_id: CallId,
         key: String,
         fence: u64,
         is_taken: bool,
@@ -113,7 +116,7 @@ pub(crate) enum Action {
 
     /// A holder wrote to Redis with this fence. `is_taken` means that no later holder had written.
     Wrote {
-        ask: CallId,
+        call_id: CallId,
         key: String,
         fence: u64,
         is_taken: bool,

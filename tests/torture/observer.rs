@@ -194,10 +194,10 @@ fn entry([index, entry, millis]: &[Vec<u8>; 3]) -> (String, Option<CallId>, Time
     // An entry without an expiry lasts forever.
     let millis = number(millis).and_then(|millis| Time::try_from(millis).ok());
     let left = millis.map_or(Time::MAX, |millis| millis * MS);
-    let ask = Holder::from_stored(entry)
+    let call_id = Holder::from_stored(entry)
         .label()
         .and_then(|label| asked(label, &name));
-    (name, ask, left)
+    (name, call_id, left)
 }
 
 /// Parses the call ID for `key` from a label. A multi-key call has one label that lists its keys,

@@ -89,9 +89,9 @@ impl Recorder {
         let first = any_of(self.number) | CallId::from(count);
         // With keep-alive, a lease may be valid for the whole TTL of its entries.
         let ttl = if retains(self.number) { MAX_TTL } else { ttl };
-        for (ask, key) in (first..).zip(keys) {
+        for (call_id, key) in (first..).zip(keys) {
             self.log.write(Action::Requested {
-                ask,
+                call_id,
                 key: key.clone(),
                 ttl: ttl.as_nanos() as u64,
                 wait: wait.as_nanos() as u64,
@@ -117,10 +117,10 @@ impl Recorder {
     }
 
     /// Records a grant. `key` determines the ring position; for a permit, it is the semaphore.
-    fn granted_to(&self, ask: CallId, key: &[u8], fence: u64, until: u64) {
+    fn granted_to(&self, call_id: CallId, key: &[u8], fence: u64, until: u64) {
         let (view, replicas) = self.standing(key);
         self.log.write(Action::Granted {
-            ask,
+            call_id,
             fence,
             until,
             view,
@@ -128,15 +128,15 @@ impl Recorder {
         });
     }
 
-    pub(crate) fn granted(&self, ask: CallId, guard: &Guard) {
+    pub(crate) fn granted(&self, call_id: CallId, guard: &Guard) {
         let (fence, until) = (guard.fence().get(), guard.valid_until().as_nanos());
-        self.granted_to(ask, guard.key().as_bytes(), fence, until);
+        self.granted_to(call_id, guard.key().as_bytes(), fence, until);
     }
 
-    pub(crate) fn refused(&self, ask: CallId, key: &str, error: &Error) {
+    pub(crate) fn refused(&self, call_id: CallId, key: &str, error: &Error) {
         let (view, replicas) = self.standing(key.as_bytes());
         self.log.write(Action::Refused {
-            ask,
+            call_id,
             refusal: refusal(error),
             view,
             replicas,
@@ -148,30 +148,30 @@ impl Recorder {
         self.log.write(action);
     }
 
-    pub(crate) fn abandoned(&self, ask: CallId) {
-        self.log.write(Action::Abandoned { ask });
+    pub(crate) fn abandoned(&self, call_id: CallId) {
+        self.log.write(Action::Abandoned { call_id });
     }
 
-    pub(crate) fn ended(&self, ask: CallId) {
-        self.log.write(Action::Ended { ask });
+    pub(crate) fn ended(&self, call_id: CallId) {
+        self.log.write(Action::Ended { call_id });
     }
 
     /// Holds a granted lease, and releases it.
-    pub(crate) async fn tend(&self, ask: CallId, guard: Guard, usage: &LeaseUsage) {
-        self.granted(ask, &guard);
-        self.hold(ask, &guard, usage).await;
-        self.ended(ask);
+    pub(crate) async fn tend(&self, call_id: CallId, guard: Guard, usage: &LeaseUsage) {
+        self.granted(call_id, &guard);
+        self.hold(call_id, &guard, usage).await;
+        self.ended(call_id);
         if usage.is_dropped {
             return drop(guard);
         }
         let how = release(guard.release().await);
-        self.log.write(Action::Released { ask, how });
+        self.log.write(Action::Released { call_id, how });
     }
 
     /// Writes, holds the lease, and writes again, recording the lease's events.
-    pub(crate) async fn hold(&self, ask: CallId, guard: &Guard, usage: &LeaseUsage) {
-        let mut lease_observer = LeaseObserver::new(self, ask, guard);
-        lease_observer.during(self.offer(ask, guard)).await;
+    pub(crate) async fn hold(&self, call_id: CallId, guard: &Guard, usage: &LeaseUsage) {
+        let mut lease_observer = LeaseObserver::new(self, call_id, guard);
+        lease_observer.during(self.offer(call_id, guard)).await;
         let mut increment = None;
         if usage.writes_late {
             increment = Some(
@@ -186,25 +186,25 @@ impl Recorder {
             if extends > 0 {
                 let extended = lease_observer.during(guard.extend()).await;
                 let until = extended.ok().map(|()| guard.valid_until().as_nanos());
-                self.log.write(Action::Extended { ask, until });
+                self.log.write(Action::Extended { call_id, until });
             }
         }
         if let Some(increment) = increment {
-            lease_observer.during(self.offer(ask, guard)).await;
+            lease_observer.during(self.offer(call_id, guard)).await;
             lease_observer
                 .during(increment.write(self.data.clone(), guard))
                 .await;
         }
     }
 
-    async fn offer(&self, ask: CallId, guard: &Guard) {
+    async fn offer(&self, call_id: CallId, guard: &Guard) {
         let (key, fence) = (guard.key().to_string(), guard.fence().get());
         let believed = !guard.remaining().is_zero();
         // If nothing accepts the write, the run is over.
-        let _ = fenced_store::offer(&self.register, ask, &key, fence, believed).await;
+        let _ = fenced_store::offer(&self.register, call_id, &key, fence, believed).await;
         if let Some(is_taken) = redis_store::write(self.data.clone(), guard).await {
             self.log.write(Action::Wrote {
-                ask,
+                call_id,
                 key,
                 fence,
                 is_taken,
@@ -222,51 +222,51 @@ impl Recorder {
         usage: &LeaseUsage,
     ) {
         let asks = || (first..).zip(keys);
-        for ((ask, _), (key, fence)) in asks().zip(set.fences()) {
+        for ((call_id, _), (key, fence)) in asks().zip(set.fences()) {
             let until = set.valid_until().as_nanos();
-            self.granted_to(ask, key.as_bytes(), fence.get(), until);
+            self.granted_to(call_id, key.as_bytes(), fence.get(), until);
         }
         let lost = tokio::time::timeout(usage.hold, set.lost()).await;
         if let Ok((key, _)) = &lost {
             let of_key = |(_, other): &(CallId, &String)| other.as_bytes() == key.as_bytes();
-            let (ask, _) = asks().find(of_key).expect("a key of the set");
-            self.log.write(Action::Lost { ask });
+            let (call_id, _) = asks().find(of_key).expect("a key of the set");
+            self.log.write(Action::Lost { call_id });
         }
-        asks().for_each(|(ask, _)| self.ended(ask));
+        asks().for_each(|(call_id, _)| self.ended(call_id));
         if usage.is_dropped {
             return drop(set);
         }
         let how = release(set.release().await);
         // A set has one result, which does not say which lease it is about.
         if keys.len() == 1 || how == Release::InTime {
-            asks().for_each(|(ask, _)| self.log.write(Action::Released { ask, how }));
+            asks().for_each(|(call_id, _)| self.log.write(Action::Released { call_id, how }));
         }
     }
 
     /// Holds a permit and releases it. The permits' call IDs are numbered from `first`.
     pub(crate) async fn tend_permit(&self, first: CallId, permit: PermitGuard, usage: &LeaseUsage) {
-        let ask = first + CallId::from(permit.slot());
+        let call_id = first + CallId::from(permit.slot());
         let (fence, until) = (permit.fence().get(), permit.valid_until().as_nanos());
-        self.granted_to(ask, SEMAPHORE.as_bytes(), fence, until);
+        self.granted_to(call_id, SEMAPHORE.as_bytes(), fence, until);
         if tokio::time::timeout(usage.hold, permit.lost())
             .await
             .is_ok()
         {
-            self.log.write(Action::Lost { ask });
+            self.log.write(Action::Lost { call_id });
         }
-        self.ended(ask);
+        self.ended(call_id);
         if usage.is_dropped {
             return drop(permit);
         }
         let how = release(permit.release().await);
-        self.log.write(Action::Released { ask, how });
+        self.log.write(Action::Released { call_id, how });
     }
 }
 
 /// Observes a lease, whatever its holder does at the same time.
 struct LeaseObserver<'a> {
     recorder: &'a Recorder,
-    ask: CallId,
+    call_id: CallId,
     guard: &'a Guard,
     until: ringlock::Instant,
     lost: Pin<Box<dyn Future<Output = Loss> + Send>>,
@@ -274,10 +274,10 @@ struct LeaseObserver<'a> {
 }
 
 impl<'a> LeaseObserver<'a> {
-    fn new(recorder: &'a Recorder, ask: CallId, guard: &'a Guard) -> Self {
+    fn new(recorder: &'a Recorder, call_id: CallId, guard: &'a Guard) -> Self {
         Self {
             recorder,
-            ask,
+            call_id,
             guard,
             until: guard.valid_until(),
             lost: Box::pin(guard.lost()),
@@ -303,17 +303,17 @@ impl<'a> LeaseObserver<'a> {
     }
 
     fn glance(&mut self, is_reported: bool) {
-        let ask = self.ask;
+        let call_id = self.call_id;
         // Recorded before the loss, because the lease may have been extended unnoticed.
         let moved = self.guard.valid_until();
         if moved > self.until {
             self.until = moved;
             let until = moved.as_nanos();
-            self.recorder.log.write(Action::Kept { ask, until });
+            self.recorder.log.write(Action::Kept { call_id, until });
         }
         if is_reported {
             self.is_lost = true;
-            self.recorder.log.write(Action::Lost { ask });
+            self.recorder.log.write(Action::Lost { call_id });
         }
     }
 }

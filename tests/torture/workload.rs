@@ -140,11 +140,11 @@ impl LeaseHandle {
         acquire: Acquire,
         usage: LeaseUsage,
     ) {
-        let ask = self.recorder.asked(&[key.into()], ttl, wait);
-        let label = self.recorder.label(ask, &[key.into()]);
+        let call_id = self.recorder.asked(&[key.into()], ttl, wait);
+        let label = self.recorder.label(call_id, &[key.into()]);
         match acquire.label(&label).await {
-            Ok(guard) => self.recorder.tend(ask, guard, &usage).await,
-            Err(error) => self.recorder.refused(ask, key, &error),
+            Ok(guard) => self.recorder.tend(call_id, guard, &usage).await,
+            Err(error) => self.recorder.refused(call_id, key, &error),
         }
     }
 
@@ -163,9 +163,9 @@ impl LeaseHandle {
             few @ 1..6 => few,
             _ => u32::MAX,
         };
-        let ask = self.recorder.asked(&[key.into()], ttl, wait);
+        let call_id = self.recorder.asked(&[key.into()], ttl, wait);
         let acquired = {
-            let acquire = acquire.label(&self.recorder.label(ask, &[key.into()]));
+            let acquire = acquire.label(&self.recorder.label(call_id, &[key.into()]));
             let mut acquire = pin!(acquire.into_future());
             let polled = poll_fn(|context| {
                 if polls == 0 {
@@ -177,9 +177,9 @@ impl LeaseHandle {
             tokio::time::timeout(limit, polled).await.ok().flatten()
         };
         match acquired {
-            Some(Ok(guard)) => self.recorder.tend(ask, guard, &usage).await,
-            Some(Err(error)) => self.recorder.refused(ask, key, &error),
-            None => self.recorder.abandoned(ask),
+            Some(Ok(guard)) => self.recorder.tend(call_id, guard, &usage).await,
+            Some(Err(error)) => self.recorder.refused(call_id, key, &error),
+            None => self.recorder.abandoned(call_id),
         }
     }
 
@@ -192,19 +192,19 @@ impl LeaseHandle {
         usage: LeaseUsage,
     ) {
         let recorder = &self.recorder;
-        let ask = recorder.asked(&[key.into()], ttl, wait);
+        let call_id = recorder.asked(&[key.into()], ttl, wait);
         let mut has_run = false;
-        let acquire = acquire.label(&recorder.label(ask, &[key.into()]));
+        let acquire = acquire.label(&recorder.label(call_id, &[key.into()]));
         let result = acquire
             .with(async |guard| {
                 has_run = true;
-                recorder.granted(ask, guard);
-                recorder.hold(ask, guard, &usage).await;
-                recorder.ended(ask);
+                recorder.granted(call_id, guard);
+                recorder.hold(call_id, guard, &usage).await;
+                recorder.ended(call_id);
             })
             .await;
         if let (Err(error), false) = (result, has_run) {
-            recorder.refused(ask, key, &error.into());
+            recorder.refused(call_id, key, &error.into());
         }
     }
 
@@ -221,13 +221,13 @@ impl LeaseHandle {
         let mut outcomes = acquire.label(&recorder.label(first, &keys)).outcomes();
         let mut tending = JoinSet::new();
         while let Some((key, result)) = outcomes.next().await {
-            let ask = ask_of(first, &keys, &key);
+            let call_id = call_id_of(first, &keys, &key);
             match result {
                 Ok(guard) => {
                     let (recorder, usage) = (Arc::clone(recorder), usage.clone());
-                    tending.spawn(async move { recorder.tend(ask, guard, &usage).await });
+                    tending.spawn(async move { recorder.tend(call_id, guard, &usage).await });
                 }
-                Err(error) => recorder.refused(ask, &key, &error),
+                Err(error) => recorder.refused(call_id, &key, &error),
             }
         }
         tending.join_all().await;
@@ -263,11 +263,11 @@ impl LeaseHandle {
             Err(error) => {
                 // The error concerns one key; the other requests are abandoned.
                 let culprit = culprit(&error);
-                for (ask, key) in (first..).zip(&keys) {
+                for (call_id, key) in (first..).zip(&keys) {
                     if culprit.as_ref() == Some(key) {
-                        recorder.refused(ask, key, &error);
+                        recorder.refused(call_id, key, &error);
                     } else {
-                        recorder.abandoned(ask);
+                        recorder.abandoned(call_id);
                     }
                 }
             }
@@ -275,7 +275,7 @@ impl LeaseHandle {
     }
 }
 
-fn ask_of(first: CallId, keys: &[String], key: &str) -> CallId {
+fn call_id_of(first: CallId, keys: &[String], key: &str) -> CallId {
     let index = keys.iter().position(|one| one == key);
     first + index.expect("a key of the call") as CallId
 }

@@ -20,12 +20,12 @@ struct Resource<'a>(BTreeMap<&'a str, (u64, CallId)>);
 
 impl<'a> Resource<'a> {
     /// If a write with `fence` is stale, returns the call that overtook it.
-    fn write(&mut self, key: &'a str, fence: u64, ask: CallId) -> Option<CallId> {
-        let highest = self.0.entry(key).or_insert((fence, ask));
+    fn write(&mut self, key: &'a str, fence: u64, call_id: CallId) -> Option<CallId> {
+        let highest = self.0.entry(key).or_insert((fence, call_id));
         if fence < highest.0 {
             return Some(highest.1);
         }
-        *highest = (fence, ask);
+        *highest = (fence, call_id);
         None
     }
 }
@@ -49,22 +49,22 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Counts 
                 }
             }
             Action::Offered {
-                ask,
+                call_id,
                 key,
                 fence,
                 is_taken,
                 believed,
             } => {
                 verdicts.examined(Claim::FencedStore, 1);
-                let overtaken = resource.write(key, *fence, *ask);
+                let overtaken = resource.write(key, *fence, *call_id);
                 if overtaken.is_some() {
                     counts.stale += 1;
                     counts.stale_believed += u64::from(*believed);
                 }
                 if let (Some(by), true) = (overtaken, is_taken) {
-                    let calls: Vec<usize> = [by, *ask]
+                    let calls: Vec<usize> = [by, *call_id]
                         .iter()
-                        .filter_map(|&ask| timeline.place(ask))
+                        .filter_map(|&call_id| timeline.place(call_id))
                         .collect();
                     let text = format!("a stale write of {key:?} with fence {fence} was taken");
                     verdicts.broken(Claim::FencedStore, at, &calls, text);

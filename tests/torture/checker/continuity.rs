@@ -195,8 +195,8 @@ fn report(timeline: &Timeline<'_>, look: &Observation, key: u32) -> String {
     let serves = look.serves.map(|view| timeline.views.name(view));
     let entry = look.entry(key).map(|(whose, remaining)| {
         let whose = match whose {
-            EntryOwner::Of(place) => format!("{:x}", timeline.calls[place as usize].ask),
-            EntryOwner::Stray(ask) => format!("{ask:x}"),
+            EntryOwner::Of(place) => format!("{:x}", timeline.calls[place as usize].call_id),
+            EntryOwner::Stray(call_id) => format!("{call_id:x}"),
             EntryOwner::Kept(worker) => format!("worker {worker}"),
             EntryOwner::Foreign => "another".to_owned(),
         };

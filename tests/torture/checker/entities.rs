@@ -45,7 +45,7 @@ pub(super) enum Answer {
 
 /// One call that requests a lease, and the lease.
 pub(super) struct Call {
-    pub(super) ask: CallId,
+    pub(super) call_id: CallId,
     pub(super) by: u32,
     pub(super) key: u32,
     pub(super) asked: Time,

@@ -52,16 +52,18 @@ impl Observation {
         else {
             return None;
         };
-        let whose = |ask: Option<CallId>| match ask {
+        let whose = |call_id: Option<CallId>| match call_id {
             None => EntryOwner::Foreign,
-            Some(ask) if ask as u32 == 0 => EntryOwner::Kept((ask >> 32) as u32),
-            Some(ask) => {
-                let place = timeline.place(ask);
-                place.map_or(EntryOwner::Stray(ask), |place| EntryOwner::Of(place as u32))
+            Some(call_id) if call_id as u32 == 0 => EntryOwner::Kept((call_id >> 32) as u32),
+            Some(call_id) => {
+                let place = timeline.place(call_id);
+                place.map_or(EntryOwner::Stray(call_id), |place| {
+                    EntryOwner::Of(place as u32)
+                })
             }
         };
-        let entry = |(key, ask, remaining): &(String, Option<CallId>, Time)| {
-            Some((timeline.keys.find(key)?, whose(*ask), *remaining))
+        let entry = |(key, call_id, remaining): &(String, Option<CallId>, Time)| {
+            Some((timeline.keys.find(key)?, whose(*call_id), *remaining))
         };
         let mut entries: Vec<(u32, EntryOwner, Time)> = entries.iter().filter_map(entry).collect();
         entries.sort_unstable_by_key(|&(key, ..)| key);

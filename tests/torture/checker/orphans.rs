@@ -52,13 +52,13 @@ impl Orphans {
                         self.entry(timeline, verdicts, look, (place, remaining));
                     }
                 }
-                EntryOwner::Stray(ask) => {
+                EntryOwner::Stray(call_id) => {
                     // A killed worker may have died before it recorded the call.
-                    let worker = timeline.workers.get(&((ask >> 32) as u32));
+                    let worker = timeline.workers.get(&((call_id >> 32) as u32));
                     self.unknown += 1;
                     if worker.is_none_or(|worker| worker.slain.is_none()) {
                         let key = timeline.keys.name(key);
-                        let text = format!("{key:?} is locked by {ask:x}, who never asked");
+                        let text = format!("{key:?} is locked by {call_id:x}, who never asked");
                         verdicts.broken(Claim::Orphans, look.at, &[], text);
                     }
                 }

@@ -35,7 +35,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) {
     let mut missing: BTreeMap<(&str, u64), usize> = BTreeMap::new();
     for record in &timeline.order {
         let Action::Wrote {
-            ask,
+            call_id,
             key,
             fence,
             is_taken,
@@ -55,7 +55,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) {
             (!is_late).then_some("was refused, and no later holder has written")
         };
         if let Some(text) = text {
-            let calls: Vec<usize> = timeline.place(*ask).into_iter().collect();
+            let calls: Vec<usize> = timeline.place(*call_id).into_iter().collect();
             let text = format!("a write of {key:?} with fence {fence} {text}");
             verdicts.broken(Claim::FencedRedis, record.at, &calls, text);
         }

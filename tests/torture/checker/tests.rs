@@ -41,61 +41,61 @@ fn by(at: Time, by: u32, action: Action) -> Record {
     Record { at, by, action }
 }
 
-fn ask(worker: u32, number: u64) -> CallId {
+fn call_id(worker: u32, number: u64) -> CallId {
     u64::from(worker) << 32 | number
 }
 
-fn call_record(at: Time, ask: CallId, action: Action) -> Record {
-    by(at, (ask >> 32) as u32, action)
+fn call_record(at: Time, call_id: CallId, action: Action) -> Record {
+    by(at, (call_id >> 32) as u32, action)
 }
 
-fn asked(at: Time, ask: CallId, wait: Time) -> Record {
+fn asked(at: Time, call_id: CallId, wait: Time) -> Record {
     let action = Action::Requested {
-        ask,
+        call_id,
         key: "k".into(),
         ttl: TTL,
         wait: wait * MS,
     };
-    call_record(at, ask, action)
+    call_record(at, call_id, action)
 }
 
 fn set(replicas: usize) -> Vec<String> {
     NODES[..replicas].iter().map(ToString::to_string).collect()
 }
 
-fn granted(at: Time, ask: CallId, fence: u64, until: Time) -> Record {
+fn granted(at: Time, call_id: CallId, fence: u64, until: Time) -> Record {
     let action = Action::Granted {
-        ask,
+        call_id,
         fence,
         until: until * MS,
         view: VIEW.into(),
         replicas: set(3),
     };
-    call_record(at, ask, action)
+    call_record(at, call_id, action)
 }
 
-fn refused(at: Time, ask: CallId, refusal: Refusal) -> Record {
+fn refused(at: Time, call_id: CallId, refusal: Refusal) -> Record {
     let action = Action::Refused {
-        ask,
+        call_id,
         refusal,
         view: VIEW.into(),
         replicas: set(3),
         error: "no".into(),
     };
-    call_record(at, ask, action)
+    call_record(at, call_id, action)
 }
 
-fn kept(at: Time, ask: CallId, until: Time) -> Record {
+fn kept(at: Time, call_id: CallId, until: Time) -> Record {
     let until = until * MS;
-    call_record(at, ask, Action::Kept { ask, until })
+    call_record(at, call_id, Action::Kept { call_id, until })
 }
 
-fn lost(at: Time, ask: CallId) -> Record {
-    call_record(at, ask, Action::Lost { ask })
+fn lost(at: Time, call_id: CallId) -> Record {
+    call_record(at, call_id, Action::Lost { call_id })
 }
 
-fn ended(at: Time, ask: CallId) -> Record {
-    call_record(at, ask, Action::Ended { ask })
+fn ended(at: Time, call_id: CallId) -> Record {
+    call_record(at, call_id, Action::Ended { call_id })
 }
 
 fn stalled(from: Time, to: Time, worker: u32) -> Record {

@@ -96,56 +96,56 @@ impl<'a> Timeline<'a> {
         timeline
     }
 
-    pub(super) fn place(&self, ask: CallId) -> Option<usize> {
-        self.places.get(&ask).map(|&place| place as usize)
+    pub(super) fn place(&self, call_id: CallId) -> Option<usize> {
+        self.places.get(&call_id).map(|&place| place as usize)
     }
 
     fn take(&mut self, reading: &mut Reading<'a>, record: &'a Record) {
         let at = record.at;
         match &record.action {
             Action::Requested {
-                ask,
+                call_id,
                 key,
                 ttl,
                 wait,
-            } => self.asked(record, *ask, key, (*ttl, *wait)),
+            } => self.asked(record, *call_id, key, (*ttl, *wait)),
             Action::Granted {
-                ask,
+                call_id,
                 fence,
                 until,
                 view,
                 replicas,
             } => {
                 let (fence, until) = (self.eras.rank(*fence, at), *until);
-                if let Some(call) = self.answered(*ask, at, Answer::Granted) {
+                if let Some(call) = self.answered(*call_id, at, Answer::Granted) {
                     (call.fence, call.until, call.last_until) = (fence, until, until);
-                    self.went_by(reading, *ask, view, replicas);
+                    self.went_by(reading, *call_id, view, replicas);
                 }
             }
             Action::Refused {
-                ask,
+                call_id,
                 refusal,
                 view,
                 replicas,
                 error,
             } => {
-                if let Some(call) = self.answered(*ask, at, Answer::Refused(*refusal)) {
+                if let Some(call) = self.answered(*call_id, at, Answer::Refused(*refusal)) {
                     call.met_a_hold = error.contains("wall clock was stepped");
-                    self.went_by(reading, *ask, view, replicas);
+                    self.went_by(reading, *call_id, view, replicas);
                 }
             }
-            Action::Abandoned { ask } => {
-                self.answered(*ask, at, Answer::Abandoned);
+            Action::Abandoned { call_id } => {
+                self.answered(*call_id, at, Answer::Abandoned);
             }
-            Action::Kept { ask, until } => self.moved(*ask, at, Some(*until)),
-            Action::Extended { ask, until } => self.moved(*ask, at, *until),
-            Action::Lost { ask } => {
-                if let Some(call) = self.call(*ask) {
+            Action::Kept { call_id, until } => self.moved(*call_id, at, Some(*until)),
+            Action::Extended { call_id, until } => self.moved(*call_id, at, *until),
+            Action::Lost { call_id } => {
+                if let Some(call) = self.call(*call_id) {
                     call.lost.get_or_insert(at);
                 }
             }
-            Action::Ended { ask } => {
-                if let Some(call) = self.call(*ask) {
+            Action::Ended { call_id } => {
+                if let Some(call) = self.call(*call_id) {
                     call.ended.get_or_insert(at);
                 }
             }
@@ -191,13 +191,13 @@ impl<'a> Timeline<'a> {
         id
     }
 
-    fn asked(&mut self, record: &Record, ask: CallId, key: &'a str, (ttl, wait): (Time, Time)) {
+    fn asked(&mut self, record: &Record, call_id: CallId, key: &'a str, (ttl, wait): (Time, Time)) {
         let key = self.key(key);
         let place = self.calls.len() as u32;
-        self.places.insert(ask, place);
+        self.places.insert(call_id, place);
         self.by_key[key as usize].push(place);
         self.calls.push(Call {
-            ask,
+            call_id,
             by: record.by,
             key,
             asked: record.at,
@@ -218,16 +218,16 @@ impl<'a> Timeline<'a> {
         });
     }
 
-    fn call(&mut self, ask: CallId) -> Option<&mut Call> {
-        let Some(place) = self.place(ask) else {
-            self.strays.insert(ask);
+    fn call(&mut self, call_id: CallId) -> Option<&mut Call> {
+        let Some(place) = self.place(call_id) else {
+            self.strays.insert(call_id);
             return None;
         };
         self.calls.get_mut(place)
     }
 
-    fn answered(&mut self, ask: CallId, at: Time, answer: Answer) -> Option<&mut Call> {
-        let call = self.call(ask)?;
+    fn answered(&mut self, call_id: CallId, at: Time, answer: Answer) -> Option<&mut Call> {
+        let call = self.call(call_id)?;
         (call.answer, call.done) = (answer, at);
         Some(call)
     }
@@ -235,7 +235,7 @@ impl<'a> Timeline<'a> {
     fn went_by(
         &mut self,
         reading: &mut Reading<'a>,
-        ask: CallId,
+        call_id: CallId,
         view: &'a str,
         set: &'a [String],
     ) {
@@ -254,15 +254,15 @@ impl<'a> Timeline<'a> {
             reading.sets.insert(set, id);
             id
         });
-        if let Some(call) = self.call(ask) {
+        if let Some(call) = self.call(call_id) {
             (call.view, call.set) = (view, set);
             let key = call.key;
             self.placed.insert((key, view), set);
         }
     }
 
-    fn moved(&mut self, ask: CallId, at: Time, until: Option<Time>) {
-        if let (Some(call), Some(until)) = (self.call(ask), until) {
+    fn moved(&mut self, call_id: CallId, at: Time, until: Option<Time>) {
+        if let (Some(call), Some(until)) = (self.call(call_id), until) {
             call.moves.push((at, until));
             call.last_until = call.last_until.max(until);
         }

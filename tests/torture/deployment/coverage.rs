@@ -20,12 +20,12 @@ pub(crate) fn gaps(settings: &Settings, records: &[Record]) -> Vec<String> {
                 // Events kill workers too.
                 None => has_planned_fault |= !matches!(fault, Fault::WorkerKilled { .. }),
             },
-            Action::Launched { ask, setup } => {
-                jobs.insert(ask, setup_kind(setup));
+            Action::Launched { call_id, setup } => {
+                jobs.insert(call_id, setup_kind(setup));
             }
             Action::Granted { .. } if record.by != JOBS_PROCESS => has_worker_grant = true,
-            Action::Granted { ask, .. } => granted.extend(jobs.get(ask).copied()),
-            Action::Refused { ask, .. } => refused.extend(jobs.get(ask).copied()),
+            Action::Granted { call_id, .. } => granted.extend(jobs.get(call_id).copied()),
+            Action::Refused { call_id, .. } => refused.extend(jobs.get(call_id).copied()),
             _ => {}
         }
     }
@@ -98,8 +98,8 @@ fn a_run_without_faults_or_grants_has_gaps() {
         is_again: false,
     };
     let struck = |fault| (0, Action::FaultStarted { id: 1, fault });
-    let granted = |ask| Action::Granted {
-        ask,
+    let granted = |call_id| Action::Granted {
+        call_id,
         fence: 1,
         until: 1,
         view: String::new(),
@@ -109,7 +109,7 @@ fn a_run_without_faults_or_grants_has_gaps() {
     let complete = [
         struck(Fault::SentinelFailover { node: "a".into() }),
         struck(Fault::Frozen { node: "a".into() }),
-        (JOBS_PROCESS, Action::Launched { ask: 1, setup }),
+        (JOBS_PROCESS, Action::Launched { call_id: 1, setup }),
         (JOBS_PROCESS, granted(1)),
         (1, granted(2)),
     ]

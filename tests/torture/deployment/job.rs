@@ -28,7 +28,7 @@ const CONTENDED: i32 = 6;
 
 /// A running job. It is killed on drop.
 pub(super) struct Job {
-    ask: CallId,
+    call_id: CallId,
     child: Child,
     heartbeats: PathBuf,
     stderr: PathBuf,
@@ -38,7 +38,7 @@ impl Job {
     pub(super) fn launch(
         cli: &Cli,
         log: &Log,
-        ask: CallId,
+        call_id: CallId,
         setup: &Setup,
         request: &Request,
     ) -> Self {
@@ -59,15 +59,15 @@ impl Job {
             .env(JOB, job)
             .stderr(File::create(&stderr).expect("a file"));
         log.write(Action::Requested {
-            ask,
+            call_id,
             key: request.key.clone(),
             ttl: MAX_TTL.as_nanos() as Time,
             wait: request.wait.as_nanos() as Time,
         });
         let setup = setup.clone();
-        log.write(Action::Launched { ask, setup });
+        log.write(Action::Launched { call_id, setup });
         Self {
-            ask,
+            call_id,
             child: command
                 .spawn()
                 .expect("the CLI, built with the feature `cli`"),
@@ -87,7 +87,7 @@ impl Job {
 
     /// Kills the job if it still runs, and records its outcome.
     pub(super) fn finish(mut self, log: &Log) {
-        let ask = self.ask;
+        let call_id = self.call_id;
         self.child.kill().expect("a child");
         let code = self.child.wait().expect("its status").code();
         let heartbeats = std::fs::read_to_string(&self.heartbeats).unwrap_or_default();
@@ -97,16 +97,16 @@ impl Job {
                 log.write_at(
                     from,
                     Action::Granted {
-                        ask,
+                        call_id,
                         fence,
                         until,
                         view,
                         replicas,
                     },
                 );
-                log.write_at(until, Action::Ended { ask });
+                log.write_at(until, Action::Ended { call_id });
             }
-            (None, None) => log.write(Action::Abandoned { ask }),
+            (None, None) => log.write(Action::Abandoned { call_id }),
             (None, Some(code)) => {
                 let stderr = std::fs::read_to_string(&self.stderr).expect("its output");
                 let refusal = match code {
@@ -115,7 +115,7 @@ impl Job {
                 };
                 let error = format!("exit code {code}: {stderr}");
                 log.write(Action::Refused {
-                    ask,
+                    call_id,
                     refusal,
                     view,
                     replicas,

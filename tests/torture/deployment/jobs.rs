@@ -162,9 +162,9 @@ impl<'a> Jobs<'a> {
             },
             _ => (schedule.request(), None),
         };
-        let ask =
+        let call_id =
             any_of(JOBS_PROCESS) | CallId::from(self.launched.fetch_add(1, Ordering::Relaxed));
-        let mut job = Job::launch(self.cli, &self.log, ask, setup, &request);
+        let mut job = Job::launch(self.cli, &self.log, call_id, setup, &request);
         while job.is_running() {
             let mut gate = self.gate.lock();
             if job.is_granted() {

@@ -28,7 +28,7 @@ const SLOW: [Time; 2] = [50 * SECOND, 58 * SECOND];
 /// A node's entry for a key, from when to when.
 struct Entry {
     key: usize,
-    ask: CallId,
+    call_id: CallId,
     node: usize,
     from: Time,
     to: Time,
@@ -140,31 +140,31 @@ impl World {
         let worker = self.worker(at);
         let count = self.asks.entry(worker).or_default();
         *count += 1;
-        let ask = ask(worker, *count);
+        let call_id = call_id(worker, *count);
         let key = format!("k{key}");
         let ttl = TTL;
         self.record(
             at,
             worker,
             Action::Requested {
-                ask,
+                call_id,
                 key,
                 ttl,
                 wait,
             },
         );
-        ask
+        call_id
     }
 
-    fn refuse(&mut self, at: Time, key: usize, ask: CallId, refusal: Refusal) {
+    fn refuse(&mut self, at: Time, key: usize, call_id: CallId, refusal: Refusal) {
         let action = Action::Refused {
-            ask,
+            call_id,
             refusal,
             view: view(at).into(),
             replicas: nodes(key).map(|node| NODES[node].to_owned()).to_vec(),
             error: "no".into(),
         };
-        self.record(at, (ask >> 32) as u32, action);
+        self.record(at, (call_id >> 32) as u32, action);
     }
 
     /// The nodes of `key` that answer and have no entry.
@@ -182,7 +182,7 @@ impl World {
         let (mut at, mut free_at) = (SECOND, SECOND);
         while at < END - 5 * SECOND {
             let wait = [0, 500, 1000][self.rng.random_range(0..3)] * MS;
-            let ask = self.request(at, key, wait);
+            let call_id = self.request(at, key, wait);
             if nodes(key)
                 .into_iter()
                 .filter(|&node| answers(node, at))
@@ -190,7 +190,7 @@ impl World {
                 < 2
             {
                 let done = at + wait.max(100 * MS) + self.some(0, 40);
-                self.refuse(done, key, ask, Refusal::NoQuorum);
+                self.refuse(done, key, call_id, Refusal::NoQuorum);
                 at = done + self.some(1, 400);
                 continue;
             }
@@ -201,11 +201,11 @@ impl World {
             let open = self.open(key, tries);
             if open.len() < 2 || tries > at + wait {
                 let done = at + wait + self.some(1, 30);
-                self.refuse(done, key, ask, Refusal::Contended);
+                self.refuse(done, key, call_id, Refusal::Contended);
                 at = done + self.some(1, 100);
                 continue;
             }
-            let end = self.lease(key, ask, tries, &open);
+            let end = self.lease(key, call_id, tries, &open);
             free_at = end + 3 * MS;
             // The next caller is there already, or arrives later.
             let next = match self.rng.random_range(0..3) {
@@ -217,8 +217,8 @@ impl World {
     }
 
     /// Generates one lease; returns its end.
-    fn lease(&mut self, key: usize, ask: CallId, at: Time, open: &[usize]) -> Time {
-        let worker = (ask >> 32) as u32;
+    fn lease(&mut self, key: usize, call_id: CallId, at: Time, open: &[usize]) -> Time {
+        let worker = (call_id >> 32) as u32;
         let slow = if open.contains(&4) && is_within(at, SLOW) {
             40 * MS
         } else {
@@ -228,14 +228,14 @@ impl World {
         let mut until = at + TTL - 12 * MS;
         self.fence += 1;
         let action = Action::Granted {
-            ask,
+            call_id,
             fence: self.fence,
             until,
             view: view(granted).into(),
             replicas: nodes(key).map(|node| NODES[node].to_owned()).to_vec(),
         };
         self.record(granted, worker, action);
-        self.write(granted + MS, key, ask, self.fence);
+        self.write(granted + MS, key, call_id, self.fence);
         let mut expiry: BTreeMap<usize, (Time, Time)> = open
             .iter()
             .map(|&node| (node, (at + MS / 2, at + MS / 2 + TTL)))
@@ -259,7 +259,7 @@ impl World {
                     .filter(|(node, _)| answers(**node, renewal));
                 nodes.for_each(|(_, it)| it.1 = renewal + TTL);
                 until = until.max(renewal + TTL - 12 * MS);
-                self.record(renewal + 2 * MS, worker, Action::Kept { ask, until });
+                self.record(renewal + 2 * MS, worker, Action::Kept { call_id, until });
             }
             renewal += 333 * MS;
         }
@@ -270,7 +270,7 @@ impl World {
         let is_released = end < until && !is_slain;
         let over = end.min(until);
         if is_released {
-            self.release(over, worker, ask, key);
+            self.release(over, worker, call_id, key);
         } else if !is_slain {
             let reported = if worker == 2 && is_within(until, PAUSED) {
                 PAUSED[1]
@@ -278,9 +278,9 @@ impl World {
                 until
             };
             let reported = reported + self.some(0, 20);
-            self.record(reported, worker, Action::Lost { ask });
+            self.record(reported, worker, Action::Lost { call_id });
         }
-        self.leave(key, ask, expiry, is_released.then_some(over));
+        self.leave(key, call_id, expiry, is_released.then_some(over));
         over
     }
 
@@ -288,7 +288,7 @@ impl World {
     fn leave(
         &mut self,
         key: usize,
-        ask: CallId,
+        call_id: CallId,
         expiry: BTreeMap<usize, (Time, Time)>,
         released: Option<Time>,
     ) {
@@ -301,7 +301,7 @@ impl World {
             }
             self.entries.push(Entry {
                 key,
-                ask,
+                call_id,
                 node,
                 from,
                 to,
@@ -309,14 +309,14 @@ impl World {
         }
     }
 
-    fn release(&mut self, at: Time, worker: u32, ask: CallId, key: usize) {
-        self.record(at, worker, Action::Ended { ask });
+    fn release(&mut self, at: Time, worker: u32, call_id: CallId, key: usize) {
+        self.record(at, worker, Action::Ended { call_id });
         let how = Release::InTime;
-        self.record(at + 3 * MS, worker, Action::Released { ask, how });
+        self.record(at + 3 * MS, worker, Action::Released { call_id, how });
         // A holder that died too long ago to be remembered writes once more,
         // stale.
         if self.fence > 100 && self.rng.random_bool(0.05) {
-            self.write(at + MS, key, ask, 1);
+            self.write(at + MS, key, call_id, 1);
         }
         if self.rng.random_bool(0.3) {
             // Another call tries while it is held, and another one gives up.
@@ -326,16 +326,16 @@ impl World {
                 self.refuse(before + 2 * MS, key, other, Refusal::Contended);
             } else {
                 let by = (other >> 32) as u32;
-                self.record(before + 2 * MS, by, Action::Abandoned { ask: other });
+                self.record(before + 2 * MS, by, Action::Abandoned { call_id: other });
             }
         }
     }
 
-    fn write(&mut self, at: Time, key: usize, ask: CallId, fence: u64) {
+    fn write(&mut self, at: Time, key: usize, call_id: CallId, fence: u64) {
         let key = format!("k{key}");
         let is_taken = fence > 1 || self.fence == 1;
         let action = Action::Offered {
-            ask,
+            call_id,
             key: key.clone(),
             fence,
             is_taken,
@@ -343,7 +343,7 @@ impl World {
         };
         self.record(at, 9, action);
         let action = Action::Wrote {
-            ask,
+            call_id,
             key,
             fence,
             is_taken,
@@ -375,7 +375,7 @@ impl World {
                 let entry = |it: &Entry| {
                     // Extended just now, for at most a TTL.
                     let left = (it.to - from).min(TTL);
-                    (format!("k{}", it.key), Some(it.ask), left)
+                    (format!("k{}", it.key), Some(it.call_id), left)
                 };
                 let action = Action::Observed {
                     node: (*name).to_owned(),

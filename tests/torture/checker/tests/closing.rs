@@ -23,9 +23,9 @@ fn views_rise() {
 fn a_stale_write_that_is_taken_is_detected() {
     let offered = |at, fence, is_taken, believed| {
         let key = "k".to_owned();
-        let ask = ask(1, fence);
+        let call_id = call_id(1, fence);
         let action = Action::Offered {
-            ask,
+            call_id,
             key,
             fence,
             is_taken,
@@ -71,9 +71,9 @@ fn only_the_control_may_lose_an_update() {
 #[test]
 fn redis_must_refuse_late_writes_and_no_others() {
     let wrote = |at, fence, is_taken| {
-        let (ask, key) = (ask(1, fence), "k".to_owned());
+        let (call_id, key) = (call_id(1, fence), "k".to_owned());
         let action = Action::Wrote {
-            ask,
+            call_id,
             key,
             fence,
             is_taken,
@@ -108,20 +108,20 @@ fn grants_that_do_not_resume_are_detected() {
         injected_fault(from, from + 100, id, Fault::Killed { node, back })
     };
     let got = |number, at| {
-        let ask = ask(1, number);
+        let call_id = call_id(1, number);
         [
-            asked(at - 2, ask, 0),
-            granted(at, ask, at, at + 500),
-            ended(at + 50, ask),
+            asked(at - 2, call_id, 0),
+            granted(at, call_id, at, at + 500),
+            ended(at + 50, call_id),
         ]
     };
     // Requests that get no grant.
     let asks: Vec<Record> = (100..120)
         .flat_map(|number| {
-            let (ask, at) = (ask(2, number), 2_200 + 10 * number);
+            let (call_id, at) = (call_id(2, number), 2_200 + 10 * number);
             [
-                asked(at, ask, 0),
-                call_record(at + 1, ask, Action::Abandoned { ask }),
+                asked(at, call_id, 0),
+                call_record(at + 1, call_id, Action::Abandoned { call_id }),
             ]
         })
         .collect();
@@ -150,7 +150,7 @@ fn grants_that_do_not_resume_are_detected() {
 
 #[test]
 fn a_key_that_cannot_be_acquired_at_the_end_is_detected() {
-    let a = ask(1, 1);
+    let a = call_id(1, 1);
     let records = [asked(1000, a, 0), granted(1002, a, 5, 1990), ended(1100, a)];
     let swept = |error: Option<&str>| {
         let error = error.map(str::to_owned);
@@ -167,7 +167,7 @@ fn a_key_that_cannot_be_acquired_at_the_end_is_detected() {
 
 #[test]
 fn a_long_run_without_observations_proves_nothing() {
-    let a = ask(1, 1);
+    let a = call_id(1, 1);
     let records = |end| {
         vec![
             asked(1000, a, 0),
@@ -193,7 +193,7 @@ fn a_long_run_without_observations_proves_nothing() {
 
 #[test]
 fn a_torn_history_is_detected() {
-    let a = ask(1, 1);
+    let a = call_id(1, 1);
     assert_eq!(broken(&[granted(1002, a, 5, 1990)]), [Claim::Coverage]);
 }
 
@@ -205,7 +205,7 @@ fn no_records_are_no_success() {
 
 #[test]
 fn what_is_reported_shows_the_records_and_has_an_end() {
-    let [a, b] = [ask(1, 1), ask(2, 1)];
+    let [a, b] = [call_id(1, 1), call_id(2, 1)];
     let mut records = vec![
         asked(1000, a, 0),
         granted(1002, a, 5, 1990),
@@ -224,7 +224,7 @@ fn what_is_reported_shows_the_records_and_has_an_end() {
 
     let mut many = Vec::new();
     for number in 2..102 {
-        let other = ask(2, number);
+        let other = call_id(2, number);
         many.extend([asked(1200, other, 0), granted(1210, other, number, 1990)]);
         many.push(ended(1211, other));
     }

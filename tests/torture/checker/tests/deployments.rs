@@ -7,8 +7,11 @@ const CLOCK_EPOCH: u64 = 60_000;
 
 /// A lease of `worker` from `at`, for 500 ms, with a fence of `epoch`.
 fn lease(worker: u32, at: Time, epoch: u64) -> Vec<Record> {
-    let (ask, fence) = (ask(worker, 1), epoch << COUNTER_BITS | 1);
-    vec![asked(at - 1, ask, 0), granted(at, ask, fence, at + 500)]
+    let (call_id, fence) = (call_id(worker, 1), epoch << COUNTER_BITS | 1);
+    vec![
+        asked(at - 1, call_id, 0),
+        granted(at, call_id, fence, at + 500),
+    ]
 }
 
 fn forgotten(at: Time) -> Vec<Record> {

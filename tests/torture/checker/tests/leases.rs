@@ -3,7 +3,7 @@
 use super::*;
 
 fn one_after_the_other(second: Time) -> Vec<Record> {
-    let [a, b] = [ask(1, 1), ask(2, 1)];
+    let [a, b] = [call_id(1, 1), call_id(2, 1)];
     vec![
         asked(1000, a, 0),
         granted(1002, a, 5, 1990),
@@ -22,7 +22,7 @@ fn two_leases_at_once_are_detected() {
 
 #[test]
 fn a_lease_that_is_kept_lasts_longer_and_one_that_is_lost_less() {
-    let [a, b] = [ask(1, 1), ask(2, 1)];
+    let [a, b] = [call_id(1, 1), call_id(2, 1)];
     let mut records = vec![
         asked(1000, a, 0),
         granted(1002, a, 5, 1990),
@@ -43,7 +43,7 @@ fn a_lease_that_is_kept_lasts_longer_and_one_that_is_lost_less() {
 
 #[test]
 fn an_end_that_comes_too_late_permits_no_overlap() {
-    let [a, b] = [ask(1, 1), ask(2, 1)];
+    let [a, b] = [call_id(1, 1), call_id(2, 1)];
     let records = [
         asked(1000, a, 0),
         granted(1002, a, 5, 1990),
@@ -109,7 +109,7 @@ fn a_stepped_clock_is_tolerated_for_one_node_only() {
 #[test]
 fn fences_out_of_order_are_detected() {
     let records = |second_asked, fence| {
-        let [a, b] = [ask(1, 1), ask(2, 1)];
+        let [a, b] = [call_id(1, 1), call_id(2, 1)];
         vec![
             asked(1000, a, 0),
             granted(1002, a, 5, 1990),
@@ -134,7 +134,7 @@ fn fences_out_of_order_are_detected() {
 }
 
 fn runs_out(reported: Option<Time>) -> Vec<Record> {
-    let a = ask(1, 1);
+    let a = call_id(1, 1);
     let mut records = vec![asked(1000, a, 0), granted(1002, a, 5, 1990)];
     records.extend(reported.map(|at| lost(at, a)));
     records.push(by(3000, 1, Action::Moved { epoch: 1 }));
@@ -148,7 +148,7 @@ fn a_loss_that_is_reported_late_is_detected() {
     assert_eq!(broken(&runs_out(None)), [Claim::Loss]);
     assert_eq!(broken(&runs_out(Some(1500))), [], "lost before its time");
     assert_eq!(report(&runs_out(Some(2015)), 3).reported_late.max, 25 * MS);
-    let a = ask(1, 1);
+    let a = call_id(1, 1);
     assert_eq!(broken(&with(&runs_out(None), &[ended(1989, a)])), []);
     assert_eq!(broken(&with(&runs_out(None), &[ended(2010, a)])), []);
     assert_eq!(
@@ -186,7 +186,7 @@ fn a_stopped_process_cannot_be_reported() {
 
 #[test]
 fn an_expired_lease_is_not_granted() {
-    let a = ask(1, 1);
+    let a = call_id(1, 1);
     let records = |until| {
         vec![
             asked(1000, a, 0),
@@ -207,7 +207,7 @@ fn an_expired_lease_is_not_granted() {
 
 #[test]
 fn an_expired_lease_is_not_prolonged() {
-    let a = ask(1, 1);
+    let a = call_id(1, 1);
     let records = |at| {
         vec![
             asked(1000, a, 0),
@@ -247,7 +247,7 @@ fn an_expired_lease_is_not_prolonged() {
     };
     let extended = |at, until| {
         let until = Some(until * MS);
-        [call_record(at, a, Action::Extended { ask: a, until })]
+        [call_record(at, a, Action::Extended { call_id: a, until })]
     };
     assert_eq!(broken(&with(&records(1900), &extended(1500, 2400))), []);
     assert_eq!(
@@ -258,7 +258,7 @@ fn an_expired_lease_is_not_prolonged() {
 
 #[test]
 fn a_call_that_comes_back_late_is_detected() {
-    let a = ask(1, 1);
+    let a = call_id(1, 1);
     let records = |wait, done| {
         vec![
             asked(1000, a, wait),
@@ -286,7 +286,7 @@ fn a_call_that_comes_back_late_is_detected() {
     let mut never = records(500, 1600);
     never.remove(1);
     assert_eq!(broken(&never), [Claim::Deadlines]);
-    let abandoned = call_record(1500, a, Action::Abandoned { ask: a });
+    let abandoned = call_record(1500, a, Action::Abandoned { call_id: a });
     assert_eq!(broken(&with(&never, &[abandoned])), []);
     never.pop();
     let slain = injected_fault(1400, 3000, 7, Fault::WorkerKilled { worker });

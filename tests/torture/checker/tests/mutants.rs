@@ -73,18 +73,18 @@ fn any(records: &[Record], rng: &mut StdRng, is: impl Fn(&Record) -> bool) -> us
     *places.choose(rng).expect("there is one")
 }
 
-fn ask_of(record: &Record) -> CallId {
+fn call_id_of(record: &Record) -> CallId {
     crate::checker::asked_by(&record.action).expect("a record of a call")
 }
 
 /// Finds the first record of the same call that matches the predicate.
-fn same(records: &[Record], ask: CallId, is: impl Fn(&Action) -> bool) -> Option<usize> {
-    let is_of = |it: &Record| crate::checker::asked_by(&it.action) == Some(ask);
+fn same(records: &[Record], call_id: CallId, is: impl Fn(&Action) -> bool) -> Option<usize> {
+    let is_of = |it: &Record| crate::checker::asked_by(&it.action) == Some(call_id);
     records.iter().position(|it| is_of(it) && is(&it.action))
 }
 
-fn key_of(records: &[Record], ask: CallId) -> String {
-    let place = same(records, ask, |action| {
+fn key_of(records: &[Record], call_id: CallId) -> String {
+    let place = same(records, call_id, |action| {
         matches!(action, Action::Requested { .. })
     });
     match &records[place.unwrap()].action {
@@ -102,14 +102,14 @@ fn held_for(records: &[Record], rng: &mut StdRng, least: Time) -> (CallId, Time,
     let ends: Vec<(CallId, Time, Time)> = records
         .iter()
         .filter_map(|record| {
-            let Action::Ended { ask } = record.action else {
+            let Action::Ended { call_id } = record.action else {
                 return None;
             };
-            let grant = same(records, ask, |action| {
+            let grant = same(records, call_id, |action| {
                 matches!(action, Action::Granted { .. })
             })?;
             let granted = records[grant].at;
-            (granted + least < record.at).then_some((ask, granted, record.at))
+            (granted + least < record.at).then_some((call_id, granted, record.at))
         })
         .collect();
     *ends.choose(rng).expect("one that lasted")
@@ -118,7 +118,7 @@ fn held_for(records: &[Record], rng: &mut StdRng, least: Time) -> (CallId, Time,
 fn second_holder(records: &mut Vec<Record>, rng: &mut StdRng) {
     let (held, _, end) = held_for(records, rng, 20 * MS);
     let key = key_of(records, held);
-    let other = ask(8, 1);
+    let other = call_id(8, 1);
     let mut asked = asked(0, other, 0);
     if let Action::Requested { key: name, .. } = &mut asked.action {
         *name = key;
@@ -144,9 +144,10 @@ fn no_entries(records: &mut Vec<Record>, rng: &mut StdRng) {
 
 fn refence(records: &mut [Record], rng: &mut StdRng, change: fn(u64) -> u64) {
     let late = any(records, rng, |it| is_grant(it) && it.at > CALM);
-    let key = key_of(records, ask_of(&records[late]));
-    let before =
-        |it: &Record| is_grant(it) && it.at < CALM - SECOND && key_of(records, ask_of(it)) == key;
+    let key = key_of(records, call_id_of(&records[late]));
+    let before = |it: &Record| {
+        is_grant(it) && it.at < CALM - SECOND && key_of(records, call_id_of(it)) == key
+    };
     let early = any(records, rng, before);
     let Action::Granted { fence: known, .. } = records[early].action else {
         unreachable!("it is a grant");
@@ -185,12 +186,12 @@ fn reported_late(records: &mut Vec<Record>, rng: &mut StdRng) {
 
 fn raised(records: &mut Vec<Record>, rng: &mut StdRng) {
     let loss = records[any(records, rng, is_loss)].clone();
-    let ask = ask_of(&loss);
+    let call_id = call_id_of(&loss);
     let until = loss.at + 500 * MS;
     records.push(Record {
         at: loss.at + rng.random_range(1..200) * MS,
         by: loss.by,
-        action: Action::Kept { ask, until },
+        action: Action::Kept { call_id, until },
     });
 }
 
@@ -205,13 +206,13 @@ fn granted_late(records: &mut Vec<Record>, rng: &mut StdRng) {
 fn orphan(records: &mut Vec<Record>, rng: &mut StdRng) {
     let is_early = |it: &Record| it.at < CALM - 20 * SECOND;
     let is_over = |it: &Record| matches!(it.action, Action::Ended { .. } | Action::Refused { .. });
-    let ask = ask_of(&records[any(records, rng, |it| is_early(it) && is_over(it))]);
-    let key = key_of(records, ask);
+    let call_id = call_id_of(&records[any(records, rng, |it| is_early(it) && is_over(it))]);
+    let key = key_of(records, call_id);
     let is_look = |it: &Record| it.at > CALM && matches!(it.action, Action::Observed { .. });
     let place = any(records, rng, is_look);
     if let Action::Observed { entries, .. } = &mut records[place].action {
         entries.retain(|(other, ..)| *other != key);
-        entries.push((key, Some(ask), MS));
+        entries.push((key, Some(call_id), MS));
     }
 }
 
@@ -229,14 +230,14 @@ fn minority(records: &mut Vec<Record>, rng: &mut StdRng) {
     });
     let at = records[place].at;
     if let Action::Refused {
-        ask,
+        call_id,
         view,
         replicas,
         ..
     } = records[place].action.clone()
     {
         records[place].action = Action::Granted {
-            ask,
+            call_id,
             fence: 1 << 40,
             until: at + 100 * MS,
             view,
@@ -263,8 +264,8 @@ fn needless(records: &mut Vec<Record>, rng: &mut StdRng) {
     let is_calm = |it: &Record| is_grant(it) && it.at > CALM;
     let place = any(records, rng, |it| is_calm(it) && waited(it));
     let granted = records[place].clone();
-    let ask = ask_of(&granted);
-    records.retain(|it| it_ask(it) != ask || matches!(it.action, Action::Requested { .. }));
+    let call_id = call_id_of(&granted);
+    records.retain(|it| it_ask(it) != call_id || matches!(it.action, Action::Requested { .. }));
     if let Action::Granted { view, replicas, .. } = granted.action {
         let refusal = Refusal::TooSlow;
         let error = String::new();
@@ -272,7 +273,7 @@ fn needless(records: &mut Vec<Record>, rng: &mut StdRng) {
             at: granted.at,
             by: granted.by,
             action: Action::Refused {
-                ask,
+                call_id,
                 refusal,
                 view,
                 replicas,
@@ -284,7 +285,7 @@ fn needless(records: &mut Vec<Record>, rng: &mut StdRng) {
 
 fn nobody(records: &mut Vec<Record>, rng: &mut StdRng) {
     let at = rng.random_range(70_000..80_000);
-    let other = ask(8, 1);
+    let other = call_id(8, 1);
     let mut asked = asked(at, other, 0);
     if let Action::Requested { key, .. } = &mut asked.action {
         *key = "quiet".into();

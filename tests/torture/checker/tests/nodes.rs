@@ -6,12 +6,12 @@ use crate::history::RestoredData;
 
 /// One lease from 1002 to 1990, of which a, b and c have an entry.
 fn lease() -> Vec<Record> {
-    let a = ask(1, 1);
+    let a = call_id(1, 1);
     vec![asked(1000, a, 0), granted(1002, a, 5, 1990), lost(1990, a)]
 }
 
 fn own(node: &str, at: Time) -> Record {
-    look(at, node, Some(VIEW), Some((Some(ask(1, 1)), 2000 - at)))
+    look(at, node, Some(VIEW), Some((Some(call_id(1, 1)), 2000 - at)))
 }
 
 #[test]
@@ -60,15 +60,15 @@ fn the_moment_of_a_change_proves_nothing() {
     assert_eq!(of(&lease(), 1985), [Claim::Continuity]);
     assert_eq!(of(&lease(), 1988), [], "it ends between the looks");
     assert_eq!(of(&lease(), 1001), [], "it begins between the looks");
-    let released = with(&lease(), &[ended(1101, ask(1, 1))]);
+    let released = with(&lease(), &[ended(1101, call_id(1, 1))]);
     assert_eq!(of(&released, 1100), []);
     assert_eq!(of(&released, 1200), []);
     assert_eq!(of(&released, 1090), [Claim::Continuity]);
     // Extended during the round; the entries may be on other nodes.
-    let mut moved = vec![kept(1989, ask(1, 1), 2900)];
+    let mut moved = vec![kept(1989, call_id(1, 1), 2900)];
     moved.extend(lease());
     moved.pop();
-    moved.push(lost(2900, ask(1, 1)));
+    moved.push(lost(2900, call_id(1, 1)));
     assert_eq!(of(&moved, 1988), []);
     assert_eq!(of(&moved, 1991), [Claim::Continuity]);
 }
@@ -80,7 +80,7 @@ fn another_view_is_another_matter() {
     assert_eq!(of(&[serve("b", 1100, "2:w"), serve("c", 1101, "2:w")]), []);
     assert_eq!(of(&[serve("b", 1100, VIEW), serve("c", 1101, "2:w")]), []);
     // Another call learns that the key has the same replica set.
-    let there = ask(3, 1);
+    let there = call_id(3, 1);
     let mut placed = vec![
         asked(1200, there, 0),
         refused(1201, there, Refusal::NoQuorum),
@@ -114,8 +114,8 @@ fn a_node_with_earlier_data_is_not_trusted() {
     // The node counts again once it is readmitted.
     let again = [serve("c", 1600, "2:w"), serve("b", 1601, "2:w")];
     let mut placed = vec![
-        asked(1200, ask(3, 1), 0),
-        refused(1201, ask(3, 1), Refusal::NoQuorum),
+        asked(1200, call_id(3, 1), 0),
+        refused(1201, call_id(3, 1), Refusal::NoQuorum),
     ];
     if let Action::Refused { view, .. } = &mut placed[1].action {
         *view = "2:w".into();
@@ -135,13 +135,13 @@ fn a_stepped_node_is_not_counted() {
 }
 
 fn released() -> Vec<Record> {
-    let a = ask(1, 1);
+    let a = call_id(1, 1);
     vec![asked(1000, a, 0), granted(1002, a, 5, 1990), ended(1100, a)]
 }
 
 #[test]
 fn an_orphan_that_outlives_its_ttl_is_detected() {
-    let seen = |at| look(at, "a", Some(VIEW), Some((Some(ask(1, 1)), 10)));
+    let seen = |at| look(at, "a", Some(VIEW), Some((Some(call_id(1, 1)), 10)));
     let of = |records: &[Record], at| broken(&with(records, &[seen(at)]));
     assert_eq!(of(&released(), 2450), []);
     assert_eq!(of(&released(), 2451), [Claim::Orphans]);
@@ -186,7 +186,7 @@ fn an_orphan_that_outlives_its_ttl_is_detected() {
 
 #[test]
 fn every_kind_of_end_is_one() {
-    let a = ask(1, 1);
+    let a = call_id(1, 1);
     let seen = [look(4000, "a", Some(VIEW), Some((Some(a), 10)))];
     let of = |records: &[Record]| broken(&with(records, &seen));
     let refusal = refused(1100, a, Refusal::NoQuorum);
@@ -200,7 +200,7 @@ fn every_kind_of_end_is_one() {
     let kept = [kept(1900, a, 2880), ended(2870, a)];
     assert_eq!(of(&with(&lease()[..2], &kept)), []);
 
-    let nobody = [look(4000, "a", Some(VIEW), Some((Some(ask(1, 9)), 10)))];
+    let nobody = [look(4000, "a", Some(VIEW), Some((Some(call_id(1, 9)), 10)))];
     let moved = by(1000, 1, Action::Moved { epoch: 1 });
     let moved = [moved];
     assert_eq!(broken(&with(&moved, &nobody)), [Claim::Orphans]);
@@ -212,20 +212,20 @@ fn every_kind_of_end_is_one() {
 }
 
 fn ask_record(at: Time) -> Record {
-    let ask = ask(1, 1);
-    call_record(at, ask, Action::Abandoned { ask })
+    let call_id = call_id(1, 1);
+    call_record(at, call_id, Action::Abandoned { call_id })
 }
 
 /// A retained lease's entry belongs to whichever call of the worker holds the key.
 #[test]
 fn a_retained_lease_is_that_of_the_last_call() {
-    let (first, second) = (ask(KEEPER, 1), ask(KEEPER, 2));
+    let (first, second) = (call_id(KEEPER, 1), call_id(KEEPER, 2));
     let seen = |at| look(at, "a", Some(VIEW), Some((Some(any_of(KEEPER)), 10)));
-    let lease = |at, ask, fence| {
+    let lease = |at, call_id, fence| {
         [
-            asked(at, ask, 0),
-            granted(at, ask, fence, at + 900),
-            ended(at + 100, ask),
+            asked(at, call_id, 0),
+            granted(at, call_id, fence, at + 900),
+            ended(at + 100, call_id),
         ]
     };
     let both = [lease(1000, first, 5), lease(2000, second, 6)].concat();
@@ -247,7 +247,7 @@ fn a_retained_lease_is_that_of_the_last_call() {
 #[test]
 fn an_entry_that_lasts_too_long_is_detected() {
     let of = |left, node: &str| {
-        let seen = look(1100, "a", Some(VIEW), Some((Some(ask(1, 1)), left)));
+        let seen = look(1100, "a", Some(VIEW), Some((Some(call_id(1, 1)), left)));
         let node = node.to_owned();
         let step = injected_fault(1000, 1001, 7, Fault::Stepped { node, millis: 900 });
         broken(&with(&with(&lease(), &[seen]), &step))
@@ -259,7 +259,7 @@ fn an_entry_that_lasts_too_long_is_detected() {
 
 #[test]
 fn a_minority_does_not_grant() {
-    let a = ask(1, 1);
+    let a = call_id(1, 1);
     let silence = |id, node: &str, from, to| {
         let node = node.to_owned();
         injected_fault(from, to, id, Fault::Stalled { node })
@@ -296,7 +296,7 @@ fn a_minority_does_not_grant() {
 
 #[test]
 fn a_killed_node_that_is_looked_at_is_there() {
-    let a = ask(1, 1);
+    let a = call_id(1, 1);
     let killed = |id, node: &str| {
         let (node, back) = (node.to_owned(), RestoredData::Whole);
         injected_fault(1000, 9000, id, Fault::Killed { node, back })
@@ -315,7 +315,7 @@ fn a_killed_node_that_is_looked_at_is_there() {
 
 #[test]
 fn a_view_that_nobody_could_confirm_grants_nothing() {
-    let a = ask(1, 1);
+    let a = call_id(1, 1);
     let silence = |id, node: &str, from| {
         let node = node.to_owned();
         injected_fault(from, 9000, id, Fault::Stalled { node })

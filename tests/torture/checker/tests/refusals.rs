@@ -11,7 +11,7 @@ fn calm_looks() -> Vec<Record> {
 }
 
 fn call(wait: Time, refusal: Refusal) -> Vec<Record> {
-    let a = ask(1, 1);
+    let a = call_id(1, 1);
     let call = [asked(10_000, a, wait), refused(10_000 + wait, a, refusal)];
     with(&calm_looks(), &call)
 }
@@ -52,7 +52,7 @@ fn a_call_that_could_be_granted_is_not_refused() {
     assert_eq!(kills(&["d", "e"], 9900, 10_200), [Claim::Availability]);
     assert_eq!(broken(&with(&refusal, &[stalled(10_100, 10_150, 1)])), []);
 
-    let other = ask(1, 2);
+    let other = call_id(1, 2);
     let mut wide = refused(9100, other, Refusal::NoQuorum);
     if let Action::Refused { replicas, .. } = &mut wide.action {
         *replicas = set(4);
@@ -119,7 +119,7 @@ fn an_outage_is_not_reported_as_a_busy_key() {
     assert_eq!(broken(&call(500, Refusal::NoQuorum)), [Claim::Availability]);
     let held = look(10_300, "b", Some(VIEW), Some((None, 500)));
     assert_eq!(broken(&with(&refusal, &[held])), []);
-    let other = ask(2, 1);
+    let other = call_id(2, 1);
     let rival = [
         asked(9310, other, 0),
         granted(9320, other, 5, 9990),
