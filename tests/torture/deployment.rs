@@ -35,7 +35,7 @@ use crate::deployment::jobs::{Jobs, LANES};
 use crate::deployment::schedule::{Event, Schedule};
 use crate::fault_injector::FaultInjector;
 use crate::fault_schedule::Planned;
-use crate::settings::{CALM, Settings};
+use crate::settings::{FAULTS_STOPPED, Settings};
 
 /// Runs the planned faults, the jobs and the events; returns the failures. A short run is
 /// extended until each kind of event has been drawn.
@@ -58,7 +58,9 @@ pub(crate) fn run(
         let faults = scope.spawn(|| injector.carry_out(plan, began));
         let mut schedule = Schedule::new(settings, 0);
         let mut failures = Vec::new();
-        while !schedule.has_drawn_every_event() || began.elapsed() + CALM < settings.length {
+        while !schedule.has_drawn_every_event()
+            || began.elapsed() + FAULTS_STOPPED < settings.length
+        {
             std::thread::sleep(schedule.pause());
             let event = schedule.event();
             println!("{:>7} ms: {event:?}", began.elapsed().as_millis());

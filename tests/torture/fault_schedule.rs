@@ -10,7 +10,7 @@ use rand::{RngExt, SeedableRng};
 use crate::checker::resumption_bound;
 use crate::history::{Fault, RestoredData, Time};
 use crate::layout::Layout;
-use crate::settings::{CALM, MAX_TTL, MEMBERS, Preset, Settings, VIEW_LEASE, WORKERS};
+use crate::settings::{FAULTS_STOPPED, MAX_TTL, MEMBERS, Preset, Settings, VIEW_LEASE, WORKERS};
 
 /// The shortest time in which a node that lost its data is readmitted.
 pub(crate) const MIN_READMISSION_DELAY: Duration =
@@ -133,7 +133,7 @@ fn kinds(preset: Preset) -> &'static [Kind] {
 pub(crate) fn plan(settings: &Settings, has_shim: bool) -> Vec<Planned> {
     let mut random = StdRng::seed_from_u64(settings.seed);
     let layout = settings.layout();
-    let end = settings.length.saturating_sub(CALM);
+    let end = settings.length.saturating_sub(FAULTS_STOPPED);
     let kinds = kinds(settings.preset).iter().copied();
     let kinds: Vec<_> = kinds
         .filter(|kind| has_shim || !SHIMMED.contains(kind))

@@ -50,7 +50,7 @@ pub(crate) const PERMITS: u16 = 3;
 pub(crate) const DOCUMENTS: usize = 3;
 
 /// The final part of a run, without faults, for recovery.
-pub(crate) const CALM: Duration = Duration::from_secs(20);
+pub(crate) const FAULTS_STOPPED: Duration = Duration::from_secs(20);
 
 /// The slew rates assigned to the servers in turn, in parts per million: nearly chrony's default
 /// rate, and the kernel's rate.

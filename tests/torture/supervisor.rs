@@ -17,8 +17,8 @@ use crate::log::{Log, read_all};
 use crate::process::{self, Role};
 use crate::processes::Processes;
 use crate::settings::{
-    CALM, KEYS, MAX_TTL, PERMITS, Preset, SEMAPHORE, Settings, VIEW_LEASE, WORKERS, key, number_of,
-    permit, retains,
+    FAULTS_STOPPED, KEYS, MAX_TTL, PERMITS, Preset, SEMAPHORE, Settings, VIEW_LEASE, WORKERS, key,
+    number_of, permit, retains,
 };
 use crate::testbed::{self, Testbed};
 use crate::{changer, deployment, fenced_store, redis_store};
@@ -137,7 +137,7 @@ fn torture(settings: &Settings, directory: &Path, sockets: &Path) -> Vec<String>
     } else {
         injector.carry_out(plan, began)
     };
-    let rest = (began + settings.length).saturating_duration_since(Instant::now() + CALM);
+    let rest = (began + settings.length).saturating_duration_since(Instant::now() + FAULTS_STOPPED);
     std::thread::sleep(rest);
     log.write(Action::FaultsStopped);
     println!("calm after {:?}", began.elapsed());

@@ -34,7 +34,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Counts 
     let mut counts = Counts::default();
     let mut resource = Resource::default();
     let mut views: BTreeMap<u32, u32> = BTreeMap::new();
-    let mut calm = None;
+    let mut faults_stopped = None;
     let mut swept: BTreeMap<&str, Option<&str>> = BTreeMap::new();
     for record in &timeline.order {
         let at = record.at;
@@ -70,7 +70,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Counts 
                     verdicts.broken(Claim::FencedStore, at, &calls, text);
                 }
             }
-            Action::FaultsStopped => calm = Some(at),
+            Action::FaultsStopped => faults_stopped = Some(at),
             Action::FinalAcquire { key, error } => {
                 swept.insert(key, error.as_deref());
             }
@@ -78,7 +78,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Counts 
         }
     }
     verdicts.worst(Claim::FencedStore, format!("{} stale writes", counts.stale));
-    liveness(timeline, verdicts, calm, &swept);
+    liveness(timeline, verdicts, faults_stopped, &swept);
     worth(timeline, verdicts, &counts);
     counts
 }
@@ -86,10 +86,10 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Counts 
 fn liveness(
     timeline: &Timeline<'_>,
     verdicts: &mut Verdicts,
-    calm: Option<Time>,
+    faults_stopped: Option<Time>,
     swept: &BTreeMap<&str, Option<&str>>,
 ) {
-    let Some(calm) = calm else {
+    let Some(faults_stopped) = faults_stopped else {
         let text = "it never became calm".to_owned();
         return verdicts.broken(Claim::Liveness, timeline.horizon, &[], text);
     };
@@ -104,7 +104,7 @@ fn liveness(
             Some(Some(error)) => format!("{name:?} cannot be had in the end: {error}"),
             None => format!("{name:?} was not asked for in the end"),
         };
-        verdicts.broken(Claim::Liveness, calm, &[], text);
+        verdicts.broken(Claim::Liveness, faults_stopped, &[], text);
     }
 }
 

@@ -22,11 +22,11 @@ pub(crate) fn bound(max_ttl: Time, view_lease: Time) -> Time {
 
 pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) {
     let bound = bound(timeline.rules.max_ttl, timeline.rules.view_lease);
-    let calm = timeline
+    let faults_stopped = timeline
         .order
         .iter()
         .find(|it| it.action == Action::FaultsStopped);
-    let end = calm.map_or(timeline.horizon, |it| it.at);
+    let end = faults_stopped.map_or(timeline.horizon, |it| it.at);
     let mut granted: Vec<Time> = timeline
         .order
         .iter()

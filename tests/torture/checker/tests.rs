@@ -145,8 +145,8 @@ fn rest(records: &[Record]) -> Vec<Record> {
         let key = key.clone();
         by(end + 1, 0, Action::FinalAcquire { key, error: None })
     };
-    let calm = by(end, 0, Action::FaultsStopped);
-    [calm]
+    let faults_stopped = by(end, 0, Action::FaultsStopped);
+    [faults_stopped]
         .into_iter()
         .chain(keys.into_iter().map(swept))
         .collect()

@@ -16,7 +16,7 @@ use crate::history::{Release, RestoredData};
 const KEYS: usize = 6;
 const END: Time = 90 * SECOND;
 /// No fault occurs from here on.
-pub(super) const CALM: Time = 65 * SECOND;
+pub(super) const FAULTS_STOPPED: Time = 65 * SECOND;
 
 const STALLED: [Time; 2] = [8 * SECOND, 16 * SECOND];
 const KILLED: [Time; 2] = [20 * SECOND, 28 * SECOND];
@@ -390,7 +390,10 @@ impl World {
 
     /// Generates two concurrent readers, then a writer that downgrades, and so on.
     fn read_and_write(&mut self) {
-        for (round, from) in (SECOND..CALM).step_by(200 * MS as usize).enumerate() {
+        for (round, from) in (SECOND..FAULTS_STOPPED)
+            .step_by(200 * MS as usize)
+            .enumerate()
+        {
             let fence = 10 * round as u64 + 10;
             let stays = [
                 (true, fence, [0, 50]),

@@ -157,11 +157,14 @@ fn a_key_that_cannot_be_acquired_at_the_end_is_detected() {
         let key = "k".to_owned();
         by(1200, 0, Action::FinalAcquire { key, error })
     };
-    let calm = by(1150, 0, Action::FaultsStopped);
+    let faults_stopped = by(1150, 0, Action::FaultsStopped);
     let of = |more: &[Record]| claims(&check(&with(&records, more), &rules(3)));
-    assert_eq!(of(&[calm.clone(), swept(None)]), []);
-    assert_eq!(of(&[calm.clone(), swept(Some("no"))]), [Claim::Liveness]);
-    assert_eq!(of(&[calm]), [Claim::Liveness]);
+    assert_eq!(of(&[faults_stopped.clone(), swept(None)]), []);
+    assert_eq!(
+        of(&[faults_stopped.clone(), swept(Some("no"))]),
+        [Claim::Liveness]
+    );
+    assert_eq!(of(&[faults_stopped]), [Claim::Liveness]);
     assert_eq!(of(&[swept(None)]), [Claim::Liveness]);
 }
 

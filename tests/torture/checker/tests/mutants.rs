@@ -7,7 +7,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use ringlock_test_support::amount;
 
-use super::clean::{CALM, history};
+use super::clean::{FAULTS_STOPPED, history};
 use super::*;
 
 /// Changes a history so that it breaks the claim.
@@ -143,10 +143,10 @@ fn no_entries(records: &mut Vec<Record>, rng: &mut StdRng) {
 }
 
 fn refence(records: &mut [Record], rng: &mut StdRng, change: fn(u64) -> u64) {
-    let late = any(records, rng, |it| is_grant(it) && it.at > CALM);
+    let late = any(records, rng, |it| is_grant(it) && it.at > FAULTS_STOPPED);
     let key = key_of(records, call_id_of(&records[late]));
     let before = |it: &Record| {
-        is_grant(it) && it.at < CALM - SECOND && key_of(records, call_id_of(it)) == key
+        is_grant(it) && it.at < FAULTS_STOPPED - SECOND && key_of(records, call_id_of(it)) == key
     };
     let early = any(records, rng, before);
     let Action::Granted { fence: known, .. } = records[early].action else {
@@ -204,11 +204,12 @@ fn granted_late(records: &mut Vec<Record>, rng: &mut StdRng) {
 }
 
 fn orphan(records: &mut Vec<Record>, rng: &mut StdRng) {
-    let is_early = |it: &Record| it.at < CALM - 20 * SECOND;
+    let is_early = |it: &Record| it.at < FAULTS_STOPPED - 20 * SECOND;
     let is_over = |it: &Record| matches!(it.action, Action::Ended { .. } | Action::Refused { .. });
     let call_id = call_id_of(&records[any(records, rng, |it| is_early(it) && is_over(it))]);
     let key = key_of(records, call_id);
-    let is_look = |it: &Record| it.at > CALM && matches!(it.action, Action::Observed { .. });
+    let is_look =
+        |it: &Record| it.at > FAULTS_STOPPED && matches!(it.action, Action::Observed { .. });
     let place = any(records, rng, is_look);
     if let Action::Observed { entries, .. } = &mut records[place].action {
         entries.retain(|(other, ..)| *other != key);
@@ -257,12 +258,12 @@ fn needless(records: &mut Vec<Record>, rng: &mut StdRng) {
             matches!(action, Action::Requested { .. })
         });
         asked.is_some_and(|asked| match records[asked].action {
-            Action::Requested { wait, .. } => wait > 300 * MS && records[asked].at > CALM,
+            Action::Requested { wait, .. } => wait > 300 * MS && records[asked].at > FAULTS_STOPPED,
             _ => false,
         })
     };
-    let is_calm = |it: &Record| is_grant(it) && it.at > CALM;
-    let place = any(records, rng, |it| is_calm(it) && waited(it));
+    let is_after_faults = |it: &Record| is_grant(it) && it.at > FAULTS_STOPPED;
+    let place = any(records, rng, |it| is_after_faults(it) && waited(it));
     let granted = records[place].clone();
     let call_id = call_id_of(&granted);
     records.retain(|it| it_ask(it) != call_id || matches!(it.action, Action::Requested { .. }));

@@ -5,7 +5,7 @@ use crate::checker::availability::State;
 use crate::history::RestoredData;
 
 /// All five are inspected five times a second, and serve one view.
-fn calm_looks() -> Vec<Record> {
+fn healthy_observations() -> Vec<Record> {
     let at = |tick: Time| NODES.map(move |node| free(node, 100 + tick * 200));
     (0..100).flat_map(at).collect()
 }
@@ -13,7 +13,7 @@ fn calm_looks() -> Vec<Record> {
 fn call(wait: Time, refusal: Refusal) -> Vec<Record> {
     let a = call_id(1, 1);
     let call = [asked(10_000, a, wait), refused(10_000 + wait, a, refusal)];
-    with(&calm_looks(), &call)
+    with(&healthy_observations(), &call)
 }
 
 #[test]
