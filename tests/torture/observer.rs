@@ -25,7 +25,7 @@ const FRESH: Time = SECOND;
 /// The view's id, if its data belongs to this incarnation of the server; then
 /// for each locked key its index, the entry, and the remaining time in
 /// milliseconds. All as text.
-const LOOK: &str = "
+const OBSERVE_SCRIPT: &str = "
 local seen = { '' }
 if redis.call('HGET', KEYS[2], 'inc') == ARGV[1] then
   seen[1] = redis.call('GET', KEYS[1]) or ''
@@ -153,18 +153,20 @@ impl Observer {
             Some(inside) if inside.socket == socket => inside,
             _ => ServerConnection::connect(socket)?,
         };
-        let mut look = cmd("EVAL");
-        look.arg(LOOK).arg(KEYS + usize::from(PERMITS) + 2);
-        look.arg("ringlock!id").arg("ringlock!m");
+        let mut observed = cmd("EVAL");
+        observed
+            .arg(OBSERVE_SCRIPT)
+            .arg(KEYS + usize::from(PERMITS) + 2);
+        observed.arg("ringlock!id").arg("ringlock!m");
         for index in 0..KEYS {
-            look.arg(format!("{}{}", self.key_prefix, key(index)));
+            observed.arg(format!("{}{}", self.key_prefix, key(index)));
         }
         for number in 0..PERMITS {
-            look.arg(format!("ringlock!p:{}", permit(number)));
+            observed.arg(format!("ringlock!p:{}", permit(number)));
         }
-        look.arg(inside.incarnation()?);
+        observed.arg(inside.incarnation()?);
         let from = now();
-        let seen: Vec<Vec<u8>> = look.query(&mut inside.connection)?;
+        let seen: Vec<Vec<u8>> = observed.query(&mut inside.connection)?;
         let at = now();
         self.connection = Some(inside);
         let entries = seen[1..].as_chunks::<3>().0.iter().map(entry).collect();

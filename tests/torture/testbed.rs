@@ -57,7 +57,7 @@ pub(crate) struct Testbed {
     /// The settings of that router.
     brief: Reported,
     pub(crate) has_shim: bool,
-    lookers: Mutex<Vec<JoinHandle<()>>>,
+    observer_threads: Mutex<Vec<JoinHandle<()>>>,
     is_over: Arc<AtomicBool>,
 }
 
@@ -67,7 +67,7 @@ impl Testbed {
         let layout = settings.layout();
         let library = shim::compile(sockets);
         let is_over = Arc::new(AtomicBool::new(false));
-        let (mut places, mut lookers) = (BTreeMap::new(), Vec::new());
+        let (mut places, mut observer_threads) = (BTreeMap::new(), Vec::new());
         for (index, name) in layout.names().into_iter().enumerate() {
             let root = sockets.join(format!("{name}.d"));
             let reported = sockets.join(format!("{name}.shim"));
@@ -89,7 +89,7 @@ impl Testbed {
                 log,
                 ended,
             );
-            lookers.push(observer);
+            observer_threads.push(observer);
             let server = Mutex::new(server);
             places.insert(
                 name,
@@ -121,7 +121,7 @@ impl Testbed {
             router: Mutex::new(Some(router.expect("a new cluster"))),
             brief: first,
             has_shim: library.is_some(),
-            lookers: Mutex::new(lookers),
+            observer_threads: Mutex::new(observer_threads),
             is_over,
         }
     }
@@ -216,7 +216,7 @@ impl Testbed {
     /// Stops the observers.
     pub(crate) fn stop_observers(&self) {
         self.is_over.store(true, Ordering::Relaxed);
-        for observer in self.lookers.lock().drain(..) {
+        for observer in self.observer_threads.lock().drain(..) {
             observer.join().expect("an observer");
         }
     }

@@ -68,20 +68,20 @@ impl Rounds {
         &mut self,
         timeline: &Timeline<'_>,
         verdicts: &mut Verdicts,
-        mut look: Observation,
+        mut observed: Observation,
     ) {
-        let node = look.node as usize;
-        if let Some(epoch) = look
+        let node = observed.node as usize;
+        if let Some(epoch) = observed
             .serves
             .and_then(|view| epoch(timeline.views.name(view)))
         {
             if self.doubted[node].is_some_and(|doubted| epoch <= doubted) {
-                look.serves = None;
+                observed.serves = None;
             } else {
                 self.served[node] = Some(epoch);
             }
         }
-        let is_long = |it: &Observation| it.from + ROUND < look.at;
+        let is_long = |it: &Observation| it.from + ROUND < observed.at;
         let mut fresh = self.fresh.iter().zip(&self.newest).filter(|(is, _)| **is);
         let is_over = self.fresh[node] || fresh.any(|(_, it)| it.as_ref().is_some_and(is_long));
         if is_over {
@@ -89,7 +89,7 @@ impl Rounds {
             self.fresh.fill(false);
         }
         self.fresh[node] = true;
-        self.newest[node] = Some(look);
+        self.newest[node] = Some(observed);
     }
 
     pub(super) fn end(&mut self, timeline: &Timeline<'_>, verdicts: &mut Verdicts) {
@@ -103,16 +103,20 @@ impl Rounds {
 
     fn check(&mut self, timeline: &Timeline<'_>, verdicts: &mut Verdicts) {
         let seen = self.newest.iter().flatten();
-        let Some(to) = seen.clone().map(|look| look.at).max() else {
+        let Some(to) = seen.clone().map(|observed| observed.at).max() else {
             return;
         };
-        let is_recent = |look: &&Observation| to <= look.from + ROUND;
+        let is_recent = |observed: &&Observation| to <= observed.from + ROUND;
         let observations: Vec<Option<&Observation>> = self
             .newest
             .iter()
-            .map(|look| look.as_ref().filter(is_recent))
+            .map(|observed| observed.as_ref().filter(is_recent))
             .collect();
-        let from = observations.iter().flatten().map(|look| look.from).min();
+        let from = observations
+            .iter()
+            .flatten()
+            .map(|observed| observed.from)
+            .min();
         let from = from.unwrap_or(to);
         self.rounds += 1;
         while let Some(&place) = self.grants.get(self.begun) {
@@ -132,7 +136,7 @@ impl Rounds {
             if ends(place) <= to || call.until_at(from) <= to {
                 continue;
             }
-            let Some(room) = look_at(timeline, verdicts, call, place, &observations) else {
+            let Some(room) = observe_at(timeline, verdicts, call, place, &observations) else {
                 continue;
             };
             self.closest = Some(self.closest.map_or(room, |closest| closest.min(room)));
@@ -147,7 +151,7 @@ fn epoch(view: &str) -> Option<u32> {
 
 /// How many more nodes would have to be free for another request for the lease's key to be granted.
 /// None where the observations cannot show it.
-fn look_at(
+fn observe_at(
     timeline: &Timeline<'_>,
     verdicts: &mut Verdicts,
     call: &Call,
@@ -159,26 +163,26 @@ fn look_at(
         return None;
     }
     let seen = || set.iter().filter_map(|&node| observations[node as usize]);
-    let serving = || seen().filter(|look| look.serves.is_some());
+    let serving = || seen().filter(|observed| observed.serves.is_some());
     let view = serving().next()?.serves?;
-    let is_one = serving().all(|look| look.serves == Some(view));
+    let is_one = serving().all(|observed| observed.serves == Some(view));
     let is_placed_alike =
         view == call.view || timeline.placed.get(&(call.key, view)) == Some(&call.set);
     if !is_one || !is_placed_alike || serving().count() < timeline.quorum() {
         return None;
     }
     verdicts.examined(Claim::Continuity, 1);
-    let is_free = |look: &&Observation| {
-        let is_own = look.entry(call.key).is_some_and(|(whose, _)| {
+    let is_free = |observed: &&Observation| {
+        let is_own = observed.entry(call.key).is_some_and(|(whose, _)| {
             [EntryOwner::Of(place), EntryOwner::Kept(call.by)].contains(&whose)
         });
-        !is_own && !timeline.stepped[look.node as usize].touch(look.from, look.at)
+        !is_own && !timeline.stepped[observed.node as usize].touch(observed.from, observed.at)
     };
     let free: Vec<&Observation> = serving().filter(is_free).collect();
     if free.len() >= timeline.quorum() {
-        let at = free.iter().map(|look| look.at).max()?;
+        let at = free.iter().map(|observed| observed.at).max()?;
         let seen: Vec<String> = seen()
-            .map(|look| report(timeline, look, call.key))
+            .map(|observed| report(timeline, observed, call.key))
             .collect();
         let text = format!(
             "somebody else could be granted {:?}: {}",
@@ -190,10 +194,10 @@ fn look_at(
     Some(timeline.quorum().saturating_sub(free.len()))
 }
 
-fn report(timeline: &Timeline<'_>, look: &Observation, key: u32) -> String {
-    let node = timeline.nodes.name(look.node);
-    let serves = look.serves.map(|view| timeline.views.name(view));
-    let entry = look.entry(key).map(|(whose, remaining)| {
+fn report(timeline: &Timeline<'_>, observed: &Observation, key: u32) -> String {
+    let node = timeline.nodes.name(observed.node);
+    let serves = observed.serves.map(|view| timeline.views.name(view));
+    let entry = observed.entry(key).map(|(whose, remaining)| {
         let whose = match whose {
             EntryOwner::Of(place) => format!("{:x}", timeline.calls[place as usize].call_id),
             EntryOwner::Stray(call_id) => format!("{call_id:x}"),
@@ -202,6 +206,6 @@ fn report(timeline: &Timeline<'_>, look: &Observation, key: u32) -> String {
         };
         (whose, remaining)
     });
-    let (from, at) = (look.from, look.at);
+    let (from, at) = (observed.from, observed.at);
     format!("{node} looked at from {from} to {at} serves {serves:?}, holds {entry:?}")
 }

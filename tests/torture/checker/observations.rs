@@ -8,7 +8,7 @@ use crate::checker::verdicts::Verdicts;
 use crate::history::{Action, CallId, MS, Record, SECOND, Time};
 
 /// Observations further apart than this do not show what happened in between.
-const LOOK_GAP: Time = MARGIN;
+const OBSERVATION_GAP: Time = MARGIN;
 
 /// How long before most nodes are seen to serve another view some may already
 /// do so.
@@ -89,7 +89,7 @@ pub(super) struct Observations {
     /// For each key, the periods in which an entry was seen on any node.
     pub(super) held: Vec<Spans>,
     /// For each node, when it was inspected.
-    pub(super) looked: Vec<Vec<Time>>,
+    pub(super) observed_at: Vec<Vec<Time>>,
     /// For each node, the periods in which it may reply differently from the majority.
     pub(super) unwell: Vec<Spans>,
     /// The periods around each switch of the majority to another view.
@@ -105,12 +105,12 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Observa
         if let Action::FaultStarted { fault, .. } = &record.action {
             rounds.struck(timeline, fault);
         }
-        let Some(look) = Observation::read(timeline, record) else {
+        let Some(observed) = Observation::read(timeline, record) else {
             continue;
         };
-        orphans.take(timeline, verdicts, &look);
-        gathering.take(&look);
-        rounds.take(timeline, verdicts, look);
+        orphans.take(timeline, verdicts, &observed);
+        gathering.take(&observed);
+        rounds.take(timeline, verdicts, observed);
     }
     rounds.end(timeline, verdicts);
     orphans.end(verdicts);
@@ -120,7 +120,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Observa
 /// `Observations` under construction.
 struct ObservationsBuilder {
     held: Vec<Vec<(Time, Time)>>,
-    looked: Vec<Vec<Time>>,
+    observed_at: Vec<Vec<Time>>,
     serves: Vec<Option<u32>>,
     prevailing: Option<u32>,
     /// When a node was seen to serve the prevailing view.
@@ -133,7 +133,7 @@ impl ObservationsBuilder {
         let nodes = timeline.nodes.len();
         Self {
             held: vec![Vec::new(); timeline.keys.len()],
-            looked: vec![Vec::new(); nodes],
+            observed_at: vec![Vec::new(); nodes],
             serves: vec![None; nodes],
             prevailing: None,
             good: vec![Vec::new(); nodes],
@@ -141,26 +141,26 @@ impl ObservationsBuilder {
         }
     }
 
-    fn take(&mut self, look: &Observation) {
-        let node = look.node as usize;
-        self.looked[node].push(look.at);
-        for &(key, ..) in &look.entries {
+    fn take(&mut self, observed: &Observation) {
+        let node = observed.node as usize;
+        self.observed_at[node].push(observed.at);
+        for &(key, ..) in &observed.entries {
             let held = &mut self.held[key as usize];
             match held.last_mut() {
-                Some(last) if look.from <= last.1 + OBSERVATION_GAP => last.1 = look.at,
-                _ => held.push((look.from, look.at)),
+                Some(last) if observed.from <= last.1 + OBSERVATION_GAP => last.1 = observed.at,
+                _ => held.push((observed.from, observed.at)),
             }
         }
-        if self.serves[node] != look.serves {
-            self.serves[node] = look.serves;
+        if self.serves[node] != observed.serves {
+            self.serves[node] = observed.serves;
             let prevailing = self.most_served();
             if prevailing != self.prevailing {
                 self.prevailing = prevailing;
-                self.changes.push(look.at);
+                self.changes.push(observed.at);
             }
         }
-        if look.serves.is_some() && look.serves == self.prevailing {
-            self.good[node].push(look.at);
+        if observed.serves.is_some() && observed.serves == self.prevailing {
+            self.good[node].push(observed.at);
         }
     }
 
@@ -178,7 +178,7 @@ impl ObservationsBuilder {
             let mut last = 0;
             let mut spans = Vec::new();
             for &at in good {
-                if last == 0 || at > last + LOOK_GAP {
+                if last == 0 || at > last + OBSERVATION_GAP {
                     spans.push((last, at + RECONNECT));
                 }
                 last = at;
@@ -202,7 +202,7 @@ impl ObservationsBuilder {
         let changing = |&at: &Time| (at.saturating_sub(CHANGE), at + RECONNECT);
         Observations {
             held: self.held.into_iter().map(Spans::from_iter).collect(),
-            looked: self.looked,
+            observed_at: self.observed_at,
             unwell: unwell.into_iter().map(Spans::from_iter).collect(),
             changing: self.changes.iter().map(changing).collect(),
         }
@@ -211,13 +211,15 @@ impl ObservationsBuilder {
 
 impl Observations {
     /// The first time from `from` on that `node` was inspected.
-    pub(super) fn next_look(&self, node: u32, from: Time) -> Option<Time> {
-        let looked = &self.looked[node as usize];
-        looked.get(looked.partition_point(|&at| at < from)).copied()
+    pub(super) fn next_observation(&self, node: u32, from: Time) -> Option<Time> {
+        let observed_at = &self.observed_at[node as usize];
+        observed_at
+            .get(observed_at.partition_point(|&at| at < from))
+            .copied()
     }
 
     /// Whether `node` was observed between `from` and `to`.
-    pub(super) fn looked(&self, node: u32, from: Time, to: Time) -> bool {
-        self.next_look(node, from).is_some_and(|at| at <= to)
+    pub(super) fn observed_at(&self, node: u32, from: Time, to: Time) -> bool {
+        self.next_observation(node, from).is_some_and(|at| at <= to)
     }
 }

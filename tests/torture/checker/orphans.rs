@@ -36,20 +36,22 @@ impl Orphans {
         &mut self,
         timeline: &Timeline<'_>,
         verdicts: &mut Verdicts,
-        look: &Observation,
+        observed: &Observation,
     ) {
-        if timeline.stepped[look.node as usize].touch(look.from, look.at) {
+        if timeline.stepped[observed.node as usize].touch(observed.from, observed.at) {
             return;
         }
-        for &(key, whose, remaining) in &look.entries {
+        for &(key, whose, remaining) in &observed.entries {
             match whose {
                 EntryOwner::Foreign => {}
-                EntryOwner::Of(place) => self.entry(timeline, verdicts, look, (place, remaining)),
+                EntryOwner::Of(place) => {
+                    self.entry(timeline, verdicts, observed, (place, remaining))
+                }
                 EntryOwner::Kept(worker) => {
-                    self.begin(timeline, look.at);
+                    self.begin(timeline, observed.at);
                     // A killed worker may have died before it recorded its first call.
                     if let Some(&(_, place)) = self.kept.get(&(worker, key)) {
-                        self.entry(timeline, verdicts, look, (place, remaining));
+                        self.entry(timeline, verdicts, observed, (place, remaining));
                     }
                 }
                 EntryOwner::Stray(call_id) => {
@@ -59,7 +61,7 @@ impl Orphans {
                     if worker.is_none_or(|worker| worker.slain.is_none()) {
                         let key = timeline.keys.name(key);
                         let text = format!("{key:?} is locked by {call_id:x}, who never asked");
-                        verdicts.broken(Claim::Orphans, look.at, &[], text);
+                        verdicts.broken(Claim::Orphans, observed.at, &[], text);
                     }
                 }
             }
@@ -80,35 +82,35 @@ impl Orphans {
         &mut self,
         timeline: &Timeline<'_>,
         verdicts: &mut Verdicts,
-        look: &Observation,
+        observed: &Observation,
         (place, remaining): (u32, Time),
     ) {
         verdicts.examined(Claim::Orphans, 1);
         let call = &timeline.calls[place as usize];
-        let node = timeline.nodes.name(look.node);
+        let node = timeline.nodes.name(observed.node);
         let kept = with_slew_margin(Duration::from_nanos(call.ttl)).as_nanos() as Time;
-        if remaining > kept + ROUNDING && self.reported.insert((place, look.node)) {
+        if remaining > kept + ROUNDING && self.reported.insert((place, observed.node)) {
             let text = format!("an entry on {node} lasts {} more", show(remaining));
-            verdicts.broken(Claim::Orphans, look.at, &[place as usize], text);
+            verdicts.broken(Claim::Orphans, observed.at, &[place as usize], text);
         }
         let over = timeline.over(call);
-        let age = look.from.saturating_sub(over);
+        let age = observed.from.saturating_sub(over);
         if age <= MARGIN {
             return;
         }
-        self.seen.insert((place, look.node));
+        self.seen.insert((place, observed.node));
         self.longest = self.longest.max(age);
-        let landed = landing(timeline, call, look.node, over);
-        let since = look.from.saturating_sub(landed);
+        let landed = landing(timeline, call, observed.node, over);
+        let since = observed.from.saturating_sub(landed);
         self.beyond_landing = self.beyond_landing.max(since);
-        if since > kept + MARGIN && self.reported.insert((place, look.node)) {
+        if since > kept + MARGIN && self.reported.insert((place, observed.node)) {
             let text = format!(
                 "an entry on {node} is there {} after its call was over, {} after anything \
                  of it could arrive",
                 show(age),
                 show(since),
             );
-            verdicts.broken(Claim::Orphans, look.at, &[place as usize], text);
+            verdicts.broken(Claim::Orphans, observed.at, &[place as usize], text);
         }
     }
 

@@ -62,8 +62,8 @@ fn silence(
         // The observer bypasses the proxies, but not this fault.
         let node = timeline.nodes.find(injected_fault.fault.node()?)?;
         to = observations
-            .next_look(node, from)
-            .map_or(to, |look| look.min(to));
+            .next_observation(node, from)
+            .map_or(to, |observed| observed.min(to));
     }
     (from < to).then_some((from, to))
 }
@@ -153,7 +153,7 @@ fn is_all_seen(
     since: Time,
 ) -> bool {
     timeline.sets[call.set as usize].iter().all(|&node| {
-        observations.looked(node, since, call.done)
+        observations.observed_at(node, since, call.done)
             && !timeline.held[node as usize].touch(since, call.done)
     })
 }

@@ -103,7 +103,7 @@ fn stalled(from: Time, to: Time, worker: u32) -> Record {
 }
 
 /// Returns an observation of a node that has one key's entry.
-fn look(
+fn observed(
     at: Time,
     node: &str,
     serves: Option<&str>,
@@ -121,7 +121,7 @@ fn look(
 
 /// Returns an observation of a node with no entries.
 fn free(node: &str, at: Time) -> Record {
-    look(at, node, Some(VIEW), None)
+    observed(at, node, Some(VIEW), None)
 }
 
 fn injected_fault(from: Time, to: Time, id: u64, fault: Fault) -> [Record; 2] {

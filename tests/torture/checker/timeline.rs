@@ -52,7 +52,7 @@ struct Reading<'a> {
     away: BTreeMap<u32, Vec<(Time, Time)>>,
     stalls: Vec<(Time, Time)>,
     /// For each node, when it was last inspected, and the gaps.
-    looked: HashMap<&'a str, Time>,
+    observed_at: HashMap<&'a str, Time>,
     blind: Vec<(&'a str, (Time, Time))>,
     injected_faults: HashMap<u64, usize>,
 }
@@ -157,7 +157,7 @@ impl<'a> Timeline<'a> {
             Action::Observed { node, .. } => {
                 // A node that does not answer the observer delays other requests
                 // as well, whatever the reason.
-                let last = reading.looked.insert(node, at).unwrap_or(at);
+                let last = reading.observed_at.insert(node, at).unwrap_or(at);
                 if at > last + MARGIN {
                     reading.blind.push((node, (last, at)));
                 }

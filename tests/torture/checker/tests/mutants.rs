@@ -208,9 +208,9 @@ fn orphan(records: &mut Vec<Record>, rng: &mut StdRng) {
     let is_over = |it: &Record| matches!(it.action, Action::Ended { .. } | Action::Refused { .. });
     let call_id = call_id_of(&records[any(records, rng, |it| is_early(it) && is_over(it))]);
     let key = key_of(records, call_id);
-    let is_look =
+    let is_observation =
         |it: &Record| it.at > FAULTS_STOPPED && matches!(it.action, Action::Observed { .. });
-    let place = any(records, rng, is_look);
+    let place = any(records, rng, is_observation);
     if let Action::Observed { entries, .. } = &mut records[place].action {
         entries.retain(|(other, ..)| *other != key);
         entries.push((key, Some(call_id), MS));

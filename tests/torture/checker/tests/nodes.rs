@@ -11,7 +11,7 @@ fn lease() -> Vec<Record> {
 }
 
 fn own(node: &str, at: Time) -> Record {
-    look(at, node, Some(VIEW), Some((Some(call_id(1, 1)), 2000 - at)))
+    observed(at, node, Some(VIEW), Some((Some(call_id(1, 1)), 2000 - at)))
 }
 
 #[test]
@@ -28,13 +28,13 @@ fn a_lease_without_a_quorum_of_entries_is_detected() {
         [Claim::Continuity],
         "not all looked at"
     );
-    let other = |node, at| look(at, node, Some(VIEW), Some((None, 800)));
+    let other = |node, at| observed(at, node, Some(VIEW), Some((None, 800)));
     assert_eq!(
         of(&[own(a, 1100), other(b, 1101), other(c, 1102)]),
         [Claim::Continuity]
     );
     // A node that serves nothing grants nothing.
-    let absent = look(1102, c, None, None);
+    let absent = observed(1102, c, None, None);
     let observations = [own(a, 1100), free(b, 1101), absent];
     assert_eq!(of(&observations), []);
     assert_eq!(
@@ -75,7 +75,7 @@ fn the_moment_of_a_change_proves_nothing() {
 
 #[test]
 fn another_view_is_another_matter() {
-    let serve = |node, at, view| look(at, node, Some(view), None);
+    let serve = |node, at, view| observed(at, node, Some(view), None);
     let of = |observations: &[Record]| broken(&with(&lease(), observations));
     assert_eq!(of(&[serve("b", 1100, "2:w"), serve("c", 1101, "2:w")]), []);
     assert_eq!(of(&[serve("b", 1100, VIEW), serve("c", 1101, "2:w")]), []);
@@ -94,7 +94,7 @@ fn another_view_is_another_matter() {
 
 #[test]
 fn a_node_with_earlier_data_is_not_trusted() {
-    let serve = |node, at, view| look(at, node, Some(view), None);
+    let serve = |node, at, view| observed(at, node, Some(view), None);
     let before = ["a", "b", "c"].map(|node| serve(node, 900, VIEW));
     let gap = [own("a", 1500), free("b", 1501), free("c", 1502)];
     let all = with(&with(&lease(), &before), &gap);
@@ -141,7 +141,7 @@ fn released() -> Vec<Record> {
 
 #[test]
 fn an_orphan_that_outlives_its_ttl_is_detected() {
-    let seen = |at| look(at, "a", Some(VIEW), Some((Some(call_id(1, 1)), 10)));
+    let seen = |at| observed(at, "a", Some(VIEW), Some((Some(call_id(1, 1)), 10)));
     let of = |records: &[Record], at| broken(&with(records, &[seen(at)]));
     assert_eq!(of(&released(), 2450), []);
     assert_eq!(of(&released(), 2451), [Claim::Orphans]);
@@ -187,7 +187,7 @@ fn an_orphan_that_outlives_its_ttl_is_detected() {
 #[test]
 fn every_kind_of_end_is_one() {
     let a = call_id(1, 1);
-    let seen = [look(4000, "a", Some(VIEW), Some((Some(a), 10)))];
+    let seen = [observed(4000, "a", Some(VIEW), Some((Some(a), 10)))];
     let of = |records: &[Record]| broken(&with(records, &seen));
     let refusal = refused(1100, a, Refusal::NoQuorum);
     assert_eq!(of(&[asked(1000, a, 0), refusal]), [Claim::Orphans]);
@@ -200,7 +200,12 @@ fn every_kind_of_end_is_one() {
     let kept = [kept(1900, a, 2880), ended(2870, a)];
     assert_eq!(of(&with(&lease()[..2], &kept)), []);
 
-    let nobody = [look(4000, "a", Some(VIEW), Some((Some(call_id(1, 9)), 10)))];
+    let nobody = [observed(
+        4000,
+        "a",
+        Some(VIEW),
+        Some((Some(call_id(1, 9)), 10)),
+    )];
     let moved = by(1000, 1, Action::Moved { epoch: 1 });
     let moved = [moved];
     assert_eq!(broken(&with(&moved, &nobody)), [Claim::Orphans]);
@@ -220,7 +225,7 @@ fn ask_record(at: Time) -> Record {
 #[test]
 fn a_retained_lease_is_that_of_the_last_call() {
     let (first, second) = (call_id(KEEPER, 1), call_id(KEEPER, 2));
-    let seen = |at| look(at, "a", Some(VIEW), Some((Some(any_of(KEEPER)), 10)));
+    let seen = |at| observed(at, "a", Some(VIEW), Some((Some(any_of(KEEPER)), 10)));
     let lease = |at, call_id, fence| {
         [
             asked(at, call_id, 0),
@@ -232,7 +237,7 @@ fn a_retained_lease_is_that_of_the_last_call() {
     assert_eq!(broken(&with(&both, &[seen(1500), seen(3450)])), []);
     assert_eq!(broken(&with(&both, &[seen(3451)])), [Claim::Orphans]);
     // The entry protects a call that was granted without a request.
-    let seen_at = |node: &str| look(2050, node, Some(VIEW), Some((Some(any_of(KEEPER)), 900)));
+    let seen_at = |node: &str| observed(2050, node, Some(VIEW), Some((Some(any_of(KEEPER)), 900)));
     let on = |nodes: &[&str]| -> Vec<Record> { nodes.iter().map(|node| seen_at(node)).collect() };
     let free =
         |nodes: &[&str]| -> Vec<Record> { nodes.iter().map(|node| free(node, 2050)).collect() };
@@ -247,7 +252,7 @@ fn a_retained_lease_is_that_of_the_last_call() {
 #[test]
 fn an_entry_that_lasts_too_long_is_detected() {
     let of = |left, node: &str| {
-        let seen = look(1100, "a", Some(VIEW), Some((Some(call_id(1, 1)), left)));
+        let seen = observed(1100, "a", Some(VIEW), Some((Some(call_id(1, 1)), left)));
         let node = node.to_owned();
         let step = injected_fault(1000, 1001, 7, Fault::Stepped { node, millis: 900 });
         broken(&with(&with(&lease(), &[seen]), &step))
@@ -303,7 +308,7 @@ fn a_killed_node_that_is_looked_at_is_there() {
     };
     let grant = [asked(3000, a, 0), granted(3010, a, 5, 3990), ended(3100, a)];
     let both = with(&grant, &[killed(1, "a"), killed(2, "b")].concat());
-    let seen = |at| [look(at, "a", Some(VIEW), None)];
+    let seen = |at| [observed(at, "a", Some(VIEW), None)];
     assert_eq!(broken(&with(&both, &seen(2990))), []);
     assert_eq!(broken(&with(&both, &seen(3011))), [Claim::Minority]);
     assert_eq!(

@@ -117,7 +117,7 @@ fn an_outage_is_not_reported_as_a_busy_key() {
     let refusal = call(500, Refusal::Contended);
     assert_eq!(broken(&refusal), [Claim::ErrorKinds]);
     assert_eq!(broken(&call(500, Refusal::NoQuorum)), [Claim::Availability]);
-    let held = look(10_300, "b", Some(VIEW), Some((None, 500)));
+    let held = observed(10_300, "b", Some(VIEW), Some((None, 500)));
     assert_eq!(broken(&with(&refusal, &[held])), []);
     let other = call_id(2, 1);
     let rival = [
