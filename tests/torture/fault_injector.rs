@@ -131,7 +131,8 @@ impl FaultInjector {
     /// Kills a worker, and starts another, which opens new connections.
     pub(crate) fn replace_worker(&self, worker: u32) {
         let mut id = 0;
-        self.processes.slay(worker, |fault| id = self.struck(fault));
+        self.processes
+            .kill_worker(worker, |fault| id = self.struck(fault));
         self.log.write(Action::FaultEnded { id });
     }
 

@@ -54,7 +54,7 @@ enum Kind {
     Fill,
     FillDisk,
     Pause,
-    Slay,
+    KillWorker,
 }
 
 const ALL: [Kind; 15] = [
@@ -72,7 +72,7 @@ const ALL: [Kind; 15] = [
     Kind::Fill,
     Kind::FillDisk,
     Kind::Pause,
-    Kind::Slay,
+    Kind::KillWorker,
 ];
 
 /// The kinds that require a shim.
@@ -89,7 +89,7 @@ fn kinds(preset: Preset) -> &'static [Kind] {
             Kind::Flush,
             Kind::Promote,
             Kind::Pause,
-            Kind::Slay,
+            Kind::KillWorker,
         ],
         Preset::Network => &[
             Kind::Freeze,
@@ -107,7 +107,13 @@ fn kinds(preset: Preset) -> &'static [Kind] {
             Kind::Scripts,
             Kind::Kill,
         ],
-        Preset::Changes => &[Kind::Kill, Kind::Slay, Kind::Stall, Kind::Cut, Kind::Pause],
+        Preset::Changes => &[
+            Kind::Kill,
+            Kind::KillWorker,
+            Kind::Stall,
+            Kind::Cut,
+            Kind::Pause,
+        ],
         Preset::Rolling => &[Kind::Kill],
         Preset::Majority => &[Kind::Stall, Kind::Cut, Kind::Freeze, Kind::Deaf],
         Preset::Failover
@@ -124,7 +130,7 @@ fn kinds(preset: Preset) -> &'static [Kind] {
             Kind::Flush,
             Kind::Disconnect,
             Kind::Pause,
-            Kind::Slay,
+            Kind::KillWorker,
         ],
     }
 }
@@ -275,6 +281,6 @@ fn fault(kind: Kind, node: String, layout: &Layout, random: &mut StdRng) -> Faul
         Kind::Fill => Fault::Full { node },
         Kind::FillDisk => Fault::DiskFull { node },
         Kind::Pause => Fault::Paused { worker },
-        Kind::Slay => Fault::WorkerKilled { worker },
+        Kind::KillWorker => Fault::WorkerKilled { worker },
     }
 }

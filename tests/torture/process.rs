@@ -129,7 +129,7 @@ impl Process {
         signal(&self.child, "-CONT");
     }
 
-    pub(crate) fn slay(&mut self) {
+    pub(crate) fn kill_worker(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -157,7 +157,7 @@ impl Process {
                 Ok(Some(status)) => return status.success(),
                 Ok(None) if Instant::now() < deadline => std::thread::sleep(HEARTBEAT_INTERVAL),
                 _ => {
-                    self.slay();
+                    self.kill_worker();
                     return false;
                 }
             }
@@ -167,7 +167,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        self.slay();
+        self.kill_worker();
     }
 }
 

@@ -71,13 +71,13 @@ impl Processes {
     }
 
     /// Kills the worker with SIGKILL, and starts a replacement.
-    pub(crate) fn slay(&self, worker: u32, struck: impl FnOnce(Fault)) {
+    pub(crate) fn kill_worker(&self, worker: u32, struck: impl FnOnce(Fault)) {
         let place = self.place(worker);
         let mut process = place.process.lock();
         struck(Fault::WorkerKilled {
             worker: process.number,
         });
-        process.slay();
+        process.kill_worker();
         *process = self.hire(place.role);
     }
 
@@ -94,7 +94,7 @@ impl Processes {
             record(Fault::WorkerKilled {
                 worker: process.number,
             });
-            process.slay();
+            process.kill_worker();
             **process = self.hire(place.role);
         }
         result

@@ -69,7 +69,7 @@ pub(super) struct Call {
     pub(super) ended: Option<Time>,
     pub(super) lost: Option<Time>,
     /// When the call's worker was killed.
-    pub(super) slain: Option<Time>,
+    pub(super) killed_at: Option<Time>,
 }
 
 impl Call {
@@ -83,7 +83,9 @@ impl Call {
     /// Returns when the holder stopped relying on the lease. Being killed counts, because the
     /// holder can no longer do the protected work.
     pub(super) fn end(&self) -> Time {
-        let ends = [self.ended, self.lost, self.slain].into_iter().flatten();
+        let ends = [self.ended, self.lost, self.killed_at]
+            .into_iter()
+            .flatten();
         ends.fold(self.last_until, Time::min)
     }
 
@@ -97,7 +99,7 @@ impl Call {
 pub(super) struct Worker {
     /// The periods in which the worker did not run.
     pub(super) away: Spans,
-    pub(super) slain: Option<Time>,
+    pub(super) killed_at: Option<Time>,
     /// The time of the worker's last record.
     pub(super) last: Time,
 }

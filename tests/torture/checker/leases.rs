@@ -60,7 +60,7 @@ impl LossReports {
         }
         // A holder that let go within the time no longer needed the report, and
         // a dead one could not receive it.
-        let last = match (call.ended, call.slain) {
+        let last = match (call.ended, call.killed_at) {
             (Some(ended), _) => ended,
             (None, Some(_)) => timeline
                 .workers

@@ -58,7 +58,7 @@ impl Orphans {
                     // A killed worker may have died before it recorded the call.
                     let worker = timeline.workers.get(&((call_id >> 32) as u32));
                     self.unknown += 1;
-                    if worker.is_none_or(|worker| worker.slain.is_none()) {
+                    if worker.is_none_or(|worker| worker.killed_at.is_none()) {
                         let key = timeline.keys.name(key);
                         let text = format!("{key:?} is locked by {call_id:x}, who never asked");
                         verdicts.broken(Claim::Orphans, observed.at, &[], text);

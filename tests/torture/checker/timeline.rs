@@ -214,7 +214,7 @@ impl<'a> Timeline<'a> {
             moves: Vec::new(),
             ended: None,
             lost: None,
-            slain: None,
+            killed_at: None,
         });
     }
 
@@ -320,7 +320,7 @@ impl<'a> Timeline<'a> {
                         injected_fault.struck,
                     ));
                     let worker = self.workers.entry(*worker).or_default();
-                    worker.slain = Some(injected_fault.struck);
+                    worker.killed_at = Some(injected_fault.struck);
                 }
                 _ => {}
             }
@@ -330,7 +330,10 @@ impl<'a> Timeline<'a> {
             self.workers.entry(by).or_default().away = away.into_iter().collect();
         }
         for call in &mut self.calls {
-            call.slain = self.workers.get(&call.by).and_then(|worker| worker.slain);
+            call.killed_at = self
+                .workers
+                .get(&call.by)
+                .and_then(|worker| worker.killed_at);
         }
         let max_ttl = self.rules.max_ttl;
         let blind = reading.blind.iter().map(|&(node, span)| (Some(node), span));
@@ -409,13 +412,13 @@ impl<'a> Timeline<'a> {
     pub(super) fn over(&self, call: &Call) -> Time {
         // The worker may have kept running after the decision to kill it.
         let worker = self.workers.get(&call.by);
-        let slain = call
-            .slain
-            .map(|slain| worker.map_or(slain, |w| w.last.max(slain)));
+        let killed_at = call
+            .killed_at
+            .map(|killed_at| worker.map_or(killed_at, |w| w.last.max(killed_at)));
         match call.answer {
-            Answer::None => slain.unwrap_or(Time::MAX),
+            Answer::None => killed_at.unwrap_or(Time::MAX),
             Answer::Granted => {
-                let ends = [call.ended, call.lost, slain].into_iter().flatten();
+                let ends = [call.ended, call.lost, killed_at].into_iter().flatten();
                 ends.fold(call.last_until, Time::min)
             }
             Answer::Refused(_) | Answer::Abandoned => call.done,

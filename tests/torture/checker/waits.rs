@@ -29,12 +29,12 @@ pub(crate) struct Waits {
 pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Waits {
     let mut late = Vec::new();
     for (place, call) in timeline.calls.iter().enumerate() {
-        let (done, is_slain) = match call.answer {
+        let (done, is_killed) = match call.answer {
             Answer::Abandoned => continue,
-            Answer::None => (timeline.horizon, call.slain.is_some()),
+            Answer::None => (timeline.horizon, call.killed_at.is_some()),
             _ => (call.done, false),
         };
-        if is_slain {
+        if is_killed {
             continue;
         }
         let patience = if call.wait == 0 { ATTEMPT } else { call.wait };

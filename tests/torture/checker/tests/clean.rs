@@ -22,7 +22,7 @@ const STALLED: [Time; 2] = [8 * SECOND, 16 * SECOND];
 const KILLED: [Time; 2] = [20 * SECOND, 28 * SECOND];
 const READMITTED: Time = 34 * SECOND;
 const PAUSED: [Time; 2] = [40 * SECOND, 41_500 * MS];
-const SLAIN: Time = 45 * SECOND;
+const KILLED_AT: Time = 45 * SECOND;
 const SLOW: [Time; 2] = [50 * SECOND, 58 * SECOND];
 
 /// A node's entry for a key, from when to when.
@@ -95,7 +95,7 @@ impl World {
         let worker = self.rng.random_range(1..=4);
         match worker {
             2 if is_within(at + 2 * SECOND, [PAUSED[0], PAUSED[1] + 2 * SECOND]) => 1,
-            3 if at >= SLAIN - 20 * MS => 5,
+            3 if at >= KILLED_AT - 20 * MS => 5,
             worker => worker,
         }
     }
@@ -114,7 +114,10 @@ impl World {
                 },
             ),
             (PAUSED, Fault::Paused { worker: 2 }),
-            ([SLAIN, SLAIN + SECOND], Fault::WorkerKilled { worker: 3 }),
+            (
+                [KILLED_AT, KILLED_AT + SECOND],
+                Fault::WorkerKilled { worker: 3 },
+            ),
             (
                 SLOW,
                 Fault::Slow {
@@ -131,7 +134,7 @@ impl World {
             self.record(MS, worker, Action::Moved { epoch: 1 });
         }
         for worker in [1, 2, 4, 5] {
-            let at = READMITTED.max(if worker == 5 { SLAIN + SECOND } else { 0 });
+            let at = READMITTED.max(if worker == 5 { KILLED_AT + SECOND } else { 0 });
             self.record(at + 50 * MS, worker, Action::Moved { epoch: 2 });
         }
     }
@@ -250,7 +253,7 @@ impl World {
         let mut renewal = granted + 333 * MS;
         while is_kept && renewal < end && renewal < until {
             let is_away =
-                worker == 2 && is_within(renewal, PAUSED) || worker == 3 && renewal >= SLAIN;
+                worker == 2 && is_within(renewal, PAUSED) || worker == 3 && renewal >= KILLED_AT;
             let live =
                 |(&node, it): (&usize, &(Time, Time))| answers(node, renewal) && renewal < it.1;
             if !is_away && expiry.iter().filter(|&it| live(it)).count() >= 2 {
@@ -266,12 +269,12 @@ impl World {
         if worker == 2 && is_within(end, PAUSED) {
             end = PAUSED[1] + MS;
         }
-        let is_slain = worker == 3 && end.min(until) >= SLAIN;
-        let is_released = end < until && !is_slain;
+        let is_killed = worker == 3 && end.min(until) >= KILLED_AT;
+        let is_released = end < until && !is_killed;
         let over = end.min(until);
         if is_released {
             self.release(over, worker, call_id, key);
-        } else if !is_slain {
+        } else if !is_killed {
             let reported = if worker == 2 && is_within(until, PAUSED) {
                 PAUSED[1]
             } else {

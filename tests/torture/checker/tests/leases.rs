@@ -172,15 +172,15 @@ fn a_stopped_process_cannot_be_reported() {
     let pause = |to| injected_fault(1980, to, 7, Fault::Paused { worker: 1 });
     assert_eq!(broken(&with(&late, &pause(2150))), []);
     assert_eq!(broken(&with(&late, &pause(2149))), [Claim::Loss]);
-    let mut slain = runs_out(None);
-    slain.pop();
-    let slay = |at| injected_fault(at, at + 500, 7, Fault::WorkerKilled { worker: 1 });
-    assert_eq!(broken(&with(&slain, &slay(2005))), []);
+    let mut killed_at = runs_out(None);
+    killed_at.pop();
+    let kill_worker = |at| injected_fault(at, at + 500, 7, Fault::WorkerKilled { worker: 1 });
+    assert_eq!(broken(&with(&killed_at, &kill_worker(2005))), []);
     let later = [by(2300, 1, Action::Moved { epoch: 1 })];
-    let late = with(&with(&slain, &later), &slay(2400));
+    let late = with(&with(&killed_at, &later), &kill_worker(2400));
     assert_eq!(broken(&late), [Claim::Loss], "it lived, and wrote on");
     let stalled = [by(2190, 1, Action::Moved { epoch: 1 })];
-    let unrecorded = with(&with(&slain, &stalled), &slay(2200));
+    let unrecorded = with(&with(&killed_at, &stalled), &kill_worker(2200));
     assert_eq!(broken(&unrecorded), [], "it may have died in a stall");
 }
 
@@ -289,8 +289,8 @@ fn a_call_that_comes_back_late_is_detected() {
     let abandoned = call_record(1500, a, Action::Abandoned { call_id: a });
     assert_eq!(broken(&with(&never, &[abandoned])), []);
     never.pop();
-    let slain = injected_fault(1400, 3000, 7, Fault::WorkerKilled { worker });
-    assert_eq!(broken(&with(&never, &slain)), []);
+    let killed_at = injected_fault(1400, 3000, 7, Fault::WorkerKilled { worker });
+    assert_eq!(broken(&with(&never, &killed_at)), []);
 }
 
 #[test]

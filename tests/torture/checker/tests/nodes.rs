@@ -194,9 +194,12 @@ fn every_kind_of_end_is_one() {
     let abandoned = || ask_record(1100);
     assert_eq!(of(&[asked(1000, a, 0), abandoned()]), [Claim::Orphans]);
     assert_eq!(of(&lease()), [Claim::Orphans]);
-    let slain = injected_fault(1050, 1060, 7, Fault::WorkerKilled { worker: 1 });
-    assert_eq!(of(&with(&lease()[..2], &slain)), [Claim::Orphans]);
-    assert_eq!(of(&with(&[asked(1000, a, 0)], &slain)), [Claim::Orphans]);
+    let killed_at = injected_fault(1050, 1060, 7, Fault::WorkerKilled { worker: 1 });
+    assert_eq!(of(&with(&lease()[..2], &killed_at)), [Claim::Orphans]);
+    assert_eq!(
+        of(&with(&[asked(1000, a, 0)], &killed_at)),
+        [Claim::Orphans]
+    );
     let kept = [kept(1900, a, 2880), ended(2870, a)];
     assert_eq!(of(&with(&lease()[..2], &kept)), []);
 
@@ -210,7 +213,7 @@ fn every_kind_of_end_is_one() {
     let moved = [moved];
     assert_eq!(broken(&with(&moved, &nobody)), [Claim::Orphans]);
     assert_eq!(
-        broken(&with(&with(&moved, &nobody), &slain)),
+        broken(&with(&with(&moved, &nobody), &killed_at)),
         [],
         "it could not say so"
     );
