@@ -126,11 +126,11 @@ fn violations(timeline: &Timeline<'_>, verdicts: &Verdicts) -> Vec<Violation> {
             .min();
         let from = from.unwrap_or(finding.at);
         let is_of_then =
-            |it: &&entities::InjectedFault<'_>| it.struck <= finding.at && from <= it.mended;
+            |it: &&entities::InjectedFault<'_>| it.injected <= finding.at && from <= it.repaired;
         let injected_faults = timeline.injected_faults.iter().filter(is_of_then);
         lines.extend(
             injected_faults
-                .map(|it| format!("  {:?} from {} to {}", it.fault, it.struck, it.mended)),
+                .map(|it| format!("  {:?} from {} to {}", it.fault, it.injected, it.repaired)),
         );
         Violation {
             claim: finding.claim,

@@ -132,7 +132,7 @@ impl FaultInjector {
     pub(crate) fn replace_worker(&self, worker: u32) {
         let mut id = 0;
         self.processes
-            .kill_worker(worker, |fault| id = self.struck(fault));
+            .kill_worker(worker, |fault| id = self.injected(fault));
         self.log.write(Action::FaultEnded { id });
     }
 
@@ -166,8 +166,8 @@ impl FaultInjector {
         match &planned.fault {
             Fault::Paused { worker } => {
                 let mut id = 0;
-                let struck = |fault| id = self.struck(fault);
-                self.processes.pause(*worker, planned.span, struck);
+                let injected = |fault| id = self.injected(fault);
+                self.processes.pause(*worker, planned.span, injected);
                 self.log.write(Action::FaultEnded { id });
             }
             Fault::WorkerKilled { worker } => self.replace_worker(*worker),
@@ -187,7 +187,7 @@ impl FaultInjector {
     }
 
     /// Records the start of a fault, and returns its id.
-    pub(crate) fn struck(&self, fault: Fault) -> u64 {
+    pub(crate) fn injected(&self, fault: Fault) -> u64 {
         let id = {
             let mut next = self.next.lock();
             *next += 1;
@@ -268,7 +268,10 @@ impl FaultInjector {
             Fault::Promoted { .. } => {
                 let mut id = 0;
                 let lag = span.min(MAX_LAG);
-                let promoted = place.server.lock().promote(lag, || id = self.struck(fault));
+                let promoted = place
+                    .server
+                    .lock()
+                    .promote(lag, || id = self.injected(fault));
                 if let Err(error) = promoted {
                     println!("no replica to promote: {error}");
                     self.skip();
@@ -278,7 +281,7 @@ impl FaultInjector {
                 self.log.write(Action::FaultEnded { id });
             }
             Fault::Stepped { millis, .. } => {
-                let id = self.struck(fault);
+                let id = self.injected(fault);
                 let step = |it: &mut Server| {
                     let millis = i64::try_from(*millis).expect("a short step");
                     it.shim.as_mut().expect("a shim").step(millis);
@@ -314,7 +317,7 @@ impl FaultInjector {
         end: impl FnOnce(&mut Server),
     ) {
         let mut server = place.server.lock();
-        let id = self.struck(fault);
+        let id = self.injected(fault);
         begin(&mut server);
         std::thread::sleep(span);
         end(&mut server);
@@ -341,7 +344,7 @@ impl FaultInjector {
     }
 
     fn network(&self, place: &ServerSite, planned: &Planned, mode: Mode) {
-        let id = self.struck(planned.fault.clone());
+        let id = self.injected(planned.fault.clone());
         place.proxy.set(mode);
         std::thread::sleep(planned.span);
         place.proxy.set(Mode::Pass);
@@ -350,7 +353,7 @@ impl FaultInjector {
 
     fn order(&self, place: &ServerSite, fault: Fault, orders: &[Cmd]) {
         let server = place.server.lock();
-        let id = self.struck(fault);
+        let id = self.injected(fault);
         for order in orders {
             server.order(order).expect("an order");
         }

@@ -62,7 +62,7 @@ impl LastObservation {
     }
 
     /// Whether the node had a fault less than `span` ago.
-    pub(crate) fn was_struck(&self, span: Duration) -> bool {
+    pub(crate) fn had_fault(&self, span: Duration) -> bool {
         let since = self.0.lock().since;
         since > 0 && now() < since + span.as_nanos() as Time
     }

@@ -59,10 +59,10 @@ impl Processes {
         &self.places[worker as usize % self.places.len()]
     }
 
-    /// Passes the fault to `struck`, and then pauses the worker with SIGSTOP for `span`.
-    pub(crate) fn pause(&self, worker: u32, span: Duration, struck: impl FnOnce(Fault)) {
+    /// Passes the fault to `injected`, and then pauses the worker with SIGSTOP for `span`.
+    pub(crate) fn pause(&self, worker: u32, span: Duration, injected: impl FnOnce(Fault)) {
         let process = self.place(worker).process.lock();
-        struck(Fault::Paused {
+        injected(Fault::Paused {
             worker: process.number,
         });
         process.pause();
@@ -71,10 +71,10 @@ impl Processes {
     }
 
     /// Kills the worker with SIGKILL, and starts a replacement.
-    pub(crate) fn kill_worker(&self, worker: u32, struck: impl FnOnce(Fault)) {
+    pub(crate) fn kill_worker(&self, worker: u32, injected: impl FnOnce(Fault)) {
         let place = self.place(worker);
         let mut process = place.process.lock();
-        struck(Fault::WorkerKilled {
+        injected(Fault::WorkerKilled {
             worker: process.number,
         });
         process.kill_worker();

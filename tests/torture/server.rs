@@ -151,9 +151,9 @@ impl Server {
     /// Replaces the server with a replica whose data is up to `lag` old. The replica is detached
     /// that much earlier, which is equivalent to a delayed replication link. On error, nothing has
     /// changed.
-    pub(crate) fn promote(&mut self, lag: Duration, struck: impl FnOnce()) -> RedisResult<()> {
+    pub(crate) fn promote(&mut self, lag: Duration, injected: impl FnOnce()) -> RedisResult<()> {
         let replica = self.start_replica()?;
-        struck();
+        injected();
         drop(self.switch_to(replica, lag)?);
         Ok(())
     }

@@ -184,7 +184,7 @@ impl Testbed {
         let troubled = self.troubled();
         let members = self.members();
         let is_shaken = |(name, place): &(&String, &ServerSite)| {
-            !members.contains(name) && place.observation.was_struck(MIN_READMISSION_DELAY)
+            !members.contains(name) && place.observation.had_fault(MIN_READMISSION_DELAY)
         };
         let shaken = self.places.iter().filter(is_shaken);
         let shaken = shaken.map(|(name, _)| name.clone());

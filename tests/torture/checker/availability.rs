@@ -90,7 +90,7 @@ struct FaultSpans {
 impl FaultSpans {
     fn new(timeline: &Timeline<'_>) -> Self {
         let kind = |is: fn(&Fault) -> bool| {
-            timeline.by_node(|it| is(it.fault).then_some((it.struck, it.mended)))
+            timeline.by_node(|it| is(it.fault).then_some((it.injected, it.repaired)))
         };
         fn is_down(fault: &Fault) -> bool {
             matches!(fault, Fault::Killed { .. } | Fault::Cut { .. })

@@ -54,7 +54,7 @@ impl Rounds {
 
     /// A node that restarts with less data still has the view ID, but routers detect its new
     /// incarnation. It serves nothing until a newer view readmits it.
-    pub(super) fn struck(&mut self, timeline: &Timeline<'_>, fault: &Fault) {
+    pub(super) fn injected(&mut self, timeline: &Timeline<'_>, fault: &Fault) {
         let truncated = RestoredData::Truncated;
         let is_less = matches!(fault, Fault::Promoted { .. })
             || matches!(fault, Fault::Killed { back, .. } if *back == truncated);

@@ -107,6 +107,6 @@ pub(super) struct Worker {
 /// A fault of a node or a worker.
 pub(super) struct InjectedFault<'a> {
     pub(super) fault: &'a Fault,
-    pub(super) struck: Time,
-    pub(super) mended: Time,
+    pub(super) injected: Time,
+    pub(super) repaired: Time,
 }

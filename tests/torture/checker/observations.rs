@@ -103,7 +103,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Observa
     let mut gathering = ObservationsBuilder::new(timeline);
     for record in &timeline.order {
         if let Action::FaultStarted { fault, .. } = &record.action {
-            rounds.struck(timeline, fault);
+            rounds.injected(timeline, fault);
         }
         let Some(observed) = Observation::read(timeline, record) else {
             continue;
@@ -195,9 +195,9 @@ impl ObservationsBuilder {
                 continue;
             };
             let good = &self.good[node as usize];
-            let next = good.get(good.partition_point(|&at| at < injected_fault.mended));
+            let next = good.get(good.partition_point(|&at| at < injected_fault.repaired));
             let well = next.map_or(Time::MAX, |&at| at + RECONNECT);
-            unwell[node as usize].push((injected_fault.struck, well));
+            unwell[node as usize].push((injected_fault.injected, well));
         }
         let changing = |&at: &Time| (at.saturating_sub(CHANGE), at + RECONNECT);
         Observations {

@@ -49,10 +49,10 @@ fn silence(
     if !injected_fault.fault.silences() {
         return None;
     }
-    let from = injected_fault.struck + BITES_WITHIN;
-    let mut to = match injected_fault.mended {
+    let from = injected_fault.injected + BITES_WITHIN;
+    let mut to = match injected_fault.repaired {
         Time::MAX => Time::MAX,
-        mended => mended.saturating_sub(MENDS_WITHIN),
+        repaired => repaired.saturating_sub(MENDS_WITHIN),
     };
     let is_deep = matches!(
         injected_fault.fault,

@@ -67,17 +67,17 @@ fn quiet(timeline: &Timeline<'_>, end: Time) -> Vec<(Time, Time)> {
     let mut spans: Vec<(Time, Time)> = timeline
         .injected_faults
         .iter()
-        .map(|it| (it.struck, it.mended))
+        .map(|it| (it.injected, it.repaired))
         .collect();
     spans.sort_unstable();
     let mut quiet = Vec::new();
-    let mut mended = None;
-    for (struck, over) in spans {
-        if let Some(from) = mended.filter(|&from| from < struck) {
-            quiet.push((from, struck));
+    let mut repaired = None;
+    for (injected, over) in spans {
+        if let Some(from) = repaired.filter(|&from| from < injected) {
+            quiet.push((from, injected));
         }
-        mended = mended.max(Some(over));
+        repaired = repaired.max(Some(over));
     }
-    quiet.extend(mended.filter(|&from| from < end).map(|from| (from, end)));
+    quiet.extend(repaired.filter(|&from| from < end).map(|from| (from, end)));
     quiet
 }

@@ -170,10 +170,10 @@ impl<'a> Timeline<'a> {
     /// Faults of nodes and workers, and keys that are named.
     fn befell(&mut self, reading: &mut Reading<'a>, at: Time, action: &'a Action) {
         match action {
-            Action::FaultStarted { id, fault } => self.struck(reading, at, *id, fault),
+            Action::FaultStarted { id, fault } => self.injected(reading, at, *id, fault),
             Action::FaultEnded { id } => {
                 if let Some(&place) = reading.injected_faults.get(id) {
-                    self.injected_faults[place].mended = at;
+                    self.injected_faults[place].repaired = at;
                 }
             }
             Action::FinalAcquire { key, .. } => {
@@ -287,7 +287,7 @@ impl<'a> Timeline<'a> {
         }
     }
 
-    fn struck(&mut self, reading: &mut Reading<'a>, at: Time, id: u64, fault: &'a Fault) {
+    fn injected(&mut self, reading: &mut Reading<'a>, at: Time, id: u64, fault: &'a Fault) {
         if let Some(node) = fault.node() {
             self.nodes.id(node);
         }
@@ -300,8 +300,8 @@ impl<'a> Timeline<'a> {
             .insert(id, self.injected_faults.len());
         self.injected_faults.push(InjectedFault {
             fault,
-            struck: at,
-            mended: if is_momentary { at } else { Time::MAX },
+            injected: at,
+            repaired: if is_momentary { at } else { Time::MAX },
         });
     }
 
@@ -310,17 +310,17 @@ impl<'a> Timeline<'a> {
             match injected_fault.fault {
                 Fault::Paused { worker } => {
                     let away = reading.away.entry(*worker).or_default();
-                    away.push((injected_fault.struck, injected_fault.mended));
+                    away.push((injected_fault.injected, injected_fault.repaired));
                 }
                 Fault::WorkerKilled { worker } => {
                     // A stall is recorded at its end, which the worker may not have seen.
                     let away = reading.away.entry(*worker).or_default();
                     away.push((
-                        injected_fault.struck.saturating_sub(MARGIN),
-                        injected_fault.struck,
+                        injected_fault.injected.saturating_sub(MARGIN),
+                        injected_fault.injected,
                     ));
                     let worker = self.workers.entry(*worker).or_default();
-                    worker.killed_at = Some(injected_fault.struck);
+                    worker.killed_at = Some(injected_fault.injected);
                 }
                 _ => {}
             }
@@ -340,7 +340,7 @@ impl<'a> Timeline<'a> {
         let holding = self.injected_faults.iter().filter(|injected_fault| {
             injected_fault.fault.silences() || matches!(injected_fault.fault, Fault::Slow { .. })
         });
-        let holding = holding.map(|it| (it.fault.node(), (it.struck, it.mended)));
+        let holding = holding.map(|it| (it.fault.node(), (it.injected, it.repaired)));
         let late =
             |(node, (from, to)): (_, (Time, Time))| (node, (from, to.saturating_add(MARGIN)));
         self.held = self.spread(blind.chain(holding).map(late));
@@ -351,8 +351,8 @@ impl<'a> Timeline<'a> {
             // When the clock is set back again, existing entries last longer.
             let after = max_ttl + millis * crate::history::MS;
             Some((
-                injected_fault.struck,
-                injected_fault.mended.saturating_add(after),
+                injected_fault.injected,
+                injected_fault.repaired.saturating_add(after),
             ))
         });
     }
@@ -403,8 +403,8 @@ impl<'a> Timeline<'a> {
                 .and_then(|node| self.nodes.find(node));
             matches!(injected_fault.fault, Fault::Stepped { .. })
                 && node.is_some_and(&is_meant)
-                && injected_fault.struck <= at
-                && since <= injected_fault.mended
+                && injected_fault.injected <= at
+                && since <= injected_fault.repaired
         })
     }
 

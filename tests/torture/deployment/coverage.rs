@@ -97,7 +97,7 @@ fn a_run_without_faults_or_grants_has_gaps() {
         out: None,
         is_again: false,
     };
-    let struck = |fault| (0, Action::FaultStarted { id: 1, fault });
+    let injected = |fault| (0, Action::FaultStarted { id: 1, fault });
     let granted = |call_id| Action::Granted {
         call_id,
         fence: 1,
@@ -107,8 +107,8 @@ fn a_run_without_faults_or_grants_has_gaps() {
     };
     let setup = Setup::Current;
     let complete = [
-        struck(Fault::SentinelFailover { node: "a".into() }),
-        struck(Fault::Frozen { node: "a".into() }),
+        injected(Fault::SentinelFailover { node: "a".into() }),
+        injected(Fault::Frozen { node: "a".into() }),
         (JOBS_PROCESS, Action::Launched { call_id: 1, setup }),
         (JOBS_PROCESS, granted(1)),
         (1, granted(2)),

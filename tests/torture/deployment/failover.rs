@@ -57,7 +57,7 @@ pub(super) fn seal(
             }
         }
         let node = event.node.clone();
-        let id = injector.struck(Fault::Sealed { node, then });
+        let id = injector.injected(Fault::Sealed { node, then });
         if let Some(promotion) = promotion {
             promote(injector, place, promotion, event)?;
         }
@@ -100,14 +100,14 @@ fn promote(
     };
     let id = match promotion {
         Promotion::Sentinel(sentinel) => {
-            let id = injector.struck(Fault::SentinelFailover { node });
+            let id = injector.injected(Fault::SentinelFailover { node });
             sentinel.fail_over(&mut place.server.lock());
             redeploy();
             sentinel.wait_for_replica();
             id
         }
         Promotion::Address(replica) => {
-            let id = injector.struck(Fault::Superseded { node });
+            let id = injector.injected(Fault::Superseded { node });
             let old_primary = place.server.lock().switch_to(*replica, event.lag);
             let old_primary = old_primary.map_err(|error| error.to_string())?;
             redeploy();

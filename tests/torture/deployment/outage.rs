@@ -30,7 +30,7 @@ pub(super) fn run(
     let _suspended = injector.suspend();
     wait_until_healthy(injector)?;
     jobs.close();
-    let id = injector.struck(Fault::Outage {
+    let id = injector.injected(Fault::Outage {
         nodes: outage.nodes.clone(),
         restart: outage.restart,
         has_routers: outage.has_routers,
@@ -77,7 +77,7 @@ fn without_routers(
     let (testbed, runtime) = (&*injector.testbed, Handle::current());
     testbed.disconnect();
     let record = |fault| {
-        let id = injector.struck(fault);
+        let id = injector.injected(fault);
         injector.log.write(Action::FaultEnded { id });
     };
     injector.processes.suspend_all(record, || {
