@@ -157,7 +157,7 @@ impl Recorder {
     }
 
     /// Holds a granted lease, and releases it.
-    pub(crate) async fn tend(&self, call_id: CallId, guard: Guard, usage: &LeaseUsage) {
+    pub(crate) async fn use_lease(&self, call_id: CallId, guard: Guard, usage: &LeaseUsage) {
         self.granted(call_id, &guard);
         self.hold(call_id, &guard, usage).await;
         self.ended(call_id);
@@ -214,7 +214,7 @@ impl Recorder {
 
     /// Holds a whole set, and releases it. Its leases count as valid as long as
     /// the set is.
-    pub(crate) async fn tend_all(
+    pub(crate) async fn use_leases(
         &self,
         first: CallId,
         keys: &[String],
@@ -244,7 +244,7 @@ impl Recorder {
     }
 
     /// Holds a permit and releases it. The permits' call IDs are numbered from `first`.
-    pub(crate) async fn tend_permit(&self, first: CallId, permit: PermitGuard, usage: &LeaseUsage) {
+    pub(crate) async fn use_permit(&self, first: CallId, permit: PermitGuard, usage: &LeaseUsage) {
         let call_id = first + CallId::from(permit.slot());
         let (fence, until) = (permit.fence().get(), permit.valid_until().as_nanos());
         self.granted_to(call_id, SEMAPHORE.as_bytes(), fence, until);

@@ -143,7 +143,7 @@ impl LeaseHandle {
         let call_id = self.recorder.asked(&[key.into()], ttl, wait);
         let label = self.recorder.label(call_id, &[key.into()]);
         match acquire.label(&label).await {
-            Ok(guard) => self.recorder.tend(call_id, guard, &usage).await,
+            Ok(guard) => self.recorder.use_lease(call_id, guard, &usage).await,
             Err(error) => self.recorder.refused(call_id, key, &error),
         }
     }
@@ -177,7 +177,7 @@ impl LeaseHandle {
             tokio::time::timeout(limit, polled).await.ok().flatten()
         };
         match acquired {
-            Some(Ok(guard)) => self.recorder.tend(call_id, guard, &usage).await,
+            Some(Ok(guard)) => self.recorder.use_lease(call_id, guard, &usage).await,
             Some(Err(error)) => self.recorder.refused(call_id, key, &error),
             None => self.recorder.abandoned(call_id),
         }
@@ -219,18 +219,19 @@ impl LeaseHandle {
             .ttl(ttl)
             .wait(wait);
         let mut outcomes = acquire.label(&recorder.label(first, &keys)).outcomes();
-        let mut tending = JoinSet::new();
+        let mut lease_tasks = JoinSet::new();
         while let Some((key, result)) = outcomes.next().await {
             let call_id = call_id_of(first, &keys, &key);
             match result {
                 Ok(guard) => {
                     let (recorder, usage) = (Arc::clone(recorder), usage.clone());
-                    tending.spawn(async move { recorder.tend(call_id, guard, &usage).await });
+                    lease_tasks
+                        .spawn(async move { recorder.use_lease(call_id, guard, &usage).await });
                 }
                 Err(error) => recorder.refused(call_id, &key, &error),
             }
         }
-        tending.join_all().await;
+        lease_tasks.join_all().await;
     }
 
     /// Acquires a permit of the semaphore. Records one request per permit, of which one is granted.
@@ -245,7 +246,7 @@ impl LeaseHandle {
         let others = (0..PERMITS).filter(|&number| Some(number) != slot);
         others.for_each(|number| recorder.abandoned(first + CallId::from(number)));
         if let Some(permit) = permit {
-            recorder.tend_permit(first, permit, &usage).await;
+            recorder.use_permit(first, permit, &usage).await;
         }
     }
 
@@ -259,7 +260,7 @@ impl LeaseHandle {
         let first = recorder.asked(&keys, ttl, wait);
         let acquire = recorder.router.acquire_all(&keys).ttl(ttl).wait(wait);
         match acquire.label(&recorder.label(first, &keys)).await {
-            Ok(set) => recorder.tend_all(first, &keys, set, &usage).await,
+            Ok(set) => recorder.use_leases(first, &keys, set, &usage).await,
             Err(error) => {
                 // The error concerns one key; the other requests are abandoned.
                 let culprit = culprit(&error);
