@@ -82,7 +82,7 @@ pub(crate) fn run(
 /// Waits until every member serves the newest view.
 fn wait_until_healthy(injector: &FaultInjector) -> Result<(), String> {
     match injector.testbed.heal() {
-        troubled if troubled.is_empty() => Ok(()),
-        troubled => Err(format!("members do not recover: {troubled:?}")),
+        impaired if impaired.is_empty() => Ok(()),
+        impaired => Err(format!("members do not recover: {impaired:?}")),
     }
 }

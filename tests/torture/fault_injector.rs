@@ -206,11 +206,11 @@ impl FaultInjector {
         loop {
             {
                 let mut active = self.active.lock();
-                let mut troubled = self.testbed.at_risk();
-                troubled.extend(active.iter().cloned());
-                troubled.insert(node.into());
+                let mut impaired = self.testbed.at_risk();
+                impaired.extend(active.iter().cloned());
+                impaired.insert(node.into());
                 if !active.contains(node)
-                    && (planned.is_crowd || self.is_tolerable(&troubled, planned))
+                    && (planned.is_crowd || self.is_tolerable(&impaired, planned))
                 {
                     active.insert(node.into());
                     return true;
@@ -224,18 +224,18 @@ impl FaultInjector {
     }
 
     /// Whether `planned` may start, given the nodes that would then be unhealthy.
-    fn is_tolerable(&self, troubled: &BTreeSet<String>, planned: &Planned) -> bool {
+    fn is_tolerable(&self, impaired: &BTreeSet<String>, planned: &Planned) -> bool {
         let voters = self.testbed.fewest_voters();
         if !self.testbed.layout.is_deployment {
-            return 2 * troubled.len() < voters;
+            return 2 * impaired.len() < voters;
         }
         // Safety does not depend on a majority, so a fault may overlap a deployment event, and
         // may hit a cluster of one or two nodes. Only an outage erases the last healthy server,
         // because the promises after a total data loss depend on which process acts first.
         let reserved = self.reserved.lock();
-        let others = troubled.iter().filter(|&it| Some(it) != reserved.as_ref());
+        let others = impaired.iter().filter(|&it| Some(it) != reserved.as_ref());
         let others = others.count();
-        (others == 1 || 2 * others < voters) && (!planned.fault.erases() || troubled.len() < voters)
+        (others == 1 || 2 * others < voters) && (!planned.fault.erases() || impaired.len() < voters)
     }
 
     fn strike(&self, place: &ServerSite, planned: &Planned) {

@@ -149,9 +149,9 @@ fn torture(settings: &Settings, directory: &Path, sockets: &Path) -> Vec<String>
     if let Err(error) = runtime.block_on(finish(&router, &log)) {
         problems.push(format!("the last change cannot be finished: {error}"));
     }
-    let troubled = testbed.heal();
-    if !troubled.is_empty() {
-        problems.push(format!("members that do not heal: {troubled:?}"));
+    let impaired = testbed.heal();
+    if !impaired.is_empty() {
+        problems.push(format!("members that do not heal: {impaired:?}"));
     }
     println!("healed after {:?}", began.elapsed());
     failed.extend(processes.dismiss(Role::Worker));

@@ -181,18 +181,18 @@ impl Testbed {
     /// servers that had a fault until recently: a change in progress may make
     /// them members before this router learns of it.
     pub(crate) fn at_risk(&self) -> BTreeSet<String> {
-        let troubled = self.troubled();
+        let impaired = self.impaired();
         let members = self.members();
-        let is_shaken = |(name, place): &(&String, &ServerSite)| {
+        let is_disturbed = |(name, place): &(&String, &ServerSite)| {
             !members.contains(name) && place.observation.had_fault(MIN_READMISSION_DELAY)
         };
-        let shaken = self.places.iter().filter(is_shaken);
-        let shaken = shaken.map(|(name, _)| name.clone());
-        troubled.into_iter().chain(shaken).collect()
+        let disturbed = self.places.iter().filter(is_disturbed);
+        let disturbed = disturbed.map(|(name, _)| name.clone());
+        impaired.into_iter().chain(disturbed).collect()
     }
 
     /// Members that were not recently seen to serve the newest view.
-    pub(crate) fn troubled(&self) -> Vec<String> {
+    pub(crate) fn impaired(&self) -> Vec<String> {
         let epoch = |view: &str| view.split(':').next()?.parse::<u32>().ok();
         let serves = |name: &String| epoch(&self.places[name].observation.serves()?);
         let newest = self.places.keys().filter_map(serves).max();
@@ -205,9 +205,9 @@ impl Testbed {
     pub(crate) fn heal(&self) -> Vec<String> {
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
         loop {
-            let troubled = self.troubled();
-            if troubled.is_empty() || Instant::now() > deadline {
-                return troubled;
+            let impaired = self.impaired();
+            if impaired.is_empty() || Instant::now() > deadline {
+                return impaired;
             }
             std::thread::sleep(Duration::from_millis(50));
         }
