@@ -121,8 +121,8 @@ impl Processes {
         those().for_each(|place| place.process.lock().ask_to_stop());
         let failed = those().filter_map(|place| {
             let mut process = place.process.lock();
-            let is_well = process.wait(EXIT_TIMEOUT + EXIT_TIMEOUT);
-            (!is_well).then_some(process.number)
+            let is_available = process.wait(EXIT_TIMEOUT + EXIT_TIMEOUT);
+            (!is_available).then_some(process.number)
         });
         failed.collect()
     }

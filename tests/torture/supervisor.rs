@@ -64,12 +64,12 @@ pub(crate) fn run(settings: &Settings) {
     if layout.is_deployment {
         problems.extend(deployment::coverage_gaps(settings, &records));
     }
-    let is_well = problems.is_empty() && report.violations.is_empty();
-    if let (Some(kept), false) = (kept, is_well) {
+    let is_available = problems.is_empty() && report.violations.is_empty();
+    if let (Some(kept), false) = (kept, is_available) {
         println!("the history is kept in {:?}", kept.keep());
     }
     assert!(
-        is_well,
+        is_available,
         "{} violations; {problems:?}; seed {}",
         report.violations.len(),
         settings.seed

@@ -126,7 +126,7 @@ impl FaultSpans {
                     state.is_changing = true;
                 }
             }
-            if !is_known && observations.unwell[node].touch(call.asked, call.done) {
+            if !is_known && observations.unavailable[node].touch(call.asked, call.done) {
                 state.recovering += 1;
             }
         }
@@ -165,7 +165,7 @@ pub(super) fn check(
             }
             let state = wrong.state(timeline, observations, call);
             count(shares.entry(state).or_default(), call, is_alone);
-            if is_well(timeline, observations, call) {
+            if is_available(timeline, observations, call) {
                 verdicts.examined(Claim::Availability, 1);
                 refused(timeline, verdicts, place as usize, is_alone);
                 if is_alone && call.is_granted() {
@@ -199,15 +199,15 @@ fn count(share: &mut Share, call: &Call, is_alone: bool) {
 
 /// Whether only contention could have prevented the grant. Throughout the call, the worker, a
 /// quorum of the key's nodes and enough members to confirm a view were all healthy.
-fn is_well(timeline: &Timeline<'_>, observations: &Observations, call: &Call) -> bool {
-    let is_well = |node: &usize| !observations.unwell[*node].touch(call.asked, call.done);
+fn is_available(timeline: &Timeline<'_>, observations: &Observations, call: &Call) -> bool {
+    let is_available = |node: &usize| !observations.unavailable[*node].touch(call.asked, call.done);
     let set = &timeline.sets[call.set as usize];
-    let well = set
+    let available = set
         .iter()
-        .filter(|&&node| is_well(&(node as usize)))
+        .filter(|&&node| is_available(&(node as usize)))
         .count();
     let nodes = timeline.nodes.len();
-    let all_well = (0..nodes).filter(is_well).count();
+    let all_available = (0..nodes).filter(is_available).count();
     // Both topologies of a joint view confirm it, and each lacks one of its nodes.
     let confirming = nodes / 2 + 1 + usize::from(timeline.joint.contains(&call.view));
     let last_attempt = call.done.saturating_sub(LAST_ATTEMPT);
@@ -217,8 +217,8 @@ fn is_well(timeline: &Timeline<'_>, observations: &Observations, call: &Call) ->
     !is_excused
         && call.wait >= MIN_WAIT
         && !timeline.stalls.touch(last_attempt, call.done)
-        && well >= timeline.quorum()
-        && all_well >= confirming
+        && available >= timeline.quorum()
+        && all_available >= confirming
         && !timeline.was_away(call.by, call.asked, call.done)
         && !observations.changing.touch(call.asked, call.done)
 }

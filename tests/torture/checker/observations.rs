@@ -91,7 +91,7 @@ pub(super) struct Observations {
     /// For each node, when it was inspected.
     pub(super) observed_at: Vec<Vec<Time>>,
     /// For each node, the periods in which it may reply differently from the majority.
-    pub(super) unwell: Vec<Spans>,
+    pub(super) unavailable: Vec<Spans>,
     /// The periods around each switch of the majority to another view.
     pub(super) changing: Spans,
 }
@@ -173,7 +173,7 @@ impl ObservationsBuilder {
     }
 
     fn end(self, timeline: &Timeline<'_>) -> Observations {
-        let mut unwell: Vec<Vec<(Time, Time)>> = Vec::new();
+        let mut unavailable: Vec<Vec<(Time, Time)>> = Vec::new();
         for good in &self.good {
             let mut last = 0;
             let mut spans = Vec::new();
@@ -184,7 +184,7 @@ impl ObservationsBuilder {
                 last = at;
             }
             spans.push((last, Time::MAX));
-            unwell.push(spans);
+            unavailable.push(spans);
         }
         for injected_fault in &timeline.injected_faults {
             let Some(node) = injected_fault
@@ -196,14 +196,14 @@ impl ObservationsBuilder {
             };
             let good = &self.good[node as usize];
             let next = good.get(good.partition_point(|&at| at < injected_fault.repaired));
-            let well = next.map_or(Time::MAX, |&at| at + RECONNECT);
-            unwell[node as usize].push((injected_fault.injected, well));
+            let available = next.map_or(Time::MAX, |&at| at + RECONNECT);
+            unavailable[node as usize].push((injected_fault.injected, available));
         }
         let changing = |&at: &Time| (at.saturating_sub(CHANGE), at + RECONNECT);
         Observations {
             held: self.held.into_iter().map(Spans::from_iter).collect(),
             observed_at: self.observed_at,
-            unwell: unwell.into_iter().map(Spans::from_iter).collect(),
+            unavailable: unavailable.into_iter().map(Spans::from_iter).collect(),
             changing: self.changes.iter().map(changing).collect(),
         }
     }
