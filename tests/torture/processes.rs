@@ -36,13 +36,13 @@ impl Processes {
             brief: Box::new(brief),
         };
         for role in roles {
-            let process = Mutex::new(processes.hire(role));
+            let process = Mutex::new(processes.spawn_worker(role));
             processes.places.push(ProcessSlot { role, process });
         }
         processes
     }
 
-    fn hire(&self, role: Role) -> Process {
+    fn spawn_worker(&self, role: Role) -> Process {
         let mut next = self.next.lock();
         let number = *next;
         *next += 1;
@@ -78,7 +78,7 @@ impl Processes {
             worker: process.number,
         });
         process.kill_worker();
-        *process = self.hire(place.role);
+        *process = self.spawn_worker(place.role);
     }
 
     /// Stops every process with SIGSTOP while `during` runs, then replaces them all. No router
@@ -95,7 +95,7 @@ impl Processes {
                 worker: process.number,
             });
             process.kill_worker();
-            **process = self.hire(place.role);
+            **process = self.spawn_worker(place.role);
         }
         result
     }
@@ -116,7 +116,7 @@ impl Processes {
 
     /// Stops all processes of a role; returns the numbers of those that did not
     /// end properly.
-    pub(crate) fn dismiss(&self, role: Role) -> Vec<u32> {
+    pub(crate) fn stop_workers(&self, role: Role) -> Vec<u32> {
         let those = || self.places.iter().filter(|place| place.role == role);
         those().for_each(|place| place.process.lock().ask_to_stop());
         let failed = those().filter_map(|place| {

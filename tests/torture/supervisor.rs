@@ -141,7 +141,7 @@ fn torture(settings: &Settings, directory: &Path, sockets: &Path) -> Vec<String>
     std::thread::sleep(rest);
     log.write(Action::FaultsStopped);
     println!("calm after {:?}", began.elapsed());
-    let mut failed = processes.dismiss(Role::Changer);
+    let mut failed = processes.stop_workers(Role::Changer);
     let Some(router) = testbed.router() else {
         testbed.stop_observers();
         return problems;
@@ -154,7 +154,7 @@ fn torture(settings: &Settings, directory: &Path, sockets: &Path) -> Vec<String>
         problems.push(format!("members that do not heal: {impaired:?}"));
     }
     println!("healed after {:?}", began.elapsed());
-    failed.extend(processes.dismiss(Role::Worker));
+    failed.extend(processes.stop_workers(Role::Worker));
     if !failed.is_empty() {
         problems.push(format!("processes that did not end well: {failed:?}"));
     }
