@@ -200,10 +200,10 @@ pub(crate) fn live() {
 /// Records when this process stalls.
 pub(crate) fn watch_over(log: Arc<Log>) {
     std::thread::spawn(move || {
-        let mut heart = StallDetector::new(log);
+        let mut stall_detector = StallDetector::new(log);
         loop {
             std::thread::sleep(HEARTBEAT_INTERVAL);
-            heart.beat();
+            stall_detector.beat();
         }
     });
 }
@@ -230,11 +230,11 @@ impl StallDetector {
 
 /// Records when the runtime stalls, and when the router moves to another view.
 pub(crate) async fn beat(log: Arc<Log>, router: Router) {
-    let mut heart = StallDetector::new(Arc::clone(&log));
+    let mut stall_detector = StallDetector::new(Arc::clone(&log));
     let mut epoch = 0;
     loop {
         tokio::time::sleep(HEARTBEAT_INTERVAL).await;
-        heart.beat();
+        stall_detector.beat();
         let newest = router.view().id().epoch;
         if newest != epoch {
             epoch = newest;
