@@ -210,7 +210,7 @@ impl FaultInjector {
                 impaired.extend(active.iter().cloned());
                 impaired.insert(node.into());
                 if !active.contains(node)
-                    && (planned.is_crowd || self.is_tolerable(&impaired, planned))
+                    && (planned.is_majority_fault || self.is_tolerable(&impaired, planned))
                 {
                     active.insert(node.into());
                     return true;

@@ -27,7 +27,7 @@ pub(crate) struct Planned {
     /// Randomness for every other choice.
     pub(crate) chance: u64,
     /// Whether the fault is one of several that together silence a majority.
-    pub(crate) is_crowd: bool,
+    pub(crate) is_majority_fault: bool,
 }
 
 impl fmt::Display for Planned {
@@ -187,7 +187,7 @@ fn crowds(kinds: &[Kind], layout: &Layout, end: Duration, random: &mut StdRng) -
                 fault,
                 span,
                 chance: random.random(),
-                is_crowd: true,
+                is_majority_fault: true,
             });
         }
         at += span + Duration::from_millis(random.random_range(3_000..6_000));
@@ -214,7 +214,7 @@ fn rounds(end: Duration, random: &mut StdRng) -> Vec<Planned> {
                 },
                 span,
                 chance: random.random(),
-                is_crowd: true,
+                is_majority_fault: true,
             });
             at += span + Duration::from_millis(random.random_range(50..250));
         }
@@ -236,7 +236,7 @@ fn draw(kind: Kind, at: Duration, layout: &Layout, random: &mut StdRng) -> Plann
         fault: fault(kind, node, layout, random),
         span,
         chance: random.random(),
-        is_crowd: false,
+        is_majority_fault: false,
     }
 }
 
