@@ -53,7 +53,7 @@ pub(crate) struct World {
     pub(crate) decided: Vec<Arc<View>>,
     /// For each decided view, the last tick at which a majority was seen to serve it. Tracked only
     /// if the key's replicas are not enough for that.
-    pub(crate) confirmation_ages: Vec<Option<u8>>,
+    pub(crate) confirmed_ticks: Vec<Option<u8>>,
     /// Messages in flight, by address.
     pub(crate) post: Vec<Shared<Message>>,
     pub(crate) fences: Fences,
@@ -184,7 +184,7 @@ impl Model for Explored {
                 .map(|_| Shared::new(Starter::new()))
                 .collect(),
             orders: Vec::new(),
-            confirmation_ages: vec![
+            confirmed_ticks: vec![
                 None;
                 if scenario.is_standing_tracked() {
                     decided.len()
@@ -596,20 +596,20 @@ impl World {
     }
 
     fn is_confirmable(&self, index: usize, view: &View, placement: &Placement) -> bool {
-        let confirmation_ages = self.confirmation_ages.get(index).copied().flatten();
+        let confirmed_ticks = self.confirmed_ticks.get(index).copied().flatten();
         is_confirmed_by_votes(view, placement)
-            || confirmation_ages.is_some_and(|tick| at(self.tick) < at(tick) + view.view_lease())
+            || confirmed_ticks.is_some_and(|tick| at(self.tick) < at(tick) + view.view_lease())
     }
 
     fn note_standing(&mut self, scenario: &Scenario) {
         if !scenario.is_standing_tracked() {
             return;
         }
-        self.confirmation_ages.resize(self.decided.len(), None);
-        for (view, confirmation_ages) in self.decided.iter().zip(&mut self.confirmation_ages) {
+        self.confirmed_ticks.resize(self.decided.len(), None);
+        for (view, confirmed_ticks) in self.decided.iter().zip(&mut self.confirmed_ticks) {
             let serves = |node| faults::served(&self.nodes[home(view, node)]) == Some(view.id());
             if view.has_majority(serves) {
-                *confirmation_ages = Some(self.tick);
+                *confirmed_ticks = Some(self.tick);
             }
         }
     }

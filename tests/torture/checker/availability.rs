@@ -230,11 +230,12 @@ fn refused(timeline: &Timeline<'_>, verdicts: &mut Verdicts, place: usize, is_al
     {
         let key = timeline.keys.name(call.key);
         let beside = if is_alone {
-            "and nobody else asked"
+            "and there was no other caller"
         } else {
-            "and others asked as well"
+            "and there were other callers"
         };
-        let text = format!("{key:?} refused ({refusal:?}): most of its nodes were well, {beside}");
+        let text =
+            format!("{key:?} refused ({refusal:?}): most of its nodes were healthy, {beside}");
         verdicts.broken(Claim::Availability, call.done, &[place], text);
     }
 }

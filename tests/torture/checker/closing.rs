@@ -66,7 +66,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Counts 
                         .iter()
                         .filter_map(|&call_id| timeline.place(call_id))
                         .collect();
-                    let text = format!("a stale write of {key:?} with fence {fence} was taken");
+                    let text = format!("a stale write of {key:?} with fence {fence} was accepted");
                     verdicts.broken(Claim::FencedStore, at, &calls, text);
                 }
             }
@@ -90,7 +90,7 @@ fn liveness(
     swept: &BTreeMap<&str, Option<&str>>,
 ) {
     let Some(faults_stopped) = faults_stopped else {
-        let text = "it never became calm".to_owned();
+        let text = "the faults never stopped".to_owned();
         return verdicts.broken(Claim::Liveness, timeline.horizon, &[], text);
     };
     for (key, calls) in timeline.by_key.iter().enumerate() {
@@ -101,8 +101,8 @@ fn liveness(
         verdicts.examined(Claim::Liveness, 1);
         let text = match swept.get(name) {
             Some(None) => continue,
-            Some(Some(error)) => format!("{name:?} cannot be had in the end: {error}"),
-            None => format!("{name:?} was not asked for in the end"),
+            Some(Some(error)) => format!("{name:?} cannot be acquired after the run: {error}"),
+            None => format!("{name:?} was not requested after the run"),
         };
         verdicts.broken(Claim::Liveness, faults_stopped, &[], text);
     }

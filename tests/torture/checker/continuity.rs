@@ -207,5 +207,5 @@ fn report(timeline: &Timeline<'_>, observed: &Observation, key: u32) -> String {
         (whose, remaining)
     });
     let (from, at) = (observed.from, observed.at);
-    format!("{node} looked at from {from} to {at} serves {serves:?}, holds {entry:?}")
+    format!("{node}, observed from {from} to {at}, serves {serves:?}, holds {entry:?}")
 }

@@ -64,7 +64,7 @@ fn wrong(earlier: &[DocumentHold], stay: &DocumentHold) -> Option<String> {
         .filter(|other| !(other.is_reader && stay.is_reader));
     rivals.find_map(|other| {
         if stay.from < other.until {
-            return Some(format!("{stay:?} begins amid {other:?}"));
+            return Some(format!("{stay:?} begins during {other:?}"));
         }
         // A writer that downgrades keeps its fence.
         let is_above = other.fence < stay.fence || stay.is_reader && other.fence == stay.fence;

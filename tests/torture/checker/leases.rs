@@ -38,9 +38,9 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Figures
     let early = news.early;
     verdicts.worst(
         Claim::Loss,
-        format!("told late by {late}; {early} told before the end"),
+        format!("reported late by {late}; {early} reported before expiry"),
     );
-    let worst = format!("prolonged up to {} after the end was due", show(latest));
+    let worst = format!("extended up to {} after expiry", show(latest));
     verdicts.worst(Claim::LeaseBounds, worst);
     late
 }
@@ -76,8 +76,8 @@ impl LossReports {
         }
         if late > LATE_REPORT {
             let text = match call.lost {
-                Some(_) => format!("told {} after the lease was over", show(late)),
-                None => format!("not told for {} that the lease is over", show(late)),
+                Some(_) => format!("reported {} after the lease expired", show(late)),
+                None => format!("expiry not reported for {}", show(late)),
             };
             verdicts.broken(Claim::Loss, until, &[place], text);
         }
@@ -91,26 +91,23 @@ fn check_bounds(timeline: &Timeline<'_>, verdicts: &mut Verdicts, place: usize) 
     if call.until <= call.done && timeline.running(call.by, call.until, call.done) > READING
         || call.until <= call.asked
     {
-        broken(call.done, "granted when it was over".to_owned());
+        broken(call.done, "already expired when granted".to_owned());
     }
     if call.until > call.done.saturating_add(call.ttl) {
-        broken(call.done, "granted for longer than was asked".to_owned());
+        broken(call.done, "granted for longer than requested".to_owned());
     }
     let mut latest = 0;
     let mut until = call.until;
     for &(at, next) in &call.moves {
         if next > at.saturating_add(timeline.rules.max_ttl) {
-            broken(at, "prolonged beyond the longest ttl".to_owned());
+            broken(at, "extended beyond max_ttl".to_owned());
         }
         let late = timeline.running(call.by, until, at);
         latest = latest.max(late);
         if late > LATE {
-            broken(at, format!("prolonged {} after it was over", show(late)));
+            broken(at, format!("extended {} after it expired", show(late)));
         } else if next > at && is_raised(call, at, until) {
-            broken(
-                at,
-                "prolonged after its holder was told that it is lost".to_owned(),
-            );
+            broken(at, "extended after its loss was reported".to_owned());
         }
         until = until.max(next);
     }

@@ -8,7 +8,7 @@ use crate::checker::verdicts::Verdicts;
 use crate::history::{Action, CallId, MS, Record, SECOND, Time};
 
 /// Observations further apart than this do not show what happened in between.
-const OBSERVATION_GAP: Time = MARGIN;
+const MAX_UNOBSERVED: Time = MARGIN;
 
 /// How long before most nodes are seen to serve another view some may already
 /// do so.
@@ -178,7 +178,7 @@ impl ObservationsBuilder {
             let mut last = 0;
             let mut spans = Vec::new();
             for &at in good {
-                if last == 0 || at > last + OBSERVATION_GAP {
+                if last == 0 || at > last + MAX_UNOBSERVED {
                     spans.push((last, at + RECONNECT));
                 }
                 last = at;

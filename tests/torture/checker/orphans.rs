@@ -60,7 +60,9 @@ impl Orphans {
                     self.unknown += 1;
                     if worker.is_none_or(|worker| worker.killed_at.is_none()) {
                         let key = timeline.keys.name(key);
-                        let text = format!("{key:?} is locked by {call_id:x}, who never asked");
+                        let text = format!(
+                            "{key:?} is locked by {call_id:x}, which is not a recorded call"
+                        );
                         verdicts.broken(Claim::Orphans, observed.at, &[], text);
                     }
                 }

@@ -135,7 +135,7 @@ fn honesty(timeline: &Timeline<'_>, observations: &Observations, verdicts: &mut 
             verdicts.examined(Claim::ErrorKinds, 1);
             if is_alone && !observations.held[key].touch(since, call.done) {
                 let text = format!(
-                    "{:?} is told to be held, by nobody",
+                    "{:?} is reported as held, but has no holder",
                     timeline.keys.name(call.key)
                 );
                 verdicts.broken(Claim::ErrorKinds, call.done, &[place as usize], text);

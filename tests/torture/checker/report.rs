@@ -154,15 +154,15 @@ fn kind(fault: &Fault) -> String {
         Fault::Killed {
             back: RestoredData::Whole,
             ..
-        } => "killed, back whole".to_owned(),
+        } => "killed, restarted with its data".to_owned(),
         Fault::Killed {
             back: RestoredData::Truncated,
             ..
-        } => "killed, back truncated".to_owned(),
+        } => "killed, restarted with truncated data".to_owned(),
         Fault::Killed {
             back: RestoredData::Empty,
             ..
-        } => "killed, back empty".to_owned(),
+        } => "killed, restarted empty".to_owned(),
         other => {
             let text = format!("{other:?}");
             let end = text.find(' ').unwrap_or(text.len());
@@ -236,7 +236,7 @@ impl Report {
         let refused: u64 = counts.refused.values().sum();
         writeln!(
             f,
-            "{} asked for: {} granted, {refused} refused {:?}, {} abandoned; in {}",
+            "{} requested: {} granted, {refused} refused {:?}, {} abandoned; in {}",
             counts.asked,
             counts.granted,
             counts.refused,
@@ -274,7 +274,7 @@ impl Report {
         let (done, failed) = (counts.changes, counts.changes_failed);
         writeln!(
             f,
-            "{} looks; {done} changes done, {failed} failed",
+            "{} observations; {done} changes done, {failed} failed",
             counts.observations
         )?;
         let faults: Vec<String> = counts
@@ -286,14 +286,10 @@ impl Report {
     }
 
     fn delays(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "handed on after a release: {}", self.waits.released)?;
-        writeln!(
-            f,
-            "handed on after an end of another kind: {}",
-            self.waits.lapsed
-        )?;
-        writeln!(f, "back after the wait, by: {}", self.waits.late)?;
-        writeln!(f, "losses told late, by: {}", self.reported_late)
+        writeln!(f, "handoff after a release: {}", self.waits.released)?;
+        writeln!(f, "handoff after an expiry or loss: {}", self.waits.lapsed)?;
+        writeln!(f, "returned after the deadline by: {}", self.waits.late)?;
+        writeln!(f, "losses reported late by: {}", self.reported_late)
     }
 
     fn shares(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -55,14 +55,17 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Waits {
             let what = if is_answered {
                 "came back"
             } else {
-                "did not come back for"
+                "did not return for"
             };
             let text = format!("{what} {} after its wait", show(over));
             verdicts.broken(Claim::Deadlines, call.asked, &[place], text);
         }
     }
     let late = Figures::from_times(late);
-    verdicts.worst(Claim::Deadlines, format!("back after the wait by {late}"));
+    verdicts.worst(
+        Claim::Deadlines,
+        format!("returned after the deadline by {late}"),
+    );
     let (released, lapsed) = hand_offs(timeline);
     Waits {
         late,
