@@ -14,6 +14,7 @@ pub(crate) mod settings;
 mod shared;
 pub(crate) mod wait;
 pub(crate) mod watch;
+mod yielding;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -421,16 +421,8 @@ fn too_long(source: &Source) -> Vec<String> {
         .collect()
 }
 
-/// The files below `folder`. All tests share one parse, which takes seconds.
+/// Parses the files below `folder`.
 fn sources(folder: &str) -> Vec<Source> {
-    static PARSED: LazyLock<BTreeMap<&str, Vec<Source>>> = LazyLock::new(|| {
-        let folders = ["src", "proto/src", "ring/src", "benches/harness/src"];
-        folders.map(|folder| (folder, parse(folder))).into()
-    });
-    PARSED[folder].clone()
-}
-
-fn parse(folder: &str) -> Vec<Source> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut folders = vec![root.join(folder)];
     let mut sources = Vec::new();
@@ -544,7 +536,7 @@ static MODEL: LazyLock<String> = LazyLock::new(|| {
 
 fn exists(named: &Named<'_>) -> bool {
     match named {
-        Named::Scenario(name) => ["Scenario", "Crowd", "Sealers"]
+        Named::Scenario(name) => ["Scenario", "PermitScenario", "Sealers"]
             .iter()
             .any(|kind| MODEL.contains(&format!("const {name}: {kind} = "))),
         Named::Property(name) => MODEL.contains(&format!("Self::{name} => ")),

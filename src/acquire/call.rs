@@ -7,7 +7,7 @@
 //! - **Reusing**: if the previous turn left a suitable idle lease, the call takes that lease over
 //!   and finishes without a request (I1).
 //! - **Yielding**: if this process has just held the key, the call joins the FIFO queue of waiting
-//!   processes (`fifo.rs`). Without such a queue, it may pause instead (`lease/fairness.rs`).
+//!   processes (`fifo.rs`). Without such a queue, it may pause instead. `yielding.rs` decides.
 //! - **Attempting**: the call asks the key's nodes for a lease.
 //! - **Waiting**: after a transient failure, the call waits (`fifo.rs`, `wait.rs`) and attempts
 //!   again, until it reaches its deadline or attempt limit.
@@ -26,14 +26,13 @@
 //! queue, then, for one attempt at a time, a permit of the batch's concurrency limit.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::task::coop;
 
 use crate::acquire::Acquire;
 use crate::acquire::failure::{FailedAttempt, to_adoption_error};
-use crate::acquire::fifo::{self, Waiter};
-use crate::acquire::retry::{Limits, yield_key};
+use crate::acquire::fifo::Waiter;
+use crate::acquire::retry::Limits;
 use crate::clock;
 use crate::error::Error;
 use crate::lease::guard::{Granted, Guard};
@@ -46,7 +45,6 @@ use crate::lease::retained::idle::NextHolder;
 use crate::lease::state::Lease;
 use crate::proto::lease::Key;
 use crate::proto::lease_record::state::LeaseState;
-use crate::proto::node::wait_queue::WaiterProfile;
 use crate::proto::operation::acquire::{Denied, Grant};
 use crate::proto::time::Instant;
 use crate::telemetry::events;
@@ -135,7 +133,7 @@ impl AcquireCall<'_> {
 
     /// Returns true if the call must not wait behind other local callers. An adoption must not,
     /// because those callers are waiting for the very lease that it adopts.
-    fn bypasses_queue(&self) -> bool {
+    pub(super) fn bypasses_queue(&self) -> bool {
         self.call.retry.is_one_try() || self.call.rare().previous_token.is_some()
     }
 
@@ -219,88 +217,10 @@ impl AcquireCall<'_> {
         }
     }
 
-    fn may_queue(&self) -> bool {
-        self.call.retry.is_event_driven() && !self.bypasses_queue()
-    }
-
-    fn waiter(&self, rtt: Duration) -> Box<Waiter<'_>> {
-        let life = self.call.leases.lifecycle();
-        let is_reader = self.call.is_shared();
-        let profile = self.may_queue().then_some(WaiterProfile { is_reader, rtt });
-        Box::new(Waiter::new(self.key, self.limits, life, profile))
-    }
-
-    /// Returns true if this process has just held the key and others may be queued for it (U3).
-    /// An attempt would follow the release on the same connection, and overtake all of them.
-    pub(super) fn must_queue(&self, turn: &Turn) -> bool {
-        let leases = &self.call.leases;
-        let max = leases.defaults.max_local_handoffs;
-        let streak = turn.as_ref().map(|ticket| ticket.streak);
-        let Some(streak) = streak.filter(|streak| streak.may_delay_others(max) && self.may_queue())
-        else {
-            return false;
-        };
-        let extends_turn = || {
-            !streak.is_long()
-                && !streak.is_due(max)
-                && clock::now() >= self.limits.started + fifo::BACKLOG_DELAY
-        };
-        streak.is_recalled()
-            || fifo::may_have_waiters(&leases.nodes(), self.key, streak.is_long())
-                && !extends_turn()
-    }
-
-    /// Lets other processes go first: in the key's queue if there is one, otherwise for `pause`.
-    async fn yield_to_others(
-        &self,
-        turn: &mut Turn,
-        must_queue: bool,
-        pause: Option<Duration>,
-    ) -> Result<Box<Waiter<'_>>, Error> {
-        let leases = &self.call.leases;
-        let _waiting = leases.counters().waiting.enter();
-        let rtt = turn.as_ref().map(|ticket| ticket.streak.rtt());
-        let (view_nodes, mut waiter) = (leases.nodes(), self.waiter(rtt.unwrap_or_default()));
-        turn.iter().for_each(Ticket::pauses);
-        let wait = async {
-            if must_queue && waiter.follow(&view_nodes).await {
-                if let Some(ticket) = turn {
-                    ticket.failed(&self.queue_error(&QueueHistory::Held));
-                }
-                waiter.wait_for_turn(&view_nodes).await;
-            } else if let Some(pause) = pause {
-                yield_key(pause, self.limits.deadline).await;
-            }
-        };
-        leases.suspended(wait).await?;
-        Ok(waiter)
-    }
-
     /// Returns true if the call will wait for readers of this process. A writer can then set its
     /// intent (W2) in the first attempt.
     fn waits_for_local_readers(&self) -> bool {
         !self.call.retry.is_one_try() && self.call.leases.shared_keys.are_read(self.key)
-    }
-
-    /// Returns how long to yield the key to other processes, if this process has reached its limit
-    /// of consecutive grants. The pause is the fallback for the FIFO queue.
-    pub(super) fn pause(&self, turn: &mut Turn) -> Option<Duration> {
-        let leases = &self.call.leases;
-        let max = leases.defaults.max_local_handoffs;
-        let ticket = turn.as_mut()?;
-        // A call that cannot join the queue must not keep the key from those that have.
-        if ticket.streak.is_long()
-            && !self.may_queue()
-            && fifo::may_have_waiters(&leases.nodes(), self.key, true)
-        {
-            ticket.streak.yield_now();
-        }
-        if !ticket.streak.is_due(max) {
-            return None;
-        }
-        let pause = ticket.streak.pause(&leases.nodes(), self.key, max)?;
-        ticket.pauses();
-        Some(pause)
     }
 
     /// Makes one attempt. A granted lease gets its keep-alive and its turn only later, in

@@ -390,7 +390,6 @@ impl Layout {
     }
 
     /// Returns the position of `key`, and its number of replicas.
-    #[inline]
     pub(crate) fn position(&self, key: &Key) -> RingPosition {
         let replicas = self.topology.replicas_of(key.route());
         let position = self.ring.position(key.route());
