@@ -132,8 +132,8 @@ pub enum Error {
         /// Why the other nodes did not confirm the view.
         causes: Vec<NodeCause>,
     },
-    /// The lease had already expired when the grant arrived. The TTL is too short for this network,
-    /// or the machine was suspended.
+    /// The lease had already expired when the grant arrived. The TTL or `max_hold` is too short for
+    /// this network, the machine was suspended, or the call's future was not polled in time.
     #[error(
         "{key}: the lease had already expired when the grant arrived ({ttl:?} minus the drift margin); use a longer ttl"
     )]

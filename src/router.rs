@@ -193,7 +193,8 @@ impl Router {
     /// - [`Error::Lost`], converted: `work` returned `Ok`, but the lease ended first, so another
     ///   holder may have worked at the same time. A lock that was deleted on the server can go
     ///   unnoticed, for example if the release gets no reply: see [the
-    ///   guide](crate::guide::locking).
+    ///   guide](crate::guide::locking). (A failed [`adopt`](Self::adopt) also returns `Lost`,
+    ///   without running `work`.)
     ///
     /// # Cancel safety
     /// Dropping the future drops `work` and releases the lock.
@@ -474,8 +475,8 @@ impl Router {
     /// Waits up to two seconds for this router's pending releases to complete. Returns false if a
     /// released key may still be locked.
     ///
-    /// The call does not wait for an unreachable node if the other nodes suffice to free the key.
-    /// The router stays open.
+    /// The call does not wait for a node that refuses connections if the other nodes suffice to free
+    /// the key. It does wait for a node that is silent. The router stays open.
     ///
     /// # Cancel safety
     /// Cancel safe.

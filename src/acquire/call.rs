@@ -277,7 +277,7 @@ impl AcquireCall<'_> {
         let (mut attempts, mut restarts) = (1, 0);
         let mut waits_for_readers = self.waits_for_local_readers();
         // The error that preceded the latest attempt.
-        let mut before = self.error_while_queued(turn);
+        let mut before = self.error_while_queued(turn, failed.began);
         // A single attempt also restarts under a newer view, but not without limit.
         let restart_by = limits.deadline.unwrap_or_else(|| {
             limits.started + MAX_RESTART_ROUNDS * failed.view_nodes.node_timeout(limits.ttl)
@@ -362,7 +362,8 @@ impl AcquireCall<'_> {
     /// Returns the error that the caller learned of in the local queue, to report if the deadline
     /// cuts its own attempt short. A waiting caller without a turn has reached its deadline behind
     /// a lease that had ended by then.
-    fn error_while_queued(&self, turn: &Turn) -> Option<Error> {
+    fn error_while_queued(&self, turn: &Turn, attempted_at: Instant) -> Option<Error> {
+        let is_early = self.limits.deadline.is_none_or(|end| attempted_at < end);
         match turn {
             Some(ticket) => {
                 // A reader may have inherited a failure without queuing.
@@ -373,6 +374,8 @@ impl AcquireCall<'_> {
                 met.map(|met| self.queue_error(&met))
             }
             None if self.call.retry.is_one_try() => None,
+            // The shared keys of `acquire_all` never queue.
+            None if self.call.is_shared() && is_early => None,
             None => Some(self.queue_error(&QueueHistory::Held)),
         }
     }
@@ -407,6 +410,21 @@ impl AcquireCall<'_> {
         self.limits.give_up(attempts, last)
     }
 
+    /// Fails if a granted lease has ended before its caller gets it. The call may not have been
+    /// polled for a whole TTL, or the grant may have used up all of `max_hold`.
+    pub(super) fn check_still_valid(&self, guard: &Guard) -> Result<(), Error> {
+        let Some(reason) = guard.loss() else {
+            return Ok(());
+        };
+        let (key, ttl, rare) = (self.key.clone(), self.limits.ttl.get(), self.call.rare());
+        // Adoptions and `acquire_many` document `Lost`. Elsewhere it means that the work has run.
+        if rare.previous_token.is_some() || rare.attempt_limiter.is_some() {
+            Err(Error::Lost { key, reason })
+        } else {
+            Err(Error::TooSlow { key, ttl })
+        }
+    }
+
     /// Hands the lease to its caller.
     pub(super) fn begin(
         &self,
@@ -414,13 +432,7 @@ impl AcquireCall<'_> {
         turn: Turn,
         metrics: &mut CallMetrics,
     ) -> Result<Guard, Error> {
-        // The grant may have used up all of `max_hold`.
-        if self.call.keep_alive.is_some()
-            && let Some(reason) = guard.loss()
-        {
-            let key = guard.key().clone();
-            return Err(Error::Lost { key, reason });
-        }
+        self.check_still_valid(&guard)?;
         metrics.granted(|| guard.waited_since(self.limits.started));
         guard.begin(turn);
         Ok(guard)

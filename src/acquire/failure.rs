@@ -21,7 +21,7 @@ use crate::proto::time::Instant;
 pub(crate) struct FailedAttempt {
     /// The view and nodes that the attempt used.
     pub(crate) view_nodes: Arc<ViewNodes>,
-    began: Instant,
+    pub(super) began: Instant,
     pub(crate) error: Error,
     /// The holders that blocked the attempt.
     pub(crate) conflict: Conflict,

@@ -1,8 +1,11 @@
 //! The scoped call that keeps the caller's error type.
 
+use std::pin::pin;
+
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use ringlock::{Error, Guard, Loss, MemoryNode, Router, RouterBuilder, blocking};
-use ringlock_test_support::{Arm, Cluster, KEY, ms};
+use ringlock_test_support::{Arm, Cluster, KEY, TestNode, ms};
 
 #[derive(Debug, thiserror::Error)]
 enum AppError {
@@ -165,4 +168,52 @@ async fn a_set_returns_the_lease_of_each_key() {
     assert_eq!(set.len(), 2);
     assert_eq!(set.get("b").unwrap().key().as_bytes(), b"b");
     assert!(set.get("c").is_none());
+}
+
+#[tokio::test]
+async fn work_does_not_start_under_a_grant_that_expired_before_it_was_polled() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let builder = || cluster.builder().permits("api/", 1).shared_leases();
+    let (router, other) = (
+        builder().connect().await.unwrap(),
+        builder().connect().await.unwrap(),
+    );
+    let work = || Err(AppError::NoFunds);
+    let (ttl, permits) = (ms(1_500), router.permits("api/x"));
+    let key = |key| router.acquire(key).ttl(ttl);
+    let plain = async {
+        let _guard = key("c").await?;
+        work()
+    };
+    let mut calls = pin!(join_all([
+        key("a").scope(async |_| work()).boxed_local(),
+        key("b").shared().scope(async |_| work()).boxed_local(),
+        plain.boxed_local(),
+        permits
+            .acquire()
+            .ttl(ttl)
+            .scope(async |_| work())
+            .boxed_local(),
+    ]));
+    assert!(calls.as_mut().now_or_never().is_none());
+    // The server answers in order, so the four calls have been granted before this one.
+    drop(router.acquire("d").await.unwrap());
+    let _keys = other.acquire_all(["a", "b", "c"]).await.unwrap();
+    let _permit = other.permits("api/x").acquire().await.unwrap();
+    let results: Vec<Result<(), AppError>> = calls.await;
+    let is_too_slow = |result: &_| matches!(result, Err(AppError::Lock(Error::TooSlow { .. })));
+    assert!(results.iter().all(is_too_slow), "{results:?}");
+}
+
+#[tokio::test]
+async fn a_silent_server_is_an_outage_for_the_shared_keys_of_a_set() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let router = cluster.builder().shared_leases().connect().await.unwrap();
+    let TestNode::Redis(server) = &cluster.nodes[0] else {
+        unreachable!()
+    };
+    server.freeze();
+    let set = router.acquire_all(["b"]).reading(["a"]).wait(ms(100));
+    let error = set.await.unwrap_err();
+    assert!(error.is_transient() && !error.is_contention(), "{error}");
 }

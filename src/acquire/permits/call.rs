@@ -66,7 +66,12 @@ impl AcquirePermit {
             weight: self.weight,
             limits,
         };
-        Ok((acquire_call.win().await?, limits.started))
+        let guards = acquire_call.win().await?;
+        let call = acquire_call.call_for(&acquire_call.semaphore);
+        for guard in &guards {
+            call.check_still_valid(guard)?;
+        }
+        Ok((guards, limits.started))
     }
 }
 
