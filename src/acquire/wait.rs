@@ -17,7 +17,7 @@
 //! - Notifications decide when to attempt, never who gets the lock (O10). Every wait between
 //!   attempts has a timer, so a lost notification only costs time.
 //! - A newer view or a shutdown interrupts a watch or a polling pause.
-//! - In a conflict, every busy voter is reachable, and every reachable voter counts as blocked. A
+//! - In a conflict, the sets of voters are nested: `busy` ⊆ `reachable` ⊆ `blocked`. A
 //!   *voter* is a node of the key's replica set.
 //!
 //! # Lock order

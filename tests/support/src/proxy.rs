@@ -31,7 +31,8 @@ const MAX_THROTTLED: usize = 1024;
 /// The largest chunk, in bytes.
 const CHUNK: usize = 16 * 1024;
 
-/// The behavior of a network.
+/// The behavior of a network. In every mode, a side that closes resets the connection: the other
+/// side notices at once, and delayed bytes are lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     /// Everything passes.
@@ -44,7 +45,7 @@ pub enum Mode {
     Throttled(u32),
     /// All traffic is held back.
     Stall,
-    /// Connections are permanently dead, and neither side is notified.
+    /// Connections stay open, but never forward anything again.
     HalfOpen,
     /// Replies are dropped. No network delivers later ones after that;
     /// therefore such a connection ends when the mode ends.
@@ -280,7 +281,7 @@ async fn pump(
         let is_held = mode == Mode::Stall || is_reply && mode == Mode::Late;
         let is_passing = !queue.is_empty() && !is_held;
         tokio::select! {
-            // A new mode applies to every chunk that has not been forwarded yet.
+            // Check for a new mode before forwarding. Queued chunks keep their original delay.
             biased;
             changed = state.changed() => {
                 if changed.is_err() {

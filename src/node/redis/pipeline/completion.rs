@@ -69,7 +69,7 @@ pub(crate) struct Completion {
     pub(crate) is_unloaded: bool,
 }
 
-/// The context in which a group is settled.
+/// The context in which a group is completed.
 pub(crate) struct Server<'a> {
     pub(crate) dialect: &'a Dialect,
     pub(crate) status: &'a NodeStatus,
@@ -82,7 +82,7 @@ pub(crate) struct Server<'a> {
 }
 
 impl<'a> Server<'a> {
-    /// Returns all groups that were sent after the one being settled.
+    /// Returns all groups that were sent after the one being completed.
     fn later(&self) -> impl Iterator<Item = &'a CommandGroup> + Clone {
         let held = self.held.iter().map(|(group, _)| group);
         held.chain(self.in_flight)

@@ -9,7 +9,7 @@
 //!
 //! **Checks.** INFO on the same connection reads the replication id, eviction count, role and
 //! policy. A promotion draws a new replication id, and the eviction count only grows. So a check
-//! that matches the handshake vouches for every reply in between. A check precedes a batch if the
+//! that matches the handshake verifies every reply in between. A check precedes a batch if the
 //! last one is older than [`CHECK_INTERVAL`]. If the server does not push, is slow, or can evict, a
 //! check follows every batch, and the replies wait for it.
 
@@ -159,7 +159,7 @@ impl ReplyTrust {
     }
 
     /// Whether the replies to this group wait for a check. Once one group
-    /// waits, all later ones do: replies are settled in their order.
+    /// waits, all later ones do: replies are completed in their order.
     pub(crate) fn must_hold(
         &self,
         group: &CommandGroup,

@@ -3,19 +3,21 @@
 //!
 //! # States of a group
 //!
+//! A *group* is a run of commands whose replies are decoded together.
+//!
 //! - *Sent*: encoded, and still in the writer's list.
 //! - *In flight*: collected by the reader, and waiting for its replies.
 //! - *Held*: its replies have arrived, but count only after an identity check (B13). This happens
 //!   after a push or a suspicious error, if the last check is too old, and always on a server that
 //!   does not push or can evict.
-//! - *Settled*: its requests are answered, or passed on to follow-ups.
+//! - *Completed*: its requests are answered, or passed on to follow-ups.
 //!
 //! # Invariants
 //!
 //! - Replies arrive in the order of `in_flight`. A group whose requests have timed out stays there,
 //!   so that its late replies are not taken for those of the next group.
-//! - Groups are settled in that order. Only clock readings and identity checks pass held groups.
-//! - When the connection ends, every unsettled group fails, including the held ones (C7).
+//! - Groups are completed in that order. Only clock readings and identity checks pass held groups.
+//! - When the connection ends, every incomplete group fails, including the held ones (C7).
 //! - Time in which this process was stalled does not count as silence of the server.
 //!
 //! # Locking
@@ -94,7 +96,7 @@ pub(crate) struct ConnectionReader<'a> {
     answers: Completions,
 }
 
-/// Bytes that have been read and not been settled.
+/// Bytes that have been read but not consumed.
 #[derive(Default)]
 struct Inbox {
     bytes: Vec<u8>,
@@ -113,18 +115,18 @@ enum Next {
 }
 
 impl Inbox {
-    /// Finds the next item after the first `settled` bytes. `front` is the oldest group in flight.
+    /// Finds the next item after the first `consumed` bytes. `front` is the oldest group in flight.
     fn next(
         &mut self,
-        settled: usize,
+        consumed: usize,
         front: Option<&mut CommandGroup>,
     ) -> Result<Next, Malformed> {
         let is_asked = front.is_some();
         let whole = match front {
-            Some(group) => group.complete_reply_len(&self.bytes[settled..], &mut self.scanned)?,
+            Some(group) => group.complete_reply_len(&self.bytes[consumed..], &mut self.scanned)?,
             None => None,
         };
-        let at = settled + self.scanned;
+        let at = consumed + self.scanned;
         match whole {
             Some(len) => Ok(Next::Replies(len)),
             None if take_push(&mut self.bytes, at)? => Ok(Next::Push),
@@ -342,7 +344,7 @@ impl<'a> ConnectionReader<'a> {
         self.pipeline.shrink();
     }
 
-    /// Settles every group whose replies are complete. The next batch is sent before the callers
+    /// Completes every group whose replies have arrived. The next batch is sent before the callers
     /// are woken, so that the server and the callers work in parallel.
     fn process_replies(&mut self, now: Instant) -> Result<(), NodeError> {
         self.pipeline.collect_sent(&mut self.in_flight);
@@ -352,9 +354,9 @@ impl<'a> ConnectionReader<'a> {
             count: self.count,
             ..Completion::default()
         };
-        let mut settled = 0;
+        let mut consumed = 0;
         let outcome = loop {
-            match self.inbox.next(settled, self.in_flight.front_mut()) {
+            match self.inbox.next(consumed, self.in_flight.front_mut()) {
                 Ok(Next::More) => break Ok(()),
                 // B13: no key is tracked, so a push means that the data was flushed or replaced.
                 Ok(Next::Push) => self
@@ -362,8 +364,8 @@ impl<'a> ConnectionReader<'a> {
                     .mark_unverified(self.in_flight.front(), self.inbox.scanned),
                 Err(Malformed) => break Err(no_reply(self.address)),
                 Ok(Next::Replies(len)) => {
-                    let replies = settled..settled + len;
-                    settled += len;
+                    let replies = consumed..consumed + len;
+                    consumed += len;
                     let outcome = self.complete_front(replies, now, &mut completion, &mut answers);
                     if outcome.is_err() {
                         break outcome;
@@ -371,7 +373,7 @@ impl<'a> ConnectionReader<'a> {
                 }
             }
         };
-        self.inbox.bytes.drain(..settled);
+        self.inbox.bytes.drain(..consumed);
         self.count = completion.count;
         if let Some(status) = &completion.status {
             self.status = status.clone();
@@ -392,7 +394,7 @@ impl<'a> ConnectionReader<'a> {
         outcome
     }
 
-    /// Settles the oldest group, whose `replies` are at that range of the
+    /// Completes the oldest group, whose `replies` are at that range of the
     /// inbox, or holds it until the server has confirmed its identity.
     fn complete_front(
         &mut self,
@@ -418,7 +420,7 @@ impl<'a> ConnectionReader<'a> {
             let asked_at = group.sent_at;
             complete(group, replies, &self.server(), completion, answers)?;
             self.trust.verified(asked_at);
-            // The server ran this check after the held groups, so it vouches for them.
+            // The server ran this check after the held groups, so it verifies them.
             while let Some((group, replies)) = self.trust.next_verified() {
                 complete(group, &replies, &self.server(), completion, answers)?;
             }
@@ -433,7 +435,7 @@ impl<'a> ConnectionReader<'a> {
         complete(group, replies, &self.server(), completion, answers)
     }
 
-    /// Returns the context for settling a group. All held and in-flight groups were sent after that
+    /// Returns the context for completing a group. All held and in-flight groups were sent after that
     /// one.
     fn server(&self) -> Server<'_> {
         Server {
