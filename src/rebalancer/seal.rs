@@ -47,7 +47,7 @@ const PREEMPTED_DELAY: Backoff = Backoff {
 pub struct Sealed {
     /// The sealed nodes: the named ones, and any others on the same servers.
     pub nodes: Vec<String>,
-    /// The maximum downtime of the server before leases on it expire despite keep-alive. This is
+    /// How soon the server must accept writes again, or its leases expire despite keep-alive. This is
     /// about two thirds of the router's default TTL, minus 2 s in a Redis Cluster. `None` if every
     /// key has a quorum without the sealed nodes.
     pub budget: Option<Duration>,
@@ -139,6 +139,7 @@ impl Rebalancer {
             let servers = targets.iter().map(|&node| view_nodes.handle(node));
             refuse_evicting(servers, "be sealed")?;
             let mut reports = reports(view_nodes.handles(), &snapshot).await;
+            watch.on_poll(clock::now(), view);
             for (member, report) in view.members().zip(&mut reports) {
                 let is_up = report.as_ref().is_some_and(|it| it.accepts_writes);
                 let node = (&*member.name, names.contains(&member.name));
@@ -148,7 +149,7 @@ impl Rebalancer {
             let proposer = random::unique_id();
             let blockers =
                 match next_seal_step(view, &targets, &reports, Ballot { round, proposer }) {
-                    SealStep::Done(age) => return Ok(self.sealed(view, &targets, age)),
+                    SealStep::Done(age) => return Ok(self.sealed(view, &targets, &snapshot, age)),
                     SealStep::Seal(seal) => {
                         check_rights(&view_nodes, &targets).await?;
                         let (age, began) = (seal.sealed_for(), clock::now());
@@ -157,7 +158,7 @@ impl Rebalancer {
                             view_nodes.refresh.wake();
                             let age = age + clock::now().saturating_since(began);
                             if leaves_time_to_stop(view, age) {
-                                return Ok(self.sealed(view, &targets, age));
+                                return Ok(self.sealed(view, &targets, &snapshot, age));
                             }
                             // This process was paused, and the seal expires too soon to be used.
                             continue;
@@ -188,7 +189,22 @@ impl Rebalancer {
         }
     }
 
-    fn sealed(&self, view: &View, targets: &[NodeIndex], age: Duration) -> Sealed {
+    fn sealed(
+        &self,
+        view: &View,
+        targets: &[NodeIndex],
+        snapshot: &ClusterSnapshot<'_>,
+        age: Duration,
+    ) -> Sealed {
+        // An earlier call may have sealed more nodes than this one names.
+        let serves = |node: &NodeIndex| {
+            snapshot.statuses[node.get()]
+                .as_ref()
+                .and_then(NodeStatus::served)
+                .is_some()
+        };
+        let is_out = |node: &NodeIndex| targets.contains(node) || !serves(node);
+        let out: Vec<_> = view.indices().filter(is_out).collect();
         let budget = restart_budget(self.leases.defaults.ttl.get().min(view.max_ttl()));
         let is_clustered = |&node| view.member(node).address.contains("+cluster://");
         let budget = if targets.iter().any(is_clustered) {
@@ -199,7 +215,7 @@ impl Rebalancer {
         let name = |&node| view.member(node).name.clone();
         Sealed {
             nodes: targets.iter().map(name).collect(),
-            budget: blocks_keys(view, targets).then(|| budget.saturating_sub(age)),
+            budget: blocks_keys(view, &out).then(|| budget.saturating_sub(age)),
             expires_in: view.longest_ttl().saturating_sub(age),
         }
     }

@@ -37,7 +37,7 @@ fn it_says_what_follows() {
         "1 locks expire during",
         &key,
         "SHUTDOWN SAVE",
-        "budget: the server must answer again within",
+        "budget: the server must accept writes again within",
         "routers cancel the seal if the server has not restarted in 1",
         "`ringlock seal --undo a`",
     ] {
@@ -63,10 +63,27 @@ fn it_waits_for_locks_that_end() {
     let run = testbed.run(&["seal", "a", "--wait", "--json"]);
     assert_eq!(run.code, 0, "{run:?}");
     let sealed = run.json();
-    for list in ["ending", "unsaved"] {
+    for list in ["ending", "unsaved", "needs_replicas"] {
         assert_eq!(sealed[list], serde_json::json!([]), "{run:?}");
     }
     assert_eq!(testbed.get(0, &key), None);
+}
+
+#[test]
+fn it_warns_of_a_server_that_needs_replicas_for_writes() {
+    let testbed = testbed(&["--save", ""]);
+    assert_eq!(testbed.run(&["seal", "a"]).code, 0);
+    let setting = ["SET", "min-replicas-to-write", "1"];
+    redis::cmd("CONFIG")
+        .arg(&setting)
+        .exec(&mut testbed.servers[0].client())
+        .unwrap();
+    let (text, sealed) = testbed.both(&["seal", "a"], 0);
+    assert!(
+        text.contains("node a will probably miss the budget"),
+        "{text}"
+    );
+    assert_eq!(sealed["needs_replicas"], serde_json::json!(["a"]));
 }
 
 #[test]

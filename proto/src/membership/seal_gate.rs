@@ -23,6 +23,13 @@ use crate::time::{Instant, drift};
 /// The part of a restart budget that is left for routers to readmit the node and extend leases.
 const RETURN_MARGIN: Duration = Duration::from_millis(500);
 
+/// How much longer than usual the time between two polls may be. A longer gap can hide an outage
+/// that made holders give up on a member.
+const MAX_POLL_DELAY: Duration = Duration::from_millis(250);
+
+/// How often such gaps restart a watch, so that a caller on an overloaded machine still finishes.
+const MAX_WATCH_RESTARTS: u32 = 3;
+
 /// What a member has reported.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct MemberReport {
@@ -130,6 +137,10 @@ pub fn next_seal_step(
         };
         blockers.extend(blocker.map(|blocker| (view.member(node).name.clone(), blocker)));
     }
+    // Only one caller's nodes are sealed at a time, so these were sealed together with the targets.
+    if round.seals.is_empty() && blockers.iter().all(|(_, why)| *why == SealBlocker::Sealed) {
+        blockers.clear();
+    }
     // M10: routers cancel a seal after `max_ttl`. Until then an earlier caller relies on it, but
     // this one needs some time to stop the server.
     if sealed_for >= view.longest_ttl() {
@@ -180,9 +191,32 @@ fn has_seal(status: &NodeStatus, listed: &str) -> bool {
 pub struct AnswerWatch {
     /// When the watch of each member ends; `None` while the member does not answer.
     ends: BTreeMap<String, Option<Instant>>,
+    polled_at: Option<Instant>,
+    /// The shortest and the longest time between two polls since the watch last started.
+    intervals: Option<(Duration, Duration)>,
+    restarts: u32,
+    restarted_until: Instant,
 }
 
 impl AnswerWatch {
+    /// Records that a poll has ended at `now`. Call it before [`observe`](Self::observe).
+    ///
+    /// A delayed poll restarts the watch: a member was stalled, or the caller was paused and saw
+    /// nothing. The delay is relative to the fastest poll, because polls of distant servers are slow.
+    pub fn on_poll(&mut self, now: Instant, view: &View) {
+        let Some(previous) = self.polled_at.replace(now) else {
+            return;
+        };
+        let interval = now.saturating_since(previous);
+        let (shortest, longest) = self.intervals.get_or_insert((interval, interval));
+        (*shortest, *longest) = (interval.min(*shortest), interval.max(*longest));
+        if *longest > *shortest + MAX_POLL_DELAY && self.restarts < MAX_WATCH_RESTARTS {
+            *longest = *shortest;
+            self.restarts += 1;
+            self.restarted_until = now + view.longest_ttl() / 2;
+        }
+    }
+
     /// Records whether the member `name` replied and accepted writes at `now`, and returns how much
     /// longer it must keep doing so.
     ///
@@ -203,7 +237,9 @@ impl AnswerWatch {
         };
         let end = self.ends.entry(name.into()).or_insert(Some(first_end));
         *end = has_answered.then(|| end.unwrap_or(now + view.longest_ttl()));
-        end.unwrap_or(now).saturating_since(now)
+        let earliest = if is_target { now } else { self.restarted_until };
+        end.map_or(now, |end| end.max(earliest))
+            .saturating_since(now)
     }
 }
 

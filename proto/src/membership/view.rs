@@ -272,7 +272,8 @@ impl View {
     }
 
     /// Returns the index of every member.
-    pub(crate) fn indices(&self) -> impl Iterator<Item = NodeIndex> + use<> {
+    #[doc(hidden)]
+    pub fn indices(&self) -> impl Iterator<Item = NodeIndex> + use<> {
         (0..self.len()).map(|node| NodeIndex::new(node as u16))
     }
 

@@ -203,3 +203,33 @@ fn what_a_seal_leaves() {
     assert!(blocks_keys(&view(5, 3), &[A, B]) && !blocks_keys(&view(5, 5), &[A, B]));
     assert_eq!(restart_budget(Duration::from_secs(10)).as_millis(), 6_064);
 }
+
+#[test]
+fn a_seal_can_be_repeated_for_one_of_its_nodes() {
+    let mut cluster = Cluster::new(5, 1);
+    let mut round = cluster.round(&[A, B], 1);
+    assert!(cluster.advance(&mut round) && cluster.advance(&mut round));
+    cluster.ages[..2].fill(Duration::ZERO);
+    assert_eq!(cluster.step(&[A], 2), SealStep::Done(Duration::ZERO));
+    let with_another = cluster.step(&[A, NodeIndex::new(2)], 2);
+    assert_eq!(with_another, waits_for("b", SealBlocker::Sealed));
+}
+
+#[test]
+fn a_delayed_poll_restarts_the_watch_a_few_times() {
+    let view = Cluster::new(3, 3).view;
+    let watched_after = |intervals: &[u64]| {
+        let (mut watch, mut now) = (AnswerWatch::default(), Instant::default());
+        let mut left = Duration::ZERO;
+        for &millis in [0].iter().chain(intervals) {
+            now = now + Duration::from_millis(millis);
+            watch.on_poll(now, &view);
+            left = watch.observe(now, &view, ("b", false), true);
+        }
+        (view.longest_ttl() / 2 - left).as_millis()
+    };
+    assert_eq!(watched_after(&[900, 1_000, 900]), 2_800);
+    assert_eq!(watched_after(&[250, 800, 250]), 250);
+    assert_eq!(watched_after(&[4_000, 250]), 0);
+    assert_eq!(watched_after(&[250, 800, 800, 800, 800]), 800);
+}

@@ -86,6 +86,8 @@ struct Sealed {
     budget_ms: Option<u64>,
     /// Servers that may lose their data in the restart.
     unsaved: Vec<Warning>,
+    /// Nodes whose replicas must also synchronize within the budget.
+    needs_replicas: Vec<String>,
     /// The locks that expire during the restart.
     ending: Vec<Lock>,
     /// The servers whose locks may be missing from `ending`.
@@ -170,8 +172,11 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
         ..LocksView::default()
     };
     let ending = locks::describe(&mut snapshot, &found).await;
-    let mut lossy = Vec::new();
+    let (mut lossy, mut needs_replicas) = (Vec::new(), Vec::new());
     for report in &mut snapshot.server_reports {
+        if times.budget.is_some() && writes_need_replicas(report) {
+            needs_replicas.push(report.name.clone());
+        }
         if let Some(reason) = persistence_warning(report).await {
             let node = report.name.clone();
             lossy.push(Warning { node, reason });
@@ -188,6 +193,7 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
         lasts_ms: left(times.expires_in),
         budget_ms: times.budget.map(left),
         unsaved: lossy,
+        needs_replicas,
         ending,
         unlisted,
         ttl: config.router.ttl.min(router.view().max_ttl()),
@@ -281,6 +287,12 @@ async fn wait_for_expiring(
     }
 }
 
+/// Returns true if `min-replicas-to-write` is in effect. `INFO` has this field only then.
+fn writes_need_replicas(report: &ServerReport<'_>) -> bool {
+    let seen = report.seen.as_ref();
+    seen.is_ok_and(|seen| seen.facts.info("min_slaves_good_slaves").is_some())
+}
+
 /// Returns the reason why the server may restart without its data, if any.
 async fn persistence_warning(report: &mut ServerReport<'_>) -> Option<String> {
     let seen = report.seen.as_mut().ok()?;
@@ -321,12 +333,17 @@ fn human(sealed: &Sealed) -> String {
     let budget = sealed.budget_ms.map(Duration::from_millis);
     lines.push(match budget {
         Some(budget) => format!(
-            "budget: the server must answer again within {}, or leases there expire despite automatic renewal (ttl {})",
+            "budget: the server must accept writes again within {}, or leases there expire despite automatic renewal (ttl {})",
             span(budget),
             span(sealed.ttl)
         ),
         None => "budget: no limit; every key has a quorum on the other nodes".into(),
     });
+    for node in &sealed.needs_replicas {
+        lines.push(format!(
+            "node {node} will probably miss the budget: with min-replicas-to-write, a restarted or promoted server rejects writes until its replicas have synchronized; set it to 0 on that server until they have"
+        ));
+    }
     let ending = &sealed.ending;
     if !ending.is_empty() {
         lines.push(format!(
