@@ -129,8 +129,15 @@ impl Rebalancer {
         let mut watch = AnswerWatch::default();
         let mut wait = SealWait::new(timeout, self.blocked_timeout);
         let (mut round, mut failed_rounds) = (1, 0);
+        let mut current = None;
         loop {
-            let view_nodes = self.with_members(&named).await?;
+            let view_nodes = match current.take() {
+                Some(view_nodes) => view_nodes,
+                None => {
+                    watch.skip_interval();
+                    self.with_members(&named).await?
+                }
+            };
             let view = &*view_nodes.view;
             let snapshot = ClusterSnapshot::poll_all(view_nodes.handles()).await;
             let names = with_cohosted(&named, &snapshot);
@@ -139,13 +146,7 @@ impl Rebalancer {
             let servers = targets.iter().map(|&node| view_nodes.handle(node));
             refuse_evicting(servers, "be sealed")?;
             let mut reports = reports(view_nodes.handles(), &snapshot).await;
-            watch.on_poll(clock::now(), view);
-            for (member, report) in view.members().zip(&mut reports) {
-                let is_up = report.as_ref().is_some_and(|it| it.accepts_writes);
-                let node = (&*member.name, names.contains(&member.name));
-                let left = watch.observe(clock::now(), view, node, is_up);
-                report.iter_mut().for_each(|it| it.watch_left = left);
-            }
+            update_watch(&mut watch, view, &names, &mut reports);
             let proposer = random::unique_id();
             let blockers =
                 match next_seal_step(view, &targets, &reports, Ballot { round, proposer }) {
@@ -183,6 +184,10 @@ impl Rebalancer {
                     SealStep::Wait(blockers) => blockers,
                 };
             progress(&wait.progress(view, &blockers));
+            // While all members serve this view, skip the refresh. Its backoff would leave gaps
+            // between the polls.
+            let are_all_serving = blockers.iter().all(|(_, why)| why.remaining().is_some());
+            current = are_all_serving.then(|| Arc::clone(&view_nodes));
             wait.check(view, blockers, !snapshot.can_vote(view))?;
             let next_poll = clock::now() + POLL_INTERVAL;
             clock::sleep_until(wait.deadline.map_or(next_poll, |end| end.min(next_poll))).await;
@@ -322,6 +327,22 @@ async fn reports(
     join_all(handles.iter().zip(&snapshot.statuses).map(report)).await
 }
 
+/// Records a poll in `watch`, and stores each member's remaining watch time in its report.
+fn update_watch(
+    watch: &mut AnswerWatch,
+    view: &View,
+    names: &BTreeSet<String>,
+    reports: &mut [Option<MemberReport>],
+) {
+    watch.on_poll(clock::now(), view);
+    for (member, report) in view.members().zip(reports) {
+        let is_up = report.as_ref().is_some_and(|it| it.accepts_writes);
+        let node = (&*member.name, names.contains(&member.name));
+        let left = watch.observe(clock::now(), view, node, is_up);
+        report.iter_mut().for_each(|it| it.watch_left = left);
+    }
+}
+
 /// Refuses a seal if the user may lock keys on a target, and not on a member that must stand in
 /// for it. A user who is denied everywhere has narrower key patterns than the probe can match.
 async fn check_rights(view_nodes: &ViewNodes, targets: &[NodeIndex]) -> Result<(), Error> {
@@ -439,10 +460,7 @@ impl SealWait {
     }
 
     fn progress(&self, view: &View, blockers: &[(String, SealBlocker)]) -> Progress {
-        let settling = blockers.iter().filter_map(|(_, why)| match why {
-            SealBlocker::Settling(left) | SealBlocker::Watched(left) => Some(*left),
-            _ => None,
-        });
+        let settling = blockers.iter().filter_map(|(_, why)| why.remaining());
         Progress {
             phase: Phase::Queued(blockers.to_vec()),
             view: view.id(),

@@ -63,6 +63,17 @@ pub enum SealBlocker {
     Watched(Duration),
 }
 
+impl SealBlocker {
+    /// Returns the remaining wait, if the member is healthy and only time has to pass.
+    #[doc(hidden)]
+    pub fn remaining(self) -> Option<Duration> {
+        match self {
+            Self::Settling(left) | Self::Watched(left) => Some(left),
+            _ => None,
+        }
+    }
+}
+
 impl fmt::Display for SealBlocker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -215,6 +226,12 @@ impl AnswerWatch {
             self.restarts += 1;
             self.restarted_until = now + view.longest_ttl() / 2;
         }
+    }
+
+    /// Excludes the time until the next poll from [`on_poll`](Self::on_poll), because the caller
+    /// is waiting for something else.
+    pub fn skip_interval(&mut self) {
+        self.polled_at = None;
     }
 
     /// Records whether the member `name` replied and accepted writes at `now`, and returns how much

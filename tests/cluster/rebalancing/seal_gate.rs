@@ -239,3 +239,17 @@ async fn a_replica_that_returns_after_the_restart_costs_no_lease() {
     }
     assert_eq!(epoch(&router), before + 1);
 }
+
+#[cfg(feature = "test-util")]
+#[tokio::test(start_paused = true)]
+async fn a_seal_that_was_paused_monitors_the_nodes_again() {
+    let cluster = Cluster::start(Arm::Memory, 3);
+    let router = connect(&cluster, 3, LONG_TTL).await;
+    let mut call = std::pin::pin!(seal(&router, "a", 2 * LONG_TTL));
+    let nearly_all = LONG_TTL / 2 - ms(1_000);
+    assert!(tokio::time::timeout(nearly_all, &mut call).await.is_err());
+    tokio::time::sleep(ms(800)).await;
+    assert!(tokio::time::timeout(nearly_all, &mut call).await.is_err());
+    let sealed = tokio::time::timeout(ms(2_000), call).await;
+    sealed.unwrap().unwrap();
+}
