@@ -15,10 +15,10 @@ command -v valgrind >/dev/null || install_package valgrind valgrind valgrind val
 
 # nodes, replicas, tasks, the most instructions of a pair
 budgets=(
-  "1 1 1 31000"
-  "1 1 16 15400"
-  "1 1 512 11600"
-  "5 5 256 45500"
+  "1 1 1 28500"
+  "1 1 16 14900"
+  "1 1 512 11500"
+  "5 5 256 44500"
 )
 
 export CARGO_TARGET_DIR=$PWD/target/instructions
