@@ -11,7 +11,7 @@ use std::time::Duration;
 use ringlock_proto::membership::bootstrap::{
     Bootstrap, Goal, History, Report, Step, StopReason, diverges,
 };
-use ringlock_proto::membership::former_primary::was_stopped;
+use ringlock_proto::membership::former_primary::was_bypassed;
 use ringlock_proto::membership::identity::{stored_view, vouches_for};
 use ringlock_proto::membership::recovery::{VoteOutlook, vote_outlook};
 use ringlock_proto::membership::view::View;
@@ -383,7 +383,7 @@ impl Explored {
         {
             *nonce = format!("{}-new", nonce.replace('~', "_")).into();
         }
-        if self.scenario.is(Mutant::FailbackIgnored) && was_stopped(&status) {
+        if self.scenario.is(Mutant::FailbackIgnored) && was_bypassed(&status) {
             status.nonce = Some("unmarked".into());
         }
         status

@@ -108,6 +108,16 @@ pub(crate) const FAILBACK: Scenario = Scenario {
     ..FAILOVER_OF_ONE
 };
 
+/// The promoted replica spends time in quarantine while the old primary still grants locks.
+pub(crate) const UNANNOUNCED: Scenario = Scenario {
+    name: "a promotion that is announced late",
+    loss: Some(Loss::UnannouncedPromotion),
+    attempts: [1, 1],
+    starters: &[1],
+    sources: &[Source::File(ONE_NODE)],
+    ..FAILBACK
+};
+
 const ONE_NODE: Plan = Plan {
     nodes: (0, 1),
     replicas: 1,
@@ -316,6 +326,20 @@ impl World {
         }
     }
 
+    /// Promotes and quarantines the owner's replica, or makes that server the owner.
+    pub(crate) fn promote_or_announce(&mut self) {
+        if let Some(promoted) = self.promoted.take() {
+            self.nodes[0] = promoted;
+            return;
+        }
+        let mut table = (*self.nodes[0]).clone();
+        table.delete(&key());
+        table.restart("run-2");
+        let stop = former_primary::stop(&faults::status(&table), "former").unwrap();
+        assert_eq!(table.apply(at(self.tick), &stop), Reply::Done);
+        self.promoted = Some(Shared::new(table));
+    }
+
     /// Exchanges the owner with its replaced server, if the message is one of client 0 to the
     /// owner. Returns whether it did.
     pub(crate) fn swap_replaced(&mut self, address: &Address) -> bool {
@@ -411,6 +435,7 @@ each_holds! {
     a_late_stop_of_the_old_primary_breaks_no_claim: STOPPED_LATE,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_failback_breaks_no_claim: FAILBACK,
+    a_late_announcement_breaks_no_claim: UNANNOUNCED,
     a_shorter_max_ttl_breaks_no_claim: STALE_FILE,
     a_shorter_max_ttl_at_a_snapshot_breaks_no_claim: STALE_FILE_ALONE,
     one_url_breaks_no_claim: ONE_URL,

@@ -22,7 +22,7 @@ use crate::changes::{
 use crate::deployments::{
     DURABLE, FAILBACK, FAILOVER, FAILOVER_AND_LOSS, FAILOVER_CONFIRMED, FAILOVER_OF_ONE,
     FORCED_START, LARGER_FILE, OLD_SNAPSHOT, ONE_URL, ONE_URL_ALONE, REPLACED_AND_FORGOTTEN,
-    RETIRED_URL, SLOW_CLOCK, SLOW_CLOCKS, STALE_FILE, STALE_FILE_ALONE, STOPPED_LATE,
+    RETIRED_URL, SLOW_CLOCK, SLOW_CLOCKS, STALE_FILE, STALE_FILE_ALONE, STOPPED_LATE, UNANNOUNCED,
 };
 use crate::forgotten::{APART, CONFIGURED, FLUSHED, PROMOTED, RIVAL_NEWCOMERS};
 use crate::grace::{GRACE, GRACE_OF_THREE};
@@ -234,6 +234,7 @@ each_is_caught! { Mutant;
     with_a_replaced_server_left_running: ReplacedIgnored in FAILOVER_OF_ONE,
     without_the_wait_for_a_stopped_server: StoppedServerIgnored in STOPPED_LATE,
     without_a_new_wait_after_a_failback: FailbackIgnored in FAILBACK,
+    without_a_new_wait_after_a_late_announcement: FailbackIgnored in UNANNOUNCED,
     with_a_stored_wait_ignored: RecordIgnored in STALE_FILE,
     with_a_stored_member_count_ignored: RecordIgnored in ONE_URL,
     with_a_stored_max_ttl_ignored: StoredViewIgnored in STALE_FILE_ALONE,

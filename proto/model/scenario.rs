@@ -38,6 +38,9 @@ pub(crate) enum Loss {
     Evict,
     /// A failover, and then one back to the old primary, which has kept running.
     Failback,
+    /// A replica is promoted before Sentinel announces it, and a process mistakes it for a former
+    /// primary. Later it takes the owner's place.
+    UnannouncedPromotion,
     /// All data is lost, but the server keeps running.
     Flush,
     /// A replica that had received nothing takes the server's place.

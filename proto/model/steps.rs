@@ -274,6 +274,7 @@ impl Explored {
                 world.nodes[to] = Shared::new(LockTable::new("run-1"));
             }
             Some(Loss::Failover) => world.fail_over(to),
+            Some(Loss::UnannouncedPromotion) => world.promote_or_announce(),
             Some(Loss::Failback) => world.fail_over_or_back(),
             Some(Loss::Replacement) => {
                 world.fail_over(to);

@@ -90,7 +90,7 @@ pub struct Bootstrap {
     /// Whether the goal's view has been replaced by [a later one](Self::learn).
     has_later_view: bool,
     /// The time-derived epoch, and the servers whose clocks disagree about it.
-    calendar: (u32, Vec<usize>),
+    clock_epoch: (u32, Vec<usize>),
     /// The ballot with which surviving members are asked what they have accepted.
     ballot: Ballot,
     /// The nodes outside `servers` that an accepted view names, until they have been asked.
@@ -128,7 +128,7 @@ impl Bootstrap {
             observed_at: now,
             is_outdated: true,
             has_later_view: false,
-            calendar: (0, Vec::new()),
+            clock_epoch: (0, Vec::new()),
             ballot: Ballot { round: 1, proposer },
             joining: Vec::new(),
             former_primary_idle: None,
@@ -196,7 +196,7 @@ impl Bootstrap {
     ) {
         debug_assert_eq!(reports.len(), self.servers.len());
         let clocks: Vec<_> = reports.iter().map(|report| report.wall_clock).collect();
-        self.calendar = agreed_epoch(wall_clock, &clocks);
+        self.clock_epoch = agreed_epoch(wall_clock, &clocks);
         let own = self.goal.requirements;
         for (server, report) in self.servers.iter_mut().zip(reports) {
             // T5: the driver has read the views that were stored before the bootstrap began.
@@ -204,7 +204,7 @@ impl Bootstrap {
             if is_outdated || server.has_adopted(&report.status) {
                 self.stopped = Some(StopReason::Superseded);
             }
-            server.observe(now, report);
+            server.observe(now, report, self.clock_epoch.0);
         }
         (self.observed_at, self.is_outdated) = (asked_at, false);
         self.merge_records();
@@ -409,7 +409,7 @@ impl Bootstrap {
         }
         // T4: only the time-derived epoch keeps fences above those of a cluster that left no
         // record.
-        let (_, wrong_clocks) = &self.calendar;
+        let (_, wrong_clocks) = &self.clock_epoch;
         if self.is_first() && !is_waived && !wrong_clocks.is_empty() {
             if self.needs_history() {
                 return Some(Step::Observe);
@@ -472,7 +472,10 @@ impl Bootstrap {
             } => FORCE_EPOCH_GAP,
             _ => BOOTSTRAP_EPOCH_GAP,
         };
-        let epoch = required.epoch.saturating_add(margin).max(self.calendar.0);
+        let epoch = required
+            .epoch
+            .saturating_add(margin)
+            .max(self.clock_epoch.0);
         let topology = self.goal.topology.clone().named(name);
         let is_member = |server: &&Server| topology.nodes.iter().any(|n| n.name == server.name);
         let nonces: Nonces = (self.servers.iter().filter(is_member))

@@ -10,21 +10,35 @@ use crate::node::message::{NodeState, NodeStatus, Request};
 /// Ends the nonce of a former primary that served a view until its quarantine.
 const STOPPED: &str = "-stopped";
 
+/// Ends the nonce of any other primary that was quarantined while its node's address led elsewhere.
+/// It may be a replica whose promotion has not been announced yet.
+const BYPASSED: &str = "-bypassed";
+
 /// Returns the request that quarantines a former primary under a nonce made from `fresh`. `None`
 /// if the server has no state.
 pub fn stop(status: &NodeStatus, fresh: &str) -> Option<Request> {
     status.nonce.as_ref()?;
     let has_served = status.served().is_some() || was_stopped(status);
-    let mark = if has_served { STOPPED } else { "" };
+    let mark = if has_served { STOPPED } else { BYPASSED };
     Some(quarantine(status, format!("{fresh}{mark}").into()))
 }
 
 /// Returns true if the server served a view until [`stop`] quarantined it.
 pub fn was_stopped(status: &NodeStatus) -> bool {
+    has_mark(status, STOPPED)
+}
+
+/// Returns true if [`stop`] quarantined the server. Another server may have served as its node
+/// since, so its time in quarantine proves nothing.
+pub fn was_bypassed(status: &NodeStatus) -> bool {
+    was_stopped(status) || has_mark(status, BYPASSED)
+}
+
+fn has_mark(status: &NodeStatus, mark: &str) -> bool {
     let is_marked = status
         .nonce
         .as_deref()
-        .is_some_and(|nonce| nonce.ends_with(STOPPED));
+        .is_some_and(|nonce| nonce.ends_with(mark));
     is_marked && status.standing() == NodeState::Quarantined
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::membership::former_primary::was_stopped;
+use crate::membership::former_primary::was_bypassed;
 use crate::membership::quarantine_record::{QuarantineRecord, Requirements, is_for_new_cluster};
 use crate::membership::recovery::BOOTSTRAP_EPOCH_GAP;
 use crate::node::message::{NodeState, NodeStatus, Nonce, PriorState};
@@ -53,8 +53,8 @@ impl Server {
         Self {
             name,
             served_epoch: status.serving.map_or(0, |view| view.epoch),
-            // T9: a former primary is the node again, and its successor may have served until now.
-            must_restart_wait: was_stopped(&status),
+            // T9: another server may have served as this node until now.
+            must_restart_wait: was_bypassed(&status),
             status,
             unchanged_since: now,
             is_vote_checked: false,
@@ -128,23 +128,23 @@ impl Server {
             && record.is_some_and(|record| record.requirements.epoch > epoch)
     }
 
-    pub(super) fn observe(&mut self, now: Instant, report: Report) {
+    pub(super) fn observe(&mut self, now: Instant, report: Report, clock_epoch: u32) {
         if report.status != self.status {
             // The server may have served in between, and the history may describe either side
             // of the change.
             *self = Self {
                 served_epoch: self.served_epoch,
-                must_restart_wait: self.must_restart_wait || was_stopped(&report.status),
+                must_restart_wait: self.must_restart_wait || was_bypassed(&report.status),
                 ..Self::new(std::mem::take(&mut self.name), report.status, now)
             };
         } else if let Some(history) = report.history.filter(|_| self.needs_history()) {
-            // T9: the server that replaced this one was bootstrapped, which skipped epochs.
-            let leap = if was_stopped(&self.status) {
-                BOOTSTRAP_EPOCH_GAP
+            // T9: the server that served instead of this one may have been bootstrapped (T4).
+            let epoch = if was_bypassed(&self.status) {
+                clock_epoch.max(history.prior.epoch + BOOTSTRAP_EPOCH_GAP)
             } else {
-                0
+                history.prior.epoch
             };
-            self.served_epoch = self.served_epoch.max(history.prior.epoch + leap);
+            self.served_epoch = self.served_epoch.max(epoch);
             self.history = Some((now, history));
             let quarantined = history.prior.quarantined_for.unwrap_or_default();
             let skipped = self.skipped().unwrap_or_default();
