@@ -154,7 +154,8 @@ pub(crate) fn report(options: &ConnectOptions, view: &View, seeds: &[NodeHandle]
         .map(|node| node.name.as_str())
         .collect();
     // A URL that does not answer may lead to any of the nodes.
-    if options.init != Init::Never && !unlisted.is_empty() && seeds.len() < nodes.len() {
+    let is_short = seeds.len() < nodes.len() + options.retired_seeds;
+    if options.init != Init::Never && !unlisted.is_empty() && is_short {
         events::partial_node_list(view.id(), &unlisted.join(", "));
     }
 }

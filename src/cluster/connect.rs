@@ -152,6 +152,11 @@ async fn round(options: &mut ConnectOptions, registry: &NodeRegistry) -> Result<
         config_check::compare(options, &known, &seeds).await?;
     }
     let round = join(options, known, &snapshot, registry).await?;
+    if let Round::Connected(view, _) = &round {
+        let serving = snapshot.answers().filter(|(_, it)| it.serving.is_some());
+        let retired = serving.filter(|(seed, _)| view.index_of(&seed.name).is_none());
+        options.retired_seeds = retired.count();
+    }
     // A stored view is compared once it is served: only then can a plan change it.
     if let (false, Round::Connected(view, _)) = (is_served, &round) {
         config_check::compare(options, view, &seeds).await?;

@@ -22,6 +22,8 @@ pub(crate) struct ConnectOptions {
     pub(crate) listener: Listener,
     /// Whether the key prefix is the cluster's instead of the configured one.
     pub(crate) has_adopted_prefix: bool,
+    /// How many of the listed servers were found to have left the cluster.
+    pub(crate) retired_seeds: usize,
     /// Whether to connect with a view that the servers have only stored, and none serves.
     pub(crate) accepts_stored_view: bool,
 }

@@ -9,7 +9,8 @@ use crate::router::RouterBuilder;
 const UNREADABLE: &str = "cannot be taken from this client, because the certificates in a client cannot be read: add the node with its rediss:// url, and set `ca`, `certificate` and `key` of TlsConfig";
 const INSECURE: &str = "cannot be taken from this client, which accepts any certificate, whereas ringlock verifies certificates: add the node with its rediss:// url, and set `ca` of TlsConfig to the server's CA certificate";
 
-/// Uses the client's server, database and credentials, as if its URL had been passed.
+/// Uses the client's server, database and credentials. A client does not keep ringlock's own URL
+/// parameters, such as `on_data_loss`.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {

@@ -216,6 +216,7 @@ impl RouterBuilder {
             connect_timeout: config.router.connect_timeout,
             listener,
             has_adopted_prefix: false,
+            retired_seeds: 0,
             accepts_stored_view: config.accepts_stored_view,
         };
         establish(&config, options, Arc::new(registry)).await

@@ -79,10 +79,12 @@ fn doctor_warns_from_half_of_the_nodes_on() {
     assert_eq!(check(with(&[2, 3]))["verdict"], "ok");
     assert_eq!(check(with(&[0, 2, 3]))["verdict"], "ok");
     assert_warns(with(&[0]), "1 of 1 nodes");
-    assert_warns(with(&[0, 2]), "one failover inside a network partition");
+    assert_warns(with(&[0, 2]), "one failover can give a key two holders");
     assert_warns(with(&[0, 1, 2]), "if 2 nodes have an old primary");
     assert_warns(with(&[0, 1, 2, 3]), "2 of 4 nodes");
     limit_writes(&testbed.servers[0], 1, 10);
+    assert_warns(with(&[0, 1, 2]), "1 of 3 nodes");
+    limit_writes(&testbed.servers[1], 1, 10);
     assert_eq!(check(with(&[0, 1, 2]))["verdict"], "ok");
 }
 

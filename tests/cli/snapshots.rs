@@ -352,3 +352,28 @@ fn a_retired_node_does_not_restart_the_view_that_it_left_in() {
         ["serving", "retired", "serving", "serving"]
     );
 }
+
+#[test]
+fn a_list_that_names_only_a_restarted_node_finds_the_others() {
+    let mut testbed = Testbed::with_times(3, 3, 1, SHORT);
+    testbed.set(1, "held", crate::testbed::TOKEN, 60_000);
+    save(&testbed.servers[0]);
+    testbed.servers[0].restart();
+    let url = testbed.servers[0].url();
+    let run = testbed.run(&["locks", "--nodes", &url]);
+    assert!(run.stdout.contains("held"), "{run:?}");
+    succeed(&testbed, &format!("ringlock readmit --wait --nodes {url}"));
+    succeed(&testbed, "ringlock status");
+}
+
+#[test]
+fn a_list_that_names_a_replaced_node_gets_a_warning() {
+    let testbed = Testbed::with_times(2, 1, 1, SHORT);
+    let urls = testbed.urls();
+    change(&testbed, &format!("replace a --by b --url {}", urls[1]));
+    for (url, is_outdated) in urls.iter().zip([true, false]) {
+        let run = testbed.run(&["exec", "--nodes", url, "key", "--", "true"]);
+        let has_warned = run.stderr.contains("creates a second cluster");
+        assert_eq!((run.code, has_warned), (0, is_outdated), "{run:?}");
+    }
+}

@@ -124,11 +124,25 @@ impl Cluster {
         cluster.inspect_members().await
     }
 
-    /// Inspects all servers concurrently, then any additional members of the newest view.
+    /// Inspects the cluster's members. If only unlisted ones serve, finds them through the stored
+    /// view, as a router does.
     async fn inspect_members(&self) -> Result<ClusterSnapshot<'_>, Failure> {
+        let snapshot = Box::pin(self.inspect_from(None)).await?;
+        if snapshot.is_served_only_by_unlisted() {
+            return Box::pin(self.inspect_from(snapshot.stored_view())).await;
+        }
+        Ok(snapshot)
+    }
+
+    /// Inspects all servers concurrently, then any additional members of the newest view. `stored`
+    /// stands in for that view until a served one is found.
+    async fn inspect_from(&self, stored: Option<View>) -> Result<ClusterSnapshot<'_>, Failure> {
         let mut server_reports = inspect_all(&self.configured).await;
+        if let Some(stored) = &stored {
+            names::adopt_names_by_address(stored, &mut server_reports);
+        }
         for others in &self.others {
-            let view = newest(&server_reports);
+            let view = newest(&server_reports).or_else(|| stored.clone());
             view.iter()
                 .for_each(|view| names::adopt_cluster_names(view, &mut server_reports));
             let missing = self.missing(view.as_ref(), &server_reports)?;

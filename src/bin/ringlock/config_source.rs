@@ -13,7 +13,7 @@ use ringlock::proto::membership::topology::Topology;
 use ringlock::proto::membership::view::View;
 use ringlock::{Config, NodeConfig, OnDataLoss};
 
-use crate::cluster::{Node, ServerReport, key_prefix, newest};
+use crate::cluster::{Cluster, Inspection, Node, ServerReport, key_prefix, newest};
 use crate::connection::connect_fail_fast;
 use crate::output::{Exit, Failure};
 
@@ -167,7 +167,16 @@ impl ConfigSource {
             return Ok(config);
         };
         let reports = first_reports(&seeds).await;
-        Ok(match newest(&reports) {
+        let mut view = newest(&reports);
+        let mut answers = reports.iter().filter_map(|it| it.seen.as_ref().ok());
+        if view.is_none() && answers.any(Inspection::has_document) {
+            // Members that are not listed may be serving.
+            view = Cluster::new(&config)?
+                .snapshot_with_any_prefix()
+                .await?
+                .view;
+        }
+        Ok(match view {
             Some(view) => config_from_view(&config, &seeds, &reports, &view),
             None => config,
         })

@@ -53,11 +53,25 @@ pub(crate) async fn connect_for(
     output: Output,
 ) -> Result<Router, Failure> {
     let limit = wait.unwrap_or(config.router.wait);
+    let (began, retry_for) = (Instant::now(), limit);
     let limit = limit.saturating_add(config.router.connect_timeout + DIAGNOSIS_MARGIN);
     let (progress, waits) = watch::channel(None);
-    let connect = RouterBuilder::from(config)
-        .on_progress(announcer(progress, output))
-        .connect();
+    let connect = async {
+        loop {
+            let builder = RouterBuilder::from(config.clone());
+            match builder
+                .on_progress(announcer(progress.clone(), output))
+                .connect()
+                .await
+            {
+                // For example, a promoted server waits for its replicas. Each connect has retried
+                // for `connect_timeout`, so this loop needs no pause.
+                Err(error @ Error::InitRefused(_))
+                    if error.is_transient() && began.elapsed() < retry_for => {}
+                connected => return connected,
+            }
+        }
+    };
     let expired = async {
         tokio::time::sleep(limit).await;
         let remaining = *waits.borrow();

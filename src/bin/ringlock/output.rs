@@ -44,7 +44,7 @@ pub(crate) const EXITS: [(Exit, &str); 13] = [
     ),
     (
         Exit::Failed,
-        "the command failed: a node cannot be reached, a file cannot be written; seal: the server must not stop",
+        "ringlock failed: a node cannot be reached, a file cannot be written; seal: the server must not stop",
     ),
     (
         Exit::Degraded,

@@ -18,6 +18,12 @@ impl ClusterSnapshot<'_> {
         members.filter(|it| !is_inspected(it)).cloned().collect()
     }
 
+    /// Returns true if no configured server serves a view, but a member that is not configured does.
+    pub(super) fn is_served_only_by_unlisted(&self) -> bool {
+        let serves = |member: &Member| self.serves_elsewhere(&member.name);
+        self.view.is_none() && self.unlisted_members().iter().any(serves)
+    }
+
     /// Returns true if the node serves at the view's address, and not at the configured one.
     pub(crate) fn serves_elsewhere(&self, name: &str) -> bool {
         self.serving_elsewhere.iter().any(|it| it.name == name)

@@ -30,6 +30,17 @@ pub(super) fn adopt_cluster_names(view: &View, server_reports: &mut [ServerRepor
     }
 }
 
+/// Renames each server whose name is unknown to `view` to that of the member at its address.
+pub(super) fn adopt_names_by_address(view: &View, server_reports: &mut [ServerReport<'_>]) {
+    for report in server_reports {
+        if view.index_of(&report.name).is_none()
+            && let Some(member) = view.members().find(|it| report.matches_member(it))
+        {
+            report.name.clone_from(&member.name);
+        }
+    }
+}
+
 impl ClusterSnapshot<'_> {
     /// Returns the configuration with the cluster's node names and the adopted key prefix.
     pub(crate) fn with_cluster_names(&self, config: &Config) -> Config {

@@ -205,7 +205,7 @@ fn state(
         ),
         NodeState::Serving(view) if is_out && newest.is_some_and(|it| seen.is_member_outside(it)) => (
             State::Foreign,
-            format!("it is a member of another cluster, with view {view}, so a key can have two holders; the view shown here only has the higher epoch: find out which cluster is the real one, and stop all clients of the other before you empty its servers"),
+            format!("it is a member of another cluster, with view {view}, so a key can have two holders; the view shown here may be the wrong one: find out which cluster is the real one, and stop all clients of the other before you empty its servers"),
         ),
         NodeState::Serving(view) if is_out => (
             State::Retired,

@@ -135,7 +135,8 @@ async fn poll(options: &Options, config: &Config) -> Result<Readmitted, Failure>
     let out = server_reports.filter_map(|(server_report, (state, reason))| {
         let node = server_report.name.clone();
         let is_meant = match options.nodes.as_slice() {
-            [] => snapshot.is_member(&node),
+            // A configured server in another cluster means that keys can have two holders.
+            [] => snapshot.is_member(&node) || state == State::Foreign,
             named => named.contains(&node),
         };
         if !is_meant || state == State::Serving {

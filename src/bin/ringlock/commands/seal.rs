@@ -21,10 +21,11 @@ use crate::progress::ProgressReporter;
 
 /// Seal nodes for a planned restart or failover.
 ///
-/// Exit code 0 means that the server may be stopped, and must return within the printed budget.
+/// Exit code 0 means that you may stop the server. Restart it within the printed time to keep its
+/// leases.
 ///
-/// The command waits until every other node is serving and has settled, so that no lease on those
-/// nodes is lost in the restart. Concurrent seals run one at a time, and repeating a seal is
+/// The command waits until every other node is serving and stores all renewed leases, so that no
+/// lease on those nodes is lost in the restart. Concurrent seals run one at a time, and repeating a seal is
 /// harmless. After a nonzero exit code, do not stop the server.
 ///
 /// A sealed node neither grants nor extends locks. The command prints how soon the server must be

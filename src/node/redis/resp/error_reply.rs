@@ -136,7 +136,7 @@ const RULES: [Rule; 17] = [
         Codes(&["NOREPLICAS"]),
         NotReady,
         Stays,
-        "too few replicas are connected for the server to accept writes: bring them back, or lower min-replicas-to-write",
+        "too few replicas are connected for the server to accept writes: min-replicas-to-write is set, so wait for them to synchronize, or bring them back",
     ),
     rule(
         Codes(&["MISCONF"]),

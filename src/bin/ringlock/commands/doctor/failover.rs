@@ -1,8 +1,8 @@
 //! The check for failovers that can give a key two holders.
 //!
 //! The other nodes exclude a replaced primary by a majority vote. If half of the nodes or more have
-//! an old primary that still runs and cannot be reached, those servers keep confirming the old view
-//! to the clients on their side of the partition. Only the servers can stop that, by refusing
+//! an old primary that still runs and is not stopped, those servers keep confirming the old view
+//! to the clients that are connected to them. Only the servers can stop that, by refusing
 //! writes once they have lost a replica.
 
 use ringlock::proto::membership::identity::names_sentinels;
@@ -19,7 +19,7 @@ const NODE_TIMEOUT: &str = "cluster-node-timeout";
 const REMEDY: &str = "on each primary and its replicas, set min-replicas-to-write to the number of replicas, and min-replicas-max-lag (seconds, not 0) below the failover delay (Sentinel: down-after-milliseconds; Redis Cluster: cluster-node-timeout); a node then grants nothing while a replica is missing. Or use three or more servers without failover. Until then, a sentinel user needs SENTINEL MASTER and SENTINEL REPLICAS, or a failover is unsafe even without a partition";
 
 pub(super) async fn check(snapshot: &mut ClusterSnapshot<'_>, report: &mut Report) {
-    let (mut members, mut can_fail_over, mut unprotected) = (0, 0, Vec::new());
+    let (mut members, mut can_fail_over, mut unprotected) = (0_usize, 0, Vec::new());
     for index in 0..snapshot.server_reports.len() {
         if !snapshot.is_member(&snapshot.server_reports[index].name) {
             continue;
@@ -49,21 +49,24 @@ pub(super) async fn check(snapshot: &mut ClusterSnapshot<'_>, report: &mut Repor
             "a primary that is cut off stops writing after {MAX_LAG}, which must be below the failover delay"
         );
         report.ok(CHECK, None, detail);
-    } else if 2 * exposed < members {
+    } else if 2 * can_fail_over < members {
+        // Protected nodes count too: a server that rejects writes still confirms the old view.
         let detail = format!(
             "{can_fail_over} of {members} nodes can fail over, and a majority excludes an old primary"
         );
         report.ok(CHECK, None, detail);
     } else {
         let limit = match members {
-            ..=2 => "one failover inside a network partition can give a key two holders".into(),
+            ..=2 => {
+                "one failover can give a key two holders if the old primary keeps running".into()
+            }
             _ => format!(
-                "one node's failover is safe, but a key can get two holders if {} nodes have an old primary that still runs and cannot be reached",
+                "one node's failover is safe, but a key can get two holders if {} nodes have an old primary that still runs",
                 members.div_ceil(2)
             ),
         };
         let detail = format!(
-            "{exposed} of {members} nodes can fail over while the old primary keeps granting locks ({}): {limit}",
+            "{exposed} of {members} nodes can fail over while the old primary keeps granting locks ({}): {limit}; ringlock stops such a server only if it is behind Sentinel and reachable",
             unprotected.join("; ")
         );
         report.warn(CHECK, None, detail, REMEDY);
