@@ -286,8 +286,12 @@ pub enum Error {
     Config(#[from] ConfigError),
     /// The router was shut down, or the runtime that runs its background tasks has stopped. Create
     /// the router on a runtime that outlives every use of it.
+    ///
+    /// A call from another runtime also gets this error if the router's runtime stays blocked for
+    /// three node timeouts and the rest of the call's wait. That can pass, so
+    /// [`Router::is_closed`](crate::Router::is_closed) is then false.
     #[error(
-        "the router is closed: it was shut down, or the runtime that created it has ended; create it on a runtime that outlives it"
+        "the router is closed: it was shut down, or the runtime that created it has stopped (that runtime must outlive every use of the router)"
     )]
     Closed,
     /// A [`blocking`](crate::blocking) router could not create its background thread or runtime.

@@ -55,7 +55,7 @@ use crate::telemetry::stats::CallMetrics;
 pub(crate) const MAX_RESTARTS: u32 = 16;
 
 /// The maximum duration of an attempt, in node timeouts: two rounds, plus the view probes.
-pub(crate) const MAX_ATTEMPT_ROUNDS: u32 = 3;
+const MAX_ATTEMPT_ROUNDS: u32 = 3;
 
 /// How long a single-attempt call may restart under a newer view, in node timeouts. The last round
 /// may run after that time.
@@ -241,8 +241,8 @@ impl AcquireCall<'_> {
         let outcome = if is_guest {
             // Node timeouts fire on the router's runtime. If that runtime has stopped, a caller
             // on another one would wait forever without its own timer.
-            let limit = now + MAX_ATTEMPT_ROUNDS * lease.view_nodes.node_timeout(self.limits.ttl);
-            let attempt = Box::pin(clock::within(Some(limit), attempt));
+            let limit = self.runtime_deadline(&lease, now);
+            let attempt = Box::pin(self.call.leases.lifecycle().await_tasks(attempt, limit));
             attempt.await.flatten()
         } else {
             attempt.await
@@ -251,6 +251,13 @@ impl AcquireCall<'_> {
             Some(outcome) => record_outcome(lease, outcome),
             None => Err(Box::new(FailedAttempt::runtime_stopped(&lease))),
         }
+    }
+
+    /// Returns when a caller on another runtime concludes that the router's runtime has stopped.
+    /// That runtime may only be blocked for a while, so the call uses its whole wait.
+    pub(super) fn runtime_deadline(&self, lease: &Lease, now: Instant) -> Instant {
+        let limit = now + MAX_ATTEMPT_ROUNDS * lease.view_nodes.node_timeout(self.limits.ttl);
+        self.limits.deadline.map_or(limit, |end| end.max(limit))
     }
 
     /// Returns until when an attempt that starts at `now` waits for busy nodes. A caller on another

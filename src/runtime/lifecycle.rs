@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use tokio::runtime::{Handle, Id};
 
-use crate::clock;
+use crate::clock::StallAwareTimeout;
 use crate::error::Error;
 use crate::proto::time::Instant;
 use crate::runtime::fork::ProcessOrigin;
@@ -93,7 +93,7 @@ impl Lifecycle {
     }
 
     /// Awaits `work`, which depends on the router's tasks. On a different runtime, gives up at
-    /// `limit` and returns `None`.
+    /// `limit` and returns `None`. A pause of the whole process postpones the limit.
     pub(crate) async fn await_tasks<F: Future>(
         &self,
         work: F,
@@ -101,7 +101,7 @@ impl Lifecycle {
     ) -> Option<F::Output> {
         if self.is_on_other_runtime() {
             // Boxed to keep the future small, because most callers need no timer.
-            Box::pin(clock::within(Some(limit), work)).await
+            Box::pin(async { StallAwareTimeout::until(limit).limit(work).await }).await
         } else {
             Some(work.await)
         }

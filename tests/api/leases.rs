@@ -601,9 +601,8 @@ async fn a_lease_that_lapsed_before_its_caller_ran_blocks_no_other() {
     late[1].let_go();
     let is_free = || late[1].node.locked().is_empty();
     eventually(TEST_TIMEOUT, "the lapse is found", is_free).await;
-    let guard = call.await.unwrap();
-    assert_eq!(guard.loss(), Some(Loss::Expired));
-    drop(guard);
+    let lapsed = call.await;
+    assert!(matches!(lapsed, Err(Error::TooSlow { .. })), "{lapsed:?}");
 
     let mut next = router.acquire(KEY).into_future();
     assert!(is_waiting(&mut next).await);

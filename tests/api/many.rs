@@ -675,3 +675,39 @@ async fn keep_alive_holds_the_set_past_its_ttl() {
         assert_free(&cluster, &router).await;
     }
 }
+
+#[tokio::test]
+async fn a_slowly_polled_stream_with_keep_alive_yields_valid_leases() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let router = cluster.router(1).await;
+    let many = router
+        .acquire_many(["a", "b"])
+        .ttl(ms(1_500))
+        .wait(ms(1_000));
+    let mut stream = many.keep_alive().outcomes();
+    assert!(futures_util::FutureExt::now_or_never(stream.next()).is_none());
+    // The server answers in order, so both keys have been granted before this one.
+    drop(router.acquire("c").await.unwrap());
+    ringlock_test_support::eventually(TEST_TIMEOUT, "the grants expire", || {
+        cluster.locked().is_empty()
+    })
+    .await;
+    for _ in 0..2 {
+        assert_eq!(stream.next().await.unwrap().1.unwrap().loss(), None);
+    }
+}
+
+#[tokio::test]
+async fn a_stream_hands_out_no_lease_during_a_shutdown() {
+    let router = Router::in_memory(1).await.unwrap();
+    let mut stream = router.acquire_many(["a", "b"]).keep_alive().outcomes();
+    drop(stream.next().await);
+    assert_eq!(router.stats().held, 1);
+    let (report, next) =
+        tokio::join!(biased; router.graceful_shutdown(TEST_TIMEOUT), stream.next());
+    assert!(matches!(next, Some((_, Err(Error::Closed)))), "{next:?}");
+    assert!(
+        report.all_released && report.revoked.is_empty(),
+        "{report:?}"
+    );
+}

@@ -428,3 +428,17 @@ async fn failed_work_passes_the_question_mark_operator() {
     ));
     assert!(sent(&router).await.is_err());
 }
+
+#[test]
+fn a_waiting_call_outlasts_a_blocked_runtime() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let (home, guest) = (one_thread(), two_threads());
+    let router = home.block_on(cluster.router(1));
+    let ttl = Duration::from_secs(2);
+    let waiting = guest.spawn(router.acquire(KEY).ttl(ttl).wait(LONG).into_future());
+    for _ in 0..2 {
+        let single = guest.block_on(router.try_acquire("other").ttl(ttl).into_future());
+        assert!(matches!(single, Err(Error::Closed)) && !router.is_closed());
+    }
+    drop(home.block_on(waiting).unwrap().unwrap());
+}

@@ -198,7 +198,8 @@ impl AcquireAll {
                 guards.iter().for_each(|guard| guard.begin(None));
                 return Ok(GuardSet::new(guards));
             }
-            if acquire_call.each.retry.is_one_try() {
+            // After a shutdown, the next round fails with `Closed`.
+            if acquire_call.each.retry.is_one_try() && !leases.lifecycle().is_shut() {
                 return Err(call.failed(acquire_call.too_slow(&keys)));
             }
         }

@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use futures_core::Stream;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use ringlock_ring::NodeIndex;
 use tokio::sync::Semaphore;
 
 use crate::acquire::Acquire;
 use crate::acquire::many::check_count;
 use crate::acquire::settings::settings;
 use crate::clock;
-use crate::error::Error;
+use crate::error::{Error, Loss};
 use crate::lease::guard::Guard;
 use crate::lease::leases::Leases;
 use crate::proto::lease::{IntoKey, Key};
@@ -34,7 +35,9 @@ const WINDOW_PER_OWNER: usize = 512;
 /// [`Error::Key`], [`Error::Duplicate`] for a key that occurs earlier in the list,
 /// and for all keys [`Error::TooManyKeys`] (more than 16,384). [`Error::Lost`] for
 /// a lease that ended before the caller took it: a lease runs from its grant, and
-/// only [`keep_alive`](Self::keep_alive) extends it until it is taken.
+/// only [`keep_alive`](Self::keep_alive) extends it until it is taken. Renewal starts when the
+/// stream is next polled; with `keep_alive`, a key whose lease has expired by then is acquired again.
+/// After a shutdown, leases that were not taken are released and reported as [`Error::Closed`].
 ///
 /// # Cancel safety
 /// Dropping it at any point leaves nothing locked except the leases that it has
@@ -102,7 +105,7 @@ impl<K> AcquireMany<K> {
         Outcomes {
             each: self.each,
             started: clock::now(),
-            groups: groups.into_values().collect(),
+            groups,
             under_way: FuturesUnordered::new(),
             arrived,
             keys: self.keys.into_iter().map(Some).collect(),
@@ -135,7 +138,7 @@ type Underway = Pin<Box<dyn Future<Output = (usize, Result<Guard, Error>)> + Sen
 pub struct Outcomes<K> {
     each: Acquire,
     started: Instant,
-    groups: Vec<Group>,
+    groups: BTreeMap<Option<NodeIndex>, Group>,
     /// Bounded by the number of keys; attempts are bounded by their groups'
     /// permits.
     under_way: FuturesUnordered<Underway>,
@@ -173,26 +176,56 @@ impl<K> Outcomes<K> {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<(usize, Result<Guard, Error>)>> {
-        // Takes in every result that has arrived, so that leases with keep-alive
-        // are extended and there is room for other attempts.
         loop {
-            match self.under_way.poll_next_unpin(context) {
-                Poll::Ready(Some(arrival)) => self.arrived.push_back(arrival),
-                _ if self.begin_more() => {}
-                _ => break,
+            // Takes in every result that has arrived, so that leases with keep-alive
+            // are extended and there is room for other attempts.
+            loop {
+                match self.under_way.poll_next_unpin(context) {
+                    Poll::Ready(Some(arrival)) => self.arrived.push_back(arrival),
+                    _ if self.begin_more() => {}
+                    _ => break,
+                }
             }
-        }
-        match self.arrived.pop_front() {
-            Some((index, result)) => Poll::Ready(Some((index, result.and_then(unless_lost)))),
-            None if self.under_way.is_empty() => Poll::Ready(None),
-            None => Poll::Pending,
+            let Some((index, result)) = self.arrived.pop_front() else {
+                return if self.under_way.is_empty() {
+                    Poll::Ready(None)
+                } else {
+                    Poll::Pending
+                };
+            };
+            // No work may start during a shutdown, even under a lease from before it.
+            let result =
+                result.and_then(|guard| self.each.leases.lifecycle().check().map(|()| guard));
+            match result.and_then(unless_lost) {
+                // A grant that arrived between two polls was not renewed yet.
+                Err(Error::Lost {
+                    key,
+                    reason: Loss::Expired,
+                }) if self.each.keep_alive.is_some() => {
+                    let owner = self
+                        .each
+                        .leases
+                        .nodes()
+                        .view
+                        .place(&key)
+                        .nodes()
+                        .first()
+                        .copied();
+                    self.groups
+                        .entry(owner)
+                        .or_default()
+                        .open
+                        .push_back((index, key));
+                }
+                result => return Poll::Ready(Some((index, result))),
+            }
         }
     }
 
     /// Starts as many acquires as there are permits. Returns true if any were started.
     fn begin_more(&mut self) -> bool {
         let before = self.under_way.len();
-        for Group { pace, open } in &mut self.groups {
+        for Group { pace, open } in self.groups.values_mut() {
             let room = open.len().min(pace.available_permits());
             for (index, key) in open.drain(..room) {
                 let acquire = self.each.one(key, self.started, pace).into_future();
@@ -218,7 +251,7 @@ impl<K> Stream for Outcomes<K> {
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        let open: usize = self.groups.iter().map(|group| group.open.len()).sum();
+        let open: usize = self.groups.values().map(|group| group.open.len()).sum();
         let left = open + self.under_way.len() + self.arrived.len();
         (left, Some(left))
     }

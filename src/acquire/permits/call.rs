@@ -9,9 +9,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 
 use crate::acquire::Acquire;
-use crate::acquire::call::{
-    AcquireCall, MAX_ATTEMPT_ROUNDS, MAX_RESTARTS, Turn, count_grant, record_outcome,
-};
+use crate::acquire::call::{AcquireCall, MAX_RESTARTS, Turn, count_grant, record_outcome};
 use crate::acquire::failure::FailedAttempt;
 use crate::acquire::permits::AcquirePermit;
 use crate::acquire::retry::Limits;
@@ -247,7 +245,7 @@ impl AcquirePermitCall {
         let machine = PermitAttempt::new(lease.params(), choice);
         let machine = Running::Permits(Box::new(machine));
         let attempt = Operation::start(machine, &lease, Arc::clone(&lease.view_nodes), answer_by);
-        let by = now + MAX_ATTEMPT_ROUNDS * lease.view_nodes.node_timeout(self.limits.ttl);
+        let by = acquire_call.runtime_deadline(&lease, now);
         let refused = |failed, free| Refused {
             failed,
             limit: choice.limit,
