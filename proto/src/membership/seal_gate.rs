@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use ringlock_ring::NodeIndex;
 
+use crate::membership::identity::names_sentinels;
 use crate::membership::requests::seal;
 use crate::membership::seal::{has_all_entries, has_lineage, is_sealed};
 use crate::membership::settling::time_to_settle;
@@ -134,6 +135,10 @@ pub fn next_seal_step(
                     time_to_renew(view, listed, *age).max(*watch_left)
                 } else if view.has_quorums() {
                     *watch_left
+                } else if names_sentinels(&view.member(node).address) {
+                    // The server may have returned in the middle of a failover. Its node would
+                    // then lose its data while the targets are sealed, and cost the majority.
+                    time_to_renew(view, listed, *age)
                 } else {
                     Duration::ZERO
                 };

@@ -1,11 +1,11 @@
 //! A bootstrap against lock tables, with a clock that the test advances.
 
+mod failover;
 mod servers;
 
 use self::servers::Servers;
 use super::*;
 use crate::membership::data_loss::OnDataLoss;
-use crate::membership::former_primary;
 use crate::membership::recovery::epoch_from_time;
 use crate::membership::topology::{PermitLimit, Topology};
 use crate::membership::transition::adopt;
@@ -88,22 +88,6 @@ fn a_restart_adds_view_lease_only_if_there_are_other_members() {
         assert_eq!(view.id().epoch, lost.id().epoch + BOOTSTRAP_EPOCH_GAP);
         assert_ne!(view.cluster(), lost.cluster());
     }
-}
-
-#[test]
-fn a_replica_that_was_promoted_during_a_first_start_waits_again_and_gets_a_higher_epoch() {
-    let mut servers = Servers::new(1);
-    servers.interrupt(first(1, 30));
-    let mut promoted = Servers::new(1);
-    promoted.tables.clone_from(&servers.tables);
-    promoted.tables[0].restart("run-2");
-    let stop = former_primary::stop(&promoted.status(0), "fresh").unwrap();
-    assert_eq!(promoted.tables[0].apply(promoted.now, &stop), Reply::Done);
-    let (served, _) = servers.complete(first(1, 30));
-    promoted.now = servers.now + secs(11);
-    let (view, waited) = promoted.complete(first(1, 30));
-    assert!(waited >= with_drift_margin(secs(30)), "{waited:?}");
-    assert!(view.id().epoch > served.id().epoch);
 }
 
 #[test]

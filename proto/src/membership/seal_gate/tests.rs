@@ -23,11 +23,18 @@ impl Cluster {
     }
 
     fn with_nonces(own_nonces: &[&str], replicas: usize) -> Self {
+        Self::with_topology(
+            own_nonces,
+            Topology::sample(&NAMES[..own_nonces.len()], replicas),
+        )
+    }
+
+    fn with_topology(own_nonces: &[&str], topology: Topology) -> Self {
         let nodes = own_nonces.len();
         let names = &NAMES[..nodes];
         let nonces = names.iter().zip(own_nonces);
         let nonces = nonces.map(|(&name, &nonce)| (name.into(), nonce.into()));
-        let view = View::stable(7, Topology::sample(names, replicas), &nonces.collect()).unwrap();
+        let view = View::stable(7, topology, &nonces.collect()).unwrap();
         let mut cluster = Self {
             view,
             tables: vec![LockTable::new("run-1"); nodes],
@@ -180,6 +187,21 @@ fn a_node_is_not_sealed_again_before_its_leases_are_renewed() {
     cluster.round(&[B], 1);
     cluster.ages[0] = half;
     cluster.round(&[A], 2);
+}
+
+#[test]
+fn a_node_behind_sentinel_must_stay_back_for_a_while_before_the_next_seal() {
+    let mut topology = Topology::sample(&NAMES[..3], 1);
+    topology.nodes[0].address = "redis+sentinel://127.0.0.1:26379/a".into();
+    let mut cluster = Cluster::with_topology(&["a>back", "b", "c"], topology);
+    let half = cluster.view.longest_ttl() / 2;
+    cluster.ages[0] = Duration::ZERO;
+    assert_eq!(
+        cluster.step(&[B], 1),
+        waits_for("a", SealBlocker::Watched(half))
+    );
+    cluster.ages[0] = half;
+    cluster.round(&[B], 1);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use ringlock::proto::escape::shell_quote;
+use ringlock::proto::membership::identity::names_sentinels;
 use ringlock::rebalancer::{Phase, Progress, RebalanceError, SealBlocker};
 use ringlock::{Config, parse_duration};
 use serde::Serialize;
@@ -25,8 +26,8 @@ use crate::progress::ProgressReporter;
 /// leases.
 ///
 /// The command waits until every other node is serving and stores all renewed leases, so that no
-/// lease on those nodes is lost in the restart. Concurrent seals run one at a time, and repeating a seal is
-/// harmless. After a nonzero exit code, do not stop the server.
+/// lease on those nodes is lost in the restart. Concurrent seals run one at a time, and repeating a seal
+/// before the restart is harmless. After a nonzero exit code, do not stop the server.
 ///
 /// A sealed node neither grants nor extends locks. The command prints how soon the server must be
 /// back for its own leases to survive. The server must keep its data: stop it with SHUTDOWN SAVE,
@@ -93,6 +94,8 @@ struct Sealed {
     ending: Vec<Lock>,
     /// The servers whose locks may be missing from `ending`.
     unlisted: Vec<Warning>,
+    #[serde(skip)]
+    has_sentinels: bool,
     #[serde(skip)]
     ttl: Duration,
     #[serde(skip)]
@@ -197,6 +200,8 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
         needs_replicas,
         ending,
         unlisted,
+        has_sentinels: (snapshot.server_reports.iter())
+            .any(|it| names_sentinels(&it.node.server.address())),
         ttl: config.router.ttl.min(router.view().max_ttl()),
         restart_takes,
     })
@@ -344,6 +349,9 @@ fn human(sealed: &Sealed) -> String {
         lines.push(format!(
             "node {node} will probably miss the budget: with min-replicas-to-write, a restarted or promoted server rejects writes until its replicas have synchronized; set it to 0 on that server until they have"
         ));
+    }
+    if sealed.has_sentinels && budget.is_some() {
+        lines.push("with Sentinel, use SENTINEL FAILOVER, or restart well within down-after-milliseconds: a server that returns during a failover loses its leases".into());
     }
     let ending = &sealed.ending;
     if !ending.is_empty() {

@@ -1,0 +1,20 @@
+//! Failovers during a bootstrap.
+
+use super::*;
+use crate::membership::former_primary;
+
+#[test]
+fn a_replica_that_was_promoted_during_a_first_start_waits_again_and_gets_a_higher_epoch() {
+    let mut servers = Servers::new(1);
+    servers.interrupt(first(1, 30));
+    let mut promoted = Servers::new(1);
+    promoted.tables.clone_from(&servers.tables);
+    promoted.tables[0].restart("run-2");
+    let stop = former_primary::stop(&promoted.status(0), "fresh").unwrap();
+    assert_eq!(promoted.tables[0].apply(promoted.now, &stop), Reply::Done);
+    let (served, _) = servers.complete(first(1, 30));
+    promoted.now = servers.now + secs(11);
+    let (view, waited) = promoted.complete(first(1, 30));
+    assert!(waited >= with_drift_margin(secs(30)), "{waited:?}");
+    assert!(view.id().epoch > served.id().epoch);
+}
