@@ -158,12 +158,12 @@ pub(crate) fn whole(node: &str) {
     info!(target: NODE, event = "whole", node = %Plain(node), "the node was sealed and is back: it is readmitted with its locks");
 }
 
-/// A node is sealed, and grants nothing for that long at most.
+/// A node is sealed. This router cancels the seal after `wait`, if it is still running then.
 pub(crate) fn sealed(node: &str, wait: Duration) {
     notice::print_wait(
         wait,
         &Plain(format_args!(
-            "node {node} is sealed: it grants nothing until its server has restarted, or for {:?}",
+            "node {node} is sealed: it grants nothing until its server has restarted or the seal is canceled, either by `ringlock seal --undo` or by a router that keeps running for {:?}",
             whole_millis(wait)
         )),
     );

@@ -100,6 +100,12 @@ fn readers_of_a_key() {
     assert_eq!(taken.code, 0, "{taken:?}");
     let (_, json) = testbed.both(&["locks", "--key", "k"], 0);
     assert_eq!(of(&json), ["one", "three"]);
+    let (text, json) = testbed.both(&["release", "k", "--force", "--holder", "two"], 0);
+    assert!(
+        text.contains("nothing was released") && text.contains("three"),
+        "{text}"
+    );
+    assert_eq!(json["other_holders"].as_array().unwrap().len(), 2);
     assert_eq!(testbed.run(&["release", "k", "--force"]).code, 0);
     assert_eq!(testbed.run(&["exec", "k", "-n", "--", "true"]).code, 0);
     for job in jobs {

@@ -76,7 +76,8 @@ pub(crate) struct Options {
     #[arg(short, long, conflicts_with = "permits")]
     pub(crate) shared: bool,
 
-    /// Try once: the same as --wait 0.
+    /// Try once: the same as --wait 0. May still wait for connect_timeout + 2s if the cluster is new
+    /// or has lost its data.
     #[arg(short, long, visible_alias = "nb", conflicts_with = "wait")]
     pub(crate) nonblock: bool,
 
@@ -327,7 +328,7 @@ fn report(
                 "the lock on {} was lost while the command ran: {lost}",
                 ended.key
             );
-            let next = "check the command's last writes; a resource that checks fencing tokens has rejected any stale ones";
+            let next = "check the command's last writes; a resource that checks fencing tokens rejects them only after it has seen a newer token";
             Err(Failure::new(Exit::LockLost, message).next(next))
         }
         None => Ok(ExitCode::from(exit_code)),

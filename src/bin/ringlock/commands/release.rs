@@ -38,7 +38,8 @@ pub(crate) struct Options {
     #[arg(long)]
     force: bool,
 
-    /// Release only the holders with this label, if several share the key.
+    /// Release only the holders with this label, if several share the key. It is not an error if
+    /// none has the label; the output names the holders that remain.
     #[arg(long, value_name = "LABEL")]
     holder: Option<String>,
 }
@@ -57,7 +58,9 @@ struct Released {
     /// The locks that were held.
     held: Vec<Lock>,
     nodes: Vec<Node>,
-    /// Whether the lock is gone from enough nodes to free the key.
+    /// The holders that `--holder` did not match, and that keep the key.
+    other_holders: Vec<String>,
+    /// Whether the selected locks are gone from enough nodes.
     is_released: bool,
 }
 
@@ -114,10 +117,7 @@ pub(crate) async fn run(
     snapshot.check_any()?;
     snapshot.remove_retired();
     let mut found = snapshot.find(std::slice::from_ref(&key)).await;
-    if let Some(label) = &options.holder {
-        let is_meant = |lock: &LockView| lock.entry.holder().label() == Some(label);
-        found.all.retain(is_meant);
-    }
+    let other_holders = retain_holder(&mut found.all, options.holder.as_deref());
     let entries = entries(&snapshot, &found.all);
     let held = locks::describe(&mut snapshot, &found).await;
     if !options.force && !held.is_empty() {
@@ -141,6 +141,7 @@ pub(crate) async fn run(
         key: KeyText::new(key.as_bytes()),
         held,
         nodes,
+        other_holders,
         is_released,
     };
     output.report(&released, human)?;
@@ -166,6 +167,21 @@ pub(crate) async fn run(
         return Err(Failure::new(Exit::Failed, message).next(locks::NO_LOCK));
     }
     Err(no_quorum_failure(&released))
+}
+
+/// Keeps only the locks with `label`, if one is given. Returns the labels of the others.
+fn retain_holder(locks: &mut Vec<LockView>, label: Option<&str>) -> Vec<String> {
+    let is_other = |lock: &mut LockView| label.is_some() && lock.entry.holder().label() != label;
+    let others = locks.extract_if(.., is_other);
+    others
+        .map(|lock| {
+            lock.entry
+                .holder()
+                .label()
+                .unwrap_or("an unlabeled holder")
+                .to_owned()
+        })
+        .collect()
 }
 
 /// Corrects the outcomes that the reply alone does not determine.
@@ -308,9 +324,14 @@ fn human(released: &Released) -> String {
     {
         rows.add_row([node, outcome.as_str(), &or_dash(reason.as_ref())]);
     }
-    if released.held.is_empty() {
-        format!("{} was not held\n{rows}", released.key)
-    } else {
-        format!("{}\n{rows}", locks::rows(&released.held))
+    let (key, held) = (&released.key, locks::rows(&released.held));
+    let others = printable(released.other_holders.join(", ").as_bytes());
+    match (&released.held[..], &released.other_holders[..]) {
+        ([], []) => format!("{key} was not held\n{rows}"),
+        ([], _) => format!(
+            "nothing was released: no holder has that label; {key} is still held by {others}"
+        ),
+        (_, []) => format!("{held}\n{rows}"),
+        _ => format!("{held}\n{rows}\n{key} is still held by {others}"),
     }
 }

@@ -29,9 +29,9 @@ const MAX_SAMPLE_TIME: Duration = Duration::from_secs(60);
 
 /// Show the state of each node, and the commands that repair the cluster.
 ///
-/// The command exits with 0 only if every node is serving and has settled, no change is in
-/// progress, and the configuration lists the cluster's nodes and asks for no more replicas than it
-/// has.
+/// The command exits with 0 only if every node is serving and stores all renewed leases, no change
+/// is in progress, and the configuration lists the cluster's nodes and asks for no more replicas
+/// than it has.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     /// Sample the servers briefly to find nodes with more than their share of the load, and

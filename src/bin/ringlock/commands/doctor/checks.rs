@@ -40,7 +40,8 @@ pub(super) fn labels(config: &Config, report: &mut Report) {
         });
         if let Some((other, _)) = twin {
             let detail = format!("on the same machine as node {}", other.name);
-            let remedy = "move it, or give both the same host, so that no key has replicas on both";
+            let remedy =
+                "move it, or set the same `host` on both, so that no key has replicas on both";
             report.warn("hosts", Some(&node.name), detail, remedy);
         }
     }
@@ -320,7 +321,7 @@ fn slots(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
         });
         if let Some(twin) = twin {
             let detail = format!("on the same server as node {}", twin.name);
-            let remedy = "move its slot to another primary, or give both the same host, so that no key has replicas on both";
+            let remedy = "move its slot to another primary, or set the same `host` on both, so that no key has replicas on both";
             report.warn("hosts", Some(name), detail, remedy);
         }
     }

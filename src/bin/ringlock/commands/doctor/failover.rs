@@ -46,7 +46,7 @@ pub(super) async fn check(snapshot: &mut ClusterSnapshot<'_>, report: &mut Repor
         report.ok(CHECK, None, "no node is known to have replicas");
     } else if exposed == 0 {
         let detail = format!(
-            "a primary that is cut off stops writing after {MAX_LAG}, which must be below the failover delay"
+            "a primary that is cut off stops writing after {MAX_LAG}, which must be below the failover delay; one that resumes after a freeze may still grant locks for a second"
         );
         report.ok(CHECK, None, detail);
     } else if 2 * can_fail_over < members {
@@ -66,7 +66,7 @@ pub(super) async fn check(snapshot: &mut ClusterSnapshot<'_>, report: &mut Repor
             ),
         };
         let detail = format!(
-            "{exposed} of {members} nodes can fail over while the old primary keeps granting locks ({}): {limit}; ringlock stops such a server only if it is behind Sentinel and reachable",
+            "{exposed} of {members} nodes can fail over while the old primary keeps granting locks ({}): {limit}; ringlock stops such a server only if it is reachable and behind sentinels that all know of the failover",
             unprotected.join("; ")
         );
         report.warn(CHECK, None, detail, REMEDY);

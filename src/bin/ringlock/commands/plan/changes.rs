@@ -106,7 +106,7 @@ pub(crate) enum ChangeCommand {
     },
     /// Enable or disable shared (read) leases. Routers too old to support them stop working.
     SharedLeases {
-        #[arg(value_name = "on|off", action = ArgAction::Set, value_parser = BoolishValueParser::new())]
+        #[arg(value_name = "on|off", hide_possible_values = true, action = ArgAction::Set, value_parser = BoolishValueParser::new())]
         are_on: bool,
     },
     /// Choose whether the cluster waits for lost locks to expire after a data loss, or continues
