@@ -280,5 +280,6 @@ mod wait_queue {
         without_waking_the_next_waiter: NoPromotion in WAIT_QUEUE,
         without_evicting_a_stalled_head: NoEviction in WAIT_QUEUE,
         with_every_waiter_competing: PositionIgnored in WAIT_QUEUE,
+    with_a_place_that_ends_with_its_call: PlaceLost in WAIT_QUEUE,
     }
 }

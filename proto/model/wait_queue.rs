@@ -1,4 +1,4 @@
-//! The wait queue between processes (U1 to U4), with waiters that cancel, pause and disconnect.
+//! The wait queue between processes (U1 to U5), with waiters that cancel, pause and disconnect.
 //!
 //! The queue only chooses when a client starts an attempt. The other scenarios let clients start
 //! at any time, so they cover safety. This one checks order and progress.
@@ -18,6 +18,8 @@ pub(crate) enum Mutant {
     NoEviction,
     /// Every waiter tries when the key is free.
     PositionIgnored,
+    /// A process rejoins at the tail when one of its callers gives up.
+    PlaceLost,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -47,6 +49,10 @@ pub(crate) enum Step {
     Attempt,
     Release,
     Evict(WaiterId),
+    /// A call gives up, and the next caller of its process takes over.
+    NextCaller,
+    /// A call near its deadline takes the free key, and removes the head that it knows.
+    Overtake(WaiterId),
     Cancel,
     Disconnect,
     PauseOrResume,
@@ -126,8 +132,19 @@ impl Model for Scenario {
         actions.extend(joining_node.map(|waiter| (waiter, Step::Arrive)));
         for waiter in 0..WAITERS {
             actions.extend(self.next_step(state, waiter).map(|step| (waiter, step)));
+            if let Phase::Behind(head) = state.phases[waiter]
+                && state.is_free()
+                && !state.is_paused[waiter]
+            {
+                actions.push((waiter, Step::Overtake(head)));
+            }
             if state.waits(waiter) {
-                let faults = [Step::Cancel, Step::Disconnect, Step::PauseOrResume];
+                let faults = [
+                    Step::NextCaller,
+                    Step::Cancel,
+                    Step::Disconnect,
+                    Step::PauseOrResume,
+                ];
                 actions.extend(faults.map(|step| (waiter, step)));
             }
         }
@@ -145,6 +162,20 @@ impl Model for Scenario {
             Step::Evict(head) => {
                 self.remove(&mut next, head);
                 self.join(&mut next, waiter);
+            }
+            Step::NextCaller => {
+                if self.0 == Some(Mutant::PlaceLost) {
+                    self.remove(&mut next, waiter as WaiterId);
+                    next.tickets[waiter] = None;
+                }
+                self.join(&mut next, waiter);
+            }
+            Step::Overtake(head) => {
+                // The head was too slow, which counts as a pause.
+                next.has_paused = true;
+                self.remove(&mut next, head);
+                next.phases[waiter] = Phase::Holding;
+                self.remove(&mut next, waiter as WaiterId);
             }
             Step::Cancel => {
                 next.phases[waiter] = Phase::Gone;
@@ -193,6 +224,6 @@ pub(crate) fn is_caught(mutant: Mutant, mut scenario: Scenario) {
     let checker = scenario.checker().spawn_bfs().join();
     checker.assert_any_discovery(match mutant {
         Mutant::NoPromotion | Mutant::NoEviction => NEVER_STUCK,
-        Mutant::PositionIgnored => IN_ORDER,
+        Mutant::PositionIgnored | Mutant::PlaceLost => IN_ORDER,
     });
 }

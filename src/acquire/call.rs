@@ -209,6 +209,9 @@ impl AcquireCall<'_> {
         };
         match self.attempt(self.waits_for_local_readers()).await {
             Ok(won) => {
+                if let Some(mut waiter) = waiter {
+                    waiter.on_granted();
+                }
                 events::attempts(1);
                 Ok(self.call.guard(won))
             }
@@ -278,7 +281,7 @@ impl AcquireCall<'_> {
         waiter: Option<Box<Waiter<'_>>>,
     ) -> Result<Guard, Error> {
         let Self { call, limits, .. } = *self;
-        let mut waiter = waiter.unwrap_or_else(|| self.waiter(failed.elapsed()));
+        let mut waiter = waiter.unwrap_or_else(|| self.waiter(turn, failed.elapsed()));
         let _waiting = call.leases.counters().waiting.enter();
         let mut pacer = call.retry.pacer();
         let (mut attempts, mut restarts) = (1, 0);
@@ -341,6 +344,7 @@ impl AcquireCall<'_> {
             }
             failed = match self.attempt(waits_for_readers).await {
                 Ok(won) => {
+                    waiter.on_granted();
                     events::attempts(attempts);
                     return Ok(call.guard(won).after(attempts));
                 }

@@ -10,6 +10,7 @@
 //! - **Behind**: it makes no attempt, and evicts a head that does not take the free key.
 //! - **Attempting**: it keeps its place, and reads its position again if the attempt fails.
 
+use std::sync::Weak;
 use std::time::Duration;
 
 use crate::acquire::retry::Limits;
@@ -17,7 +18,7 @@ use crate::acquire::wait::{Conflict, RetryPacer, unprompted_retry_delay};
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
 use crate::node::WatchEvent;
-use crate::node::wait_queue::{Join, QueueEntry, QueueStatus};
+use crate::node::wait_queue::{Join, QueueEntry, QueueStatus, SavedEntry};
 use crate::proto::lease::Key;
 use crate::proto::node::wait_queue::{Position, WaiterProfile};
 use crate::proto::time::Instant;
@@ -54,7 +55,8 @@ pub(super) fn may_have_waiters(view_nodes: &ViewNodes, key: &Key, probe: bool) -
     all.find_map(|queues| queues.may_have_waiters(key, probe)) == Some(true)
 }
 
-/// The waits of one call between its attempts at one key. Dropping it leaves the queue.
+/// The waits of one call between its attempts at one key. Dropping it leaves its place to the next
+/// local caller, or leaves the queue if there is none.
 pub(super) struct Waiter<'a> {
     key: &'a Key,
     limits: Limits,
@@ -66,6 +68,17 @@ pub(super) struct Waiter<'a> {
     tried: usize,
     /// Whether the last answer gave the waiter a place.
     is_ordered: bool,
+    saved: Weak<SavedEntry>,
+    /// The call makes no attempt out of turn before this time.
+    yields_until: Instant,
+}
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        if let Some((entry, saved)) = self.entry.take().zip(self.saved.upgrade()) {
+            *saved.lock() = Some(entry);
+        }
+    }
 }
 
 impl<'a> Waiter<'a> {
@@ -74,25 +87,45 @@ impl<'a> Waiter<'a> {
         limits: Limits,
         life: &'a Lifecycle,
         profile: Option<WaiterProfile>,
+        saved: Weak<SavedEntry>,
     ) -> Self {
+        let inherited = saved.upgrade().and_then(|saved| saved.lock().take());
         Self {
             key,
             limits,
             life,
             profile,
-            entry: None,
+            entry: inherited.filter(|_| profile.is_some()),
             tried: 0,
             is_ordered: false,
+            saved,
+            yields_until: Instant::default(),
+        }
+    }
+
+    /// Leaves the queue. After a grant out of turn, also evicts the head that did not take the key
+    /// (U5): calls that are shorter than [`HEAD_TIMEOUT`] would otherwise never remove a dead one.
+    pub(super) fn on_granted(&mut self) {
+        if let Some(entry) = self.entry.take()
+            && let QueueStatus::Behind(position) = entry.status()
+        {
+            entry.evict(position.head);
         }
     }
 
     /// Joins an existing queue before the call's first attempt (U3). Returns false if there is
-    /// none, or the call has no time for it.
+    /// none, or the call's whole wait is too short for it.
     pub(super) async fn follow(&mut self, view_nodes: &ViewNodes) -> bool {
-        let (now, last_attempt) = (clock::now(), self.last_attempt_at(view_nodes));
-        if now >= last_attempt {
+        let (now, rtt) = (clock::now(), self.profile.unwrap_or_default().rtt);
+        if self.last_attempt_at(view_nodes) <= self.limits.started + rtt {
             return false;
         }
+        // In a backlog, every call gets its turn just before its deadline. If those calls did not
+        // yield, their process would keep the key.
+        if let Some(deadline) = self.limits.deadline {
+            self.yields_until = now + deadline.saturating_since(now) / 2;
+        }
+        let last_attempt = self.last_attempt_at(view_nodes);
         self.join_next_node(view_nodes, Join::IfNotEmpty);
         let limit = last_attempt.min(now + view_nodes.node_timeout(self.limits.ttl));
         let status = clock::within(Some(limit), self.answer(view_nodes, Join::IfNotEmpty)).await;
@@ -225,7 +258,8 @@ impl<'a> Waiter<'a> {
     fn last_attempt_at(&self, view_nodes: &ViewNodes) -> Instant {
         self.limits.deadline.map_or(Instant::MAX, |deadline| {
             let wait = deadline.saturating_since(self.limits.started);
-            deadline - view_nodes.node_timeout(self.limits.ttl).min(wait / 4)
+            let lead = (wait / 4).max(2 * self.profile.unwrap_or_default().rtt);
+            (deadline - lead.min(view_nodes.node_timeout(self.limits.ttl))).max(self.yields_until)
         })
     }
 }

@@ -17,11 +17,12 @@ impl AcquireCall<'_> {
         self.call.retry.is_event_driven() && !self.bypasses_queue()
     }
 
-    pub(super) fn waiter(&self, rtt: Duration) -> Box<Waiter<'_>> {
+    pub(super) fn waiter(&self, turn: &Turn, rtt: Duration) -> Box<Waiter<'_>> {
         let life = self.call.leases.lifecycle();
         let is_reader = self.call.is_shared();
         let profile = self.may_queue().then_some(WaiterProfile { is_reader, rtt });
-        Box::new(Waiter::new(self.key, self.limits, life, profile))
+        let saved = turn.as_ref().map(Ticket::saved_entry).unwrap_or_default();
+        Box::new(Waiter::new(self.key, self.limits, life, profile, saved))
     }
 
     /// Returns true if this process has just held the key and others may be queued for it (U3).
@@ -54,7 +55,7 @@ impl AcquireCall<'_> {
         let leases = &self.call.leases;
         let _waiting = leases.counters().waiting.enter();
         let rtt = turn.as_ref().map(|ticket| ticket.streak.rtt());
-        let (view_nodes, mut waiter) = (leases.nodes(), self.waiter(rtt.unwrap_or_default()));
+        let (view_nodes, mut waiter) = (leases.nodes(), self.waiter(turn, rtt.unwrap_or_default()));
         turn.iter().for_each(Ticket::pauses);
         let wait = async {
             if must_queue && waiter.follow(&view_nodes).await {

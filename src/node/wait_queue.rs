@@ -1,8 +1,10 @@
 //! A node's queues of the processes that wait for its keys (PROTOCOL U1 to U7).
 
 use std::collections::HashMap;
+use std::fmt;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::proto::lease::Key;
@@ -61,6 +63,9 @@ pub trait WaitQueues: Send + Sync {
     fn may_have_waiters(&self, key: &Key, probe: bool) -> Option<bool>;
 }
 
+/// Keeps the place of a call that has given up for the next caller of its process (U2).
+pub(crate) type SavedEntry = Mutex<Option<QueueEntry>>;
+
 /// A place in the queue of a key. Dropping it leaves the queue.
 pub(crate) struct QueueEntry {
     queues: Arc<dyn WaitQueues>,
@@ -105,6 +110,12 @@ impl QueueEntry {
     pub(crate) async fn changed_from(&mut self, known: QueueStatus) -> QueueStatus {
         let status = self.status.wait_for(|status| *status != known).await;
         status.map_or(QueueStatus::Unavailable, |status| *status)
+    }
+}
+
+impl fmt::Debug for QueueEntry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("QueueEntry").field(&self.key).finish()
     }
 }
 

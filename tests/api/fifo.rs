@@ -499,3 +499,57 @@ async fn a_denial_inside_the_script_does_not_stall_the_waiters() {
         timeout(BEFORE_FALLBACK, waiter).await.unwrap().unwrap();
     }
 }
+
+#[cfg(feature = "test-util")]
+#[tokio::test(start_paused = true)]
+async fn a_process_with_a_backlog_gets_its_share_of_the_turns() {
+    for interval in [ms(7), ms(61)] {
+        let cluster = Cluster::start(Arm::Memory, 1);
+        let turns = Arc::new(Mutex::new([0_u32; 4]));
+        let take_turn = |router: Router, turns: Arc<Mutex<[u32; 4]>>, process: usize| async move {
+            if let Ok(_guard) = router.acquire(KEY).wait(ms(900)).await {
+                turns.lock().unwrap()[process] += 1;
+                tokio::time::sleep(ms(100)).await;
+            }
+        };
+        let mut tasks = JoinSet::new();
+        for process in 1..4 {
+            let (router, turns) = (cluster.router(1).await, Arc::clone(&turns));
+            tasks.spawn(async move {
+                loop {
+                    take_turn(router.clone(), Arc::clone(&turns), process).await;
+                }
+            });
+        }
+        let overloaded = cluster.router(1).await;
+        while turns.lock().unwrap().iter().sum::<u32>() < 100 {
+            tasks.spawn(take_turn(overloaded.clone(), Arc::clone(&turns), 0));
+            tokio::time::sleep(interval).await;
+        }
+        let turns = *turns.lock().unwrap();
+        assert!(
+            turns.iter().all(|&count| count >= 18),
+            "{interval:?}: {turns:?}"
+        );
+    }
+}
+
+#[cfg(feature = "test-util")]
+#[tokio::test(start_paused = true)]
+async fn short_calls_wait_for_a_paused_head_only_once() {
+    let cluster = Cluster::start(Arm::Memory, 1);
+    let router = cluster.router(1).await;
+    let mut guard = hold(&router).await;
+    let mut paused = cluster.router(1).await.acquire(KEY).into_future();
+    timeout(ms(200), &mut paused).await.unwrap_err();
+    let started = tokio::time::Instant::now();
+    for _ in 0..10 {
+        drop(guard);
+        guard = router.acquire(KEY).wait(ms(40)).await.unwrap();
+    }
+    assert!(
+        (ms(20)..ms(40)).contains(&started.elapsed()),
+        "{:?}",
+        started.elapsed()
+    );
+}

@@ -8,6 +8,7 @@ use tokio::sync::{Notify, oneshot};
 use crate::error::Error;
 use crate::lease::local_queue::ticket::Ticket;
 use crate::lease::local_queue::{Expires, QueueHistory};
+use crate::node::wait_queue::SavedEntry;
 
 /// A summary of this process's callers for one key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,6 +49,9 @@ struct Contention<H: Expires> {
     handed: Option<Arc<H>>,
     /// The last turn in which a recall arrived before the key was held, or 0 if none.
     recalled_in: u64,
+    /// This process's place among the waiting processes, until it holds the key. Dropping it takes
+    /// only the lock of the node's wait queues, under which no other lock is taken.
+    saved_entry: Option<Arc<SavedEntry>>,
 }
 
 impl<H: Expires> Default for Contention<H> {
@@ -57,6 +61,7 @@ impl<H: Expires> Default for Contention<H> {
             line: None,
             handed: None,
             recalled_in: 0,
+            saved_entry: None,
         }
     }
 }
@@ -143,6 +148,7 @@ impl<H: Expires> Queue<H> {
                 holder.recall();
             }
             contention.met = None;
+            contention.saved_entry = None;
             if let Some(line) = &contention.line {
                 line.watch.notify_one();
             }
@@ -157,6 +163,10 @@ impl<H: Expires> Queue<H> {
     /// Records a failed attempt in the current turn.
     pub(super) fn fail(&mut self, error: &Error) {
         self.contention().met = Some(Arc::new(error.clone()));
+    }
+
+    pub(super) fn saved_entry(&mut self) -> Weak<SavedEntry> {
+        Arc::downgrade(self.contention().saved_entry.get_or_insert_default())
     }
 
     /// Keeps `idle` for the owner of the current turn.

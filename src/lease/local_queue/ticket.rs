@@ -1,6 +1,6 @@
 //! The right to contend for a key, and then to hold it.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use crate::clock;
@@ -8,6 +8,7 @@ use crate::error::Error;
 use crate::lease::fairness::Streak;
 use crate::lease::local_queue::QueueHistory;
 use crate::lease::local_queue::{Expires, LocalQueue, QueueId};
+use crate::node::wait_queue::SavedEntry;
 use crate::proto::time::Instant;
 
 /// The right to contend for a key, and then to hold it.
@@ -69,6 +70,14 @@ impl<H: Expires> Ticket<H> {
     pub(crate) fn pauses(&self) {
         self.queues
             .on_turn(self.place, self.number, |queue| queue.count_as_held());
+    }
+
+    /// Returns where the key's callers pass on their process's place in the wait queue.
+    pub(crate) fn saved_entry(&self) -> Weak<SavedEntry> {
+        let mut saved = Weak::new();
+        self.queues
+            .on_turn(self.place, self.number, |queue| saved = queue.saved_entry());
+        saved
     }
 
     /// Converts the ticket into the turn of `holder`, which has been granted the key.
