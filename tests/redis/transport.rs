@@ -216,6 +216,12 @@ async fn the_permissions_to_share_keys() {
         let read = router.acquire("k").shared().wait(ms(200)).await?;
         drop(router.acquire("k").shared().wait(ms(200)).await?);
         drop(writer.acquire("k").wait(ms(100)).await);
+        // An expired reader, which the extend must remove.
+        let expired = ["ringlock:k", "1", &"0".repeat(32)];
+        redis::cmd("ZADD")
+            .arg(&expired)
+            .exec(&mut server.client())
+            .unwrap();
         read.extend().await?;
         read.release().await
     };
@@ -236,6 +242,11 @@ async fn the_permissions_to_share_keys() {
     assert_eq!(server.denied(), [""; 0]);
     for right in rights {
         let command = right.trim_start_matches('+');
+        // The previous round may have left a writer's intent, which would keep the reader out.
+        redis::cmd("DEL")
+            .arg("ringlock:k")
+            .exec(&mut server.client())
+            .unwrap();
         server.set_user("ringlock", &[&format!("-{command}")]);
         let _ = share().await;
         let denied = server.denied();

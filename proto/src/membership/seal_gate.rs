@@ -138,7 +138,11 @@ pub fn next_seal_step(
                 } else if names_sentinels(&view.member(node).address) {
                     // The server may have returned in the middle of a failover. Its node would
                     // then lose its data while the targets are sealed, and cost the majority.
-                    time_to_renew(view, listed, *age)
+                    match age {
+                        // The age was read from the promoted replica, which is still sealed.
+                        None if has_lineage(listed) => *watch_left,
+                        _ => time_to_renew(view, listed, *age),
+                    }
                 } else {
                     Duration::ZERO
                 };

@@ -7,6 +7,7 @@ const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 const A: NodeIndex = NodeIndex::new(0);
 const B: NodeIndex = NodeIndex::new(1);
 const OLD: Duration = Duration::from_secs(3600);
+const UNKNOWN: Duration = Duration::MAX;
 
 struct Cluster {
     view: View,
@@ -64,7 +65,10 @@ impl Cluster {
     fn step(&mut self, targets: &[NodeIndex], proposer: u64) -> SealStep {
         let view = self.view.clone();
         let reports = view.acceptors().map(|node| {
-            let (status, age) = (self.status(node), Some(self.ages[node.get()]));
+            let (status, age) = (
+                self.status(node),
+                Some(self.ages[node.get()]).filter(|&age| age != UNKNOWN),
+            );
             let is_watched = targets.contains(&node) == self.watches_targets;
             let watch_left = self.watch_left * u32::from(is_watched);
             Some(MemberReport {
@@ -196,6 +200,11 @@ fn a_node_behind_sentinel_must_stay_back_for_a_while_before_the_next_seal() {
     let mut cluster = Cluster::with_topology(&["a>back", "b", "c"], topology);
     let half = cluster.view.longest_ttl() / 2;
     cluster.ages[0] = Duration::ZERO;
+    assert_eq!(
+        cluster.step(&[B], 1),
+        waits_for("a", SealBlocker::Watched(half))
+    );
+    (cluster.ages[0], cluster.watch_left) = (UNKNOWN, half);
     assert_eq!(
         cluster.step(&[B], 1),
         waits_for("a", SealBlocker::Watched(half))
