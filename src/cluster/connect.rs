@@ -344,7 +344,9 @@ async fn join_by_restart(
     may_be_outdated: bool,
 ) -> Result<Round, Error> {
     let mut handles = registry.members_to_ask(&known)?;
-    let goal = options.restart_goal(&known, may_be_outdated);
+    let mut goal = options.restart_goal(&known, may_be_outdated);
+    // Even a member that still serves may have missed a change that lowered a limit.
+    goal.limit_permits(&options.topology);
     let outcome = restart(&known, &handles, goal, registry, caller(options)).await?;
     Ok(match outcome {
         Outcome::Started(view) => {

@@ -10,6 +10,7 @@ use tokio::task::JoinHandle;
 
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::cluster::registry::NodeRegistry;
+use crate::proto::membership::topology::Topology;
 use crate::proto::membership::view::View;
 use crate::runtime::fork::ProcessOrigin;
 use crate::telemetry::events;
@@ -20,6 +21,8 @@ use crate::telemetry::stats::Counters;
 /// Dropping the `Membership` aborts the reconciler and closes every node.
 pub(crate) struct Membership {
     registry: Arc<NodeRegistry>,
+    /// The topology in the router's configuration.
+    pub(crate) configured: Topology,
     /// Read by every call on every thread. `ArcSwap` keeps readers from contending on a cache line.
     current: ArcSwap<ViewNodes>,
     /// Held while the view is switched.
@@ -36,6 +39,7 @@ impl Membership {
     /// switch to a newer view, and must not block.
     pub(crate) fn new(
         nodes: ViewNodes,
+        configured: Topology,
         registry: Arc<NodeRegistry>,
         counters: Arc<Counters>,
         on_change: impl Fn() + Send + Sync + 'static,
@@ -44,6 +48,7 @@ impl Membership {
         counters.meter.moved(view.id(), view.next().is_some());
         Arc::new(Self {
             registry,
+            configured,
             current: ArcSwap::from_pointee(nodes),
             switching: Mutex::default(),
             counters,

@@ -36,9 +36,6 @@ impl ConnectOptions {
         let min_wait = is_waiting.then(|| Goal::wait_for(&self.topology));
         let mut goal = Goal::restart(view, min_wait.unwrap_or_default());
         goal.keep_waiting(&self.topology);
-        if may_be_outdated {
-            goal.limit_permits(&self.topology);
-        }
         goal
     }
 

@@ -227,8 +227,10 @@ impl Rebalancer {
         // Every process quarantines the servers in the same order.
         left.sort_by(|a, b| a.name.cmp(&b.name));
         check_all_replied(&left, &snapshot)?;
+        let mut goal = Goal::force(&before, topology);
+        goal.cover_configuration(&self.leases.membership.configured);
         Ok(Assessment {
-            goal: Goal::force(&before, topology),
+            goal,
             before,
             left,
             answering,

@@ -247,7 +247,8 @@ async fn establish(
     closing.disarm();
     let scheduler = Arc::clone(&context.scheduler);
     let counters = Arc::clone(&context.counters);
-    let membership = Membership::new(nodes, registry, counters, move || {
+    let configured = options.topology.clone();
+    let membership = Membership::new(nodes, configured, registry, counters, move || {
         scheduler.on_view_change()
     });
     let defaults = Defaults {

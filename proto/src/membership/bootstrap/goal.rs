@@ -87,8 +87,8 @@ impl Goal {
         }
     }
 
-    /// Lowers each number of permits to the `configured` one. Where the goal's view may come from
-    /// an old snapshot, either may be the current number, and the lower one is safe.
+    /// Lowers each number of permits to the `configured` one. Where the goal's view may be
+    /// outdated, either may be the current number, and the lower one is safe.
     pub fn limit_permits(&mut self, configured: &Topology) {
         let stored = self.topology.clone();
         let limits = &mut self.topology.permits;
@@ -148,6 +148,17 @@ impl Goal {
         Self::after(view, topology, requirements)
     }
 
+    /// Applies the `configured` times and permit limits to a `force` where they are stricter. The
+    /// remaining nodes are a minority, and may have missed a change (F1).
+    pub fn cover_configuration(&mut self, configured: &Topology) {
+        self.requirements.wait = self.requirements.wait.max(Self::wait_for(configured));
+        // Limits that the operator changes with the force stay as given.
+        let is_unchanged = |view: &View| view.topology().permits == self.topology.permits;
+        if self.known_view.as_ref().is_some_and(is_unchanged) {
+            self.limit_permits(configured);
+        }
+    }
+
     /// Creates the goal for finishing an interrupted `force` of the cluster of `view`. The
     /// `configured` nodes must be the remaining ones. The wait comes from the servers' quarantine
     /// records.
@@ -158,14 +169,16 @@ impl Goal {
             cluster: stored.cluster.clone(),
             permits: stored.permits.clone(),
             max_ttl_ms: configured.max_ttl_ms.max(stored.max_ttl_ms),
-            ..configured
+            ..configured.clone()
         };
         let requirements = Requirements {
             epoch: view.id().epoch,
             members: topology.nodes.len(),
             ..Requirements::default()
         };
-        Self::after(view, topology, requirements)
+        let mut goal = Self::after(view, topology, requirements);
+        goal.limit_permits(&configured);
+        goal
     }
 
     fn after(view: &View, topology: Topology, requirements: Requirements) -> Self {

@@ -1,4 +1,4 @@
-//! Failovers during a bootstrap.
+//! Bootstraps of servers that have missed a failover or a change.
 
 use super::*;
 use crate::membership::former_primary;
@@ -17,4 +17,17 @@ fn a_replica_that_was_promoted_during_a_first_start_waits_again_and_gets_a_highe
     let (view, waited) = promoted.complete(first(1, 30));
     assert!(waited >= with_drift_margin(secs(30)), "{waited:?}");
     assert!(view.id().epoch > served.id().epoch);
+}
+
+#[test]
+fn a_force_covers_a_change_that_the_remaining_nodes_have_missed() {
+    let (missed, _) = Servers::new(1).complete(Goal::first(with_permits(3), true, true));
+    let mut configured = with_permits(1);
+    configured.max_ttl_ms = 90_000;
+    let mut goal = Goal::force(&missed, missed.topology().clone());
+    goal.cover_configuration(&configured);
+    assert_eq!(goal.requirements.wait, secs(90));
+    for goal in [goal, Goal::finish_force(&missed, configured)] {
+        assert_eq!(goal.topology.permits_of("jobs/"), Some(1));
+    }
 }
