@@ -488,7 +488,8 @@ impl Router {
     /// Call it last, before the process exits.
     ///
     /// Waiting and later acquires on all handles fail immediately with [`Error::Closed`]. A call
-    /// that is waiting for a server's reply may still be granted. Held leases are still renewed,
+    /// that is waiting for a server's reply may still be granted, even after the shutdown if its
+    /// future is not polled until then. Held leases are still renewed,
     /// and the shutdown returns as soon as the last one is released or lost.
     ///
     /// A lease that is still held at the timeout is revoked: it ends with
@@ -497,7 +498,7 @@ impl Router {
     /// while that work still runs. Make such work watch [`Guard::lost`], or fence its writes. To
     /// revoke nothing, pass [`Duration::MAX`] and bound the call with a timer of your own.
     ///
-    /// The replies to the releases may take two seconds beyond `timeout`. Keys that
+    /// Once no lease is held, the call waits up to two more seconds for the releases. Keys that
     /// [`at_least`](Acquire::at_least) or [`grace`](Acquire::grace) keep locked are not waited for,
     /// and do not count against `all_released`. If the process exits before that time is over, they
     /// stay locked for their whole TTL.
@@ -524,7 +525,8 @@ impl Router {
     ///
     /// Then waits like [`drained`](Self::drained). Returns true only if no key is held and all
     /// releases are confirmed, apart from the keys that [`at_least`](Acquire::at_least) or
-    /// [`grace`](Acquire::grace) keep locked. If tasks may still hold keys, use
+    /// [`grace`](Acquire::grace) keep locked, and those that were handed over. If tasks may
+    /// still hold keys, use
     /// [`graceful_shutdown`](Self::graceful_shutdown).
     ///
     /// # Cancel safety

@@ -193,10 +193,7 @@ impl<K> Outcomes<K> {
                     Poll::Pending
                 };
             };
-            // No work may start during a shutdown, even under a lease from before it.
-            let result =
-                result.and_then(|guard| self.each.leases.lifecycle().check().map(|()| guard));
-            match result.and_then(unless_lost) {
+            match result.and_then(|guard| self.check(guard)) {
                 // A grant that arrived between two polls was not renewed yet.
                 Err(Error::Lost {
                     key,
@@ -219,6 +216,16 @@ impl<K> Outcomes<K> {
                 }
                 result => return Poll::Ready(Some((index, result))),
             }
+        }
+    }
+
+    /// Fails if no work may start under `guard`: the router is shutting down, or the lease has ended.
+    fn check(&self, guard: Guard) -> Result<Guard, Error> {
+        self.each.leases.lifecycle().check()?;
+        let key = guard.key().clone();
+        match guard.loss() {
+            Some(reason) => Err(Error::Lost { key, reason }),
+            None => Ok(guard),
         }
     }
 
@@ -257,15 +264,6 @@ impl<K> Stream for Outcomes<K> {
     }
 }
 
-/// Returns an error if the lease has ended, because an acquire never returns an ended lease.
-fn unless_lost(guard: Guard) -> Result<Guard, Error> {
-    let key = guard.key().clone();
-    match guard.loss() {
-        Some(reason) => Err(Error::Lost { key, reason }),
-        None => Ok(guard),
-    }
-}
-
 /// A future of all results of an [`AcquireMany`], in the order of its keys.
 #[must_use = "an acquire does nothing until it is awaited"]
 pub struct Gathering<K> {
@@ -287,8 +285,9 @@ impl<K> Future for Gathering<K> {
         let keys = std::mem::take(&mut this.outcomes.keys);
         let results = std::mem::take(&mut this.gathered);
         let both = keys.into_iter().zip(results);
+        let check = |guard| this.outcomes.check(guard);
         Poll::Ready(
-            both.filter_map(|(key, result)| Some((key?, result?.and_then(unless_lost))))
+            both.filter_map(|(key, result)| Some((key?, result?.and_then(check))))
                 .collect(),
         )
     }
