@@ -1,5 +1,7 @@
 //! What `doctor` says about nodes that can fail over, and whether its remedy works.
 
+use std::io::{BufRead, BufReader};
+
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{RedisCluster, RedisServer};
 use serde_json::Value;
@@ -141,4 +143,42 @@ fn the_lag_must_be_below_the_node_timeout_of_a_redis_cluster() {
         config.exec(&mut primary.client()).unwrap();
         assert_eq!(check(&testbed)["verdict"], verdict);
     }
+}
+
+#[test]
+fn readmit_waits_for_a_server_that_has_no_replica_yet() {
+    let mut testbed = Testbed::with_times(3, 3, 1, SHORT);
+    testbed.servers[0].restart();
+    limit_writes(&testbed.servers[0], 1, 10);
+    let mut readmit = testbed.command(&["readmit", "--wait"]).spawn().unwrap();
+    let mut lines = BufReader::new(readmit.stderr.take().unwrap()).lines();
+    assert!(lines.any(|line| line.unwrap().contains("waiting for node a")));
+    limit_writes(&testbed.servers[0], 0, 10);
+    assert!(readmit.wait().unwrap().success());
+}
+
+#[test]
+fn a_file_that_names_a_promoted_replica_is_told_the_real_address() {
+    let (primary, replicas) = replicated(1);
+    let servers = vec![primary, RedisServer::start(), RedisServer::start()];
+    let testbed = Testbed::from_servers(servers, 1);
+    let mut urls = testbed.urls();
+    testbed.configure(&urls, 1, SHORT);
+    assert_eq!(testbed.run(&["init", "--now"]).code, 0);
+    let mut replica = replicas[0].client();
+    until("the view is replicated", || {
+        redis::cmd("EXISTS").arg("ringlock!id").query(&mut replica) == Ok(true)
+    });
+    redis::cmd("REPLICAOF")
+        .arg(&["NO", "ONE"])
+        .exec(&mut replica)
+        .unwrap();
+    urls[0] = replicas[0].url();
+    testbed.configure(&urls, 1, SHORT);
+    let (text, _) = testbed.both(&["status"], 4);
+    assert!(text.starts_with("all keys can be locked"), "{text}");
+    assert!(
+        text.contains("correct the url") && !text.contains("readmit"),
+        "{text}"
+    );
 }

@@ -25,6 +25,11 @@ pub(crate) struct ChangeOptions {
 }
 
 impl ChangeOptions {
+    /// Returns `--patience`, for waits that the command does itself.
+    pub(crate) fn blocked_timeout(self) -> Duration {
+        self.patience.unwrap_or(Duration::from_secs(30))
+    }
+
     pub(crate) fn apply_to(self, rebalancer: Rebalancer) -> Rebalancer {
         match self.patience {
             Some(patience) => rebalancer.patience(patience),

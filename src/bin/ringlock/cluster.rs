@@ -315,6 +315,12 @@ impl Inspection<'_> {
         self.status.serving.is_none() && is_sealed(nonce)
     }
 
+    /// Returns why a server that is out of service cannot be quarantined yet, if that may pass.
+    pub(crate) fn not_ready(&self) -> Option<&NodeError> {
+        let refusal = self.refusal.as_ref().filter(|_| self.serving().is_none());
+        refusal.filter(|error| error.kind() == NodeErrorKind::NotReady)
+    }
+
     /// Returns true if the server has a view's document, whether or not it serves that view.
     pub(crate) fn has_document(&self) -> bool {
         self.document.is_some()

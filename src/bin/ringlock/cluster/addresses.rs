@@ -44,9 +44,17 @@ impl ClusterSnapshot<'_> {
         ))
     }
 
-    /// Returns the members whose configured address leads to another server, or to none.
+    /// Returns the members whose configured address may lead to another server, or to none.
     pub(super) fn misaddressed_members(&self, view: &View) -> Vec<Member> {
-        let members = view.members().filter(|it| self.is_misaddressed(&it.name));
+        let may_be_copy = |name: &str| {
+            self.server_reports.iter().any(|report| {
+                let is_out = report.seen.as_ref().is_ok_and(|it| it.serving().is_none());
+                report.name == name && is_out && self.other_address(report).is_some()
+            })
+        };
+        let members = view
+            .members()
+            .filter(|it| self.is_misaddressed(&it.name) || may_be_copy(&it.name));
         members.cloned().collect()
     }
 

@@ -157,7 +157,9 @@ impl ClusterSnapshot<'_> {
     pub(crate) fn address_in_view(&self, report: &ServerReport<'_>) -> Option<&str> {
         let view = self.view.as_ref()?;
         let node = view.index_of(&report.name)?;
-        let is_that_node = identifies(view, node, &report.seen.as_ref().ok()?.status);
+        // A promoted replica has a copy of the node's state, while the node may still serve.
+        let is_that_node = identifies(view, node, &report.seen.as_ref().ok()?.status)
+            && !self.serves_elsewhere(&report.name);
         self.other_address(report).filter(|_| !is_that_node)
     }
 

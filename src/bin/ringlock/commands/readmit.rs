@@ -1,7 +1,7 @@
 //! `ringlock readmit`: readmits nodes that lost their data.
 
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use ringlock::rebalancer::{Progress, RebalanceError};
@@ -75,6 +75,7 @@ pub(crate) async fn run(
     refuse_memory(&config)?;
     if options.wait {
         config.router.init = init_policy::resolve(config.router.init, false)?;
+        wait_until_writable(options, &config, output).await?;
         bootstrap_if_lost(&config, is_file, output).await?;
     }
     let mut reported = poll(options, &config).await?;
@@ -95,6 +96,29 @@ pub(crate) async fn run(
     } else {
         Exit::Degraded.into()
     })
+}
+
+/// Waits up to `--patience` for servers that reject writes, as a promoted one does until it has
+/// replicas. The later steps report a server that still does.
+async fn wait_until_writable(
+    options: &Options,
+    config: &Config,
+    output: Output,
+) -> Result<(), Failure> {
+    let (began, mut reporter) = (Instant::now(), ProgressReporter::new(output));
+    while began.elapsed() < options.change_options.blocked_timeout() {
+        let cluster = Cluster::new(config)?;
+        let snapshot = cluster.snapshot().await?;
+        let blocker = snapshot.server_reports.iter().find_map(|report| {
+            let error = report.seen.as_ref().ok()?.not_ready()?;
+            let is_meant = options.nodes.is_empty() || options.nodes.contains(&report.name);
+            is_meant.then(|| format!("waiting for node {}: {error}", report.name))
+        });
+        let Some(blocker) = blocker else { break };
+        reporter.report(&blocker, None);
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// Bootstraps the cluster if too few nodes have kept their data for a vote.
