@@ -226,7 +226,7 @@ impl Rebalancer {
     }
 
     /// Cancels the seals of nodes whose servers were not restarted, and waits until the
-    /// nodes serve.
+    /// nodes serve. Includes other nodes on the same Redis Cluster primary, as a seal does.
     ///
     /// # Errors
     /// - [`RebalanceError::UnknownNode`]: a named node is not a member.
@@ -254,7 +254,7 @@ impl Rebalancer {
             });
         }
         Executor::new(self, &view_nodes, Goal::Keep, BTreeSet::new(), Vec::new())
-            .unsealing(nodes)
+            .unsealing(with_cohosted(&nodes, &snapshot))
             .run(progress)
             .await
     }

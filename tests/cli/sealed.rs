@@ -174,3 +174,17 @@ fn a_seal_stays_while_the_others_cannot_vote() {
     let (_, status) = testbed.both(&["status"], 4);
     assert_eq!(status["nodes"][0]["state"], "sealed");
 }
+
+#[test]
+fn it_waits_for_a_node_whose_server_was_demoted() {
+    let testbed = testbed(&["--save", ""]);
+    let (_primary, port) = RedisServer::start_on_tcp(&[]);
+    redis::cmd("REPLICAOF")
+        .arg(("127.0.0.1", port))
+        .exec(&mut testbed.servers[0].client())
+        .unwrap();
+    let began = std::time::Instant::now();
+    let run = testbed.run(&["seal", "b", "--timeout", "2s"]);
+    assert!(run.code == 3 && run.stderr.contains("waiting: "), "{run:?}");
+    assert!(began.elapsed().as_secs() >= 2);
+}

@@ -136,7 +136,8 @@ async fn a_seal_includes_the_other_nodes_of_its_primary() {
     let tags: Vec<String> = (0..3).flat_map(|at| cluster.tags(at).take(2)).collect();
     let ttl = Duration::from_secs(30);
     let builder = builder(&cluster, &tags).configure(|config| config.router.max_ttl = ttl);
-    let rebalancer = builder.ttl(ttl).connect().await.unwrap().rebalancer();
+    let router = builder.ttl(ttl).connect().await.unwrap();
+    let rebalancer = router.rebalancer();
     let sealed = rebalancer.prepare_restart([tags[0].clone()], None, |_| {});
     let sealed = sealed.await.unwrap();
     let mut expected = tags[..2].to_vec();
@@ -145,6 +146,10 @@ async fn a_seal_includes_the_other_nodes_of_its_primary() {
     // A restarted primary serves only two seconds after it answers.
     let most = ttl * 2 / 3 - Duration::from_secs(2);
     assert!(sealed.budget.unwrap() < most, "{sealed:?}");
+    rebalancer.unseal([tags[0].clone()], |_| {}).await.unwrap();
+    let mut keys = (0..).map(|number| format!("key-{number}"));
+    let key = keys.find(|key| *router.route(key).unwrap().owner == *tags[1]);
+    drop(router.acquire(key.unwrap()).await.unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,7 +3,10 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use ringlock::{Config, ConnectProgress, Error, Init, OnDataLoss, Router, RouterBuilder};
+use ringlock::{
+    Cause, Config, ConnectProgress, Error, Init, NodeCause, NodeErrorKind, OnDataLoss, Router,
+    RouterBuilder,
+};
 use tokio::sync::watch;
 
 use crate::cluster::IN_MEMORY;
@@ -11,6 +14,9 @@ use crate::output::{Exit, Failure, Output, span};
 
 /// The connect timeout: an operator needs to learn of an outage within seconds.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The pause between two attempts to connect.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The extra time that a connect may need to report which nodes are unreachable.
 const DIAGNOSIS_MARGIN: Duration = Duration::from_secs(2);
@@ -24,14 +30,34 @@ pub(crate) const INIT_ADVICE: &str = "if the cluster has other nodes, list them 
 
 /// Connects a router that never initializes a cluster, adopts the served view, and fails fast in an
 /// outage.
-pub(crate) async fn connect(mut config: Config) -> Result<Router, Failure> {
+pub(crate) async fn connect(config: Config) -> Result<Router, Failure> {
+    connect_retrying(config, |_| false).await
+}
+
+/// Returns true if a node's server is unsuitable, which it is during a failover while the node's
+/// address still leads to the demoted primary.
+pub(crate) fn may_be_failing_over(error: &Error) -> bool {
+    matches!(error, Error::Node(NodeCause { cause: Cause::Failed(error), .. }) if error.kind() == NodeErrorKind::Unsuitable)
+}
+
+/// Like [`connect`], but tries again for as long as `should_retry` accepts the error.
+pub(crate) async fn connect_retrying(
+    mut config: Config,
+    mut should_retry: impl FnMut(&Error) -> bool,
+) -> Result<Router, Failure> {
     refuse_memory(&config)?;
     let is_forbidden = std::mem::replace(&mut config.router.init, Init::Never) == Init::Never;
     config = config.as_served();
     // This router locks nothing, so it may manage a cluster with either setting.
     config.router.on_data_loss = OnDataLoss::Continue;
     connect_fail_fast(&mut config);
-    Router::connect(config).await.map_err(|error| match error {
+    let connected = loop {
+        match Router::connect(config.clone()).await {
+            Err(error) if should_retry(&error) => tokio::time::sleep(RETRY_DELAY).await,
+            connected => break connected,
+        }
+    };
+    connected.map_err(|error| match error {
         // The error would blame a setting that the user did not choose.
         Error::Uninitialised { detail } if !is_forbidden && detail.contains("init = \"never\"") => {
             let message = "no node serves a view: the cluster is new, or its servers restarted or lost their data";

@@ -7,14 +7,14 @@ use clap::Args;
 use ringlock::proto::escape::shell_quote;
 use ringlock::proto::membership::identity::names_sentinels;
 use ringlock::rebalancer::{Phase, Progress, RebalanceError, SealBlocker};
-use ringlock::{Config, parse_duration};
+use ringlock::{Config, Router, parse_duration};
 use serde::Serialize;
 
 use super::locks::{self, Lock, scan_permits};
 use crate::change_run::{self, ChangeOptions};
 use crate::cluster::{Cluster, ClusterSnapshot, ServerReport};
 use crate::config_source::ConfigSource;
-use crate::connection::{connect, refuse_memory};
+use crate::connection::{connect_retrying, may_be_failing_over, refuse_memory};
 use crate::interrupts::Interrupts;
 use crate::locks_view::{LockView, LocksView};
 use crate::output::{Exit, Failure, Output, millis, span};
@@ -129,7 +129,7 @@ pub(crate) async fn run(
     let sealed = tokio::select! {
         sealed = seal(options, &config, output) => sealed?,
         exit = interrupts.recv() => {
-            let next = "do not stop the server; the nodes may be sealed already, so repeat the command now, or cancel the seal with `ringlock seal --undo`";
+            let next = "do not stop the server; the nodes may be sealed already, so repeat the command now, or cancel the seal with `ringlock seal --undo NODE`";
             return Err(Failure::new(exit, "interrupted").next(next));
         }
     };
@@ -153,9 +153,9 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
             let _ = tokio::time::timeout(options.timeout.unwrap_or(Duration::MAX), outlasted).await;
         }
     }
-    let router = connect(config.clone()).await?;
-    let rebalancer = options.change_options.apply_to(router.rebalancer());
     let mut reporter = ProgressReporter::new(output);
+    let router = connect(options, config, began, &mut reporter).await?;
+    let rebalancer = options.change_options.apply_to(router.rebalancer());
     let watch = |progress: &Progress| match progress.phase {
         Phase::Queued(_) => reporter.report(&progress.phase.to_string(), progress.remaining),
         _ => reporter.report("canceling an expired seal", None),
@@ -189,7 +189,7 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
     // The process may have been paused since, or the servers slow.
     if sealed_at.elapsed() > times.expires_in / 2 {
         let failure = Failure::new(Exit::Failed, "the seal succeeded, but is about to expire");
-        return Err(failure.next("do not stop the server; repeat the command, or cancel the seal with `ringlock seal --undo`"));
+        return Err(failure.next("do not stop the server; repeat the command, or cancel the seal with `ringlock seal --undo NODE`"));
     }
     let left = |time: Duration| millis(time.saturating_sub(sealed_at.elapsed()));
     Ok(Sealed {
@@ -205,6 +205,27 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
         ttl: config.router.ttl.min(router.view().max_ttl()),
         restart_takes,
     })
+}
+
+/// Connects, and waits for the restarts and failovers of other nodes that prevent that.
+async fn connect(
+    options: &Options,
+    config: &Config,
+    began: Instant,
+    reporter: &mut ProgressReporter,
+) -> Result<Router, Failure> {
+    let limit = options
+        .timeout
+        .unwrap_or(options.change_options.blocked_timeout());
+    let should_retry = |error: &ringlock::Error| {
+        let may_pass =
+            may_be_failing_over(error) || error.is_transient() && options.timeout.is_some();
+        if may_pass {
+            reporter.report(&format!("waiting: {error}"), None);
+        }
+        may_pass && began.elapsed() < limit
+    };
+    connect_retrying(config.clone(), should_retry).await
 }
 
 /// Returns a snapshot of only the named nodes.
