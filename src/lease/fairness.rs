@@ -42,6 +42,9 @@ const MAX_YIELD_DELAY: Duration = Duration::from_millis(500);
 /// machine, neither process may be scheduled for a while.
 const MIN_CONTENDED_STREAK_TTL: Duration = Duration::from_millis(10);
 
+/// How long a key counts as contended after its streak has expired.
+const CONTENTION_TTL: Duration = Duration::from_secs(1);
+
 /// How long a streak may last before the process looks for a wait queue, even if it has had fewer
 /// than `max_local_handoffs` grants.
 const TURN_TIMEOUT: Duration = Duration::from_millis(100);
@@ -276,7 +279,7 @@ impl RecentStreaks {
     }
 
     /// Removes and returns the key's streak, or returns an empty one if it has expired. A key that
-    /// was contended stays so.
+    /// was contended stays so for [`CONTENTION_TTL`].
     pub(crate) fn resume(&mut self, hash: u64, now: Instant) -> Streak {
         let set = self.set(hash);
         let Some(slot) = set.iter_mut().find(|slot| slot.hash == hash) else {
@@ -285,7 +288,7 @@ impl RecentStreaks {
         let Remembered { streak, until, .. } = std::mem::take(slot);
         match streak.demand {
             _ if now < until => streak,
-            Demand::Contended => Streak::contended(),
+            Demand::Contended if now < until + CONTENTION_TTL => Streak::contended(),
             _ => Streak::default(),
         }
     }
