@@ -135,7 +135,7 @@ pub enum Error {
     /// The lease had already expired when the grant arrived. The TTL or `max_hold` is too short for
     /// this network, the machine was suspended, or the call's future was not polled in time.
     #[error(
-        "{key}: the lease had already expired when the grant arrived ({ttl:?} minus the drift margin); use a longer ttl"
+        "{key}: the lease had already expired when the grant arrived ({ttl:?} minus the drift margin); use a longer ttl, or poll the call sooner"
     )]
     TooSlow {
         /// The key to lock.
@@ -252,7 +252,7 @@ pub enum Error {
     /// The key is invalid.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// The same key appears twice in one call. Locks are not reentrant.
+    /// The same key appears twice in `acquire_many`. Locks are not reentrant.
     #[error("{key} is listed twice in one call: locks are not reentrant")]
     Duplicate {
         /// The duplicate key.

@@ -354,7 +354,8 @@ impl Guard {
     ///
     /// The holder counts as a reader from this call on, even if the call fails. There is no
     /// upgrade, because two readers that both waited to write would deadlock. To write again,
-    /// release the lease and reacquire the key.
+    /// release the lease and reacquire the key. In a cluster without `shared_leases` the call
+    /// succeeds, but no other reader can acquire the key.
     ///
     /// # Errors
     /// The errors of [`extend`](Self::extend). After [`Error::NoQuorum`] the lease is

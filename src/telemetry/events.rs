@@ -163,7 +163,7 @@ pub(crate) fn sealed(node: &str, wait: Duration) {
     notice::print_wait(
         wait,
         &Plain(format_args!(
-            "node {node} is sealed: it grants nothing until its server has restarted or the seal is canceled, either by `ringlock seal --undo` or by a router that keeps running for {:?}",
+            "node {node} is sealed: it grants nothing until its server has restarted or the seal is canceled, either by `ringlock seal --undo NODE` or by a router that keeps running for {:?}",
             whole_millis(wait)
         )),
     );

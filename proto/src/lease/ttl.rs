@@ -32,7 +32,7 @@ pub enum TtlError {
     },
     /// The TTL exceeds `max_ttl`, the time that a membership change waits for leases to expire.
     #[error(
-        "a ttl of {ttl:?} is above max_ttl = {max:?}: shorten it and extend the lease, or raise max_ttl for the whole cluster"
+        "a ttl of {ttl:?} is above max_ttl = {max:?}: shorten it and extend the lease, or raise max_ttl for the whole cluster; a grace period (lock delay) adds to the ttl, and a minimum hold time raises it"
     )]
     TooLong {
         /// The TTL that was refused.

@@ -126,12 +126,23 @@ impl Report {
     /// Returns the overall result in one line.
     pub(crate) fn summary(&self) -> String {
         let all = self.by_name().len();
-        let names = self.names();
-        let (failed, bad) = (names.len(), names.join(", "));
+        let has_failed = |name: &&str| {
+            let mut checks = self.checks.iter();
+            checks.any(|it| it.check == *name && it.verdict == CheckStatus::Fail)
+        };
+        let (failed, warned): (Vec<_>, Vec<_>) = self.names().into_iter().partition(has_failed);
+        let warnings = match &warned[..] {
+            [] => String::new(),
+            names => format!("; warnings: {}", names.join(", ")),
+        };
         match self.verdict {
             CheckStatus::Ok => format!("all {all} checks passed"),
-            CheckStatus::Warn => format!("none of {all} checks failed; warnings: {bad}"),
-            CheckStatus::Fail => format!("unhealthy: {failed} of {all} checks did not pass: {bad}"),
+            CheckStatus::Warn => format!("none of {all} checks failed{warnings}"),
+            CheckStatus::Fail => format!(
+                "unhealthy: {} of {all} checks failed: {}{warnings}",
+                failed.len(),
+                failed.join(", ")
+            ),
         }
     }
 

@@ -170,7 +170,7 @@ impl From<Error> for Failure {
             error if lacks_permits(error) => failure
                 .next("wait longer with --wait, or see who holds the permits with `ringlock locks --prefix`"),
             error if error.is_contention() => failure
-                .next("wait longer with --wait, or see who holds it with `ringlock locks --key`"),
+                .next("wait longer with --wait, or see who holds it with `ringlock locks --key KEY`"),
             error if lacks_data(error) => failure.next(
                 "`ringlock status` shows how long the node waits; if no router runs that long, use `ringlock readmit --wait`",
             ),

@@ -68,7 +68,8 @@ pub(crate) struct Options {
     pub(crate) permits: Option<OsString>,
 
     /// How long to wait for the lock: 5, 0.5, 100ms, 1m; 0 tries once. The default is router.wait,
-    /// plus the startup wait of a cluster that is new or has lost its data.
+    /// plus the startup wait of a cluster that is new or has lost its data. That startup wait can exceed
+    /// a given wait by connect_timeout + 2s.
     #[arg(short, long, visible_alias = "timeout", value_name = "DURATION", value_parser = duration)]
     pub(crate) wait: Option<Duration>,
 
