@@ -129,10 +129,8 @@ pub(crate) async fn run(
     let mut checks = findings.checks.iter();
     if let Some(check) = checks.find(|c| c.verdict == CheckStatus::Fail) {
         let node = check.node.as_deref().unwrap_or_default();
-        let message = format!(
-            "node {node} cannot join: {} (check: {})",
-            check.detail, check.check
-        );
+        let (detail, name) = (&check.detail, &check.check);
+        let message = format!("node {node} cannot join: {detail} (check: {name})");
         let failure = Failure::new(Exit::Failed, message);
         return Err(failure.next(check.remedy.clone().unwrap_or_default()));
     }
