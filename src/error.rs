@@ -49,13 +49,14 @@ pub enum Error {
         key: Key,
         /// The current holder, if known.
         holder: Option<Holder>,
-        /// An upper bound on the lock's remaining time, unless it is extended. `None` if the time
+        /// About how long the holder's lease lasts, unless it is extended. Servers keep an unreleased
+        /// key up to 10% of its TTL longer, so wait for it instead of sleeping. `None` if the time
         /// is unknown or the lock has no expiry; [`Holder::never_expires`] tells which.
         remaining: Option<Duration>,
     },
     /// Shared leases are not enabled in this cluster.
     #[error(
-        "{key}: shared leases are disabled in this cluster: set router.shared_leases = true before its first start or, once every process runs a version that supports them, use `ringlock plan shared-leases on`"
+        "{key}: shared leases are disabled in this cluster: set router.shared_leases = true before its first start or, once every process runs a version that supports them, use `ringlock plan shared-leases on` and apply that plan"
     )]
     NotShared {
         /// The key for which a shared lease was requested.
@@ -87,7 +88,7 @@ pub enum Error {
     },
     /// No permit limit is configured for this semaphore.
     #[error(
-        "{key}: no permits are configured for this key: add `[[permits]]` with prefix and permits before the first start, or use `ringlock plan permits PREFIX N` on a running cluster"
+        "{key}: no permits are configured for this key: add `[[permits]]` with prefix and permits before the first start, or use `ringlock plan permits PREFIX N` on a running cluster and apply that plan"
     )]
     NoPermits {
         /// The semaphore.
@@ -135,7 +136,7 @@ pub enum Error {
     /// The lease had already expired when the grant arrived. The TTL or `max_hold` is too short for
     /// this network, the machine was suspended, or the call's future was not polled in time.
     #[error(
-        "{key}: the lease had already expired when the grant arrived ({ttl:?} minus the drift margin); use a longer ttl, or poll the call sooner"
+        "{key}: the lease had already expired when the grant arrived ({ttl:?} minus the drift margin); use a longer ttl (and max_hold, if that is shorter), or poll the call sooner"
     )]
     TooSlow {
         /// The key to lock.
@@ -291,7 +292,7 @@ pub enum Error {
     /// three node timeouts and the rest of the call's wait. That can pass, so
     /// [`Router::is_closed`](crate::Router::is_closed) is then false.
     #[error(
-        "the router is closed: it was shut down, or the runtime that created it has stopped (that runtime must outlive every use of the router)"
+        "the router is closed: it was shut down, or the runtime that created it is stopped or blocked (that runtime must outlive every use of the router)"
     )]
     Closed,
     /// A [`blocking`](crate::blocking) router could not create its background thread or runtime.

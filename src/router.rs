@@ -501,7 +501,7 @@ impl Router {
     /// Once no lease is held, the call waits up to two more seconds for the releases. Keys that
     /// [`at_least`](Acquire::at_least) or [`grace`](Acquire::grace) keep locked are not waited for,
     /// and do not count against `all_released`. If the process exits before that time is over, they
-    /// stay locked for their whole TTL.
+    /// stay locked until they expire: after `at_least`, or the TTL plus `grace`, whichever is longer.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> ringlock::Result<()> {

@@ -118,8 +118,8 @@ impl Orphans {
 
     pub(super) fn end(&self, verdicts: &mut Verdicts) {
         let worst = format!(
-            "{} orphans, keys blocked {} at most, {} after arrival; {} sightings of what the slain \
-             did not write down",
+            "{} orphans, keys blocked {} at most, {} after arrival; {} observations of calls that \
+             killed workers did not record",
             self.seen.len(),
             show(self.longest),
             show(self.beyond_landing),

@@ -165,7 +165,7 @@ fn names(locks: &Locks) -> Vec<&[u8]> {
 }
 
 /// The advice for a key that holds data other than a lock.
-pub(crate) const NO_LOCK: &str = "another program's data prevents locking there: use another key_prefix, or, if no program needs the data, delete those keys with DEL";
+pub(crate) const NO_LOCK: &str = "another program's data or lock prevents locking there: if it guards the same work, stop that program first; otherwise use another key_prefix, or, if no program needs the data, delete those keys with DEL";
 
 /// Returns the keys to list, the reason why there may be more, and the skipped nodes.
 async fn scan(

@@ -69,14 +69,14 @@ const RULES: [Rule; 17] = [
         Codes(&["WRONGTYPE"]),
         WrongType,
         Stays,
-        "the key holds something that is not a lock: use another key_prefix, or delete it",
+        "the key holds something that is not a lock in ringlock's format, such as application data or another library's lock: find its owner before you delete it or change key_prefix",
     ),
     // DELEX, which has no code for it.
     rule(
         Words(&["should be of string type"]),
         WrongType,
         Stays,
-        "the key holds something that is not a lock: use another key_prefix, or delete it",
+        "the key holds something that is not a lock in ringlock's format, such as application data or another library's lock: find its owner before you delete it or change key_prefix",
     ),
     rule(
         Codes(&["NOAUTH", "WRONGPASS"]),
