@@ -31,6 +31,10 @@ const MAX_REREAD_BATCH: usize = 32;
 /// The minimum time after a full batch of rereads, which limits them to 3,200 per second.
 const REREAD_BATCH_INTERVAL: Duration = Duration::from_millis(10);
 
+/// An invalidation this long after the last read resets the backoff. Renewals cause such
+/// invalidations, and must not make the head of a queue so slow that it is evicted (U4).
+const BACKOFF_RESET_AFTER: Duration = Duration::from_millis(50);
+
 /// Hints about the keys of one server.
 #[derive(Debug, Default)]
 pub(crate) struct Hints {
@@ -169,6 +173,9 @@ impl Hints {
         };
         if !last_read.is_due {
             last_read.is_due = true;
+            if now >= last_read.at + BACKOFF_RESET_AFTER {
+                last_read.futile_reads = 1;
+            }
             let bound = Backoff::CONTENTION;
             let apart = bound.wait(last_read.futile_reads, u32::MAX) / 2
                 + bound.wait(last_read.futile_reads, rand::random()) / 2;
@@ -233,6 +240,19 @@ mod tests {
 
     fn at(millis: u64) -> Instant {
         Instant::from_nanos(1) + Duration::from_millis(millis)
+    }
+
+    #[test]
+    fn renewals_do_not_delay_the_read_after_a_release() {
+        let (mut hints, key) = (Hints::default(), key("k"));
+        for renewal in 0..=20 {
+            let now = at(300 * renewal);
+            hints.changed(&key, now);
+            hints.take_due_rereads(now, |_| true);
+            hints.held(&key, b"token", now);
+        }
+        assert!(!hints.changed(&key, at(6_001)));
+        assert!(hints.next_reread_at().unwrap() < at(6_025));
     }
 
     #[test]
