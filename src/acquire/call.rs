@@ -288,10 +288,7 @@ impl AcquireCall<'_> {
         let mut waits_for_readers = self.waits_for_local_readers();
         // The error that preceded the latest attempt.
         let mut before = self.error_while_queued(turn, failed.began);
-        // A single attempt also restarts under a newer view, but not without limit.
-        let restart_by = limits.deadline.unwrap_or_else(|| {
-            limits.started + MAX_RESTART_ROUNDS * failed.view_nodes.node_timeout(limits.ttl)
-        });
+        let restart_by = self.restart_deadline(&failed);
         loop {
             // A closed router has closed its nodes, so further attempts could only fail.
             call.leases.lifecycle().check()?;
@@ -351,6 +348,18 @@ impl AcquireCall<'_> {
                 Err(failed) => failed,
             };
         }
+    }
+
+    /// Returns until when the call may restart under a newer view. A single attempt also restarts,
+    /// but not without limit.
+    pub(super) fn restart_deadline(&self, failed: &FailedAttempt) -> Instant {
+        let Limits {
+            started,
+            ttl,
+            deadline,
+            ..
+        } = self.limits;
+        deadline.unwrap_or(started + MAX_RESTART_ROUNDS * failed.view_nodes.node_timeout(ttl))
     }
 
     /// Returns the deadline of the wait for the next attempt: `Some(None)` if the wait is

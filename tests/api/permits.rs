@@ -369,3 +369,18 @@ async fn a_permit_takes_one_request_and_its_release_another() {
         assert_eq!(requests() - before, 10 * 2 * replicas as u64);
     }
 }
+
+#[cfg(feature = "test-util")]
+#[tokio::test(start_paused = true)]
+async fn a_single_attempt_does_not_wait_for_a_slow_view_refresh() {
+    let cluster = Cluster::start(Arm::Memory, 3);
+    let router = router(&cluster, 3).await;
+    cluster.memory(0).wipe();
+    [1, 2]
+        .into_iter()
+        .for_each(|node| cluster.memory(node).hang());
+    // The node timeout is 50 ms, and the refresh waits a second for the frozen nodes.
+    let attempt = router.permits(KEY).try_acquire().ttl(ms(1_000));
+    let error = timeout(ms(200), attempt).await.unwrap().unwrap_err();
+    assert!(error.is_transient(), "{error}");
+}

@@ -160,9 +160,9 @@ impl AcquirePermitCall {
 
     /// Catches up with a newer view if that is why the attempt failed. Returns true on success.
     async fn catch_up_view(&self, failed: &FailedAttempt) -> Result<bool, Error> {
-        let by = self.limits.deadline;
-        let is_in_time = by.is_none_or(|by| clock::now() < by);
-        Ok(failed.is_outdated && is_in_time && failed.view_nodes.catch_up(by).await?)
+        let by = self.call_for(&self.semaphore).restart_deadline(failed);
+        let is_in_time = clock::now() < by;
+        Ok(failed.is_outdated && is_in_time && failed.view_nodes.catch_up(Some(by)).await?)
     }
 
     /// Waits until a permit may be free. Returns false if the deadline comes first.
