@@ -239,7 +239,7 @@ pub enum Error {
     },
     /// Two of the configured nodes belong to different clusters.
     #[error(
-        "nodes {first} and {second} belong to different clusters: configure the nodes of one, or empty the server that is to join"
+        "nodes {first} and {second} belong to different clusters: configure the nodes of one; or stop all clients of the other, wait for that cluster's max_ttl, and only then empty the server that is to join"
     )]
     TwoClusters {
         /// A node of one cluster.

@@ -175,8 +175,10 @@ impl Rebalancer {
                 return Err(RebalanceError::Blocked { nodes });
             }
             Outcome::Interrupted | Outcome::NeedsOperator(_) => {
-                check_all_replied(&left, &ClusterSnapshot::poll_all(&left).await)?;
-                return Err(RebalanceError::Superseded { view: before.id() });
+                let snapshot = ClusterSnapshot::poll_all(&left).await;
+                check_all_replied(&left, &snapshot)?;
+                let view = snapshot.newest().unwrap_or(before.id());
+                return Err(RebalanceError::Superseded { view });
             }
         };
         let (to, members) = (view.id(), registry.members(&view)?);

@@ -188,3 +188,12 @@ fn it_waits_for_a_node_whose_server_was_demoted() {
     assert!(run.code == 3 && run.stderr.contains("waiting: "), "{run:?}");
     assert!(began.elapsed().as_secs() >= 2);
 }
+
+#[test]
+fn a_repeated_seal_does_not_wait_for_locks() {
+    let testbed = testbed(&["--save", ""]);
+    testbed.set(0, key_of_a(&testbed), TOKEN, 15_000);
+    assert_eq!(testbed.run(&["seal", "a"]).code, 0);
+    let run = testbed.run(&["seal", "a", "--wait", "--restart-takes", "20s", "--json"]);
+    assert_eq!(run.json()["ending"].as_array().unwrap().len(), 1, "{run:?}");
+}

@@ -59,6 +59,9 @@ struct Retired {
     may_be_switched_off: bool,
 }
 
+/// The step that a new node needs in a configuration with durable nodes.
+pub(crate) const DURABLE_ADVICE: &str = "if a new node is durable, add `durable = true` to its entry, and restart every process before that server first restarts: otherwise the restart counts as a data loss";
+
 /// Receives the progress of a change.
 pub(crate) type ProgressCallback<'a> = &'a mut dyn FnMut(&Progress);
 
@@ -95,6 +98,9 @@ pub(crate) async fn run(
                 .map(|node| NodeText::from_node(node).to_string())
                 .collect();
             output.report(&report, human)?;
+            if !report.missing_nodes.is_empty() && config.nodes.iter().any(|node| node.durable) {
+                output.note(DURABLE_ADVICE);
+            }
         }
         Err(RebalanceError::NothingUnderWay { view }) => {
             output.report(&ChangeReport::unchanged(view), |reported| {

@@ -176,7 +176,7 @@ impl Goal {
             members: topology.nodes.len(),
             ..Requirements::default()
         };
-        let mut goal = Self::after(view, topology, requirements);
+        let mut goal = Self::after(view, with_replicas_of(stored, topology), requirements);
         goal.limit_permits(&configured);
         goal
     }
@@ -202,6 +202,34 @@ pub fn diverges(view: &View, configured: &[(&str, &str)]) -> bool {
     let is_unlisted = |member| !configured.iter().any(|node| is_same(member, node));
     let is_stranger = |node| !view.members().any(|member| is_same(member, node));
     view.members().any(is_unlisted) && configured.iter().any(is_stranger)
+}
+
+/// Raises the replica counts of `topology` toward the `stored` ones, as far as its nodes allow. It
+/// comes from a file that may be outdated.
+fn with_replicas_of(stored: &Topology, topology: Topology) -> Topology {
+    let largest_odd = topology.nodes.len().saturating_sub(1) | 1;
+    let count = |prefix: &str| {
+        stored
+            .replicas_of(prefix)
+            .min(largest_odd)
+            .max(topology.replicas_of(prefix))
+    };
+    let mut raised = topology.clone();
+    raised.replicas = count("");
+    let missing = stored
+        .overrides
+        .iter()
+        .filter(|it| topology.overrides.iter().all(|own| own.prefix != it.prefix));
+    raised.overrides.extend(missing.cloned());
+    for other in &mut raised.overrides {
+        other.replicas = count(&other.prefix);
+    }
+    // Zones and hosts may allow fewer replicas than the number of nodes does.
+    if raised.check_new().is_ok() {
+        raised.canonical()
+    } else {
+        topology
+    }
 }
 
 /// Returns true if every semaphore of `stored` also exists in `configured`, with no more permits.

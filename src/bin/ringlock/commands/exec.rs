@@ -95,7 +95,8 @@ pub(crate) struct Options {
     #[arg(long, value_name = "CODE", default_value_t = Exit::Failed as u8)]
     pub(crate) failed_exit_code: u8,
 
-    /// The lease TTL: how long the lock stays held if ringlock dies. The default is router.ttl.
+    /// The lease TTL. If ringlock dies, the lock stays held for up to 110% of this time. The default
+    /// is router.ttl.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) ttl: Option<Duration>,
 

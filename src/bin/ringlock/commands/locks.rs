@@ -19,7 +19,9 @@ use crate::locks_view::{EntryCount, LockView, LocksView, Skipped};
 use crate::output::{Exit, Failure, Output, or_dash, printable, span};
 use crate::table::table;
 
-/// List locked keys with their holders and maximum remaining time.
+/// List locked keys with their holders and remaining time.
+///
+/// Servers keep a key that is not released up to 10% of its TTL longer than shown.
 ///
 /// Without --key, every node is scanned. If the list may be incomplete, the command says so and
 /// exits with 8, or with 4 if a node was skipped.

@@ -15,6 +15,7 @@ use ringlock::proto::membership::change_order::{ChangeOrder, Deployment};
 use ringlock::{Config, OnMismatch, Plan};
 
 use self::changes::{ChainedChange, ChangeCommand};
+use crate::change_run::DURABLE_ADVICE;
 use crate::checklist::CheckStatus;
 use crate::cluster::{Cluster, key_prefix};
 use crate::config_source::SourceOptions;
@@ -141,11 +142,7 @@ pub(crate) async fn run(
         .rebalancer()
         .plan(changes.collect::<Vec<_>>())
         .await?;
-    let deployment = Deployment {
-        refuses_mismatch: config.router.on_mismatch == OnMismatch::Refuse,
-        other_logins,
-    };
-    let order = ChangeOrder::new(&plan.from, &plan.to, &deployment);
+    let order = safe_order(&config, &plan, other_logins);
     check_durations(config, is_file, &plan)?;
     check_fenced(fenced, &plan)?;
     let plan = plan.fenced(fenced.iter().cloned());
@@ -177,6 +174,21 @@ pub(crate) async fn run(
     let next = next_step(&order, &apply, out.is_some());
     output.report(&plan, |plan| described(plan) + &next)?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn safe_order(config: &Config, plan: &Plan, other_logins: Vec<String>) -> ChangeOrder {
+    let deployment = Deployment {
+        refuses_mismatch: config.router.on_mismatch == OnMismatch::Refuse,
+        other_logins,
+    };
+    let mut order = ChangeOrder::new(&plan.from, &plan.to, &deployment);
+    let is_new = |name: &str| plan.from.nodes.iter().all(|node| node.name != name);
+    if plan.to.nodes.iter().any(|node| is_new(&node.name))
+        && config.nodes.iter().any(|node| node.durable)
+    {
+        order.last.push(DURABLE_ADVICE.into());
+    }
+    order
 }
 
 fn next_step(order: &ChangeOrder, apply: &str, is_saved: bool) -> String {

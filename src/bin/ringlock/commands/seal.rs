@@ -143,7 +143,9 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
     if options.wait {
         let mut snapshot = snapshot_nodes(&cluster, &options.nodes).await?;
         let (ending, _) = expiring_locks(&mut snapshot, restart_takes).await;
-        if !ending.is_empty() {
+        // A sealed node extends nothing, so a wait would only use up its budget.
+        let is_sealed = |it: &ServerReport<'_>| it.seen.as_ref().is_ok_and(|it| it.is_sealed());
+        if !ending.is_empty() && !snapshot.server_reports.iter().any(is_sealed) {
             let count = ending.len();
             output.note(&format!(
                 "{count} locks would expire during the restart: waiting for them"

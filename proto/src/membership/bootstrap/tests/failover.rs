@@ -31,3 +31,14 @@ fn a_force_covers_a_change_that_the_remaining_nodes_have_missed() {
         assert_eq!(goal.topology.permits_of("jobs/"), Some(1));
     }
 }
+
+#[test]
+fn an_outdated_file_does_not_lower_the_replicas_of_an_interrupted_force() {
+    let names = ["a", "b", "c", "d", "e"];
+    let nonces = names.map(|name| (name.into(), name.into())).into();
+    let view = View::stable(7, Topology::sample(&names, 5), &nonces).unwrap();
+    for (nodes, replicas) in [(1, 1), (2, 1), (3, 3)] {
+        let goal = Goal::finish_force(&view, topology(nodes, 30));
+        assert_eq!(goal.topology.replicas, replicas);
+    }
+}

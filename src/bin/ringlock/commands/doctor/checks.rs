@@ -165,7 +165,7 @@ fn is_reached(server_report: &ServerReport<'_>, report: &mut Report) -> bool {
             report.fail("reachable", name, error.to_string(), remedy);
         }
         _ => {
-            let remedy = "start the server, or correct the node's url";
+            let remedy = "start the server, or correct the node's url; if `ringlock force` abandoned the node, remove it from the configuration instead, and never start it with its data";
             report.fail("reachable", name, error.to_string(), remedy);
         }
     }
@@ -211,7 +211,7 @@ fn clock(name: &str, seen: &Inspection<'_>, report: &mut Report) {
 
 /// Checks that the server's persistence settings justify `durable = true`.
 async fn durable(name: &str, seen: &mut Inspection<'_>, report: &mut Report) {
-    let remedy = "set appendonly yes, appendfsync always and maxmemory-policy noeviction, or remove the durable setting";
+    let remedy = "set appendonly yes, appendfsync always and maxmemory-policy noeviction, and run the server without replicas; or remove the durable setting";
     if let Err(reason) = seen.facts.check_durable() {
         report.fail("durable", Some(name), reason, remedy);
         return;
