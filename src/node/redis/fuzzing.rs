@@ -89,10 +89,10 @@ fn outcome<'a>(kinds: &[u8], said: impl Iterator<Item = &'a [u8]>) -> Vec<(u32, 
         )
     };
     let mut in_flight = VecDeque::new();
-    for (nonce_echo, &kind) in kinds.iter().enumerate() {
+    for (reply_mark, &kind) in kinds.iter().enumerate() {
         let count = 1 + usize::from(kind >> 7);
         let mut group = group(kind & 127, &keys[..count], &mut sink);
-        group.nonce_echo = nonce_echo as u32 + 1;
+        group.reply_mark = reply_mark as u32 + 1;
         dialect.encode(&mut group, &mut Vec::new());
         in_flight.push_back(group);
     }

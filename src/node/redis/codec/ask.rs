@@ -118,7 +118,7 @@ impl Dialect {
         &self,
         view: Option<ViewId>,
         requests: &[PendingRequest],
-        nonce_echo: u32,
+        reply_mark: u32,
         out: &mut Vec<u8>,
     ) {
         let keys = requests.len();
@@ -135,6 +135,6 @@ impl Dialect {
         let questions = requests.iter().map(|pending| &pending.request);
         let questions = questions.filter_map(|request| Question::from_request(request, view));
         questions.for_each(|question| question.encode(out));
-        bulk_number(out, nonce_echo);
+        bulk_number(out, reply_mark);
     }
 }

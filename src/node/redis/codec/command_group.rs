@@ -32,7 +32,7 @@ pub(crate) struct CommandGroup {
     pub(crate) sent_at: Instant,
     /// The *mark*: a sequence number that scripts echo. It exposes a lost or extra reply, which
     /// would shift all later replies to the wrong requests (B10).
-    pub(crate) nonce_echo: u32,
+    pub(crate) reply_mark: u32,
     /// The call includes the script's source. See `script_reload`.
     pub(crate) has_text: bool,
     due: Instant,
@@ -157,7 +157,7 @@ impl CommandGroup {
             given_up,
             sent_at,
             ends_batch: false,
-            nonce_echo: 0,
+            reply_mark: 0,
             has_text: false,
         }
     }

@@ -22,7 +22,7 @@ const MAX_STAMP: usize = 256;
 pub(crate) fn control(
     request: &Request,
     replies: &[u8],
-    nonce_echo: u32,
+    reply_mark: u32,
     incarnation: &[u8],
 ) -> Result<Answer, NodeError> {
     if let Some(Value::Error(line)) = Replies::new(replies).next() {
@@ -31,7 +31,7 @@ pub(crate) fn control(
     if *request == Request::Document {
         return document(replies).map(Ok);
     }
-    let reply = marked(replies, 2, nonce_echo).ok_or_else(|| malformed_reply("a request"))?;
+    let reply = marked(replies, 2, reply_mark).ok_or_else(|| malformed_reply("a request"))?;
     let answer = match request {
         Request::Status => status(reply, incarnation).map(Reply::Status),
         Request::PriorState => past(reply)
@@ -50,10 +50,10 @@ pub(crate) fn control(
 /// The answer to STATUS.
 pub(crate) fn asked_status(
     replies: &[u8],
-    nonce_echo: u32,
+    reply_mark: u32,
     incarnation: &[u8],
 ) -> Result<NodeStatus, NodeError> {
-    match control(&Request::Status, replies, nonce_echo, incarnation)?? {
+    match control(&Request::Status, replies, reply_mark, incarnation)?? {
         Reply::Status(status) => Ok(*status),
         _ => Err(malformed_reply("STATUS")),
     }

@@ -45,15 +45,15 @@ pub(crate) type Actions = SmallVec<[ReplyAction; 4]>;
 
 /// Checks that a script's reply is a list of `len` that starts with the mark, and returns the rest.
 /// Returns `None` for any other reply.
-pub(crate) fn marked(replies: &[u8], len: usize, nonce_echo: u32) -> Option<&[u8]> {
+pub(crate) fn marked(replies: &[u8], len: usize, reply_mark: u32) -> Option<&[u8]> {
     let mut values = Replies::new(replies);
     values.list(len)?;
-    let is_ours = is_mark(values.next()?, nonce_echo);
+    let is_ours = is_mark(values.next()?, reply_mark);
     is_ours.then(|| values.rest())
 }
 
-fn is_mark(value: Value<'_>, nonce_echo: u32) -> bool {
-    value == Value::Bulk(itoa::Buffer::new().format(nonce_echo).as_bytes())
+fn is_mark(value: Value<'_>, reply_mark: u32) -> bool {
+    value == Value::Bulk(itoa::Buffer::new().format(reply_mark).as_bytes())
 }
 
 /// Decodes one action per request. Unlike collecting into an `Option`, this allocates only once.
@@ -100,7 +100,7 @@ pub(crate) fn decode(group: &CommandGroup, replies: &[u8]) -> Result<Actions, No
         GroupKind::AcquireScript(_) | GroupKind::Extend(_)
     );
     let scripted = |read: ReadKey| {
-        let answers = marked(replies, 2, group.nonce_echo)?;
+        let answers = marked(replies, 2, group.reply_mark)?;
         batch(requests, Replies::new(answers), asks_readers, read)
     };
     let (what, read) = match &group.kind {
@@ -249,25 +249,25 @@ fn resolve(
 /// Decodes the reply of a release script.
 fn releases(group: &CommandGroup, replies: &[u8]) -> Option<Actions> {
     let requests = &group.requests;
-    if is_mark_alone(replies, group.nonce_echo) {
+    if is_mark_alone(replies, group.reply_mark) {
         return Some(requests.iter().map(|_| Is(Ok(Reply::Released))).collect());
     }
-    let answers = Replies::new(marked(replies, 2, group.nonce_echo)?);
+    let answers = Replies::new(marked(replies, 2, group.reply_mark)?);
     batch(requests, answers, false, |_, values| released(values))
 }
 
 /// Returns true for the bare mark, by which a script reports that it released all keys.
-fn is_mark_alone(replies: &[u8], nonce_echo: u32) -> bool {
+fn is_mark_alone(replies: &[u8], reply_mark: u32) -> bool {
     let value = Replies::new(replies).next();
-    value.is_some_and(|value| is_mark(value, nonce_echo))
+    value.is_some_and(|value| is_mark(value, reply_mark))
 }
 
 /// Decodes a release script's reply for one key. Returns `None` for any other reply.
-pub(crate) fn release(replies: &[u8], nonce_echo: u32) -> Option<Answer> {
-    if is_mark_alone(replies, nonce_echo) {
+pub(crate) fn release(replies: &[u8], reply_mark: u32) -> Option<Answer> {
+    if is_mark_alone(replies, reply_mark) {
         return Some(Ok(Reply::Released));
     }
-    let mut values = Replies::new(marked(replies, 2, nonce_echo)?);
+    let mut values = Replies::new(marked(replies, 2, reply_mark)?);
     values.list(1)?;
     released(&mut values)
 }

@@ -24,7 +24,7 @@ impl Dialect {
     }
 
     fn encode_bare(&self, group: &mut CommandGroup, out: &mut Vec<u8>) {
-        let (requests, nonce_echo) = (&group.requests, group.nonce_echo);
+        let (requests, reply_mark) = (&group.requests, group.reply_mark);
         group.replies_due = 1;
         match &mut group.kind {
             GroupKind::AcquireCommands(_, slots) => {
@@ -38,19 +38,19 @@ impl Dialect {
                 group.replies_due = 1 + slots.len() + 1;
             }
             GroupKind::AcquireScript(view) => {
-                self.leases(Script::Acquire, *view, requests, nonce_echo, out)
+                self.leases(Script::Acquire, *view, requests, reply_mark, out)
             }
-            GroupKind::AcquireAny(view) => self.permits(*view, requests, nonce_echo, out),
+            GroupKind::AcquireAny(view) => self.permits(*view, requests, reply_mark, out),
             GroupKind::Extend(view) => {
-                self.leases(Script::Extend, *view, requests, nonce_echo, out)
+                self.leases(Script::Extend, *view, requests, reply_mark, out)
             }
-            GroupKind::Ask(view) => self.ask(*view, requests, nonce_echo, out),
+            GroupKind::Ask(view) => self.ask(*view, requests, reply_mark, out),
             GroupKind::ReleaseScript => {
-                self.releases(Script::Release, requests, nonce_echo, out);
+                self.releases(Script::Release, requests, reply_mark, out);
             }
-            GroupKind::AcquireShared(view) => self.readers(*view, requests, nonce_echo, out),
+            GroupKind::AcquireShared(view) => self.readers(*view, requests, reply_mark, out),
             GroupKind::ReleaseShared => {
-                self.releases(Script::ReleaseShared, requests, nonce_echo, out);
+                self.releases(Script::ReleaseShared, requests, reply_mark, out);
             }
             GroupKind::ReleaseCommands(delete_if) => {
                 self.delete_each(*delete_if, requests, out);
@@ -67,9 +67,9 @@ impl Dialect {
             GroupKind::Control => {
                 requests
                     .iter()
-                    .for_each(|pending| self.control(&pending.request, nonce_echo, out));
+                    .for_each(|pending| self.control(&pending.request, reply_mark, out));
             }
-            GroupKind::Recheck => self.control(&Request::Status, nonce_echo, out),
+            GroupKind::Recheck => self.control(&Request::Status, reply_mark, out),
             GroupKind::Clock => out.extend_from_slice(b"*1\r\n$4\r\nTIME\r\n"),
             GroupKind::Identity { with_policy } => {
                 let asked = identity_sections(*with_policy);
@@ -84,7 +84,7 @@ impl Dialect {
         &self,
         script: Script,
         requests: &[PendingRequest],
-        nonce_echo: u32,
+        reply_mark: u32,
         out: &mut Vec<u8>,
     ) {
         let arguments = requests.len() + 1;
@@ -95,7 +95,7 @@ impl Dialect {
                 stored(out, token);
             }
         }
-        bulk_number(out, nonce_echo);
+        bulk_number(out, reply_mark);
     }
 
     /// Encodes what ACQUIRE and EXTEND have in common as scripts.
@@ -104,7 +104,7 @@ impl Dialect {
         script: Script,
         view: ViewId,
         requests: &[PendingRequest],
-        nonce_echo: u32,
+        reply_mark: u32,
         out: &mut Vec<u8>,
     ) {
         self.begin(script, 2 + requests.len(), 2 + 5 * requests.len(), out);
@@ -139,7 +139,7 @@ impl Dialect {
                 _ => {}
             }
         }
-        bulk_number(out, nonce_echo);
+        bulk_number(out, reply_mark);
     }
 
     /// Appends the counter increments and then the read of the view id. Both must follow the SETs,
@@ -241,11 +241,11 @@ impl Dialect {
         }
     }
 
-    pub(crate) fn control(&self, request: &Request, nonce_echo: u32, out: &mut Vec<u8>) {
+    pub(crate) fn control(&self, request: &Request, reply_mark: u32, out: &mut Vec<u8>) {
         let incarnation = stamp::text(&self.incarnation);
         let (id, member, counters) = (&self.id, &self.member, &self.counters);
         let mut call = |script, keys: &[&[u8]], arguments: &[&[u8]]| {
-            self.call(script, keys, arguments, nonce_echo, out);
+            self.call(script, keys, arguments, reply_mark, out);
         };
         match request {
             Request::Status => call(Script::Status, &[id, member], &[]),
@@ -254,7 +254,7 @@ impl Dialect {
             Request::Quarantine { .. }
             | Request::QuarantineWithView { .. }
             | Request::Seal { .. } => {
-                self.quarantine(request, nonce_echo, out);
+                self.quarantine(request, reply_mark, out);
             }
             Request::Prepare { view, ballot } => {
                 let (view, ballot) = (view.to_string(), ballot.to_string());
@@ -296,7 +296,7 @@ impl Dialect {
                 let arguments = [expected.as_bytes(), incarnation];
                 call(Script::Restamp, &[id, member], &arguments);
             }
-            Request::Release { key, token } => self.release_any(key, token, nonce_echo, out),
+            Request::Release { key, token } => self.release_any(key, token, reply_mark, out),
             // These have groups of their own.
             _ => {}
         }
@@ -307,14 +307,14 @@ impl Dialect {
         script: Script,
         keys: &[&[u8]],
         arguments: &[&[u8]],
-        nonce_echo: u32,
+        reply_mark: u32,
         out: &mut Vec<u8>,
     ) {
         self.begin(script, keys.len(), arguments.len() + 1, out);
         keys.iter()
             .chain(arguments)
             .for_each(|part| bulk(out, part));
-        bulk_number(out, nonce_echo);
+        bulk_number(out, reply_mark);
     }
 
     pub(super) fn begin(&self, script: Script, keys: usize, arguments: usize, out: &mut Vec<u8>) {
@@ -382,13 +382,13 @@ impl Dialect {
     pub(crate) fn control_with_text(
         &self,
         request: &Request,
-        nonce_echo: u32,
+        reply_mark: u32,
         out: &mut Vec<u8>,
     ) -> Option<usize> {
         let script = Script::from_request(request)?;
         Some(call_with_source(
             script,
-            |out| self.control(request, nonce_echo, out),
+            |out| self.control(request, reply_mark, out),
             out,
         ))
     }
@@ -454,7 +454,7 @@ mod tests {
         let keys = ["orders/1", "a\r\n\0b"].map(|key| Key::new(key).unwrap());
         for (kind, name) in NAMES {
             let mut group = group(kind, &keys, &mut ReplyTo::nobody);
-            group.nonce_echo = 4_294_967_295;
+            group.reply_mark = 4_294_967_295;
             let mut written = Vec::new();
             dialect(&RouterConfig::default()).encode(&mut group, &mut written);
             let file = folder.join(format!("{name}.resp"));

@@ -14,7 +14,7 @@ impl Dialect {
         &self,
         view: ViewId,
         requests: &[PendingRequest],
-        nonce_echo: u32,
+        reply_mark: u32,
         out: &mut Vec<u8>,
     ) {
         self.begin(
@@ -42,13 +42,13 @@ impl Dialect {
                 bulk_number(out, number);
             }
         }
-        bulk_number(out, nonce_echo);
+        bulk_number(out, reply_mark);
     }
 
-    pub(super) fn release_any(&self, key: &Key, token: &Token, nonce_echo: u32, out: &mut Vec<u8>) {
+    pub(super) fn release_any(&self, key: &Key, token: &Token, reply_mark: u32, out: &mut Vec<u8>) {
         let (permits, max) = (self.permits_of(key), MAX_PERMITS.to_string());
         let arguments = [&*token.stored(), max.as_bytes()];
-        self.call(Script::ReleaseAny, &[&permits], &arguments, nonce_echo, out);
+        self.call(Script::ReleaseAny, &[&permits], &arguments, reply_mark, out);
     }
 
     /// Returns the key prefix of a semaphore's permits.

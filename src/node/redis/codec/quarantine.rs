@@ -7,7 +7,7 @@ use crate::proto::membership::seal::seal_ballot;
 use crate::proto::node::message::Request;
 
 impl Dialect {
-    pub(super) fn quarantine(&self, request: &Request, nonce_echo: u32, out: &mut Vec<u8>) {
+    pub(super) fn quarantine(&self, request: &Request, reply_mark: u32, out: &mut Vec<u8>) {
         let (expected, view, nonce, is_seal) = match request {
             Request::Quarantine {
                 expected_nonce,
@@ -47,6 +47,6 @@ impl Dialect {
             arguments.extend([stored_epoch.as_bytes(), document.as_bytes()]);
         }
         let keys: [&[u8]; 3] = [&self.id, &self.member, &self.counters];
-        self.call(Script::Quarantine, &keys, &arguments, nonce_echo, out);
+        self.call(Script::Quarantine, &keys, &arguments, reply_mark, out);
     }
 }

@@ -15,7 +15,7 @@ impl Dialect {
         &self,
         view: ViewId,
         requests: &[PendingRequest],
-        nonce_echo: u32,
+        reply_mark: u32,
         out: &mut Vec<u8>,
     ) {
         let runs = || requests.chunk_by(|a, b| terms(a) == terms(b));
@@ -38,7 +38,7 @@ impl Dialect {
                 stored(out, token);
             }
         }
-        bulk_number(out, nonce_echo);
+        bulk_number(out, reply_mark);
     }
 }
 

@@ -122,7 +122,7 @@ pub(crate) fn complete(
         GroupKind::Remaining(_) => remaining(group, replies, answers),
         GroupKind::Found => not_released(group, replies, answers),
         GroupKind::Recheck => {
-            let status = control::asked_status(replies, group.nonce_echo, &dialect.incarnation)?;
+            let status = control::asked_status(replies, group.reply_mark, &dialect.incarnation)?;
             if !dialect.literal && has_foreign_stamp(&status, server.status) {
                 return Err(another_server());
             }
@@ -164,7 +164,7 @@ fn control(
     let incarnation = status.incarnation.as_bytes();
     let mut fits = Ok(());
     for pending in group.requests {
-        let answer = control::control(&pending.request, replies, group.nonce_echo, incarnation);
+        let answer = control::control(&pending.request, replies, group.reply_mark, incarnation);
         let answer = answer.and_then(|answer| match &answer {
             Ok(Reply::Status(now) | Reply::Refused(now))
                 if !is_literal && has_foreign_stamp(now, status) =>

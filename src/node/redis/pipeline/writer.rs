@@ -92,7 +92,7 @@ pub(crate) struct Writer {
     out: Vec<u8>,
     turn: WriteTurn,
     /// The mark of the last group.
-    nonce_echo: u32,
+    reply_mark: u32,
     unloaded: script_reload::ReloadPeriod,
 }
 
@@ -136,7 +136,7 @@ impl Writer {
             socket,
             out: Vec::new(),
             turn: WriteTurn::Free,
-            nonce_echo: 0,
+            reply_mark: 0,
             unloaded: script_reload::ReloadPeriod::default(),
         }
     }
@@ -313,8 +313,8 @@ impl Writer {
     /// Encodes a group and appends it to the output.
     pub(crate) fn push(&mut self, mut group: CommandGroup) {
         self.out.reserve(group.requests.len() * COMMAND_SIZE);
-        self.nonce_echo = self.nonce_echo.wrapping_add(1);
-        group.nonce_echo = self.nonce_echo;
+        self.reply_mark = self.reply_mark.wrapping_add(1);
+        group.reply_mark = self.reply_mark;
         let is_scripted = group.script().is_some();
         group.has_text = is_scripted && self.unloaded.is_on(group.sent_at);
         self.dialect.encode(&mut group, &mut self.out);
