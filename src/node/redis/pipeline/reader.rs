@@ -50,7 +50,7 @@ use crate::node::redis::pipeline::completion::{Completion, Server, complete};
 use crate::node::redis::pipeline::identity_check;
 use crate::node::redis::pipeline::identity_check::{Checks, Count, ReplyTrust};
 use crate::node::redis::pipeline::state::Pipeline;
-use crate::node::redis::pipeline::writer::{Writer, is_absent};
+use crate::node::redis::pipeline::writer::{Writer, has_stale_stamp};
 use crate::node::redis::resp::parser::{Malformed, take_push};
 use crate::proto::node::message::{NodeError, NodeErrorKind, NodeStatus};
 use crate::proto::time::{Instant, with_drift_margin};
@@ -219,7 +219,7 @@ impl<'a> ConnectionReader<'a> {
         let (mut timer_at, mut beat_at, mut flush_at) = (None, None, None);
         let mut backlog = Backlog::default();
         loop {
-            let recheck = is_absent(&self.status).then_some(self.recheck_at);
+            let recheck = has_stale_stamp(&self.status).then_some(self.recheck_at);
             let due = [recheck, self.trust.due(), self.shrink_at];
             let due = due.into_iter().flatten().min();
             let input = self.pipeline.task_input(&mut self.in_flight, due);
@@ -320,7 +320,7 @@ impl<'a> ConnectionReader<'a> {
         }
         // The writer refuses locks on an absent server locally, so no reply to them would ever show
         // that another process has readmitted it.
-        if is_absent(&self.status) && now >= self.recheck_at {
+        if has_stale_stamp(&self.status) && now >= self.recheck_at {
             self.recheck_at = now + RECHECK_INTERVAL;
             let recheck = CommandGroup::new(GroupKind::Recheck, Vec::new(), now);
             let completion = Completion {

@@ -171,7 +171,7 @@ impl Writer {
             let needs_clock = batch.relies_on_identity();
             // C4: a server that was restored from a snapshot still has the view id, and would grant
             // locks that it has forgotten. Only the client can tell, by the incarnation.
-            if is_absent(&self.status) {
+            if has_stale_stamp(&self.status) {
                 let needs_view = |group: &CommandGroup| group.kind.view().is_some();
                 batch.reject_unsendable(needs_view, &Ok(Reply::Stale(None)), answers);
             }
@@ -385,6 +385,6 @@ impl Writer {
 
 /// Returns true if the server's state was stamped by another incarnation. The server may have lost
 /// locks, and must grant nothing (C4).
-pub(crate) fn is_absent(status: &NodeStatus) -> bool {
+pub(crate) fn has_stale_stamp(status: &NodeStatus) -> bool {
     status.nonce.is_some() && status.standing() == NodeState::Absent
 }
