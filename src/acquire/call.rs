@@ -239,9 +239,10 @@ impl AcquireCall<'_> {
         let now = clock::now();
         let lease = self.candidate(self.call.leases.nodes(), waits_for_readers, now);
         let instead_of = self.call.rare().previous_token.as_ref();
-        let is_guest = self.call.leases.lifecycle().is_on_other_runtime();
-        let attempt = PendingAttempt::start(&lease, instead_of, self.answer_by(is_guest, now));
-        let outcome = if is_guest {
+        let is_on_other_runtime = self.call.leases.lifecycle().is_on_other_runtime();
+        let attempt =
+            PendingAttempt::start(&lease, instead_of, self.answer_by(is_on_other_runtime, now));
+        let outcome = if is_on_other_runtime {
             // Node timeouts fire on the router's runtime. If that runtime has stopped, a caller
             // on another one would wait forever without its own timer.
             let limit = self.runtime_deadline(&lease, now);
@@ -266,10 +267,14 @@ impl AcquireCall<'_> {
     /// Returns until when an attempt that starts at `now` waits for busy nodes. A caller on another
     /// runtime than the router's cannot tell a busy node from a router whose tasks have stopped, so
     /// its limit is cut to one node timeout.
-    pub(super) fn answer_by(&self, is_guest: bool, now: Instant) -> Option<Instant> {
+    pub(super) fn answer_by(&self, is_on_other_runtime: bool, now: Instant) -> Option<Instant> {
         let limit = self.limits.answer_by()?;
         let soon = || now + self.call.leases.nodes().node_timeout(self.limits.ttl);
-        Some(if is_guest { limit.min(soon()) } else { limit })
+        Some(if is_on_other_runtime {
+            limit.min(soon())
+        } else {
+            limit
+        })
     }
 
     /// Retries after a failed first attempt, until the lease is granted or a limit is reached.

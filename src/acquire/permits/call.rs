@@ -239,8 +239,8 @@ impl AcquirePermitCall {
         choice: PermitChoice,
     ) -> Result<Vec<Guard>, Refused> {
         let (acquire_call, now) = (self.call_for(&key), clock::now());
-        let is_guest = self.each.leases.lifecycle().is_on_other_runtime();
-        let answer_by = acquire_call.answer_by(is_guest, now);
+        let is_on_other_runtime = self.each.leases.lifecycle().is_on_other_runtime();
+        let answer_by = acquire_call.answer_by(is_on_other_runtime, now);
         let lease = acquire_call.candidate(view_nodes, false, now);
         let machine = PermitAttempt::new(lease.params(), choice);
         let machine = Running::Permits(Box::new(machine));
