@@ -158,7 +158,7 @@ impl<'a> ConnectionReader<'a> {
             clock: (asked_at, time),
             has_pushes,
             verified_at,
-            is_doubtful,
+            is_unverified,
             ..
         } = connection;
         let (receiver, sender) = stream.into_ends();
@@ -186,7 +186,7 @@ impl<'a> ConnectionReader<'a> {
             answers: Completions::new(),
         };
         // B13: a push during the handshake makes the handshake's INFO stale.
-        if is_doubtful {
+        if is_unverified {
             reader.trust.mark_unverified(None, 0);
         }
         // A server with state may serve its entries without a wait: after a seal or a re-stamp.
