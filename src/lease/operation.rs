@@ -51,7 +51,7 @@ struct Core {
 }
 
 impl Operation {
-    /// Starts an attempt to acquire `lease`, waiting for no node past `limit`. With `previous_token`,
+    /// Starts an attempt to acquire `lease`, waiting for no node past `limit`. With `instead_of`,
     /// the attempt adopts that token's entries (H2).
     // Inlined, like its callees, so that the state machine is built in place and not moved.
     #[inline]

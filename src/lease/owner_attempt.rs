@@ -35,7 +35,7 @@ pub(crate) enum PendingAttempt {
 }
 
 impl PendingAttempt {
-    /// Starts an attempt to acquire `lease`, waiting for no node past `limit`. With `previous_token`,
+    /// Starts an attempt to acquire `lease`, waiting for no node past `limit`. With `instead_of`,
     /// the attempt adopts that token's entries (H2).
     pub(crate) fn start(
         lease: &Arc<Lease>,
