@@ -29,7 +29,7 @@ pub(crate) struct Exchange<'a> {
     pub(crate) server: Option<Endpoint>,
     has_answered: bool,
     /// A push has reported that the server's data was flushed or replaced.
-    pub(super) is_doubtful: bool,
+    pub(super) is_unverified: bool,
 }
 
 impl<'a> Exchange<'a> {
@@ -55,7 +55,7 @@ impl<'a> Exchange<'a> {
             address,
             server: target.endpoint(),
             has_answered: false,
-            is_doubtful: false,
+            is_unverified: false,
         };
         attempt.set_step("the server does not answer the login");
         exchange.log_in().await?;
@@ -88,7 +88,7 @@ impl<'a> Exchange<'a> {
         let (mut whole, mut scanned) = (0, 0);
         while whole < replies {
             if take_push(&mut answers, scanned).map_err(|_| no_reply(self.address))? {
-                self.is_doubtful = true;
+                self.is_unverified = true;
                 continue;
             }
             match reply_len(&answers[scanned..]) {
@@ -110,7 +110,7 @@ impl<'a> Exchange<'a> {
             }
         }
         while take_push(&mut answers, scanned).map_err(|_| no_reply(self.address))? {
-            self.is_doubtful = true;
+            self.is_unverified = true;
         }
         match answers.get(scanned) {
             None => Ok(answers),

@@ -57,7 +57,7 @@ pub(crate) struct Connection {
     /// When the server was asked for its identity.
     pub(crate) verified_at: Instant,
     /// A push has arrived since then.
-    pub(crate) is_doubtful: bool,
+    pub(crate) is_unverified: bool,
 }
 
 /// What a new connection learns in the round trip after INFO.
@@ -130,7 +130,7 @@ pub(crate) async fn connect(
         status = exchange.status(&dialect).await?;
     }
     Ok(Connection {
-        is_doubtful: exchange.is_doubtful,
+        is_unverified: exchange.is_unverified,
         stream: exchange.stream,
         server: exchange.server,
         is_durable: durability == Some(Ok(())),
