@@ -99,6 +99,7 @@ impl RedisNode {
             Arc::clone(&address),
             options,
             Arc::clone(&pipeline),
+            Arc::clone(&tracker),
         );
         let driven = Arc::clone(&pipeline);
         let driver = task::spawn(driver.run(), move || driven.end());

@@ -6,6 +6,7 @@ use std::time::Duration;
 use redis::Commands;
 use ringlock::{Fence, Guard, Init, Router};
 use ringlock_test_support::edition::Edition;
+use ringlock_test_support::proxy::{Mode, Proxy, Target};
 use ringlock_test_support::{
     ARMS, Arm, Cluster, KEY, RedisServer, TEST_TIMEOUT, TestNode, eventually, least_user, ms,
     queue_rights,
@@ -552,4 +553,34 @@ async fn short_calls_wait_for_a_paused_head_only_once() {
         "{:?}",
         started.elapsed()
     );
+}
+
+#[tokio::test]
+async fn waiters_leave_a_replaced_server_that_keeps_their_connection_open() {
+    let (old, new) = (RedisServer::start(), RedisServer::start());
+    let (directory, target) = (tempfile::tempdir().unwrap(), Target::new(old.socket()));
+    let proxy = Proxy::on(directory.path().join("proxy"), target.clone(), Mode::Pass);
+    let builder = Router::builder().init(Init::Now).node("a", proxy.url());
+    let router = builder.connect().await.unwrap();
+    let () = old
+        .client()
+        .set_ex(format!("ringlock:{KEY}"), "foreign", 60)
+        .unwrap();
+    let waiter = start_waiter(router).await;
+    eventually(TEST_TIMEOUT, "queued", || queued_at(&old) == 1).await;
+    target.set(new.socket());
+    // Ends the lock connection, but not the subscribed one.
+    let mut client = old.client();
+    redis::cmd("CLIENT")
+        .arg(&["KILL", "TYPE", "normal"])
+        .exec(&mut client)
+        .unwrap();
+    eventually(TEST_TIMEOUT, "it unsubscribes", || {
+        redis::cmd("PUBSUB")
+            .arg("CHANNELS")
+            .query(&mut old.client())
+            == Ok(Vec::<String>::new())
+    })
+    .await;
+    waiter.abort();
 }

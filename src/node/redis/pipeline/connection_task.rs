@@ -14,6 +14,7 @@ use crate::node::redis::connection::server_info::EVICTION_CHOICES;
 use crate::node::redis::options::RedisOptions;
 use crate::node::redis::pipeline::reader::ConnectionReader;
 use crate::node::redis::pipeline::state::Pipeline;
+use crate::node::redis::tracking::Tracker;
 use crate::proto::backoff::Backoff;
 use crate::proto::node::evictions::{EvictionHistory, is_out_of_spare_epochs};
 use crate::proto::node::message::{NodeError, NodeErrorKind, NodeStatus};
@@ -41,6 +42,7 @@ pub(crate) struct ConnectionTask {
     address: Arc<Address>,
     options: RedisOptions,
     pipeline: Arc<Pipeline>,
+    tracker: Arc<Tracker>,
     clock_monitor: ClockMonitor,
     eviction_history: EvictionHistory,
     made_at: Instant,
@@ -52,12 +54,14 @@ impl ConnectionTask {
         address: Arc<Address>,
         options: RedisOptions,
         pipeline: Arc<Pipeline>,
+        tracker: Arc<Tracker>,
     ) -> Self {
         Self {
             name: name.into(),
             address,
             options,
             pipeline,
+            tracker,
             clock_monitor: ClockMonitor::default(),
             eviction_history: EvictionHistory::default(),
             made_at: clock::now(),
@@ -82,6 +86,11 @@ impl ConnectionTask {
                 Ok(connection) => {
                     failures = 0;
                     reported = None;
+                    // After a failover, the old server may keep the tracking connection open.
+                    if known.is_some_and(|known| known.incarnation != connection.status.incarnation)
+                    {
+                        self.tracker.reconnect_if_older(lost_at);
+                    }
                     events::connected(&self.name, &self.address);
                     let (error, status) = ConnectionReader::serve(
                         &self.pipeline,

@@ -34,6 +34,7 @@ pub(super) struct TrackingConnection<'a> {
     read: Vec<u8>,
     /// The commands in flight, and when each was sent.
     asked: VecDeque<(TrackingCommand, Instant)>,
+    opened_at: Instant,
     idle_at: Instant,
     /// The router ID whose recalls this connection is subscribed to.
     subscribed: Option<RecallId>,
@@ -41,6 +42,7 @@ pub(super) struct TrackingConnection<'a> {
 
 impl<'a> TrackingConnection<'a> {
     pub(super) async fn open(tracker: &'a Tracker, attempt: &Attempt) -> Result<Self, NodeError> {
+        let opened_at = clock::now();
         let mut exchange = Exchange::open(&tracker.address, attempt).await?;
         attempt.set_step("it does not report whether it tracks keys");
         let write = |out: &mut Vec<u8>| {
@@ -56,6 +58,7 @@ impl<'a> TrackingConnection<'a> {
             stream: exchange.stream,
             read: Vec::new(),
             asked: VecDeque::new(),
+            opened_at,
             idle_at: clock::now() + IDLE_TIMEOUT,
             subscribed: None,
         })
@@ -65,6 +68,10 @@ impl<'a> TrackingConnection<'a> {
     /// the connection fails.
     pub(super) async fn listen(mut self) -> Result<(), NodeError> {
         loop {
+            if self.opened_at < self.tracker.state.lock().replaced_at {
+                let reason = io::Error::other("the node's server may have been replaced");
+                return Err(broken(&self.tracker.address, &reason));
+            }
             self.ask().await?;
             let stalled_at = self.asked.front().map(|&(_, at)| at + REPLY_TIMEOUT);
             let next_reread = self.tracker.state.lock().hints.next_reread_at();

@@ -64,6 +64,8 @@ pub(super) struct State {
     pub(super) queues: Queues,
     /// Whether the last connection, or the last attempt to connect, has failed.
     is_unreachable: bool,
+    /// A connection from before this time may lead to a replaced server.
+    pub(super) replaced_at: Instant,
     /// Nothing can be watched before this time.
     pub(super) unavailable_until: Instant,
     /// Whether the server's refusal of client tracking has been reported.
@@ -105,6 +107,7 @@ impl State {
             recalls: Subscription::default(),
             queues: Queues::new(namespace),
             is_unreachable: false,
+            replaced_at: Instant::default(),
             unavailable_until: Instant::default(),
             is_refusal_reported: false,
             is_closed: false,
@@ -259,6 +262,12 @@ impl Tracker {
             update(&mut self.state.lock().queues);
             self.changed.notify_one();
         }
+    }
+
+    /// Ends the connection if it was opened before `time`. Its waiters then open a new one.
+    pub(crate) fn reconnect_if_older(&self, time: Instant) {
+        self.state.lock().replaced_at = time;
+        self.changed.notify_one();
     }
 
     pub(crate) fn close(&self) {
