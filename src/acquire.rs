@@ -233,8 +233,9 @@ impl Acquire {
     }
 
     /// Sets the maximum time to keep trying. Defaults to `router.wait`. [`Duration::ZERO`] makes a
-    /// single attempt, like [`Router::try_acquire`](crate::Router::try_acquire). The first attempt
-    /// gets 50 ms for its replies, even if the wait is shorter.
+    /// single attempt, like [`Router::try_acquire`](crate::Router::try_acquire), but wraps its error
+    /// in [`Error::TimedOut`]. The first attempt gets 50 ms for its replies, even if the wait is
+    /// shorter.
     pub fn wait(mut self, wait: Duration) -> Self {
         if self.retry.is_single {
             self.retry.attempts = None;

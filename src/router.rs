@@ -409,9 +409,10 @@ impl Router {
     /// # let router = ringlock::Router::in_memory(5).await?;
     /// let mut holders = router.watch("reports/daily");
     /// while let Some(held) = holders.next().await {
-    ///     match held? {
-    ///         Some(held) => println!("held by {}", held.holder),
-    ///         None => println!("free"),
+    ///     match held {
+    ///         Ok(Some(held)) => println!("held by {}", held.holder),
+    ///         Ok(None) => println!("free"),
+    ///         Err(error) => eprintln!("{error:#}"),
     ///     }
     /// #   break;
     /// }

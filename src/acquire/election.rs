@@ -58,8 +58,8 @@ impl Election {
     /// leader's address. `None` means that there is no leader. See
     /// [`Router::watch`](crate::Router::watch).
     ///
-    /// The leader may have lost its term by the time the item arrives. Include the term number in
-    /// any request that no other leader may handle.
+    /// The leader may have lost its term by the time the item arrives. Items have no term number,
+    /// so a process that is no longer the leader must itself reject requests for the leader.
     pub fn observe(&self) -> Holders {
         let key = self.0.key.clone().map_err(|error| *error);
         Holders::new(Arc::clone(&self.0.leases), key)
