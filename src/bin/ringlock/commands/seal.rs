@@ -60,7 +60,8 @@ pub(crate) struct Options {
     #[arg(long, default_value = "5s", value_name = "DURATION", value_parser = parse_duration)]
     restart_takes: Duration,
 
-    /// Wait until those locks have ended or been extended before sealing.
+    /// Wait until those locks have ended or been extended before sealing, for at most
+    /// --restart-takes or --timeout. Locks that are still at risk then are listed.
     #[arg(long)]
     wait: bool,
 
@@ -151,7 +152,7 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
                 "{count} locks would expire during the restart: waiting for them"
             ));
             let outlasted = wait_for_expiring(&mut snapshot, ending, restart_takes);
-            // The seal itself reports a timeout that has passed.
+            // After a timeout, the seal still succeeds if nothing else blocks it.
             let _ = tokio::time::timeout(options.timeout.unwrap_or(Duration::MAX), outlasted).await;
         }
     }
