@@ -15,6 +15,7 @@ use crate::cluster::snapshot::{ClusterSnapshot, send_all};
 use crate::error::NodeCause;
 use crate::proto::membership::transition::{Action, Goal, Obstacle, Transition, WaitReason};
 use crate::proto::membership::view::View;
+use crate::proto::node::message::Nonce;
 use crate::proto::node::message::{Reply, ViewId};
 use crate::proto::operation::machine::Refusal;
 use crate::proto::quorum::majority;
@@ -78,9 +79,14 @@ impl<'a> Executor<'a> {
         self
     }
 
-    /// Cancels the seals of these members, and awaits them.
-    pub(crate) fn unsealing(mut self, nodes: BTreeSet<String>) -> Self {
-        self.transition = self.transition.with_unsealed(nodes.iter().cloned());
+    /// Cancels the seals of these members, and awaits them. `seal_of` can limit that to one seal.
+    pub(crate) fn unsealing(
+        mut self,
+        nodes: BTreeSet<String>,
+        seal_of: impl Fn(&str) -> Option<Nonce>,
+    ) -> Self {
+        let seals = nodes.iter().map(|name| (name.clone(), seal_of(name)));
+        self.transition = self.transition.with_unsealed(seals);
         self.is_unsealing = true;
         self.awaiting(nodes)
     }

@@ -171,7 +171,8 @@ impl Rebalancer {
                         continue;
                     }
                     SealStep::Unseal => {
-                        let unseal = self.unseal(names.clone(), &mut progress);
+                        let unseal =
+                            self.cancel_expired(&view_nodes, &names, &snapshot, &mut progress);
                         if snapshot.can_vote(view)
                             && let Some(done) = clock::within(wait.deadline, unseal).await
                         {
@@ -192,6 +193,23 @@ impl Rebalancer {
             let next_poll = clock::now() + POLL_INTERVAL;
             clock::sleep_until(wait.deadline.map_or(next_poll, |end| end.min(next_poll))).await;
         }
+    }
+
+    /// Cancels the seals that `snapshot` shows on the nodes `names`, and no later ones.
+    async fn cancel_expired(
+        &self,
+        view_nodes: &Arc<ViewNodes>,
+        names: &BTreeSet<String>,
+        snapshot: &ClusterSnapshot<'_>,
+        progress: impl FnMut(&Progress),
+    ) -> Result<Report, RebalanceError> {
+        let observed = |name: &str| snapshot.status(name).and_then(|it| it.nonce.clone());
+        Executor::new(self, view_nodes, Goal::Keep, BTreeSet::new(), Vec::new())
+            .unsealing(names.clone(), |name| {
+                Some(observed(name).unwrap_or_default())
+            })
+            .run(progress)
+            .await
     }
 
     fn sealed(
@@ -254,7 +272,7 @@ impl Rebalancer {
             });
         }
         Executor::new(self, &view_nodes, Goal::Keep, BTreeSet::new(), Vec::new())
-            .unsealing(with_cohosted(&nodes, &snapshot))
+            .unsealing(with_cohosted(&nodes, &snapshot), |_| None)
             .run(progress)
             .await
     }

@@ -113,8 +113,8 @@ pub struct Transition {
     /// For each retired node that rejoins, the view that the node still serves. The node may be
     /// quarantined only while it serves that view (P10).
     retired: BTreeMap<String, ViewId>,
-    /// The members whose seals are canceled.
-    unsealed: BTreeSet<String>,
+    /// The members whose seals are canceled, each with the nonce of that seal, or `None` for any.
+    unsealed: BTreeMap<String, Option<Nonce>>,
     observations: BTreeMap<String, NodeObservation>,
     /// When a majority of the old members was first seen to have reached the joint phase. Starts
     /// the wait of P3.
@@ -137,7 +137,7 @@ impl Transition {
             view,
             fenced: BTreeSet::new(),
             retired: BTreeMap::new(),
-            unsealed: BTreeSet::new(),
+            unsealed: BTreeMap::new(),
             observations: BTreeMap::new(),
             majority_reached_at: None,
             cut_off_at: None,

@@ -253,3 +253,27 @@ async fn a_seal_that_was_paused_monitors_the_nodes_again() {
     let sealed = tokio::time::timeout(ms(2_000), call).await;
     sealed.unwrap().unwrap();
 }
+
+#[cfg(feature = "test-util")]
+#[tokio::test(start_paused = true)]
+async fn a_paused_call_cancels_only_the_seal_that_it_saw_expire() {
+    let cluster = Cluster::start(Arm::Memory, 3);
+    seal(&connect(&cluster, 1, LONG_TTL).await, "a", ms(0))
+        .await
+        .unwrap();
+    tokio::time::sleep(LONG_TTL).await;
+    // The delay lets the test stop polling the call in the middle of its cancellation.
+    cluster.memory(0).set_delay(ms(5));
+    let router = connect(&cluster, 1, LONG_TTL).await;
+    let (rebalancer, is_canceling) = (router.rebalancer(), tokio::sync::Notify::new());
+    let call = rebalancer.prepare_restart(["a".into()], None, |_| is_canceling.notify_one());
+    let mut paused = std::pin::pin!(call);
+    tokio::select! {
+        () = is_canceling.notified() => {}
+        outcome = &mut paused => panic!("{outcome:?}"),
+    }
+    seal(&router, "a", 3 * LONG_TTL).await.unwrap();
+    assert!(tokio::time::timeout(ms(5_000), paused).await.is_err());
+    let other = seal(&router, "b", ms(0)).await;
+    assert_eq!(blockers(&other), [("a".into(), SealBlocker::Sealed)]);
+}

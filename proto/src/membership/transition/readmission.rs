@@ -56,10 +56,14 @@ impl Transition {
             .was_stepped = true;
     }
 
-    /// Cancels the seals of these members at once, instead of after `max_ttl` (M10).
+    /// Cancels the seals of these members at once, instead of after `max_ttl` (M10). With a nonce,
+    /// cancels only that seal: another caller may rely on a later one (M12).
     #[must_use]
-    pub fn with_unsealed(mut self, names: impl IntoIterator<Item = String>) -> Self {
-        self.unsealed.extend(names);
+    pub fn with_unsealed(
+        mut self,
+        seals: impl IntoIterator<Item = (String, Option<Nonce>)>,
+    ) -> Self {
+        self.unsealed.extend(seals);
         self
     }
 
@@ -173,7 +177,8 @@ impl Transition {
         match (status.standing(), listed.zip(status.nonce.as_ref())) {
             (NodeState::Absent, _) => true,
             (NodeState::Quarantined, Some((listed, nonce))) => {
-                let is_canceled = self.unsealed.contains(name) && is_sealed(nonce);
+                let is_meant = |seal: &Option<Nonce>| seal.as_ref().is_none_or(|it| it == nonce);
+                let is_canceled = self.unsealed.get(name).is_some_and(is_meant) && is_sealed(nonce);
                 nonce != listed
                     && (is_canceled
                         || is_for_new_cluster(status)
