@@ -142,7 +142,7 @@ impl Shortfall {
         let away = self.unreachable.join(", ");
         format!(
             "the cluster does not have {away}, which must be reachable to add replicas: start \
-             the missing servers, without their data if `ringlock force` abandoned them; or, \
+             the missing servers, without their data if they were abandoned by force; or, \
              if the configuration is older than the cluster's last \
              change, remove {away} from it and set: {served}"
         )
