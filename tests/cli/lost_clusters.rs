@@ -75,6 +75,7 @@ fn a_force_that_was_interrupted_is_repeated() {
     let run = testbed.interrupt(&force, "waiting for nodes to be readmitted");
     assert_eq!(run.code, 130, "{run:?}");
     assert!(run.stderr.contains("repeat the command"), "{run:?}");
+    assert!(run.stderr.contains("may grant no locks"), "{run:?}");
     let run = testbed.run(&force);
     assert_eq!(run.code, 0, "{run:?}");
     testbed.configure(&testbed.urls()[..2], 1, "max_ttl = \"2s\"");

@@ -105,7 +105,7 @@ pub(crate) async fn run(
         prefix: None,
         replicas: Some(replicas),
     });
-    let mut silent = None;
+    let (mut silent, mut is_running) = (None, false);
     let changed = change_run::run(
         config.accepting_stored_view(),
         output,
@@ -123,15 +123,22 @@ pub(crate) async fn run(
                 .await
                 .inspect_err(|error| silent = blocking_nodes(error))?;
             output.note(&describe_outlook(&outlook, SystemTime::now()));
-            rebalancer
+            is_running = true;
+            let forced = rebalancer
                 .force(options.abandon.clone(), replicas, watch)
-                .await
+                .await;
+            is_running = false;
+            forced
         },
     )
     .await;
     changed.map_err(|failure| match silent {
         Some(nodes) => Failure::new(Exit::Usage, format!("nothing was done: {nodes}")).next(
             "bring these nodes back; or, if they are also permanently lost, list each with --abandon",
+        ),
+        // A signal has canceled the call.
+        None if is_running => failure.next(
+            "repeat the command: the remaining nodes may grant no locks until it finishes",
         ),
         None => failure,
     })
