@@ -336,7 +336,7 @@ impl Future for QuorumWatch {
                 false
             }
         });
-        let hope: VoterSet = watches.iter().map(|&(voter, _)| voter).collect();
+        let watched: VoterSet = watches.iter().map(|&(voter, _)| voter).collect();
         if !placement.is_blocked_by(*blocked) {
             let event = if *has_changed {
                 WatchEvent::Changed
@@ -344,7 +344,7 @@ impl Future for QuorumWatch {
                 WatchEvent::Free
             };
             Poll::Ready(event)
-        } else if placement.is_blocked_by(blocked.minus(hope)) {
+        } else if placement.is_blocked_by(blocked.minus(watched)) {
             Poll::Ready(WatchEvent::Lost)
         } else {
             Poll::Pending
@@ -388,7 +388,7 @@ pub(crate) struct RetryPacer {
     /// Consecutive attempts that failed although the key looked free.
     futile_attempts: u32,
     /// The event that triggered the last attempt.
-    next_event: Option<WatchEvent>,
+    last_event: Option<WatchEvent>,
     /// Whether to reread the key before an attempt, because this waiter has lost a race for it.
     reads_first: bool,
 }
@@ -440,7 +440,9 @@ impl RetryPacer {
                     () = left.as_mut() => WatchEvent::Changed,
                 }
             };
-            let event = self.next_event(conflict, freed, free_at, deadline).await;
+            let event = self
+                .wait_for_event(conflict, freed, free_at, deadline)
+                .await;
             if event != Some(WatchEvent::Lost) {
                 return deadline.is_none_or(|deadline| clock::now() < deadline);
             }
@@ -479,13 +481,13 @@ impl RetryPacer {
     /// waiters to leave a chance to.
     pub(super) fn stop_reading_first(&mut self) {
         self.reads_first = false;
-        self.next_event
+        self.last_event
             .take_if(|event| *event == WatchEvent::Changed);
     }
 
     /// Returns how many consecutive reads must find the key free before the next attempt.
     fn required_free_reads(&mut self) -> u32 {
-        self.reads_first |= self.next_event == Some(WatchEvent::Changed);
+        self.reads_first |= self.last_event == Some(WatchEvent::Changed);
         if self.reads_first {
             rand::random_range(1..=MAX_FREE_READS)
         } else {
@@ -495,7 +497,7 @@ impl RetryPacer {
 
     /// Waits for a notification from `freed`. Returns `None` if the holder's expiry, the deadline
     /// or the periodic retry comes first.
-    async fn next_event(
+    async fn wait_for_event(
         &mut self,
         conflict: &Conflict,
         freed: impl Future<Output = WatchEvent>,
@@ -516,7 +518,7 @@ impl RetryPacer {
         // G9: back off at random. After a split vote, all contenders are notified at once and would
         // collide again. A client that reads from another server than it writes to always finds the
         // key free, and would spin.
-        let is_futile = conflict.was_split || self.next_event == Some(WatchEvent::Free);
+        let is_futile = conflict.was_split || self.last_event == Some(WatchEvent::Free);
         self.futile_attempts = if is_futile {
             self.futile_attempts + 1
         } else {
@@ -526,12 +528,12 @@ impl RetryPacer {
             0 => began,
             futile_wakeups => began + Backoff::SPLIT.wait(futile_wakeups, rand::random()),
         };
-        self.next_event = clock::within(Some(until), freed).await;
-        if self.next_event != Some(WatchEvent::Lost) {
+        self.last_event = clock::within(Some(until), freed).await;
+        if self.last_event != Some(WatchEvent::Lost) {
             self.polled_attempts = 0;
             clock::sleep_until(not_before.min(until)).await;
         }
-        self.next_event
+        self.last_event
     }
 }
 

@@ -33,7 +33,7 @@ const WARNING_DELAY: Duration = Duration::from_secs(2);
 const MAY_NOT_RESTART: &str =
     "every node has lost its data and init = \"never\": connect once with init = \"wait\"";
 
-/// The audience of a bootstrap during a connect.
+/// Returns the caller of a bootstrap during a connect.
 fn caller(options: &ConnectOptions) -> BootstrapCaller<'_> {
     BootstrapCaller {
         listener: &options.listener,

@@ -209,10 +209,10 @@ impl Reconciler {
             let checked = checked.inspect_err(|_| view_nodes.set_returning(Vec::new()));
             let error = checked.as_ref().err().cloned();
             let next_step = checked.unwrap_or_default();
-            let is_fruitful = next_step.made_progress || next_step.newer.is_some();
+            let made_progress = next_step.made_progress || next_step.newer.is_some();
             // Back off while requested checks achieve nothing. Otherwise, during an outage, failing
             // calls would make every router poll every node at the maximum rate.
-            futile_polls = if is_wanted && !is_fruitful {
+            futile_polls = if is_wanted && !made_progress {
                 MAX_BACKOFF_EXPONENT.min(futile_polls + 1)
             } else {
                 0
@@ -431,7 +431,7 @@ impl Reconciler {
             VoteOutlook::Awaits(nodes) => Some(KeptOut::Awaits {
                 nodes: nodes.clone(),
             }),
-            VoteOutlook::NeedsForce(doubt) => Some(KeptOut::needs_force(doubt)),
+            VoteOutlook::NeedsForce(obstacle) => Some(KeptOut::needs_force(obstacle)),
             VoteOutlook::NeedsBootstrap if self.options.init == Init::Never => {
                 Some(KeptOut::needs_init())
             }

@@ -369,7 +369,7 @@ mod tests {
         decoded(kind, request, replies)
     }
 
-    fn are_misfits(actions: &[ReplyAction]) -> bool {
+    fn are_protocol_errors(actions: &[ReplyAction]) -> bool {
         let is_protocol_error = |action: &ReplyAction| matches!(action, Is(Err(error)) if error.kind() == NodeErrorKind::Protocol);
         actions.len() == 2 && actions.iter().all(is_protocol_error)
     }
@@ -435,7 +435,7 @@ mod tests {
             "*-1\r\n",
         ] {
             let actions = set_together(&format!("{replies}$34\r\n{VIEW}\r\n"));
-            assert!(are_misfits(&actions), "{replies:?}: {actions:?}");
+            assert!(are_protocol_errors(&actions), "{replies:?}: {actions:?}");
         }
         // A refusal of the user is no refusal of the keys.
         let denied = format!("-NOPERM not you\r\n:9\r\n$34\r\n{VIEW}\r\n");
@@ -467,10 +467,10 @@ mod tests {
         let released = || Is(Ok(Reply::Released));
         assert_eq!(replies(all), [released(), released()]);
         assert_eq!(replies(some), [released(), Is(Ok(Reply::Foreign))]);
-        for protocol_error in ["$1\r\n1\r\n", ":0\r\n", "$-1\r\n", "*1\r\n$1\r\n0\r\n"] {
-            assert!(are_misfits(&replies(protocol_error)), "{protocol_error:?}");
+        for malformed in ["$1\r\n1\r\n", ":0\r\n", "$-1\r\n", "*1\r\n$1\r\n0\r\n"] {
+            assert!(are_protocol_errors(&replies(malformed)), "{malformed:?}");
         }
-        assert!(are_misfits(&replies("*2\r\n$1\r\n0\r\n*0\r\n")));
+        assert!(are_protocol_errors(&replies("*2\r\n$1\r\n0\r\n*0\r\n")));
     }
 
     #[test]
@@ -493,7 +493,7 @@ mod tests {
             "$-1\r\n:0\r\n",
         ] {
             let actions = deleted(replies);
-            assert!(are_misfits(&actions), "{replies:?}: {actions:?}");
+            assert!(are_protocol_errors(&actions), "{replies:?}: {actions:?}");
         }
     }
 
@@ -510,9 +510,9 @@ mod tests {
         assert_eq!(found(Some(foreign)), Ok(Reply::Foreign));
         let list = Value::Error(b"WRONGTYPE no string");
         assert_eq!(found(Some(list)), Ok(Reply::Missing));
-        for protocol_error in [None, Some(Value::Int(1)), Some(Value::List(0))] {
+        for malformed in [None, Some(Value::Int(1)), Some(Value::List(0))] {
             assert_eq!(
-                found(protocol_error).unwrap_err().kind(),
+                found(malformed).unwrap_err().kind(),
                 NodeErrorKind::Protocol
             );
         }
