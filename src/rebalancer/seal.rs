@@ -16,6 +16,7 @@ use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::cluster::snapshot::{ClusterSnapshot, send_all};
 use crate::error::{Cause, Error, NodeCause};
 use crate::proto::backoff::Backoff;
+use crate::proto::membership::identity::names_redis_cluster;
 use crate::proto::membership::seal_gate::{
     AnswerWatch, MemberReport, SealBlocker, SealRound, SealStep, blocks_keys, can_readmit,
     leaves_time_to_stop, next_seal_step, restart_budget,
@@ -229,7 +230,7 @@ impl Rebalancer {
         let is_out = |node: &NodeIndex| targets.contains(node) || !serves(node);
         let out: Vec<_> = view.indices().filter(is_out).collect();
         let budget = restart_budget(self.leases.defaults.ttl.get().min(view.max_ttl()));
-        let is_clustered = |&node| view.member(node).address.contains("+cluster://");
+        let is_clustered = |&node| names_redis_cluster(&view.member(node).address);
         let budget = if targets.iter().any(is_clustered) {
             budget.saturating_sub(CLUSTER_START_DELAY)
         } else {

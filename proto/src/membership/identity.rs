@@ -70,6 +70,11 @@ pub fn names_sentinels(address: &str) -> bool {
     address.contains("+sentinel://")
 }
 
+/// Returns true if `address` leads to a hash slot of a Redis Cluster.
+pub fn names_redis_cluster(address: &str) -> bool {
+    address.contains("+cluster://")
+}
+
 /// Returns true if a restart keeps the `stored` address of a node, although the configuration has
 /// another one. `in_use` is the address at which the process reaches the node (C11).
 pub fn keeps_address(stored: &str, in_use: &str) -> bool {

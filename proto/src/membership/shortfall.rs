@@ -5,6 +5,7 @@ use std::fmt;
 
 use crate::confusables::trimmed;
 use crate::escape::shell_quote;
+use crate::membership::identity::names_redis_cluster;
 use crate::membership::topology::{Node, Topology};
 use crate::quorum::majority;
 
@@ -216,7 +217,7 @@ impl Node {
         // In Redis Cluster, the tag's hash slot may move before the node joins, so `plan` looks up
         // the host.
         let host = self.host.as_ref();
-        let host = host.filter(|_| !self.address.contains("+cluster://"));
+        let host = host.filter(|_| !names_redis_cluster(&self.address));
         for (label, value) in [("zone", self.zone.as_ref()), ("host", host)] {
             words.extend(value.map(|value| shell_quote(&format!("--{label}={value}"))));
         }

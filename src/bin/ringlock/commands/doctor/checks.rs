@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use ringlock::node::redis::inspect::{Inspector, Server};
+use ringlock::proto::membership::identity::names_redis_cluster;
 use ringlock::{Config, NodeErrorKind};
 
 use crate::checklist::Report;
@@ -104,7 +105,7 @@ pub(crate) async fn servers(snapshot: &mut ClusterSnapshot<'_>, report: &mut Rep
         if server_report.node.durable {
             durable(name, seen, report).await;
         }
-        if server_report.node.server.address().contains("+cluster://") {
+        if names_redis_cluster(&server_report.node.server.address()) {
             coverage(name, seen, report).await;
         }
         match seen.inspector.load_scripts().await {

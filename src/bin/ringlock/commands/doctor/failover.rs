@@ -5,7 +5,7 @@
 //! to the clients that are connected to them. Only the servers can stop that, by refusing
 //! writes once they have lost a replica.
 
-use ringlock::proto::membership::identity::names_sentinels;
+use ringlock::proto::membership::identity::{names_redis_cluster, names_sentinels};
 
 use crate::checklist::Report;
 use crate::cluster::{ClusterSnapshot, Inspection};
@@ -28,7 +28,7 @@ pub(super) async fn check(snapshot: &mut ClusterSnapshot<'_>, report: &mut Repor
         let server_report = &mut snapshot.server_reports[index];
         let address = server_report.node.server.address();
         let has_sentinels = names_sentinels(&address);
-        let is_clustered = address.contains("+cluster://");
+        let is_clustered = names_redis_cluster(&address);
         let outcome = match &mut server_report.seen {
             Ok(seen) if has_sentinels || replicas(seen) > 0 => {
                 check_settings(seen, is_clustered).await

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringlock::node::redis::inspect::Server;
+use ringlock::proto::membership::identity::names_redis_cluster;
 use ringlock::proto::membership::topology::{Topology, TopologyError};
 use ringlock::proto::membership::view::View;
 use ringlock::{Config, Key, NodeConfig, NodeErrorKind, Plan};
@@ -117,7 +118,7 @@ fn shared_hosts(
     members: &ClusterSnapshot<'_>,
     view: &View,
 ) -> Hosts {
-    let is_tag = |report: &&ServerReport<'_>| report.node.server.address().contains("+cluster://");
+    let is_tag = |report: &&ServerReport<'_>| names_redis_cluster(&report.node.server.address());
     let known: Vec<(String, &str)> = members
         .server_reports
         .iter()
