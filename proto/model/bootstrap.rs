@@ -122,9 +122,8 @@ impl Explored {
     /// Derives a starter's goal from the servers that it knows; `None` if it has nothing to do.
     fn goal(&self, world: &World, who: usize) -> Option<(Goal, Range<usize>)> {
         let newest = |servers: Range<usize>| {
-            let served = world.nodes[servers]
-                .iter()
-                .filter_map(|it| faults::served(it));
+            let reachable = servers.filter(|it| !self.scenario.hidden_from_starters.contains(it));
+            let served = reachable.filter_map(|home| faults::served(&world.nodes[home]));
             served.max().map(|id| self.library.find(id))
         };
         let (plan, names_all_nodes) = match self.source(who) {
@@ -137,6 +136,9 @@ impl Explored {
                 let goal = self.mutated(Goal::force(view, plan.topology()), view);
                 return Some((goal, plan.homes()));
             }
+            Source::ForceByCommand(plan) => {
+                return Some((self.forced_goal(world, plan)?, plan.homes()));
+            }
             Source::File(plan) => (plan, true),
             Source::Urls(plan) => (plan, false),
         };
@@ -145,7 +147,7 @@ impl Explored {
             let configured: Vec<_> = plan.homes().map(|home| (name(home), "")).collect();
             let is_refused = diverges(view, &configured) && !self.is_vouched_for(world, view);
             self.restart_goal(world, view, min_wait)
-                .filter(|_| !is_refused)
+                .filter(|_| !is_refused && !self.awaits_configured_node(world, view, plan))
         };
         if let Some(view) = newest(plan.homes()) {
             return restart(&view);
@@ -184,7 +186,7 @@ impl Explored {
         homes.any(|home| vouches_for(&faults::status(&world.nodes[home]), view))
     }
 
-    fn stored(&self, world: &World, plan: Plan) -> Option<Arc<View>> {
+    pub(crate) fn stored(&self, world: &World, plan: Plan) -> Option<Arc<View>> {
         // The operator of these scenarios runs an earlier version, which keeps no document.
         let is_erased = matches!(self.scenario.change, Change::Force { .. });
         let is_ignored =

@@ -58,6 +58,7 @@ mod grace;
 mod lease;
 mod losses;
 mod mid_extend;
+mod missed_changes;
 mod mutants;
 mod mutations;
 mod network;

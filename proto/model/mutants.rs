@@ -31,6 +31,7 @@ use crate::losses::{
     REPLICAS_LOST, RIVAL_STARTS, RIVAL_VIEWS,
 };
 use crate::mid_extend::{MID_EXTEND, MID_EXTEND_RETAINED};
+use crate::missed_changes::{FORCED_AFTER_MISSED_CHANGE, MISSED_CHANGE};
 use crate::pipelined::{PARTS, PARTS_VIEWS};
 use crate::restarts::RESTARTS;
 use crate::retained::{
@@ -247,6 +248,8 @@ each_is_caught! { Mutant;
     with_the_epoch_of_slow_clocks: SlowestClock in SLOW_CLOCKS,
     with_joining_nodes_left_running: JoiningNodesIgnored in LOST_IN_CHANGE,
     with_an_accepted_change_ignored: JoiningNodesIgnored in LOST_AFTER_CHANGE,
+    with_an_unreachable_node_ignored: UnreachableNodesIgnored in MISSED_CHANGE,
+    with_a_force_that_ignores_a_stored_view: StoredViewIgnored in FORCED_AFTER_MISSED_CHANGE,
     with_a_restamp_after_lost_writes: RestampAfterLoss in DURABLE,
 }
 

@@ -107,6 +107,8 @@ pub(crate) enum Source {
     Urls(Plan),
     /// An operator who continues with these nodes.
     Force(Plan),
+    /// Like `Force`, but by a new process, which reads the view from these nodes.
+    ForceByCommand(Plan),
 }
 
 /// A bounded scenario. By default, clients and nodes are symmetric, so interleavings that differ
@@ -218,6 +220,8 @@ pub(crate) struct Scenario {
     /// Nodes that the coordinators cannot reach but clients can; clients give them
     /// no views either.
     pub(crate) hidden: &'static [usize],
+    /// Nodes outside the first view that starters cannot reach.
+    pub(crate) hidden_from_starters: &'static [usize],
     /// Nodes that may be lost.
     pub(crate) losable: &'static [usize],
     /// Whether the operator loses a further node only once the last one is back and client
@@ -479,6 +483,8 @@ pub(crate) enum Mutant {
     RestampAfterLoss,
     /// A bootstrap neither stops nor queries joining nodes.
     JoiningNodesIgnored,
+    /// A process restarts a view without a reply from the configured nodes outside it.
+    UnreachableNodesIgnored,
 }
 
 /// The reading of a starter's clock. It runs ahead of the nodes' by the margin of a wait, even

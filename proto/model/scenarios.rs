@@ -62,6 +62,7 @@ pub(crate) const BASE: Scenario = Scenario {
     is_spread: true,
     prompt: &[],
     hidden: &[],
+    hidden_from_starters: &[],
     losable: &[0, 1, 2],
     is_patient: false,
     claims: Claim::ALL,

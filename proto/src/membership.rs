@@ -9,6 +9,7 @@ pub mod former_primary;
 pub mod identity;
 pub mod labels;
 pub mod loss_waits;
+pub mod missed_change;
 mod observation;
 mod obstacle;
 pub mod paxos;

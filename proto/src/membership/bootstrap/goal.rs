@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use crate::membership::data_loss::OnDataLoss;
 use crate::membership::loss_waits::{restart_wait, view_lease_among};
+use crate::membership::missed_change::is_same_node;
 use crate::membership::quarantine_record::Requirements;
 use crate::membership::shortfall::Shortfall;
-use crate::membership::topology::{Node, PermitLimit, Topology};
+use crate::membership::topology::{PermitLimit, Topology};
 use crate::membership::view::View;
 
 /// What a process wants to start, and what it knows about earlier locks.
@@ -196,11 +197,8 @@ impl Goal {
 /// that the other lacks. Either may be the outdated one, and neither's bootstrap would stop the
 /// other's nodes, so a view that no process or member vouches for must not be restarted (T5).
 pub fn diverges(view: &View, configured: &[(&str, &str)]) -> bool {
-    let is_same = |member: &Node, &(name, address): &(&str, &str)| {
-        member.name == name || !address.is_empty() && member.address == address
-    };
-    let is_unlisted = |member| !configured.iter().any(|node| is_same(member, node));
-    let is_stranger = |node| !view.members().any(|member| is_same(member, node));
+    let is_unlisted = |member| !configured.iter().any(|&node| is_same_node(member, node));
+    let is_stranger = |&node| !view.members().any(|member| is_same_node(member, node));
     view.members().any(is_unlisted) && configured.iter().any(is_stranger)
 }
 

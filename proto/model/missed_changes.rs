@@ -1,0 +1,95 @@
+//! Scenarios in which a member misses a membership change, and keeps serving the old view.
+
+use ringlock_proto::membership::bootstrap::Goal;
+use ringlock_proto::membership::missed_change::{may_have_joined, prefers_stored};
+use ringlock_proto::membership::view::View;
+use ringlock_proto::node::message::NodeState;
+
+use crate::cluster::{Plan, home_of, name};
+use crate::faults;
+use crate::losses::LOST_AFTER_CHANGE;
+use crate::properties::Seen;
+use crate::scenario::{Loss, Mutant, Scenario, Source};
+use crate::scenarios::each_holds;
+use crate::world::{Explored, World};
+
+/// The cluster moves from three nodes to a fourth while the third is cut off. The first two restart
+/// empty, and a process lists the third and the fourth, but cannot reach the fourth.
+pub(crate) const MISSED_CHANGE: Scenario = Scenario {
+    name: "a member missed a change",
+    hidden: &[2],
+    hidden_from_starters: &[3],
+    is_vote_brief: true,
+    sources: &[Source::File(Plan {
+        nodes: (2, 4),
+        ..LOST_AFTER_CHANGE.plan()
+    })],
+    coverage: &[Seen::Refused],
+    ..LOST_AFTER_CHANGE
+};
+
+/// After the same change, the second node restarts with its data, and an operator abandons the first.
+pub(crate) const FORCED_AFTER_MISSED_CHANGE: Scenario = Scenario {
+    name: "force after a missed change",
+    loss: Some(Loss::Restart),
+    losses: 1,
+    losable: &[1],
+    sources: &[Source::ForceByCommand(Plan {
+        nodes: (1, 3),
+        ..LOST_AFTER_CHANGE.plan()
+    })],
+    ..MISSED_CHANGE
+};
+
+impl Explored {
+    /// Whether a process that lists the nodes of `plan` must wait for one that it cannot reach.
+    pub(crate) fn awaits_configured_node(&self, world: &World, view: &View, plan: Plan) -> bool {
+        let statuses: Vec<_> = world.nodes.iter().map(|it| faults::status(it)).collect();
+        let status = |name: &str| statuses.get(home_of(name));
+        let mut silent = self.scenario.hidden_from_starters.iter();
+        let must_wait = silent.any(|&home| {
+            plan.homes().contains(&home) && may_have_joined(view, (name(home), ""), status)
+        });
+        if must_wait {
+            self.see(Seen::Refused);
+        }
+        must_wait && !self.scenario.is(Mutant::UnreachableNodesIgnored)
+    }
+
+    /// Returns the goal of a `force` that continues with the nodes of `plan`, and knows only what
+    /// they report. It abandons the other members of the first view. `None` if it is refused.
+    pub(crate) fn forced_goal(&self, world: &World, plan: Plan) -> Option<Goal> {
+        let statuses: Vec<_> = world.nodes.iter().map(|it| faults::status(it)).collect();
+        let remaining = &statuses[plan.homes()];
+        // F3: these nodes can vote until one of them restarts.
+        remaining
+            .iter()
+            .find(|it| it.standing() == NodeState::Absent)?;
+        let served = self
+            .library
+            .find(remaining.iter().filter_map(|it| it.served()).max()?);
+        let status = |name: &str| {
+            let home = home_of(name);
+            plan.homes().contains(&home).then(|| &statuses[home])
+        };
+        let stored = self
+            .stored(world, plan)
+            .filter(|it| prefers_stored(&served, it, status));
+        let view = stored.unwrap_or(served);
+        // F1: every member that is not abandoned must reply.
+        if view.members().any(|it| {
+            self.scenario
+                .hidden_from_starters
+                .contains(&home_of(&it.name))
+        }) {
+            self.see(Seen::Refused);
+            return None;
+        }
+        Some(Goal::force(&view, plan.topology()))
+    }
+}
+
+each_holds! {
+    a_missed_change_breaks_no_claim: MISSED_CHANGE,
+    a_force_after_a_missed_change_breaks_no_claim: FORCED_AFTER_MISSED_CHANGE,
+}

@@ -1,0 +1,49 @@
+//! Decides whether the view that a process has found may have been replaced (PROTOCOL T10).
+//!
+//! A membership change needs only a majority, so a member can miss it and keep serving the old
+//! view. If the other old members then restart empty, that looks like a lost majority, although the
+//! cluster runs on nodes that the old view does not name. A bootstrap or `force` of the old view
+//! would create a second cluster.
+
+use crate::membership::identity::is_listed;
+use crate::membership::topology::Node;
+use crate::membership::view::View;
+use crate::node::message::NodeStatus;
+
+/// Returns true if a majority may have left `view` unnoticed, because fewer than half of its
+/// members reply with their data. `status` returns a member's status by name.
+pub fn may_be_outdated<'s>(view: &View, status: impl Fn(&str) -> Option<&'s NodeStatus>) -> bool {
+    !view.is_confirmed_by(|node| {
+        status(&view.member(node).name).is_some_and(|status| is_listed(view, node, status))
+    })
+}
+
+/// Returns true if a configured node, given by name and address, is outside `view` but may be a
+/// member of a later view. It must reply, or be abandoned, before a process relies on `view`.
+pub fn may_have_joined<'s>(
+    view: &View,
+    configured: (&str, &str),
+    status: impl Fn(&str) -> Option<&'s NodeStatus>,
+) -> bool {
+    !view
+        .members()
+        .any(|member| is_same_node(member, configured))
+        && may_be_outdated(view, status)
+}
+
+/// Returns true if a process must continue from `stored`, which a server has kept but does not
+/// serve, instead of from `view`.
+pub fn prefers_stored<'s>(
+    view: &View,
+    stored: &View,
+    status: impl Fn(&str) -> Option<&'s NodeStatus>,
+) -> bool {
+    stored.cluster() == view.cluster()
+        && stored.id().epoch > view.id().epoch
+        && may_be_outdated(view, status)
+}
+
+/// Returns true if the configured node has the name or the address of `member`.
+pub(crate) fn is_same_node(member: &Node, (name, address): (&str, &str)) -> bool {
+    member.name == name || !address.is_empty() && member.address == address
+}
