@@ -6,6 +6,7 @@ mod config_check;
 pub(crate) mod connect;
 pub(crate) mod driver;
 mod failover;
+pub(crate) mod fan_out;
 mod locked_out;
 pub(crate) mod membership;
 pub(crate) mod nodes;

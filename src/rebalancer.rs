@@ -41,8 +41,9 @@ pub use crate::proto::membership::view::View;
 pub use crate::proto::node::message::ViewId;
 
 use crate::clock::{self, StallAwareTimeout};
+use crate::cluster::fan_out::STEP_TIMEOUT;
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
-use crate::cluster::snapshot::{ClusterSnapshot, STEP_TIMEOUT};
+use crate::cluster::snapshot::ClusterSnapshot;
 use crate::lease::leases::Leases;
 use crate::node;
 use crate::proto::membership::placeholder::is_exclusion;

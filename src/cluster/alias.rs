@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use ringlock_ring::NodeIndex;
 
 use crate::clock;
-use crate::cluster::snapshot::STEP_TIMEOUT;
+use crate::cluster::fan_out::STEP_TIMEOUT;
 use crate::config::{ConfigError, OnDataLoss};
 use crate::node::wait_queue::WaitQueues;
 use crate::node::{self, Interest, Node, RecallSink, ReplyTo, Watch};

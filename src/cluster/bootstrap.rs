@@ -10,10 +10,11 @@ use futures_util::future::join_all;
 
 use crate::clock::{self, StallAwareTimeout};
 use crate::cluster::failover::{Stop, stop_former_primaries};
+use crate::cluster::fan_out::{STEP_TIMEOUT, ask_all, send_all};
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::progress::Listener;
 use crate::cluster::registry::NodeRegistry;
-use crate::cluster::snapshot::{ClusterSnapshot, STEP_TIMEOUT, ask_all, send_all};
+use crate::cluster::snapshot::ClusterSnapshot;
 use crate::error::{Cause, Error, NodeCause};
 use crate::node;
 use crate::proto::membership::bootstrap::{Bootstrap, Goal, History, Report, Step, StopReason};

@@ -298,12 +298,16 @@ async fn join(
         if registry.verify_aliases(&known, snapshot).await? {
             continue;
         }
-        if must_restart
-            && let Some(stored) = seeds.stored_view().await?
-            && stored.id().epoch > known.id().epoch
-        {
+        if let Some(stored) = snapshot.later_view_stored_on(seeds, &known).await? {
             known = stored;
             continue;
+        }
+        // T10: once connected, this router would bootstrap `known`. A `force` makes this check
+        // later, when it knows which nodes are abandoned.
+        let others = snapshot.possible_members(&known, registry.seeds());
+        if !options.accepts_stored_view && others.iter().any(|it| seeds.status(&it.name).is_none())
+        {
+            return Ok(Round::silent(seeds));
         }
         // A retired node serves the view that it left in, which may be long outdated.
         let is_served = snapshot.newest().is_some() || seeds.newest().is_some() && !must_restart;

@@ -10,8 +10,9 @@ use std::sync::Arc;
 use ringlock_ring::NodeIndex;
 
 use crate::clock;
+use crate::cluster::fan_out::{STEP_TIMEOUT, send_all};
 use crate::cluster::nodes::NodeHandle;
-use crate::cluster::snapshot::{ClusterSnapshot, STEP_TIMEOUT, send_all};
+use crate::cluster::snapshot::ClusterSnapshot;
 use crate::node::ReplyTo;
 use crate::proto::membership::placeholder::is_exclusion;
 use crate::proto::membership::seal::same_lineage;

@@ -6,8 +6,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use crate::clock::StallAwareTimeout;
+use crate::cluster::fan_out::send_all;
 use crate::cluster::nodes::NodeHandle;
-use crate::cluster::snapshot::{ClusterSnapshot, send_all};
+use crate::cluster::snapshot::ClusterSnapshot;
 use crate::proto::membership::former_primary;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{Answer, Reply, Request};

@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
+use crate::cluster::options::ConnectOptions;
 use crate::cluster::registry::NodeRegistry;
-use crate::proto::membership::topology::Topology;
 use crate::proto::membership::view::View;
 use crate::runtime::fork::ProcessOrigin;
 use crate::telemetry::events;
@@ -21,8 +21,8 @@ use crate::telemetry::stats::Counters;
 /// Dropping the `Membership` aborts the reconciler and closes every node.
 pub(crate) struct Membership {
     registry: Arc<NodeRegistry>,
-    /// The topology in the router's configuration.
-    pub(crate) configured: Topology,
+    /// The settings with which the router has connected.
+    pub(crate) options: ConnectOptions,
     /// Read by every call on every thread. `ArcSwap` keeps readers from contending on a cache line.
     current: ArcSwap<ViewNodes>,
     /// Held while the view is switched.
@@ -39,7 +39,7 @@ impl Membership {
     /// switch to a newer view, and must not block.
     pub(crate) fn new(
         nodes: ViewNodes,
-        configured: Topology,
+        options: ConnectOptions,
         registry: Arc<NodeRegistry>,
         counters: Arc<Counters>,
         on_change: impl Fn() + Send + Sync + 'static,
@@ -48,7 +48,7 @@ impl Membership {
         counters.meter.moved(view.id(), view.next().is_some());
         Arc::new(Self {
             registry,
-            configured,
+            options,
             current: ArcSwap::from_pointee(nodes),
             switching: Mutex::default(),
             counters,

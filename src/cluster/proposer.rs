@@ -8,8 +8,8 @@ use futures_util::stream::FuturesUnordered;
 use ringlock_ring::NodeIndex;
 
 use crate::clock;
+use crate::cluster::fan_out::STEP_TIMEOUT;
 use crate::cluster::nodes::NodeHandle;
-use crate::cluster::snapshot::STEP_TIMEOUT;
 use crate::error::Error;
 use crate::node;
 use crate::proto::backoff::Backoff;

@@ -63,6 +63,7 @@ use tokio::task::{JoinError, JoinSet};
 
 use crate::clock;
 use crate::cluster::bootstrap::{BootstrapCaller, Outcome};
+use crate::cluster::fan_out::STEP_TIMEOUT;
 use crate::cluster::membership::Membership;
 use crate::cluster::nodes::{NodeHandle, Outlook, ViewNodes};
 use crate::cluster::options::ConnectOptions;
@@ -71,7 +72,7 @@ use crate::cluster::proposer::Vote;
 use crate::cluster::recheck::{Found, ask_other_nodes, before_quarantine, check_members};
 use crate::cluster::refresh::RefreshSignal;
 use crate::cluster::registry::NodeRegistry;
-use crate::cluster::snapshot::{ClusterSnapshot, STEP_TIMEOUT};
+use crate::cluster::snapshot::ClusterSnapshot;
 use crate::cluster::timing::{
     MAX_BACKOFF_EXPONENT, MIN_POLL_INTERVAL, ProposalTimer, any_reconnects, idle_until,
     proposal_jitter,

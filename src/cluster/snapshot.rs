@@ -3,17 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use ringlock_ring::NodeIndex;
 
-use crate::clock::{self, StallAwareTimeout};
+use crate::clock;
+use crate::cluster::fan_out::{STEP_TIMEOUT, gather, send_all};
 use crate::cluster::nodes::NodeHandle;
 use crate::error::{Cause, Error, NodeCause};
 use crate::node;
 use crate::proto::membership::identity::{identify, is_listed, stored_view, supersedes};
-use crate::proto::membership::recovery::{VoteOutlook, vote_outlook};
+use crate::proto::membership::missed_change::{may_have_joined, prefers_stored};
 use crate::proto::membership::topology::TopologyError;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{
@@ -23,57 +22,9 @@ use crate::proto::quorum::majority;
 use crate::proto::time::Instant;
 use crate::telemetry::events;
 
-/// How long a node may take to report its status.
-pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// How long to wait for the remaining nodes once a majority has replied. This keeps a hung node
 /// from delaying the check of a working cluster.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(250);
-
-/// Sends `request(index)` to every node, in parallel.
-pub(crate) async fn ask_all(
-    handles: &[NodeHandle],
-    request: impl Fn(usize) -> Request,
-) -> Vec<Answer> {
-    let requests = handles.iter().enumerate();
-    send_all(requests.map(|(index, handle)| (handle.clone(), request(index)))).await
-}
-
-/// Sends each node its request, in parallel. Returns the answers in the same order.
-pub(crate) async fn send_all(
-    requests: impl IntoIterator<Item = (NodeHandle, Request)>,
-) -> Vec<Answer> {
-    gather(requests.into_iter().collect(), |_| STEP_TIMEOUT).await
-}
-
-/// Sends each node its request. Once a majority has replied, waits for the rest no longer than the
-/// smallest `grace` of any reply.
-async fn gather(
-    requests: Vec<(NodeHandle, Request)>,
-    grace: impl Fn(&Answer) -> Duration,
-) -> Vec<Answer> {
-    let deadline = clock::now() + STEP_TIMEOUT;
-    let silent = || Err(NodeError::new(NodeErrorKind::Timeout, "no answer yet"));
-    let mut answers: Vec<Answer> = requests.iter().map(|_| silent()).collect();
-    let enough = majority(requests.len());
-    let calls = requests.into_iter().enumerate();
-    let mut calls: FuturesUnordered<_> = calls
-        .map(|(index, (handle, request))| async move {
-            (index, node::call(&*handle.node, request, deadline).await)
-        })
-        .collect();
-    let mut timeout = StallAwareTimeout::until(deadline);
-    let (mut answered, mut left) = (0, STEP_TIMEOUT);
-    while let Some(Some((index, answer))) = timeout.limit(calls.next()).await {
-        answered += usize::from(answer.is_ok());
-        left = left.min(grace(&answer));
-        answers[index] = answer;
-        if answered >= enough {
-            timeout.shorten_to(left);
-        }
-    }
-    answers
-}
 
 /// Returns the served view from a STATUS reply.
 fn served(answer: &Answer) -> Option<ViewId> {
@@ -364,14 +315,40 @@ impl<'p> ClusterSnapshot<'p> {
         self.later_stored_view(known).await
     }
 
-    /// Returns a later view that a server has only stored, if `known` would be restarted without
-    /// a vote: that view may have more members or a longer `max_ttl`.
+    /// Returns a later view that a server has only stored, if `known` could be restarted without
+    /// a vote: that view may have more members or a longer `max_ttl` (T10).
     pub(crate) async fn later_stored_view(&self, known: &View) -> Result<Option<View>, Error> {
-        if vote_outlook(known, |name| self.status(name)) != VoteOutlook::NeedsBootstrap {
+        self.later_view_stored_on(self, known).await
+    }
+
+    /// Like [`later_stored_view`](Self::later_stored_view), but reads the views from `servers`.
+    /// `self` must be the poll of the members of `known`.
+    pub(crate) async fn later_view_stored_on(
+        &self,
+        servers: &ClusterSnapshot<'_>,
+        known: &View,
+    ) -> Result<Option<View>, Error> {
+        let status = |name: &str| self.status(name);
+        if self.can_vote(known) {
             return Ok(None);
         }
-        let stored = self.stored_view().await?;
-        Ok(stored.filter(|stored| stored.id().epoch > known.id().epoch))
+        let stored = servers.stored_view().await?;
+        Ok(stored.filter(|stored| prefers_stored(known, stored, status)))
+    }
+
+    /// Returns the `configured` nodes that may have joined the cluster after `known` (T10). `self`
+    /// must be the poll of its members.
+    pub(crate) fn possible_members(
+        &self,
+        known: &View,
+        mut configured: Vec<NodeHandle>,
+    ) -> Vec<NodeHandle> {
+        configured.retain(|it| {
+            may_have_joined(known, (&it.name, &it.node.address()), |name| {
+                self.status(name)
+            })
+        });
+        configured
     }
 
     /// Returns the view of a cluster that was recreated on a majority of the nodes by a process

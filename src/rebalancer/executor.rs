@@ -8,10 +8,11 @@ use ringlock_ring::NodeIndex;
 
 use crate::clock;
 use crate::cluster::driver::{self, Former};
+use crate::cluster::fan_out::send_all;
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
-use crate::cluster::snapshot::{ClusterSnapshot, send_all};
+use crate::cluster::snapshot::ClusterSnapshot;
 use crate::error::NodeCause;
 use crate::proto::membership::transition::{Action, Goal, Obstacle, Transition, WaitReason};
 use crate::proto::membership::view::View;

@@ -8,9 +8,11 @@ use std::time::Duration;
 use super::{Change, Moves, Phase, Progress, RebalanceError, Rebalancer, Report, plan};
 use crate::clock;
 use crate::cluster::bootstrap::{self, BootstrapCaller, Outcome};
+use crate::cluster::fan_out::send_all;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::progress::Listener;
-use crate::cluster::snapshot::{ClusterSnapshot, send_all};
+use crate::cluster::snapshot::ClusterSnapshot;
+use crate::error::Error;
 use crate::proto::membership::bootstrap::Goal;
 use crate::proto::membership::topology::Topology;
 use crate::proto::membership::transition::{Obstacle, quarantine};
@@ -197,14 +199,40 @@ impl Rebalancer {
         abandoned: impl IntoIterator<Item = String>,
         changes: impl IntoIterator<Item = Change>,
     ) -> Result<Assessment, RebalanceError> {
+        let first_known = Arc::clone(&self.leases.nodes().view);
         // The refresh may fail because too few nodes are left.
         let _ = self.refreshed().await;
-        let view_nodes = self.leases.nodes();
-        let before = Arc::clone(&view_nodes.view);
         let abandoned: BTreeSet<String> = abandoned.into_iter().collect();
+        let membership = &self.leases.membership;
+        let (mut view_nodes, mut others);
+        // T10: the remaining nodes may know a later view than this router.
+        let (snapshot, outside) = loop {
+            view_nodes = self.leases.nodes();
+            let snapshot = ClusterSnapshot::poll_all(view_nodes.handles()).await;
+            others = snapshot.possible_members(&view_nodes.view, membership.registry().seeds());
+            let outside = ClusterSnapshot::poll_all(&others).await;
+            let Some(later) = later_view(&view_nodes.view, &snapshot, &outside).await? else {
+                break (snapshot, outside);
+            };
+            let members = membership.registry().members(&later)?;
+            membership.advance_to(later, members);
+        };
+        let before = Arc::clone(&view_nodes.view);
+        let is_unknown = |name: &&String| {
+            before
+                .index_of(name)
+                .or(first_known.index_of(name))
+                .is_none()
+                && others.iter().all(|it| *it.name != **name)
+        };
+        if let Some(name) = abandoned.iter().find(is_unknown) {
+            return Err(RebalanceError::UnknownNode { name: name.clone() });
+        }
         let topology = remaining_topology(&before, &abandoned, changes)?;
-        let snapshot = ClusterSnapshot::poll_all(view_nodes.handles()).await;
-        let answering = snapshot.answers().map(|(handle, _)| handle);
+        let answering = snapshot
+            .answers()
+            .chain(outside.answers())
+            .map(|(handle, _)| handle);
         let answering: Vec<NodeHandle> = answering
             .filter(|handle| abandoned.contains(&*handle.name))
             .cloned()
@@ -229,8 +257,12 @@ impl Rebalancer {
         // Every process quarantines the servers in the same order.
         left.sort_by(|a, b| a.name.cmp(&b.name));
         check_all_replied(&left, &snapshot)?;
+        // T10: any other router has made this check when it connected.
+        if membership.options.accepts_stored_view {
+            check_all_replied(others.iter().filter(is_left), &outside)?;
+        }
         let mut goal = Goal::force(&before, topology);
-        goal.cover_configuration(&self.leases.membership.configured);
+        goal.cover_configuration(&membership.options.topology);
         Ok(Assessment {
             goal,
             before,
@@ -239,6 +271,22 @@ impl Rebalancer {
             abandoned,
         })
     }
+}
+
+/// Returns a view after `known` that one of its `members`, or a node `outside` it, serves or has
+/// stored.
+async fn later_view(
+    known: &View,
+    members: &ClusterSnapshot<'_>,
+    outside: &ClusterSnapshot<'_>,
+) -> Result<Option<View>, Error> {
+    for servers in [members, outside] {
+        let stored = members.later_view_stored_on(servers, known).await?;
+        if let Some(later) = servers.successor(known).await.or(stored) {
+            return Ok(Some(later));
+        }
+    }
+    Ok(None)
 }
 
 /// Tries to quarantine the abandoned nodes that still respond.
@@ -261,12 +309,6 @@ fn remaining_topology(
     abandoned: &BTreeSet<String>,
     changes: impl IntoIterator<Item = Change>,
 ) -> Result<Topology, RebalanceError> {
-    if let Some(name) = abandoned
-        .iter()
-        .find(|name| before.index_of(name).is_none())
-    {
-        return Err(RebalanceError::UnknownNode { name: name.clone() });
-    }
     let changes: Vec<Change> = changes.into_iter().collect();
     let reduce = |topology: &Topology| -> Result<Topology, RebalanceError> {
         let mut topology = topology.clone();
@@ -304,12 +346,12 @@ fn sets_default_replicas(change: &Change) -> bool {
 }
 
 /// Fails unless every remaining node in `left` has responded.
-fn check_all_replied(
-    left: &[NodeHandle],
+fn check_all_replied<'h>(
+    left: impl IntoIterator<Item = &'h NodeHandle>,
     snapshot: &ClusterSnapshot<'_>,
 ) -> Result<(), RebalanceError> {
     let nodes: Vec<_> = left
-        .iter()
+        .into_iter()
         .filter(|handle| snapshot.status(&handle.name).is_none())
         .map(|handle| (handle.name.to_string(), Obstacle::Silent))
         .collect();

@@ -247,8 +247,7 @@ async fn establish(
     closing.disarm();
     let scheduler = Arc::clone(&context.scheduler);
     let counters = Arc::clone(&context.counters);
-    let configured = options.topology.clone();
-    let membership = Membership::new(nodes, configured, registry, counters, move || {
+    let membership = Membership::new(nodes, options.clone(), registry, counters, move || {
         scheduler.on_view_change()
     });
     let defaults = Defaults {

@@ -29,6 +29,7 @@ mod kubernetes;
 mod locks;
 mod lost_clusters;
 mod membership;
+mod missed_changes;
 mod node_lists;
 mod nonces;
 mod one_server;

@@ -9,18 +9,18 @@ use crate::membership::{self, SHORT};
 use crate::testbed::{Job, Run, Testbed, WAIT, until};
 
 #[track_caller]
-fn succeed(testbed: &Testbed, line: &str) {
+pub(crate) fn succeed(testbed: &Testbed, line: &str) {
     let run = testbed.shell(line);
     assert_eq!(run.code, 0, "{line}: {run:?}");
 }
 
 #[track_caller]
-fn change(testbed: &Testbed, change: &str) {
+pub(crate) fn change(testbed: &Testbed, change: &str) {
     succeed(testbed, &format!("ringlock plan {change} --out plan.json"));
     succeed(testbed, "ringlock apply plan.json");
 }
 
-fn save(server: &RedisServer) {
+pub(crate) fn save(server: &RedisServer) {
     redis::cmd("SAVE").exec(&mut server.client()).unwrap();
 }
 

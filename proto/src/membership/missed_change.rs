@@ -6,6 +6,7 @@
 //! would create a second cluster.
 
 use crate::membership::identity::is_listed;
+use crate::membership::recovery::{VoteOutlook, vote_outlook};
 use crate::membership::topology::Node;
 use crate::membership::view::View;
 use crate::node::message::NodeStatus;
@@ -38,9 +39,11 @@ pub fn prefers_stored<'s>(
     stored: &View,
     status: impl Fn(&str) -> Option<&'s NodeStatus>,
 ) -> bool {
-    stored.cluster() == view.cluster()
-        && stored.id().epoch > view.id().epoch
-        && may_be_outdated(view, status)
+    // A bootstrap renames its cluster, so the next one cannot rely on the name.
+    let needs_bootstrap = vote_outlook(view, &status) == VoteOutlook::NeedsBootstrap;
+    let is_same_cluster = stored.cluster() == view.cluster();
+    stored.id().epoch > view.id().epoch
+        && (needs_bootstrap || is_same_cluster && may_be_outdated(view, status))
 }
 
 /// Returns true if the configured node has the name or the address of `member`.

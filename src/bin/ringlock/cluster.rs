@@ -18,6 +18,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use ringlock::node::redis::inspect::{Facts, Inspector, Server};
 use ringlock::proto::membership::identity::{identify, stored_view};
+use ringlock::proto::membership::missed_change::prefers_stored;
 use ringlock::proto::membership::recovery::{VoteOutlook, vote_outlook};
 use ringlock::proto::membership::seal::is_sealed;
 use ringlock::proto::membership::topology::Node as Member;
@@ -415,10 +416,7 @@ impl ClusterSnapshot<'_> {
 
     /// Returns the newest view that a server has, whether or not it serves that view.
     fn stored_view(&self) -> Option<View> {
-        let reports = self.server_reports.iter();
-        let documents = reports.filter_map(|report| report.seen.as_ref().ok()?.document.as_ref());
-        let views = documents.filter_map(|document| stored_view(document).ok());
-        views.max_by_key(View::id)
+        newest_stored(&self.server_reports)
     }
 
     /// Returns the members of the newest stored view that have no report.
@@ -492,12 +490,27 @@ impl ClusterSnapshot<'_> {
     }
 }
 
-/// Returns the newest served view whose document is readable.
+/// Returns the newest served view whose document is readable, or a later stored view if the serving
+/// nodes have missed that one (T10).
 pub(crate) fn newest(server_reports: &[ServerReport<'_>]) -> Option<View> {
     let seen = server_reports.iter().filter_map(|s| s.seen.as_ref().ok());
     let views = seen.filter_map(|seen| {
         let document = seen.document.as_ref()?;
         View::read(seen.serving()?, document).ok()
     });
+    let served = views.max_by_key(View::id)?;
+    let status = |name: &str| {
+        let member = served.member(served.index_of(name)?);
+        let report = server_reports.iter().find(|it| it.matches_member(member))?;
+        Some(&report.seen.as_ref().ok()?.status)
+    };
+    let stored = newest_stored(server_reports).filter(|it| prefers_stored(&served, it, status));
+    stored.or(Some(served))
+}
+
+/// Returns the newest view that a server has, whether or not it serves that view.
+fn newest_stored(server_reports: &[ServerReport<'_>]) -> Option<View> {
+    let seen = server_reports.iter().filter_map(|it| it.seen.as_ref().ok());
+    let views = seen.filter_map(|seen| stored_view(seen.document.as_ref()?).ok());
     views.max_by_key(View::id)
 }

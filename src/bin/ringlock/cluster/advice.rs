@@ -2,6 +2,7 @@
 
 use ringlock::proto::escape::shell_quote;
 use ringlock::proto::membership::identity::{identifies, is_listed};
+use ringlock::proto::membership::missed_change::may_have_joined;
 use ringlock::proto::membership::recovery::{VoteOutlook, vote_outlook};
 use ringlock::proto::membership::topology::{Node, Topology};
 use ringlock::proto::membership::view::View;
@@ -32,6 +33,9 @@ pub(crate) struct Advice {
     /// The unreachable nodes.
     #[serde(skip)]
     lost: Vec<String>,
+    /// The unreachable configured nodes that may have joined after the known view.
+    #[serde(skip)]
+    pub(crate) possible_members: Vec<String>,
 }
 
 impl Advice {
@@ -45,6 +49,12 @@ impl Advice {
         let steps = self.next.iter().zip(&self.effects);
         let steps = steps.map(|(command, effect)| format!("next: `{command}` {effect}"));
         let mut lines: Vec<String> = steps.collect();
+        if !self.possible_members.is_empty() {
+            lines.push(format!(
+                "next: before anything else, make {} reachable from here: the nodes that reply may have missed a membership change, and the cluster may be running there; remove a node from the configuration only if you know that it has left the cluster",
+                self.possible_members.join(", ")
+            ));
+        }
         if !self.if_lost.is_empty() {
             let edits = self.if_lost_edits.iter();
             let edits = edits.map(|edit| format!("{edit} in every configuration file, then "));
@@ -69,9 +79,15 @@ impl ClusterSnapshot<'_> {
         if self.served_elsewhere().is_some() {
             return advice;
         }
+        let known = self.view.as_ref().or(stored.as_ref());
+        advice.possible_members = known
+            .map(|it| self.silent_possible_members(it))
+            .unwrap_or_default();
         // A bootstrap needs every member.
         let is_complete = |view: &View| {
-            self.lost_among(view.members()).is_empty() && self.serving_elsewhere.is_empty()
+            self.lost_among(view.members()).is_empty()
+                && self.serving_elsewhere.is_empty()
+                && advice.possible_members.is_empty()
         };
         if self.view_state() == ViewState::None
             || self.has_lost_majority() && self.view.as_ref().is_some_and(is_complete)
@@ -82,7 +98,7 @@ impl ClusterSnapshot<'_> {
                 advice.run(READMIT, READMITS);
             }
         }
-        let Some(view) = self.view.as_ref().or(stored.as_ref()) else {
+        let Some(view) = known else {
             let configured = config.layout();
             advice.lost = self.lost_among(&configured.nodes);
             advice.add_force([&configured]);
@@ -93,6 +109,7 @@ impl ClusterSnapshot<'_> {
             self.add_repairs(view, &mut advice);
             advice.add_removal(view);
         } else {
+            advice.lost.extend(advice.possible_members.clone());
             let topologies = view.next().into_iter().chain([view.topology()]);
             advice.add_force(topologies);
         }
@@ -108,6 +125,17 @@ impl ClusterSnapshot<'_> {
         });
         voters.count() >= majority(view.acceptors().len())
             && vote_outlook(view, status) == VoteOutlook::Votes
+    }
+
+    /// Returns the configured nodes that do not answer, and may have joined after `view` (T10).
+    pub(super) fn silent_possible_members(&self, view: &View) -> Vec<String> {
+        let silent = self.server_reports.iter().filter(|it| {
+            let node = (&*it.name, &*it.node.server.address());
+            it.node.is_configured
+                && !it.answers()
+                && may_have_joined(view, node, |name| self.status(name))
+        });
+        silent.map(|it| it.name.clone()).collect()
     }
 
     /// Returns the `members` that do not answer.

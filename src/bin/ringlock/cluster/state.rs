@@ -88,6 +88,11 @@ impl State {
 impl ClusterSnapshot<'_> {
     /// Returns each node's state and optional explanation, in the order of the server reports.
     pub(crate) fn states(&self) -> Vec<(State, Option<String>)> {
+        let possible_members = self
+            .view
+            .as_ref()
+            .map(|view| self.silent_possible_members(view))
+            .unwrap_or_default();
         let states = self
             .server_reports
             .iter()
@@ -132,6 +137,9 @@ impl ClusterSnapshot<'_> {
                                 "; the cluster has this node at {}: correct the url",
                                 printable(address.as_bytes())
                             ),
+                            None if possible_members.contains(&server_report.name) => {
+                                "; it is not in this view, but may be in a later one".into()
+                            }
                             None if has_left => {
                                 "; it has left the cluster: remove it from the configuration".into()
                             }

@@ -328,7 +328,10 @@ fn human(status: &Status, meaning: String, steps: &[String]) -> String {
         text += &format!("\nless safe than configured: {lacks}; {remedy}");
     }
     for name in &status.unconfigured {
-        text += &format!("\nnode {name} is in the view but not in the configuration: add it");
+        text += &format!("\nnode {name} is in the view but not in the configuration");
+        if status.advice.possible_members.is_empty() {
+            text += ": add it";
+        }
     }
     for semaphore in &status.permits {
         text += &format!("\n{}", permits::human(semaphore));

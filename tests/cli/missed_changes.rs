@@ -1,0 +1,104 @@
+//! A member that was cut off during a change, and still serves the old view (PROTOCOL T10).
+
+use ringlock_test_support::RedisServer;
+use ringlock_test_support::proxy::{Mode, Proxy};
+
+use crate::membership::SHORT;
+use crate::snapshots::{change, save, succeed};
+use crate::testbed::Testbed;
+
+const FORCE: &str = "ringlock force --i-promise-they-never-return";
+
+/// Five servers behind proxies. The cluster starts on a, b and c.
+struct Deployment {
+    testbed: Testbed,
+    proxies: Vec<Proxy>,
+    urls: Vec<String>,
+}
+
+impl Deployment {
+    fn new() -> Self {
+        let testbed = Testbed::new(5, 1);
+        let proxy = |server: &RedisServer| Proxy::in_mode(server.socket(), Mode::Pass);
+        let proxies: Vec<_> = testbed.servers.iter().map(proxy).collect();
+        let urls: Vec<_> = proxies.iter().map(Proxy::url).collect();
+        testbed.configure(&urls[..3], 1, SHORT);
+        succeed(&testbed, "ringlock init --now");
+        Self {
+            testbed,
+            proxies,
+            urls,
+        }
+    }
+
+    fn change_without_c(&self, plan: &str) {
+        self.proxies[2].set(Mode::Cut);
+        change(&self.testbed, plan);
+        self.proxies[2].set(Mode::Pass);
+    }
+
+    /// The cluster has moved to c, d and e, but only c can be reached. a and b are down.
+    fn moved() -> Self {
+        let mut this = Self::new();
+        let (d, e) = (&this.urls[3], &this.urls[4]);
+        this.change_without_c(&format!(
+            "add d --url {d} --and add e --url {e} --and remove a --and remove b"
+        ));
+        this.testbed.configure(&this.urls, 1, SHORT);
+        this.testbed.servers[..2]
+            .iter_mut()
+            .for_each(RedisServer::kill);
+        this.set_new_nodes(Mode::Cut);
+        this
+    }
+
+    fn set_new_nodes(&self, mode: Mode) {
+        self.proxies[3..].iter().for_each(|proxy| proxy.set(mode));
+    }
+}
+
+#[test]
+fn the_old_view_is_not_bootstrapped_while_a_configured_node_is_unreachable() {
+    let mut deployment = Deployment::moved();
+    deployment.testbed.servers[..2]
+        .iter_mut()
+        .for_each(RedisServer::restart);
+    let Deployment { testbed, urls, .. } = &deployment;
+    let by_url = format!("--nodes {}", urls[2..].join(","));
+    for source in ["", &by_url] {
+        for command in ["exec k --wait 5s -- true", "readmit --wait"] {
+            let run = testbed.shell(&format!("ringlock {source} {command}"));
+            assert!(run.code == 3 && run.stderr.contains(&urls[3]), "{run:?}");
+        }
+    }
+    let (human, _) = testbed.both(&["status"], 4);
+    assert!(human.contains("make d, e reachable"), "{human}");
+    assert!(!human.contains("it has left the cluster:"), "{human}");
+    deployment.set_new_nodes(Mode::Pass);
+    succeed(testbed, "ringlock exec k -- true");
+}
+
+#[test]
+fn a_force_needs_every_configured_node_unless_it_is_abandoned() {
+    let Deployment { testbed, .. } = &Deployment::moved();
+    let run = testbed.shell(&format!("{FORCE} --abandon a --abandon b"));
+    assert!(run.code == 2 && run.stderr.contains("node d"), "{run:?}");
+    let (_, status) = testbed.both(&["status"], 4);
+    succeed(testbed, status["if_lost"][0].as_str().unwrap());
+    succeed(testbed, "ringlock exec k -- true");
+}
+
+#[test]
+fn a_force_continues_from_a_later_stored_view() {
+    let mut deployment = Deployment::new();
+    deployment.change_without_c("max-ttl 2s");
+    let Deployment { testbed, urls, .. } = &mut deployment;
+    testbed.servers[0].kill();
+    save(&testbed.servers[1]);
+    testbed.servers[1].restart();
+    succeed(testbed, &format!("{FORCE} --abandon a"));
+    succeed(
+        testbed,
+        &format!("ringlock exec --nodes {} k --ttl 2s -- true", urls[1]),
+    );
+}
