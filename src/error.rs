@@ -215,11 +215,11 @@ pub enum Error {
         /// What prevents the bootstrap, and how to proceed.
         detail: String,
     },
-    /// Some nodes are unreachable and the rest serve no view, so the router cannot tell whether a
-    /// cluster exists. The error clears once the nodes are reachable.
+    /// Some nodes are unreachable and too few of the rest serve a view, so the router cannot tell
+    /// where the cluster runs. The error clears once the nodes are reachable.
     #[error("{}: {}", Reached(*answered), Causes(causes))]
     Unreachable {
-        /// The number of nodes that responded. None of them serves a view.
+        /// The number of nodes that responded.
         answered: usize,
         /// Why each of the other nodes is unreachable.
         causes: Vec<NodeCause>,

@@ -280,7 +280,7 @@ async fn join(
         if snapshot.check().is_err() && registry.verify_aliases(&known, snapshot).await? {
             continue;
         }
-        if let Some(newer) = snapshot.check()?.later_view(&known).await? {
+        if let Some(newer) = snapshot.check_members(&known)?.later_view(&known).await? {
             known = newer;
             continue;
         }

@@ -12,7 +12,7 @@ use crate::cluster::nodes::NodeHandle;
 use crate::error::{Cause, Error, NodeCause};
 use crate::node;
 use crate::proto::membership::identity::{identify, is_listed, stored_view, supersedes};
-use crate::proto::membership::missed_change::{may_have_joined, prefers_stored};
+use crate::proto::membership::missed_change::{may_be_outdated, may_have_joined, prefers_stored};
 use crate::proto::membership::topology::TopologyError;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{
@@ -111,12 +111,24 @@ impl<'p> ClusterSnapshot<'p> {
     /// Fails if a server is unsuitable or denies access, or if two nodes are the same server, which
     /// would vote twice.
     pub(crate) fn check(&self) -> Result<&Self, Error> {
+        self.check_except(|_| false)
+    }
+
+    /// Like [`check`](Self::check), for the members of `view`. A primary that a failover has demoted
+    /// counts as unreachable while the other members can serve without it.
+    pub(crate) fn check_members(&self, view: &View) -> Result<&Self, Error> {
+        let is_confirmed = !may_be_outdated(view, |name| self.status(name));
+        self.check_except(|error| is_confirmed && error.is_replica())
+    }
+
+    fn check_except(&self, is_tolerated: impl Fn(&NodeError) -> bool) -> Result<&Self, Error> {
         let is_unfit = |cause: &NodeCause| {
             let Cause::Failed(error) = &cause.cause else {
                 return false;
             };
             let kind = error.kind();
             matches!(kind, NodeErrorKind::Denied | NodeErrorKind::Unsuitable)
+                && !is_tolerated(error)
         };
         if let Some(cause) = self.silent.iter().find(|cause| is_unfit(cause)) {
             return Err(Error::Node(cause.clone()));

@@ -1,12 +1,14 @@
-//! What `doctor` says about nodes that can fail over, and whether its remedy works.
+//! What the commands do and advise when nodes can fail over, and whether the advice works.
 
 use std::io::{BufRead, BufReader};
 
 use ringlock_test_support::edition::Edition;
+use ringlock_test_support::proxy::{Mode, Proxy, Target};
 use ringlock_test_support::{RedisCluster, RedisServer};
 use serde_json::Value;
 
 use crate::membership::SHORT;
+use crate::snapshots::{save, succeed};
 use crate::testbed::{Job, Testbed, until};
 
 /// Starts a primary, and `replicas` replicas that are in sync with it.
@@ -181,4 +183,37 @@ fn a_file_that_names_a_promoted_replica_is_told_the_real_address() {
         text.contains("correct the url") && !text.contains("readmit"),
         "{text}"
     );
+}
+
+#[test]
+fn a_demoted_member_does_not_keep_processes_from_connecting() {
+    let testbed = Testbed::short(4, 4, 3);
+    let (_successor, port) = RedisServer::start_on_tcp(&[]);
+    let mut demote = redis::cmd("REPLICAOF");
+    demote
+        .arg("127.0.0.1")
+        .arg(port)
+        .exec(&mut testbed.servers[0].client())
+        .unwrap();
+    succeed(&testbed, "ringlock exec k -- true");
+    succeed(&testbed, "ringlock drain a");
+}
+
+#[test]
+fn a_former_primary_is_readmitted_after_the_restart_that_status_advises() {
+    let mut testbed = Testbed::new(4, 1);
+    let target = Target::new(testbed.servers[0].socket());
+    let virtual_ip = Proxy::on(testbed.folder.path().join("a"), target.clone(), Mode::Pass);
+    let mut urls = testbed.urls();
+    urls[0] = virtual_ip.url();
+    testbed.configure(&urls[..3], 1, SHORT);
+    succeed(&testbed, "ringlock init --now");
+    target.set(testbed.servers[3].socket());
+    succeed(&testbed, "ringlock readmit --wait");
+    target.set(testbed.servers[0].socket());
+    let (text, _) = testbed.both(&["status"], 4);
+    assert!(text.contains("restart the server"), "{text}");
+    save(&testbed.servers[0]);
+    testbed.servers[0].restart();
+    succeed(&testbed, "ringlock readmit --wait && ringlock status");
 }

@@ -4,8 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use ringlock::{
-    Cause, Config, ConnectProgress, Error, Init, NodeCause, NodeErrorKind, OnDataLoss, Router,
-    RouterBuilder,
+    Cause, Config, ConnectProgress, Error, Init, NodeCause, OnDataLoss, Router, RouterBuilder,
 };
 use tokio::sync::watch;
 
@@ -34,10 +33,10 @@ pub(crate) async fn connect(config: Config) -> Result<Router, Failure> {
     connect_retrying(config, |_| false).await
 }
 
-/// Returns true if a node's server is unsuitable, which it is during a failover while the node's
+/// Returns true if a node's server is a replica, which it is during a failover while the node's
 /// address still leads to the demoted primary.
 pub(crate) fn may_be_failing_over(error: &Error) -> bool {
-    matches!(error, Error::Node(NodeCause { cause: Cause::Failed(error), .. }) if error.kind() == NodeErrorKind::Unsuitable)
+    matches!(error, Error::Node(NodeCause { cause: Cause::Failed(error), .. }) if error.is_replica())
 }
 
 /// Like [`connect`], but tries again for as long as `should_retry` accepts the error.

@@ -134,6 +134,21 @@ impl NodeError {
         )
     }
 
+    /// Creates the error for a node whose address leads to a replica.
+    #[doc(hidden)]
+    pub fn replica() -> Self {
+        Self::new(
+            NodeErrorKind::Unsuitable,
+            "the server is a replica: connect to the primary",
+        )
+    }
+
+    /// Returns true if the node's address leads to a replica, as it can during a failover.
+    #[doc(hidden)]
+    pub fn is_replica(&self) -> bool {
+        self.message.ends_with(&*Self::replica().message)
+    }
+
     /// Returns the kind of failure.
     pub fn kind(&self) -> NodeErrorKind {
         self.kind

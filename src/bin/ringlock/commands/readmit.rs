@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use ringlock::rebalancer::{Progress, RebalanceError};
+use ringlock::rebalancer::{Obstacle, Progress, RebalanceError};
 use ringlock::{Config, Init, Router};
 use serde::Serialize;
 
@@ -188,11 +188,15 @@ fn readmit_failure(error: RebalanceError, router: &Router) -> Failure {
     match error {
         // There is no membership change to resume or abort.
         RebalanceError::Blocked { nodes } if router.view().next().is_none() => {
+            let next = if nodes.iter().all(|(_, it)| *it == Obstacle::Silent) {
+                "start it and repeat the command, or, if it is permanently lost, run the commands that `ringlock status` prints"
+            } else {
+                "correct what `ringlock status` reports for it, and repeat the command"
+            };
             let nodes = nodes.iter();
             let nodes = nodes.map(|(name, obstacle)| format!("node {name} {obstacle}"));
             let message = nodes.collect::<Vec<_>>().join("; ");
-            Failure::new(Exit::Failed, message)
-                .next("start it and repeat the command, or, if it is permanently lost, run the commands that `ringlock status` prints")
+            Failure::new(Exit::Failed, message).next(next)
         }
         error => change_failure(error, router),
     }

@@ -193,7 +193,7 @@ impl Identity {
     pub(crate) fn check_role(&self) -> Result<(), NodeError> {
         match self.fact("role") {
             Some("master") => Ok(()),
-            _ => unsuitable("the server is a replica: connect to the primary".into()),
+            _ => Err(NodeError::replica()),
         }
     }
 
