@@ -12,7 +12,7 @@ use ringlock_proto::membership::bootstrap::{
     Bootstrap, Goal, History, Report, Step, StopReason, diverges,
 };
 use ringlock_proto::membership::former_primary::was_bypassed;
-use ringlock_proto::membership::identity::{stored_view, vouches_for};
+use ringlock_proto::membership::identity::{has_left, stored_view, vouches_for};
 use ringlock_proto::membership::recovery::{VoteOutlook, vote_outlook};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
@@ -154,8 +154,10 @@ impl Explored {
         }
         if let Some(view) = self.stored(world, plan) {
             let as_stored = restart(&view)?;
+            let is_retired =
+                |home| has_left(&view, name(home), &faults::status(&world.nodes[home]));
             let as_configured = Goal::configured(&view, plan.topology())
-                .filter(|_| names_all_nodes)
+                .filter(|_| names_all_nodes && !plan.homes().any(is_retired))
                 .map(|goal| (goal, plan.homes()));
             let (mut goal, servers) = as_configured.unwrap_or(as_stored);
             if self.scenario.is(Mutant::OwnSettingApplies) {

@@ -120,6 +120,14 @@ pub(crate) fn refuse_divergence(stored: &View, seeds: &[NodeHandle]) -> Result<(
     })
 }
 
+/// Warns if a bootstrap has replaced settings of the `stored` view with the configured ones (T5).
+pub(crate) fn report_override(stored: &View, started: &View) {
+    let differences = differences(stored.topology(), started.topology());
+    if !differences.is_empty() {
+        events::stored_view_overridden(started.id(), &differences.join("; "));
+    }
+}
+
 /// Warns about the differences that the router accepts.
 pub(crate) fn report(options: &ConnectOptions, view: &View, seeds: &[NodeHandle]) {
     if let Some(differences) = mismatch(options, view) {

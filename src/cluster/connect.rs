@@ -17,9 +17,10 @@ use crate::cluster::snapshot::ClusterSnapshot;
 use crate::config::{ConfigError, Init};
 use crate::error::{Cause, Error, NodeCause};
 use crate::proto::membership::bootstrap::Goal;
-use crate::proto::membership::identity::{keeps_address, vouches_for};
+use crate::proto::membership::identity::{has_left, keeps_address, vouches_for};
 use crate::proto::membership::quarantine_record::QuarantineRecord;
 use crate::proto::membership::recovery::{RestartObstacle, VoteOutlook, vote_outlook};
+use crate::proto::membership::topology::Topology;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{NodeErrorKind, NodeStatus};
 use crate::proto::time::Instant;
@@ -153,15 +154,21 @@ async fn round(options: &mut ConnectOptions, registry: &NodeRegistry) -> Result<
     }
     let round = join(options, known, &snapshot, registry).await?;
     if let Round::Connected(view, _) = &round {
-        let serving = snapshot.answers().filter(|(_, it)| it.serving.is_some());
-        let retired = serving.filter(|(seed, _)| view.index_of(&seed.name).is_none());
-        options.retired_seeds = retired.count();
+        options.retired_seeds = retired_count(&snapshot, view);
     }
     // A stored view is compared once it is served: only then can a plan change it.
     if let (false, Round::Connected(view, _)) = (is_served, &round) {
         config_check::compare(options, view, &seeds).await?;
     }
     Ok(round)
+}
+
+/// Returns how many of the configured servers have left the cluster of `view`.
+fn retired_count(seeds: &ClusterSnapshot<'_>, view: &View) -> usize {
+    seeds
+        .answers()
+        .filter(|(seed, status)| has_left(view, &seed.name, status))
+        .count()
 }
 
 /// Returns true if an interrupted `force` has left exactly the configured nodes waiting. The
@@ -196,7 +203,10 @@ async fn first_start(
     let is_unused = options.init == Init::Now || is_embedded;
     let topology = options.topology.clone();
     let goal = match forced {
-        Some(view) => Goal::finish_force(view, topology),
+        Some(view) => Goal::finish_force(
+            view,
+            with_stored_addresses(topology, view, &registry.seeds()),
+        ),
         None => Goal::first(topology, options.on_mismatch.is_some(), is_unused),
     };
     start(options, goal, registry, statuses).await
@@ -210,31 +220,36 @@ async fn restart_as_configured(
     registry: &NodeRegistry,
 ) -> Result<Option<Round>, Error> {
     let seeds = registry.seeds();
-    let Some(goal) = configured_goal(options, stored, &seeds) else {
+    let topology = with_stored_addresses(options.topology.clone(), stored, &seeds);
+    let Some(goal) = options.on_mismatch.and(Goal::configured(stored, topology)) else {
         return Ok(None);
     };
     let snapshot = ClusterSnapshot::poll_all(&seeds).await;
     let is_unchanged =
         snapshot.check()?.newest().is_none() && snapshot.later_view(stored).await?.is_none();
-    Ok(Some(match snapshot.complete().filter(|_| is_unchanged) {
-        Some(statuses) => start(options, goal, registry, statuses).await?,
-        None => Round::Changed,
-    }))
+    let Some(statuses) = snapshot.complete().filter(|_| is_unchanged) else {
+        return Ok(Some(Round::Changed));
+    };
+    let round = start(options, goal, registry, statuses).await?;
+    if let Round::Connected(view, _) = &round {
+        config_check::report_override(stored, view);
+    }
+    Ok(Some(round))
 }
 
-/// Returns the goal of bootstrapping the cluster of the `stored` view as the file describes it.
-fn configured_goal(options: &ConnectOptions, stored: &View, seeds: &[NodeHandle]) -> Option<Goal> {
-    options.on_mismatch?;
-    let mut topology = options.topology.clone();
+/// Returns the configured `topology`, with the `stored` address of each node that keeps it.
+fn with_stored_addresses(mut topology: Topology, stored: &View, seeds: &[NodeHandle]) -> Topology {
     for node in &mut topology.nodes {
         // C11: an outdated address does not get into the view, and neither does one that hides failovers.
-        let seed = seeds.iter().find(|seed| *seed.name == node.name)?;
+        let seed = seeds.iter().find(|seed| *seed.name == node.name);
         let member = stored.members().find(|member| member.name == node.name);
-        if let Some(member) = member.filter(|it| keeps_address(&it.address, &seed.node.address())) {
+        if let Some((member, seed)) = member.zip(seed)
+            && keeps_address(&member.address, &seed.node.address())
+        {
             node.address.clone_from(&member.address);
         }
     }
-    Goal::configured(stored, topology)
+    topology
 }
 
 /// Bootstraps the cluster of `goal` on the configured nodes.
@@ -324,6 +339,7 @@ async fn join(
             // A file that names a retired node is older than the view.
             if must_restart
                 && seeds.newest().is_none()
+                && retired_count(seeds, &known) == 0
                 && let Some(round) = restart_as_configured(options, &known, registry).await?
             {
                 return Ok(round);

@@ -275,6 +275,13 @@ pub(crate) fn mismatch(view: ViewId, differences: &str) {
     )));
 }
 
+/// A bootstrap has used the configured topology instead of the stored one.
+pub(crate) fn stored_view_overridden(view: ViewId, differences: &str) {
+    const TEXT: &str = "the cluster was bootstrapped with this configuration instead of its stored settings; if the configuration is outdated, update it and apply the lost changes again";
+    warn!(target: VIEW, event = "stored_view_overridden", %view, differences = %Plain(differences), "{TEXT}");
+    notice::print_without_subscriber(&Plain(format_args!("warning: {TEXT}: {differences}")));
+}
+
 /// A process that may create a cluster names only some of the cluster's nodes.
 pub(crate) fn partial_node_list(view: ViewId, unlisted: &str) {
     const RISK: &str = "if the listed servers restart empty, this process creates a second cluster on them and a key can have two holders: list all nodes, or set init = \"never\" (RINGLOCK_INIT=never for the CLI)";

@@ -1,6 +1,7 @@
 //! Drift between a running cluster's stored settings and the config file.
 
 use crate::membership::SHORT;
+use crate::snapshots::{change, save, succeed};
 use crate::testbed::{Run, Testbed};
 
 /// Keys that must survive the loss of a node.
@@ -118,4 +119,36 @@ fn other_differences_are_printed_to_stderr() {
         "ringlock --nodes {nodes} exec --no-init k -- true"
     ));
     assert_eq!((run.code, &*run.stderr), (0, ""));
+}
+
+#[test]
+fn a_bootstrap_by_an_outdated_file_keeps_shared_leases_and_reports_what_it_changes() {
+    let mut testbed = Testbed::short(1, 1, 1);
+    change(&testbed, "shared-leases on");
+    save(&testbed.servers[0]);
+    testbed.servers[0].restart();
+    testbed.configure(
+        &testbed.urls(),
+        1,
+        "max_ttl = \"2s\"\nview_lease = \"300ms\"",
+    );
+    let run = testbed.run(&["exec", "--shared", "k", "--", "true"]);
+    assert_eq!(run.code, 0, "{run:?}");
+    assert!(
+        run.stderr.contains("lost changes again: router.max_ttl"),
+        "{run:?}"
+    );
+}
+
+#[test]
+fn an_outdated_file_does_not_bring_back_a_drained_node_that_has_restarted() {
+    let mut testbed = Testbed::short(2, 2, 1);
+    succeed(&testbed, "ringlock drain b");
+    for server in &mut testbed.servers {
+        save(server);
+        server.restart();
+    }
+    succeed(&testbed, "ringlock exec k -- true");
+    testbed.configure(&testbed.urls()[..1], 1, SHORT);
+    succeed(&testbed, "ringlock status");
 }

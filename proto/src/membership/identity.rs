@@ -42,6 +42,12 @@ pub fn vouches_for(status: &NodeStatus, view: &View) -> bool {
     status.served().is_some() || record.is_some_and(|it| it.requirements.epoch >= view.id().epoch)
 }
 
+/// Returns true if the server of the configured node `name` has served a view, but is not a member of
+/// `newest`. That shows even after a restart with its data.
+pub fn has_left(newest: &View, name: &str, status: &NodeStatus) -> bool {
+    status.serving.is_some() && newest.index_of(name).is_none()
+}
+
 /// Returns the first member of `view` that the server [`identifies`] itself as.
 pub fn identify(view: &View, status: &NodeStatus) -> Option<NodeIndex> {
     let mut members = view.indices();

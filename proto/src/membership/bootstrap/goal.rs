@@ -116,7 +116,7 @@ impl Goal {
     /// Returns `None` if the configuration may be the outdated one and could do harm: it leaves
     /// out a member, has fewer replicas or more permits, locks other keys, or has another
     /// `on_data_loss`.
-    pub fn configured(view: &View, mut configured: Topology) -> Option<Self> {
+    pub fn configured(view: &View, configured: Topology) -> Option<Self> {
         let is_named = |name: &str| configured.nodes.iter().any(|node| node.name == name);
         let stored = view.next().unwrap_or(view.topology());
         let is_harmless = view.members().all(|member| is_named(&member.name))
@@ -125,8 +125,7 @@ impl Goal {
             && stored.shares_key_prefix(&configured)
             && stored.on_data_loss() == configured.on_data_loss()
             && configured.check_new().is_ok();
-        // Running processes may request leases of the stored length.
-        configured.max_ttl_ms = configured.max_ttl_ms.max(view.topology().max_ttl_ms);
+        let configured = with_lease_settings_of(view.topology(), configured);
         let view_lease = view.longest_view_lease().max(configured.view_lease());
         let wait = view.longest_ttl().max(configured.max_ttl())
             + view_lease_among(configured.nodes.len(), view_lease);
@@ -169,8 +168,7 @@ impl Goal {
             // Running routers follow a minority of their nodes only under the cluster's name.
             cluster: stored.cluster.clone(),
             permits: stored.permits.clone(),
-            max_ttl_ms: configured.max_ttl_ms.max(stored.max_ttl_ms),
-            ..configured.clone()
+            ..with_lease_settings_of(stored, configured.clone())
         };
         let requirements = Requirements {
             epoch: view.id().epoch,
@@ -200,6 +198,17 @@ pub fn diverges(view: &View, configured: &[(&str, &str)]) -> bool {
     let is_unlisted = |member| !configured.iter().any(|&node| is_same_node(member, node));
     let is_stranger = |&node| !view.members().any(|member| is_same_node(member, node));
     view.members().any(is_unlisted) && configured.iter().any(is_stranger)
+}
+
+/// Raises the `configured` times to the `stored` ones, and keeps shared leases enabled. The file may
+/// be outdated, and running processes may depend on these settings.
+fn with_lease_settings_of(stored: &Topology, configured: Topology) -> Topology {
+    Topology {
+        max_ttl_ms: configured.max_ttl_ms.max(stored.max_ttl_ms),
+        view_lease_ms: configured.view_lease_ms.max(stored.view_lease_ms),
+        shared_leases: configured.shared_leases || stored.shared_leases,
+        ..configured
+    }
 }
 
 /// Raises the replica counts of `topology` toward the `stored` ones, as far as its nodes allow. It
