@@ -133,6 +133,12 @@ pub trait Node: fmt::Debug + Send + Sync {
         Box::pin(std::future::ready(None))
     }
 
+    /// Returns the server's uptime, if another process could treat the node as durable.
+    #[doc(hidden)]
+    fn uptime_if_durable(&self) -> BoxFuture<'_, Option<Duration>> {
+        Box::pin(std::future::ready(None))
+    }
+
     /// Returns other servers that may have been this node before a failover and are still
     /// primaries. A bootstrap stops them before it counts its wait.
     #[doc(hidden)]

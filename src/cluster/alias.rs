@@ -201,6 +201,10 @@ impl Node for AliasedNode {
         self.current().remembers(incarnation)
     }
 
+    fn uptime_if_durable(&self) -> BoxFuture<'_, Option<Duration>> {
+        self.current().uptime_if_durable()
+    }
+
     fn other_primaries(&self) -> BoxFuture<'_, Vec<Arc<dyn Node>>> {
         Box::pin(async {
             // Only one of the two addresses may name the sentinels that know those servers.

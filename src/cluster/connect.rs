@@ -12,12 +12,14 @@ use crate::cluster::driver;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::options::ConnectOptions;
 use crate::cluster::progress::{ConnectProgress, Listener};
+use crate::cluster::recheck::restamp_delay;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::config::{ConfigError, Init};
 use crate::error::{Cause, Error, NodeCause};
 use crate::proto::membership::bootstrap::Goal;
 use crate::proto::membership::identity::{has_left, keeps_address, vouches_for};
+use crate::proto::membership::loss_waits::waits_after_loss;
 use crate::proto::membership::quarantine_record::QuarantineRecord;
 use crate::proto::membership::recovery::{RestartObstacle, VoteOutlook, vote_outlook};
 use crate::proto::membership::topology::Topology;
@@ -31,8 +33,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a connect waits for nodes before it logs a warning.
 const WARNING_DELAY: Duration = Duration::from_secs(2);
 
-const MAY_NOT_RESTART: &str =
-    "every node has lost its data and init = \"never\": connect once with init = \"wait\"";
+const MAY_NOT_RESTART: &str = "half or more of the nodes have lost their data and init = \"never\": connect once with init = \"wait\"";
 
 /// Returns the caller of a bootstrap during a connect.
 fn caller(options: &ConnectOptions) -> BootstrapCaller<'_> {
@@ -346,11 +347,7 @@ async fn join(
             }
         }
         if must_restart && options.init != Init::Never {
-            let is_current = (snapshot.answers()).any(|(_, status)| vouches_for(status, &known));
-            if !is_current {
-                config_check::refuse_divergence(&known, &registry.seeds())?;
-            }
-            return join_by_restart(options, known, registry, !is_current).await;
+            return join_by_restart(options, known, registry, snapshot).await;
         }
         driver::catch_up(&known, &handles, snapshot);
         return Ok(Round::Connected(Box::new(known), handles));
@@ -361,10 +358,27 @@ async fn join_by_restart(
     options: &ConnectOptions,
     known: View,
     registry: &NodeRegistry,
-    may_be_outdated: bool,
+    members: &ClusterSnapshot<'_>,
 ) -> Result<Round, Error> {
-    let mut handles = registry.members_to_ask(&known)?;
+    let may_be_outdated = !members
+        .answers()
+        .any(|(_, status)| vouches_for(status, &known));
+    if may_be_outdated {
+        config_check::refuse_divergence(&known, &registry.seeds())?;
+    }
     let mut goal = options.restart_goal(&known, may_be_outdated);
+    // URLs cannot say whether a node is durable.
+    if options.on_mismatch.is_none()
+        && waits_after_loss(&known)
+        && let Some(delay) = restamp_delay(&known, members).await
+    {
+        options
+            .listener
+            .report_remaining(delay + goal.requirements.wait);
+        clock::sleep_until(clock::now() + REPORT_INTERVAL).await;
+        return Ok(Round::Changed);
+    }
+    let mut handles = registry.members_to_ask(&known)?;
     // Even a member that still serves may have missed a change that lowered a limit.
     goal.limit_permits(&options.topology);
     let outcome = restart(&known, &handles, goal, registry, caller(options)).await?;

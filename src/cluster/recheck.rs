@@ -1,5 +1,9 @@
 //! Reading the state of a view's members, over connections that lead to the right servers.
 
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
 use crate::clock;
 use crate::cluster::failover::{Stop, stop_former_primaries};
 use crate::cluster::nodes::ViewNodes;
@@ -9,6 +13,9 @@ use crate::error::Error;
 use crate::proto::membership::identity::is_listed;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::NodeState;
+
+/// Covers the reconnect of a router, and the rounding of a server's uptime to whole seconds.
+const RESTAMP_MARGIN: Duration = Duration::from_secs(2);
 
 /// What the members of a view report.
 pub(crate) enum Found<'a> {
@@ -85,6 +92,20 @@ pub(crate) async fn before_quarantine(
         .await
         .view;
     stored.filter(|stored| stored.id().epoch > view_nodes.view.id().epoch)
+}
+
+/// Returns how much longer to leave alone a member that has just restarted with its append-only
+/// file. A router whose file says `durable` may be about to restamp it (C9), and a quarantine would
+/// end that router's leases.
+pub(crate) async fn restamp_delay(view: &View, members: &ClusterSnapshot<'_>) -> Option<Duration> {
+    // An idle router polls every half `view_lease`.
+    let window = view.view_lease() / 2 + RESTAMP_MARGIN;
+    let restarted = members
+        .answers()
+        .filter(|(_, it)| it.serving.is_some() && it.served().is_none());
+    let uptimes = join_all(restarted.map(|(handle, _)| handle.node.uptime_if_durable())).await;
+    let shortest = uptimes.into_iter().flatten().min()?;
+    (shortest < window).then(|| window - shortest)
 }
 
 /// Reconnects to each member whose server is not the one that the view lists. After a failover,

@@ -224,6 +224,10 @@ impl Node for RedisNode {
         Box::pin(data_age::query(&self.address, incarnation))
     }
 
+    fn uptime_if_durable(&self) -> BoxFuture<'_, Option<Duration>> {
+        Box::pin(data_age::uptime_if_durable(&self.address))
+    }
+
     fn other_primaries(&self) -> BoxFuture<'_, Vec<Arc<dyn Node>>> {
         Box::pin(async {
             let start = |address: Address| {

@@ -1,5 +1,7 @@
 //! Drift between a running cluster's stored settings and the config file.
 
+use ringlock_test_support::RedisServer;
+
 use crate::membership::SHORT;
 use crate::snapshots::{change, save, succeed};
 use crate::testbed::{Run, Testbed};
@@ -151,4 +153,22 @@ fn an_outdated_file_does_not_bring_back_a_drained_node_that_has_restarted() {
     succeed(&testbed, "ringlock exec k -- true");
     testbed.configure(&testbed.urls()[..1], 1, SHORT);
     succeed(&testbed, "ringlock status");
+}
+
+#[test]
+fn a_job_with_only_a_url_lets_another_process_resume_a_durable_node() {
+    let server = RedisServer::start_with(&["--appendonly", "yes", "--appendfsync", "always"]);
+    let mut testbed = Testbed::from_servers(vec![server], 1);
+    testbed.configure(&testbed.urls(), 1, "view_lease = \"120s\"");
+    testbed.append("durable = true\n");
+    succeed(&testbed, "ringlock init --now");
+    testbed.servers[0].restart();
+    let by_url = format!("ringlock exec k -n --nodes {} -- true", testbed.urls()[0]);
+    let run = testbed.shell(&by_url);
+    assert!(
+        run.code != 0 && run.stderr.contains("earlier locks"),
+        "{run:?}"
+    );
+    succeed(&testbed, "ringlock exec k -n -- true");
+    succeed(&testbed, &by_url);
 }

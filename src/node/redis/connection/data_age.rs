@@ -65,6 +65,29 @@ pub(crate) async fn query(address: &Address, incarnation: &str) -> Option<Durati
     attempt.limit(asked).await.flatten()
 }
 
+/// Returns the uptime of the server at `address`, if it passes the checks for a durable node (C9).
+pub(crate) async fn uptime_if_durable(address: &Address) -> Option<Duration> {
+    let attempt = Attempt::until(clock::now() + QUERY_TIMEOUT);
+    let asked = async {
+        let mut exchange = Exchange::open(address, &attempt).await.ok()?;
+        let identity = exchange.identify().await.ok()?;
+        identity
+            .check_durable()
+            .ok()
+            .filter(|()| !address.is_located())?;
+        uptime(&identity)
+    };
+    attempt.limit(asked).await.flatten()
+}
+
+fn uptime(identity: &Identity) -> Option<Duration> {
+    identity
+        .fact("uptime_in_seconds")?
+        .parse()
+        .ok()
+        .map(Duration::from_secs)
+}
+
 /// Derives the age of the data from INFO. `counts` is its `commandstats` section.
 fn from_info(identity: &Identity, counts: &[u8]) -> Option<Duration> {
     let is_zero = |name| identity.fact(name) == Some("0");
@@ -82,8 +105,7 @@ fn from_info(identity: &Identity, counts: &[u8]) -> Option<Duration> {
     if may_have_forgotten {
         return None;
     }
-    let since_start = identity.fact("uptime_in_seconds")?.parse().ok()?;
-    Duration::from_secs(since_start).checked_sub(ROUNDING_MARGIN)
+    uptime(identity)?.checked_sub(ROUNDING_MARGIN)
 }
 
 impl Exchange<'_> {
