@@ -132,6 +132,13 @@ impl Explored {
                 return self.restart_goal(world, world.decided.last()?, span(0));
             }
             Source::Force(plan) => {
+                // F1: where the abandoned nodes return, they have been emptied.
+                let is_empty = |home: usize| faults::status(&world.nodes[home]).nonce.is_none();
+                let is_down =
+                    world.losses == self.scenario.losses && (0..plan.nodes.0).all(is_empty);
+                if self.scenario.loss.is_some() && !is_down {
+                    return None;
+                }
                 let view = world.decided.last()?;
                 let goal = self.mutated(Goal::force(view, plan.topology()), view);
                 return Some((goal, plan.homes()));

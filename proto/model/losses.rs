@@ -86,9 +86,11 @@ pub(crate) const REPLICAS_LOST: Scenario = Scenario {
     ..OWNER_LOST
 };
 
-/// Two processes bootstrap the cluster concurrently.
+/// Two processes bootstrap the cluster concurrently. With clients, three nodes have too many states.
 pub(crate) const RIVAL_STARTS: Scenario = Scenario {
     name: "majority lost, two starters",
+    nodes: 2,
+    losses: 1,
     starters: &[1, 1],
     coverage: &[
         Seen::Granted,
@@ -100,7 +102,7 @@ pub(crate) const RIVAL_STARTS: Scenario = Scenario {
     ..OWNER_LOST
 };
 
-/// Like `RIVAL_STARTS`, without clients: at most one view per epoch is ever served.
+/// Like `RIVAL_STARTS`, with three nodes and no clients: at most one view per epoch is ever served.
 pub(crate) const RIVAL_VIEWS: Scenario = Scenario {
     name: "two starters, one view",
     attempts: [0, 0],
@@ -127,7 +129,6 @@ pub(crate) const START_OR_VOTE: Scenario = Scenario {
 pub(crate) const NEVER_STUCK: Scenario = Scenario {
     name: "rolling loss, at rest again",
     attempts: [0, 0],
-    horizon: 1,
     losses: 3,
     losable: &[0, 1, 2],
     coordinators: &[&[Aim::Keep]],
@@ -201,7 +202,27 @@ pub(crate) const LOST_AFTER_CHANGE: Scenario = Scenario {
     ..OWNER_LOST
 };
 
+/// An operator abandons two of three nodes. They return empty, and a router bootstraps all three.
+pub(crate) const FORCE_OR_RESTART: Scenario = Scenario {
+    name: "force, while the nodes return empty",
+    attempts: [0, 0],
+    horizon: 4,
+    loss_tick: Some(0),
+    starters: &[1, 1],
+    sources: &[
+        Source::Memory,
+        Source::Force(Plan {
+            nodes: (2, 3),
+            ..ONLY_NODE_1
+        }),
+    ],
+    claims: &[Claim::OneDocument, Claim::OneCluster],
+    coverage: &[Seen::Disturbed, Seen::TakenOver],
+    ..OWNER_LOST
+};
+
 each_holds! {
+    a_force_and_a_restart_leave_one_cluster: FORCE_OR_RESTART,
     a_majority_lost_in_a_change_breaks_no_claim: LOST_IN_CHANGE,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_majority_lost_after_a_change_breaks_no_claim: LOST_AFTER_CHANGE,

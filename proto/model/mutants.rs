@@ -27,8 +27,8 @@ use crate::deployments::{
 use crate::forgotten::{APART, CONFIGURED, FLUSHED, PROMOTED, RIVAL_NEWCOMERS};
 use crate::grace::{GRACE, GRACE_OF_THREE};
 use crate::losses::{
-    LOST_AFTER_CHANGE, LOST_IN_CHANGE, NEVER_STUCK, OWNER_LAST, OWNER_LEFT, OWNER_LOST,
-    REPLICAS_LOST, RIVAL_STARTS, RIVAL_VIEWS,
+    FORCE_OR_RESTART, LOST_AFTER_CHANGE, LOST_IN_CHANGE, NEVER_STUCK, OWNER_LAST, OWNER_LEFT,
+    OWNER_LOST, REPLICAS_LOST, RIVAL_STARTS, RIVAL_VIEWS,
 };
 use crate::mid_extend::{MID_EXTEND, MID_EXTEND_RETAINED};
 use crate::missed_changes::{FORCED_AFTER_MISSED_CHANGE, MISSED_CHANGE};
@@ -250,6 +250,7 @@ each_is_caught! { Mutant;
     with_an_accepted_change_ignored: JoiningNodesIgnored in LOST_AFTER_CHANGE,
     with_an_unreachable_node_ignored: UnreachableNodesIgnored in MISSED_CHANGE,
     with_a_force_that_ignores_a_stored_view: StoredViewIgnored in FORCED_AFTER_MISSED_CHANGE,
+    with_a_force_and_a_restart_in_any_order: AddedNodesAdoptFirst in FORCE_OR_RESTART,
     with_a_restamp_after_lost_writes: RestampAfterLoss in DURABLE,
 }
 

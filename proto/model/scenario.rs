@@ -475,7 +475,7 @@ pub(crate) enum Mutant {
     RecordIgnored,
     /// A bootstrap ignores the view that a server has kept.
     StoredViewIgnored,
-    /// The nodes that a file adds may adopt its view before a remembered member has.
+    /// Added or empty nodes may adopt a bootstrap's view before a remembered member has.
     AddedNodesAdoptFirst,
     /// The slowest clock sets the first epoch.
     SlowestClock,

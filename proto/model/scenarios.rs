@@ -401,7 +401,8 @@ pub(crate) fn holds(scenario: Scenario) {
     let checker = Explored::new(scenario)
         .checker()
         .finish_when(HasDiscoveries::AnyFailures)
-        .spawn_bfs()
+        // The frontier of a breadth-first search does not fit in memory for the largest scenarios.
+        .spawn_dfs()
         .join();
     checker.assert_properties();
     println!(

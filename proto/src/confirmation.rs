@@ -65,6 +65,11 @@ impl Confirmations {
         self.confirmed_at(view, t0 - view.view_lease() + Duration::from_nanos(1))
     }
 
+    /// Returns true if half of the nodes have ever answered under `view`.
+    pub fn was_ever_confirmed(&self, view: &View) -> bool {
+        view.is_confirmed_by(|node| self.seen_at(node) > Instant::default())
+    }
+
     /// Returns true if every node has answered under the view since `since`.
     pub fn has_all(&self, since: Instant) -> bool {
         let mut nodes = (0..self.seen_at.len()).map(|node| NodeIndex::new(node as u16));

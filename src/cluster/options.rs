@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::cluster::nodes::ViewNodes;
 use crate::cluster::progress::Listener;
 use crate::config::{Init, OnMismatch};
 use crate::proto::membership::bootstrap::Goal;
@@ -36,6 +37,16 @@ impl ConnectOptions {
         let min_wait = is_waiting.then(|| Goal::wait_for(&self.topology));
         let mut goal = Goal::restart(view, min_wait.unwrap_or_default());
         goal.keep_waiting(&self.topology);
+        goal
+    }
+
+    /// Returns the goal of bootstrapping the view of a connected router. The configured permit
+    /// limits apply if the view was never confirmed: its source may have missed a change (T10).
+    pub(crate) fn goal_after_loss(&self, nodes: &ViewNodes) -> Goal {
+        let mut goal = self.restart_goal(&nodes.view, false);
+        if !nodes.confirmations.was_ever_confirmed(&nodes.view) {
+            goal.limit_permits(&self.topology);
+        }
         goal
     }
 

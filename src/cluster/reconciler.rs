@@ -465,7 +465,7 @@ impl Reconciler {
                 *due.lock() = Some(clock::now() + *remaining);
             }
         });
-        let goal = self.options.restart_goal(&view_nodes.view, false);
+        let goal = self.options.goal_after_loss(view_nodes);
         let (view, handles) = (Arc::clone(&view_nodes.view), view_nodes.handles().to_vec());
         let registry = Arc::clone(&self.registry);
         // The wait can last `max_ttl + view_lease` (T3). Use a separate task, so that callers still

@@ -115,6 +115,8 @@ impl Rebalancer {
     /// same lock, and fencing tokens may decrease. The remaining nodes grant nothing until all
     /// leases have expired: see [`force_outlook`](Self::force_outlook).
     ///
+    /// Keep even a wiped server down until the call has finished.
+    ///
     /// `changes` are applied in the same step, because a smaller cluster may need fewer replicas. A
     /// new default replica count also replaces every override that exceeds the number of nodes.
     ///

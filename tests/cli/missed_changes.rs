@@ -1,5 +1,6 @@
 //! A member that was cut off during a change, and still serves the old view (PROTOCOL T10).
 
+use ringlock::{Config, Router};
 use ringlock_test_support::RedisServer;
 use ringlock_test_support::proxy::{Mode, Proxy};
 
@@ -101,4 +102,24 @@ fn a_force_continues_from_a_later_stored_view() {
         testbed,
         &format!("ringlock exec --nodes {} k --ttl 2s -- true", urls[1]),
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_router_that_connects_during_the_outage_keeps_its_lower_permit_limit() {
+    let mut deployment = Deployment::new();
+    change(&deployment.testbed, "permits jobs/ 3");
+    deployment.change_without_c("permits jobs/ 1");
+    let Deployment { testbed, urls, .. } = &mut deployment;
+    let settings = format!("{SHORT}\n[[permits]]\nprefix = \"jobs/\"\npermits = 1");
+    testbed.configure(&urls[..3], 1, &settings);
+    testbed.servers[..2].iter_mut().for_each(RedisServer::kill);
+    let router = Router::connect(Config::load(testbed.file()).unwrap())
+        .await
+        .unwrap();
+    assert_eq!(router.view().topology().permits_of("jobs/"), Some(3));
+    testbed.servers[..2]
+        .iter_mut()
+        .for_each(RedisServer::restart);
+    let _guard = router.acquire("k").await.unwrap();
+    assert_eq!(router.view().topology().permits_of("jobs/"), Some(1));
 }

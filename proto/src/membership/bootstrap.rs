@@ -314,13 +314,28 @@ impl Bootstrap {
         self.requirements().epoch == 0 && self.unknown_cluster().is_none()
     }
 
-    /// Returns the node that must adopt the view before any other is sent it, if the view has
-    /// more nodes than the remembered one. A process that restarts the remembered view needs
-    /// this node too, so at most one of the two succeeds (T5).
+    /// Returns the node that must adopt the view before any other is sent it, if another bootstrap
+    /// may run on only some of these servers. That one needs this node too, so at most one of the
+    /// two succeeds.
+    ///
+    /// The other one may restart a remembered view with fewer nodes (T5). It may also be a `force`
+    /// that has abandoned the nodes which are now empty (F4).
     pub fn adopts_first(&self) -> Option<&str> {
-        let has_grown = self.requirements().members < self.goal.topology.nodes.len();
-        let known = self.goal.known_view.as_ref().filter(|_| has_grown)?;
-        known.members().next().map(|member| member.name.as_str())
+        let (known, nodes) = (self.goal.known_view.as_ref()?, &self.goal.topology.nodes);
+        let has_served = |name: &&str| {
+            self.servers
+                .iter()
+                .any(|it| it.name == *name && it.served_epoch > 0)
+        };
+        let names = nodes.iter().map(|node| node.name.as_str());
+        let has_grown = self.requirements().members < nodes.len();
+        let has_empty = !names.clone().all(|name| has_served(&name));
+        let mut remembered = names.filter(|name| known.index_of(name).is_some());
+        let survivor = remembered
+            .clone()
+            .find(has_served)
+            .filter(|_| has_grown || has_empty);
+        survivor.or(remembered.next().filter(|_| has_grown))
     }
 
     /// Returns ADOPT requests for the servers that are not members of `view`, so that they redirect

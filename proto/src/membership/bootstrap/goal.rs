@@ -153,7 +153,10 @@ impl Goal {
     pub fn cover_configuration(&mut self, configured: &Topology) {
         self.requirements.wait = self.requirements.wait.max(Self::wait_for(configured));
         // Limits that the operator changes with the force stay as given.
-        let is_unchanged = |view: &View| view.topology().permits == self.topology.permits;
+        let is_unchanged = |view: &View| {
+            let mut topologies = view.next().into_iter().chain([view.topology()]);
+            topologies.any(|it| it.permits == self.topology.permits)
+        };
         if self.known_view.as_ref().is_some_and(is_unchanged) {
             self.limit_permits(configured);
         }

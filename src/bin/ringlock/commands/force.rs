@@ -30,7 +30,7 @@ pub(crate) struct Options {
     replicas: Option<usize>,
 
     /// Promise that no abandoned node will ever serve a client with its current data: each is
-    /// stopped, and will be destroyed, or emptied before it restarts.
+    /// stopped until this command has finished, and will be destroyed, or emptied before it restarts.
     #[arg(long = "i-promise-they-never-return")]
     is_promised: bool,
 

@@ -42,3 +42,12 @@ fn an_outdated_file_does_not_lower_the_replicas_of_an_interrupted_force() {
         assert_eq!(goal.topology.replicas, replicas);
     }
 }
+
+#[test]
+fn a_force_during_a_change_does_not_exceed_the_configured_permits() {
+    let nonces = [("a".into(), "a".into())].into();
+    let joint = View::joint(8, with_permits(1), with_permits(3), 8, &nonces).unwrap();
+    let mut goal = Goal::force(&joint, with_permits(3));
+    goal.cover_configuration(&with_permits(1));
+    assert_eq!(goal.topology.permits_of("jobs/"), Some(1));
+}
