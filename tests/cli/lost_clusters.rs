@@ -4,7 +4,8 @@
 use ringlock_test_support::RedisServer;
 use rustix::process::Signal;
 
-use crate::testbed::{Job, Testbed};
+use crate::snapshots::succeed;
+use crate::testbed::{Job, Testbed, until};
 
 /// Servers without files, whose cluster the program starts again with the usual wait.
 fn cluster(nodes: usize, replicas: usize) -> Testbed {
@@ -93,4 +94,41 @@ fn servers_that_do_not_answer_are_named() {
         assert_eq!(run.code, 3, "{run:?}");
         assert!(run.stderr.contains(&named), "{run:?}");
     }
+}
+
+/// Of three servers, one has restarted empty and one is still down.
+fn half_restarted() -> Testbed {
+    let mut testbed = cluster(3, 1);
+    fence(&testbed, "k");
+    testbed.servers[2].kill();
+    testbed.servers[1].restart();
+    testbed
+}
+
+#[test]
+fn init_fails_until_every_server_is_back() {
+    let mut testbed = half_restarted();
+    let run = testbed.run(&["init"]);
+    assert!(
+        run.code == 3 && run.stderr.contains("was not bootstrapped"),
+        "{run:?}"
+    );
+    testbed.servers[2].restart();
+    succeed(&testbed, "ringlock init && ringlock exec k -n -- true");
+}
+
+#[test]
+fn readmit_bootstraps_when_the_last_server_returns_during_its_wait() {
+    let mut testbed = half_restarted();
+    let readmit = testbed
+        .command(&["readmit", "b", "c", "--wait"])
+        .spawn()
+        .unwrap();
+    until("b is quarantined", || {
+        testbed.run(&["status"]).stdout.contains("b is quarantined")
+    });
+    testbed.servers[2].restart();
+    let run = readmit.wait_with_output().unwrap();
+    assert!(run.status.success(), "{run:?}");
+    succeed(&testbed, "ringlock exec k -n -- true");
 }

@@ -98,7 +98,7 @@ pub(crate) async fn run(
         wait_for_earlier_locks(&left, output).await?;
         // A router may have stored its view on the servers meanwhile.
         if let Some(left) = options.left_without_view(&config).await? {
-            return init::start(left, output).await;
+            return init::report_initialized(&init::connect(left, output).await?.view(), output);
         }
     }
     let replicas = options.replicas.map(|replicas| Change::Replicas {

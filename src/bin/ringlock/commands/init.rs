@@ -6,11 +6,14 @@ use std::process::ExitCode;
 use std::sync::Mutex;
 
 use clap::Args;
+use ringlock::proto::membership::identity::is_listed;
+use ringlock::proto::membership::missed_change::may_be_outdated;
+use ringlock::proto::membership::recovery::{VoteOutlook, vote_outlook};
 use ringlock::proto::membership::view::View;
 use ringlock::{Config, ConnectProgress, Init, Router, RouterBuilder};
 use serde::Serialize;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, ClusterSnapshot};
 use crate::config_source::{ConfigSource, SourceOptions};
 use crate::connection::{connect_fail_fast, refuse_memory};
 use crate::interrupts::Interrupts;
@@ -79,7 +82,10 @@ pub(crate) async fn run(
     output: Output,
 ) -> Result<ExitCode, Failure> {
     refuse_memory(&config)?;
-    if let Some(served) = served(&config).await? {
+    let cluster = Cluster::new(&config)?;
+    let before = cluster.snapshot().await?;
+    before.check_allowed()?;
+    if let Some(served) = served(&config, &before)? {
         output.report(&served, |served| {
             format!(
                 "the cluster is already initialized: view {} is active and matches the configuration",
@@ -89,12 +95,33 @@ pub(crate) async fn run(
         return Ok(ExitCode::SUCCESS);
     }
     config.router.init = if options.now { Init::Now } else { Init::Wait };
-    start(config, output).await
+    let view = connect(config, output).await?.view();
+    // A router also connects to a cluster that it cannot bootstrap yet.
+    let is_unchanged = before.view.is_some_and(|before| before.id() == view.id());
+    if is_unchanged && working_view(&cluster.snapshot().await?).is_none() {
+        let message = "the cluster was not bootstrapped: too few nodes serve its view, and some cannot be used at their addresses in that view";
+        return Err(Failure::new(Exit::Failed, message)
+            .next("bring back the nodes that `ringlock status` names, then repeat the command"));
+    }
+    report_initialized(&view, output)
 }
 
-/// Initializes the cluster, and reports its view.
-pub(crate) async fn start(config: Config, output: Output) -> Result<ExitCode, Failure> {
-    let begun = InitReport::from_view(&connect(config, output).await?.view());
+/// Returns the served view, if enough members serve it and no bootstrap is due.
+fn working_view<'s>(snapshot: &'s ClusterSnapshot<'_>) -> Option<&'s View> {
+    let view = snapshot.view.as_ref()?;
+    let status = |name: &str| snapshot.status(name);
+    let has_majority = view.has_majority(|node| {
+        let name = &view.member(node).name;
+        snapshot.serves_elsewhere(name) || status(name).is_some_and(|it| is_listed(view, node, it))
+    });
+    let is_intact =
+        !may_be_outdated(view, status) && vote_outlook(view, status) == VoteOutlook::Votes;
+    (has_majority || is_intact).then_some(view)
+}
+
+/// Reports the view of a cluster that has just been initialized.
+pub(crate) fn report_initialized(view: &View, output: Output) -> Result<ExitCode, Failure> {
+    let begun = InitReport::from_view(view);
     output.report(&begun, |begun| {
         format!(
             "cluster initialized with view {} on {}",
@@ -127,11 +154,8 @@ pub(crate) async fn connect(mut config: Config, output: Output) -> Result<Router
 
 /// Checks for an existing view, which is never replaced. A view that matches the configuration is
 /// returned; any other view is an error.
-async fn served(config: &Config) -> Result<Option<InitReport>, Failure> {
-    let cluster = Cluster::new(config)?;
-    let snapshot = cluster.snapshot().await?;
-    snapshot.check_allowed()?;
-    let Some(view) = (snapshot.view.as_ref()).filter(|_| !snapshot.has_lost_majority()) else {
+fn served(config: &Config, snapshot: &ClusterSnapshot<'_>) -> Result<Option<InitReport>, Failure> {
+    let Some(view) = working_view(snapshot) else {
         return Ok(None);
     };
     let differences = snapshot

@@ -9,7 +9,7 @@ use ringlock::{Config, Init, Router};
 use serde::Serialize;
 
 use crate::change_run::{ChangeOptions, change_failure};
-use crate::cluster::{Cluster, Inspection, State, ViewState};
+use crate::cluster::{Cluster, ClusterSnapshot, Inspection, State, ViewState};
 use crate::commands::init;
 use crate::connection::{INIT_ADVICE, connect, refuse_memory};
 use crate::init_policy;
@@ -81,7 +81,14 @@ pub(crate) async fn run(
     let mut reported = poll(options, &config).await?;
     if options.wait && !reported.out.is_empty() {
         let before = reported.out.clone();
-        reported = wait(options, &config, output, reported).await?;
+        reported = tokio::select! {
+            waited = wait(options, &config, output, reported) => waited?,
+            // For example, the last of several servers has returned empty.
+            () = loses_majority(&config), if config.router.init != Init::Never => {
+                bootstrap_if_lost(&config, is_file, output).await?;
+                wait(options, &config, output, poll(options, &config).await?).await?
+            }
+        };
         let before = before.into_iter().map(|out| out.node);
         let is_back = |name: &String| reported.out.iter().all(|out| out.node != *name);
         reported.readmitted = before.filter(is_back).collect();
@@ -121,11 +128,31 @@ async fn wait_until_writable(
     Ok(())
 }
 
+/// Completes when the cluster needs a bootstrap and all its members reply.
+async fn loses_majority(config: &Config) {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        // The readmission that runs meanwhile reports any error.
+        if let Ok(cluster) = Cluster::new(config)
+            && cluster
+                .snapshot()
+                .await
+                .is_ok_and(|it| needs_bootstrap(&it))
+        {
+            return;
+        }
+    }
+}
+
+fn needs_bootstrap(snapshot: &ClusterSnapshot<'_>) -> bool {
+    snapshot.view_state() == ViewState::None || snapshot.has_lost_majority()
+}
+
 /// Bootstraps the cluster if too few nodes have kept their data for a vote.
 async fn bootstrap_if_lost(config: &Config, is_file: bool, output: Output) -> Result<(), Failure> {
     let cluster = Cluster::new(config)?;
     let snapshot = cluster.snapshot().await?;
-    if snapshot.view_state() != ViewState::None && !snapshot.has_lost_majority() {
+    if !needs_bootstrap(&snapshot) {
         return Ok(());
     }
     if config.router.init == Init::Never {
