@@ -123,3 +123,20 @@ async fn a_router_that_connects_during_the_outage_keeps_its_lower_permit_limit()
     let _guard = router.acquire("k").await.unwrap();
     assert_eq!(router.view().topology().permits_of("jobs/"), Some(1));
 }
+
+#[test]
+fn a_force_does_not_use_the_view_of_a_node_that_was_drained_before_a_bootstrap() {
+    let Deployment { testbed, urls, .. } = &mut Deployment::new();
+    succeed(testbed, "ringlock drain c");
+    testbed.servers[1].restart();
+    succeed(testbed, "ringlock readmit --wait");
+    change(testbed, "max-ttl 2s");
+    testbed.servers[1].kill();
+    save(&testbed.servers[0]);
+    testbed.servers[0].restart();
+    succeed(testbed, &format!("{FORCE} --abandon b"));
+    succeed(
+        testbed,
+        &format!("ringlock exec --nodes {} k --ttl 2s -- true", urls[0]),
+    );
+}

@@ -39,9 +39,10 @@ pub fn prefers_stored<'s>(
     stored: &View,
     status: impl Fn(&str) -> Option<&'s NodeStatus>,
 ) -> bool {
-    // A bootstrap renames its cluster, so the next one cannot rely on the name.
     let needs_bootstrap = vote_outlook(view, &status) == VoteOutlook::NeedsBootstrap;
-    let is_same_cluster = stored.cluster() == view.cluster();
+    // A bootstrap renames its cluster, and does not tell the nodes that have left it.
+    let is_shared = |own: &Node| view.members().any(|it| it.address == own.address);
+    let is_same_cluster = stored.cluster() == view.cluster() || stored.members().any(is_shared);
     stored.id().epoch > view.id().epoch
         && (needs_bootstrap || is_same_cluster && may_be_outdated(view, status))
 }
