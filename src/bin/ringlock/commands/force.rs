@@ -175,7 +175,7 @@ fn describe_outlook(outlook: &ForceOutlook, now: SystemTime) -> String {
     let until = humantime::format_rfc3339_seconds(now + outlook.wait);
     let mut text = format!(
         "continuing without {}: no key can be locked before {until}, in {} (max_ttl + \
-         view_lease), while {} stops serving; only clients that still reach an abandoned node \
+         view_lease), while service stops on {}; only clients that still reach an abandoned node \
          may lock keys there",
         outlook.abandoned.join(", "),
         span(outlook.wait),
