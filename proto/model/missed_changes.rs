@@ -19,7 +19,6 @@ pub(crate) const MISSED_CHANGE: Scenario = Scenario {
     name: "a member missed a change",
     hidden: &[2],
     hidden_from_starters: &[3],
-    is_vote_brief: true,
     sources: &[Source::File(Plan {
         nodes: (2, 4),
         ..LOST_AFTER_CHANGE.plan()

@@ -103,6 +103,10 @@ impl NodeErrorKind {
 }
 
 impl NodeError {
+    /// Ends the message of every error that [`is_replica`](Self::is_replica) recognizes.
+    #[doc(hidden)]
+    pub const REPLICA_MESSAGE: &str = "the server is a replica: connect to the primary";
+
     /// Creates an error. `message` should say what happened and what to do about it.
     pub fn new(kind: NodeErrorKind, message: impl Into<Arc<str>>) -> Self {
         Self {
@@ -137,16 +141,13 @@ impl NodeError {
     /// Creates the error for a node whose address leads to a replica.
     #[doc(hidden)]
     pub fn replica() -> Self {
-        Self::new(
-            NodeErrorKind::Unsuitable,
-            "the server is a replica: connect to the primary",
-        )
+        Self::new(NodeErrorKind::Unsuitable, Self::REPLICA_MESSAGE)
     }
 
     /// Returns true if the node's address leads to a replica, as it can during a failover.
     #[doc(hidden)]
     pub fn is_replica(&self) -> bool {
-        self.message.ends_with(&*Self::replica().message)
+        self.message.ends_with(Self::REPLICA_MESSAGE)
     }
 
     /// Returns the kind of failure.

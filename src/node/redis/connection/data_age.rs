@@ -12,6 +12,7 @@ use crate::clock;
 use crate::node::redis::connection::address::Address;
 use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::connection::exchange::Exchange;
+use crate::node::redis::connection::handshake::check_durable;
 use crate::node::redis::connection::server_info::Identity;
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::parser::{Replies, Value};
@@ -71,10 +72,7 @@ pub(crate) async fn uptime_if_durable(address: &Address) -> Option<Duration> {
     let asked = async {
         let mut exchange = Exchange::open(address, &attempt).await.ok()?;
         let identity = exchange.identify().await.ok()?;
-        identity
-            .check_durable()
-            .ok()
-            .filter(|()| !address.is_located())?;
+        check_durable(address, &identity).ok()?;
         uptime(&identity)
     };
     attempt.limit(asked).await.flatten()

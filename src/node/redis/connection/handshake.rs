@@ -158,7 +158,7 @@ fn is_sealed_copy(status: &NodeStatus) -> bool {
 }
 
 /// Checks whether the operator's promise that a restart loses nothing can be true (C9).
-fn check_durable(address: &Address, identity: &Identity) -> Result<(), &'static str> {
+pub(super) fn check_durable(address: &Address, identity: &Identity) -> Result<(), &'static str> {
     if address.is_located() {
         return Err("it may fail over, and a promoted replica lacks the last writes");
     }

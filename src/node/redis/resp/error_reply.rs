@@ -106,7 +106,7 @@ const RULES: [Rule; 17] = [
         Codes(&["READONLY", "MASTERDOWN", "REDIRECT"]),
         Unsuitable,
         Ends,
-        "the server is a replica: connect to the primary",
+        NodeError::REPLICA_MESSAGE,
     ),
     rule(
         Codes(&["MOVED", "ASK", "CLUSTERDOWN", "TRYAGAIN"]),
